@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use allotment_proto::convert::is_terminal;
 use allotment_types::Random;
-use support::apart::AgentSubprocess;
+use support::subprocess::AgentSubprocess;
 use support::{TestIsolation, modes, program, shell};
 
 /// The same allocator as in `allot`, so that the benchmark matches the shipped binary.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use allotment_client::apps::AppsRequest;
 use allotment_images::ImageProcess;
-use allotment_images::made::LocalImageBuilder;
+use allotment_images::local_image::LocalImageBuilder;
 use anyhow::{Context as _, bail};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::json;

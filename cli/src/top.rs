@@ -1,12 +1,12 @@
 //! `allot top`: a terminal overview of the cluster, using the same routes as the master's web UI.
 //!
-//! - `keys`: keyboard input. `place`: navigation state and key handling. `screens`: the content of
-//!   each screen.
+//! - `keys`: keyboard input. `navigation`: navigation state and key handling. `screens`: the
+//!   content of each screen.
 //! - `draw`: the layout. `terminal`: taking over and restoring the terminal.
 
 mod draw;
 mod keys;
-mod place;
+mod navigation;
 mod screens;
 mod terminal;
 
@@ -22,7 +22,7 @@ use crate::context::{CliContext, base_url};
 use crate::http;
 use crate::output::{self, OutputFormat};
 use crate::rpc::PeerComponent;
-use place::{TopAction, TopNavigation, TopScreen, TopTaskRef};
+use navigation::{TopAction, TopNavigation, TopScreen, TopTaskRef};
 use screens::TopData;
 use terminal::FullScreen;
 

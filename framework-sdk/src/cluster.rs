@@ -17,8 +17,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::channel;
+use crate::cluster_binding::ClusterBinding;
 use crate::config::{ConfigError, master_url};
-use crate::home::ClusterBinding;
 use crate::leader;
 
 /// Longer than a master needs, but short enough not to stall a query about why work is waiting.

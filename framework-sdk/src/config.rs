@@ -261,7 +261,7 @@ impl Config {
                 })
                 .collect(),
             roles: self.roles.iter().map(|r| r.as_str().to_owned()).collect(),
-            offer_filters: wire::wants::offer_filters(&self.wants),
+            offer_filters: wire::requirements::offer_filters(&self.wants),
             ..Default::default()
         }
     }

@@ -11,7 +11,7 @@ use allotment_proto::allot::GetLeaderResponse;
 use tonic::transport::Channel;
 
 use crate::channel::{self, PeerConnectError};
-use crate::home::{ClusterBinding, ClusterMismatch, check_same_cluster};
+use crate::cluster_binding::{ClusterBinding, ClusterMismatch, check_same_cluster};
 
 /// How long masters may take to report their cluster, when several are listed.
 const CLUSTER_CHECK_TIMEOUT: Duration = Duration::from_secs(1);

@@ -19,8 +19,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::channel;
+use crate::cluster_binding::ClusterBinding;
 use crate::config::{ConfigError, master_url};
-use crate::home::ClusterBinding;
 use crate::leader::{self, Leader};
 
 pub mod fence;

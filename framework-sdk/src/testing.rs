@@ -47,14 +47,14 @@ use crate::wants::{Demand, OfferRequirements, Pending};
 use crate::wire;
 
 mod executors;
-mod held;
 mod launch;
+mod offers;
 mod rules;
 mod updates;
 
 use executors::HarnessExecutors;
-use held::HarnessOffers;
 use launch::HarnessLaunchMode;
+use offers::HarnessOffers;
 use updates::HarnessUpdates;
 
 /// A cluster of fake agents around a framework. Its methods panic with an explanation if the

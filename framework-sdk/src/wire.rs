@@ -4,7 +4,7 @@
 //! message. [`crate::session`] decides what a rejected event means for the session.
 
 pub(crate) mod executors;
-pub(crate) mod wants;
+pub(crate) mod requirements;
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -56,7 +56,7 @@ pub(crate) fn call(framework: &FrameworkId, call: &Call) -> scheduler::Call {
             operations,
             refuse_for,
         } => {
-            let operations = operations.iter().map(|o| wants::operation(agent, o));
+            let operations = operations.iter().map(|o| requirements::operation(agent, o));
             wire.accept = Some(scheduler::call::Accept {
                 offer_ids: offers.iter().map(Into::into).collect(),
                 operations: operations.collect(),
@@ -66,20 +66,20 @@ pub(crate) fn call(framework: &FrameworkId, call: &Call) -> scheduler::Call {
         }
         Call::Demand { role, demand } => {
             wire.request = Some(Box::new(scheduler::call::Request {
-                requests: vec![wants::request(role, demand.as_ref())],
+                requests: vec![requirements::request(role, demand.as_ref())],
             }));
             Type::Request
         }
         Call::Pending { role, tasks } => {
             wire.request = Some(Box::new(scheduler::call::Request {
-                requests: wants::pending(role, tasks.as_deref()),
+                requests: requirements::pending(role, tasks.as_deref()),
             }));
             Type::Request
         }
         // The session adds the `FrameworkInfo`.
         Call::Update { wants, .. } => {
             wire.update_framework = Some(Box::new(scheduler::call::UpdateFramework {
-                offer_constraints: wants::constraints(wants),
+                offer_constraints: requirements::constraints(wants),
                 ..Default::default()
             }));
             Type::UpdateFramework
@@ -321,7 +321,10 @@ pub(crate) fn offer(
         resources,
         attributes: attributes.map_err(refuse)?,
         domain: wire.domain.as_ref().and_then(convert::domain_from_wire),
-        unavailability: wire.unavailability.as_ref().map(wants::unavailability),
+        unavailability: wire
+            .unavailability
+            .as_ref()
+            .map(requirements::unavailability),
         id,
     })
 }

@@ -21,7 +21,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lsetxattr, utim
 use serde::{Deserialize, Serialize};
 use tar::EntryType;
 
-use crate::packing::{ArchiveCompression, unpacked};
+use crate::compression::{ArchiveCompression, unpacked};
 
 /// The size limits of one layer.
 #[derive(Debug, Clone, Copy)]

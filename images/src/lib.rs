@@ -5,12 +5,12 @@
 //! - [`registry`]: the registry protocol. [`login`]: credentials. [`errors`]: pull errors.
 //! - [`pull`]: one image, from its name to unpacked layers.
 //! - [`layer`]: applies one layer onto those below it. [`unpacker`]: the process that does so.
-//!   [`packing`]: compressed archives.
-//! - [`store`]: the images on this machine and their retention. `places`: the layer of mount
+//!   [`compression`]: compressed archives.
+//! - [`store`]: the images on this machine and their retention. `mount_points`: the layer of mount
 //!   points.
 //! - [`import`]: an image file, cached as one layer. `sif`: its format. [`squashfs`]: unpacking it.
 //! - [`apptainer`]: how a program starts in such a file or in an unpacked directory.
-//! - [`made`]: builds an image from local files, for trying things out.
+//! - [`local_image`]: builds an image from local files, for trying things out.
 //! - [`tags`]: resolves a tag to its current digest.
 //! - [`process`]: an image's process configuration.
 //! - [`run_options`]: the options of `docker run`. [`capabilities`]: their names.
@@ -22,14 +22,14 @@
 pub mod apptainer;
 pub mod capabilities;
 mod clock;
+pub mod compression;
 pub mod errors;
 pub mod import;
 pub mod layer;
+pub mod local_image;
 pub mod login;
-pub mod made;
+mod mount_points;
 pub mod name;
-pub mod packing;
-mod places;
 pub mod process;
 pub mod pull;
 pub mod registry;

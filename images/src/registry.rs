@@ -1,7 +1,7 @@
 //! The registry client: the pull half of the OCI distribution API, plus what real registries need:
 //! challenges, expiring tokens, redirects, rate limits and mirrors.
 
-mod answers;
+mod responses;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use crate::errors::PullError;
 use crate::login::{Logins, RegistryLogin};
 use crate::name::ImageReference;
 use crate::web::{DownloadClient, HttpResponseBody};
-use answers::{Challenge, RegistryToken, retry_after, tags_in};
+use responses::{Challenge, RegistryToken, retry_after, tags_in};
 
 /// The operator's registry settings.
 #[derive(Debug, Clone, Default)]
@@ -449,7 +449,7 @@ impl RegistryClient {
             fields.push(("refresh_token", token));
             let request = Request::post(realm)
                 .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
-                .body(Full::from(answers::form(&fields)));
+                .body(Full::from(responses::form(&fields)));
             let request = request.map_err(|error| invalid(&error))?;
             self.web.send(request, query.timeout).await
         } else {

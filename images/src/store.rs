@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
-use crate::places::{MOUNT_POINTS_LAYER, create_mount_points};
+use crate::mount_points::{MOUNT_POINTS_LAYER, create_mount_points};
 use crate::process::ImageProcess;
 use crate::remove::remove_all;
 

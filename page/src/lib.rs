@@ -12,5 +12,5 @@ mod model;
 
 pub use edge::{WebUiSettings, router, router_with_simulator};
 pub use model::csv::usage_csv;
+pub use model::format::escaped;
 pub use model::replay::Simulator;
-pub use model::words::escaped;

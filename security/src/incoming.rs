@@ -23,8 +23,8 @@ use tonic::transport::server::Connected;
 use tracing::debug;
 
 use crate::clock;
+use crate::connection_limit::{ConnectionLimiter, ConnectionSlot, EvictionOrder};
 use crate::credentials::Credentials;
-use crate::crowd::{ConnectionLimiter, ConnectionSlot, EvictionOrder};
 use crate::identity::Identity;
 use crate::verify::{InvalidCertificate, identify};
 

@@ -9,8 +9,8 @@
 //! - [`origin`]: cross-origin requests from browsers.
 //! - [`verify`]: whether a certificate is currently valid.
 //! - [`incoming`]: connections on a port that accepts TLS and plaintext. [`dial`]: the client side.
-//! - [`http`]: servers and clients on such connections. `crowd`: the connection limit for one
-//!   address.
+//! - [`http`]: servers and clients on such connections. `connection_limit`: the connection limit
+//!   for one address.
 //! - [`site`]: an operator's own certificate. `tickets`: TLS session resumption. [`sealed`]:
 //!   secrets at rest.
 //! - [`accounts`]: Unix accounts and groups of this host.
@@ -21,8 +21,8 @@
 pub mod accounts;
 pub mod authority;
 mod clock;
+mod connection_limit;
 pub mod credentials;
-mod crowd;
 pub mod cutoff;
 pub mod dial;
 pub mod http;

@@ -22,6 +22,7 @@ mod clock;
 mod cluster_setup;
 #[cfg(test)]
 mod contention;
+mod describe;
 mod error;
 mod experiments;
 mod faults;
@@ -33,7 +34,6 @@ mod rng;
 mod run;
 mod scenario;
 mod trace;
-mod words;
 mod world;
 
 pub use cluster_setup::SPARK_SEEDS;

@@ -10,7 +10,7 @@ mod lot;
 mod name;
 mod ranges;
 mod revocable;
-mod sense;
+mod sanity;
 mod size;
 mod text;
 mod value;

@@ -23,7 +23,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use allotment_images::ImageProcess;
-use allotment_images::made::LocalImageBuilder;
+use allotment_images::local_image::LocalImageBuilder;
 use allotment_proto::convert::is_terminal;
 use allotment_proto::mesos::container_info::docker_info::Network;
 use allotment_proto::mesos::container_info::{DockerInfo, Type};

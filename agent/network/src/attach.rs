@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::books::{NetworkAssignmentError, NetworkAssignments, NetworkProvider};
+use crate::assignments::{NetworkAssignmentError, NetworkAssignments, NetworkProvider};
 use crate::cni::Attachment;
 use crate::error::{ContainerNetworkError, HostPortError};
 use crate::kernel::{self, ContainerLink};

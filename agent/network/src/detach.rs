@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::books::{NetworkAssignments, NetworkProvider};
+use crate::assignments::{NetworkAssignments, NetworkProvider};
 use crate::cni::Attachment;
 use crate::kernel;
 use crate::networks::{NetworkManager, blocking, lock};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use nix::errno::Errno;
 use tokio::task::JoinError;
 
-use crate::books::HOST_NUMBERS;
+use crate::assignments::HOST_NUMBERS;
 use crate::request::HostPortMapping;
 use crate::subnet::Subnet;
 

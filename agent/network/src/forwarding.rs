@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use tracing::warn;
 
-use crate::books::NetworkProvider;
+use crate::assignments::NetworkProvider;
 use crate::cni::Attachment;
 use crate::kernel::{self, ForwardingGuardChange};
 use crate::networks::{NetworkManager, lock};

@@ -2,7 +2,7 @@
 //!
 //! Decisions, without the doing:
 //! - [`subnet`]: ranges of addresses, and which one an agent takes.
-//! - `books`: who has which address and which ports.
+//! - `assignments`: who has which address and which ports.
 //! - [`error`]: why an operation failed.
 //! - `names`: whose links and rules are whose.
 //!
@@ -11,16 +11,15 @@
 //! - `forwarding`: IP forwarding for containers alone.
 //! - `kernel`: namespaces, links, routes and nftables.
 //! - `ports`: sockets for what the kernel does not pass on.
-//! - [`apart`]: what of all this can be had without root.
+//! - [`rootless`]: what of all this can be had without root.
 //! - `cluster`: the network between agents, with names and load balancing.
 //! - `cni`: the operator's networks.
 //! - `resolver`: where containers ask for names.
 //! - `spares`: networks that wait for their next container.
 //! - `store`: what is written down.
 
-pub mod apart;
+mod assignments;
 mod attach;
-mod books;
 mod cluster;
 mod cni;
 mod detach;
@@ -34,6 +33,7 @@ mod reattach;
 pub mod request;
 mod resolver;
 mod resume;
+pub mod rootless;
 mod spares;
 mod store;
 pub mod subnet;

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, OnceCell, watch};
 use tracing::info;
 
-use crate::books::NetworkAssignments;
+use crate::assignments::NetworkAssignments;
 use crate::cluster::ClusterNetworkState;
 use crate::cni;
 use crate::error::ContainerNetworkError;

@@ -3,7 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use crate::books::NetworkProvider;
+use crate::assignments::NetworkProvider;
 use crate::error::ContainerNetworkError;
 use crate::kernel::{self, ContainerLink};
 use crate::networks::{NetworkManager, lock};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::books::{ContainerNetworkRecord, NetworkProvider};
+use crate::assignments::{ContainerNetworkRecord, NetworkProvider};
 use crate::error::{ContainerNetworkError, HostPortError};
 use crate::kernel::{self, NftTableChange};
 use crate::networks::{NetworkManager, blocking, lock};

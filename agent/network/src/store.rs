@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use crate::books::{ContainerNetworkRecord, NetworkProvider};
+use crate::assignments::{ContainerNetworkRecord, NetworkProvider};
 use crate::error::NetworkStoreError;
 use crate::subnet::Subnet;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use tracing::{info, warn};
 
-use crate::books::{NetworkAssignments, PublishedHostPort};
+use crate::assignments::{NetworkAssignments, PublishedHostPort};
 use crate::kernel::{Netfilter, NftTableChange, NftablesWatch};
 use crate::networks::{NetworkManager, blocking, lock};
 use crate::ports::AbortOnDropTask;

@@ -11,10 +11,10 @@
 
 mod authentication;
 mod calls;
-mod ends;
+mod termination;
 
 pub use authentication::TokenlessExecutor;
-pub(super) use ends::{status_of_exit, wait_status};
+pub(super) use termination::{status_of_exit, wait_status};
 
 use std::collections::BTreeSet;
 

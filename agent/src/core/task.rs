@@ -6,13 +6,13 @@
 //!
 //! - `durable`: the state that must survive an agent restart.
 //! - `hosted`: tasks in groups, and tasks that a custom executor runs.
-//! - `listed`: a task's entry in the operator APIs.
+//! - `listing`: a task's entry in the operator APIs.
 //! - `supervised`: restarts, probes and hooks of a task with a lifecycle.
 //! - `updates`: the update stream. `verdict`: the terminal status for a container's exit.
 
 mod durable;
 mod hosted;
-mod listed;
+mod listing;
 mod supervised;
 mod updates;
 mod verdict;

@@ -18,7 +18,6 @@ use tokio::task::spawn_blocking;
 
 use super::checkpoint::CheckpointLog;
 use super::executors::ExecutorService;
-use super::held::SyncBarrier;
 use super::master::leader::LeaderFence;
 use super::master::link::MasterLink;
 use super::master::relay::AgentRelay;
@@ -28,6 +27,7 @@ use super::probe::PreparedProbe;
 use super::probe_request::ProbeTarget;
 use super::query::{AgentQuery, NestedWaiter};
 use super::store;
+use super::sync_barrier::SyncBarrier;
 use super::{AgentRunError, EventLoopError};
 use crate::clock;
 use crate::containerizer::supervisor::handle::{

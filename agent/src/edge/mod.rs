@@ -1,7 +1,8 @@
 //! Everything around the core that touches the world: sockets, disk, processes and clock.
 //!
 //! - [`start`] and [`RunningAgent`]: an agent's life in this process.
-//! - `driver`: the loop that owns the core. `held`: what may not be told before it is durable.
+//! - `driver`: the loop that owns the core. `sync_barrier`: what may not be told before it is
+//!   durable.
 //! - `master`: the connection to the master.
 //! - `exec`: programs beside tasks; `attach`: tasks' own terminals; `nested`: containers in
 //!   containers; `probe`: checks of tasks.
@@ -33,7 +34,6 @@ mod executors;
 mod files;
 mod follow;
 mod guard;
-mod held;
 mod host_sampler;
 mod http;
 mod images;
@@ -49,6 +49,7 @@ mod settings;
 mod startup;
 mod store;
 mod streams;
+mod sync_barrier;
 mod usage;
 mod volumes;
 

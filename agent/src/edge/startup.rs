@@ -15,14 +15,14 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use super::master::{home, leader, relay};
+use super::master::{cluster_membership, leader, relay};
 use super::query::AgentQuery;
 use super::settings::{advertised, settings, total};
 use super::store::{self, WorkDirError, cgroup_name};
 use super::{
     AgentStartError, RunningAgent, address, allocation, checkpoint, copy_marker, cpu_sampler,
-    detect, driver, ephemeral, exec, executors, files, guard, held, host_sampler, http, images,
-    mesos, nested, sampler, streams,
+    detect, driver, ephemeral, exec, executors, files, guard, host_sampler, http, images, mesos,
+    nested, sampler, streams, sync_barrier,
 };
 use crate::clock;
 use crate::config::AgentConfig;
@@ -144,7 +144,7 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
         containerizer,
         masters: config.masters,
         fence: leader::LeaderFence::new(
-            home::ClusterMembership::read(&work_dir),
+            cluster_membership::ClusterMembership::read(&work_dir),
             config.credentials,
         ),
         work_dir,
@@ -158,7 +158,7 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
         provisioner: provisioner.clone(),
         waiting: BTreeMap::new(),
         watchers: Vec::new(),
-        sync_barrier: held::SyncBarrier::default(),
+        sync_barrier: sync_barrier::SyncBarrier::default(),
         nested: server.nested,
         executors: server.executors,
     };

@@ -8,8 +8,8 @@ use allotment_images::web::HttpResponseBody;
 use http::HeaderMap;
 use http_body_util::BodyExt;
 
+use super::destination::PartialFetchFile;
 use super::error::{FetchFileError, FetchWriteError};
-use super::place::PartialFetchFile;
 
 /// Whether a URI is downloaded rather than copied.
 pub(super) fn is_http(uri: &str) -> bool {

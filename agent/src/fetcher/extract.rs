@@ -11,14 +11,14 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
-use allotment_images::packing::{ArchiveCompression, unpacked};
+use allotment_images::compression::{ArchiveCompression, unpacked};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{UnlinkatFlags, linkat, symlinkat, unlinkat};
 
+use super::destination::{is_inside, is_output};
 use super::error::{ArchiveEntryError, FetchFileError, FetchWriteError};
-use super::place::{is_inside, is_output};
 
 /// The maximum number of entries in an archive.
 pub(super) const ENTRIES_MAX: u64 = 1_000_000;

@@ -10,8 +10,8 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
 
+use super::destination::PartialFetchFile;
 use super::error::{FetchFileError, FetchWriteError};
-use super::place::PartialFetchFile;
 use super::{FetchUser, with_fs_user};
 
 /// Copies `source`, opened as `user`, and returns its length. Blocks.

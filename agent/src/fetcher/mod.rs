@@ -1,6 +1,6 @@
 //! The fetcher: puts the files that a task names into its sandbox before the task starts.
 //!
-//! - [`place`]: destination paths. [`local`]: local files.
+//! - [`destination`]: destination paths. [`local`]: local files.
 //! - [`download`]: `http(s)`, over the connections of [`client`], which image pulls use too.
 //!   [`proxy`] chooses a proxy, and [`trust`] verifies servers.
 //! - [`cache`]: one download for many tasks. [`extract`]: archives.
@@ -9,11 +9,11 @@
 
 mod cache;
 mod client;
+mod destination;
 mod download;
 mod error;
 mod extract;
 mod local;
-mod place;
 mod proxy;
 mod trust;
 
@@ -32,10 +32,10 @@ use super::core::launch::FetchUri;
 use super::outcomes::OutcomeCounters;
 use cache::FetchCache;
 pub(crate) use client::web;
+use destination::{PartialFetchFile, base_name, output_name};
 use error::FetchFileError;
 pub(crate) use error::FetchUrisError;
 use extract::{ArchiveFormat, ExtractionLimits};
-use place::{PartialFetchFile, base_name, output_name};
 pub use proxy::Proxies;
 
 /// The uid, gid and supplementary groups to fetch as.

@@ -8,7 +8,7 @@ use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::executor_info::Type;
 use allotment_proto::mesos::{self, TaskInfo, TaskState};
 
-use crate::support::apart::AgentSubprocess;
+use crate::support::subprocess::AgentSubprocess;
 use crate::support::{
     self, TestIsolation, framework_id, modes, needs_programs, needs_root, shell, task, until,
 };

@@ -12,7 +12,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 
 use allotment_images::ImageProcess;
-use allotment_images::made::LocalImageBuilder;
+use allotment_images::local_image::LocalImageBuilder;
 use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::convert::resources_to_wire;
@@ -22,7 +22,7 @@ use allotment_security::accounts::dynamic_id;
 use allotment_types::{Resources, Role};
 use tokio::net::TcpListener;
 
-use crate::support::apart::AgentSubprocess;
+use crate::support::subprocess::AgentSubprocess;
 use crate::support::{
     AgentTestCluster, AgentTestMaster, TestIsolation, needs_programs, needs_root, shell, until,
 };

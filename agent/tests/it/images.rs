@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use allotment_images::ImageProcess;
-use allotment_images::made::{LocalImage, LocalImageBuilder};
+use allotment_images::local_image::{LocalImage, LocalImageBuilder};
 use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::convert::resources_to_wire;
@@ -15,7 +15,7 @@ use allotment_types::{Resources, Role};
 use nix::sys::signal::Signal;
 use tokio::net::TcpListener;
 
-use crate::support::apart::AgentSubprocess;
+use crate::support::subprocess::AgentSubprocess;
 use crate::support::{
     self, AgentTestCluster, TestIsolation, contained, needs_programs, needs_root, shell, until,
 };

@@ -759,7 +759,7 @@ async fn without_rights_the_agent_says_so_and_runs_what_it_can() {
 async fn limits_of_an_image_are_at_the_top_of_its_cgroup_mount() {
     needs_root();
     needs_programs(&["busybox"]);
-    let mut image = allotment_images::made::LocalImageBuilder::default();
+    let mut image = allotment_images::local_image::LocalImageBuilder::default();
     let busybox = std::path::Path::new("/bin/busybox");
     image.program(busybox, "/bin/sh").unwrap();
     let image = image

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use crate::support::agent_api::{
     AgentApiCodec, ask, kill, launch_alone, line, of, remove, running, send, text, wait, waited,
 };
-use crate::support::apart::AgentSubprocess;
+use crate::support::subprocess::AgentSubprocess;
 use crate::support::{
     self, AgentTestCluster, TestIsolation, cgroups_of, marked_processes, modes, needs_programs,
     needs_root, shell, until,

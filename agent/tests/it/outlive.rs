@@ -10,7 +10,7 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState, command_info::Uri};
 use nix::sys::signal::{Signal, kill};
 
-use crate::support::apart::{AgentSubprocess, processes_in};
+use crate::support::subprocess::{AgentSubprocess, processes_in};
 use crate::support::{
     self, TestIsolation, cgroups_of, marked_processes, modes, needs_root, program, shell, until,
 };

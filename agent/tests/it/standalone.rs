@@ -9,7 +9,7 @@ use allotment_proto::{allot, mesos};
 use serde_json::{Value, json};
 
 use crate::support::agent_api::{get, post, read, read_until};
-use crate::support::apart::AgentSubprocess;
+use crate::support::subprocess::AgentSubprocess;
 use crate::support::{AGENT, AgentTestCluster, TestIsolation, modes, needs_root, shell, until};
 
 fn scalar(name: &str, value: f64) -> Value {

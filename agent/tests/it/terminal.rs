@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::support::apart::AgentSubprocess;
+use crate::support::subprocess::AgentSubprocess;
 use crate::support::{AgentTestCluster, FRAMEWORK, TestIsolation, contained, modes, shell, until};
 
 /// A client attached to a task's terminal.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use allotment_images::ImageProcess;
-use allotment_images::made::LocalImageBuilder;
+use allotment_images::local_image::LocalImageBuilder;
 use allotment_proto::mesos::container_info::{DockerInfo, Type};
 use allotment_proto::mesos::{self, TaskInfo, TaskState};
 use nix::sys::signal::{Signal, kill};

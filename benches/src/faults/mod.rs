@@ -6,14 +6,14 @@
 //! instances, and jobs wait in the queue. After each fault the cluster must recover by itself. At
 //! the end, every task, job and instance must be accounted for.
 //!
-//! - `plan`: the schedule of faults. `acts`: how each is injected and reverted.
-//! - `roles`: the processes. `net`, `rules`: the links. `disk`: the disks.
+//! - `plan`: the schedule of faults. `injection`: how each is injected and reverted.
+//! - `components`: the processes. `net`, `rules`: the links. `disk`: the disks.
 
-mod acts;
+mod components;
 mod disk;
+mod injection;
 pub mod net;
 mod plan;
-mod roles;
 mod rules;
 
 use std::path::{Path, PathBuf};
@@ -28,8 +28,8 @@ use tokio::sync::watch;
 use crate::clock;
 use crate::ledger::{self, LedgerViolation, TaskRunCounts};
 use crate::load::{self, OfferMode, SharedTaskLedger, TaskLoadPlan};
+use components::{BATCH, FaultComponents, LOAD, SERVICES, agents, masters};
 use plan::{ClusterFault, ClusterFaultKind};
-use roles::{BATCH, FaultComponents, LOAD, SERVICES, agents, masters};
 
 /// How long a cluster may take to recover. The slowest recoveries wait for timeouts: an agent's
 /// back-off, a framework's, and 20 s until an agent is unreachable. The rest is a margin for a busy

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::trio::MasterTrio;
+use super::processes::MasterTrio;
 use super::{MastersBenchContext, number, rate, writes};
 use crate::cluster::BenchProcess;
 use crate::report::{BenchFigure, clock, note};

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 
 use super::fleet::{BRIEF, Fleet, ObservedLeadership};
 use super::load_clients::{LoadClientPlan, LoadClients};
-use super::trio::{MasterTrio, until};
+use super::processes::{MasterTrio, until};
 use super::{MastersBenchContext, number};
 use crate::report::{BenchFigure, clock, ms, note, percentile};
 

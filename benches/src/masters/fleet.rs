@@ -16,8 +16,8 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use super::encoded;
-use super::line::{LeaderConnection, SharedLeaderLink};
-use super::trio::{MasterTrio, until};
+use super::processes::{MasterTrio, until};
+use super::shared_connection::{LeaderConnection, SharedLeaderLink};
 use super::wire::{FleetAgentStream, NextLeader};
 use crate::report::clock;
 

@@ -4,9 +4,9 @@
 //! Agents and frameworks run in this process and use real gRPC; see [`fleet`] and [`load_clients`].
 //! They share the machine with the masters, so the numbers describe the whole system.
 //!
-//! - [`trio`]: the masters. [`fleet`], [`mod@line`], [`wire`], [`encoded`]: agents.
+//! - [`processes`]: the masters. [`fleet`], [`mod@line`], [`wire`], [`encoded`]: agents.
 //!   [`load_clients`]: frameworks.
-//! - [`failover`], [`knowledge`], [`rate`], [`reconnect`], [`writes`]: one measurement each.
+//! - [`failover`], [`state_recovery`], [`rate`], [`reconnect`], [`writes`]: one measurement each.
 //!   [`encrypted`]: their cost with TLS. [`page`]: the web UI in a browser.
 //! - [`mesos`]: the Mesos HTTP APIs.
 
@@ -14,15 +14,15 @@ mod encoded;
 mod encrypted;
 mod failover;
 mod fleet;
-mod knowledge;
-mod line;
 mod load_clients;
 mod mesos;
 mod page;
+mod processes;
 pub(crate) mod rate;
 mod reconnect;
 pub(crate) mod services;
-mod trio;
+mod shared_connection;
+mod state_recovery;
 mod wire;
 mod writes;
 
@@ -152,10 +152,10 @@ pub(crate) fn measure(allot: &Path, args: &MastersBenchArgs) -> anyhow::Result<(
             MastersBenchmark::Writes => writes::measure(&context, args.seconds),
             MastersBenchmark::Failover => failover::measure(&context, args.runs),
             MastersBenchmark::Knowledge => {
-                knowledge::measure(&context, 10_000, "2 s", "Mesos 1.5: 4 s")
+                state_recovery::measure(&context, 10_000, "2 s", "Mesos 1.5: 4 s")
             }
             MastersBenchmark::KnowledgeLarge => {
-                knowledge::measure(&context, 40_000, "8 s", "Mesos 1.5: 19 s")
+                state_recovery::measure(&context, 40_000, "8 s", "Mesos 1.5: 19 s")
             }
             MastersBenchmark::Rate => rate::measure_rate(&context, args.seconds),
             MastersBenchmark::Memory => rate::measure_memory(&context),

@@ -6,8 +6,8 @@ use allotment_benches::browser::Browser;
 use anyhow::Context as _;
 use serde_json::json;
 
-use super::knowledge::fill_cluster;
-use super::trio::MasterTrio;
+use super::processes::MasterTrio;
+use super::state_recovery::fill_cluster;
 use super::{MastersBenchContext, number};
 use crate::cluster::BenchProcess;
 use crate::cpu;

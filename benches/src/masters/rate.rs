@@ -7,7 +7,7 @@ use anyhow::Context as _;
 
 use super::fleet::{BRIEF, Fleet};
 use super::load_clients::{LoadClientPlan, LoadClients};
-use super::trio::MasterTrio;
+use super::processes::MasterTrio;
 use super::{MastersBenchContext, number};
 use crate::cpu;
 use crate::report::{BenchFigure, clock, note};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{MastersBenchContext, knowledge, number};
+use super::{MastersBenchContext, number, state_recovery};
 use crate::report::{BenchFigure, ms, note, percentile};
 
 const AGENTS: usize = 10_000;
@@ -25,7 +25,7 @@ pub(super) fn measure(context: &MastersBenchContext<'_>) -> anyhow::Result<Vec<B
                 has_standby,
                 ..*context
             };
-            let back = knowledge::measure_recovery(&context, n_agents)?;
+            let back = state_recovery::measure_recovery(&context, n_agents)?;
             note(&format!(
                 "round {round} of {ROUNDS}, {mode}: {}; CPU of the leader {}, of the agents {}; {} \
                  full and {} resumed handshakes",

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::fleet::Fleet;
-use super::trio::{MasterTrio, until};
+use super::processes::{MasterTrio, until};
 use super::{MastersBenchContext, number, raise_file_limit};
 use crate::app::http;
 use crate::cluster::BenchProcess;

@@ -9,7 +9,7 @@ use allotment_proto::allot;
 use anyhow::Context as _;
 use tokio::task::JoinSet;
 
-use super::trio::MasterTrio;
+use super::processes::MasterTrio;
 use super::wire::RawGrpcConnection;
 use super::{MastersBenchContext, number};
 use crate::report::{BenchFigure, clock, ms, percentile};

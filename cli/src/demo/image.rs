@@ -5,7 +5,7 @@ use std::path::Path;
 
 use allotment_agent::LauncherCommand;
 use allotment_images::ImageProcess;
-use allotment_images::made::{LocalImage, LocalImageBuilder};
+use allotment_images::local_image::{LocalImage, LocalImageBuilder};
 use allotment_proto::allot::ListAgentsRequest;
 use anyhow::Context as _;
 use tokio::net::TcpListener;

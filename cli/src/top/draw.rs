@@ -7,7 +7,7 @@ use ratatui::style::Style;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{HighlightSpacing, Row, Table, TableState};
 
-use super::place::{TopNavigation, TopScreen};
+use super::navigation::{TopNavigation, TopScreen};
 use super::screens::{StyledText, TopColumn, TopData, TopTable, body, head};
 use crate::output::{self, CellTone, sanitize};
 
@@ -116,7 +116,7 @@ mod tests {
     use ratatui::backend::TestBackend;
     use serde_json::json;
 
-    use super::super::place::TopTaskRef;
+    use super::super::navigation::TopTaskRef;
     use super::super::screens::render_for_pipe;
     use super::*;
 

@@ -5,7 +5,7 @@ use console::{measure_text_width, pad_str, strip_ansi_codes};
 use ratatui::layout::Alignment;
 use serde_json::{Value, json};
 
-use super::place::{TopNavigation, TopScreen};
+use super::navigation::{TopNavigation, TopScreen};
 use crate::output::{self, CellTone, age, mib, sanitize, short};
 use crate::view::percent;
 

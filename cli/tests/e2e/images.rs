@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use allotment_images::made::{LocalImage, LocalImageBuilder};
+use allotment_images::local_image::{LocalImage, LocalImageBuilder};
 use allotment_images::process;
 
 use crate::common::{ComponentProcess, E2eCluster, allot, require_root, temp_dir, text};

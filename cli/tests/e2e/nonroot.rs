@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use allotment_images::made::LocalImageBuilder;
+use allotment_images::local_image::LocalImageBuilder;
 
 use crate::common::{
     self, ComponentProcess, eventually, finish, get, processes_in, temp_dir, text,

@@ -1,7 +1,8 @@
-//! The status of the masters. `agree` checks that they form one cluster, and [`check`] judges its health.
+//! The status of the masters. `same_cluster` checks that they form one cluster, and [`check`]
+//! judges its health.
 
-mod agree;
 pub mod check;
+mod same_cluster;
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use allotment_client::members;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::{GetMasterStatusRequest, MasterStatus, MasterView};
 
-pub use self::agree::check_same_cluster;
+pub use self::same_cluster::check_same_cluster;
 use crate::failure::CliError;
 use crate::rpc::{self, PeerComponent};
 use crate::{ClusterClient, base_url};

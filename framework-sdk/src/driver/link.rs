@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
 use super::BATCH;
-use crate::home::ClusterBinding;
+use crate::cluster_binding::ClusterBinding;
 use crate::{channel, leader};
 
 pub(super) type SchedulerEventStream = Box<ReadyChunks<Streaming<scheduler::Event>>>;

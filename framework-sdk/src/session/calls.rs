@@ -46,7 +46,7 @@ impl Session {
         self.roles = roles.to_vec();
         self.wants = wants.clone();
         self.info.roles = roles.iter().map(|role| role.as_str().to_owned()).collect();
-        self.info.offer_filters = wire::wants::offer_filters(wants);
+        self.info.offer_filters = wire::requirements::offer_filters(wants);
     }
 
     /// Serves the tasks' plain amounts from the offers' reserved resources too.

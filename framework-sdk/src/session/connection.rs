@@ -93,7 +93,7 @@ impl Session {
             subscribe: Some(Box::new(scheduler::call::Subscribe {
                 framework_info: info,
                 suppressed_roles,
-                offer_constraints: wire::wants::constraints(&self.wants),
+                offer_constraints: wire::requirements::constraints(&self.wants),
                 attempt: Some(allot::Attempt {
                     process: self.process,
                     number: connection,

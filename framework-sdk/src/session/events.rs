@@ -272,7 +272,7 @@ impl Session {
     fn on_inverse_offers(&self, inverse: &[mesos::InverseOffer], out: &mut Vec<Effect>) {
         let mut valid = Vec::with_capacity(inverse.len());
         for wire in inverse {
-            match wire::wants::inverse_offer(wire) {
+            match wire::requirements::inverse_offer(wire) {
                 Ok(offer) => valid.push(offer),
                 Err(problem) => out.push(Effect::Refused(problem.to_string())),
             }

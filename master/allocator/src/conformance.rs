@@ -11,8 +11,8 @@
 //!
 //! - [`history`]: generates steps from a seed.
 //! - [`world`]: turns steps into module inputs and updates the model.
-//! - `books`, `laws`: the model, and the invariants of the module's responses.
-//! - `patience`: checks that no framework starves.
+//! - `model`, `invariants`: the model, and the invariants of the module's responses.
+//! - `starvation`: checks that no framework starves.
 //! - [`shrink`]: minimizes a failing history.
 //!
 //! A call may return before its round is complete ([`Round::unfinished`](crate::Round)). Inputs may
@@ -20,12 +20,12 @@
 //!
 //! The order in which a module serves frameworks is not checked, because modules differ in it.
 
-mod books;
+mod fixtures;
 pub mod history;
-mod laws;
-mod material;
-mod patience;
+mod invariants;
+mod model;
 pub mod shrink;
+mod starvation;
 pub mod world;
 
 use std::fmt;
@@ -98,7 +98,7 @@ pub fn find_violation(make: impl Fn() -> Box<dyn Allocator>, effort: Effort) -> 
             return Some(Violation { seed, history, law });
         }
     }
-    let starving = calmly(|| patience::check_no_starvation(&make))?;
+    let starving = calmly(|| starvation::check_no_starvation(&make))?;
     Some(Violation {
         seed: effort.seed,
         history: Vec::new(),

@@ -18,7 +18,6 @@
 //! - `conformance` (behind the feature of that name): a test suite for the invariants that every
 //!   module must uphold.
 
-mod around;
 pub mod best_fit;
 pub mod config;
 #[cfg(feature = "conformance")]
@@ -31,6 +30,7 @@ pub mod modules;
 mod planning;
 pub mod random;
 pub mod spec;
+mod wrapper;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -45,7 +45,6 @@ pub use self::AllocatorSettings as Settings;
 pub use self::LimitUsage as Room;
 /// The former name of [`ModuleConstructor`].
 pub use self::ModuleConstructor as Make;
-pub use around::Around;
 pub use best_fit::BestFit;
 pub use config::{AllocatorSettings, Placement};
 pub use constraint::Constraints;
@@ -58,6 +57,7 @@ pub use modules::{ModuleConstructor, ModuleError, Modules};
 pub use planning::{PlanSettings, Restrictions};
 pub use random::RandomSorter;
 pub use spec::*;
+pub use wrapper::Around;
 
 /// An allocation module.
 ///

@@ -230,7 +230,7 @@ impl MasterCore {
             MasterRequest::GetNetwork(request) => Ok(MasterReply::Network(Box::new(
                 self.network.network_view(self.tables(), &request),
             ))),
-            // out.rs
+            // output.rs
             MasterRequest::Events(request) => Ok(MasterReply::Events(if request.replay {
                 self.out.recent_events()
             } else {

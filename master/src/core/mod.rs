@@ -1,6 +1,6 @@
 //! The master as a state machine: facts in, effects out; no socket, clock or randomness.
 //!
-//! - `dispatch`: where each input goes; begin there. [`io`]: inputs and effects. `out`: what one
+//! - `dispatch`: where each input goes; begin there. [`io`]: inputs and effects. `output`: what one
 //!   step has decided so far. `timers`: what is due.
 //! - `agents`, `frameworks`, `offers`, `tasks`: each from its beginning to its end.
 //! - `demand`: what waits; reservation, backfill and preemption for it.
@@ -28,7 +28,7 @@ pub mod io;
 pub mod network;
 mod offers;
 mod operator;
-mod out;
+mod output;
 pub mod registry;
 mod routing;
 pub mod state;
@@ -70,7 +70,7 @@ use operator::machines::MachineMaintenanceSchedule;
 use operator::maintenance;
 use operator::recovery::AllocationRecoveryWait;
 use operator::shares::RoleWeightsAndQuotas;
-use out::{EventSubject, StepOutput};
+use output::{EventSubject, StepOutput};
 use registry::{MasterRegistry, RegistryRecord};
 use store::RegistryKvStore;
 use tables::ClusterTables;

@@ -19,7 +19,7 @@ use super::MasterRunError;
 use super::clock::MasterClock;
 use super::masters::not_leading;
 use super::outbox::{OutboxOverflow, PeerOutbox};
-use super::pace::ProposalBatcher;
+use super::proposal_batcher::ProposalBatcher;
 use super::replica::{LeaderLease, ReplicaEvent, ToReplica};
 use super::store::{StoreKeyWatcher, StoreKeyWatchers, StoreWatchUpdate};
 use super::timings::{Statistics, Timings};

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tonic::{Code, Request};
 use tracing::info;
 
-use super::folder::{MasterDataDir, MemberDiskState, MemberIdentity, RegistryError, new_id};
+use super::data_dir::{MasterDataDir, MemberDiskState, MemberIdentity, RegistryError, new_id};
 use super::replica::{MasterCredentials, MasterTransport, connect};
 
 /// How long a new master retries its join request.

@@ -26,7 +26,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::access::gate::AuthenticatedCall;
 use super::claims::MembershipClaimChecker;
-use super::folder::new_id;
+use super::data_dir::new_id;
 use super::handover::LeaderHandover;
 use super::replica::frames;
 use super::replica::frames::FrameAssembler;

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use super::WebUiRequest;
-use super::copies::{WebTaskQuery, lock};
+use super::caches::{WebTaskQuery, lock};
 use super::problem::{WebUiError, WebUiResult};
 use crate::model::listing::{ListFilter, passes};
 use crate::model::replay::{RecentActivity, ReplayProposal, compare};

@@ -13,11 +13,11 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 
 use super::WebUiRequest;
-use super::copies::WebTaskQuery;
+use super::caches::WebTaskQuery;
 use super::problem::{WebUiError, WebUiResult};
 use super::sandbox::last_stderr_line;
 use crate::model::attention::{self, AttentionItem};
-use crate::model::words::sentence;
+use crate::model::format::sentence;
 
 /// How long the list waits for the frameworks.
 const FRAMEWORK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,8 +1,8 @@
 //! The routes below `/ui/`.
 //!
 //! - `assets`: the files of `web/`. `guard`: the middleware around every request.
-//! - `copies`: the master's lists, fetched once for all browsers through `cached`.
-//! - `cluster`: the routes served from those lists. `orders`: the routes that change the cluster.
+//! - `caches`: the master's lists, fetched once for all browsers through `cached`.
+//! - `cluster`: the routes served from those lists. `changes`: the routes that change the cluster.
 //! - `remote`: requests to agents and frameworks on the visitor's behalf. `sandbox`, `shell`: a
 //!   task on its agent. `apps`, `jobs`: the frameworks. `concerns`: waiting or failing work in all
 //!   of them.
@@ -13,12 +13,12 @@ mod accounting;
 mod apps;
 mod assets;
 mod cached;
+mod caches;
+mod changes;
 mod cluster;
 mod concerns;
-mod copies;
 mod guard;
 mod jobs;
-mod orders;
 mod pools;
 mod problem;
 mod remote;
@@ -58,7 +58,7 @@ pub struct WebUiSettings {
 struct WebUiState {
     master: WebUiMount,
     settings: WebUiSettings,
-    caches: copies::WebUiCaches,
+    caches: caches::WebUiCaches,
     shells: shell::WebShells,
     simulator: Option<Simulator>,
     /// Allows one replay at a time, since a replay occupies a core of the master's machine.
@@ -104,7 +104,7 @@ fn routes(master: WebUiMount, settings: WebUiSettings, simulator: Option<Simulat
     let page = Arc::new(WebUiState {
         master,
         settings,
-        caches: copies::WebUiCaches::default(),
+        caches: caches::WebUiCaches::default(),
         shells: shell::WebShells::default(),
         simulator,
         replay_permits: Arc::new(Semaphore::new(1)),
@@ -121,12 +121,12 @@ fn routes(master: WebUiMount, settings: WebUiSettings, simulator: Option<Simulat
         .route("/ui/api/attention", get(concerns::all))
         .route("/ui/api/map", get(cluster::map))
         .route("/ui/api/agents", get(cluster::agents))
-        .route("/ui/api/agent", get(cluster::agent).post(orders::agent))
+        .route("/ui/api/agent", get(cluster::agent).post(changes::agent))
         .route("/ui/api/tasks", get(cluster::tasks))
-        .route("/ui/api/task", get(cluster::task).delete(orders::kill))
+        .route("/ui/api/task", get(cluster::task).delete(changes::kill))
         .route("/ui/api/events", get(cluster::events))
         .route("/ui/api/why", get(cluster::why))
-        .route("/ui/api/role", post(orders::role))
+        .route("/ui/api/role", post(changes::role))
         .route("/ui/api/replay", post(cluster::replay))
         .route("/ui/api/usage", get(sandbox::usage))
         .route("/ui/api/usage-history", get(sandbox::usage_history))

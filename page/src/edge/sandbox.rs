@@ -16,11 +16,11 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 
 use super::WebUiRequest;
-use super::copies::WebTaskQuery;
+use super::caches::WebTaskQuery;
 use super::problem::{WebUiError, WebUiResult};
 use super::remote::RemoteComponent;
+use crate::model::format::escaped;
 use crate::model::listing::ListFilter;
-use crate::model::words::escaped;
 
 /// The most bytes of a file in one response. A reader that is further behind skips ahead.
 const TAIL_LEN: u64 = 64 << 10;

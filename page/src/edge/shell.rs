@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::WebUiRequest;
-use super::copies::{WebTaskQuery, lock};
+use super::caches::{WebTaskQuery, lock};
 use super::problem::{WebUiError, WebUiResult};
 use crate::model::terminal::shown;
 

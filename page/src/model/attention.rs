@@ -10,8 +10,8 @@ use allotment_security::Caller;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::format::{counted, sentence, size};
 use super::listing::ROWS;
-use super::words::{counted, sentence, size};
 use super::{agents, can_view_role, tasks};
 
 /// Up to this many items with the same reason are listed individually. More are folded into one

@@ -4,13 +4,14 @@
 //!   totals.
 //! - `attention`: waiting or failing work. `fair`: each role's fair share. `history`: allocation
 //!   over time.
-//! - `replay`: the last hours under different rules. `terminal`: a shell's screen. `words`:
+//! - `replay`: the last hours under different rules. `terminal`: a shell's screen. `format`:
 //!   formatting of amounts. `csv`: usage for spreadsheets.
 
 pub(crate) mod agents;
 pub(crate) mod attention;
 pub(crate) mod csv;
 mod fair;
+pub(crate) mod format;
 pub(crate) mod history;
 pub(crate) mod listing;
 pub(crate) mod overview;
@@ -19,7 +20,6 @@ pub(crate) mod tasks;
 pub(crate) mod terminal;
 #[cfg(test)]
 mod tests;
-pub(crate) mod words;
 
 use allotment_master::core::rows::UiTaskRow;
 use allotment_proto::allot::ScalarView;

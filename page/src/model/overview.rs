@@ -7,7 +7,7 @@ use allotment_security::Caller;
 use serde_json::{Value, json};
 
 use super::fair::FairShares;
-use super::{amount, can_view_role, words};
+use super::{amount, can_view_role, format};
 
 pub(crate) fn overview(summary: &ClusterSummary, caller: &Caller) -> Value {
     let fair = FairShares::of(summary);
@@ -34,7 +34,7 @@ pub(crate) fn overview(summary: &ClusterSummary, caller: &Caller) -> Value {
             "mem": framework.allocated.mem().as_f64(),
             "share": framework.share,
             "fair": fair.of_framework(framework),
-            "waits": framework.oldest_waiting.map(|(size, _)| words::size(size)),
+            "waits": framework.oldest_waiting.map(|(size, _)| format::size(size)),
         })
     });
     let roles = summary
@@ -45,8 +45,8 @@ pub(crate) fn overview(summary: &ClusterSummary, caller: &Caller) -> Value {
         json!({
             "name": role.name,
             "weight": role.weight,
-            "guarantee": words::format_quota(&role.guarantees),
-            "limit": words::format_quota(&role.limits),
+            "guarantee": format::format_quota(&role.guarantees),
+            "limit": format::format_quota(&role.limits),
             "cpus": amount(&role.allocated.scalars, "cpus"),
             "mem": amount(&role.allocated.scalars, "mem"),
             "share": role.dominant_share,

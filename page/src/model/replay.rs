@@ -17,8 +17,8 @@ use allotment_types::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::format::{amounts, format_quota};
 use super::history::RETENTION;
-use super::words::{amounts, format_quota};
 
 /// For a larger cluster, only every nth agent and task is replayed, with that fraction of each
 /// quota, so that the master's process does not simulate for minutes.
@@ -41,7 +41,7 @@ pub(crate) enum ReplayComparisonError {
     )]
     NoTasks,
     #[error(transparent)]
-    Quota(#[from] super::words::QuotaTextError),
+    Quota(#[from] super::format::QuotaTextError),
     #[error("{message}")]
     Simulator { message: String },
 }

@@ -8,8 +8,8 @@ use allotment_proto::mesos::TaskState;
 use allotment_security::Caller;
 use serde_json::{Value, json};
 
+use super::format::sentence;
 use super::listing::{ListFilter, passes};
-use super::words::sentence;
 
 /// `running` for `TASK_RUNNING` and `task-running`.
 fn word(state: &str) -> String {

@@ -3,15 +3,15 @@
 //! The world performs the effects that the cores request, and passes all traffic to the checks. It
 //! decides only delays and faults, both from the seed.
 
-mod astray;
 mod disk;
 mod faults;
 mod group;
-mod leading;
+mod leader;
 mod masters;
 mod operators;
 mod outputs;
 mod peers;
+mod separate_cluster;
 mod service;
 mod setup;
 mod store;

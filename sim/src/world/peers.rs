@@ -8,12 +8,12 @@ use allotment_framework_sdk::{Call, Event, Extras, session};
 use super::{InvariantResult, SimComponent, SimWorld, WorldEvent};
 use crate::actors::agent::{AgentAction, SimTaskKey};
 use crate::actors::framework::FrameworkAction;
+use crate::describe;
 use crate::error::{BrokenInvariant, broken};
 use crate::faults::MachineDisruption;
 use crate::network::message_faults;
 use crate::network::message_size;
 use crate::network::streams::{DownstreamMessage, SimPeer, UpstreamMessage};
-use crate::words;
 
 /// How many times a peer retries the leader lookup, and the pause between attempts. They span a few
 /// elections, as in the real clients.
@@ -39,8 +39,8 @@ impl SimWorld {
         self.trace.note(now, || {
             format!(
                 "{} <- {}",
-                words::stream(stream, Some(peer)),
-                words::down(&down)
+                describe::stream(stream, Some(peer)),
+                describe::down(&down)
             )
         });
         if closing {
@@ -179,7 +179,7 @@ impl SimWorld {
                 if copy > 0 {
                     let now = self.now();
                     self.trace
-                        .note(now, || format!("duplicated: {}", words::up(&up)));
+                        .note(now, || format!("duplicated: {}", describe::up(&up)));
                 }
                 self.queue.at(at, WorldEvent::Up(stream, up));
             }

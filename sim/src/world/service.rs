@@ -6,10 +6,10 @@ use allotment_master::core::{self as master, ConnId};
 use allotment_types::FrameworkId;
 
 use super::{InvariantResult, SimWorld, WorldEvent};
+use crate::describe;
 use crate::network::message_faults;
 use crate::network::message_size;
 use crate::network::streams::{DownstreamMessage, SimPeer, UpstreamMessage};
-use crate::words;
 
 impl SimWorld {
     pub(super) fn on_up(&mut self, stream: u64, up: UpstreamMessage) -> InvariantResult {
@@ -35,8 +35,8 @@ impl SimWorld {
         self.trace.note(now, || {
             format!(
                 "master {master} <- {} {}",
-                words::stream(stream, peer),
-                words::up(&up)
+                describe::stream(stream, peer),
+                describe::up(&up)
             )
         });
         if self.process(master).is_some_and(|p| p.leadership.is_none()) {
@@ -152,7 +152,7 @@ impl SimWorld {
                 if copy > 0 {
                     let now = self.now();
                     self.trace
-                        .note(now, || format!("duplicated: {}", words::down(&down)));
+                        .note(now, || format!("duplicated: {}", describe::down(&down)));
                 }
                 self.queue.at(at, WorldEvent::Down(stream, down));
             }

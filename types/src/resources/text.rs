@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Fixed, Lot, Ranges, ResourceName, ResourceValue, Resources, bytes, sense};
+use super::{Fixed, Lot, Ranges, ResourceName, ResourceValue, Resources, bytes, sanity};
 use crate::Role;
 
 impl fmt::Display for Resources {
@@ -68,7 +68,7 @@ impl FromStr for Resources {
                 return Err(invalid(format!("{name}{lot} is given twice")));
             }
             let value = parse_value(&name, value).map_err(invalid)?;
-            sense::check(&name, &value).map_err(invalid)?;
+            sanity::check(&name, &value).map_err(invalid)?;
             resources = resources.with(name, lot, value);
         }
         Ok(resources)

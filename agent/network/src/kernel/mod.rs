@@ -7,7 +7,6 @@
 
 mod attributes;
 mod balancer;
-mod closed;
 mod connections;
 mod expression;
 mod firewalld;
@@ -20,6 +19,7 @@ mod nft;
 mod numbers;
 mod rtnetlink;
 mod rules;
+mod team_isolation;
 mod tunnel;
 mod uplink;
 mod watch;
@@ -33,16 +33,16 @@ use std::time::Duration;
 use nix::errno::Errno;
 
 pub(crate) use balancer::{BalancerSetMember, BalancerTableLayout, Changes, NftBalancerState};
-pub(crate) use closed::ClosedContainerTable;
 pub use firewalls::firewall_advice;
 pub(crate) use guard::ForwardingGuardChange;
 pub(crate) use links::ContainerLink;
 use netlink::{NetlinkRequest, NetlinkSocket};
+pub(crate) use team_isolation::ClosedContainerTable;
 use tokio::sync::oneshot;
 pub(crate) use tunnel::{HostRoutes, Tunnel, route_vips};
 pub(crate) use watch::NftablesWatch;
 
-use crate::books::PublishedHostPort;
+use crate::assignments::PublishedHostPort;
 use crate::error::KernelNetworkError;
 use crate::names::{AgentNetworkNames, LINK_PREFIX};
 use crate::subnet::Subnet;
@@ -272,7 +272,7 @@ impl Netfilter {
     }
 
     pub(crate) fn has_closed(&mut self, names: &AgentNetworkNames) -> Result<bool, Errno> {
-        self.has_table(closed::table_query(names))
+        self.has_table(team_isolation::table_query(names))
     }
 
     /// Why containers cannot reach the host's DNS server, with the fix.

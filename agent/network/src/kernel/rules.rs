@@ -12,7 +12,7 @@ use super::nft::{
     PacketField, Register::*, chain, element_lists, message, port, replace_table, rule, table,
     transaction, typed_set,
 };
-use crate::books::PublishedHostPort;
+use crate::assignments::PublishedHostPort;
 use crate::names::{AgentNetworkNames, LINK_PREFIX};
 use crate::request::Protocol;
 use crate::subnet::Subnet;

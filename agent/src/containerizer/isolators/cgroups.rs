@@ -17,10 +17,10 @@ use std::thread;
 use std::time::Duration;
 
 use super::super::sys::CgroupJoinHandle;
+use super::cgroup_ops::{self, is_populated, kill_members};
 use super::controller::{CgroupSetting, Controller, write_existing};
 use super::error::CgroupSetupError;
 use super::hierarchy::{self, lists, unified};
-use super::library::{self, is_populated, kill_members};
 use super::spares;
 use super::spares::SpareCgroups;
 use super::spec::IsolationSpec;
@@ -358,7 +358,7 @@ impl Cgroups {
         for group in leftovers.iter().filter(|group| !is_populated(group)) {
             // This includes cgroups that containers created inside it. An unkillable process keeps
             // the cgroup busy, and so, briefly, does one that was just killed.
-            let _ = library::remove_tree(group);
+            let _ = cgroup_ops::remove_tree(group);
         }
     }
 }
@@ -384,14 +384,14 @@ impl Hierarchy {
             CgroupVersion::V1 => CgroupSetting::CpuShares(2),
             CgroupVersion::V2 => CgroupSetting::CpuShares(1),
         };
-        library::update(&lowest, self.version, &top)
+        cgroup_ops::update(&lowest, self.version, &top)
             .map_err(|error| CgroupSetupError::io("lower the priority of", &top, error))?;
         Ok(idle.root)
     }
 
     /// Creates this agent's cgroup so that `controller` can limit the containers in it.
     fn prepare(&self, controller: Controller) -> Result<(), CgroupSetupError> {
-        let made = library::create(controller, self.version, &self.root);
+        let made = cgroup_ops::create(controller, self.version, &self.root);
         made.map_err(|error| CgroupSetupError::io("create", &self.root, error))?;
         let (CgroupVersion::V2, Some(name)) = (self.version, controller.v2()) else {
             return Ok(());
@@ -399,12 +399,14 @@ impl Hierarchy {
         // The mount or the delegated unit. The agent must not change anything above it.
         let top = self.root.ancestors().nth(2).unwrap_or(&self.mount);
         if top != self.mount {
-            library::move_members(top, HOLDER).map_err(|error| CgroupSetupError::MoveToLeaf {
-                path: top.to_owned(),
-                error,
+            cgroup_ops::move_members(top, HOLDER).map_err(|error| {
+                CgroupSetupError::MoveToLeaf {
+                    path: top.to_owned(),
+                    error,
+                }
             })?;
         }
-        library::enable(name, top, &self.root);
+        cgroup_ops::enable(name, top, &self.root);
         // Writing again yields the kernel's reason for a failure. It also covers a v2 hierarchy
         // beside those of v1, which the crate does not know.
         let above: Vec<&Path> = self.root.ancestors().take(3).collect();
@@ -426,9 +428,9 @@ impl Hierarchy {
 
 /// Removes an agent's cgroup in one hierarchy, and its parent if no other agent uses that.
 fn tear_down(root: &Path) {
-    let _ = library::remove(root);
+    let _ = cgroup_ops::remove(root);
     if let Some(parent) = root.parent() {
-        let _ = library::remove(parent);
+        let _ = cgroup_ops::remove(parent);
     }
 }
 
@@ -494,17 +496,18 @@ impl ContainerCgroups {
     pub(super) fn change(&mut self, setting: &CgroupSetting) {
         self.is_reusable = false;
         for (version, path) in &self.paths {
-            let _ = library::update(setting, *version, path);
+            let _ = cgroup_ops::update(setting, *version, path);
         }
     }
 
     /// Removes the cgroups; returns true if none is left. Does not wait: the last process may still
     /// be exiting, and the launcher has other containers to serve.
     pub(in super::super) fn remove(&mut self) -> bool {
-        self.paths.retain(|(_, path)| match library::remove(path) {
-            Ok(()) => false,
-            Err(error) => error.kind() != io::ErrorKind::NotFound,
-        });
+        self.paths
+            .retain(|(_, path)| match cgroup_ops::remove(path) {
+                Ok(()) => false,
+                Err(error) => error.kind() != io::ErrorKind::NotFound,
+            });
         self.paths.is_empty()
     }
 

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use super::super::protocol::messages::LaunchRequest;
 use super::controller::Controller;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::{CgroupSetting, CgroupVersion, Isolate, IsolationSpec, IsolatorHost, library};
+use super::{CgroupSetting, CgroupVersion, Isolate, IsolationSpec, IsolatorHost, cgroup_ops};
 use crate::isolation::Isolator;
 
 type Cores = BTreeSet<u32>;
@@ -141,7 +141,7 @@ impl Cpuset {
         let cores = CgroupSetting::Cores(print(&self.cores.free));
         for container in &self.cores.sharing {
             // A container that is exiting may no longer have a cgroup.
-            let _ = library::update(&cores, CgroupVersion::V1, &self.root.join(container));
+            let _ = cgroup_ops::update(&cores, CgroupVersion::V1, &self.root.join(container));
         }
     }
 }

@@ -9,7 +9,7 @@ use super::cgroups::{OomCause, subgroups};
 use super::controller::Controller;
 use super::error::{IsolateError, IsolatorProbeError};
 use super::hierarchy::{count, read, read_number};
-use super::{CgroupSetting, CgroupVersion, Isolate, IsolationSpec, IsolatorHost, library};
+use super::{CgroupSetting, CgroupVersion, Isolate, IsolationSpec, IsolatorHost, cgroup_ops};
 use crate::core::Confinement;
 use crate::isolation::Isolator;
 
@@ -87,7 +87,7 @@ impl MemoryIsolator {
         let sum = self.protected.iter().flatten().map(|(_, bytes)| bytes);
         let sum = sum.fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
         let protect = |group: &Path, bytes| {
-            let _ = library::update(
+            let _ = cgroup_ops::update(
                 &CgroupSetting::MemoryRequestBytes(bytes),
                 CgroupVersion::V2,
                 group,
@@ -144,7 +144,9 @@ pub(super) fn limit_bytes(version: CgroupVersion, group: &Path) -> Option<u64> {
     if !group.join("memory.stat").exists() {
         return None;
     }
-    let limit = library::memory(version, group).memory_stat().limit_in_bytes;
+    let limit = cgroup_ops::memory(version, group)
+        .memory_stat()
+        .limit_in_bytes;
     // The crate reports `max` as -1.
     Some(u64::try_from(limit).unwrap_or(Confinement::UNLIMITED))
 }
@@ -156,7 +158,7 @@ const OOM_ALLOCATION_BYTES_MAX: u64 = 32 << 10;
 ///
 /// v1 does not report the cause directly. A cgroup that never reached its limit did not cause it,
 /// and one that did may have been filled with page cache only. Monitoring the notifications
-/// ([`super::alarm`]) gives a definite answer.
+/// ([`super::oom`]) gives a definite answer.
 pub(super) fn oom_cause(version: CgroupVersion, group: &Path) -> Option<OomCause> {
     let file = match version {
         CgroupVersion::V1 => "memory.oom_control",
@@ -167,7 +169,7 @@ pub(super) fn oom_cause(version: CgroupVersion, group: &Path) -> Option<OomCause
         CgroupVersion::V1 => {
             // Whichever of the two limits is reached first counts. Their failure counters are
             // unusable: Linux 6.18 leaves them at zero if both limits are equal.
-            let controller = library::memory(version, group);
+            let controller = cgroup_ops::memory(version, group);
             let (memory, swap) = (controller.memory_stat(), controller.memswap());
             let limit = |bytes| u64::try_from(bytes).unwrap_or(0);
             is_reached(limit(memory.limit_in_bytes), memory.max_usage_in_bytes)

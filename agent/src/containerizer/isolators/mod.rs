@@ -6,10 +6,10 @@
 //!
 //! - [`cgroups`]: the hierarchies and a container's cgroups; [`spares`]: idle cgroups kept for
 //!   reuse. [`cpu`], [`memory`], [`pids`], [`cpuset`], [`blkio`] and [`freezer`] compute the
-//!   settings for the [`controller`]s of both cgroup versions. [`alarm`]: detects which memory
-//!   limit was hit.
-//! - [`library`]: cgroup access through `cgroups-rs`. `trial`: the launch path's cgroup operations,
-//!   for a benchmark.
+//!   settings for the [`controller`]s of both cgroup versions. [`oom`]: detects which memory limit
+//!   was hit.
+//! - [`cgroup_ops`]: cgroup access through `cgroups-rs`. `trial`: the launch path's cgroup
+//!   operations, for a benchmark.
 //! - [`namespaces`]: private PIDs, IPC and host name; [`filesystem`]: private mounts, and [`root`]
 //!   for an image; [`devices`]: a private `/dev`; [`volumes`]: directories mounted at other paths,
 //!   and [`secret`]s as files.
@@ -26,9 +26,9 @@
 //! A container's requests arrive as [`crate::core::Confinement`]. An isolator that cannot satisfy a
 //! request rejects the launch with an error message.
 
-mod alarm;
 mod blkio;
 mod capabilities;
+mod cgroup_ops;
 mod cgroup_view;
 pub(super) mod cgroups;
 mod controller;
@@ -42,11 +42,11 @@ mod freezer;
 mod hierarchy;
 mod hooks;
 mod id_mapped;
-mod library;
 mod masks;
 mod memory;
 mod namespaces;
 mod nnp;
+mod oom;
 mod pids;
 mod populate;
 mod resize;
@@ -73,14 +73,14 @@ use nix::unistd::geteuid;
 use super::protocol::messages::{IsolatorProbe, LaunchRequest, LauncherSetup};
 use super::sys::Hardening;
 use crate::isolation::Isolator;
-use alarm::AncestorOomEvents;
-pub(super) use alarm::OomMonitor;
 use cgroup_view::CgroupView;
 use cgroups::{Cgroups, ContainerCgroups};
 use controller::CgroupSetting;
 use error::{IsolateError, IsolatorProbeError, RootlessProbeError};
 pub(super) use filesystem::{MountLayout, remount_proc};
 pub(super) use id_mapped::user_namespace_of;
+use oom::AncestorOomEvents;
+pub(super) use oom::OomMonitor;
 pub(super) use root::clone_reopened;
 use rootless::RootlessIsolator;
 pub(super) use rootless::UserNamespace;

@@ -10,7 +10,7 @@ use std::io::{Read, Write};
 use std::os::fd::RawFd;
 use std::process::{Child, Command, Stdio};
 
-use allotment_network::apart::{PortProxies, set_up_namespace};
+use allotment_network::rootless::{PortProxies, set_up_namespace};
 use allotment_network::{HostPortMapping, Protocol};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};

@@ -12,7 +12,7 @@ use super::super::isolators::{ActiveIsolators, OomMonitor};
 use super::super::protocol::plan::ProgramDescription;
 use super::super::sys;
 use super::super::sys::ReapedUsage;
-use super::pool::InitChannel;
+use super::init_pool::InitChannel;
 
 /// One container, from its launch until it terminates.
 pub(in super::super) struct LaunchedContainer {

@@ -10,7 +10,7 @@
 //! - `start`, `exit`: starting a container and handling its exit. `container`: the state of one
 //!   container.
 //! - `recover`: containers that an earlier launcher started.
-//! - `pool`: inits that are reused for successive containers.
+//! - `init_pool`: inits that are reused for successive containers.
 //! - `exec`: additional programs in containers. `attach`: the terminal that a task was started
 //!   with.
 //! - `shared_pid`: PID namespaces that several containers share.
@@ -22,7 +22,7 @@ mod container;
 mod error;
 mod exec;
 mod exit;
-mod pool;
+mod init_pool;
 mod recover;
 mod shared_pid;
 mod start;
@@ -60,7 +60,7 @@ use super::sys;
 use super::sys::ChildStack;
 use container::{LaunchedContainer, MemoryWatch, watch_memory};
 use exec::LauncherSessions;
-use pool::IdleInitPool;
+use init_pool::IdleInitPool;
 use recover::{LockedJournal, UnreleasedContainers};
 use shared_pid::SharedPids;
 

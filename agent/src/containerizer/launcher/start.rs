@@ -18,7 +18,7 @@ use super::LauncherProcess;
 use super::container::{LaunchedContainer, MemoryWatch};
 use super::error::ContainerSpawnError;
 use super::exec::fork_into_pid_namespace;
-use super::pool::{InitChannel, InitCompatibilityKey};
+use super::init_pool::{InitChannel, InitCompatibilityKey};
 
 impl LauncherProcess {
     /// Starts one container under an init.

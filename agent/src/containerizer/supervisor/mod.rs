@@ -3,8 +3,8 @@
 //!
 //! - `handle`: the interface for the agent's loop, with commands in and events out. `containers`:
 //!   the table of containers.
-//! - `orders`: the preparation of a command before it is sent to the launcher; `staging`: its slow
-//!   part. `news`: the launcher's events. `launch_error`: the step at which a launch failed.
+//! - `commands`: the preparation of a command before it is sent to the launcher; `staging`: its
+//!   slow part. `events`: the launcher's events. `launch_error`: the step at which a launch failed.
 //! - `process`: one launcher process; `outgoing`: the bytes and descriptors queued for it.
 //! - `exec`: the streams of additional programs in containers; `sessions`: the receivers of their
 //!   events. `attach`: the terminal that a task was started with; `terminal`: the agent's side of a
@@ -28,11 +28,13 @@
 mod attach;
 mod attempts;
 mod cdi;
+mod commands;
 mod containers;
 mod devices;
 mod disk;
 mod error;
 mod etc_files;
+mod events;
 pub(crate) mod exec;
 mod group_volumes;
 pub(crate) mod handle;
@@ -41,8 +43,6 @@ mod image_root;
 mod launch_error;
 pub(crate) mod named_volumes;
 pub(crate) mod nested;
-mod news;
-mod orders;
 mod outgoing;
 mod path_image;
 mod permissions;

@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
-use super::home::{ClusterMembership, OtherClusterError};
+use super::cluster_membership::{ClusterMembership, OtherClusterError};
 use super::link::{describe, status_text};
 use super::standby::StandbyConnection;
 

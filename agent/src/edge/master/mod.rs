@@ -5,7 +5,7 @@
 //! - `standby`: an idle connection to the next leader.
 //! - `relay`: lets clients that cannot reach the agent connect through the leader.
 
-pub(super) mod home;
+pub(super) mod cluster_membership;
 pub(super) mod leader;
 pub(super) mod link;
 mod network;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use allotment_images::ImageProcess;
-use allotment_images::made::LocalImageBuilder;
+use allotment_images::local_image::LocalImageBuilder;
 use allotment_proto::allot::lifecycle_status::Phase;
 use allotment_proto::allot::{LifecycleStatus, SandboxReadRequest};
 use allotment_proto::mesos::container_info::{DockerInfo, Type};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::{address, group_launch, lifecycle, with_lifecycle};
-use crate::support::apart::AgentSubprocess;
+use crate::support::subprocess::AgentSubprocess;
 use crate::support::{
     AgentTestCluster, AgentTestMaster, FRAMEWORK, TestIsolation, framework_id, needs_root, shell,
     until,

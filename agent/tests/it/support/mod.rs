@@ -11,9 +11,9 @@
 )]
 
 pub mod agent_api;
-pub mod apart;
 pub mod executor;
 pub mod story;
+pub mod subprocess;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;

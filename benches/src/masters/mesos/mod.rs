@@ -12,7 +12,7 @@ pub(super) mod tasks;
 use anyhow::Context as _;
 use tokio::task::JoinSet;
 
-use super::trio::MasterTrio;
+use super::processes::MasterTrio;
 
 /// The leader's `host:port`.
 fn leader(trio: &MasterTrio) -> anyhow::Result<String> {

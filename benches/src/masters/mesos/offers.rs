@@ -16,8 +16,8 @@ use super::client::{
 use super::{ensure_running, leader};
 use crate::cpu;
 use crate::masters::fleet::Fleet;
+use crate::masters::processes::{MasterTrio, until};
 use crate::masters::rate::memory;
-use crate::masters::trio::{MasterTrio, until};
 use crate::masters::{MastersBenchContext, number};
 use crate::report::{BenchFigure, clock, ms, note};
 

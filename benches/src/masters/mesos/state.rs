@@ -16,9 +16,9 @@ use super::client::{
 };
 use super::http::RawHttpConnection;
 use super::leader;
-use crate::masters::knowledge::fill_cluster;
+use crate::masters::processes::MasterTrio;
 use crate::masters::rate::memory;
-use crate::masters::trio::MasterTrio;
+use crate::masters::state_recovery::fill_cluster;
 use crate::masters::{MastersBenchContext, number};
 use crate::report::{BenchFigure, clock, ms, percentile};
 

@@ -17,8 +17,8 @@ use super::client::{
 };
 use super::{ensure_running, leader};
 use crate::masters::load_clients::LoadClientPlan;
+use crate::masters::processes::MasterTrio;
 use crate::masters::rate::{self, FRAMEWORKS};
-use crate::masters::trio::MasterTrio;
 use crate::masters::{MastersBenchContext, number};
 use crate::report::BenchFigure;
 

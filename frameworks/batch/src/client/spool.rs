@@ -11,8 +11,8 @@ use allotment_proto::allot::{
 use anyhow::Context as _;
 
 use super::BatchConnection;
-use crate::core::{job::n_nodes, kept};
-use crate::pieces::{self, CHUNK_BYTES_MAX, FileChunks};
+use crate::core::{job::n_nodes, spool};
+use crate::file_chunks::{self, CHUNK_BYTES_MAX, FileChunks};
 use crate::submit::spec;
 use crate::table::{ROWS_FILE, ROWS_SPOOL};
 
@@ -25,7 +25,7 @@ fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
     for run in &cluster.procs {
         let job = spec::of_proc(&cluster.template, run.changes.as_ref(), 0);
         for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
-            paths.extend(kept::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take));
+            paths.extend(spool::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take));
         }
     }
     paths
@@ -152,7 +152,7 @@ fn write_chunk(piece: &FilePiece, job: JobId) -> io::Result<()> {
         return std::fs::write(target, piece.data());
     }
     let temporary = target.with_file_name(format!(".{}.{}.part", job.cluster, job.proc));
-    if pieces::write(piece, &temporary)? {
+    if file_chunks::write(piece, &temporary)? {
         std::fs::rename(temporary, target)?;
     }
     Ok(())

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use super::PoolConnector;
 use crate::client::CommandOutput;
 use crate::core::chirp::is_unrestricted;
-use crate::pieces::CHUNK_BYTES_MAX;
+use crate::file_chunks::CHUNK_BYTES_MAX;
 use crate::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 
 const USAGE: &str = "usage: condor_chirp COMMAND, one of

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 
-use super::words::{CondorArgs, OptionArity};
+use super::args::{CondorArgs, OptionArity};
 use super::{CondorPool, hostname};
 use crate::client::{BatchClientError, CommandOutput, user};
 use crate::dag::rescue;

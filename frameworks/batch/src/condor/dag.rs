@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use super::CondorPool;
-use super::words::{CondorArgs, OptionArity};
+use super::args::{CondorArgs, OptionArity};
 use crate::client::submit::{SubmitFileSource, assemble_submit_text, expand, submit_file};
 use crate::client::{BatchClientError, CommandOutput};
 use crate::dag::rescue;

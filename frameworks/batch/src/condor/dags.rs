@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use allotment_classads::{AdExpression, AdValue};
 use allotment_proto::allot::{JobClusterView, JobSelection, JobView};
 
-use super::chosen::first_jobs;
+use super::job_filter::first_jobs;
 use crate::client::BatchConnection;
 
 /// Node counts of a DAG.

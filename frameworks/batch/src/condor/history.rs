@@ -6,11 +6,11 @@ use allotment_classads::{AdExpression, ClassAd};
 use allotment_proto::allot::{JobView, ListHistoryRequest};
 
 use super::CondorPool;
-use super::chosen::JobFilter;
+use super::args::{CondorArgs, OptionArity};
+use super::job_filter::JobFilter;
 use super::print::{self, AdPrinter};
 use super::tables::{DateCache, JobListing};
 use super::userlog;
-use super::words::{CondorArgs, OptionArity};
 use crate::client::{BatchConnection, CommandOutput, parse};
 
 /// The options of `condor_history`, in addition to those of [`AdPrinter`].

@@ -8,9 +8,9 @@ use allotment_proto::allot::{AgentView, ListClustersRequest, ResourcesView};
 use allotment_types::Resources;
 use jiff::Timestamp;
 
+use super::args::{CondorArgs, OptionArity};
 use super::print::{self, AdPrinter};
 use super::tables::format_duration;
-use super::words::{CondorArgs, OptionArity};
 use super::{CondorPool, hostname};
 use crate::client::CommandOutput;
 use crate::core::{machine, scalar};

@@ -4,27 +4,29 @@
 //! [`CommandOutput`].
 //!
 //! - `pool`: the commands' interface to the cluster.
-//! - `words`: HTCondor-style option parsing; `print`: HTCondor-style ad formatting.
+//! - `args`: HTCondor-style option parsing; `print`: HTCondor-style ad formatting.
 //! - `queue`: `condor_q`; `history`: `condor_history`; `machines`: `condor_status`; `userprio`.
-//! - `chosen`: job selection; `tables`, `batches`: human-readable job tables; `dags`: their DAGs.
+//! - `job_filter`: job selection; `tables`, `batches`: human-readable job tables; `dags`: their
+//!   DAGs.
 //! - `event_log`: the reader behind `wait`, `watch` (`condor_watch_q`) and `userlog`; `log_state`:
 //!   job status from events.
-//! - `act`: `condor_rm`, `_hold`, `_release`, `_vacate_job`, `_prio`, `_qedit`.
+//! - `job_actions`: `condor_rm`, `_hold`, `_release`, `_vacate_job`, `_prio`, `_qedit`.
 //! - `submit`: `condor_submit`; `dag`: `condor_submit_dag`; `wait`: `condor_wait`.
 //! - `config_val`: `condor_config_val`; `classad_eval`; `chirp`: `condor_chirp`.
 //!
 //! Programs parse the output, so the parts that they read match HTCondor's exactly.
 
-mod act;
+mod args;
 mod batches;
 mod chirp;
-mod chosen;
 mod classad_eval;
 mod config_val;
 mod dag;
 mod dags;
 mod event_log;
 mod history;
+mod job_actions;
+mod job_filter;
 mod log_state;
 mod machines;
 mod pool;
@@ -36,7 +38,6 @@ mod userlog;
 mod userprio;
 mod wait;
 mod watch;
-mod words;
 
 use std::process::ExitCode;
 
@@ -45,8 +46,8 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::client::{BatchClientError, CommandOutput, parse_job, spool};
 use crate::submit::branches::VERSION;
-use chosen::JobFilter;
-use words::{CondorArgs, OptionArity};
+use args::{CondorArgs, OptionArity};
+use job_filter::JobFilter;
 
 pub use pool::{Addresses, CondorPool, PoolConnector};
 
@@ -150,7 +151,7 @@ async fn run_tool(
             ("constraint", OptionArity::Words(1)),
         ],
         Tool::Version | Tool::SshToJob => &[],
-        _ => act::OPTIONS,
+        _ => job_actions::OPTIONS,
     };
     let printed: &[(&str, OptionArity)] = match tool {
         Tool::Queue | Tool::History | Tool::Status => &print::OPTIONS,
@@ -196,7 +197,7 @@ async fn run_tool(
         Tool::Userprio => userprio::run(ctx, output, &words).await,
         Tool::SshToJob => ssh_to_job(ctx, &words).await,
         Tool::TransferData => transfer_data(ctx, output, &words).await,
-        _ => act::run(ctx, output, tool, &words).await,
+        _ => job_actions::run(ctx, output, tool, &words).await,
     }
 }
 
@@ -242,10 +243,10 @@ async fn transfer_data(
     let (chosen, mut batch) = (JobFilter::from_args(words, false)?, ctx.connect().await?);
     output.line("Fetching data files...")?;
     let is_spooled = |job: &JobView| job.spec.as_ref().is_some_and(|spec| spec.spool.is_some());
-    let mut left = chosen::left_in_queue(&mut batch, &chosen).await?;
+    let mut left = job_filter::left_in_queue(&mut batch, &chosen).await?;
     left.retain(|(job, _)| is_spooled(job));
     if let Some(selection) = chosen.selection.clone().filter(|_| left.is_empty())
-        && chosen::last_finished(&mut batch, selection)
+        && job_filter::last_finished(&mut batch, selection)
             .await?
             .is_none_or(|job| is_spooled(&job))
     {

@@ -6,7 +6,7 @@ use allotment_security::Credentials;
 use futures_util::future::LocalBoxFuture;
 use tonic::transport::Channel;
 
-use super::words::CondorArgs;
+use super::args::CondorArgs;
 use crate::client::Connect;
 
 /// The addresses that a command's options name.

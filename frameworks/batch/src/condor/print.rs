@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 
-use super::words::{CondorArgs, OptionArity};
+use super::args::{CondorArgs, OptionArity};
 use crate::client::{BatchClientError, CommandOutput};
 
 /// The options that select the output format.

@@ -8,14 +8,14 @@ use allotment_classads::ClassAd;
 use allotment_proto::allot::{JobClusterView, JobId, JobView, ListClustersRequest, ShowJobRequest};
 use jiff::Zoned;
 
+use super::args::{CondorArgs, OptionArity};
 use super::batches::{Batches, QueueTotals};
-use super::chosen::{JobFilter, first_jobs, for_each_page, left_in_queue};
 use super::config_val::address;
 use super::dags::{self, Dags};
+use super::job_filter::{JobFilter, first_jobs, for_each_page, left_in_queue};
 use super::print::AdPrinter;
 use super::tables::{DateCache, JobListing, date};
 use super::userlog;
-use super::words::{CondorArgs, OptionArity};
 use super::{CondorPool, hostname};
 use crate::client::{BatchClientError, BatchConnection, CommandOutput, user};
 

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use allotment_proto::allot::JobView;
 
 use super::CondorPool;
-use super::words::{CondorArgs, OptionArity};
+use super::args::{CondorArgs, OptionArity};
 use crate::client::submit::{SubmitFileSource, assemble_submit_text, expand, submit_file};
 use crate::client::{BatchClientError, CommandOutput};
 use crate::core::job_ad;

@@ -6,8 +6,8 @@ use std::path::Path;
 use allotment_classads::ClassAd;
 use allotment_proto::allot::JobView;
 
-use super::chosen::JobFilter;
 use super::event_log::{EventLogReader, ParsedLogEvent, code};
+use super::job_filter::JobFilter;
 use super::log_state::LoggedJobStatus;
 use crate::client::user;
 use crate::core::job_ad;

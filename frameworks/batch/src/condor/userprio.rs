@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::CondorPool;
-use super::words::{CondorArgs, OptionArity};
+use super::args::{CondorArgs, OptionArity};
 use crate::client::{BatchClientError, CommandOutput, account};
 
 /// The options of `condor_userprio`.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::args::{CondorArgs, OptionArity};
 use super::event_log::{EventLogReader, ParsedLogEvent, code};
 use super::log_state::LogState;
-use super::words::{CondorArgs, OptionArity};
 use crate::client::{BatchClientError, CommandOutput, parse};
 
 /// The options of `condor_wait`.

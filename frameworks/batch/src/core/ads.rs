@@ -10,7 +10,7 @@ use allotment_types::Timestamp;
 
 use super::autoclusters::{attributes, platform};
 use super::job::{JobCluster, JobKey, JobSize};
-use super::kept::JobFileAccess;
+use super::spool::JobFileAccess;
 
 /// The suffix, after a service's name, of the attribute that holds the service's host port.
 pub(super) const HOST_PORT: &str = "_HostPort";

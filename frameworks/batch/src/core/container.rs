@@ -16,7 +16,7 @@ use allotment_proto::mesos::volume::{Mode, Source};
 use allotment_types::{Random, Ranges};
 
 use super::launch::{JOB_AD, JobProgram, MACHINE_AD, STDIN};
-use super::outcome::is_inside;
+use super::output_transfer::is_inside;
 
 /// The sandbox's mount point in a container, as in Mesos.
 const SANDBOX: &str = "/mnt/mesos/sandbox";

@@ -7,7 +7,7 @@ use allotment_types::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::job::{JobKey, JobSize, RunExit};
-use super::kept::JobFileAccess;
+use super::spool::JobFileAccess;
 use super::{QueueCore, QueueRecord};
 
 /// Events are joined into records of about this many bytes.

@@ -10,7 +10,7 @@ use allotment_types::{Ranges, ResourceName, TaskId};
 
 use super::ads::{self, LaunchContext};
 use super::job::{file_transfer, text_attribute};
-use super::outcome::is_inside;
+use super::output_transfer::is_inside;
 use super::sharing::{DirectFileAccess, is_proxy};
 use super::{chirp, container, plugins, shell, startup};
 
@@ -82,7 +82,10 @@ pub(super) fn executable_name(spec: &JobSpec) -> &str {
     let (path, name) = (spec.executable(), base_name(spec.executable()));
     let mut inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
     let is_taken = inputs.any(|input| input != path && base_name(input) == name);
-    if is_taken || output_files::PLAIN.contains(&name) || super::outcome::is_internal_file(name) {
+    if is_taken
+        || output_files::PLAIN.contains(&name)
+        || super::output_transfer::is_internal_file(name)
+    {
         EXECUTABLE
     } else {
         name

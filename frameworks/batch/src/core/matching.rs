@@ -11,16 +11,16 @@ use allotment_framework_sdk::{Call, Offer, Task};
 use allotment_proto::allot::{AccountView, SetAccountRequest};
 use allotment_types::{OfferId, ResourceName, Resources, TaskId, Timestamp};
 
-use super::absence::is_relayed;
 use super::accounts::FairShareRank;
 use super::ads::LaunchContext;
+use super::agent_unavailability::is_relayed;
 use super::autoclusters::MatchCache;
 use super::error::PrepareTaskError;
 use super::idle::IdleOrderKey;
 use super::job::{ActiveRun, BatchJobState, JobKey, JobRun, JobSize, ParallelNode};
-use super::kept::{self, JobFileAccess};
+use super::offer_remainder::OfferRemainder;
 use super::record::QueueRecord;
-use super::room::OfferRemainder;
+use super::spool::{self, JobFileAccess};
 use super::submit::check_spec;
 use super::{
     QueueCore, QueueEffect, QueueRejection, QueueReply, QueueTicket, checkpoints, java, job_ad,
@@ -310,7 +310,7 @@ impl QueueCore {
         }
         let access = JobFileAccess::of(&self.settings.spool_dir, key.cluster, &cluster.template);
         if cluster.template.spool.is_some() {
-            kept::read_from(&mut spec, &access.inputs());
+            spool::read_from(&mut spec, &access.inputs());
         }
         let near = self.shares_files(offer);
         let sees_files =

@@ -10,9 +10,9 @@
 //!   `limits`: what jobs share beside machines, `machine_macros`: what only the machine can fill
 //!   in.
 //! - `workload`: the connection to the SDK's scheduler; `autoclusters`: which machines jobs want.
-//! - `submit`, `actions`, `matching`, `life`, `absence`: the handlers, one file per kind of input;
-//!   `launch` makes a task of a job, `container` its container and `ads` its notes, `meaning` reads
-//!   status updates.
+//! - `submit`, `actions`, `matching`, `lifecycle`, `agent_unavailability`: the handlers, one file
+//!   per kind of input; `launch` makes a task of a job, `container` its container and `ads` its
+//!   notes, `updates` reads status updates.
 //! - [`sharing`]: initial directory or sandbox; `shell`: the script around a job; `java`: its
 //!   universe.
 //! - [`factory`]: late materialization; `edits`: changes to submitted jobs; [`chirp`]: by the job
@@ -22,20 +22,20 @@
 //! - `unreachable`: the grace period of runs on unreachable agents.
 //! - `error`: why a job description is invalid.
 //! - [`framework`]: the queue as the SDK's runtime drives it.
-//! - `jobs`: all unfinished ones; `room`: what is left of an offer.
-//! - `gathering`: offers for a parallel job; `nodes`: how its nodes go and end.
-//! - [`outcome`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`]; [`kept`]: files
-//!   in the queue's own directory, and with whose rights the others are touched.
+//! - `jobs`: all unfinished ones; `offer_remainder`: what is left of an offer.
+//! - `gang`: offers for a parallel job; `nodes`: how its nodes go and end.
+//! - [`output_transfer`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`];
+//!   [`spool`]: files in the queue's own directory, and with whose rights the others are touched.
 //!
 //! It knows neither clock, socket, file nor database. What it promises:
 //! - a job is recorded complete once, and its event-log text is part of the same durable step;
 //! - every run of a job has a task id of its own, durable before the launch is said;
 //! - an update is acknowledged after what it means is durable.
 
-mod absence;
 pub mod accounts;
 mod actions;
 mod ads;
+mod agent_unavailability;
 mod autoclusters;
 pub mod checkpoints;
 pub mod chirp;
@@ -47,32 +47,32 @@ pub mod event_log;
 pub mod eviction;
 pub mod factory;
 pub mod framework;
-mod gathering;
+mod gang;
 pub mod idle;
 pub(crate) mod java;
 pub mod job;
 pub mod job_ad;
 mod jobs;
-pub mod kept;
 mod launch;
-mod life;
+mod lifecycle;
 mod lifetimes;
 mod limits;
 mod machine_macros;
 mod matching;
-mod meaning;
 mod nodes;
-pub mod outcome;
+mod offer_remainder;
+pub mod output_transfer;
 pub mod plugins;
 mod policies;
 pub mod record;
-mod room;
 pub mod sharing;
 mod shell;
+pub mod spool;
 mod startup;
 mod submit;
 mod teams;
 mod unreachable;
+mod updates;
 pub mod usage;
 pub mod view;
 mod workload;
@@ -89,7 +89,7 @@ use allotment_proto::allot::{
 use allotment_types::{AgentId, FrameworkId, OfferId, Random, Role, TaskId, Timestamp};
 
 use autoclusters::Autoclusters;
-use gathering::GangOffers;
+use gang::GangOffers;
 use idle::IdleJobs;
 use job::{JobCluster, JobKey};
 use jobs::UnfinishedJobs;
@@ -382,7 +382,7 @@ pub struct OutputTransfer {
     /// Its standard output and error.
     pub files: Vec<TransferFile>,
     /// The other files to transfer. Resolving them requires listing the sandbox.
-    pub wanted: Option<outcome::WantedOutput>,
+    pub wanted: Option<output_transfer::WantedOutput>,
     /// The checkpoint directory that receives the files, if this transfer is a checkpoint.
     pub checkpoint: Option<String>,
     /// The directory of the checkpoint that the run resumed from. Its files also count as output of
@@ -391,7 +391,7 @@ pub struct OutputTransfer {
     /// Whether the job uses transfer plugins, whose failures are recorded in the sandbox.
     pub has_plugins: bool,
     /// The permissions with which the files are written.
-    pub access: kept::JobFileAccess,
+    pub access: spool::JobFileAccess,
 }
 
 /// One file to transfer.

@@ -11,8 +11,8 @@ use allotment_types::{TaskId, Timestamp};
 
 use super::event_log::JobLogEvent;
 use super::job::{ActiveRun, BatchJob, JobKey, NodeState, ParallelNode, RunExit};
-use super::life::is_agent_lost;
-use super::meaning::{RunUpdate, codes, interpret_update};
+use super::lifecycle::is_agent_lost;
+use super::updates::{RunUpdate, codes, interpret_update};
 use super::{QueueCore, QueueEffect};
 
 /// How long nodes get to exit on their own after node 0. The processes of one program normally exit

@@ -12,7 +12,7 @@ use super::error::{InvalidQueueRequest, JobSpecError};
 use super::event_log::JobLogEvent;
 use super::factory::StoredFactory;
 use super::job::{JobKey, n_nodes};
-use super::outcome::is_inside;
+use super::output_transfer::is_inside;
 use super::record::{QueueRecord, StoredChanges, StoredCluster};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use super::{container, plugins};

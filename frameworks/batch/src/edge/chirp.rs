@@ -25,8 +25,8 @@ use super::QueueRequest;
 use super::serve::{QueueServer, blocking};
 use crate::core::chirp::{self, Chirp};
 use crate::core::job_ad;
+use crate::file_chunks::CHUNK_BYTES_MAX;
 use crate::owner;
-use crate::pieces::CHUNK_BYTES_MAX;
 
 /// The variable with the queue's URL, the task id and the token, separated by spaces.
 pub const CHIRP_VARIABLE: &str = "_CONDOR_CHIRP_QUEUE";

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use allotment_proto::allot::{JobSpec, SubmitJobsRequest};
 use tonic::Status;
 
-use super::rights::QueueCaller;
+use super::permissions::QueueCaller;
 use super::serve::QueueServer;
 
 const NICE: &str = "nice-user.";

@@ -12,7 +12,7 @@ use tonic::Status;
 use super::http::{CHUNK_BYTES, Streamed, async_stream, open};
 use super::serve::QueueServer;
 use crate::core::job::JobKey;
-use crate::core::kept::{JobFileAccess, rebase_path};
+use crate::core::spool::{JobFileAccess, rebase_path};
 
 /// How often a followed file is checked for new data.
 const POLL: Duration = Duration::from_millis(200);

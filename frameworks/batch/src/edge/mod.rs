@@ -3,33 +3,33 @@
 //! - [`service`]: the queue as a service of the SDK's runtime; `database`: its storage.
 //! - `routes`: the endpoints and their permissions; [`serve`](mod@serve): the gRPC methods.
 //! - `explain`: `/v1/why`.
-//! - [`http`]: the HTTP endpoints; [`places`]: checks of the paths that jobs will write.
+//! - [`http`]: the HTTP endpoints; [`output_paths`]: checks of the paths that jobs will write.
 //! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
 //!   local files.
 //! - [`spool`]: serves input files to remote agents.
-//! - [`kept`]: spooled files of remote submitters; [`left_in_queue`]: completed jobs that are left
-//!   in the queue.
+//! - [`spool_dir`]: spooled files of remote submitters; [`left_in_queue`]: completed jobs that are
+//!   left in the queue.
 //! - [`job_log`]: a job's output; [`usage`]: its resource usage; [`chirp`]: its requests.
-//! - [`graphs`]: the progress of DAGs.
-//! - [`rights`]: access control for jobs.
+//! - [`dag_status`]: the progress of DAGs.
+//! - [`permissions`]: access control for jobs.
 //! - [`waiters`]: callers that wait for jobs to end; [`why`]: human-readable explanations.
 
 pub(crate) mod chirp;
+mod dag_status;
 mod database;
 mod explain;
-mod graphs;
 mod groups;
 mod http;
 mod job_log;
-pub(crate) mod kept;
-mod left;
+mod left_in_queue;
 mod output_files;
-mod places;
-pub(crate) mod rights;
+mod output_paths;
+pub(crate) mod permissions;
 mod routes;
 pub(crate) mod serve;
 pub(crate) mod service;
 pub(crate) mod spool;
+pub(crate) mod spool_dir;
 pub(crate) mod transfer;
 mod usage;
 pub(crate) mod waiters;

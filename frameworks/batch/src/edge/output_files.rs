@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use allotment_proto::allot::JobUser;
 use rustix::fs::OFlags;
 
-use crate::core::kept::JobFileAccess;
+use crate::core::spool::JobFileAccess;
 use crate::core::{OutputTransferError, TransferFile};
 use crate::owner::{self, act_as};
 
@@ -91,8 +91,8 @@ impl OutputFiles {
         directory: &str,
         inside: &str,
     ) -> Result<(), OutputTransferError> {
-        super::kept::discard(directory.as_ref());
-        super::kept::create_dir_durably(&Path::new(directory).join(inside)).map_err(|error| {
+        super::spool_dir::discard(directory.as_ref());
+        super::spool_dir::create_dir_durably(&Path::new(directory).join(inside)).map_err(|error| {
             OutputTransferError::Write {
                 path: directory.to_owned(),
                 error: error.to_string(),
@@ -303,7 +303,7 @@ fn access_path<T>(
         .parent()
         .filter(|_| access.is_in_spool(path))
     {
-        super::kept::create_dir_durably(parent)?;
+        super::spool_dir::create_dir_durably(parent)?;
     }
     act_as(access.user_for(path), work)
 }

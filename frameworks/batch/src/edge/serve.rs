@@ -12,12 +12,12 @@ use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::graphs::DagStatusCache;
+use super::dag_status::DagStatusCache;
 use super::http::{Streamed, async_stream};
-use super::rights::{self, QueueAccessRules, QueueCaller};
+use super::permissions::{self, QueueAccessRules, QueueCaller};
 use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
-use super::{QueueRequest, kept, places};
+use super::{QueueRequest, output_paths, spool_dir};
 use crate::core::job::JobKey;
 use crate::core::{JobAction, QueueCore, QueueRejection, QueueReply, view};
 use crate::edge::spool::InputFileServer;
@@ -110,7 +110,7 @@ impl QueueServer {
     }
 
     async fn authenticate<T>(&self, request: &Request<T>) -> Result<QueueCaller, Status> {
-        rights::authenticate(request, &self.rules).await
+        permissions::authenticate(request, &self.rules).await
     }
 
     /// Restricts a selection to the jobs that the caller may change.
@@ -123,7 +123,7 @@ impl QueueServer {
             return Ok(selection);
         };
         let (own, others) = self.inspect(move |core| core.clusters_of(&owner)).await?;
-        rights::restrict_to_own(selection, (&own, &others), caller)
+        permissions::restrict_to_own(selection, (&own, &others), caller)
     }
 
     async fn act(
@@ -131,8 +131,8 @@ impl QueueServer {
         action: JobAction,
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        rights::set_audit_object(&request, |message| {
-            rights::describe_selection(&message.selection)
+        permissions::set_audit_object(&request, |message| {
+            permissions::describe_selection(&message.selection)
         });
         let caller = self.authenticate(&request).await?;
         caller.may(Right::Run)?;
@@ -218,8 +218,8 @@ impl Batch for QueueServer {
         let root = self.spool_dir.clone();
         let request = blocking(move || {
             caller.authorize_submission(&mut request)?;
-            kept::take_rows(&root, &caller, &mut request)?;
-            let checked = request.clusters.iter().try_for_each(places::check);
+            spool_dir::take_rows(&root, &caller, &mut request)?;
+            let checked = request.clusters.iter().try_for_each(output_paths::check);
             checked
                 .map(|()| request)
                 .map_err(|error| Status::failed_precondition(error.to_string()))
@@ -231,7 +231,7 @@ impl Batch for QueueServer {
                     clusters: clusters.iter().map(|new| new.cluster).collect(),
                     ..JobSelection::default()
                 };
-                auth.inspect(|auth| auth.about(rights::describe_selection(&submitted)));
+                auth.inspect(|auth| auth.about(permissions::describe_selection(&submitted)));
                 Ok(Response::new(allot::SubmitJobsResponse { clusters }))
             }
             _ => Err(Status::internal("unexpected response from the queue")),
@@ -422,8 +422,8 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::EditJobsRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        rights::set_audit_object(&request, |message| {
-            rights::describe_selection(&message.selection)
+        permissions::set_audit_object(&request, |message| {
+            permissions::describe_selection(&message.selection)
         });
         let caller = self.authenticate(&request).await?;
         let request = request.into_inner();
@@ -445,7 +445,7 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::SetAccountRequest>,
     ) -> Result<Response<allot::SetAccountResponse>, Status> {
-        rights::set_audit_object(&request, |message| format!("account {}", message.name));
+        permissions::set_audit_object(&request, |message| format!("account {}", message.name));
         self.authenticate(&request).await?.may(Right::Operate)?;
         let request = QueueRequest::SetAccount(request.into_inner());
         self.ask(request).await?;
@@ -458,7 +458,7 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::ReadJobLogRequest>,
     ) -> Result<Response<Self::ReadJobLogStream>, Status> {
-        rights::set_audit_object(&request, |message| {
+        permissions::set_audit_object(&request, |message| {
             format!("job {}", JobKey::from(&message.job))
         });
         let caller = self.authenticate(&request).await?;
@@ -474,12 +474,14 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::SpoolFilesRequest>,
     ) -> Result<Response<allot::SpoolFilesResponse>, Status> {
-        rights::set_audit_object(&request, |message| format!("spool {}", message.spool));
+        permissions::set_audit_object(&request, |message| format!("spool {}", message.spool));
         let caller = self.authenticate(&request).await?;
         caller.may(Right::Run)?;
         let (request, root) = (request.into_inner(), self.spool_dir.clone());
-        blocking(move || kept::receive(&root, &caller.spool(&request.spool)?, &request.pieces))
-            .await?;
+        blocking(move || {
+            spool_dir::receive(&root, &caller.spool(&request.spool)?, &request.pieces)
+        })
+        .await?;
         Ok(Response::new(allot::SpoolFilesResponse {}))
     }
 
@@ -489,7 +491,7 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::ShowJobRequest>,
     ) -> Result<Response<Self::FetchOutputStream>, Status> {
-        rights::set_audit_object(&request, |message| {
+        permissions::set_audit_object(&request, |message| {
             format!("job {}", JobKey::from(&message.job))
         });
         let caller = self.authenticate(&request).await?;
@@ -534,7 +536,7 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::ChirpRequest>,
     ) -> Result<Response<allot::ChirpResponse>, Status> {
-        rights::set_audit_object(&request, |message| format!("task {:.100}", message.task_id));
+        permissions::set_audit_object(&request, |message| format!("task {:.100}", message.task_id));
         let data = Some(self.serve_chirp(request.into_inner()).await?.into());
         Ok(Response::new(allot::ChirpResponse { data }))
     }

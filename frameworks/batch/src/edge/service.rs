@@ -13,11 +13,11 @@ use futures_util::future::BoxFuture;
 
 use super::chirp::ChirpTokens;
 use super::database::{QueueDatabase, QueueDatabaseLocation};
-use super::rights::{QueueAccessRules, QueueCaller};
+use super::permissions::{QueueAccessRules, QueueCaller};
 use super::serve::QueueServer;
 use super::spool::InputFileServer;
 use super::transfer::{OutputTransfers, SandboxAccess};
-use super::{kept, routes};
+use super::{routes, spool_dir};
 use crate::config::{BatchConfig, FAILOVER_TIMEOUT};
 use crate::core::sharing::FileSharing;
 use crate::core::{OutputTransfer, QueueCore, QueueEffect, QueueInput, QueueReply, QueueSettings};
@@ -134,7 +134,7 @@ impl Service for BatchQueueService {
     ) -> anyhow::Result<(QueueSettings, QueueIo, QueueServer)> {
         let (config, process) = (&self.config, term.process);
         let unwritable = || format!("cannot write to {}", config.data_dir.display());
-        let spool_dir = kept::make_root(&config.data_dir).with_context(unwritable)?;
+        let spool_dir = spool_dir::make_root(&config.data_dir).with_context(unwritable)?;
         let tokens = ChirpTokens::open(&config.data_dir, &process.url, config.credentials.clone());
         // On a secured cluster, agents fetch input over TLS and verify this process's certificate.
         let spool_url = match config.credentials.are_there() {
@@ -223,7 +223,7 @@ impl Service for BatchQueueService {
             }
             QueueEffect::Transfer(transfer) => edge.pending_transfers.push(*transfer),
             QueueEffect::Discard(directory) => {
-                tokio::task::spawn_blocking(move || kept::discard(directory.as_ref()));
+                tokio::task::spawn_blocking(move || spool_dir::discard(directory.as_ref()));
             }
             QueueEffect::Ended(ended) => server.waiters().ended(ended),
             QueueEffect::Dropped(cluster, procs) => server.waiters().dropped(cluster, procs),

@@ -16,7 +16,7 @@ use allotment_types::TaskId;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::core::kept::JobFileAccess;
+use crate::core::spool::JobFileAccess;
 use crate::core::{ARCHIVE_PREFIX, SPOOL_SCHEME};
 use crate::owner::{self, act_as};
 

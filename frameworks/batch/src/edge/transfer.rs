@@ -21,7 +21,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::output_files::{OutputFiles, make_empty};
 use crate::core::checkpoints::FILES;
-use crate::core::outcome::{self, OutputSelection, WantedOutput};
+use crate::core::output_transfer::{self, OutputSelection, WantedOutput};
 use crate::core::{
     OutputTransfer, OutputTransferError, QueueCore, QueueInput, TransferFile, plugins,
 };
@@ -210,7 +210,7 @@ async fn transfer(
         match &wanted.selection {
             OutputSelection::Changed { inputs } => {
                 let entries = sandbox.list("").await?;
-                let files = outcome::changed_files(&entries, inputs, &wanted.directory);
+                let files = output_transfer::changed_files(&entries, inputs, &wanted.directory);
                 let is_output =
                     |file: &TransferFile| Some(&file.name) != wanted.executable.as_ref();
                 manifest.files.extend(files.into_iter().filter(is_output));
@@ -218,7 +218,8 @@ async fn transfer(
                     .iter()
                     .filter(|it| !it.directory && it.file.is_none())
                 {
-                    if outcome::is_plain(&link.name) && sandbox.has_file(&link.name).await? {
+                    if output_transfer::is_plain(&link.name) && sandbox.has_file(&link.name).await?
+                    {
                         let file = TransferFile::of(link, link.name.clone(), &wanted.directory);
                         manifest.files.push(file);
                     }
@@ -237,7 +238,7 @@ async fn transfer(
                     let earlier = entries.iter().filter(|entry| {
                         entry.file.is_some()
                             && !changed.contains(&entry.name)
-                            && outcome::is_plain(&entry.name)
+                            && output_transfer::is_plain(&entry.name)
                             && made.join(&entry.name).is_file()
                     });
                     manifest.files.extend(earlier.map(|entry| {
@@ -454,7 +455,7 @@ impl RunSandbox<'_> {
             let entries = self.list(&path).await?;
             for entry in entries
                 .into_iter()
-                .filter(|entry| outcome::is_plain(&entry.name))
+                .filter(|entry| output_transfer::is_plain(&entry.name))
             {
                 let below = format!("{path}/{}", entry.name);
                 if entry.directory && depth < DEPTH_MAX {

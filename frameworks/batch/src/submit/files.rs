@@ -7,9 +7,9 @@ use allotment_proto::allot::JobSpec;
 
 use super::error::SubmitPathError;
 use super::spec::NODE_PLACEHOLDER;
+use super::submit_host::{SubmitEnvironment, SubmitPathKind};
 use super::values::unquoted;
-use super::world::{SubmitEnvironment, SubmitPathKind};
-use crate::core::outcome::is_inside;
+use crate::core::output_transfer::is_inside;
 use crate::table::{MARK, fill};
 
 /// The number of bytes that are read from a program: enough for its first line.

@@ -22,13 +22,13 @@ use super::error::{SubmitPathError, SubmitValueError};
 use super::files::SubmitFileChecker;
 use super::macros::Macros;
 use super::quote;
+use super::submit_host::SubmitEnvironment;
 use super::values::{
     OutputTransferTiming, boolean, expression, file_transfer, integer, list, unquoted, when,
 };
-use super::world::SubmitEnvironment;
 use crate::core::chirp::WANT_IO_PROXY;
 use crate::core::job::ALLOW_REVOCABLE;
-use crate::core::outcome::is_inside;
+use crate::core::output_transfer::is_inside;
 
 /// Builds the jobs of one `queue` statement.
 pub(crate) struct JobSpecBuilder<'a> {

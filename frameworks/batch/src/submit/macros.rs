@@ -17,7 +17,7 @@ use super::SubmitFileError;
 use super::arith;
 use super::commands::{self, SubmitCommandSupport};
 use super::lines::{Assign, is_name, shorten};
-use super::world::SubmitEnvironment;
+use super::submit_host::SubmitEnvironment;
 use crate::core::job::ALLOW_REVOCABLE;
 
 pub(super) use columns::MacroColumn;

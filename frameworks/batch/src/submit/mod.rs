@@ -11,7 +11,7 @@
 //! - `compact`: the jobs of a large `queue` statement as a [table](crate::table).
 //! - [`edit`]: changes to jobs that were submitted.
 //! - [`error`]: why a value, a file or an edit is invalid.
-//! - [`world`]: what a submit file may look at: variables, files, the date.
+//! - [`submit_host`]: what a submit file may look at: variables, files, the date.
 //!
 //! Nothing here talks to a server; what a description asks is judged against the machine that
 //! submits, as `condor_submit` does.
@@ -30,8 +30,8 @@ mod no_effect;
 pub mod queue;
 pub mod quote;
 pub mod spec;
+pub mod submit_host;
 pub mod values;
-pub mod world;
 
 use allotment_proto::allot::{ClusterSubmission, JobSpec, ProcRun};
 use branches::Branches;
@@ -40,7 +40,7 @@ use lines::{Include, SubmitStatement};
 use macros::Macros;
 use prost::Message as _;
 
-pub use world::{LocalSubmitEnvironment, SubmitEnvironment};
+pub use submit_host::{LocalSubmitEnvironment, SubmitEnvironment};
 
 /// The maximum number of jobs in one submit file. A longer list is usually a mistake.
 pub const JOBS_MAX: usize = 1_000_000;

@@ -9,7 +9,7 @@ use super::SubmitFileError;
 use super::arith::{self, ArithNumber};
 use super::lines::{QUEUE_LINE, shorten};
 use super::macros::Macros;
-use super::world::{SubmitEnvironment, SubmitPathKind};
+use super::submit_host::{SubmitEnvironment, SubmitPathKind};
 
 /// A parsed `queue` statement: `count` jobs for each item.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use allotment_batch::submit::world::SubmitPathKind;
+use allotment_batch::submit::submit_host::SubmitPathKind;
 use allotment_batch::submit::{self, LocalSubmitEnvironment, SubmitEnvironment, spec};
 use allotment_proto::allot::{JobContainer, JobSpec, StringList};
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::common::{TestQueue, exited, files, framework, key, lost, spec, update};
-use allotment_batch::core::outcome::OutputSelection;
+use allotment_batch::core::output_transfer::OutputSelection;
 use allotment_batch::core::{
     JobAction, OutputTransferError, QueueEffect, QueueInput, QueueRecord, QueueRejection,
     QueueReply,

@@ -4,7 +4,7 @@
 //! and each turn ends by bringing that up to date.
 //!
 //! - `io`: inputs and effects. `objects`: changes from the watches. `outbox`: writes.
-//! - `pod`: a pod's state. `admit`: up to its launch. `life`: after its launch. `report`: its
+//! - `pod`: a pod's state. `admit`: up to its launch. `lifecycle`: after its launch. `report`: its
 //!   status.
 //! - `queue`: waiting pods as demand. `extender`: the scheduler's calls. `offers`: held offers.
 //!   `workload`: the connection to the SDK's scheduler.
@@ -18,7 +18,7 @@ mod error;
 mod extender;
 mod files;
 mod io;
-mod life;
+mod lifecycle;
 mod nodes;
 mod objects;
 mod offers;
@@ -86,7 +86,7 @@ pub(crate) struct KubernetesCore {
     roles: BTreeMap<String, Result<Role, NamespaceRoleError>>,
     pods: BTreeMap<PodUid, PodState>,
     uids: BTreeMap<NamespacedName, PodUid>,
-    updates: life::PendingPodUpdates,
+    updates: lifecycle::PendingPodUpdates,
     nodes: nodes::Nodes,
     queue: queue::PodQueue,
     early_filters: BTreeMap<PodUid, extender::EarlyFilter>,
@@ -125,7 +125,7 @@ impl Framework for KubernetesCore {
             roles: BTreeMap::new(),
             pods: BTreeMap::new(),
             uids: BTreeMap::new(),
-            updates: life::PendingPodUpdates::default(),
+            updates: lifecycle::PendingPodUpdates::default(),
             nodes: nodes::Nodes::default(),
             queue: queue::PodQueue::default(),
             early_filters: BTreeMap::new(),

@@ -10,8 +10,8 @@ use allotment_framework_sdk::security::{Object, Right};
 use allotment_types::{FrameworkId, Timestamp};
 use serde_json::Value;
 
-use super::answer::ServicesResponse;
 use super::id::AppId;
+use super::response::ServicesResponse;
 use super::{
     ServicesCore, ServicesEffect, ServicesInput, ServicesRecord, ServicesRequest, ServicesSettings,
 };

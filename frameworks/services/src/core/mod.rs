@@ -30,8 +30,8 @@ use allotment_framework_sdk::scheduling::{OfferScheduler, Workload as _};
 use allotment_framework_sdk::{Call, Event, Extras, Plan};
 use allotment_types::{AgentId, Effects, FrameworkId, Random, Role, TaskId, Timestamp};
 
-pub use api::{answer, request, told, why};
 use api::{authorize, task_stats, view};
+pub use api::{events, request, response, why};
 pub use definitions::{
     amounts, app, constraint, container, group, history, id, json, label, names, options, parse,
     pod, secret,
@@ -43,10 +43,10 @@ use health::probes;
 pub use placement::{container_info, funnel, place, ports, spread};
 use placement::{disks, launch, offers, task_labels, waiting};
 
-use answer::ServicesResponse;
 use app::AppDefinition;
 use backoff::LaunchBackoff;
 use deployment::Deployment;
+use events::MarathonEvent;
 use funnel::OfferFunnel;
 use group::AppGroup;
 use health::HealthProbeOutcome;
@@ -56,8 +56,8 @@ use offers::LastAgentOffer;
 pub use record::{ServicesLoadError, ServicesRecord};
 pub use request::ServicesRequest;
 use resident::ParkedInstance;
+use response::ServicesResponse;
 use spread::Revivals;
-use told::MarathonEvent;
 use why::AgentCapacity;
 
 /// The core's settings.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::ServicesEdge;
 use super::http::ServicesProcessState;
-use crate::core::answer::ServicesResponse;
+use crate::core::response::ServicesResponse;
 
 type ServicesProcess = allotment_framework_sdk::runtime::Process<ServicesEdge>;
 

@@ -15,14 +15,14 @@ use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode, Uri, header};
 use serde_json::{Value, json};
 
-use super::rights::{self, AuthorizationStep};
+use super::permissions::{self, AuthorizationStep};
 use super::stream::MarathonEventSubscriber;
 use super::{ServicesEdge, about, metrics, volumes};
-use crate::core::answer::ServicesResponse;
+use crate::core::events::MarathonEvent;
 use crate::core::id::AppId;
 use crate::core::json::BODY_LEN_MAX;
 use crate::core::request::PodRequest;
-use crate::core::told::MarathonEvent;
+use crate::core::response::ServicesResponse;
 use crate::core::{ServicesInput, ServicesRequest, request, why};
 
 pub(super) type ServicesProcessState = State<Arc<Process<ServicesEdge>>>;
@@ -170,14 +170,14 @@ async fn answer(
     let body = read_body(&head.headers, body, BODY_LEN_MAX).await?;
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
     let request = request::read(head.method.as_str(), path, query, &body)?;
-    if let Some(object) = rights::object(&request) {
+    if let Some(object) = permissions::object(&request) {
         auth.about(object);
     }
-    if let AuthorizationStep::NeedsLookup(of_state) = rights::check(caller, &request)? {
+    if let AuthorizationStep::NeedsLookup(of_state) = permissions::check(caller, &request)? {
         let state = leader.handle.ask(of_state).await?;
-        rights::check_with_state(caller, &request, &state)?;
+        permissions::check_with_state(caller, &request, &state)?;
     }
-    rights::check_roles(caller, &request, process.role().as_str())?;
+    permissions::check_roles(caller, &request, process.role().as_str())?;
     match request {
         ServicesRequest::Why { .. } => refresh_agents(process, leader, true).await,
         ServicesRequest::Attention => refresh_agents(process, leader, false).await,
@@ -196,7 +196,7 @@ async fn answer(
         event.body["uri"] = json!(path);
         process.service.hub.publish(event);
     }
-    Ok(rights::filter_response(caller, answer))
+    Ok(permissions::filter_response(caller, answer))
 }
 
 /// Sends the agents' resources to the core, `always` or if an instance waits. If the master does

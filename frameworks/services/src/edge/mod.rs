@@ -1,16 +1,16 @@
 //! The framework as a [`Service`] of the SDK's runtime.
 //!
 //! - `http`: the routes. `about`: those that every process answers itself.
-//! - `rights`: access control for apps. `stream`: the event stream.
+//! - `permissions`: access control for apps. `stream`: the event stream.
 //! - `probe`, `tls`: health probes. `registries`: tag resolution. `secrets`, `metrics`, `traces`,
 //!   `volumes`: the I/O for each of these.
 
 mod about;
 mod http;
 mod metrics;
+mod permissions;
 mod probe;
 mod registries;
-mod rights;
 mod secrets;
 mod stream;
 mod tls;
@@ -37,9 +37,9 @@ use self::registries::RegistryLookups;
 use self::secrets::TaskSecretFiller;
 use self::stream::MarathonEventHub;
 use crate::config::ServicesConfig;
-use crate::core::answer::ServicesResponse;
 use crate::core::check::MarathonCheckResult;
 use crate::core::id::InstanceId;
+use crate::core::response::ServicesResponse;
 use crate::core::{
     InstanceProbe, ServicesCore, ServicesEffect, ServicesInput, ServicesRecord, ServicesSettings,
 };

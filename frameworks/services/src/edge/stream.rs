@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::rights;
+use super::permissions;
+use crate::core::events::MarathonEvent;
 use crate::core::id::iso;
-use crate::core::told::MarathonEvent;
 use allotment_framework_sdk::runtime::{self, Status};
 
 /// A subscriber that is more events behind than this is disconnected.
@@ -244,7 +244,7 @@ impl MarathonEventHub {
         if !wants && (is_opt_in || !listener.kinds.is_empty()) {
             return None;
         }
-        Some(match rights::event(&listener.caller, &sent.event)? {
+        Some(match permissions::event(&listener.caller, &sent.event)? {
             Some(rest) => self.frame(sent.number, sent.event.kind, &rest),
             None => sent.text.clone(),
         })

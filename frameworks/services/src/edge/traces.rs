@@ -3,8 +3,8 @@
 use allotment_framework_sdk::runtime::{self, traces::Traces};
 use allotment_types::Timestamp;
 
+use crate::core::events::MarathonEvent;
 use crate::core::id::AppVersion;
-use crate::core::told::MarathonEvent;
 
 /// Called when the change behind the event is durable.
 pub(super) fn observe(traces: &mut Traces, event: &MarathonEvent) {

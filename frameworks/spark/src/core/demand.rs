@@ -6,7 +6,7 @@ use allotment_framework_sdk::scheduling::{AgentGroup, RunTime, Waiting};
 use super::SparkCore;
 use super::app::SparkApp;
 use super::pod::SparkPodShape;
-use super::reach::is_relayed;
+use super::reachability::is_relayed;
 
 impl SparkCore {
     /// The applications that wait in a role, in their order: fewest cores in executors, then oldest.

@@ -224,7 +224,7 @@ impl NewPod {
         let [container] = items(&spec["containers"]) else {
             return Err(SparkManifestError::ContainerCount);
         };
-        let is_relayed = super::reach::selects_relayed(&spec["nodeSelector"]);
+        let is_relayed = super::reachability::selects_relayed(&spec["nodeSelector"]);
         let selector = if is_relayed {
             &Value::Null
         } else {

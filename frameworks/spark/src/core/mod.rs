@@ -3,32 +3,32 @@
 //! - [`request`]: parses Kubernetes' routes; [`selector`] and [`manifest`]: their parameters and
 //!   bodies.
 //! - `api`: the responses to them; `render`: a pod as Spark reads it.
-//! - `app`, `pod`: the state; `books`: the only way to change it; `record`: the persisted form.
+//! - `app`, `pod`: the state; `mutations`: the only way to change it; `record`: the persisted form.
 //! - `demand`: the demand stated to the master; `placement`: which pod goes where; `launch`: a pod
 //!   as a task, which `start.sh` starts.
 //! - `framework`: the core as the SDK's runtime drives it.
 //! - `admission`: the room that a driver needs.
-//! - `life`: what happens to pods when tasks end, agents are lost and drivers stop responding.
-//! - [`view`], `why`: views and explanations for users; `survey`: a snapshot of the cluster's
-//!   resources.
+//! - `lifecycle`: what happens to pods when tasks end, agents are lost and drivers stop responding.
+//! - [`view`], `why`: views and explanations for users; `cluster_snapshot`: a snapshot of the
+//!   cluster's resources.
 
 mod admission;
 mod api;
 mod app;
-mod books;
+mod cluster_snapshot;
 mod demand;
 mod framework;
 mod launch;
-mod life;
+mod lifecycle;
 pub mod manifest;
+mod mutations;
 mod placement;
 mod pod;
-mod reach;
+mod reachability;
 mod record;
 mod render;
 pub mod request;
 pub mod selector;
-mod survey;
 #[cfg(test)]
 mod tests;
 pub mod view;
@@ -45,11 +45,11 @@ use allotment_framework_sdk::{
 };
 
 use self::app::{ConfigMap, SparkApp};
+pub use self::cluster_snapshot::{SparkClusterSurvey, SurveyedAgent};
 use self::pod::SparkPod;
 pub use self::record::{SparkLoadError, SparkRecord};
 pub use self::request::{SparkRequest, SparkResponse};
 use self::selector::SparkSelector;
-pub use self::survey::{SparkClusterSurvey, SurveyedAgent};
 
 /// Identifies a request until it is answered, and a watch for as long as it lasts.
 pub type SparkRequestId = u64;

@@ -11,7 +11,7 @@ use allotment_framework_sdk::{AgentId, Offer, Role, TaskId};
 
 use super::SparkCore;
 use super::pod::{SparkPod, SparkPodRun, SparkPodShape, SparkPodState};
-use super::reach::is_relayed;
+use super::reachability::is_relayed;
 
 /// How long a new executor avoids ordinary offers beside its siblings. Such an offer can arrive
 /// before the earmarked one that spreads it.

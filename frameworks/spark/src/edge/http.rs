@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::rights::{SparkVisitor, authorities};
+use super::permissions::{SparkVisitor, authorities};
 use super::{SparkService, refresh_survey};
 use crate::core::request::{self, BODY_LEN_MAX, SparkAction, SparkRequestScope};
 use crate::core::{SparkRequest, SparkResponse};

@@ -1,9 +1,9 @@
 //! The framework as a [`Service`] of the SDK's runtime.
 //!
-//! - `http`: the routes. `rights`: who may use them. `token`: how Spark authenticates.
+//! - `http`: the routes. `permissions`: who may use them. `token`: how Spark authenticates.
 
 mod http;
-mod rights;
+mod permissions;
 mod token;
 
 use std::time::Duration;
@@ -161,7 +161,7 @@ impl Service for SparkService {
         request: &Parts,
         auth: AuthContext,
     ) -> Result<AuthContext, Failure> {
-        rights::authenticate(process, signer.as_ref(), request, auth)
+        permissions::authenticate(process, signer.as_ref(), request, auth)
     }
 
     fn intercept(request: &Parts) -> Option<Response> {

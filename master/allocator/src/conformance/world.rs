@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
-use super::books::ConformanceModel;
+use super::fixtures;
 use super::history::{FRAMEWORKS, ROLES, Step};
-use super::material;
+use super::model::ConformanceModel;
 use crate::{
     AgentSpec, Allocator, ConvertError, Demand, FrameworkSpec, Grant, PendingTasks, Quota,
     Recovery, Round, Unavailability,
@@ -126,38 +126,38 @@ impl ConformanceWorld {
                 can,
                 wants,
             } => {
-                let spec = material::framework(
+                let spec = fixtures::framework(
                     &roles_from_bits(roles),
                     &roles_from_bits(suppressed),
                     can,
                     wants,
                 );
                 vec![AllocatorCall::AddFramework(
-                    material::framework_id(framework),
+                    fixtures::framework_id(framework),
                     spec,
                 )]
             }
             Step::Deactivate(n) => vec![AllocatorCall::DeactivateFramework(
-                material::framework_id(n),
+                fixtures::framework_id(n),
             )],
             Step::RemoveFramework(n) => {
-                vec![AllocatorCall::RemoveFramework(material::framework_id(n))]
+                vec![AllocatorCall::RemoveFramework(fixtures::framework_id(n))]
             }
             Step::AddAgent { agent, shape, used } => {
-                let spec = material::agent(agent, shape, used);
-                vec![AllocatorCall::AddAgent(material::agent_id(agent), spec)]
+                let spec = fixtures::agent(agent, shape, used);
+                vec![AllocatorCall::AddAgent(fixtures::agent_id(agent), spec)]
             }
             Step::SetActive(n, active) => {
-                vec![AllocatorCall::SetAgentActive(material::agent_id(n), active)]
+                vec![AllocatorCall::SetAgentActive(fixtures::agent_id(n), active)]
             }
-            Step::RemoveAgent(n) => vec![AllocatorCall::RemoveAgent(material::agent_id(n))],
+            Step::RemoveAgent(n) => vec![AllocatorCall::RemoveAgent(fixtures::agent_id(n))],
             Step::Unavailability(n, which) => {
                 let unavailability = (which > 0).then(|| Unavailability {
                     start: now + Duration::from_secs(60 * u64::from(which)),
                     duration: (which > 1).then_some(Duration::from_secs(600)),
                 });
                 vec![AllocatorCall::SetUnavailability(
-                    material::agent_id(n),
+                    fixtures::agent_id(n),
                     unavailability,
                 )]
             }
@@ -177,14 +177,14 @@ impl ConformanceWorld {
                     return Vec::new();
                 };
                 let grant = Grant {
-                    resources: material::part(&grant.resources, part),
+                    resources: fixtures::part(&grant.resources, part),
                     ..grant.clone()
                 };
-                let recovery = material::recovery(how);
+                let recovery = fixtures::recovery(how);
                 vec![AllocatorCall::Recover(now, agent.clone(), grant, recovery)]
             }
             Step::GiveAllBack { how } => {
-                let recovery = material::recovery(how);
+                let recovery = fixtures::recovery(how);
                 let last = self.model.last_round().iter();
                 last.map(|x| {
                     let grant = Grant {
@@ -201,17 +201,17 @@ impl ConformanceWorld {
                 holder,
                 into,
             } => self
-                .conversion(&material::agent_id(agent), holder, into)
+                .conversion(&fixtures::agent_id(agent), holder, into)
                 .into_iter()
                 .collect(),
             Step::Suppress(n, roles) => {
                 vec![AllocatorCall::Suppress(
-                    material::framework_id(n),
+                    fixtures::framework_id(n),
                     roles_from_bits(roles),
                 )]
             }
             Step::Revive(n, roles) => vec![AllocatorCall::Revive(
-                material::framework_id(n),
+                fixtures::framework_id(n),
                 roles_from_bits(roles),
             )],
             Step::Demand {
@@ -220,9 +220,9 @@ impl ConformanceWorld {
                 bundle,
                 count,
             } => vec![AllocatorCall::SetDemand(
-                material::framework_id(framework),
+                fixtures::framework_id(framework),
                 role_n(role),
-                material::demand(bundle, count),
+                fixtures::demand(bundle, count),
             )],
             Step::Pending {
                 framework,
@@ -230,14 +230,14 @@ impl ConformanceWorld {
                 sizes,
                 count,
             } => vec![AllocatorCall::SetPending(
-                material::framework_id(framework),
+                fixtures::framework_id(framework),
                 role_n(role),
-                material::pending(sizes, count),
+                fixtures::pending(sizes, count),
             )],
             Step::Weight(role, which) => {
                 vec![AllocatorCall::SetWeight(
                     role_n(role),
-                    material::weight(which),
+                    fixtures::weight(which),
                 )]
             }
             Step::Quota {
@@ -246,12 +246,12 @@ impl ConformanceWorld {
                 limit,
             } => vec![AllocatorCall::SetQuota(
                 role_n(role),
-                material::quota(guarantee, limit),
+                fixtures::quota(guarantee, limit),
             )],
             Step::Pause => vec![AllocatorCall::Pause],
             Step::Resume => vec![AllocatorCall::Resume],
             Step::Round { after, twice } => {
-                self.now = now + material::round_delay(after);
+                self.now = now + fixtures::round_delay(after);
                 vec![AllocatorCall::Allocate(self.now); if twice { 2 } else { 1 }]
             }
         }
@@ -266,7 +266,7 @@ impl ConformanceWorld {
             }
             _ => (None, self.model.free_on(agent)?),
         };
-        let (from, to) = material::conversion(&available, into)?;
+        let (from, to) = fixtures::conversion(&available, into)?;
         let conflicts = self
             .model
             .conflicts_with_shared_volume(agent, holder.as_ref(), &from);
@@ -316,7 +316,7 @@ impl ConformanceWorld {
         for agent in agents {
             self.play(&AllocatorCall::RemoveAgent(agent), module)?;
         }
-        for framework in (0..FRAMEWORKS).map(material::framework_id) {
+        for framework in (0..FRAMEWORKS).map(fixtures::framework_id) {
             self.play(&AllocatorCall::RemoveFramework(framework), module)?;
         }
         self.complete_round(module)?;
@@ -355,7 +355,7 @@ impl ConformanceWorld {
 const CALLS_MAX: usize = 10_000;
 
 fn role_n(n: u8) -> Role {
-    material::role(ROLES[usize::from(n) % ROLES.len()])
+    fixtures::role(ROLES[usize::from(n) % ROLES.len()])
 }
 
 /// The roles whose bits are set.

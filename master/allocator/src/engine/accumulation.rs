@@ -6,11 +6,11 @@ use std::time::Duration;
 use allotment_types::Timestamp;
 use fixedbitset::FixedBitSet;
 
-use super::books::AllocatorState;
 use super::bundle::InternedBundle;
-use super::eligible::{AllocationPhase, QuotaCut, divisible_amount};
+use super::eligibility::{AllocationPhase, QuotaCut, divisible_amount};
 use super::sizes::SharedTaskSize;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::{ScalarSums, fixed};
 use crate::{Accumulation, AccumulationProgress};
 
@@ -61,7 +61,7 @@ impl Accumulations {
     }
 
     pub(crate) fn waiting(&self) -> impl Iterator<Item = SlabSlot> + '_ {
-        self.waiting.ones().map(super::news::slot_from_index)
+        self.waiting.ones().map(super::changes::slot_from_index)
     }
 
     pub(crate) fn is_waiting(&self, client: SlabSlot) -> bool {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 
 use super::agents::AgentMaintenance;
-use super::books::AllocatorState;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use crate::{InverseAllocation, Unavailability};
 
 /// Agents with an unavailability.

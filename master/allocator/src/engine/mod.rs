@@ -3,38 +3,38 @@
 //!
 //! `docs/design/allocation.md` specifies its behaviour. A *client* is a framework in one of its
 //! roles; it is *active* while it accepts offers. Inputs update the [`AllocatorState`] immediately
-//! ([`facts`], [`registry`]). Any change that may enable a new grant is recorded in
-//! [`PendingChanges`](news::PendingChanges). A [`round`] examines only those changes and applies
-//! the eligibility rules ([`eligible`]) to find what a client may be granted.
+//! ([`framework_inputs`], [`agent_inputs`]). Any change that may enable a new grant is recorded in
+//! [`PendingChanges`](changes::PendingChanges). A [`round`] examines only those changes and applies
+//! the eligibility rules ([`eligibility`]) to find what a client may be granted.
 
 mod accumulation;
+mod agent_inputs;
 mod agents;
-mod between;
-mod books;
+mod beneficiary;
 mod bundle;
+mod changes;
 mod clients;
-mod eligible;
-mod facts;
+mod comparison;
+mod deprioritisation;
+mod eligibility;
+mod explanation;
 mod filters;
+mod framework_inputs;
 mod maintenance;
-mod news;
 mod order;
-mod owed;
-mod patience;
 mod placement;
 mod policy;
 mod progress;
 mod quota;
 mod ranks;
-mod registry;
 mod restrictions;
 mod roles;
 mod round;
 mod sizes;
 mod slab;
+mod state;
 mod sums;
 mod views;
-mod why;
 
 use std::collections::BTreeSet;
 
@@ -46,10 +46,10 @@ use crate::{
     Recovery, Restrictions, RoleReport, Round, RoundProgress, Share, Unavailability, Unoffered,
 };
 
-pub(crate) use books::AllocatorState;
-pub(crate) use eligible::AllocationPhase;
+pub(crate) use eligibility::AllocationPhase;
 pub(crate) use order::ChildFilter;
 pub(crate) use policy::AllocationPolicy;
+pub(crate) use state::AllocatorState;
 
 pub(crate) use roles::{ROOT, RoleBranch, WalkControl};
 pub(crate) use sizes::TaskSizeInfo;

@@ -4,8 +4,8 @@ use allotment_types::ResourceValue;
 use allotment_types::random::mix;
 
 use super::agents::AllocatorAgent;
-use super::books::AllocatorState;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::ShareRatio;
 use crate::Placement;
 

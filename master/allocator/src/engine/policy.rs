@@ -5,12 +5,12 @@ use std::fmt;
 
 use allotment_types::{FrameworkId, Role};
 
-use super::books::AllocatorState;
-use super::eligible::AllocationPhase;
+use super::eligibility::AllocationPhase;
 use super::order::ChildFilter;
 use super::roles::{RoleBranch, WalkControl};
 use super::sizes::TaskSizeInfo;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 
 /// Decides the order of clients. The shared eligibility rules decide what each may be granted.
 pub(crate) trait AllocationPolicy: fmt::Debug + Send + Sized {
@@ -86,7 +86,9 @@ impl AllocatorState {
     }
 
     pub(crate) fn all_active_clients(&self) -> impl Iterator<Item = SlabSlot> + '_ {
-        self.active_clients.ones().map(super::news::slot_from_index)
+        self.active_clients
+            .ones()
+            .map(super::changes::slot_from_index)
     }
 
     pub(crate) fn is_active_client(&self, client: SlabSlot) -> bool {

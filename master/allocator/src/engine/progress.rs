@@ -6,9 +6,9 @@
 
 use fixedbitset::FixedBitSet;
 
-use super::books::AllocatorState;
-use super::news::slot_from_index;
+use super::changes::slot_from_index;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use crate::{RoundPhase, RoundProgress};
 
 /// The work limit of one call, in evaluations. One evaluation considers one client on one agent.

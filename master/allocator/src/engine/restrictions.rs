@@ -2,9 +2,9 @@
 
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
-use super::books::AllocatorState;
-use super::eligible::{AllocationPhase, OfferCandidate};
+use super::eligibility::{AllocationPhase, OfferCandidate};
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::{ResourceKind, amount};
 use crate::{Grant, Restrictions};
 

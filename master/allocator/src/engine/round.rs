@@ -4,8 +4,7 @@ use std::cmp::Ordering;
 
 use allotment_types::{Resources, Timestamp};
 
-use super::books::AllocatorState;
-use super::eligible::{
+use super::eligibility::{
     AllocationPhase, EligibleResources, OfferCandidate, QuotaCut, contains_bundle,
     divisible_amount, may_use_lot, meets_minimum,
 };
@@ -13,6 +12,7 @@ use super::policy::AllocationPolicy;
 use super::progress::{ClientScope, EvaluationBudget, RoundState};
 use super::roles::{ROOT, WalkControl};
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::ShareRatio;
 use crate::{Allocation, Round, RoundPhase};
 

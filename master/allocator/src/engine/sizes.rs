@@ -6,10 +6,10 @@ use std::sync::Arc;
 use allotment_types::{ResourceName, Role, Timestamp};
 
 use super::accumulation::exponential_backoff;
-use super::books::AllocatorState;
 use super::bundle::InternedBundle;
 use super::clients::ClientSubscription;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::{
     ClusterTotals, ResourceKind, ResourceKinds, Scalars, ShareRatio, contains_amounts,
 };

@@ -2,8 +2,8 @@
 
 use allotment_types::{AgentId, FrameworkId, Resources, Role};
 
-use super::books::AllocatorState;
 use super::roles::WEIGHT_DEFAULT;
+use super::state::AllocatorState;
 use super::sums::ScalarSums;
 use crate::{Amounts, Grant, Quota, Share};
 

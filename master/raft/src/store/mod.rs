@@ -10,7 +10,7 @@
 //! and a simulator can tear a file of blocks. `master/benches/registry.rs` compares the two.
 
 mod block;
-mod folder;
+mod directory;
 
 use std::io;
 
@@ -21,7 +21,7 @@ use raft::eraftpb::{Entry, HardState, Snapshot};
 use crate::member::RaftWrite;
 use crate::wire;
 
-pub use folder::{DiskDirectory, MemoryDirectory, StoreDirectory};
+pub use directory::{DiskDirectory, MemoryDirectory, StoreDirectory};
 
 const SNAPSHOT_MAGIC: &[u8; 8] = b"aSnap\0\0\x01";
 const SNAPSHOT_HEADER_LEN: usize = 12;

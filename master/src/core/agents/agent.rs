@@ -59,7 +59,7 @@ pub(in super::super) struct MasterAgent {
     /// The frameworks' responses to inverse offers.
     pub(in super::super) inverse_responses: BTreeMap<FrameworkId, InverseOfferResponse>,
     pub(in super::super) attempts: ConnectionAttempts,
-    pub(super) machine: super::copies::MachineIdentity,
+    pub(super) machine: super::duplicates::MachineIdentity,
     /// Whether it is registered but not responding.
     pub(in super::super) unresponsive: bool,
     /// Its latest report about its machine.
@@ -99,7 +99,7 @@ impl MasterAgent {
             maintenance: MaintenanceState::default(),
             inverse_responses: BTreeMap::new(),
             attempts: ConnectionAttempts::default(),
-            machine: super::copies::MachineIdentity::default(),
+            machine: super::duplicates::MachineIdentity::default(),
             unresponsive: false,
             host: None,
             registered_at: None,

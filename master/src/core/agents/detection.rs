@@ -12,11 +12,11 @@ use allotment_types::{AgentId, Timestamp};
 
 use super::super::MasterCore;
 use super::super::io::ConnId;
-use super::super::out::{EventSubject, event_of};
+use super::super::output::{EventSubject, event_of};
 use super::super::text::format_span;
 use super::super::timers::MasterTimer;
 use super::agent::{AgentState, MasterAgent};
-use super::answers::TIMER_DELAY_MAX;
+use super::responsiveness::TIMER_DELAY_MAX;
 
 /// The time between two reviews, while any agent is missing.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);

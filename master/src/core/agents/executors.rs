@@ -15,7 +15,7 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources};
 use super::super::MasterCore;
 use super::super::frameworks::accept::AcceptedResources;
 use super::super::frameworks::framework::MasterFramework;
-use super::super::out::{EventSubject, event_of};
+use super::super::output::{EventSubject, event_of};
 use super::super::text::format_holders;
 use super::agent::MasterAgent;
 use crate::core::frameworks::error::SchedulerCallError;

@@ -12,7 +12,7 @@ use allotment_types::{AgentId, Timestamp};
 
 use super::super::MasterCore;
 use super::super::io::MasterRequestError;
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::super::registry::RegistryRecord;
 use super::super::tasks::task::PendingTaskKill;
 use super::super::timers::MasterTimer;

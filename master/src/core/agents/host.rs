@@ -5,7 +5,7 @@ use allotment_types::AgentId;
 use prost::Message as _;
 
 use super::super::MasterCore;
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::agent::MasterAgent;
 
 /// Larger reports are ignored, because every listing of agents includes them.

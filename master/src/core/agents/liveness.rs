@@ -8,7 +8,7 @@ use allotment_proto::scheduler;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
 use super::super::io::ConnId;
-use super::super::out::{EventSubject, event_of};
+use super::super::output::{EventSubject, event_of};
 use super::super::registry::RegistryRecord;
 use super::super::state::MasterStateChange;
 use super::super::tasks::reconcile::time_info;

@@ -2,17 +2,16 @@
 //!
 //! - `agent`: the state of one agent. `register`: registration and re-registration; `registration`:
 //!   validates the message; `reconcile`: reconciles it with the master's state.
-//! - `liveness`, `answers`, `detection`, `gone`: failure detection and removal. `host`: host
+//! - `liveness`, `responsiveness`, `detection`, `gone`: failure detection and removal. `host`: host
 //!   reports, such as a full disk.
-//! - `copies`: rejects a second machine that claims an agent's id.
+//! - `duplicates`: rejects a second machine that claims an agent's id.
 //! - `executors`: executors that tasks share. `equivalence`: compares their descriptions.
 //! - `lifetime`: agents that leave at a known time.
 //! - `revocable`: the unused CPU that an agent oversubscribes.
 
 pub(super) mod agent;
-mod answers;
-mod copies;
 pub(super) mod detection;
+mod duplicates;
 pub(super) mod equivalence;
 pub(super) mod executors;
 pub(super) mod gone;
@@ -22,4 +21,5 @@ pub(super) mod liveness;
 mod reconcile;
 pub(super) mod register;
 mod registration;
+mod responsiveness;
 mod revocable;

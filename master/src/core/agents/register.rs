@@ -10,12 +10,12 @@ use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
 use super::super::MasterCore;
 use super::super::attempts::StaleAttempt;
 use super::super::io::ConnId;
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::super::tasks::task::PendingTaskKill;
 use super::super::text::truncated;
 use super::super::timers::MasterTimer;
 use super::agent::{AgentState, MasterAgent};
-use super::copies::CopyVerdict;
+use super::duplicates::CopyVerdict;
 use super::registration::AgentRegistration;
 
 /// The attribute of an agent that runs with `--ephemeral`.

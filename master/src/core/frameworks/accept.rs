@@ -16,10 +16,10 @@ use super::super::io::ConnId;
 use super::super::offers::events::OfferOutcome;
 use super::super::offers::operations::{Conversion, OperationFault, OperationRequester};
 use super::super::offers::{operations, refuse_for};
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::super::tasks::task::master_status;
 use super::super::text::truncated;
-use super::screen::{OperationPrecheck, RejectedTaskIndex, unsupported};
+use super::precheck::{OperationPrecheck, RejectedTaskIndex, unsupported};
 
 /// The combined resources of the accepted offers, and the part that is still unused.
 #[derive(Debug)]

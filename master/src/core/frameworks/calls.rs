@@ -126,11 +126,11 @@ impl MasterCore {
                 return Err(SchedulerCallError::DemandWithAgent);
             }
             if let Some(demand) = &request.demand {
-                let demand = super::wants::demand(&framework.roles, request, demand);
+                let demand = super::requirements::demand(&framework.roles, request, demand);
                 demands.push(demand?);
             }
         }
-        let pending = super::wants::pending(&framework.roles, requests);
+        let pending = super::requirements::pending(&framework.roles, requests);
         let mut bundles = Vec::new();
         for (role, tasks) in pending? {
             bundles.push((role.clone(), tasks.clone().unwrap_or_default()));

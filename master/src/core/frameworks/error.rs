@@ -3,7 +3,7 @@
 use allotment_types::{AgentId, ExecutorId, FrameworkId, IdError, TaskId};
 
 use super::framework::FrameworkInfoError;
-use super::wants::OfferRequirementError;
+use super::requirements::OfferRequirementError;
 use crate::core::demand::DemandStatementError;
 use crate::core::network::error::{ReadinessReportError, ZoneDeclarationError};
 

@@ -18,7 +18,7 @@ use prost::Message as _;
 use super::super::MasterCore;
 use super::super::agents::agent::AgentState;
 use super::super::io::ConnId;
-use super::super::out::event_of;
+use super::super::output::event_of;
 use super::super::text::truncated;
 use super::super::timers::MasterTimer;
 use super::accept::AcceptedResources;

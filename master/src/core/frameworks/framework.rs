@@ -12,14 +12,14 @@ use prost::Message;
 use super::super::attempts::ConnectionAttempts;
 use super::super::io::ConnId;
 use super::super::offers::events::PendingOfferEvents;
-use super::super::offers::silence::OfferExpiryBackoffs;
-use super::super::out::StepOutput;
+use super::super::offers::expiry::OfferExpiryBackoffs;
+use super::super::output::StepOutput;
 use super::super::registry::{FrameworkRecord, RegistryRecord};
 use super::super::tally::ScalarTotals;
 use super::super::tasks::task::{EndedTask, MasterTask, state_for};
 use super::backlog::FrameworkBacklog;
-use super::wants;
-use super::wants::OfferRequirementError;
+use super::requirements;
+use super::requirements::OfferRequirementError;
 
 /// How many ended tasks of one framework are remembered (Mesos: 1,000).
 const ENDED_TASKS_MAX: usize = 1000;
@@ -195,7 +195,7 @@ impl ValidatedFrameworkInfo {
         // A value too large for a duration means no timeout.
         let failover_timeout = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
         Ok(Self {
-            min_allocatable: wants::min_allocatable(&roles, &info.offer_filters)?,
+            min_allocatable: requirements::min_allocatable(&roles, &info.offer_filters)?,
             roles,
             capabilities,
             failover_timeout,

@@ -1,9 +1,10 @@
 //! Frameworks: from SUBSCRIBE to their removal.
 //!
 //! - `framework`: one of them. `subscribe`: it arrives or comes back; `removal`: it leaves.
-//! - `calls`: what it says. `wants`: what it wants to be offered.
+//! - `calls`: what it says. `requirements`: what it wants to be offered.
 //! - `accept`: ACCEPT and DECLINE.
-//! - `feedback`: the statuses of operations. `screen`: tasks and operations that are rejected up front.
+//! - `feedback`: the statuses of operations. `precheck`: tasks and operations that are rejected up
+//!   front.
 //! - `backlog`: since when its tasks wait.
 
 pub(super) mod accept;
@@ -12,7 +13,7 @@ mod calls;
 pub(super) mod error;
 pub(super) mod feedback;
 pub(super) mod framework;
+mod precheck;
 mod removal;
-mod screen;
+mod requirements;
 mod subscribe;
-mod wants;

@@ -6,7 +6,7 @@ use allotment_proto::session::REMOVED;
 use allotment_types::{FrameworkId, TaskId};
 
 use super::super::io::{ConnId, MasterRequestError};
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::super::registry::RegistryRecord;
 use super::super::state::{self, MasterStateChange};
 use super::super::tasks::task::PendingTaskKill;

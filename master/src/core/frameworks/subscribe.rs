@@ -7,8 +7,8 @@ use allotment_types::FrameworkId;
 
 use super::super::attempts::StaleAttempt;
 use super::super::io::ConnId;
-use super::super::offers::silence::OfferExpiryBackoffs;
-use super::super::out::{EventSubject, event_of};
+use super::super::offers::expiry::OfferExpiryBackoffs;
+use super::super::output::{EventSubject, event_of};
 use super::super::state::MasterStateChange;
 use super::super::timers::MasterTimer;
 use super::super::{HANDSHAKE_TIMEOUT, MasterCore};
@@ -76,7 +76,7 @@ impl MasterCore {
             .suppressed(&subscribe.suppressed_roles)
             .map_err(|e| e.to_string())?;
         let constraints =
-            super::wants::constraints(&checked.roles, subscribe.offer_constraints.as_ref())
+            super::requirements::constraints(&checked.roles, subscribe.offer_constraints.as_ref())
                 .map_err(|e| e.to_string())?;
         let since = self.out.now;
         let connected = FrameworkState::Connected { conn, since };
@@ -263,7 +263,7 @@ impl MasterCore {
         let checked = ValidatedFrameworkInfo::of_call(&info, has_mesos_semantics)?;
         let suppressed = checked.suppressed(&update.suppressed_roles)?;
         let constraints =
-            super::wants::constraints(&checked.roles, update.offer_constraints.as_ref())?;
+            super::requirements::constraints(&checked.roles, update.offer_constraints.as_ref())?;
         let framework = self
             .frameworks
             .get_mut(id)

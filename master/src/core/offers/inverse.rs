@@ -12,7 +12,7 @@ use allotment_types::{AgentId, FrameworkId, Timestamp};
 
 use super::OfferTracker;
 use crate::core::agents::agent::MasterAgent;
-use crate::core::out::event_of;
+use crate::core::output::event_of;
 use crate::core::tables::ClusterTables;
 
 /// A framework's decision on an inverse offer.

@@ -1,7 +1,7 @@
 //! Offers: from an allocation round until they are used, declined, rescinded or expired.
 //!
 //! - `operations`: resources change.
-//! - `silence`: nobody answers. `inverse`: offers to leave an agent.
+//! - `expiry`: nobody answers. `inverse`: offers to leave an agent.
 //! - `events`: what people hear of offers.
 //!
 //! [`OfferTracker`] owns the outstanding offers and the schedule of allocation rounds. It reads
@@ -9,9 +9,9 @@
 //! allocator.
 
 pub(super) mod events;
+pub(super) mod expiry;
 pub(super) mod inverse;
 pub(super) mod operations;
-pub(super) mod silence;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +27,7 @@ use prost::Message;
 use super::agents::agent::MasterAgent;
 use super::frameworks::framework::MasterFramework;
 
-use super::out::event_of;
+use super::output::event_of;
 use inverse::{InverseOffers, unavailability_to_wire};
 
 /// The approximate maximum size of the offers in one OFFERS event; clients reject records above 4

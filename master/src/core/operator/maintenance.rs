@@ -10,7 +10,7 @@ use allotment_types::{AgentId, Timestamp};
 use super::super::MasterCore;
 use super::super::agents::agent::MasterAgent;
 use super::super::io::MasterRequestError;
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::super::registry::{MaintenanceRecord, RegistryRecord};
 use super::super::text::{format_span, truncated};
 use super::super::timers::MasterTimer;

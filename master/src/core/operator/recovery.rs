@@ -11,7 +11,7 @@ use allotment_types::{AgentId, Timestamp};
 
 use super::super::MasterCore;
 use super::super::agents::agent::AgentState;
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::super::timers::MasterTimer;
 
 /// The longest wait.

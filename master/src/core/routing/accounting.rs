@@ -5,7 +5,7 @@ use allotment_proto::allot::master_message::Message;
 use allotment_types::AgentId;
 
 use crate::core::accounting::{NAMESPACE, ReportingAgent, UsageSelection};
-use crate::core::out::EventSubject;
+use crate::core::output::EventSubject;
 use crate::core::timers::MasterTimer;
 use crate::core::{ConnId, MasterCore, MasterRequestError};
 

@@ -9,7 +9,7 @@ use allotment_types::{AgentId, FrameworkId, Role};
 use crate::core::demand::DemandStatementError;
 use crate::core::demand::{self, PlanningView, PreemptionVictim};
 use crate::core::offers::OfferBatches;
-use crate::core::out::EventSubject;
+use crate::core::output::EventSubject;
 use crate::core::registry::RegistryRecord;
 use crate::core::tables::ClusterTables;
 use crate::core::tasks::task::PendingTaskKill;

@@ -3,7 +3,7 @@
 use allotment_proto::allot::master_message::Message;
 
 use crate::core::network::{MasterNetworkState, NetworkAction, PROBLEM_EVENT};
-use crate::core::out::EventSubject;
+use crate::core::output::EventSubject;
 use crate::core::tables::ClusterTables;
 use crate::core::{ConnId, MasterCore};
 

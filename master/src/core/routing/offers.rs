@@ -10,7 +10,7 @@ use crate::core::MasterCore;
 use crate::core::offers::events::OfferOutcome;
 use crate::core::offers::inverse::{InverseOfferDecision, InverseOfferResponse};
 use crate::core::offers::{FrameworkOfferBatch, OfferBatches, OutstandingOffer, refuse_for};
-use crate::core::out::{EventSubject, event_of};
+use crate::core::output::{EventSubject, event_of};
 use crate::core::timers::MasterTimer;
 
 impl MasterCore {

@@ -7,7 +7,7 @@ use allotment_types::{AgentId, FrameworkId, TaskId};
 
 use super::super::MasterCore;
 use super::super::io::{MasterReply, MasterRequestError};
-use super::super::views::survey::range_after;
+use super::super::views::ui_queries::range_after;
 use super::rows::{agent_row, ended_row, framework_row, task_row};
 use super::{ExecutorRow, MasterStateCursor, MasterStatePage, OfferRow, StateQuery};
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::super::MasterCore;
 use super::super::io::ConnId;
-use super::super::out::{EventSubject, StepOutput};
+use super::super::output::{EventSubject, StepOutput};
 use super::super::state::MasterStateChange;
 use super::super::timers::MasterTimer;
 use super::super::views::rows::RUN_HISTORY_MAX;

@@ -1,14 +1,14 @@
 //! Read-only views for operators: rows and totals.
 //!
-//! `why` explains the current state in sentences, and `sharing` adds the allocation module's part
-//! of the explanation. `metrics` and `activity` hold counters and gauges, and `tally` holds sums
-//! over agents. `rows` and `survey` serve the web UI's queries.
+//! `why` explains the current state in sentences, and `explain_allocation` adds the allocation
+//! module's part of the explanation. `metrics` and `activity` hold counters and gauges, and `tally`
+//! holds sums over agents. `rows` and `ui_queries` serve the web UI's queries.
 
 pub(super) mod activity;
+mod explain_allocation;
 pub(super) mod metrics;
 pub mod rows;
-mod sharing;
-pub(super) mod survey;
+pub(super) mod ui_queries;
 pub(super) mod why;
 
 use std::collections::BTreeMap;

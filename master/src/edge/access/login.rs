@@ -27,9 +27,9 @@ use tonic::Status;
 
 use super::super::clock::now;
 use super::AccessService;
+use super::cert_renewal::ClusterKeyError;
 use super::failed_precondition;
 use super::gate::denied;
-use super::keeper::ClusterKeyError;
 use super::providers::{ProviderHttpClient, ProviderRequestError};
 use crate::access::jwt::{self, OidcTokenPurpose};
 use crate::access::oidc::SESSION;

@@ -15,8 +15,8 @@
 mod access_keys;
 pub(super) mod audit;
 mod call;
+pub(super) mod cert_renewal;
 pub(super) mod gate;
-pub(super) mod keeper;
 mod login;
 mod passwords;
 mod providers;

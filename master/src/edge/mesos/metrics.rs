@@ -15,7 +15,7 @@ use super::super::http::number;
 use super::super::masters::not_leading;
 use super::super::replica::ToReplica;
 use super::super::timings::Statistics;
-use super::super::{clock, folder};
+use super::super::{clock, data_dir};
 use super::{MesosApi, failure, messages};
 use crate::core::{self, ActivityCounts, MasterReply, MasterRequest};
 
@@ -90,7 +90,7 @@ async fn ask<E, T>(
 /// The Raft log is reported as Mesos' registrar.
 async fn registrar(api: &MesosApi, statistics: &Statistics, out: &mut Metrics) {
     let data_dir = api.data_dir.clone();
-    let bytes = tokio::task::spawn_blocking(move || folder::registry_bytes(&data_dir));
+    let bytes = tokio::task::spawn_blocking(move || data_dir::registry_bytes(&data_dir));
     let members = ask(&api.replica, ToReplica::Inspect).await;
     let voters = members.map(|it| it.status.peers.iter().filter(|peer| peer.voter).count());
     let recovery = statistics.timings.recovery.as_secs_f64() * 1e3;

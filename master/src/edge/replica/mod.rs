@@ -25,7 +25,7 @@ use super::MasterRunError;
 use super::access::PublishedAccessTable;
 use super::claims::MembershipClaim;
 use super::clock::MasterClock;
-use super::folder::{MasterDataDir, MemberDiskState, RegistryError};
+use super::data_dir::{MasterDataDir, MemberDiskState, RegistryError};
 use crate::access::{AccessControl, KEY, NAMESPACE};
 use crate::core::registry::{MasterRegistry, RegistryRecord};
 use crate::replica::{RegistryReplica, ReplicaEffect, ReplicaInput, entry};

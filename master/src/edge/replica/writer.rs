@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use allotment_raft::store::RaftStore;
 use allotment_raft::{RaftMemberInput, RaftWrite};
 
-use super::super::folder::MasterDataDir;
+use super::super::data_dir::MasterDataDir;
 use super::ToReplica;
 
 /// The maximum number of writes that share one sync. More would only delay the first ones.

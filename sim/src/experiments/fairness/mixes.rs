@@ -9,8 +9,8 @@ use std::time::Duration;
 use allotment_allocator::AllocatorSettings;
 use allotment_types::Timestamp;
 
-use super::manners::{BehaviourKind, FrameworkBehaviour};
-use super::play::FairnessSimulation;
+use super::behaviours::{BehaviourKind, FrameworkBehaviour};
+use super::simulation::FairnessSimulation;
 use super::{DemandReporting, SAMPLE_INTERVAL};
 use crate::error::SimulationError;
 use crate::rng;

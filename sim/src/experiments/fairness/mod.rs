@@ -11,18 +11,18 @@
 //! state their demand. A framework *waits* while its next task would fit into the unused resources
 //! of some machine (whether free or offered to another framework) and it holds no offer that fits.
 
-mod manners;
+mod behaviours;
 mod mixes;
-mod play;
 mod plot;
+mod simulation;
 
 use std::time::Duration;
 
 use allotment_allocator::AllocatorSettings;
 use allotment_types::Timestamp;
 
-use manners::FrameworkBehaviour;
-use play::FairnessSimulation;
+use behaviours::FrameworkBehaviour;
+use simulation::FairnessSimulation;
 
 use crate::error::SimulationError;
 

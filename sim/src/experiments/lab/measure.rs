@@ -8,7 +8,7 @@ use super::report::{
     ClusterSample, Fairness, GroupReport, LabReport, Percentiles, ResourceReport,
     ScenarioRoleReport,
 };
-use super::starved::StarvationTracker;
+use super::starvation::StarvationTracker;
 use super::tenant::ScenarioTenant;
 use crate::world::SimWorld;
 

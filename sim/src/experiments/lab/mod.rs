@@ -15,7 +15,7 @@ mod measure;
 mod parts;
 mod plot;
 mod report;
-mod starved;
+mod starvation;
 mod table;
 mod tenant;
 mod workload;
@@ -46,7 +46,7 @@ pub(crate) use tenant::ScenarioTenant;
 pub use workload::{Preset, TracedJob};
 
 use measure::ExperimentStats;
-use starved::StarvationTracker;
+use starvation::StarvationTracker;
 use workload::ScenarioWorkload;
 
 /// The progress of an experiment.

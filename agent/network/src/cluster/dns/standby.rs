@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::server::{DnsDataSource, serve};
-use crate::books::NetworkAssignments;
+use crate::assignments::NetworkAssignments;
 use crate::cluster::journal;
 use crate::cluster::table::LocalEndpointTable;
 use crate::kernel::{self, Netfilter};

@@ -7,11 +7,11 @@ use allotment_proto::allot::{JobSelection, JobView};
 
 use crate::client::{BatchClientError, CommandOutput, user};
 use crate::condor::CondorPool;
-use crate::condor::chosen::{JobFilter, for_each_page};
+use crate::condor::args::CondorArgs;
 use crate::condor::dags;
 use crate::condor::event_log::EventLogReader;
+use crate::condor::job_filter::{JobFilter, for_each_page};
 use crate::condor::log_state::LogState;
-use crate::condor::words::CondorArgs;
 
 #[derive(Debug, Default)]
 enum WatchedLogKind {

@@ -12,8 +12,8 @@ use std::time::Duration;
 use jiff::Zoned;
 use tokio::time::Instant;
 
+use super::args::{CondorArgs, OptionArity};
 use super::log_state::JobStatusCounts;
-use super::words::{CondorArgs, OptionArity};
 use crate::client::CommandOutput;
 use crate::condor::CondorPool;
 use exit::WatchExitCondition;

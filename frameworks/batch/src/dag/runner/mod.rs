@@ -4,17 +4,17 @@
 //!   persisted before they take effect.
 //! - `nodes`: submits a node's jobs. `scripts`: PRE and POST scripts, which run locally.
 //! - `start`: recovery from earlier runs. `queue`: calls to the queue. `watch`: polls the jobs.
-//! - `reports`, `jobstate`, `status_file`: log and status files. `shown`: progress reports to the
-//!   queue.
+//! - `reports`, `jobstate`, `status_file`: log and status files. `progress`: progress reports to
+//!   the queue.
 //! - `submission`: the submit file of a job that runs a DAG.
 
 mod jobstate;
 mod journal;
 mod nodes;
+mod progress;
 mod queue;
 mod reports;
 mod scripts;
-mod shown;
 mod start;
 mod status_file;
 mod submission;
@@ -37,9 +37,9 @@ use crate::client::{CommandOutput, Connect, user};
 use crate::dag::manager::{DagAction, DagInput, DagManager, DagNodeStage};
 use crate::dag::{DagNodeKind, DagScript, rescue};
 pub(crate) use journal::{DagJournal, DagJournalEntry};
+use progress::ReportedDagState;
 use queue::DagQueueClient;
 use reports::DagReports;
-use shown::ReportedDagState;
 use start::DagStartState;
 pub(crate) use start::{SCRIPTS_MAX, check};
 pub(crate) use submission::dag_submit_file;

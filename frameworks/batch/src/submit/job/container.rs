@@ -11,12 +11,12 @@ use super::super::SubmitFileError;
 use super::super::commands::SubmitCommand;
 use super::super::error::{SubmitImageError, SubmitValueError};
 use super::super::lines::shorten;
+use super::super::submit_host::SubmitPathKind;
 use super::super::values::{boolean, integer, list, unquoted};
-use super::super::world::SubmitPathKind;
 use super::parallel::PARALLEL;
 use super::{JobSpecBuilder, SubmitCommandReader, require, text};
 use crate::core::container::{JobContainerError, check_mount_point, check_network, check_service};
-use crate::core::outcome::is_inside;
+use crate::core::output_transfer::is_inside;
 
 /// The commands that only apply to containers.
 const CONTAINER_COMMANDS: [SubmitCommand; 6] = [

@@ -12,7 +12,7 @@ use super::super::values::{
     boolean, cpus, disk_kib, expression, integer, list, memory_mib, positive_amount, unquoted,
 };
 use super::{JobSpecBuilder, SubmitCommandReader, require, text, transfers, variables};
-use crate::core::outcome::is_inside;
+use crate::core::output_transfer::is_inside;
 
 /// A resource request: its command, its attribute and its parser.
 type ResourceRequestCommand = (

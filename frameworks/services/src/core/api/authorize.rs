@@ -5,8 +5,8 @@
 
 use allotment_framework_sdk::security::{Caller, Denied, Object, Right, teams};
 
-use crate::core::answer::ServicesResponse;
 use crate::core::app::AppDefinition;
+use crate::core::response::ServicesResponse;
 use crate::core::{ServicesCore, names, secret};
 
 fn refuse(caller: &Caller, why: &Denied) -> ServicesResponse {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use allotment_types::Timestamp;
 use serde_json::{Value, json};
 
-use crate::core::answer::ServicesResponse;
 use crate::core::id::AppVersion;
 use crate::core::label::AppLabelSelector;
 use crate::core::request::{Embed, ServicesRequest, app_id};
+use crate::core::response::ServicesResponse;
 use crate::core::{ServicesCore, view};
 
 impl ServicesCore {

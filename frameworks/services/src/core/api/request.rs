@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use allotment_types::text::percent_decode;
 use serde_json::{Map, Value};
 
-use crate::core::answer::{ServicesResponse, ValidationProblems};
 use crate::core::id::AppId;
 use crate::core::json::{self, kind};
+use crate::core::response::{ServicesResponse, ValidationProblems};
 pub use groups::GroupRequest;
 pub use pods::PodRequest;
 pub use query::{Embed, GroupEmbed, RestQuery};

@@ -18,7 +18,6 @@ use allotment_types::{
 };
 use serde_json::{Value, json};
 
-use crate::core::answer::ServicesResponse;
 use crate::core::app::AppDefinition;
 use crate::core::constraint::{ConstraintFields, PeerInstances};
 use crate::core::id::{AppId, iso};
@@ -26,6 +25,7 @@ use crate::core::instance::{AppInstance, InstanceGoal, InstanceTask};
 use crate::core::place::{self, usable_ports};
 use crate::core::ports;
 use crate::core::record::LAUNCH_STORED_MAX;
+use crate::core::response::ServicesResponse;
 use crate::core::spread::Spread;
 use crate::core::{MasterConnectionState, ServicesCore};
 pub(in crate::core) use attention::{CrashStreak, describe_termination};

@@ -3,12 +3,12 @@
 use allotment_types::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::core::answer::{ServicesResponse, ValidationProblems, Warning};
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
 use crate::core::id::{AppId, AppVersion, GroupId, InstanceId};
 use crate::core::instance::InstanceGoal;
 use crate::core::request::{KillOptions, ServicesRequest, app_id, objects};
+use crate::core::response::{ServicesResponse, ValidationProblems, Warning};
 use crate::core::{MasterConnectionState, ServicesCore, group, parse};
 
 impl ServicesCore {

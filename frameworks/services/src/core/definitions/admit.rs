@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use allotment_proto::policy::PRIORITY;
 use allotment_types::Role;
 
-use crate::core::answer::{ServicesResponse, Warning};
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
 use crate::core::container::PersistentVolumeSpec;
 use crate::core::id::AppId;
+use crate::core::response::{ServicesResponse, Warning};
 use crate::core::{ServicesCore, group};
 
 impl ServicesCore {

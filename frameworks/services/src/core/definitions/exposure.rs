@@ -6,12 +6,12 @@ use allotment_framework_sdk::security::{Object, Right};
 use allotment_types::Ranges;
 use serde_json::{Value, json};
 
-use crate::core::answer::{ServicesResponse, Warning};
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
 use crate::core::group::GroupChanges;
 use crate::core::id::{AppId, GroupId};
 use crate::core::options::{AppPublishedPort, PUBLISH};
+use crate::core::response::{ServicesResponse, Warning};
 use crate::core::{ServicesCore, names};
 
 impl ServicesCore {

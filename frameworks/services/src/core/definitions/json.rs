@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 use allotment_types::text;
 
-use crate::core::answer::{ServicesResponse, ValidationProblems};
+use crate::core::response::{ServicesResponse, ValidationProblems};
 
 /// The largest body that is read, in bytes.
 pub const BODY_LEN_MAX: usize = 1024 * 1024;

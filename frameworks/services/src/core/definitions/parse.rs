@@ -6,6 +6,7 @@
 //! response-only fields (`tasksRunning`, `deployments`, …) are ignored silently, so that a fetched
 //! definition can be sent back.
 
+mod agent_check;
 mod amounts;
 mod checks;
 mod container;
@@ -17,7 +18,6 @@ mod options;
 mod parameters;
 mod pods;
 mod ports;
-mod question;
 mod readiness;
 mod start;
 
@@ -25,7 +25,6 @@ use allotment_types::{Fixed, Role};
 use serde_json::{Map, Value};
 
 use crate::core::amounts::RequestedAmounts;
-use crate::core::answer::{ServicesResponse, ValidationProblems, Warning};
 use crate::core::app::{
     AppDefinition, KillSelection, UnreachableStrategy, UpgradeStrategy, VersionInfo,
 };
@@ -33,6 +32,7 @@ use crate::core::constraint::AppConstraint;
 use crate::core::container::{AppVolume, NetworkMode};
 use crate::core::id::{AppId, AppVersion, GroupId, resolve};
 use crate::core::json::{JsonFieldReader, is_blank, is_empty};
+use crate::core::response::{ServicesResponse, ValidationProblems, Warning};
 
 /// The maximum number of instances of one app. Each costs some memory even while it waits.
 pub const INSTANCES_MAX: u64 = 100_000;
@@ -276,10 +276,10 @@ fn read_app(
         backoff_factor: read_backoff_factor(&mut f, p),
         host_user: None,
         closed: false,
-        check: question::read(
+        check: agent_check::read(
             &mut f,
             "check",
-            question::CheckablePorts::Counted(n_ports),
+            agent_check::CheckablePorts::Counted(n_ports),
             p,
         ),
         backoff_seconds: f.whole("backoffSeconds", (0, SECONDS_MAX), p).unwrap_or(1),

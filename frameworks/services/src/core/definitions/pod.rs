@@ -3,11 +3,11 @@
 //! For deployments, offers, groups and the store, a pod is an [`AppDefinition`] whose resources,
 //! ports and health checks are those of all its containers. This module has the rest.
 //!
-//! - `tasks`: the tasks to launch. `parts`: derives an instance's state from its containers'
-//!   updates.
+//! - `tasks`: the tasks to launch. `container_tasks`: derives an instance's state from its
+//!   containers' updates.
 //! - `requests`: `/v2/pods`. `status`: a pod's status JSON.
 
-mod parts;
+mod container_tasks;
 mod requests;
 mod status;
 mod tasks;
@@ -22,7 +22,7 @@ use crate::core::app::{AppDefinition, AppFetchFile};
 use crate::core::check::{Exec, MarathonCheck};
 use crate::core::container::{LinuxInfo, PersistentVolumeSpec, PullConfig};
 use crate::core::secret::AppEnvValue;
-pub use parts::PodContainerTask;
+pub use container_tasks::PodContainerTask;
 pub(in crate::core) use tasks::group;
 
 /// The fields that only pods have.

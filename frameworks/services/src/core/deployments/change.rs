@@ -7,7 +7,6 @@ use allotment_types::Timestamp;
 use serde_json::{Value, json};
 
 use super::supersede::Inherited;
-use crate::core::answer::{ServicesResponse, Warning};
 use crate::core::app::AppDefinition;
 use crate::core::dependencies::{Dependencies, Layers};
 use crate::core::deployment::{self, Deployment, DeploymentAppChange};
@@ -15,6 +14,7 @@ use crate::core::group::GroupChanges;
 use crate::core::id::{self, AppId, AppVersion, GroupId};
 use crate::core::instance::InstanceGoal;
 use crate::core::record::{STORED_MAX, instance_len};
+use crate::core::response::{ServicesResponse, Warning};
 use crate::core::{AppState, ServicesCore};
 
 /// The desired state of one app.

@@ -1,7 +1,7 @@
 //! How apps change, and how running instances converge on them.
 //!
 //! - [`deployment`], [`rolling`], `change`: the steps of a change. [`dependencies`]: their order.
-//! - `supersede`: the unfinished work that a new deployment inherits. `rehearsal`: dry runs.
+//! - `supersede`: the unfinished work that a new deployment inherits. `dry_run`: dry runs.
 //! - [`instance`], [`backoff`], `converge`: reconciles desired and running instances.
 //! - [`traffic`]: readiness and withdrawal. `rollback`: automatic rollback.
 //! - [`resident`]: instances with persistent data. `volume_claims`: an operator moves or abandons
@@ -13,9 +13,9 @@ pub(super) mod change;
 pub(super) mod converge;
 pub mod dependencies;
 pub mod deployment;
+pub(super) mod dry_run;
 pub(super) mod events;
 pub mod instance;
-pub(super) mod rehearsal;
 pub mod resident;
 pub(super) mod rollback;
 pub mod rolling;

@@ -6,10 +6,10 @@
 use allotment_types::Role;
 
 use crate::core::ServicesCore;
-use crate::core::answer::ServicesResponse;
 use crate::core::app::AppDefinition;
 use crate::core::constraint::ConstraintFields;
 use crate::core::id::AppId;
+use crate::core::response::ServicesResponse;
 
 impl ServicesCore {
     /// Subscribes to a role, or retries if the master has rejected it.

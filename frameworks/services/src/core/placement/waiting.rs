@@ -12,11 +12,11 @@ use allotment_proto::policy::PRIORITY;
 use allotment_proto::pools;
 use allotment_types::{ResourceName, Resources, Role, Timestamp};
 
-use crate::core::answer::Warning;
 use crate::core::app::AppDefinition;
 use crate::core::constraint::{AppConstraint, ConstraintFields, PeerInstances};
 use crate::core::id::AppId;
 use crate::core::instance::{AppInstance, InstanceGoal};
+use crate::core::response::Warning;
 use crate::core::{AppState, ServicesCore, disks, place, ports, spread};
 
 /// The maximum number of instances with persistent volumes in one app's demand. Each takes an

@@ -12,10 +12,10 @@ use allotment_framework_sdk::api::{
 };
 use allotment_framework_sdk::{Extras, Pending};
 use allotment_services::ServicesConfig;
-use allotment_services::core::answer::ServicesResponse;
+use allotment_services::core::events::MarathonEvent;
 use allotment_services::core::health::HealthProbeOutcome;
 use allotment_services::core::id::{AppId, AppVersion};
-use allotment_services::core::told::MarathonEvent;
+use allotment_services::core::response::ServicesResponse;
 use allotment_services::core::why::AgentCapacity;
 use allotment_services::core::{
     InstanceProbe, ServicesCore, ServicesEffect, ServicesInput, ServicesSettings, constraint,

@@ -12,7 +12,7 @@ use allotment_types::{AgentId, Fixed, ResourceName, Resources, Role};
 
 use super::super::MasterCore;
 use super::super::io::MasterRequestError;
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::super::registry::{MasterRegistry, QuotaRecord, RegistryRecord, WeightRecord};
 
 /// The minimum weight, one thousandth. Shares are divided by the weight.

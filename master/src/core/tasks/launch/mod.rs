@@ -18,7 +18,7 @@ use super::super::MasterCore;
 use super::super::agents::executors;
 use super::super::frameworks::accept::AcceptedResources;
 use super::super::offers::operations::OperationFault;
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::super::state::MasterStateChange;
 use super::super::tasks::task::{MasterTask, master_status};
 use super::super::text::truncated;

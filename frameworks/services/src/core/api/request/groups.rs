@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::path_of;
 use super::query::{Embed, GroupEmbed, RestQuery};
-use crate::core::answer::ServicesResponse;
 use crate::core::json;
+use crate::core::response::ServicesResponse;
 
 /// A request for a group, which is named by its path.
 #[derive(Debug, Clone, PartialEq)]

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::{KillOptions, RestQuery, ServicesRequest, path_of};
-use crate::core::answer::ServicesResponse;
 use crate::core::json;
+use crate::core::response::ServicesResponse;
 
 /// A request for one pod or for all pods.
 #[derive(Debug, Clone, PartialEq)]

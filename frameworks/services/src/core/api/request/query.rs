@@ -3,7 +3,7 @@
 use allotment_types::text::percent_decode;
 
 use super::KillOptions;
-use crate::core::answer::ServicesResponse;
+use crate::core::response::ServicesResponse;
 
 /// The data to embed in app definitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -7,8 +7,8 @@ use allotment_types::{TaskId, Timestamp};
 use serde_json::{Value, json};
 
 use super::BriefExplanation;
-use crate::core::answer::ServicesResponse;
 use crate::core::instance::{InstanceGoal, InstanceTask};
+use crate::core::response::ServicesResponse;
 use crate::core::{AppState, MasterConnectionState, ServicesCore};
 
 /// An app that was restarted after a crash counts as failing for at least this long.

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use allotment_types::Role;
 use serde_json::{Map, Value};
 
-use crate::core::answer::{ServicesResponse, ValidationProblems, Warning};
 use crate::core::app::AppDefinition;
 use crate::core::id::{AppId, AppPathError, GroupId, resolve};
 use crate::core::json::JsonFieldReader;
 use crate::core::parse;
+use crate::core::response::{ServicesResponse, ValidationProblems, Warning};
 
 pub(super) const TOP_LEVEL_ONLY: &str = "enforceRole can only be set for top-level groups";
 

@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use super::write::GroupChangePlan;
 use crate::core::ServicesCore;
-use crate::core::answer::ServicesResponse;
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
 use crate::core::id::{AppId, AppVersion, GroupId};
 use crate::core::request::GroupEmbed;
+use crate::core::response::ServicesResponse;
 
 impl ServicesCore {
     /// The versions at which something in a group changed, starting at the oldest complete one.

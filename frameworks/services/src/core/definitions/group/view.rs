@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use crate::core::ServicesCore;
-use crate::core::answer::ServicesResponse;
 use crate::core::id::{AppId, AppVersion, GroupId};
 use crate::core::request::{Embed, GroupEmbed};
+use crate::core::response::ServicesResponse;
 
 /// One group while its tree is being built.
 #[derive(Debug, Default)]

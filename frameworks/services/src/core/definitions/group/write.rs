@@ -8,12 +8,12 @@ use serde_json::Value;
 use super::read::{self, GroupUpdate};
 use super::{AppGroup, GroupChanges};
 use crate::core::ServicesCore;
-use crate::core::answer::{ServicesResponse, ValidationProblems, Warning};
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
 use crate::core::id::{AppId, AppVersion, GroupId, resolve};
 use crate::core::parse::INSTANCES_MAX;
 use crate::core::request::GroupRequest;
+use crate::core::response::{ServicesResponse, ValidationProblems, Warning};
 
 /// The app and group changes that a group request results in.
 #[derive(Debug, Default)]

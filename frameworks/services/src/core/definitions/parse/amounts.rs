@@ -4,8 +4,8 @@ use allotment_types::Fixed;
 
 use super::{GPUS_MAX, read_amount};
 use crate::core::amounts::{AppResourceLimit, AppResourceLimits, RequestedAmounts};
-use crate::core::answer::ValidationProblems;
 use crate::core::json::JsonFieldReader;
+use crate::core::response::ValidationProblems;
 
 /// The amounts at `key`, if it is present.
 pub(super) fn read(

@@ -5,10 +5,10 @@ use serde_json::Value;
 
 use super::SECONDS_MAX;
 use super::start::check_text;
-use crate::core::answer::ValidationProblems;
 use crate::core::app::{CheckCommand, CheckProtocol, HealthCheck};
 use crate::core::check::MarathonCommand;
 use crate::core::json::JsonFieldReader;
+use crate::core::response::ValidationProblems;
 
 pub(super) fn read(
     f: &mut JsonFieldReader<'_>,

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use allotment_images::ImageReference;
 
 use super::{SECONDS_MAX, external, mappings, networks, parameters};
-use crate::core::answer::ValidationProblems;
 use crate::core::constraint::ConstraintOperator;
 use crate::core::container::{
     AppContainer, AppContainerType, AppDockerInfo, AppNetwork, AppSeccomp, AppVolume,
     AppVolumeMode, DiskKind, IpcInfo, LinuxInfo, PersistentVolumeSpec, PullConfig, Residency,
 };
 use crate::core::json::{JsonFieldReader, is_blank, is_empty};
+use crate::core::response::ValidationProblems;
 use crate::core::secret::{self, AppEnvValue, Secret};
 
 /// Parses an instance's container and network. `n_ports` is the number of ports that old

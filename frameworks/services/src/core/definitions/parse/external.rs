@@ -1,9 +1,9 @@
 //! External volumes: those of Docker's volume plugins, which Marathon calls `dvdi`.
 
 use super::start::labels;
-use crate::core::answer::ValidationProblems;
 use crate::core::container::{AppContainer, AppExternalVolume, AppVolume, AppVolumeMode};
 use crate::core::json::JsonFieldReader;
+use crate::core::response::ValidationProblems;
 
 /// Agents number external volumes with a single digit.
 const VOLUMES_MAX: usize = 10;

@@ -1,8 +1,8 @@
 //! `fetch` and its older equivalent `uris`: files to fetch into the sandbox.
 
-use crate::core::answer::ValidationProblems;
 use crate::core::app::AppFetchFile;
 use crate::core::json::JsonFieldReader;
+use crate::core::response::ValidationProblems;
 
 pub(super) fn read(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Vec<AppFetchFile> {
     let mut uris = f.texts("uris", p).filter(|uris| !uris.is_empty());

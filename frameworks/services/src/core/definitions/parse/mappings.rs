@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::ports::{self, PORTS_MAX};
 use super::start::labels;
-use crate::core::answer::ValidationProblems;
 use crate::core::container::{AppNetwork, AppPortMapping, NetworkMode};
 use crate::core::json::JsonFieldReader;
+use crate::core::response::ValidationProblems;
 
 /// The two locations of port mappings in a definition: next to `docker`, or inside it before
 /// Marathon 1.5.

@@ -6,10 +6,10 @@ use serde_json::{Map, Value};
 
 use super::mappings;
 use super::start::labels;
-use crate::core::answer::ValidationProblems;
 use crate::core::container::{AppNetwork, AppPortMapping, NetworkMode};
 use crate::core::container_info::BRIDGE;
 use crate::core::json::{JsonFieldReader, is_empty};
+use crate::core::response::ValidationProblems;
 
 /// Mesos' name for the bridge network, which operators had to create there.
 const MESOS_BRIDGE: &str = "mesos-bridge";

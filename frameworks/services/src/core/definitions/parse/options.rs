@@ -3,7 +3,6 @@
 use allotment_proto::network;
 
 use super::ports::PORTS_MAX;
-use crate::core::answer::ValidationProblems;
 use crate::core::app::AppDefinition;
 use crate::core::container::{AppContainerType, AppPortMapping, Parameter};
 use crate::core::id::APP_ID_LEN_MAX;
@@ -11,6 +10,7 @@ use crate::core::options::{
     ALIASES, AUTO_ROLLBACK, AppPublishedPort, PROGRESS_DEADLINE, PROGRESS_DEADLINE_MAX, PUBLISH,
     PUBLISHED_MAX, SHUTDOWN_DELAY, SHUTDOWN_DELAY_MAX, WAIT_FOR_PORT, duration,
 };
+use crate::core::response::ValidationProblems;
 use crate::core::{names, ports, task_labels};
 
 /// The master's limit.

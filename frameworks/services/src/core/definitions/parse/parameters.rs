@@ -3,10 +3,10 @@
 
 use allotment_images::run_options::{Ignored, RunOptions, VOLUMES_MAX};
 
-use crate::core::answer::ValidationProblems;
 use crate::core::container::{AppContainer, AppNetwork, AppPortMapping, NetworkMode, Parameter};
 use crate::core::json::JsonFieldReader;
 use crate::core::names::{self, ALIAS_PARAMETERS};
+use crate::core::response::ValidationProblems;
 
 const AT: &str = "/container/docker/parameters";
 

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use super::{INSTANCES_MAX, SECONDS_MAX, amounts, container, networks, start};
 use crate::core::amounts::RequestedAmounts;
-use crate::core::answer::ValidationProblems;
 use crate::core::app::{
     AppDefinition, CheckCommand, CheckProtocol, HealthCheck, PortDefinition, VersionInfo,
 };
@@ -23,6 +22,7 @@ use crate::core::container::{
 use crate::core::id::{AppId, AppVersion};
 use crate::core::json::{JsonFieldReader, is_blank};
 use crate::core::pod::{PodDefinition, PodEndpoint, PodVolume};
+use crate::core::response::ValidationProblems;
 
 pub(super) fn read(
     mut f: JsonFieldReader<'_>,

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::start::labels;
-use crate::core::answer::ValidationProblems;
 use crate::core::app::PortDefinition;
 use crate::core::json::JsonFieldReader;
+use crate::core::response::ValidationProblems;
 
 /// The maximum number of ports of one instance.
 pub(super) const PORTS_MAX: usize = 1000;

@@ -1,9 +1,9 @@
 //! `readinessChecks`: when a new instance counts in a deployment.
 
 use super::SECONDS_MAX;
-use crate::core::answer::ValidationProblems;
 use crate::core::app::ReadinessCheck;
 use crate::core::json::JsonFieldReader;
+use crate::core::response::ValidationProblems;
 
 /// Parses the readiness checks of an app whose ports have these names.
 pub(super) fn read(

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::core::answer::ValidationProblems;
 use crate::core::json::{JsonFieldReader, is_empty, kind};
+use crate::core::response::ValidationProblems;
 use crate::core::secret::AppEnvValue;
 
 /// Linux' MAX_ARG_STRLEN. A longer argument or variable, including its NUL, cannot be passed to any

@@ -3,11 +3,11 @@
 use allotment_types::Timestamp;
 use serde_json::{Value, json};
 
-use crate::core::answer::ServicesResponse;
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
 use crate::core::id::{AppId, AppVersion, InstanceId};
 use crate::core::request::{KillOptions, PodRequest};
+use crate::core::response::ServicesResponse;
 use crate::core::view::definition;
 use crate::core::{AppState, ServicesCore, parse};
 

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use super::{PodContainer, PodContainerTask, without_nulls};
 use crate::core::app::AppDefinition;
 use crate::core::check::MarathonCheckAction;
+use crate::core::events::condition;
 use crate::core::id::{InstanceId, iso};
 use crate::core::instance::{AppInstance, InstanceGoal, InstanceTask};
-use crate::core::told::condition;
 use crate::core::{AppState, ServicesCore, ports, view};
 
 /// The number of terminated instances in a pod's status.

@@ -3,14 +3,14 @@
 use allotment_images::ImageReference;
 
 use crate::core::amounts::RequestedAmounts;
-use crate::core::answer::ValidationProblems;
 use crate::core::container::NetworkMode;
 use crate::core::json::JsonFieldReader;
-use crate::core::parse::question::{self, CheckablePorts};
+use crate::core::parse::agent_check::{self, CheckablePorts};
 use crate::core::parse::{amounts, container, fetch, ports, read_amount, start};
 use crate::core::pod::{
     PodContainer, PodContainerLifecycle, PodEndpoint, PodImage, PodVolumeMount,
 };
+use crate::core::response::ValidationProblems;
 
 pub(super) fn read(
     f: &mut JsonFieldReader<'_>,
@@ -39,14 +39,14 @@ pub(super) fn read(
     }
     PodContainer {
         name: name(f, p),
-        exec: question::exec(f, p),
+        exec: agent_check::exec(f, p),
         resources,
         resource_limits: amounts::limits(f, resources.cpus, resources.mem, p),
         image: f.inner("image", p).map(|f| image(f, p)),
         environment: start::env(f, "environment", p),
         user: start::user(f, p),
-        health_check: question::read(f, "healthCheck", CheckablePorts::Named(&names), p),
-        check: question::read(f, "check", CheckablePorts::Named(&names), p),
+        health_check: agent_check::read(f, "healthCheck", CheckablePorts::Named(&names), p),
+        check: agent_check::read(f, "check", CheckablePorts::Named(&names), p),
         endpoints,
         volume_mounts: f.each("volumeMounts", p, mount),
         artifacts: fetch::files(f, "artifacts", p),

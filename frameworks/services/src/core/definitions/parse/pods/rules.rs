@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::answer::ValidationProblems;
 use crate::core::app::AppDefinition;
 use crate::core::parse::ports::PORTS_MAX;
+use crate::core::response::ValidationProblems;
 
 /// The maximum number of containers, and of volumes. An agent mounts no more volumes into one
 /// container.

@@ -11,9 +11,9 @@ use fixedbitset::FixedBitSet;
 
 use super::agents::AllocatorAgent;
 use super::bundle::{BundleInterner, InternedBundle};
+use super::changes::PendingChanges;
 use super::clients::{AllocatorClient, AllocatorFramework, ClientSubscription, to_minimum_request};
 use super::filters::FilterExpiries;
-use super::news::PendingChanges;
 use super::order::{ServiceLevel, SiblingKey};
 use super::ranks::{rank_between, spread_ranks};
 use super::roles::{MinimumRequest, RoleTree, WEIGHT_DEFAULT};
@@ -46,7 +46,7 @@ pub(crate) struct AllocatorState {
     pub(crate) registrations: u64,
     pub(crate) filter_expiries: FilterExpiries,
     /// The clients that are deprioritized after repeated declines.
-    pub(crate) deprioritised: super::patience::DeprioritisedClients,
+    pub(crate) deprioritised: super::deprioritisation::DeprioritisedClients,
     pub(crate) pending_changes: PendingChanges,
     /// The number of rounds started, including those requested while paused.
     pub(crate) rounds: u64,
@@ -95,7 +95,7 @@ impl AllocatorState {
             agent_slots: BTreeMap::new(),
             registrations: 0,
             filter_expiries: FilterExpiries::default(),
-            deprioritised: super::patience::DeprioritisedClients::default(),
+            deprioritised: super::deprioritisation::DeprioritisedClients::default(),
             pending_changes: PendingChanges::default(),
             rounds: 0,
             calls: 0,
@@ -327,7 +327,7 @@ impl AllocatorState {
         }
         let mut by_role: BTreeMap<SlabSlot, Vec<SiblingKey>> = BTreeMap::new();
         for index in self.active_clients.ones().collect::<Vec<_>>() {
-            let slot = super::news::slot_from_index(index);
+            let slot = super::changes::slot_from_index(index);
             let key = self.client_sort_key(slot);
             let client = &mut self.clients[slot];
             client.sort_key = Some(key);

@@ -13,7 +13,7 @@ use allotment_types::{AgentId, Timestamp};
 
 use super::super::MasterCore;
 use super::super::io::ConnId;
-use super::super::out::EventSubject;
+use super::super::output::EventSubject;
 use super::super::timers::MasterTimer;
 use super::detection::FAST_RESPONSE_TIMEOUT;
 

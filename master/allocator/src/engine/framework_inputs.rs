@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
-use super::books::AllocatorState;
 use super::clients::{ActiveDemand, CachedConstraints, to_minimum_request};
 use super::progress::EvaluationBudget;
 use super::sizes::group_pending;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::contains_amounts;
 use crate::{Demand, FrameworkSpec, Grant, PendingTasks, Quota, Recovery, RoleSpec};
 

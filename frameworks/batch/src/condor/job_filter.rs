@@ -6,8 +6,8 @@ use allotment_proto::allot::{
 };
 use jiff::Timestamp;
 
+use super::args::CondorArgs;
 use super::print::{self, AdPrinter};
-use super::words::CondorArgs;
 use crate::client::{BatchConnection, parse, user};
 use crate::core::job_ad;
 

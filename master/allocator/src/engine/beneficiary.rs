@@ -3,15 +3,15 @@
 
 use allotment_types::{ResourceName, ResourceValue, Resources, Timestamp};
 
-use super::books::AllocatorState;
 use super::bundle::is_unreserved;
-use super::eligible::{AllocationPhase, EligibleResources, contains_bundle, divisible_amount};
+use super::eligibility::{AllocationPhase, EligibleResources, contains_bundle, divisible_amount};
 use super::order::ChildFilter;
 use super::policy::AllocationPolicy;
 use super::progress::EvaluationBudget;
 use super::roles::WalkControl;
 use super::sizes::{SharedTaskSize, TaskSizeInfo};
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::{ResourceKind, ScalarSums, Scalars};
 
 /// The maximum number of waiting clients compared with the client that is about to get a grant.

@@ -11,7 +11,7 @@ use allotment_proto::allot::operator_client::OperatorClient;
 
 use super::fleet::Fleet;
 use super::load_clients::{LoadClientPlan, LoadClients};
-use super::trio::{MasterTrio, until};
+use super::processes::{MasterTrio, until};
 use super::{MastersBenchContext, number};
 use crate::cpu;
 use crate::report::{BenchFigure, clock, ms, note};

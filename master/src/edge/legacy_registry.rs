@@ -8,7 +8,7 @@ use allotment_types::{AgentId, FrameworkId};
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::folder::RegistryError;
+use super::data_dir::RegistryError;
 use crate::core::registry::{AgentRecord, FORMAT, FrameworkRecord, MasterRegistry, StoredEntry};
 
 const FILE: &str = "registry.redb";

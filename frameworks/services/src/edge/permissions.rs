@@ -7,10 +7,10 @@ use allotment_framework_sdk::security::{Caller, Object, Right};
 use serde_json::Value;
 
 use crate::core::ServicesRequest;
-use crate::core::answer::ServicesResponse;
+use crate::core::events::MarathonEvent;
 use crate::core::id::{AppId, GroupId, resolve};
 use crate::core::request::{GroupRequest, PodRequest};
-use crate::core::told::MarathonEvent;
+use crate::core::response::ServicesResponse;
 
 /// The apps that a request names, if it names any.
 enum RequestedApps {

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use allotment_types::Timestamp;
 use fixedbitset::FixedBitSet;
 
-use super::books::AllocatorState;
 use super::bundle::InternedBundle;
 use super::clients::ClientSubscription;
-use super::eligible::EligibleResources;
+use super::eligibility::EligibleResources;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::{ResourceKind, Scalars, amount, contains_amounts};
 
 /// The maximum number of declined bundles remembered per client.
@@ -221,7 +221,7 @@ impl AllocatorState {
     fn common_deprioritised(&self) -> (Timestamp, Vec<(ResourceKind, u128)>) {
         let mut common: Option<(Timestamp, Vec<(ResourceKind, u128)>)> = None;
         for at in self.deprioritised.clients.ones() {
-            let subscription = self.clients[super::news::slot_from_index(at)]
+            let subscription = self.clients[super::changes::slot_from_index(at)]
                 .subscription
                 .as_ref();
             let Some((bundle, until)) =

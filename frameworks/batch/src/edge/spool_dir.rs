@@ -1,4 +1,4 @@
-//! File operations on the queue's spool directory ([`crate::core::kept`]).
+//! File operations on the queue's spool directory ([`crate::core::spool`]).
 //!
 //! It receives files from remote submitters, sends their output back and deletes unused files. The
 //! directory holds only regular files and directories.
@@ -15,10 +15,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::http::Streamed;
-use super::rights::QueueCaller;
+use super::permissions::QueueCaller;
 use crate::core::job::JobKey;
-use crate::core::kept::{JobFileAccess, rebase_path};
-use crate::pieces::{self, FileChunks};
+use crate::core::spool::{JobFileAccess, rebase_path};
+use crate::file_chunks::{self, FileChunks};
 use crate::table::{ROWS_FILE, ROWS_MAX, ROWS_SPOOL};
 use allotment_framework_sdk::runtime;
 
@@ -111,7 +111,7 @@ pub(super) fn receive(root: &str, directory: &str, all: &[FilePiece]) -> Result<
                 fs::create_dir_all(parent).and_then(|()| write_rows(piece, path))
             }
             Some(parent) => create_dir_durably(parent)
-                .and_then(|()| pieces::write(piece, path))
+                .and_then(|()| file_chunks::write(piece, path))
                 .map(|is_last| {
                     if is_last {
                         sync(parent);

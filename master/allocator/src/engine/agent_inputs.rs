@@ -5,10 +5,10 @@ use std::sync::Arc;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
 use super::agents::{AgentMetadata, AllocatorAgent};
-use super::books::{AllocatorState, without_shared};
 use super::bundle::InternedBundle;
 use super::filters::AgentFilters;
 use super::slab::SlabSlot;
+use super::state::{AllocatorState, without_shared};
 use crate::{AgentSpec, ConvertError, Grant};
 
 impl AllocatorState {

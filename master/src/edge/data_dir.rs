@@ -11,7 +11,7 @@ use allotment_raft::store::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::earlier;
+use super::legacy_registry;
 use crate::core::registry::MasterRegistry;
 use crate::replica::entry;
 
@@ -281,15 +281,15 @@ impl MasterDataDir {
         address: &str,
         first: MasterRegistry,
     ) -> Result<MemberDiskState, RegistryError> {
-        let old = earlier::find(&self.path)?;
+        let old = legacy_registry::find(&self.path)?;
         let registry = match &old {
-            Some(file) => earlier::read(file)?,
+            Some(file) => legacy_registry::read(file)?,
             None => first,
         };
         let state = entry::encode_registry(registry, allotment_types::Timestamp::ZERO);
         let member_state = self.bootstrap_from(address, state, Vec::new())?;
         if let Some(file) = old {
-            earlier::mark_imported(&file)?;
+            legacy_registry::mark_imported(&file)?;
         }
         Ok(member_state)
     }
@@ -473,7 +473,7 @@ pub fn restore(data_dir: &Path, backup: Vec<u8>, address: &str) -> Result<(), Re
     let occupied = || RegistryError::Occupied {
         folder: data_dir.to_owned(),
     };
-    if directory.open()?.is_some() || earlier::find(data_dir)?.is_some() {
+    if directory.open()?.is_some() || legacy_registry::find(data_dir)?.is_some() {
         return Err(occupied());
     }
     let damaged = |what| RegistryError::Earlier {

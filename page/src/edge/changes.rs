@@ -10,9 +10,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::WebUiRequest;
-use super::copies::WebTaskQuery;
+use super::caches::WebTaskQuery;
 use super::problem::{WebUiError, WebUiResult};
-use crate::model::words::amounts;
+use crate::model::format::amounts;
 
 /// Sets an agent's activity or, without one, sets or clears its maintenance window.
 #[derive(Debug, Deserialize)]

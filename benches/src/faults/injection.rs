@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 
+use super::components::{BATCH, LOAD, OPERATOR_HOST, SERVICES, agents, masters};
 use super::plan::{ClusterFault, ClusterFaultKind};
-use super::roles::{BATCH, LOAD, OPERATOR_HOST, SERVICES, agents, masters};
 use super::rules::{HostId, LinkImpairment, PacketRules};
 use super::{FaultRun, check_masters, until};
 use crate::clock;

@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
-use super::books::AllocatorState;
 use super::order::{LEAF, ServiceLevel};
 use super::roles::WEIGHT_DEFAULT;
 use super::sizes::TaskSizeInfo;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::{ScalarSums, Scalars, ShareRatio};
 
 /// The entity that competes for a client at the point where two clients' paths diverge.

@@ -1,11 +1,11 @@
 //! `check`, and the `healthCheck` of a pod's container: one of `http`, `tcp` and `exec`.
 
 use super::{SECONDS_MAX, checks, start};
-use crate::core::answer::ValidationProblems;
 use crate::core::check::{
     Exec, MarathonCheck, MarathonCheckAction, MarathonCheckTarget, MarathonCommand,
 };
 use crate::core::json::JsonFieldReader;
+use crate::core::response::ValidationProblems;
 
 /// The ports that a check may name.
 #[derive(Clone, Copy)]

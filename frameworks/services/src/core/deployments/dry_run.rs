@@ -5,13 +5,13 @@ use std::sync::Arc;
 use allotment_types::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::core::answer::ServicesResponse;
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
 use crate::core::dependencies::Layers;
 use crate::core::deployment::{self, DeploymentActionKind, DeploymentAppChange};
 use crate::core::id::{AppId, AppVersion, InstanceId};
 use crate::core::instance::InstanceGoal;
+use crate::core::response::ServicesResponse;
 use crate::core::view::{definition, steps_view};
 use crate::core::{ServicesCore, spread};
 

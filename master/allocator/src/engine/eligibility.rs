@@ -11,11 +11,11 @@ use allotment_types::{
 };
 
 use super::agents::AllocatorAgent;
-use super::books::AllocatorState;
 use super::bundle::is_unreserved;
 use super::clients::{ActiveDemand, AllocatorClient, ClientSubscription};
 use super::roles::MinimumRequest;
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::{ResourceKind, Scalars, amount, fixed};
 use crate::{Amounts, Capabilities};
 

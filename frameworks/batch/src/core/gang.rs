@@ -17,7 +17,7 @@ use super::QueueCore;
 use super::autoclusters::MatchCache;
 use super::job::{JobKey, JobSize};
 use super::matching::{HOLD_UNDEFINED_EXPRESSION, JobPlacement};
-use super::room::OfferRemainder;
+use super::offer_remainder::OfferRemainder;
 use crate::submit::spec;
 
 /// The interval between reviews of held offers: long enough for the master to offer all free

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use allotment_types::{AgentId, Fixed, FrameworkId, ResourceName, Resources, Role, Timestamp};
 
 use super::agents::AllocatorAgent;
-use super::books::AllocatorState;
 use super::bundle::is_unreserved;
-use super::eligible::{
+use super::eligibility::{
     AllocationPhase, EligibleResources, Ineligible, OfferCandidate, QuotaCut, divisible_amount,
     may_use_lot,
 };
@@ -16,6 +15,7 @@ use super::order::ChildFilter;
 use super::policy::AllocationPolicy;
 use super::roles::{ROOT, WalkControl};
 use super::slab::SlabSlot;
+use super::state::AllocatorState;
 use super::sums::{ResourceKind, ShareRatio, amount, fixed};
 use crate::{
     AgentReport, Amounts, ClientReport, LimitUsage, OfferEligibility, RoleReport, Unoffered,
@@ -506,7 +506,7 @@ impl AllocatorState {
         let mut active_clients: Vec<SlabSlot> = self
             .active_clients
             .ones()
-            .map(super::news::slot_from_index)
+            .map(super::changes::slot_from_index)
             .collect();
         let n_takers = active_clients.len();
         active_clients.sort_by_key(|client| &self.frameworks[self.clients[*client].framework].id);
@@ -543,7 +543,10 @@ impl AllocatorState {
         mut predicate: impl FnMut(SlabSlot) -> bool,
     ) -> Option<SlabSlot> {
         if self.is_stale() {
-            let active_clients = self.active_clients.ones().map(super::news::slot_from_index);
+            let active_clients = self
+                .active_clients
+                .ones()
+                .map(super::changes::slot_from_index);
             let eligible = active_clients.filter(|client| predicate(*client));
             return eligible.min_by(|a, b| self.compare_clients(*a, *b));
         }

@@ -11,10 +11,10 @@ use allotment_types::{FrameworkId, TaskId, Timestamp};
 
 use super::event_log::JobLogEvent;
 use super::job::{BatchJob, BatchJobState, JobKey, RunEnding, RunExit};
-use super::meaning::{RunUpdate, codes, interpret_update};
-use super::outcome::estimate_bytes;
+use super::output_transfer::estimate_bytes;
 use super::policies::{ExitPolicyVerdict, may_stay_in_queue};
 use super::record::{QueueRecord, StoredEnd};
+use super::updates::{RunUpdate, codes, interpret_update};
 use super::{FinishedJob, OutputTransferError, QueueCore, QueueEffect, checkpoints, shell};
 
 /// How long the master may report a run and its agent as unknown before the run is lost. It exceeds

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use allotment_types::{FrameworkId, Timestamp};
 
-use super::material;
+use super::fixtures;
 use crate::{AgentSpec, Allocator, FrameworkSpec, Grant, Recovery, RoleSpec};
 
 /// The maximum number of rounds, per client, before each client must get an offer.
@@ -49,19 +49,19 @@ pub(super) fn check_no_starvation(make: &impl Fn() -> Box<dyn Allocator>) -> Res
 fn set_up(module: &mut dyn Allocator, scenario: StarvationScenario) -> Vec<FrameworkId> {
     for n in 0..scenario.agents {
         let spec = AgentSpec {
-            total: material::resources("cpus:4; mem:4096"),
+            total: fixtures::resources("cpus:4; mem:4096"),
             ..AgentSpec::default()
         };
-        module.add_agent(&material::agent_id(n), spec);
+        module.add_agent(&fixtures::agent_id(n), spec);
     }
     let ids: Vec<FrameworkId> = (0..scenario.frameworks)
-        .map(material::framework_id)
+        .map(fixtures::framework_id)
         .collect();
     for (n, id) in ids.iter().enumerate() {
         let role = if scenario.one_role {
-            material::role("*")
+            fixtures::role("*")
         } else {
-            material::role(&format!("r{n}"))
+            fixtures::role(&format!("r{n}"))
         };
         let spec = FrameworkSpec {
             roles: [(role, RoleSpec::default())].into(),

@@ -9,7 +9,7 @@ use allotment_allocator::{
 };
 use allotment_types::{AgentId, FrameworkId, IdError, Resources, Role, Timestamp};
 
-use super::manners::{self, FrameworkBehaviour};
+use super::behaviours::{self, FrameworkBehaviour};
 use super::{ANSWER_DELAY, DemandReporting, FrameworkFairnessResult, REFUSE_DURATION};
 
 #[derive(Debug)]
@@ -88,10 +88,10 @@ impl FairnessSimulation {
         }
         for n in 0..n_agents {
             let id = AgentId::parse(&format!("a{n}"))?;
-            let (total, on_rack) = (manners::machine(), n % 5 == 0);
+            let (total, on_rack) = (behaviours::machine(), n % 5 == 0);
             let spec = AgentSpec {
                 total: total.clone(),
-                attributes: manners::attributes(on_rack),
+                attributes: behaviours::attributes(on_rack),
                 ..AgentSpec::default()
             };
             simulation.module.add_agent(&id, spec);
@@ -264,7 +264,7 @@ impl FairnessSimulation {
 
     /// The utilization of the most used resource, as a fraction.
     pub(super) fn used(&self) -> f64 {
-        let machine = manners::machine();
+        let machine = behaviours::machine();
         let machines = u32::try_from(self.unused.len()).map_or(0.0, f64::from);
         let used = machine.scalars().map(|(name, total)| {
             let unused = self.unused.values().map(|left| left.scalar(name).as_f64());

@@ -9,8 +9,8 @@ use allotment_proto::allot::{
     JobVariable, JobVariables,
 };
 
-use super::chosen::{JobFilter, for_each_page, last_finished, left_in_queue};
-use super::words::{CondorArgs, OptionArity};
+use super::args::{CondorArgs, OptionArity};
+use super::job_filter::{JobFilter, for_each_page, last_finished, left_in_queue};
 use super::{CondorPool, Tool};
 use crate::client::{BatchClientError, BatchConnection, CommandOutput, parse};
 use crate::submit::edit;

@@ -71,7 +71,7 @@ impl MasterSealingKeys {
     pub(super) async fn seal_or_create_secret(&self) -> Result<Seal, ClusterKeyError> {
         if self.secret.is_none() {
             let (directory, made) = &*self.generated_secret;
-            let make = async || super::super::folder::create_secret(directory);
+            let make = async || super::super::data_dir::create_secret(directory);
             let made = made.get_or_try_init(make).await;
             made.map_err(|error| ClusterKeyError::CreateSecret {
                 error: Box::new(error),

@@ -9,8 +9,8 @@ use super::job::{JobKey, JobRun, RunExit, file_transfer};
 use super::launch::{
     ARCHIVE_PREFIX, EXECUTABLE, JOB_AD, MACHINE_AD, STDIN, base_name, executable_name,
 };
-use super::life::is_success;
-use super::{OutputTransfer, QueueCore, TransferFile, checkpoints, kept, plugins};
+use super::lifecycle::is_success;
+use super::{OutputTransfer, QueueCore, TransferFile, checkpoints, plugins, spool};
 use crate::submit::spec;
 
 /// The files to transfer besides standard output and error. Their names are known only from the
@@ -106,7 +106,7 @@ impl QueueCore {
             spec.checkpoint_files = None;
         }
         if cluster.template.spool.is_some() {
-            kept::write_to(&mut spec, &access.outputs(key));
+            spool::write_to(&mut spec, &access.outputs(key));
         }
         let checkpoint = (is_evicted || checkpoints::is_requested(&spec, exit))
             .then(|| access.checkpoint(key, job.checkpoints + 1))

@@ -4,7 +4,7 @@ use allotment_types::{
     AgentId, FrameworkId, Lot, ResourceName, ResourceValue, Resources, Role, Timestamp,
 };
 
-use super::books::{ConformanceAgent, ConformanceModel, ModelClient, bundles_of};
+use super::model::{ConformanceAgent, ConformanceModel, ModelClient, bundles_of};
 use crate::constraint::AgentProperties;
 use crate::{Allocation, Allocator, CommonSettings, MinAllocatable, RoleSpec, Round};
 

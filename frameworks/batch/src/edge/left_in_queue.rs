@@ -9,11 +9,11 @@ use allotment_proto::allot::{FilePiece, JobSelection, ListHistoryRequest};
 use tonic::Status;
 
 use super::http::Streamed;
-use super::rights::QueueCaller;
+use super::permissions::QueueCaller;
 use super::serve::{QueueServer, blocking};
-use super::{QueueRequest, kept};
+use super::{QueueRequest, spool_dir};
 use crate::core::job::JobKey;
-use crate::core::kept::JobFileAccess;
+use crate::core::spool::JobFileAccess;
 use crate::core::{QueueCore, job_ad};
 use crate::store::HistoryJob;
 use allotment_framework_sdk::runtime;
@@ -95,7 +95,7 @@ impl QueueServer {
         used.extend(spools(&self.left_in_queue(None).await?));
         let root = self.spool_dir.clone();
         blocking(move || {
-            kept::sweep(&root, &used, &finished);
+            spool_dir::sweep(&root, &used, &finished);
             Ok(())
         })
         .await
@@ -146,7 +146,7 @@ impl QueueServer {
         };
         caller.check_is_owner(&cluster.owner)?;
         let access = JobFileAccess::of(&self.spool_dir, key.cluster, &cluster.template);
-        Ok(kept::send(
+        Ok(spool_dir::send(
             access,
             key,
             cluster.log(key.proc).map(String::from),

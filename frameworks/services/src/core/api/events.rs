@@ -5,10 +5,10 @@ use allotment_types::{AgentId, ExecutorId, TaskId};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use crate::core::answer::ServicesResponse;
 use crate::core::deployment::{Deployment, DeploymentAppChange};
 use crate::core::id::{AppId, AppVersion, GroupId, InstanceId};
 use crate::core::instance::{AppInstance, InstanceTask};
+use crate::core::response::ServicesResponse;
 use crate::core::view::steps_view;
 use crate::core::{ServicesCore, ServicesEffect};
 
