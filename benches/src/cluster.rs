@@ -92,7 +92,7 @@ pub(crate) struct BenchCluster {
     batch: BenchProcess,
     agent: BenchProcess,
     master: BenchProcess,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     allot: PathBuf,
 }
 
@@ -139,14 +139,14 @@ impl BenchCluster {
             batch,
             agent,
             master,
-            folder: directory,
+            directory,
             allot: allot.to_owned(),
         })
     }
 
     /// A directory that lives as long as the cluster.
     pub(crate) fn directory(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
     /// The services framework's URL.

@@ -136,7 +136,7 @@ fn through_the_queue(
             args.jobs
         ),
     )?;
-    let file = file.to_str().context("a folder name in UTF-8")?;
+    let file = file.to_str().context("a directory name in UTF-8")?;
     let before = used(cluster)?;
     let start = clock();
     let said = output(cluster.allot(&["job", "submit", file])?)?;

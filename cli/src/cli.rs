@@ -213,7 +213,7 @@ pub(crate) fn layer_to_unpack(args: impl Iterator<Item = OsString>) -> Option<Ve
     is_match.then(|| args.collect())
 }
 
-/// The directory of `allot launcher --standby-dns FOLDER`, an internal command that agents start.
+/// The directory of `allot launcher --standby-dns DIRECTORY`, an internal command that agents start.
 pub(crate) fn standby_dns_directory(args: impl Iterator<Item = OsString>) -> Option<OsString> {
     let mut args = args.skip(1);
     (args.next()? == "launcher" && args.next()? == "--standby-dns").then(|| args.next())?

@@ -18,7 +18,7 @@ use crate::subnet::Subnet;
 
 #[derive(Debug)]
 pub(crate) struct NetworkStateStore {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl NetworkStateStore {
@@ -31,19 +31,19 @@ impl NetworkStateStore {
             path: directory.to_owned(),
             error,
         })?;
-        Ok(Self { folder: directory })
+        Ok(Self { directory })
     }
 
     /// The canonical path of the state directory.
     pub(crate) fn directory(&self) -> &Path {
-        &self.folder
+        &self.directory
     }
 
     /// All persisted container records.
     pub(crate) fn records(
         &self,
     ) -> Result<BTreeMap<String, ContainerNetworkRecord>, NetworkStoreError> {
-        let directory = self.folder.join("containers");
+        let directory = self.directory.join("containers");
         let read_error = |error| NetworkStoreError::Read {
             path: directory.clone(),
             error,
@@ -93,7 +93,7 @@ impl NetworkStateStore {
             }
             fs::rename(&draft, &file)?;
             if is_durable {
-                File::open(self.folder.join("containers"))?.sync_all()?;
+                File::open(self.directory.join("containers"))?.sync_all()?;
             }
             Ok(())
         };
@@ -110,28 +110,28 @@ impl NetworkStateStore {
     }
 
     fn file(&self, container: &str) -> PathBuf {
-        self.folder.join("containers").join(container)
+        self.directory.join("containers").join(container)
     }
 
     /// The agent's range of addresses, if it ever had one.
     pub(crate) fn subnet(&self) -> Option<Subnet> {
-        let text = fs::read_to_string(self.folder.join("subnet")).ok()?;
+        let text = fs::read_to_string(self.directory.join("subnet")).ok()?;
         text.trim().parse().ok()
     }
 
     pub(crate) fn write_subnet(&self, subnet: Subnet) -> Result<(), NetworkStoreError> {
-        let file = self.folder.join("subnet");
+        let file = self.directory.join("subnet");
         let written = fs::write(&file, format!("{subnet}\n"));
         written.map_err(|error| NetworkStoreError::Write { path: file, error })
     }
 
     /// The network namespace and boot in which an agent enabled IP forwarding.
     pub(crate) fn forwarding(&self) -> Option<String> {
-        fs::read_to_string(self.folder.join("forwarding")).ok()
+        fs::read_to_string(self.directory.join("forwarding")).ok()
     }
 
     pub(crate) fn write_forwarding(&self, instance: Option<&str>) -> io::Result<()> {
-        let file = self.folder.join("forwarding");
+        let file = self.directory.join("forwarding");
         match instance {
             Some(instance) if self.forwarding().as_deref() == Some(instance) => Ok(()),
             Some(instance) => fs::write(file, instance),
@@ -142,12 +142,12 @@ impl NetworkStateStore {
     /// The position at which the search for a free address continues. Losing it only means that an
     /// address is reused sooner.
     pub(crate) fn next(&self) -> u8 {
-        let text = fs::read_to_string(self.folder.join("next")).unwrap_or_default();
+        let text = fs::read_to_string(self.directory.join("next")).unwrap_or_default();
         text.parse().unwrap_or_default()
     }
 
     pub(crate) fn write_next(&self, next: u8) {
-        let _ = fs::write(self.folder.join("next"), next.to_string());
+        let _ = fs::write(self.directory.join("next"), next.to_string());
     }
 }
 

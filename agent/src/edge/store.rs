@@ -49,7 +49,7 @@ const STARTUP_SPACE_BYTES: usize = 256 * 1024;
 /// The work directory, locked while this agent uses it.
 #[derive(Debug)]
 pub(super) struct AgentWorkDir {
-    folder: PathBuf,
+    directory: PathBuf,
     _lock: File,
 }
 
@@ -126,7 +126,7 @@ impl AgentWorkDir {
         match lock_soon(&lock) {
             Ok(()) => match check_free_space(&directory) {
                 Ok(()) => Ok(Self {
-                    folder: directory,
+                    directory,
                     _lock: lock,
                 }),
                 Err(source) if is_full(&source) => Err(WorkDirError::Full { directory, source }),
@@ -139,7 +139,7 @@ impl AgentWorkDir {
 
     /// The directory, absolute and without links.
     pub(super) fn directory(&self) -> &Path {
-        &self.folder
+        &self.directory
     }
 
     /// The id of an earlier run, which the checkpoint holds as well.
@@ -147,7 +147,7 @@ impl AgentWorkDir {
     /// # Errors
     /// The file does not contain a valid id.
     pub(super) fn agent_id(&self) -> Result<Option<AgentId>, AgentIdFileError> {
-        let file = self.folder.join(ID);
+        let file = self.directory.join(ID);
         let unreadable = |cause| AgentIdFileError {
             file: file.clone(),
             cause,
@@ -166,11 +166,11 @@ impl AgentWorkDir {
     /// The sandboxes of earlier runs, to be scheduled for garbage collection.
     pub(super) fn sandboxes(&self) -> Vec<AgentInput> {
         let mut found = Vec::new();
-        for agent in names(&self.folder.join("slaves")) {
+        for agent in names(&self.directory.join("slaves")) {
             let Ok(agent) = AgentId::parse(&agent) else {
                 continue;
             };
-            let frameworks = self.folder.join(format!("slaves/{agent}/frameworks"));
+            let frameworks = self.directory.join(format!("slaves/{agent}/frameworks"));
             for framework in names(&frameworks) {
                 let executors = frameworks.join(&framework).join("executors");
                 let Ok(framework) = FrameworkId::parse(&framework) else {

@@ -67,9 +67,9 @@ echo cgroup2 > "$root/etc/hostname"
 
 # Without KVM every test counts: by default those that meet a control file, and one each that
 # enters a container and shares one.
-filters='exceeds_its_memory no_memory_for fork_bomb limits_ ceiling groups_and contained_task weighs'
+filters='exceeds_its_memory host_oom fork_bomb limits_ cpu_quotas groups_and contained_task io_weight'
 [ "${1:-}" = all ] && filters='.'
-others='^session::.*(is_isolated|sessions_end_with_their_task)|^pods::.*share_their_processes'
+others='^session::.*(is_isolated|sessions_end_with_their_task)|^pods::.*share_a_pid_namespace'
 [ "${1:-}" = all ] && others+='|^(hardening|mounts)::'
 tests=$("$root/tests/it" --list | sed -n 's/: test$//p' |
     grep -E "^isolation::.*(${filters// /|})|$others" | xargs)

@@ -43,7 +43,7 @@ pub(crate) struct DemoRun {
     pub(crate) shows_task_events: bool,
     /// The URLs of the app's instances.
     pub(crate) instances: Vec<String>,
-    folder: PathBuf,
+    directory: PathBuf,
     notifications: mpsc::Receiver<DemoNotification>,
     teller: mpsc::Sender<DemoNotification>,
 }
@@ -76,7 +76,7 @@ impl DemoRun {
             screen,
             shows_task_events: true,
             instances: Vec::new(),
-            folder: directory.to_owned(),
+            directory: directory.to_owned(),
             notifications,
             teller: sender,
         })
@@ -84,7 +84,7 @@ impl DemoRun {
 
     /// The directory that holds the examples, and in which commands run.
     pub(crate) fn directory(&self) -> &Path {
-        &self.folder
+        &self.directory
     }
 
     /// A sender through which an async task can report progress.
@@ -128,7 +128,7 @@ impl DemoRun {
             std::env::current_exe().context("cannot determine the path of this executable")?;
         let command = tokio::process::Command::new(program)
             .args(args)
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .env("ALLOT_MASTER", &self.ctx.master)
             .env("ALLOT_SERVICES", self.ctx.services_url().await?)
             .env("ALLOT_BATCH", self.ctx.batch_url().await?)

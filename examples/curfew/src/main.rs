@@ -1,4 +1,4 @@
-//! A master with the curfew: `curfew-master SETTINGS [PORT] [DATA-FOLDER]`.
+//! A master with the curfew: `curfew-master SETTINGS [PORT] [DATA-DIRECTORY]`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

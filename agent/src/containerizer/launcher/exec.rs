@@ -27,7 +27,7 @@ use super::super::init::tree;
 use super::super::isolators::cgroups::ContainerCgroups;
 use super::super::isolators::user_namespace_of;
 use super::super::protocol::messages::{
-    EnterRequest, LaunchFailed, LaunchRequest, SessionExited, TASK_EXITING, news,
+    EnterRequest, LaunchFailed, LaunchRequest, SessionExited, TASK_EXITING, launcher_event,
 };
 use super::super::protocol::plan::{ProgramDescription, failure_message, task_plan};
 use super::super::protocol::report::InitReport;
@@ -151,14 +151,14 @@ impl LauncherSessions {
     }
 
     /// Handles a report from an exec init.
-    fn on_report(&mut self, uuid: u128, report: InitReport) -> Option<news::Kind> {
+    fn on_report(&mut self, uuid: u128, report: InitReport) -> Option<launcher_event::Kind> {
         let id = self.by_uuid.get(&uuid)?;
         let session = self.open.get_mut(id)?;
         match report {
             InitReport::InitStarted(_) => None,
             InitReport::Started => {
                 session.started = true;
-                Some(news::Kind::Entered(*id))
+                Some(launcher_event::Kind::Entered(*id))
             }
             InitReport::Failed { stage, errno } => {
                 session.failure = Some((stage, errno));
@@ -172,21 +172,21 @@ impl LauncherSessions {
     }
 
     /// Handles a reaped child. Returns the event for the agent if the child was an exec init.
-    fn on_reaped(&mut self, pid: i32) -> Option<news::Kind> {
+    fn on_reaped(&mut self, pid: i32) -> Option<launcher_event::Kind> {
         let id = self.by_pid.remove(&pid)?;
         let session = self.open.remove(&id)?;
         self.by_uuid.remove(&session.uuid);
         Some(match session.failure {
-            Some((stage, errno)) => news::Kind::Refused(LaunchFailed::new(
+            Some((stage, errno)) => launcher_event::Kind::Refused(LaunchFailed::new(
                 id,
                 failure_message(&session.program, stage, errno),
             )),
             // It was killed with the container before its program started.
             None if !session.started => {
-                news::Kind::Refused(LaunchFailed::new(id, TASK_EXITING.to_owned()))
+                launcher_event::Kind::Refused(LaunchFailed::new(id, TASK_EXITING.to_owned()))
             }
             // An exec init that was killed reports nothing.
-            None => news::Kind::Left(SessionExited {
+            None => launcher_event::Kind::Left(SessionExited {
                 session: id,
                 status: session.ended.unwrap_or(libc::SIGKILL),
             }),
@@ -214,7 +214,7 @@ impl LauncherProcess {
         let id = enter.session;
         let entered = streams.and_then(|streams| self.try_enter(enter, streams));
         if let Err(error) = entered {
-            self.queue_event(news::Kind::Refused(LaunchFailed::new(
+            self.queue_event(launcher_event::Kind::Refused(LaunchFailed::new(
                 id,
                 error.to_string(),
             )));

@@ -10,7 +10,7 @@ use super::super::init::process::reap_ended;
 use super::super::init::tree;
 use super::super::isolators::cgroups::{MemoryReport, OomCause};
 use super::super::protocol::messages::{
-    ContainerExited, ContainerGone, ContainerStarted, LaunchFailed, news,
+    ContainerExited, ContainerGone, ContainerStarted, LaunchFailed, launcher_event,
 };
 use super::super::protocol::plan::failure_message;
 use super::super::protocol::report::InitReport;
@@ -71,7 +71,7 @@ impl LauncherProcess {
             InitReport::Started => {
                 container.started = true;
                 let pid = container.init.as_raw();
-                self.queue_event(news::Kind::Started(ContainerStarted { id, pid }));
+                self.queue_event(launcher_event::Kind::Started(ContainerStarted { id, pid }));
             }
             InitReport::Failed { stage, errno } => container.failure = Some((stage, errno)),
             InitReport::Ended { status, usage } => {
@@ -147,20 +147,22 @@ impl LauncherProcess {
         let unexplained =
             container.ended.is_none() && container.destroying.is_none() && oom_cause.is_none();
         let kind = match container.failure {
-            Some((stage, errno)) if oom_cause.is_none() => news::Kind::Failed(LaunchFailed {
-                id,
-                message: failure_message(&container.program, stage, errno),
-                of_image: [SpawnStage::Root as i32, SpawnStage::ImageDirectory as i32]
-                    .contains(&stage),
-            }),
+            Some((stage, errno)) if oom_cause.is_none() => {
+                launcher_event::Kind::Failed(LaunchFailed {
+                    id,
+                    message: failure_message(&container.program, stage, errno),
+                    of_image: [SpawnStage::Root as i32, SpawnStage::ImageDirectory as i32]
+                        .contains(&stage),
+                })
+            }
             None if container.recovered.is_some() && unexplained => {
-                news::Kind::Gone(ContainerGone {
+                launcher_event::Kind::Gone(ContainerGone {
                     id,
                     never_begun: false,
                 })
             }
             None if !container.started && container.destroying.is_none() => {
-                news::Kind::Failed(LaunchFailed {
+                launcher_event::Kind::Failed(LaunchFailed {
                     id,
                     message: format!(
                         "the container's init process exited before it could run {:?}; the \
@@ -175,7 +177,7 @@ impl LauncherProcess {
                 let (status, usage) = container.ended.unwrap_or((libc::SIGKILL, *own_usage));
                 let nanos =
                     |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-                news::Kind::Ended(ContainerExited {
+                launcher_event::Kind::Ended(ContainerExited {
                     id,
                     status,
                     user_cpu_ns: nanos(usage.user),

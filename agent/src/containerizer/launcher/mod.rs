@@ -54,7 +54,7 @@ use super::protocol::journal::{ContainerJournal, JOURNAL_FD};
 use super::protocol::messages::{
     LaunchFailed, LauncherEvent, LauncherReady, LauncherRequest, LauncherSetup, MessageBuffer,
 };
-use super::protocol::messages::{encode_framed, news, order};
+use super::protocol::messages::{encode_framed, launcher_command, launcher_event};
 use super::protocol::report;
 use super::sys;
 use super::sys::ChildStack;
@@ -332,28 +332,28 @@ impl LauncherProcess {
                 continue;
             }
             match order.kind {
-                Some(order::Kind::SetUp(set_up)) => self.set_up(&set_up),
-                Some(order::Kind::Launch(launch)) => {
+                Some(launcher_command::Kind::SetUp(set_up)) => self.set_up(&set_up),
+                Some(launcher_command::Kind::Launch(launch)) => {
                     let id = launch.id;
                     if let Err(error) = self.launch(launch) {
-                        self.queue_event(news::Kind::Failed(LaunchFailed::new(
+                        self.queue_event(launcher_event::Kind::Failed(LaunchFailed::new(
                             id,
                             error.to_string(),
                         )));
                     }
                 }
-                Some(order::Kind::Terminate(id)) => {
+                Some(launcher_command::Kind::Terminate(id)) => {
                     if let Some(container) = self.containers.get_mut(&id) {
                         let _ = container.signal(TERMINATE);
                     }
                 }
-                Some(order::Kind::Destroy(id)) => self.destroy(id),
-                Some(order::Kind::Release(id)) => self.release(id),
-                Some(order::Kind::Enter(enter)) => self.enter(enter),
-                Some(order::Kind::CloseSession(session)) => self.sessions.close(session),
-                Some(order::Kind::Attach(id)) => self.attach(id),
-                Some(order::Kind::OpenTerminal(id)) => self.open_terminal(id),
-                Some(order::Kind::Resize(resize)) => {
+                Some(launcher_command::Kind::Destroy(id)) => self.destroy(id),
+                Some(launcher_command::Kind::Release(id)) => self.release(id),
+                Some(launcher_command::Kind::Enter(enter)) => self.enter(enter),
+                Some(launcher_command::Kind::CloseSession(session)) => self.sessions.close(session),
+                Some(launcher_command::Kind::Attach(id)) => self.attach(id),
+                Some(launcher_command::Kind::OpenTerminal(id)) => self.open_terminal(id),
+                Some(launcher_command::Kind::Resize(resize)) => {
                     if let Some(container) = self.containers.get_mut(&resize.id) {
                         self.isolators.resize(&resize, container.group.as_mut());
                     }
@@ -371,7 +371,7 @@ impl LauncherProcess {
             Ok(taken_over) => taken_over,
             Err(error) => {
                 ready.refused = Some(error.to_string());
-                return self.queue_event(news::Kind::Ready(ready));
+                return self.queue_event(launcher_event::Kind::Ready(ready));
             }
         };
         self.containers_outlive = set_up.outlive;
@@ -386,7 +386,7 @@ impl LauncherProcess {
         let queued = std::mem::take(&mut self.outbox);
         ready.n_unknown = self.recover_all(&set_up.recover, past);
         let recovered = std::mem::replace(&mut self.outbox, queued);
-        self.queue_event(news::Kind::Ready(ready));
+        self.queue_event(launcher_event::Kind::Ready(ready));
         self.outbox.extend(recovered);
     }
 
@@ -487,7 +487,7 @@ impl LauncherProcess {
         }
     }
 
-    pub(super) fn queue_event(&mut self, kind: news::Kind) {
+    pub(super) fn queue_event(&mut self, kind: launcher_event::Kind) {
         if !self.agent_gone {
             encode_framed(&LauncherEvent { kind: Some(kind) }, &mut self.outbox);
         }

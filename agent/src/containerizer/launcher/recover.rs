@@ -19,7 +19,7 @@ use nix::unistd::{Pid, getpid};
 use super::super::protocol::journal;
 use super::super::protocol::journal::{ContainerJournal, ContainerJournalEntry, JournalHistory};
 use super::super::protocol::messages::{
-    ContainerGone, ContainerStarted, LauncherSetup, RecoverRequest, news,
+    ContainerGone, ContainerStarted, LauncherSetup, RecoverRequest, launcher_event,
 };
 use super::super::protocol::plan::ProgramDescription;
 use super::super::sys;
@@ -207,7 +207,7 @@ impl LauncherProcess {
                 self.leftover_groups.push(group);
             }
             let never_begun = !damaged && !populated;
-            return self.queue_event(news::Kind::Gone(ContainerGone {
+            return self.queue_event(launcher_event::Kind::Gone(ContainerGone {
                 id: *id,
                 never_begun,
             }));
@@ -286,7 +286,7 @@ impl LauncherProcess {
         let (started, pid) = (container.started, container.init.as_raw());
         self.containers.insert(id, container);
         if started {
-            self.queue_event(news::Kind::Started(ContainerStarted { id, pid }));
+            self.queue_event(launcher_event::Kind::Started(ContainerStarted { id, pid }));
         }
         if watched.is_err() {
             // Out of descriptors: the container's exit could not be detected, so kill it now.
@@ -329,7 +329,7 @@ impl LauncherProcess {
         container.ended = entry.ended;
         let pid = container.init.as_raw();
         if starts && !container.disowned {
-            self.queue_event(news::Kind::Started(ContainerStarted { id, pid }));
+            self.queue_event(launcher_event::Kind::Started(ContainerStarted { id, pid }));
         }
     }
 

@@ -23,11 +23,14 @@ pub(in super::super) const TASK_EXITING: &str = "the task has exited or is exiti
 /// A request from the agent to the launcher.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct LauncherRequest {
-    #[prost(oneof = "order::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 20")]
-    pub(in super::super) kind: Option<order::Kind>,
+    #[prost(
+        oneof = "launcher_command::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 20"
+    )]
+    pub(in super::super) kind: Option<launcher_command::Kind>,
 }
 
-pub(in super::super) mod order {
+pub(in super::super) mod launcher_command {
     /// The kinds of request.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub(crate) enum Kind {
@@ -274,7 +277,7 @@ pub(in super::super) struct RootFsSpec {
     /// The container's own directory, relative to `layers_dir`. It holds the writable layer and the
     /// files for `/etc`.
     #[prost(string, tag = "3")]
-    pub(in super::super) folder: String,
+    pub(in super::super) directory: String,
     /// Whether only volumes and the sandbox are writable.
     #[prost(bool, tag = "4")]
     pub(in super::super) read_only: bool,
@@ -368,11 +371,11 @@ pub(in super::super) struct LaunchUser {
 /// An event from the launcher to the agent.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct LauncherEvent {
-    #[prost(oneof = "news::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
-    pub(in super::super) kind: Option<news::Kind>,
+    #[prost(oneof = "launcher_event::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    pub(in super::super) kind: Option<launcher_event::Kind>,
 }
 
-pub(in super::super) mod news {
+pub(in super::super) mod launcher_event {
     /// The kinds of event.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub(crate) enum Kind {
@@ -576,7 +579,7 @@ mod tests {
         let mut bytes = Vec::new();
         for id in 0..3 {
             let message = "x".repeat(300);
-            let kind = Some(news::Kind::Failed(LaunchFailed::new(id, message)));
+            let kind = Some(launcher_event::Kind::Failed(LaunchFailed::new(id, message)));
             encode_framed(&LauncherEvent { kind }, &mut bytes);
         }
         let mut inbox = MessageBuffer::default();
@@ -585,7 +588,7 @@ mod tests {
             inbox.extend(&[byte]);
             while let Some(news) = inbox.next::<LauncherEvent>().unwrap() {
                 match news.kind {
-                    Some(news::Kind::Failed(failed)) => ids.push(failed.id),
+                    Some(launcher_event::Kind::Failed(failed)) => ids.push(failed.id),
                     other => panic!("{other:?}"),
                 }
             }

@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 
 use super::super::protocol::messages;
 use super::super::protocol::messages::{
-    ContainerGone, LaunchFailed, LauncherEvent, MessageBuffer, news,
+    ContainerGone, LaunchFailed, LauncherEvent, MessageBuffer, launcher_event,
 };
 use super::LauncherSupervisor;
 use super::containers::LiveContainers;
@@ -55,14 +55,14 @@ impl LauncherSupervisor {
 
     fn on_launcher_event(
         &self,
-        kind: news::Kind,
+        kind: launcher_event::Kind,
         started: &mut Vec<AgentInput>,
         ended: &mut Vec<TerminatedContainer>,
     ) {
         let mut live = self.lock();
         match kind {
-            news::Kind::Ready(_) => {}
-            news::Kind::Started(event) => {
+            launcher_event::Kind::Ready(_) => {}
+            launcher_event::Kind::Started(event) => {
                 if let Some(container) = live.running(event.id) {
                     let shared = self.settings.provisioner.shared_networks();
                     shared.find_namespace(container.id.as_str(), event.pid);
@@ -74,17 +74,17 @@ impl LauncherSupervisor {
                     });
                 }
             }
-            news::Kind::Entered(session) => {
+            launcher_event::Kind::Entered(session) => {
                 self.open_sessions().notify(session, SessionEvent::Started);
             }
-            news::Kind::Refused(LaunchFailed { id, message, .. }) => {
+            launcher_event::Kind::Refused(LaunchFailed { id, message, .. }) => {
                 self.open_sessions().end(id, SessionEvent::Refused(message));
             }
-            news::Kind::Left(exited) => {
+            launcher_event::Kind::Left(exited) => {
                 self.open_sessions()
                     .end(exited.session, SessionEvent::Exited(exited.status));
             }
-            news::Kind::Failed(failed) => {
+            launcher_event::Kind::Failed(failed) => {
                 let step = if failed.of_image {
                     allot::LaunchStep::Image
                 } else {
@@ -94,10 +94,10 @@ impl LauncherSupervisor {
                 let error = LaunchError::Launcher { step, message };
                 self.record_exit(&mut live, failed.id, error.into(), ended);
             }
-            news::Kind::Ended(event) => {
+            launcher_event::Kind::Ended(event) => {
                 self.record_exit(&mut live, event.id, outcome(&event), ended)
             }
-            news::Kind::Gone(ContainerGone { id, never_begun }) => {
+            launcher_event::Kind::Gone(ContainerGone { id, never_begun }) => {
                 let outcome = if never_begun {
                     ContainerOutcome::NeverStarted
                 } else {

@@ -9,7 +9,9 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
 
 use super::super::protocol::messages;
-use super::super::protocol::messages::{LauncherEvent, MessageBuffer, encode_framed, news, order};
+use super::super::protocol::messages::{
+    LauncherEvent, MessageBuffer, encode_framed, launcher_command, launcher_event,
+};
 use super::handle::ContainerizerSettings;
 use crate::config::{Isolation, Isolator, LauncherCommand};
 
@@ -123,7 +125,7 @@ impl LauncherConnection {
         let mut bytes = Vec::new();
         encode_framed(
             &messages::LauncherRequest {
-                kind: Some(order::Kind::SetUp(set_up)),
+                kind: Some(launcher_command::Kind::SetUp(set_up)),
             },
             &mut bytes,
         );
@@ -134,7 +136,7 @@ impl LauncherConnection {
                 .await
                 .map_err(|error| error.to_string())?;
             match launcher.next().await? {
-                Some(news::Kind::Ready(ready)) => Ok(ready),
+                Some(launcher_event::Kind::Ready(ready)) => Ok(ready),
                 Some(_) | None => Err("it did not report that it is ready".to_owned()),
             }
         };
@@ -172,7 +174,7 @@ impl LauncherConnection {
     }
 
     /// Reads the next event.
-    async fn next(&mut self) -> Result<Option<news::Kind>, String> {
+    async fn next(&mut self) -> Result<Option<launcher_event::Kind>, String> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let event: Option<LauncherEvent> =

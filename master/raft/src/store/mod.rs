@@ -119,7 +119,7 @@ impl RaftStore {
     pub fn open(
         mut directory: Box<dyn StoreDirectory>,
     ) -> Result<Option<(Self, RecoveredRaftState)>, RaftStoreError> {
-        let names = directory.list().map_err(io_error("list", "folder"))?;
+        let names = directory.list().map_err(io_error("list", "directory"))?;
         let newest = names.iter().filter_map(|name| index_of(name, "log-")).max();
         let Some(base) = newest else {
             return Ok(None);
@@ -255,7 +255,10 @@ impl RaftStore {
             .map_err(io_error("write", &name))?;
         self.log = name;
         self.blocks = 1;
-        let names = self.directory.list().map_err(io_error("list", "folder"))?;
+        let names = self
+            .directory
+            .list()
+            .map_err(io_error("list", "directory"))?;
         self.remove_obsolete_files(&names)
     }
 
