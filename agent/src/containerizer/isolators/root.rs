@@ -75,7 +75,7 @@ impl RootFs {
     ) -> Result<Self, IsolateError> {
         let sandbox = Path::new(OsStr::from_bytes(&launch.directory));
         let layers = Path::new(OsStr::from_bytes(&root.layers_dir));
-        let directory = layers.join(&root.directory);
+        let directory = layers.join(&root.overlay_dir);
         let privileges = match launch.rootless {
             Some(_) => UnpackPrivileges::User,
             None => UnpackPrivileges::Root,
@@ -303,7 +303,7 @@ impl RootFs {
         }
         if let Some(host) = self.host_mounts.get() {
             let layers_dir = Path::new(OsStr::from_bytes(&self.root.layers_dir));
-            let ran = host.run(&self.root.hooks, &layers_dir.join(&self.root.directory));
+            let ran = host.run(&self.root.hooks, &layers_dir.join(&self.root.overlay_dir));
             ran.map_err(|errno| (SpawnStage::Hook, errno))?;
         }
         if self.init_is_first {
@@ -350,7 +350,7 @@ impl RootFs {
         // Use paths relative to the layers directory: the kernel truncates long option lists, and
         // the work directory may have any name.
         chdir(layers_dir)?;
-        let dir = &self.root.directory;
+        let dir = &self.root.overlay_dir;
         // An image may contain a device file for one of the host's disks.
         let mut flags = MsFlags::MS_NODEV;
         let mut top = String::new();

@@ -54,7 +54,7 @@ use super::protocol::journal::{ContainerJournal, JOURNAL_FD};
 use super::protocol::messages::{
     LaunchFailed, LauncherEvent, LauncherReady, LauncherRequest, LauncherSetup, MessageBuffer,
 };
-use super::protocol::messages::{encode_framed, launcher_command, launcher_event};
+use super::protocol::messages::{encode_framed, launcher_event, launcher_request};
 use super::protocol::report;
 use super::sys;
 use super::sys::ChildStack;
@@ -332,8 +332,8 @@ impl LauncherProcess {
                 continue;
             }
             match order.kind {
-                Some(launcher_command::Kind::SetUp(set_up)) => self.set_up(&set_up),
-                Some(launcher_command::Kind::Launch(launch)) => {
+                Some(launcher_request::Kind::SetUp(set_up)) => self.set_up(&set_up),
+                Some(launcher_request::Kind::Launch(launch)) => {
                     let id = launch.id;
                     if let Err(error) = self.launch(launch) {
                         self.queue_event(launcher_event::Kind::Failed(LaunchFailed::new(
@@ -342,18 +342,18 @@ impl LauncherProcess {
                         )));
                     }
                 }
-                Some(launcher_command::Kind::Terminate(id)) => {
+                Some(launcher_request::Kind::Terminate(id)) => {
                     if let Some(container) = self.containers.get_mut(&id) {
                         let _ = container.signal(TERMINATE);
                     }
                 }
-                Some(launcher_command::Kind::Destroy(id)) => self.destroy(id),
-                Some(launcher_command::Kind::Release(id)) => self.release(id),
-                Some(launcher_command::Kind::Enter(enter)) => self.enter(enter),
-                Some(launcher_command::Kind::CloseSession(session)) => self.sessions.close(session),
-                Some(launcher_command::Kind::Attach(id)) => self.attach(id),
-                Some(launcher_command::Kind::OpenTerminal(id)) => self.open_terminal(id),
-                Some(launcher_command::Kind::Resize(resize)) => {
+                Some(launcher_request::Kind::Destroy(id)) => self.destroy(id),
+                Some(launcher_request::Kind::Release(id)) => self.release(id),
+                Some(launcher_request::Kind::Enter(enter)) => self.enter(enter),
+                Some(launcher_request::Kind::CloseSession(session)) => self.sessions.close(session),
+                Some(launcher_request::Kind::Attach(id)) => self.attach(id),
+                Some(launcher_request::Kind::OpenTerminal(id)) => self.open_terminal(id),
+                Some(launcher_request::Kind::Resize(resize)) => {
                     if let Some(container) = self.containers.get_mut(&resize.id) {
                         self.isolators.resize(&resize, container.group.as_mut());
                     }

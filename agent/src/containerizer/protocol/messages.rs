@@ -24,13 +24,13 @@ pub(in super::super) const TASK_EXITING: &str = "the task has exited or is exiti
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct LauncherRequest {
     #[prost(
-        oneof = "launcher_command::Kind",
+        oneof = "launcher_request::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 20"
     )]
-    pub(in super::super) kind: Option<launcher_command::Kind>,
+    pub(in super::super) kind: Option<launcher_request::Kind>,
 }
 
-pub(in super::super) mod launcher_command {
+pub(in super::super) mod launcher_request {
     /// The kinds of request.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub(crate) enum Kind {
@@ -277,7 +277,7 @@ pub(in super::super) struct RootFsSpec {
     /// The container's own directory, relative to `layers_dir`. It holds the writable layer and the
     /// files for `/etc`.
     #[prost(string, tag = "3")]
-    pub(in super::super) directory: String,
+    pub(in super::super) overlay_dir: String,
     /// Whether only volumes and the sandbox are writable.
     #[prost(bool, tag = "4")]
     pub(in super::super) read_only: bool,

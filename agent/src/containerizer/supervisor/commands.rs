@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::super::protocol::messages;
-use super::super::protocol::messages::launcher_command;
+use super::super::protocol::messages::launcher_request;
 use super::containers::RequestedAction;
 use super::error::HostUserError;
 use super::etc_files::can_cover_resolv_conf;
@@ -61,7 +61,7 @@ impl LauncherSupervisor {
                 if let ContainerizerCommand::Release(id) = command
                     && let Some((number, _)) = self.lock().remove(id)
                 {
-                    encode_request(launcher_command::Kind::Release(number), &mut out.bytes);
+                    encode_request(launcher_request::Kind::Release(number), &mut out.bytes);
                 }
             }
             for command in self.prepare(&mut batch).await {
@@ -74,7 +74,7 @@ impl LauncherSupervisor {
                             && container.launched
                         {
                             encode_request(
-                                launcher_command::Kind::Terminate(number),
+                                launcher_request::Kind::Terminate(number),
                                 &mut out.bytes,
                             );
                         }
@@ -97,7 +97,7 @@ impl LauncherSupervisor {
                     PreparedCommand::Other(ContainerizerCommand::CloseSession(session)) => {
                         if self.open_sessions().contains(session) {
                             encode_request(
-                                launcher_command::Kind::CloseSession(session),
+                                launcher_request::Kind::CloseSession(session),
                                 &mut out.bytes,
                             );
                         }
@@ -106,14 +106,14 @@ impl LauncherSupervisor {
                     PreparedCommand::Other(ContainerizerCommand::Attach(id, socket)) => {
                         self.request_terminal(
                             (&id, socket),
-                            launcher_command::Kind::Attach,
+                            launcher_request::Kind::Attach,
                             &mut out,
                         );
                     }
                     PreparedCommand::Other(ContainerizerCommand::OpenTerminal(id, socket)) => {
                         self.request_terminal(
                             (&id, socket),
-                            launcher_command::Kind::OpenTerminal,
+                            launcher_request::Kind::OpenTerminal,
                             &mut out,
                         );
                     }
@@ -134,7 +134,7 @@ impl LauncherSupervisor {
     fn request_terminal(
         &self,
         (id, socket): (&ContainerId, OwnedFd),
-        request: fn(u64) -> launcher_command::Kind,
+        request: fn(u64) -> launcher_request::Kind,
         out: &mut LauncherOutbox,
     ) {
         if let Some((number, container)) = self.lock().get(id)
@@ -334,9 +334,9 @@ impl LauncherSupervisor {
         if let Some(sandbox_fd) = sandbox_fd {
             out.attach_fds([sandbox_fd]);
         }
-        encode_request(launcher_command::Kind::Launch(request), &mut out.bytes);
+        encode_request(launcher_request::Kind::Launch(request), &mut out.bytes);
         if let Some(resized) = container.resized.take() {
-            encode_request(launcher_command::Kind::Resize(resized), &mut out.bytes);
+            encode_request(launcher_request::Kind::Resize(resized), &mut out.bytes);
         }
     }
 
@@ -495,7 +495,7 @@ impl LauncherSupervisor {
             memory_bytes: resize.memory_bytes,
         };
         if container.launched {
-            encode_request(launcher_command::Kind::Resize(request), bytes);
+            encode_request(launcher_request::Kind::Resize(request), bytes);
         } else {
             container.resized = Some(request);
         }
@@ -508,7 +508,7 @@ impl LauncherSupervisor {
                 return;
             };
             if container.launched {
-                encode_request(launcher_command::Kind::Destroy(number), bytes);
+                encode_request(launcher_request::Kind::Destroy(number), bytes);
                 return;
             }
         }
@@ -552,7 +552,7 @@ impl LauncherSupervisor {
             terminal,
         };
         out.attach_fds(streams);
-        encode_request(launcher_command::Kind::Enter(enter), &mut out.bytes);
+        encode_request(launcher_request::Kind::Enter(enter), &mut out.bytes);
         let commands = self.commands.clone();
         tokio::spawn(async move {
             events.closed().await;

@@ -373,7 +373,7 @@ impl ProvisionedImage {
             layers_dir: self.root.layers_dir.as_os_str().as_encoded_bytes().to_vec(),
             layers: self.root.layers.clone(),
             // Both directories are in the work directory.
-            directory: format!("../../roots/{container}"),
+            overlay_dir: format!("../../roots/{container}"),
             read_only: requested.read_only,
             tmpfs: requested.tmpfs.clone(),
             sysctls: requested.sysctls.clone(),

@@ -71,7 +71,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::protocol::messages;
-use super::protocol::messages::{encode_framed, launcher_command};
+use super::protocol::messages::{encode_framed, launcher_request};
 use crate::config::Isolator;
 use crate::core::{AgentInput, ContainerId, ContainerOutcome};
 use containers::{LiveContainer, LiveContainers, RequestedAction};
@@ -193,10 +193,10 @@ impl LauncherSupervisor {
             match desired {
                 RequestedAction::Run => {}
                 RequestedAction::Terminate => {
-                    encode_request(launcher_command::Kind::Terminate(number), &mut bytes)
+                    encode_request(launcher_request::Kind::Terminate(number), &mut bytes)
                 }
                 RequestedAction::Destroy => {
-                    encode_request(launcher_command::Kind::Destroy(number), &mut bytes)
+                    encode_request(launcher_request::Kind::Destroy(number), &mut bytes)
                 }
             }
         }
@@ -317,6 +317,6 @@ impl LauncherSupervisor {
     }
 }
 
-fn encode_request(kind: launcher_command::Kind, bytes: &mut Vec<u8>) {
+fn encode_request(kind: launcher_request::Kind, bytes: &mut Vec<u8>) {
     encode_framed(&messages::LauncherRequest { kind: Some(kind) }, bytes);
 }

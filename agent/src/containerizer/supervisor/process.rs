@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 
 use super::super::protocol::messages;
 use super::super::protocol::messages::{
-    LauncherEvent, MessageBuffer, encode_framed, launcher_command, launcher_event,
+    LauncherEvent, MessageBuffer, encode_framed, launcher_event, launcher_request,
 };
 use super::handle::ContainerizerSettings;
 use crate::config::{Isolation, Isolator, LauncherCommand};
@@ -125,7 +125,7 @@ impl LauncherConnection {
         let mut bytes = Vec::new();
         encode_framed(
             &messages::LauncherRequest {
-                kind: Some(launcher_command::Kind::SetUp(set_up)),
+                kind: Some(launcher_request::Kind::SetUp(set_up)),
             },
             &mut bytes,
         );
