@@ -130,7 +130,7 @@ impl LauncherCommand {
     /// Blocks.
     ///
     /// # Errors
-    /// The reason why it cannot, as a clause.
+    /// The reason why it cannot.
     pub fn check_image_support(&self) -> Result<(), UnpackerError> {
         self.unpacker().is_ready()
     }
@@ -278,7 +278,7 @@ impl AgentConfig {
     /// Parses a log size limit such as `10MB` (units are powers of 1024, as in Mesos).
     ///
     /// # Errors
-    /// The reason why the text is invalid, as a clause.
+    /// The reason why the text is invalid.
     pub fn log_size(text: &str) -> Result<u64, LogSizeError> {
         super::core::logs::size(text)?.ok_or(LogSizeError::Unlimited)
     }

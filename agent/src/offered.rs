@@ -81,7 +81,7 @@ impl DeclaredResources {
 /// Parses `cpus:4;mem:16g`, a JSON list of Mesos' `Resource` messages, or `file:///path`.
 ///
 /// # Errors
-/// A sentence that describes the mistake and suggests a correction.
+/// The mistake, with a suggested correction.
 pub fn resources(setting: &str) -> Result<DeclaredResources, ResourcesFlagError> {
     let Some(path) = setting.trim().strip_prefix("file://") else {
         return read(setting);

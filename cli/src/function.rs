@@ -1,7 +1,8 @@
 //! `allot function`: Lambda handlers on warm workers.
 //!
-//! - `api`: the framework's routes. `settings`: the flags that `allot map` shares.
 //! - `deploy`, `invoke`: those commands. `view`: listings, logs and failed events.
+//!
+//! The requests and flags that `allot map` shares are in `crate::function_client`.
 
 mod deploy;
 mod invoke;

@@ -4,7 +4,6 @@
 //! - [`account`]: fair-share accounts. [`dag`]: DAG workflows.
 //! - [`list`]: clusters, jobs and the history.
 //! - [`follow`]: waiting for jobs and reading their output.
-//! - `host`: the connection and the terminal that the batch crate's commands are given.
 
 mod account;
 mod dag;

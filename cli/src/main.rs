@@ -1,15 +1,15 @@
-//! The `allot` binary: every role and every operator command.
+//! The `allot` binary: every component and every operator command.
 //!
 //! - [`cli`]: the tree of commands and flags. [`help`]: their groups. `reference`: their pages.
-//! - [`context`]: which cluster a command talks to. [`allotment_operator`] reaches it.
-//! - [`credentials`]: who asks.
-//! - [`output`]: how anything is printed; [`exit`]: what exit codes mean.
-//! - [`condor`]: the commands of HTCondor, which are this program under their names.
-//! - [`completions`]: what a shell asks while a line is typed.
-//! - [`amount`], [`files`]: what people typed and saved.
+//! - [`context`]: which cluster a command talks to. [`allotment_operator`] connects to it.
+//! - [`credentials`]: the caller's credentials.
+//! - [`output`]: printing; [`exit`]: exit codes.
+//! - [`condor`]: HTCondor's commands, which are this program invoked under their names.
+//! - [`completions`]: shell completion.
+//! - [`amount`], [`files`]: parsing of amounts and files from users.
 //! - [`values`], [`view`], [`explanations`], [`function_client`], [`inventory`], [`queue`],
 //!   [`task_io`]: code that several commands share. A command never imports another.
-//! - One module per command; the work itself is in the role crates.
+//! - One module per command. The actual work is in the components' crates.
 
 mod access;
 mod amount;

@@ -1,7 +1,7 @@
-//! `allot run`: one task, its output streamed, its exit code returned.
+//! `allot run`: runs one task, streams its output and returns its exit code.
 //!
-//! - `task`: what is to run, from the command line; `container`: what it runs in.
-//! - [`streams`]: the task's output as it grows; `terminal`: somebody who types to it.
+//! - `task`: builds the task from the command line; `container`: its container.
+//! - [`streams`]: streams the task's output; `terminal`: interactive input.
 //! - [`allotment_run`]: the framework that places the task.
 
 mod container;

@@ -1,7 +1,7 @@
 //! `allot stack`: flags and output. [`allotment_stacks::edge`] acts on the cluster.
 //!
 //! - `template`: the flags and files of a template. `change`: apply, rollback and rm.
-//! - `view`, `reporter`: what is printed.
+//! - `view`, `reporter`: the output.
 
 mod change;
 mod reporter;

@@ -1,4 +1,4 @@
-//! `allot task`: the tasks of all frameworks, their output, and their end.
+//! `allot task`: lists the tasks of all frameworks, shows their output and kills them.
 
 use std::process::ExitCode;
 

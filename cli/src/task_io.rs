@@ -1,7 +1,8 @@
 //! Connects this process's terminal and streams to a task.
 //!
-//! - [`exec`]: a command beside a task. [`attach`]: what it says from now on, and its terminal.
-//! - `terminal`: the one we run in. `writer`: our own output.
+//! - [`exec`]: runs a command in a task's container. [`attach`]: connects to a task's live output
+//!   and terminal.
+//! - `terminal`: the local terminal. `writer`: this process's output.
 
 pub(crate) mod attach;
 pub(crate) mod exec;

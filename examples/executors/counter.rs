@@ -1,8 +1,8 @@
 //! A custom executor: one process that counts for many tasks.
 //!
-//! Each task's `data` is a number to count to, one step every 10 ms. The framework hears the sum
-//! of all that was counted as a message after each task, and may ask for it with any message of
-//! its own. Start it with `Executor::custom` of the SDK; see `docs/design/executors.md`.
+//! Each task's `data` is a number to count to, one step every 10 ms. The framework receives the
+//! total count as a message after each task, and may ask for it with any message of its own. Start
+//! it with `Executor::custom` of the SDK; see `docs/design/executors.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::executor::{Event, Executor, Task, TaskId};
 
-/// A task that counts: how far it is, and how far it goes.
+/// A counting task, with its progress and its target.
 struct Count {
     at: u64,
     to: u64,

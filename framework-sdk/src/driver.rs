@@ -288,10 +288,10 @@ impl Scheduler {
         self.data.check(update)
     }
 
-    /// The step at which a launch failed with [`OfferDeclineReason::ContainerLaunchFailed`]. Call
-    /// this before you acknowledge the update. Older agents do not report a step.
+    /// The step at which a launch failed with [`Reason::ContainerLaunchFailed`]. Call this before
+    /// you acknowledge the update. Older agents do not report a step.
     ///
-    /// [`OfferDeclineReason::ContainerLaunchFailed`]: crate::api::Reason::ContainerLaunchFailed
+    /// [`Reason::ContainerLaunchFailed`]: crate::api::Reason::ContainerLaunchFailed
     pub fn failed_step(&self, update: &Update) -> Option<LaunchStep> {
         self.data.failed_step(update)
     }

@@ -5,8 +5,8 @@
 //! offers, and ids are unique among live tasks. Unacknowledged updates are sent again. It offers in
 //! one role and has no filters: offers are made when the test requests them.
 //!
-//! To test a [`FrameworkLeaderSeeker`](crate::runtime::Framework) against the real master, with its
-//! plan, quotas, durable state and faults, use the crate `allotment-test-cluster`.
+//! To test a [`Framework`](crate::runtime::Framework) against the real master, with its plan,
+//! quotas, durable state and faults, use the crate `allotment-test-cluster`.
 //!
 //! ```
 //! use allotment_framework_sdk::testing::Harness;

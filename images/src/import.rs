@@ -77,7 +77,7 @@ impl Importer {
     /// The image in `file`, which the user `uid` opened. `name` is its name in lists.
     ///
     /// # Errors
-    /// The cause and the fix, as a clause.
+    /// The cause and the fix.
     pub async fn import(
         &self,
         file: File,

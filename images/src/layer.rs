@@ -114,7 +114,7 @@ pub const LAYERS_MAX: usize = 499;
 /// first. Blocks.
 ///
 /// # Errors
-/// The problem with the archive or this machine, as a clause. The directory is then unusable.
+/// The problem with the archive or this machine. The directory is then unusable.
 pub fn apply(
     archive: File,
     layers: &Path,

@@ -73,7 +73,7 @@ pub enum SifError {
 /// The bytes of `file`, which has `len` bytes, that hold its SquashFS. Blocks.
 ///
 /// # Errors
-/// The cause and the fix, as a clause.
+/// The cause and the fix.
 pub(crate) fn root_partition(file: &File, len: u64) -> Result<Range<u64>, SifError> {
     let mut header = [0; HEADER_LEN];
     let has_header = file.read_exact_at(&mut header, 0).is_ok();

@@ -109,10 +109,11 @@ impl Extraction {
         ))
     }
 
-    /// Unpacks the image to the empty directory `target`, and returns the size of its files. Blocks.
+    /// Unpacks the image to the empty directory `target`, and returns the size of its files.
+    /// Blocks.
     ///
     /// # Errors
-    /// The cause and the fix, as a clause.
+    /// The cause and the fix.
     pub(crate) fn finish(self, target: &Path, limits: LayerLimits) -> Result<u64, SquashfsError> {
         self.run(&["-lls"], |listing| check_size(listing, limits))?;
         self.run(&["-no-progress", "-no-xattrs", "-d", ROOT], |mut output| {

@@ -24,7 +24,7 @@ pub enum LayerUnpacker {
     Program(Arc<[OsString]>),
 }
 
-/// Why an [`LayerUnpacker`] is not ready, or did not unpack a layer.
+/// Why a [`LayerUnpacker`] is not ready, or did not unpack a layer.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnpackerError {
@@ -98,7 +98,7 @@ impl LayerUnpacker {
     /// Checks that layers can be unpacked. Blocks.
     ///
     /// # Errors
-    /// The reason as a clause.
+    /// The reason for the failure.
     pub fn is_ready(&self) -> Result<(), UnpackerError> {
         match self {
             Self::InProcess => Ok(()),

@@ -125,7 +125,7 @@ impl DownloadClient {
     /// are sent as basic authentication. `timeout` limits the wait for each response's headers.
     ///
     /// # Errors
-    /// Why there is no response, as a clause.
+    /// Why there is no response.
     pub async fn get(
         &self,
         url: &str,

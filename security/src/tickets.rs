@@ -3,7 +3,7 @@
 //!
 //! When a leader dies, all agents connect to the next one at once. A ticket from any master saves
 //! half of the handshake. A ticket's contents are sealed with the masters' secret. Connection keys
-//! are generated anew each time, so the secret cannot decrypt past connections.
+//! are freshly generated each time, so the secret cannot decrypt past connections.
 
 use std::sync::{Arc, OnceLock};
 

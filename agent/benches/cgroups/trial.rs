@@ -1,4 +1,4 @@
-//! The cgroup operations of the launch path by themselves, for `agent/benches/main.rs`.
+//! The cgroup operations of the launch path by themselves, for `agent/benches/cgroups/main.rs`.
 
 use super::super::protocol::messages::{LaunchRequest, LauncherSetup};
 use super::ActiveIsolators;

@@ -1,22 +1,23 @@
-//! Networks of containers: a namespace for each, with an address and published ports.
+//! Container networking: a namespace for each container, with an address and published ports.
 //!
-//! Decisions, without the doing:
-//! - [`subnet`]: ranges of addresses, and which one an agent takes.
-//! - `assignments`: who has which address and which ports.
-//! - [`error`]: why an operation failed.
-//! - `names`: whose links and rules are whose.
+//! Pure logic:
+//! - [`subnet`]: address ranges, and the choice of an agent's range.
+//! - `assignments`: the addresses and ports assigned to each container.
+//! - [`error`]: the error types.
+//! - `names`: the names of each agent's links and rules.
 //!
-//! What is done:
-//! - [`networks`]: the networks of one agent; `attach`, `reattach`, `detach`, `resume` and `table` are parts of it.
-//! - `forwarding`: IP forwarding for containers alone.
+//! Side effects:
+//! - [`networks`]: the networks of one agent; `attach`, `reattach`, `detach`, `resume` and `table`
+//!   are parts of it.
+//! - `forwarding`: IP forwarding for containers only.
 //! - `kernel`: namespaces, links, routes and nftables.
-//! - `ports`: sockets for what the kernel does not pass on.
-//! - [`rootless`]: what of all this can be had without root.
-//! - `cluster`: the network between agents, with names and load balancing.
+//! - `ports`: proxy sockets for traffic that the kernel does not forward.
+//! - [`rootless`]: the subset that works without root.
+//! - `cluster`: the network between agents, with DNS and load balancing.
 //! - `cni`: the operator's networks.
-//! - `resolver`: where containers ask for names.
-//! - `spares`: networks that wait for their next container.
-//! - `store`: what is written down.
+//! - `resolver`: DNS servers for containers.
+//! - `spares`: network namespaces kept for reuse.
+//! - `store`: persisted state.
 
 mod assignments;
 mod attach;

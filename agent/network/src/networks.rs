@@ -46,7 +46,7 @@ pub(crate) struct NetworkManager {
     /// container that requests it.
     pub(crate) range: OnceCell<Subnet>,
     /// Held while the table changes, so that a recreated table matches the assignments. Lock this
-    /// before `books`.
+    /// before `assignments`.
     pub(crate) firewall: Mutex<Firewall>,
     /// Separate from `firewall`, because scanning many connections is slow.
     pub(crate) connections: Mutex<Netfilter>,

@@ -1,12 +1,12 @@
-//! The launcher by itself, as tests and benchmarks of this crate start it: the same as
-//! `allot launcher`. And an agent in a process of its own, for those that kill it:
+//! A standalone launcher for this crate's tests and benchmarks, equivalent to `allot launcher`. It
+//! can also run an agent in its own process, for tests that kill the agent:
 //!
 //! ```text
 //! allotment-launcher agent MASTER WORK_DIR ISOLATION
 //! allotment-launcher run PROGRAM [ARGUMENT...]
 //! ```
 //!
-//! `run` is the simplest wrapper of a task.
+//! `run` is the simplest possible task wrapper.
 
 use std::ffi::OsString;
 use std::process::{Command, ExitCode};

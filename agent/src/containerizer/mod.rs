@@ -8,7 +8,7 @@
 //! - `isolators`: the isolation between a container and the host, one file for each isolator.
 //! - `unpack`: the process that unpacks images for a non-root agent. `usage`: a container's current
 //!   resource usage.
-//! - `sys`: all unsafe code. `floor`: the baseline for benchmarks.
+//! - `sys`: all unsafe code.
 //! - `cpu_time`: cheap CPU samples for oversubscription. `statistics`: Mesos' resource statistics.
 //! - `sockets`: finds the container at the other end of a connection.
 //!

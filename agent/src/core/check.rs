@@ -183,7 +183,7 @@ pub(super) enum CheckSpecError {
 /// The checks that a task requests.
 ///
 /// # Errors
-/// The invalid part, as a clause that follows "asks for".
+/// The invalid part. The message follows "asks for".
 pub(super) fn checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, CheckSpecError> {
     let check = info.check.as_deref().map(check).transpose()?;
     let health = info.health_check.as_deref().map(health).transpose()?;

@@ -78,7 +78,7 @@ impl Checkpoint {
     /// Applies the next record.
     ///
     /// # Errors
-    /// A sentence that describes the invalid record and its consequence.
+    /// The invalid record and its consequence.
     pub fn apply(&mut self, record: Record) -> Result<(), CheckpointRecordError> {
         match record {
             Record::Agent(agent) => {

@@ -193,7 +193,7 @@ impl Confinement {
     /// Reads a task's container settings.
     ///
     /// # Errors
-    /// A clause that follows "task x asks for".
+    /// The invalid request. The message follows "task x asks for".
     pub fn of(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
         Self::read(info, GroupMembership::Alone)
     }
@@ -201,7 +201,7 @@ impl Confinement {
     /// Reads the container settings of a task in a group of the default executor.
     ///
     /// # Errors
-    /// A clause that follows "task x asks for".
+    /// The invalid request. The message follows "task x asks for".
     pub fn of_nested(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
         Self::read(info, GroupMembership::Nested)
     }

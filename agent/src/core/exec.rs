@@ -153,7 +153,7 @@ impl ExecCommand {
     /// Converts a Mesos command.
     ///
     /// # Errors
-    /// The problem, as a clause with the command as its subject.
+    /// The problem. The message has the command as its subject.
     pub fn of(info: &mesos::CommandInfo) -> Result<Self, ExecCommandError> {
         let (program, argv) = launch::program(info)?;
         if !info.wrapper.is_empty() {

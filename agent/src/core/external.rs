@@ -55,7 +55,7 @@ impl ContainerLaunch {
 /// The source of a Docker volume. Without a driver, or with `local`, it is a named volume.
 ///
 /// # Errors
-/// What is wrong, to follow "asks for".
+/// The invalid request. The message follows "asks for".
 pub(super) fn source(
     driver: &str,
     name: &str,

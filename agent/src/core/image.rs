@@ -116,7 +116,7 @@ impl ImageAndNetwork {
     /// Reads them from a task's container and command.
     ///
     /// # Errors
-    /// The unsupported request, as a clause that follows "asks for".
+    /// The unsupported request. The message follows "asks for".
     pub(super) fn of(
         container: Option<&mesos::ContainerInfo>,
         command: &mesos::CommandInfo,

@@ -50,7 +50,7 @@ impl ContainerNetworkSpec {
     /// Reads a container's network settings. `options` are its Docker parameters.
     ///
     /// # Errors
-    /// The unsupported request, as a clause that follows "asks for".
+    /// The unsupported request. The message follows "asks for".
     pub(super) fn of(
         container: &mesos::ContainerInfo,
         options: &Options,
@@ -197,7 +197,7 @@ impl ContainerNetworkSpec {
     /// Checks that the task holds every host port that is forwarded to it.
     ///
     /// # Errors
-    /// A port that it does not hold, as a clause that follows "asks for".
+    /// A port that it does not hold. The message follows "asks for".
     pub(super) fn check_ports(&self, held: &Ranges) -> Result<(), NetworkRequestError> {
         let is_foreign = |port: &&HostPortMapping| {
             let port = u64::from(port.host_port);

@@ -65,7 +65,7 @@ pub struct SharedPart {
 
 impl SharedPart {
     /// # Errors
-    /// The invalid sub path, as a clause that follows "asks for".
+    /// The invalid sub path. The message follows "asks for".
     pub(super) fn of(mount: &allot::SharedMount) -> Result<Self, SharedVolumeError> {
         let sub_path = relative(mount.sub_path()).map_err(|error| SharedVolumeError::SubPath {
             volume: mount.volume.clone(),
@@ -86,7 +86,7 @@ fn described(executor: &mesos::ExecutorInfo) -> Option<&allot::SharedVolumes> {
 /// Adds its executor's shared volumes and settings to the launch of a task in a group.
 ///
 /// # Errors
-/// The invalid request, as a clause that follows "asks for".
+/// The invalid request. The message follows "asks for".
 pub(super) fn join(
     launch: &mut ContainerLaunch,
     executor: Option<&mesos::ExecutorInfo>,

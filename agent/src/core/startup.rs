@@ -25,7 +25,7 @@ pub enum StartupStepsError {
 }
 
 /// # Errors
-/// A clause that follows "task x asks for".
+/// The invalid request. The message follows "task x asks for".
 pub(super) fn check(startup: &Startup, container: &ContainerInfo) -> Result<(), StartupStepsError> {
     let has_image = container.mesos.as_ref().is_some_and(|m| m.image.is_some());
     if has_image || container.docker.is_some() {

@@ -69,7 +69,7 @@ pub(crate) fn volume_directory(lot: &Lot, volume: &PersistentVolume) -> String {
 /// The persistent volumes that a task uses.
 ///
 /// # Errors
-/// The unsupported request, as a clause that follows "asks for".
+/// The unsupported request. The message follows "asks for".
 pub(super) fn persistent_mounts(
     resources: &Resources,
 ) -> Result<Vec<PersistentMount>, PersistentMountError> {
@@ -124,7 +124,7 @@ fn normalize(path: &str) -> PathBuf {
 /// mounted too. A named volume resolves to the persistent volume of its name, if there is one.
 ///
 /// # Errors
-/// The invalid request, as a clause that follows "asks for".
+/// The invalid request. The message follows "asks for".
 pub(super) fn resolve_persistent(
     volumes: &mut Vec<ContainerVolume>,
     (persistent, has_image): (&[PersistentMount], bool),
@@ -168,7 +168,7 @@ pub(super) fn resolve_persistent(
 /// in the executor's sandbox.
 ///
 /// # Errors
-/// The invalid request, as a clause that follows "asks for".
+/// The invalid request. The message follows "asks for".
 pub(super) fn add_executor_volumes(
     launch: &mut ContainerLaunch,
     executors: &[PersistentMount],
@@ -211,7 +211,7 @@ impl ContainerLaunch {
     /// Mounts its persistent volumes instead of linking them into the sandbox.
     ///
     /// # Errors
-    /// The invalid request, as a clause that follows "asks for".
+    /// The invalid request. The message follows "asks for".
     pub(crate) fn mount_volumes(&mut self, work_dir: &str) -> Result<(), ConfinementError> {
         let linked = std::mem::take(&mut self.volumes);
         resolve_persistent(&mut self.confinement.volumes, (&linked, true), work_dir)?;

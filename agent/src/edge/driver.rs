@@ -1,9 +1,9 @@
 //! The event loop that owns the core: it batches inputs, writes once for many steps and performs
 //! effects in order.
 //!
-//! [`AgentEventLoop::run`] waits for the next input. A [`succession_rank`](AgentEventLoop::turn)
-//! steps the core, calls [`persist`](AgentEventLoop::persist) and then
-//! [`perform`](AgentEventLoop::perform). Queries are answered between turns ([`super::query`]).
+//! [`AgentEventLoop::run`] waits for the next input. A [`turn`](AgentEventLoop::turn) steps the
+//! core, calls [`persist`](AgentEventLoop::persist) and then [`perform`](AgentEventLoop::perform).
+//! Queries are answered between turns ([`super::query`]).
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -1,18 +1,20 @@
-//! Everything around the core that touches the world: sockets, disk, processes and clock.
+//! The I/O around the agent's core: sockets, disk, processes and clock.
 //!
-//! - [`start`] and [`RunningAgent`]: an agent's life in this process.
-//! - `driver`: the loop that owns the core. `sync_barrier`: what may not be told before it is
-//!   durable.
+//! - [`start`] and [`RunningAgent`]: starting and stopping an agent in this process.
+//! - `driver`: the event loop that owns the core. `sync_barrier`: effects that wait until the
+//!   checkpoint is durable.
 //! - `master`: the connection to the master.
-//! - `exec`: programs beside tasks; `attach`: tasks' own terminals; `nested`: containers in
+//! - `exec`: commands run in tasks' containers; `attach`: tasks' own terminals; `nested`: nested
 //!   containers; `probe`: checks of tasks.
-//! - `images`: what an agent has of them. `sampler`: CPU and memory samples for accounting.
-//! - `volumes`: their export and import. `copy_marker`: a work directory that is a copy of another.
+//! - `images`: the agent's container images. `sampler`: CPU and memory samples for accounting.
+//! - `volumes`: volume export and import. `copy_marker`: marks a work directory that is a copy of
+//!   another.
 //! - `cpu_sampler`: measures containers for oversubscription. `host_sampler`: measures the disk.
-//! - `executors`: connections of custom executors; `executor_grpc`: how they come over gRPC.
-//! - `guard`: who may use the port. `http`: the port, with `files`, `follow`, `usage` and `mesos`,
-//!   the APIs that Mesos' clients know.
-//! - `store`: the work directory. `checkpoint`: what is written down there. `detect`: the machine.
+//! - `executors`: connections of custom executors; `executor_grpc`: their gRPC transport.
+//! - `guard`: access control for the port. `http`: the port, with `files`, `follow`, `usage` and
+//!   `mesos`, the Mesos-compatible APIs.
+//! - `store`: the work directory. `checkpoint`: the state persisted there. `detect`: the machine's
+//!   resources and identity.
 //! - `platform`: the attribute that describes the host. `address`: the host's IP address.
 //! - `allocation`: the limits and the end of the agent's cgroup or batch job. `ephemeral`: a work
 //!   directory that is deleted on exit. `streams`: open output streams, which delay an exit.

@@ -21,7 +21,7 @@ pub(super) fn is_http(uri: &str) -> bool {
 /// Downloads a file and returns its length.
 ///
 /// # Errors
-/// The reason as a clause, with the number of bytes received if the transfer stopped midway.
+/// The reason, with the number of bytes received if the transfer stopped midway.
 pub(super) async fn download(
     web: &DownloadClient,
     uri: &str,

@@ -126,7 +126,7 @@ impl ExtractionBudget {
 /// Extracts the open archive called `name` into a directory, as the calling thread's user.
 ///
 /// # Errors
-/// A clause that names the entry. Earlier entries stay in the sandbox, and the task does not start.
+/// The error names the entry. Earlier entries stay in the sandbox, and the task does not start.
 pub(super) fn extract(
     archive: File,
     kind: ArchiveFormat,

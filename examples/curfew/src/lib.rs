@@ -1,9 +1,8 @@
-//! An allocation module that nobody at Allotment wrote: roles that are offered nothing by day.
+//! An example of a third-party allocation module: some roles get no offers during the day.
 //!
 //! It leaves shares, quotas, reservations and everything else to the default module, and only
-//! decides when some roles take part. That is all a module has to be: a value with an opinion
-//! behind the trait [`Allocator`], told the time as an argument. `docs/allocator-modules.md`
-//! walks through this file.
+//! decides when some roles take part. A module only has to implement the trait [`Allocator`], and
+//! receives the time as an argument. `docs/allocator-modules.md` walks through this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,26 +24,26 @@ pub struct Settings {
     pub to_hour: u64,
 }
 
-/// Why settings were refused.
+/// The reason why settings were rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// Not the JSON that is expected.
+    /// The JSON is malformed or has the wrong fields.
     #[error("invalid curfew settings")]
     Json(#[from] serde_json::Error),
-    /// A role that is none.
+    /// An invalid role name.
     #[error(transparent)]
     Role(#[from] allotment_types::role::RoleError),
-    /// Hours that make no curfew.
+    /// The hours do not form a valid range.
     #[error("from_hour {from} must be before to_hour {to}, which must be at most 24")]
     Hours {
-        /// As given.
+        /// The configured hour.
         from: u64,
-        /// As given.
+        /// The configured hour.
         to: u64,
     },
 }
 
-/// Settings that make sense.
+/// Validated settings.
 #[derive(Debug, Clone)]
 pub struct Rules {
     roles: BTreeSet<Role>,
@@ -57,7 +56,7 @@ impl Rules {
     /// Reads settings in JSON.
     ///
     /// # Errors
-    /// [`SettingsError`] when they make no sense.
+    /// [`SettingsError`] if they are invalid.
     pub fn parse(settings: &str) -> Result<Self, SettingsError> {
         let settings: Settings = serde_json::from_str(settings)?;
         let (from, to) = (settings.from_hour, settings.to_hour);
@@ -91,17 +90,17 @@ impl Rules {
 pub struct Curfew {
     inner: Drf,
     rules: Rules,
-    /// What frameworks themselves want, to be restored when the curfew ends.
+    /// The frameworks' own specs, to be restored when the curfew ends.
     wanted: BTreeMap<FrameworkId, FrameworkSpec>,
     active: BTreeSet<FrameworkId>,
-    /// Whether the inner module was last told that it is on.
+    /// Whether the curfew is currently applied to the inner module.
     on: bool,
     /// When that changes.
     changes_at: Option<Timestamp>,
 }
 
 impl Curfew {
-    /// A module that has been told nothing yet.
+    /// Creates a module without agents or frameworks.
     pub fn new(rules: Rules) -> Self {
         Self {
             inner: Drf::default(),
@@ -113,7 +112,7 @@ impl Curfew {
         }
     }
 
-    /// What the inner module is told that a framework wants.
+    /// The framework's spec as it is passed to the inner module.
     fn told(&self, wanted: &FrameworkSpec) -> FrameworkSpec {
         let mut told = wanted.clone();
         for (role, spec) in &mut told.roles {
@@ -123,7 +122,7 @@ impl Curfew {
     }
 }
 
-// What is not here the default module decides.
+// The default module handles all other calls.
 impl Around for Curfew {
     fn inner(&self) -> &dyn Allocator {
         &self.inner
@@ -161,7 +160,7 @@ impl Around for Curfew {
         let held_back = self.held_back(framework);
         // No role at all would mean every role.
         if self.on && !held_back.is_empty() {
-            // Whoever revives during the curfew is heard when it ends.
+            // A revive during the curfew takes effect when the curfew ends.
             self.inner.suppress(framework, &held_back);
         }
     }
@@ -183,7 +182,7 @@ impl Around for Curfew {
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
-        // Without anybody whom the curfew concerns there is nothing to wait for.
+        // No deadline is needed if the curfew affects no framework.
         let concerned = self.active.iter().any(|f| !self.held_back(f).is_empty());
         let changes_at = self.changes_at.filter(|_| concerned);
         let ends = [self.inner.next_deadline(), changes_at];
@@ -192,7 +191,7 @@ impl Around for Curfew {
 }
 
 impl Curfew {
-    /// Keeps in mind what a framework wants itself; no role means all of its roles.
+    /// Records a framework's own suppress or revive; no role means all of its roles.
     fn note(&mut self, framework: &FrameworkId, roles: &BTreeSet<Role>, suppressed: bool) {
         if let Some(wanted) = self.wanted.get_mut(framework) {
             for (role, spec) in &mut wanted.roles {

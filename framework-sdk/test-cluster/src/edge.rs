@@ -80,8 +80,8 @@ impl<F: Framework> std::fmt::Debug for Actions<F> {
 pub(crate) type Responses<F> =
     BTreeMap<RequestId, Option<Result<<F as Framework>::Response, Failure>>>;
 
-/// The operations available to an [`TestEdge`]. Calls and notices are dropped while the framework
-/// is down.
+/// The operations available to a [`TestEdge`]. Calls and notices are dropped while the framework is
+/// down.
 pub struct TestEdgeContext<'a, F: Framework> {
     pub(crate) world: ProcessEnvironment<'a>,
     pub(crate) responses: &'a mut Responses<F>,

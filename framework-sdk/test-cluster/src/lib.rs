@@ -6,12 +6,12 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use allotment_test_cluster::{AgentSpec, Load, TestCluster};
+//! use allotment_test_cluster::{AgentSpec, CompetingLoad, TestCluster};
 //!
 //! let mut cluster = TestCluster::new(1);
 //! cluster.add_agent(AgentSpec::new("a1", "cpus:4;mem:4096").attributes("rack:r1"));
 //! cluster.set_quota("research", "", "cpus:3");
-//! cluster.add_load(Load::new("research", "cpus:1;mem:128", 10));
+//! cluster.add_load(CompetingLoad::new("research", "cpus:1;mem:128", 10));
 //! cluster.run_for(Duration::from_secs(60));
 //! assert_eq!(cluster.running_tasks().count(), 3);
 //! ```
@@ -19,9 +19,11 @@
 //! Methods panic when a test names something that does not exist, and when an invariant of the
 //! master breaks.
 //!
-//! - `cluster`: the event loop. `network`: connections and the clock. `master`, `agent`: their cores.
+//! - `cluster`: the event loop. `network`: connections and the clock. `master`, `agent`: their
+//!   cores.
 //! - `process`: the runtime around one framework. `edge`, `storage`: what a test supplies for it.
-//! - `frameworks`, `tasks`, `operator`, `faults`: what a test can do. `load`: a competing framework.
+//! - `frameworks`, `tasks`, `operator`, `faults`: what a test can do. `load`: a competing
+//!   framework.
 
 #![warn(missing_docs)]
 

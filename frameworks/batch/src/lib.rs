@@ -8,7 +8,7 @@
 //! - [`config`]: the settings.
 //! - `edge`: the I/O around the queue, launched by [`start`]: gRPC, HTTP and output transfer.
 //! - `owner`: file access with the permissions of a job's owner.
-//! - [`stream_chunks`]: chunked file transfer to and from remote submitters.
+//! - [`file_chunks`]: chunked file transfer to and from remote submitters.
 
 pub mod client;
 pub mod condor;

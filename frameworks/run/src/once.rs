@@ -1,6 +1,7 @@
-//! One task, from the first fitting offer to its end: decisions only.
+//! The state machine that runs one task, from the first fitting offer to its terminal state. It
+//! does no I/O.
 //!
-//! Sockets, output and Ctrl-C are left to the caller.
+//! Sockets, output and Ctrl-C are handled by the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,20 +1,20 @@
-//! The master as a state machine: facts in, effects out; no socket, clock or randomness.
+//! The master as a state machine: inputs in, effects out, with no sockets, clock or randomness.
 //!
-//! - `dispatch`: where each input goes; begin there. [`io`]: inputs and effects. `output`: what one
-//!   step has decided so far. `timers`: what is due.
-//! - `agents`, `frameworks`, `offers`, `tasks`: each from its beginning to its end.
-//! - `demand`: what waits; reservation, backfill and preemption for it.
+//! - `dispatch`: routes each input; start reading there. [`io`]: inputs and effects. `output`:
+//!   collects the output of one step. `timers`: scheduled deadlines.
+//! - `agents`, `frameworks`, `offers`, `tasks`: the lifecycle of each.
+//! - `demand`: waiting tasks, and reservation, backfill and preemption for them.
 //! - [`network`]: the endpoint table, from which agents resolve names and balance load.
-//! - `operator`: what operators order. `views`: what they see, and why it is so.
+//! - `operator`: operator commands. `views`: operator queries and explanations.
 //! - [`state`]: the whole state in pages, and its changes, for Mesos' operator API.
-//! - [`registry`]: what is durable. `store`: the key-value store in it.
+//! - [`registry`]: the durable state. `store`: the key-value store in it.
 //! - [`accounting`]: allocated and used resource hours.
 //! - `routing`: calls the components (`offers`, `demand`, `network`, `store`, `accounting`), which
 //!   cannot see [`MasterCore`], and carries out their decisions. `tables`: their read-only input.
-//! - `attempts`: which of several subscriptions or registrations is the newest.
+//! - `attempts`: finds the newest of several subscriptions or registrations.
 //! - `check`: the invariants.
 //!
-//! Who is offered what is left to the allocation module; see [`allotment_allocator`].
+//! The allocation module decides the offers; see [`allotment_allocator`].
 
 pub mod accounting;
 mod agents;

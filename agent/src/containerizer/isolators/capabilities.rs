@@ -49,7 +49,7 @@ impl CapabilitiesIsolator {
     /// The isolator for the root of a user namespace, which starts with all capabilities there.
     ///
     /// # Errors
-    /// The reason, as a clause.
+    /// The reason for the failure.
     pub(super) fn in_user_namespace(set_up: &LauncherSetup) -> Result<Self, LastCapabilityError> {
         Ok(Self {
             own: u64::MAX,

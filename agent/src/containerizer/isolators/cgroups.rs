@@ -184,7 +184,7 @@ impl Cgroups {
     /// and a description of the location.
     ///
     /// # Errors
-    /// The reason why the controller cannot be used, as a clause.
+    /// The reason why the controller cannot be used.
     pub(super) fn add(
         &mut self,
         controller: Controller,
@@ -246,7 +246,7 @@ impl Cgroups {
     /// that the container cannot modify can be reused.
     ///
     /// # Errors
-    /// The file that could not be written and why, as a clause.
+    /// The file that could not be written and why.
     pub(super) fn create(
         &mut self,
         container: &str,
@@ -446,7 +446,7 @@ impl ContainerCgroups {
     /// Opens the files through which a process moves itself into these cgroups.
     ///
     /// # Errors
-    /// The file that could not be opened and why, as a clause.
+    /// The file that could not be opened and why.
     pub(in super::super) fn open_join_handles(
         &self,
     ) -> Result<Vec<CgroupJoinHandle>, CgroupSetupError> {

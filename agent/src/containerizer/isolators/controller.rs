@@ -91,8 +91,9 @@ impl CgroupSetting {
         )
     }
 
-    /// Writes the setting directly, which only the launch path does: `agent/benches/main.rs`
-    /// compares the cost. Everything else uses [`super::cgroup_ops::update`].
+    /// Writes the setting directly, which only the launch path does:
+    /// `agent/benches/cgroups/main.rs` compares the cost. Everything else uses
+    /// [`super::cgroup_ops::update`].
     ///
     /// # Errors
     /// The file and value that could not be written, and why.

@@ -113,13 +113,13 @@ trait Isolate: fmt::Debug {
     /// enforces.
     ///
     /// # Errors
-    /// The reason why it is unsupported, as a clause.
+    /// The reason why it is unsupported.
     fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError>;
 
     /// Adds this container's settings to `spec`.
     ///
     /// # Errors
-    /// A sentence that explains why the container's request cannot be met.
+    /// The reason why the container's request cannot be met.
     fn isolate(
         &mut self,
         launch: &LaunchRequest,
@@ -130,7 +130,7 @@ trait Isolate: fmt::Debug {
     /// requests of the container's task.
     ///
     /// # Errors
-    /// A sentence that explains why the request cannot be met.
+    /// The reason why the request cannot be met.
     fn enter(
         &mut self,
         _launch: &LaunchRequest,
@@ -220,7 +220,7 @@ impl ActiveIsolators {
     /// Builds a container's isolation spec, and creates and configures its cgroups.
     ///
     /// # Errors
-    /// A sentence that explains why the container cannot be created.
+    /// The reason why the container cannot be created.
     pub(super) fn prepare(
         &mut self,
         launch: &LaunchRequest,
@@ -245,7 +245,7 @@ impl ActiveIsolators {
     /// The restrictions for an additional process in a running container.
     ///
     /// # Errors
-    /// A sentence that explains why the request cannot be met.
+    /// The reason why the request cannot be met.
     pub(super) fn enter(&mut self, launch: &LaunchRequest) -> Result<Hardening, IsolateError> {
         let mut spec = IsolationSpec::of(launch);
         self.rootless(launch)?

@@ -68,7 +68,7 @@ impl Isolate for NamespaceIsolator {
 /// Forks into these namespaces once and runs `trial` there; its status must be 0.
 ///
 /// # Errors
-/// The reason for the failure, as a clause, and the status of `trial` if it ran.
+/// The reason for the failure, and the status of `trial` if it ran.
 pub(super) fn try_once(
     flags: CloneFlags,
     trial: impl FnOnce() -> i32,

@@ -46,7 +46,7 @@ impl RootlessIsolator {
     /// Checks whether this machine allows unprivileged users to run such containers.
     ///
     /// # Errors
-    /// The reason why not, as a clause.
+    /// The reason why not.
     pub(super) fn probe(set_up: &LauncherSetup) -> Result<Self, RootlessProbeError> {
         let wanted = Isolator::FilesystemLinux;
         if !set_up.isolators.iter().any(|name| name == wanted.name()) {
@@ -73,7 +73,7 @@ impl RootlessIsolator {
     /// Adds the container's settings to `spec`.
     ///
     /// # Errors
-    /// A sentence that explains why the request cannot be met.
+    /// The reason why the request cannot be met.
     pub(super) fn isolate(
         &mut self,
         launch: &LaunchRequest,
@@ -118,7 +118,7 @@ impl RootlessIsolator {
     /// Adds the settings for an additional process in a rootless container.
     ///
     /// # Errors
-    /// A sentence that explains why the request cannot be met.
+    /// The reason why the request cannot be met.
     pub(super) fn enter(
         &mut self,
         launch: &LaunchRequest,

@@ -47,7 +47,7 @@ impl LockedJournal {
     /// Waits until no earlier launcher can start containers, and reads the journal.
     ///
     /// # Errors
-    /// The cause, as a clause.
+    /// The cause.
     pub(in super::super) fn acquire(directory: &Path) -> Result<Self, JournalTakeoverError> {
         let failed = |error| JournalTakeoverError::Unusable {
             path: directory.to_owned(),

@@ -1,4 +1,4 @@
-//! Groups whose tasks have a `AgentLifecycle`: which task starts, restarts or stops next.
+//! Groups whose tasks have a `Lifecycle`: which task starts, restarts or stops next.
 //!
 //! - `spec`: the validated settings. `probes`: their schedule and thresholds.
 //! - `attempt`: a lifecycle's changes to a launch.

@@ -47,7 +47,7 @@ pub(in super::super) fn lifecycle_of(info: &mesos::TaskInfo) -> Option<&allot::L
 
 impl LifecycleSpec {
     /// # Errors
-    /// The invalid field, as a clause that follows "task X".
+    /// The invalid field. The message follows "task X".
     pub(in super::super) fn from_wire(
         wire: &allot::Lifecycle,
     ) -> Result<Self, InvalidLifecycleError> {

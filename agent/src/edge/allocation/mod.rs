@@ -4,7 +4,7 @@
 //! - `end`: when the batch job ends.
 //! - `cancellation`: the exits of tasks when Slurm cancels the job.
 //!
-//! The first two are pure functions of a [`AllocationFactSource`]. This file reads the real ones,
+//! The first two are pure functions of an [`AllocationFactSource`]. This file reads the real ones,
 //! and logs the result.
 
 pub(super) mod cancellation;

@@ -202,7 +202,7 @@ async fn read(
     Ok(answer)
 }
 
-/// Answers the reads of a [`AuthorizedAgentView`].
+/// Answers the reads of an [`AuthorizedAgentView`].
 fn listed(kind: Type, view: &AuthorizedAgentView) -> Answer {
     let mut answer = Answer::default();
     let kind = match kind {

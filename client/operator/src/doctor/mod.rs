@@ -1,6 +1,6 @@
 //! The checks of `allot doctor`.
 //!
-//! `facts` gathers without judging. `host` and `cluster` are pure checks over the facts.
+//! `facts` only gathers data. `host` and `cluster` are pure checks over it.
 
 mod cluster;
 mod facts;

@@ -140,7 +140,7 @@ fn custom_resources(spec: &JobSpec) -> Resources {
     })
 }
 
-/// Builds an ad with `Requirements`, `FairShareRank` and the attributes that they reference.
+/// Builds an ad with `Requirements`, `Rank` and the attributes that they reference.
 fn requirements_ad(
     spec: &JobSpec,
     cluster: &JobCluster,
@@ -308,7 +308,7 @@ impl<'a> MatchCache<'a> {
         *self.matches.borrow_mut().entry(number).or_insert_with(look)
     }
 
-    /// The value of an autocluster's `FairShareRank` for this machine.
+    /// The value of an autocluster's `Rank` for this machine.
     pub(super) fn rank(&self, all: &Autoclusters, number: u32) -> f64 {
         let job = all.get(number).filter(|job| job.get("Rank").is_some());
         job.map_or(0.0, |job| rank(job, self.ad(), &self.surroundings))

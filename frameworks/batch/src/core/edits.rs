@@ -81,7 +81,7 @@ pub(crate) fn apply_changes(current: &JobSpec, changes: &JobSpec) -> JobSpec {
     merge_changes(&current, &changes)
 }
 
-/// Validates changes, and converts attributes such as `DagRunOptions` to the corresponding fields.
+/// Validates changes, and converts attributes such as `Args` to the corresponding fields.
 pub(super) fn validate_changes(changes: JobSpec) -> Result<JobSpec, InvalidQueueRequest> {
     let changes = edit::resolve_attributes(changes)?;
     let other = JobSpec {

@@ -73,8 +73,7 @@ impl QueueCore {
         }
     }
 
-    /// The first idle job's `FairShareRank` for each offer. Empty if the rank cannot affect the
-    /// choice.
+    /// The first idle job's `Rank` for each offer. Empty if the rank cannot affect the choice.
     fn rank_offers(&self, now: Timestamp, offers: &OfferSet) -> BTreeMap<OfferId, f64> {
         let first = self
             .idle

@@ -1,36 +1,38 @@
-//! The queue as a pure state machine: facts in, durable records and effects out.
+//! The queue as a pure state machine: it takes inputs and returns durable records and effects.
 //!
-//! - [`job`]: a cluster, a job and what is true in each of its states.
-//! - [`idle`]: which jobs wait, in their order, by what they ask.
-//! - [`record`]: what must be durable, and the queue rebuilt from it.
+//! - [`job`]: clusters, jobs and the data of each job state.
+//! - [`idle`]: idle jobs in scheduling order, grouped by resource request.
+//! - [`record`]: the persisted records, and recovery from them.
 //! - [`event_log`]: HTCondor's event-log text.
 //! - [`view`]: jobs as the API shows them.
-//! - [`accounts`]: who comes first.
-//! - [`job_ad`]: a job in HTCondor's words; `policies`: what submitters let happen to theirs,
-//!   `limits`: what jobs share beside machines, `machine_macros`: what only the machine can fill
-//!   in.
-//! - `workload`: the connection to the SDK's scheduler; `autoclusters`: which machines jobs want.
+//! - [`accounts`]: fair-share priorities.
+//! - [`job_ad`]: a job's ClassAd; `policies`: job policy expressions; `limits`: concurrency limits;
+//!   `machine_macros`: macros that are expanded from the matched machine.
+//! - `workload`: the connection to the SDK's scheduler; `autoclusters`: jobs grouped by machine
+//!   requirements.
 //! - `submit`, `actions`, `matching`, `lifecycle`, `agent_unavailability`: the handlers, one file
-//!   per kind of input; `launch` makes a task of a job, `container` its container and `ads` its
-//!   notes, `updates` reads status updates.
-//! - [`sharing`]: initial directory or sandbox; `shell`: the script around a job; `java`: its
-//!   universe.
-//! - [`factory`]: late materialization; `edits`: changes to submitted jobs; [`chirp`]: by the job
-//!   itself.
-//! - [`eviction`]: runs whose end is waited for; [`usage`]: what running jobs use.
-//! - `demand`: idle jobs as the master is told of them; `teams`: the role of an accounting group.
+//!   per kind of input. `launch` builds a job's task, `container` its container and `ads` its ad
+//!   files. `updates` interprets status updates.
+//! - [`sharing`]: initial directory or sandbox; `shell`: the wrapper script of a job; `java`: the
+//!   Java universe.
+//! - [`factory`]: late materialization; `edits`: changes to submitted jobs; [`chirp`]: changes by
+//!   the job itself.
+//! - [`eviction`]: evictions that wait for the run to end; [`usage`]: resource usage of running
+//!   jobs.
+//! - `demand`: idle jobs as demand reported to the master; `teams`: the role of an accounting
+//!   group.
 //! - `unreachable`: the grace period of runs on unreachable agents.
-//! - `error`: why a job description is invalid.
+//! - `error`: the errors of an invalid job description.
 //! - [`framework`]: the queue as the SDK's runtime drives it.
-//! - `jobs`: all unfinished ones; `offer_remainder`: what is left of an offer.
-//! - `gang`: offers for a parallel job; `nodes`: how its nodes go and end.
+//! - `jobs`: all unfinished jobs; `offer_remainder`: the remaining resources of an offer.
+//! - `gang`: collecting offers for a parallel job; `nodes`: the lifecycle of its nodes.
 //! - [`output_transfer`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`];
-//!   [`spool`]: files in the queue's own directory, and with whose rights the others are touched.
+//!   [`spool`]: files in the queue's own directory, and the permissions used for other files.
 //!
-//! It knows neither clock, socket, file nor database. What it promises:
+//! It uses no clock, socket, file or database. Its invariants:
 //! - a job is recorded complete once, and its event-log text is part of the same durable step;
-//! - every run of a job has a task id of its own, durable before the launch is said;
-//! - an update is acknowledged after what it means is durable.
+//! - every run of a job has its own task id, which is persisted before the launch is sent;
+//! - an update is acknowledged only after its consequences are persisted.
 
 pub mod accounts;
 mod actions;

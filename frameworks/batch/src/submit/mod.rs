@@ -1,20 +1,20 @@
-//! HTCondor submit files: from text to the jobs it describes, on the submitting side.
+//! Parses HTCondor submit files into jobs, on the submitting side.
 //!
 //! - [`lines`]: text to numbered statements.
-//! - [`branches`]: which of them count: `if` and `else`.
-//! - [`macros`]: `$(x)`, `$ENV(x)`, `$INT(x)` and their kin; [`arith`]: the sums inside them.
-//! - [`queue`]: the forms of `queue` and the items they go over.
+//! - [`branches`]: conditionals (`if` and `else`).
+//! - [`macros`]: `$(x)`, `$ENV(x)`, `$INT(x)` and similar; [`arith`]: the arithmetic inside them.
+//! - [`queue`]: the forms of `queue` and the items they iterate over.
 //! - [`quote`]: both syntaxes of arguments and environments.
-//! - [`commands`]: which commands are known, refused or without effect.
-//! - [`job`]: one job's [`JobSpec`] from the expanded commands; `files`: the files it names,
-//!   [`values`]: what its values mean.
+//! - [`commands`]: which commands are supported, rejected or without effect.
+//! - [`job`]: one job's [`JobSpec`] from the expanded commands; `files`: the files it names;
+//!   [`values`]: value parsing.
 //! - `compact`: the jobs of a large `queue` statement as a [table](crate::table).
-//! - [`edit`]: changes to jobs that were submitted.
-//! - [`error`]: why a value, a file or an edit is invalid.
-//! - [`submit_host`]: what a submit file may look at: variables, files, the date.
+//! - [`edit`]: changes to submitted jobs.
+//! - [`error`]: the errors of an invalid value, file or edit.
+//! - [`submit_host`]: a submit file's environment: variables, files and the date.
 //!
-//! Nothing here talks to a server; what a description asks is judged against the machine that
-//! submits, as `condor_submit` does.
+//! Nothing here contacts a server. A description is validated against the submitting machine, as
+//! `condor_submit` does.
 
 pub mod arith;
 pub mod branches;

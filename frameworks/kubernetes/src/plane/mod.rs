@@ -140,7 +140,7 @@ impl Installation {
             .kubeconfig(&self.plane.server(), "allot:admin", Some("system:masters"))
     }
 
-    /// What the cluster still lacks before pods can run, if anything.
+    /// The missing prerequisite for running pods, if any.
     ///
     /// # Errors
     /// The stored keys are damaged.

@@ -107,7 +107,7 @@ pub enum PoolsEffect {
     Clean(ProviderTarget),
 }
 
-/// The result of an [`PoolsEffect`]. Pools are named by [`ProviderTarget::owner`].
+/// The result of a [`PoolsEffect`]. Pools are named by [`ProviderTarget::owner`].
 #[derive(Debug)]
 pub enum PoolsNotice {
     /// The master's view.

@@ -474,7 +474,8 @@ impl StackPlanner<'_> {
         step
     }
 
-    /// A resource that the goal lacks. `None`: it left earlier, and there is nothing to say.
+    /// Plans a resource that is not in the goal. `None` if it was removed earlier and there is
+    /// nothing to report.
     fn surplus(
         &mut self,
         record: &StackRecord,

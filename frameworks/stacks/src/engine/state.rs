@@ -36,7 +36,7 @@ pub enum StackStatus {
     /// Resources are being created and changed, or that was interrupted.
     #[default]
     Applying,
-    /// The revision is stored, and what it lacks is being deleted.
+    /// The revision is stored, and the resources that it omits are being deleted.
     Cleaning,
     /// The cluster was brought to the latest revision.
     Complete,

@@ -221,7 +221,7 @@ impl TemplateInput<'_> {
     }
 }
 
-/// Whether all values satisfy a rule; `None` if that cannot be told.
+/// Whether all values satisfy a rule; `None` if that cannot be determined.
 fn satisfies(values: &[TemplateNode], rule: &str, argument: &TemplateNode) -> Option<bool> {
     let amount = |node: &TemplateNode| {
         node.as_str()

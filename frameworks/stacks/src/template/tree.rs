@@ -16,7 +16,7 @@ const REREAD_LEN_MAX: usize = 16 << 20;
 pub(super) const NODE_WEIGHT: usize = 32;
 
 pub(super) type TemplateMap = IndexMap<Rc<str>, TemplateNode>;
-/// A line and a sentence.
+/// A line number and the error or warning for that line.
 pub(super) type Remark = (usize, TemplateYamlError);
 
 /// An error or a warning about a YAML or JSON document.

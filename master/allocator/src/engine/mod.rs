@@ -1,4 +1,4 @@
-//! The engine of the built-in modules: state, eligibility rules and rounds. A [`AllocationPolicy`]
+//! The engine of the built-in modules: state, eligibility rules and rounds. An [`AllocationPolicy`]
 //! decides the order of clients.
 //!
 //! `docs/design/allocation.md` specifies its behaviour. A *client* is a framework in one of its

@@ -69,7 +69,7 @@ pub enum RaftEffect {
     Restore {
         /// The last entry that the snapshot covers.
         index: u64,
-        /// The data of an [`RaftMemberInput::SnapshotMade`] on this member or another.
+        /// The data of a [`RaftMemberInput::SnapshotMade`] on this member or another.
         data: Bytes,
     },
     /// Snapshot the application's current state, and respond with

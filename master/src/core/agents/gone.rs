@@ -75,7 +75,8 @@ impl MasterCore {
         Ok(())
     }
 
-    /// MARK_AGENT_GONE. The agent may be connected, and is told to leave when it registers again.
+    /// MARK_AGENT_GONE. The agent may be connected, and is ordered to shut down when it registers
+    /// again.
     pub(in super::super) fn mark_agent_gone(
         &mut self,
         id: &AgentId,

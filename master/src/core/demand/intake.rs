@@ -160,7 +160,7 @@ impl ClusterDemand {
         })
     }
 
-    /// Records a `PendingTasks` or a `Demand`, for preemption.
+    /// Records a `Pending` or a `Demand`, for preemption.
     pub(in crate::core) fn state_bundles(
         &mut self,
         cluster: ClusterTables<'_>,
@@ -226,8 +226,8 @@ impl ClusterDemand {
         framework_demand.roles.insert(role, entries.collect());
     }
 
-    /// The framework's connection ended, and its demand with it.
-    /// Returns whether it had stated any, in which case a round is needed.
+    /// Drops the demand of a framework whose connection ended. Returns whether it had stated any,
+    /// in which case a round is needed.
     pub(in crate::core) fn forget_demand(
         &mut self,
         allocator: &mut dyn Allocator,
@@ -299,8 +299,7 @@ impl ClusterDemand {
         }
     }
 
-    /// Handles the withdrawal of a `Demand`. Entries reported with `PendingTasks` since then
-    /// remain.
+    /// Handles the withdrawal of a `Demand`. Entries reported with `Pending` since then remain.
     pub(in crate::core) fn end_bundle_demand(&mut self, id: &FrameworkId, role: &Role) {
         if let Some(entries) = self
             .frameworks

@@ -1,9 +1,10 @@
-//! What frameworks say is waiting, and what the master does about it (`docs/design/demand.md`).
+//! The waiting tasks that frameworks report, and the master's planning for them
+//! (`docs/design/demand.md`).
 //!
 //! - `statement`: the wire format. `intake`: statements and launches change the state below.
 //! - `snapshot`: the cluster as the planner sees it. `plan`: the decisions. `apply`: offers and
 //!   kills.
-//! - `explain`: causes and advice. `report`: what frameworks are told. `operator`: views and
+//! - `explain`: causes and advice. `report`: updates for frameworks. `operator`: views and
 //!   settings.
 //! - `pools`: the models of agent pools, and their agents. `shortfall`: the demand that needs more
 //!   agents.

@@ -44,8 +44,8 @@ impl ClusterDemand {
 }
 
 impl ClusterDemand {
-    /// Adds what changed to the events of this round.
-    /// `teams` lists the teams' names. Returns whether another round is needed.
+    /// Adds the plan changes to this round's events. `teams` lists the teams' names. Returns
+    /// whether another round is needed.
     pub(in crate::core) fn report_plan(
         &mut self,
         view: PlanningView<'_>,

@@ -38,7 +38,7 @@ pub(super) struct WaitingUnits {
     pub(super) replaces: BTreeSet<TaskId>,
     /// The allocation module reserves for it, and the planner only preempts.
     pub(super) preemption_only: bool,
-    /// It comes from a `ClusterDemand`.
+    /// It comes from a `Demand`.
     pub(super) is_demand: bool,
 }
 
@@ -114,7 +114,7 @@ impl WaitingUnits {
         })
     }
 
-    /// The entry for a `Pending` or `ClusterDemand`, which state only a size and a count.
+    /// The entry for a `Pending` or `Demand`, which state only a size and a count.
     pub(super) fn of_bundle(bundle: &Amounts, count: u32) -> Self {
         let mut shape = WaitingShape {
             copies: 1,

@@ -1,11 +1,12 @@
-//! Frameworks: from SUBSCRIBE to their removal.
+//! The lifecycle of frameworks, from SUBSCRIBE to removal.
 //!
-//! - `framework`: one of them. `subscribe`: it arrives or comes back; `removal`: it leaves.
-//! - `calls`: what it says. `requirements`: what it wants to be offered.
+//! - `framework`: the state of one framework. `subscribe`: subscription and failover; `removal`:
+//!   disconnection and removal.
+//! - `calls`: handles its calls. `requirements`: parses its offer constraints, minimum sizes and
+//!   demands.
 //! - `accept`: ACCEPT and DECLINE.
-//! - `feedback`: the statuses of operations. `precheck`: tasks and operations that are rejected up
-//!   front.
-//! - `backlog`: since when its tasks wait.
+//! - `feedback`: operation statuses. `precheck`: tasks and operations that are rejected up front.
+//! - `backlog`: how long its tasks have been waiting.
 
 pub(super) mod accept;
 mod backlog;

@@ -1,8 +1,8 @@
 //! The cluster network: derives the endpoint table from all tasks, and keeps agents' copies
 //! current.
 //!
-//! - `labels`, `spec`: what a task asks for. `member`: its state. `endpoint`: its row.
-//! - `tasks`: the handlers that keep members current. `admission`: the check of a launch.
+//! - `labels`, `spec`: a task's network configuration. `member`: its state. `endpoint`: its row.
+//! - `tasks`: the handlers that keep members current. `admission`: launch validation.
 //! - `domains`: which principal owns a framework's names.
 //! - `service`, `services`, `aliases`, `vips`: virtual IPs, names and ports, with their owners.
 //! - `declared`: services whose names, virtual IPs and endpoints a framework chooses itself.

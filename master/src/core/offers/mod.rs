@@ -1,8 +1,8 @@
 //! Offers: from an allocation round until they are used, declined, rescinded or expired.
 //!
-//! - `operations`: resources change.
-//! - `expiry`: nobody answers. `inverse`: offers to leave an agent.
-//! - `events`: what people hear of offers.
+//! - `operations`: resource conversions.
+//! - `expiry`: backoff after expired offers. `inverse`: requests to vacate an agent.
+//! - `events`: cluster events about offers.
 //!
 //! [`OfferTracker`] owns the outstanding offers and the schedule of allocation rounds. It reads
 //! agents and frameworks and returns events; `routing/offers.rs` sends them and calls the

@@ -1,6 +1,8 @@
-//! Tasks: `task` is one of them, `updates` how they do, `reconcile` what a framework is told that asks.
-//! `lifecycle` keeps the newest state of a task that restarts.
-//! `launch`: tasks start.
+//! Tasks, from launch to their terminal state.
+//!
+//! - `task`: the state of one task. `launch`: validates and launches tasks.
+//! - `updates`: handles status updates. `reconcile`: answers reconciliation requests.
+//! - `lifecycle`: keeps the newest state of a task that restarts.
 
 mod launch;
 mod lifecycle;

@@ -1,4 +1,4 @@
-//! The state of a task with a `AgentLifecycle`, and its place in its group.
+//! The state of a task with a `Lifecycle`, and its place in its group.
 //!
 //! Between containers such a task is *idle*: its [`AgentTaskPhase`] is `Starting`, and it keeps the
 //! id of its latest container. `runs` starts and ends attempts, `probing` runs probes and hooks,

@@ -3,7 +3,7 @@
 //! - [`request`], [`response`]: requests and responses. `authorize`: permissions that depend on
 //!   state.
 //! - `reads`, `writes`: the handlers. `view`, `task_stats`: Marathon's JSON.
-//! - [`why`]: explanations. [`event`]: the events of the event stream.
+//! - [`why`]: explanations. [`events`]: the events of the event stream.
 
 pub(super) mod authorize;
 pub mod events;

@@ -3,7 +3,7 @@
 //! A group exists while an app is below it, or because it was created explicitly. Only the state
 //! that cannot be derived from its apps is stored: [`AppGroup`].
 //!
-//! - `read`: parses a user's JSON into an `GroupUpdate`.
+//! - `read`: parses a user's JSON into a `GroupUpdate`.
 //! - `write`, `versions`: changes of groups. `view`: their JSON.
 
 mod read;

@@ -54,7 +54,7 @@ impl AppPublishedPort {
     }
 }
 
-/// Why a text is not a [`AppPublishedPort`] port.
+/// Why a text is not an [`AppPublishedPort`] port.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishedPortError {

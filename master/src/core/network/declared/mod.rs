@@ -78,7 +78,7 @@ impl Zone {
 }
 
 impl Declarations {
-    /// Restores what was granted. [`MasterNetworkState::recover_declarations`] then derives the
+    /// Restores the stored grants. [`MasterNetworkState::recover_declarations`] then derives the
     /// rows.
     pub(super) fn load(stored: &StoreNamespace, ports: &mut NetworkServiceRegistry) -> Self {
         let mut all = Self::default();

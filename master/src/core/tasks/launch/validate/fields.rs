@@ -1,7 +1,7 @@
 //! Rejects the fields of a task or executor that are invalid in Mesos, or that no agent would
 //! honour.
 //!
-//! An error is a clause that begins with the field's path. Agents validate the tasks that they run
+//! An error's message begins with the field's path. Agents validate the tasks that they run
 //! themselves again, but forward the tasks of custom executors unchecked.
 
 use allotment_proto::convert::variable_from_wire;

@@ -15,7 +15,7 @@ pub(super) enum ContainerOwnerKind {
     Other,
 }
 
-/// An error is a clause that begins with the field's path.
+/// An error's message begins with the field's path.
 pub(super) fn check(
     agent: &MasterAgent,
     container: Option<&mesos::ContainerInfo>,
