@@ -206,7 +206,8 @@ pub(super) fn checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, CheckSpecEr
 fn check(info: &mesos::CheckInfo) -> Result<Checker, CheckSpecError> {
     let probe = match (info.r#type(), &info.http, &info.tcp) {
         (check_info::Type::Http, Some(http), _) => {
-            http_probe((false, false), http.port, http.path())?
+            let (tls, ipv6) = (false, false);
+            http_probe(tls, ipv6, http.port, http.path())?
         }
         (check_info::Type::Tcp, _, Some(tcp)) => CheckProbe::Tcp {
             ipv6: false,
@@ -244,7 +245,7 @@ fn health(info: &mesos::HealthCheck) -> Result<Checker, CheckSpecError> {
                     });
                 }
             };
-            http_probe((tls, ipv6(http.protocol())), http.port, http.path())?
+            http_probe(tls, ipv6(http.protocol()), http.port, http.path())?
         }
         (health_check::Type::Tcp, _, Some(tcp)) => CheckProbe::Tcp {
             ipv6: ipv6(tcp.protocol()),
@@ -280,7 +281,8 @@ fn command_probe(info: Option<&mesos::CommandInfo>) -> Result<CheckProbe, CheckS
 }
 
 fn http_probe(
-    (tls, ipv6): (bool, bool),
+    tls: bool,
+    ipv6: bool,
     number: u32,
     path: &str,
 ) -> Result<CheckProbe, CheckSpecError> {

@@ -98,8 +98,7 @@ impl LauncherSupervisor {
                     let working_dir = provided.image.as_ref();
                     let working_dir = working_dir.map(|image| image.record.working_dir.clone());
                     let (launch, user) = (launch.clone(), user.clone());
-                    let open =
-                        move || group.open(&launch, (&user, working_dir.as_deref()), &owners);
+                    let open = move || group.open(&launch, &user, working_dir.as_deref(), &owners);
                     let opened = spawn_blocking(open).await;
                     provided.volumes = opened??;
                 }

@@ -125,7 +125,8 @@ impl AgentCore {
         for id in self.tasks_of(key) {
             if let Some(task) = self.tasks.get(&(key.0.clone(), id.clone()))
                 && let TaskHost::Executor(hosted) = task.host()
-                && let (true, Some(policy)) = (hosted.sent, &hosted.kill)
+                && hosted.sent
+                && let Some(policy) = &hosted.kill
             {
                 send_to_executor(step, number, kill_event(&id, *policy));
             }

@@ -49,12 +49,19 @@ pub(in super::super) struct LifecycleProber {
     pub(super) interval: Duration,
     pub(in super::super) timeout: Duration,
     /// The numbers of consecutive successes and failures at which the probe passes or fails.
-    pub(super) thresholds: (u32, u32),
+    pub(super) thresholds: ProbeResultCounts,
     pub(in super::super) grace: Option<Duration>,
     /// `None` while a probe is under way, and before the program runs.
     pub(in super::super) due_at: Option<Timestamp>,
     /// The current consecutive successes and failures.
-    pub(super) streaks: (u32, u32),
+    pub(super) streaks: ProbeResultCounts,
+}
+
+/// Numbers of consecutive probe results.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct ProbeResultCounts {
+    pub(super) successes: u32,
+    pub(super) failures: u32,
 }
 
 /// The effect of one probe result, given the thresholds.
@@ -72,7 +79,7 @@ impl LifecycleProber {
     pub(in super::super) fn start(&mut self, now: Timestamp, started_at: Timestamp) {
         let soon = now + self.interval.min(FIRST_PROBE_DELAY);
         self.due_at = Some(soon.max(started_at + self.delay));
-        self.streaks = (0, 0);
+        self.streaks = ProbeResultCounts::default();
     }
 
     pub(in super::super) fn on_probed(
@@ -87,19 +94,27 @@ impl LifecycleProber {
         self.due_at = Some(now + self.interval);
         let fault = probed.fault();
         self.streaks = match fault {
-            None => (self.streaks.0.saturating_add(1), 0),
-            Some(_) => (0, self.streaks.1.saturating_add(1)),
+            None => ProbeResultCounts {
+                successes: self.streaks.successes.saturating_add(1),
+                failures: 0,
+            },
+            Some(_) => ProbeResultCounts {
+                successes: 0,
+                failures: self.streaks.failures.saturating_add(1),
+            },
         };
         match fault {
-            None if self.streaks.0 >= self.thresholds.0 => ProbeEvaluation::Passes,
-            Some(why) if self.streaks.1 >= self.thresholds.1 => ProbeEvaluation::Fails(why),
-            Some(why) if self.streaks.1 == 1 => ProbeEvaluation::Falters(why),
+            None if self.streaks.successes >= self.thresholds.successes => ProbeEvaluation::Passes,
+            Some(why) if self.streaks.failures >= self.thresholds.failures => {
+                ProbeEvaluation::Fails(why)
+            }
+            Some(why) if self.streaks.failures == 1 => ProbeEvaluation::Falters(why),
             None | Some(_) => ProbeEvaluation::Undecided,
         }
     }
 
     /// Whether the latest result was the first failure in a row.
     pub(in super::super) const fn has_just_failed(&self) -> bool {
-        self.streaks.1 == 1
+        self.streaks.failures == 1
     }
 }

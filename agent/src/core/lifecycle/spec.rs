@@ -12,7 +12,7 @@ use super::super::exec::ExecCommand;
 use super::error::{
     InvalidLifecycleError, LifecycleSpecError, NoMainTaskError, ProbeSpecError, TimeTooShortError,
 };
-use super::probes::{LifecycleProber, ProbeProtocol, ProbeRequest};
+use super::probes::{LifecycleProber, ProbeProtocol, ProbeRequest, ProbeResultCounts};
 
 /// A shorter backoff or interval would keep the agent busy with one task.
 const INTERVAL_MIN_SECONDS: f64 = 0.01;
@@ -180,10 +180,13 @@ fn prober(kind: CheckKind, wire: &allot::Probe) -> Result<LifecycleProber, Probe
             wire.timeout_seconds(),
             INTERVAL_MIN_SECONDS,
         )?,
-        thresholds: (wire.successes(), wire.failures()),
+        thresholds: ProbeResultCounts {
+            successes: wire.successes(),
+            failures: wire.failures(),
+        },
         grace: (grace.map(|grace| seconds("grace_seconds", grace, 0.0))).transpose()?,
         due_at: None,
-        streaks: (0, 0),
+        streaks: ProbeResultCounts::default(),
     })
 }
 

@@ -51,7 +51,8 @@ impl ExecutorVolumes {
     pub(in super::super) fn open(
         &self,
         launch: &ContainerLaunch,
-        (user, working_dir): (&ContainerUser, Option<&str>),
+        user: &ContainerUser,
+        working_dir: Option<&str>,
         owners: &VolumeOwners,
     ) -> Result<OpenedSharedVolumes, VolumeProvisionError> {
         let Some(shared) = launch.shared.as_deref() else {
@@ -195,7 +196,8 @@ fn root_of(user: &ContainerUser) -> ContainerUser {
         gids: of_root(id_map.gids),
         ..id_map
     });
-    ContainerUser::in_image(String::new(), (0, 0, Vec::new()), id_map)
+    let (uid, gid, groups) = (0, 0, Vec::new());
+    ContainerUser::in_image(String::new(), (uid, gid, groups), id_map)
 }
 
 fn owner_of(
@@ -222,6 +224,14 @@ fn owner_of(
     })
 }
 
+/// The path in a container at which one of its volumes is mounted.
+struct ContainerMountPoint<'a> {
+    path: &'a Path,
+    /// The opened volume, if it is a shared one.
+    shared_source: Option<&'a OwnedFd>,
+    is_directory: bool,
+}
+
 /// Creates the mount points and the working directory that lie in shared volumes. The container's
 /// init could not, in a volume that is read-only or in a directory of another user.
 fn make_mount_points(
@@ -234,26 +244,34 @@ fn make_mount_points(
         rustix::fs::fstat(source).is_ok_and(|found| found.st_mode & libc::S_IFMT == libc::S_IFDIR)
     };
     let mut sources = sources.iter();
-    let mount = |volume: &ContainerVolume| match &volume.source {
-        Some(MountSource::Shared(_)) => {
-            let source = sources.next();
-            (source, source.is_none_or(is_directory))
+    let mut mounts = Vec::with_capacity(volumes.len());
+    for volume in volumes {
+        let mut mount = ContainerMountPoint {
+            path: Path::new(&volume.container_path),
+            shared_source: None,
+            is_directory: true,
+        };
+        match &volume.source {
+            Some(MountSource::Shared(_)) => {
+                mount.shared_source = sources.next();
+                mount.is_directory = mount.shared_source.is_none_or(is_directory);
+            }
+            Some(MountSource::Secret(_)) => mount.is_directory = false,
+            Some(MountSource::Host(path) | MountSource::Driver(path)) => {
+                let metadata = fs::metadata(path).ok();
+                mount.is_directory = metadata.is_none_or(|metadata| metadata.is_dir());
+            }
+            _ => {}
         }
-        Some(MountSource::Secret(_)) => (None, false),
-        Some(MountSource::Host(path) | MountSource::Driver(path)) => {
-            (None, fs::metadata(path).ok().is_none_or(|it| it.is_dir()))
-        }
-        _ => (None, true),
-    };
-    let paths = volumes.iter().map(|v| Path::new(&v.container_path));
-    let mounts: Vec<_> = paths.zip(volumes.iter().map(mount)).collect();
-    let wanted = mounts.iter().map(|(path, (_, is_dir))| (*path, *is_dir));
-    let is_no_mount = |path: &&Path| mounts.iter().all(|(other, _)| other != path);
+        mounts.push(mount);
+    }
+    let wanted = mounts.iter().map(|mount| (mount.path, mount.is_directory));
+    let is_no_mount = |path: &&Path| mounts.iter().all(|mount| mount.path != *path);
     let working_dir = working_dir.map(Path::new).filter(is_no_mount);
     for (path, is_directory) in wanted.chain(working_dir.map(|path| (path, true))) {
-        let around = mounts.iter().filter_map(|(above, (source, _))| {
-            let inside = path.strip_prefix(above).ok().filter(|_| path != *above)?;
-            Some((inside, *source))
+        let around = mounts.iter().filter_map(|mount| {
+            let inside = path.strip_prefix(mount.path).ok();
+            Some((inside.filter(|_| path != mount.path)?, mount.shared_source))
         });
         let nearest = around.min_by_key(|(inside, _)| inside.components().count());
         if let Some((inside, Some(source))) = nearest {
