@@ -348,7 +348,8 @@ impl AgentCore {
             &known.info,
             (framework, id, task.sandbox_container()),
             task.info(),
-            (&room, run.as_ref()),
+            &room,
+            run.as_ref(),
         );
         let mut launch = planned.map_err(|refusal| ExecError::Unplannable {
             task: id.clone(),

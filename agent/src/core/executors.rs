@@ -66,6 +66,13 @@ pub(super) struct TaskLaunchContext<'a> {
     pub(super) running: &'a [mesos::ExecutorId],
 }
 
+/// Whether tasks for a custom executor were launched as a task group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExecutorTaskGrouping {
+    Individual,
+    Group,
+}
+
 impl AgentCore {
     /// Assigns tasks to a custom executor, starting it if it is not running.
     pub(super) fn launch_in_executor(
@@ -73,7 +80,8 @@ impl AgentCore {
         now: Timestamp,
         context: &TaskLaunchContext<'_>,
         info: &mesos::ExecutorInfo,
-        (tasks, is_group): (Vec<(TaskId, mesos::TaskInfo)>, bool),
+        tasks: Vec<(TaskId, mesos::TaskInfo)>,
+        grouping: ExecutorTaskGrouping,
         step: &mut AgentStep,
     ) {
         let found = ExecutorId::try_from(&info.executor_id)
@@ -96,7 +104,7 @@ impl AgentCore {
                 return;
             }
         };
-        let group = if is_group {
+        let group = if grouping == ExecutorTaskGrouping::Group {
             self.executors.get_mut(&key).map(AgentExecutor::take_group)
         } else {
             None

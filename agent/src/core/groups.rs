@@ -180,7 +180,8 @@ impl AgentCore {
             framework,
             (&key.0, id, container),
             task,
-            (free, Some(run)),
+            free,
+            Some(run),
         )?;
         volumes::add_executor_volumes(&mut launch, &volumes, &self.settings.work_dir)
             .map_err(|what| invalid(format!("task {id} asks for {what}")))?;

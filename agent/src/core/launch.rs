@@ -148,7 +148,8 @@ pub(super) fn plan(
     framework: &mesos::FrameworkInfo,
     (framework_id, id, container): (&FrameworkId, &TaskId, &ContainerId),
     info: &mesos::TaskInfo,
-    (free, run): (&Resources, Option<&GroupRun>),
+    free: &Resources,
+    run: Option<&GroupRun>,
 ) -> Result<ContainerLaunch, LaunchRejection> {
     let invalid = |what: String| LaunchRejection::invalid(format!("task {id} {what}"));
     check::checks(info).map_err(|what| invalid(format!("asks for {what}")))?;

@@ -335,7 +335,8 @@ impl AgentCore {
             &framework.info,
             (&key.0, &key.1, &fresh),
             task.info(),
-            (&room, run.as_ref()),
+            &room,
+            run.as_ref(),
         );
         let Ok(mut launch) = planned else {
             return false;

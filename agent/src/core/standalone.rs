@@ -121,7 +121,8 @@ impl AgentCore {
             &framework,
             ids,
             &info,
-            (&limits, None),
+            &limits,
+            None,
         );
         let launch = launch.map_err(|refusal| refuse(refusal.message))?;
         self.forget_oldest_exit(now, step);

@@ -36,6 +36,7 @@ use super::{AgentCoreSettings, AgentEffect, ContainerOutcome};
 pub(super) use hosted::{CustomExecutorTask, ExecutorUpdateResult, TaskHost, UPDATE_LEN_MAX};
 use updates::InFlight;
 pub(super) use updates::network;
+use verdict::TaskKillInProgress;
 pub(super) use verdict::TaskVerdict;
 
 /// How often one run of the agent relaunches a task whose container never started. A task whose
@@ -593,8 +594,8 @@ impl AgentTask {
         random: &mut AgentRandom,
     ) -> TaskState {
         let why = match self.phase {
-            AgentTaskPhase::Starting { killed } => killed.map(|why| (why, true)),
-            AgentTaskPhase::Killing { why, .. } => Some((why, false)),
+            AgentTaskPhase::Starting { killed } => killed.map(TaskKillInProgress::before_start),
+            AgentTaskPhase::Killing { why, .. } => Some(TaskKillInProgress::after_start(why)),
             AgentTaskPhase::Running { .. } | AgentTaskPhase::Hosted | AgentTaskPhase::Ended => None,
         };
         self.recovering = false;
@@ -631,7 +632,8 @@ impl AgentTask {
         now: Timestamp,
         online: Option<u64>,
         random: &mut AgentRandom,
-        (grace, reports_killing): (Duration, bool),
+        grace: Duration,
+        reports_killing: bool,
         effects: &mut Vec<AgentEffect>,
     ) {
         if let AgentTaskPhase::Running {

@@ -9,7 +9,7 @@ use allotment_proto::{allot, mesos};
 use allotment_types::{ExecutorId, FrameworkId, TaskId, Timestamp};
 
 use super::executor::{self, AgentExecutorKey, AgentExecutorKind};
-use super::executors::TaskLaunchContext;
+use super::executors::{ExecutorTaskGrouping, TaskLaunchContext};
 use super::task::{self, AgentTask, TaskHost, TaskKillRequest};
 use super::{
     AgentCore, AgentEffect, AgentStep, AgentTaskKey, CheckKind, CheckProbeResult, ContainerId,
@@ -89,14 +89,20 @@ impl AgentCore {
             Some(executor) if executor::is_default(executor) => {
                 self.launch_group(now, &context, executor, tasks, step);
             }
-            Some(executor) => self.launch_in_executor(now, &context, executor, (tasks, true), step),
+            Some(executor) => {
+                let grouping = ExecutorTaskGrouping::Group;
+                self.launch_in_executor(now, &context, executor, tasks, grouping, step);
+            }
             None => {
                 for (id, info) in tasks {
                     match info.executor.clone() {
                         None => self.launch_alone(now, &context, (id, info), step),
                         Some(executor) => {
-                            let tasks = (vec![(id, info)], false);
-                            self.launch_in_executor(now, &context, &executor, tasks, step);
+                            let tasks = vec![(id, info)];
+                            let grouping = ExecutorTaskGrouping::Individual;
+                            self.launch_in_executor(
+                                now, &context, &executor, tasks, grouping, step,
+                            );
                         }
                     }
                 }
@@ -133,7 +139,8 @@ impl AgentCore {
             context.info,
             (&context.framework, &id, &container),
             &info,
-            (&self.free, None),
+            &self.free,
+            None,
         );
         let launch = match planned {
             Ok(launch) => launch,
@@ -445,8 +452,14 @@ impl AgentCore {
         if let Some(at) = task.indexed_deadline.take() {
             self.deadlines.remove(&(at, key.clone()));
         }
-        let defaults = (self.settings.kill_grace, reports_killing);
-        task.act_on_time(now, online, &mut self.random, defaults, &mut step.then);
+        task.act_on_time(
+            now,
+            online,
+            &mut self.random,
+            self.settings.kill_grace,
+            reports_killing,
+            &mut step.then,
+        );
         if !task.is_standalone() {
             self.counts.add_updates(task.take_uncounted());
         }

@@ -109,14 +109,15 @@ impl AgentCore {
                 .filter(|_| task.info().container.is_some())
                 .and_then(|known| {
                     let (ids, run) = ((framework, id, task.container()), task.run());
-                    let room = (&task.available_with_own(&self.free), run.as_ref());
+                    let room = task.available_with_own(&self.free);
                     launch::plan(
                         &self.settings,
                         task.agent(),
                         &known.info,
                         ids,
                         task.info(),
-                        room,
+                        &room,
+                        run.as_ref(),
                     )
                     .ok()
                 });

@@ -12,6 +12,30 @@ use super::TaskKillReason;
 const NEVER_STARTED_MESSAGE: &str =
     "The launcher exited several times before it could start this task; see the agent's log";
 
+/// A kill that was in progress when a container ended.
+#[derive(Debug, Clone, Copy)]
+pub(in super::super) struct TaskKillInProgress {
+    pub(super) reason: TaskKillReason,
+    /// The task's program had not started yet.
+    is_before_start: bool,
+}
+
+impl TaskKillInProgress {
+    pub(super) const fn before_start(reason: TaskKillReason) -> Self {
+        Self {
+            reason,
+            is_before_start: true,
+        }
+    }
+
+    pub(super) const fn after_start(reason: TaskKillReason) -> Self {
+        Self {
+            reason,
+            is_before_start: false,
+        }
+    }
+}
+
 /// The terminal state, reason and message of a task whose container has ended.
 #[derive(Debug)]
 pub(in super::super) struct TaskVerdict {
@@ -55,13 +79,14 @@ impl TaskVerdict {
     /// `subject` is "Command" or "Executor".
     pub(in super::super) fn of(
         subject: &str,
-        why: Option<(TaskKillReason, bool)>,
+        kill: Option<TaskKillInProgress>,
         outcome: &ContainerOutcome,
         gone: TaskState,
     ) -> Self {
         let verdict = Self::new;
         let exit_message = |exit| exit_message(subject, exit);
-        match (why, outcome) {
+        let is_before_start = kill.is_some_and(|kill| kill.is_before_start);
+        match (kill.map(|kill| kill.reason), outcome) {
             // An exceeded memory limit is reported even if a kill was in progress.
             (
                 _,
@@ -90,61 +115,61 @@ impl TaskVerdict {
                     mib(*used)
                 ),
             ),
-            (Some((TaskKillReason::Requested, true)), _) => verdict(
+            (Some(TaskKillReason::Requested), _) if is_before_start => verdict(
                 TaskState::TaskKilled,
                 Some(Reason::TaskKilledDuringLaunch),
                 "Killed before it ran".to_owned(),
             ),
-            (Some((TaskKillReason::AgentStops, _)), _) => verdict(
+            (Some(TaskKillReason::AgentStops), _) => verdict(
                 gone,
                 Some(Reason::AgentRemoved),
                 "The agent was stopped, which killed its tasks".to_owned(),
             ),
-            (Some((TaskKillReason::MaxCompletionTime, _)), _) => verdict(
+            (Some(TaskKillReason::MaxCompletionTime), _) => verdict(
                 TaskState::TaskFailed,
                 Some(Reason::MaxCompletionTimeReached),
                 "Killed because it ran longer than its max_completion_time".to_owned(),
             ),
-            (Some((TaskKillReason::Unhealthy, _)), _) => verdict(
+            (Some(TaskKillReason::Unhealthy), _) => verdict(
                 TaskState::TaskKilled,
                 Some(Reason::TaskHealthCheckStatusUpdated),
                 "Killed because its health check failed too often".to_owned(),
             ),
-            (Some((TaskKillReason::ProbeFailed, _)), _) => verdict(
+            (Some(TaskKillReason::ProbeFailed), _) => verdict(
                 TaskState::TaskFailed,
                 Some(Reason::TaskHealthCheckStatusUpdated),
                 "Stopped because a probe or hook failed".to_owned(),
             ),
-            (Some((TaskKillReason::MainTasksEnded, _)), _) => verdict(
+            (Some(TaskKillReason::MainTasksEnded), _) => verdict(
                 TaskState::TaskKilled,
                 None,
                 "Stopped because the main tasks of its group have ended".to_owned(),
             ),
-            (Some((TaskKillReason::Evicted, _)), _) => verdict(
+            (Some(TaskKillReason::Evicted), _) => verdict(
                 TaskState::TaskKilled,
                 Some(Reason::ContainerPreempted),
                 EVICTED.to_owned(),
             ),
-            (Some((TaskKillReason::Group, _)), _) => verdict(
+            (Some(TaskKillReason::Group), _) => verdict(
                 TaskState::TaskKilled,
                 None,
                 "Killed because another task of its group failed or was killed".to_owned(),
             ),
-            (Some((TaskKillReason::ExecutorShutdown, _)), _) => verdict(
+            (Some(TaskKillReason::ExecutorShutdown), _) => verdict(
                 TaskState::TaskKilled,
                 None,
                 "Killed because its framework shut down the executor".to_owned(),
             ),
-            (Some((TaskKillReason::Requested, false)), ContainerOutcome::Exited { exit, .. }) => {
+            (Some(TaskKillReason::Requested), ContainerOutcome::Exited { exit, .. }) => {
                 verdict(TaskState::TaskKilled, None, exit_message(exit))
             }
             (
-                Some((TaskKillReason::Requested, false)),
+                Some(TaskKillReason::Requested),
                 ContainerOutcome::NotStarted { message, .. }
                 | ContainerOutcome::Lost { message }
                 | ContainerOutcome::Restarted { message },
             ) => verdict(TaskState::TaskKilled, None, message.clone()),
-            (Some((TaskKillReason::Requested, false)), ContainerOutcome::NeverStarted) => verdict(
+            (Some(TaskKillReason::Requested), ContainerOutcome::NeverStarted) => verdict(
                 TaskState::TaskKilled,
                 None,
                 NEVER_STARTED_MESSAGE.to_owned(),

@@ -7,7 +7,8 @@ use allotment_types::{Fixed, ResourceName, Resources};
 use super::{AllocationFactSource, MACHINE_AD};
 
 /// The memory within a limit that is left to the agent and its launcher: a tenth, within these MiB.
-const RESERVE_MIB: (u64, u64) = (32, 256);
+const RESERVE_MIB_MIN: u64 = 32;
+const RESERVE_MIB_MAX: u64 = 256;
 /// The packaged unit. Its tasks run in another one, so its memory limit is the agent's alone.
 const PACKAGED_UNIT: &str = "/allot-agent.service";
 
@@ -81,7 +82,7 @@ impl AllocationLimits {
         let cpus = self.cpus.as_ref().map(|limit| limit.amount);
         let mem = self.mem.as_ref().map(|limit| {
             let mib = limit.amount.whole();
-            let reserve = (mib / 10).clamp(RESERVE_MIB.0, RESERVE_MIB.1);
+            let reserve = (mib / 10).clamp(RESERVE_MIB_MIN, RESERVE_MIB_MAX);
             Fixed::units(mib - reserve.min(mib / 2))
         });
         let mut limited = detected.clone();

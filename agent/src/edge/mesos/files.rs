@@ -141,11 +141,13 @@ async fn download(
         .and_then(|range| range.to_str().ok());
     let (status, first, length) = match wanted.and_then(|text| range(text, size)) {
         None => (StatusCode::OK, 0, size),
-        Some(None) => {
+        Some(RequestedByteRange::Unsatisfiable) => {
             let range = [(header::CONTENT_RANGE, format!("bytes */{size}"))];
             return Ok((StatusCode::RANGE_NOT_SATISFIABLE, range).into_response());
         }
-        Some(Some((first, last))) => (StatusCode::PARTIAL_CONTENT, first, last - first + 1),
+        Some(RequestedByteRange::Inclusive { first, last }) => {
+            (StatusCode::PARTIAL_CONTENT, first, last - first + 1)
+        }
     };
     // Characters that would end the header or its quotes are removed from the name.
     let name: String = name
@@ -205,17 +207,26 @@ fn stream_chunks(
     })
 }
 
-/// The first and last byte of a `Range` header. The outer `None` means that it is invalid, and the
-/// whole file is sent. The inner `None` means that it is unsatisfiable.
-fn range(text: &str, size: u64) -> Option<Option<(u64, u64)>> {
+/// The part of a file that a valid `Range` header selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RequestedByteRange {
+    Inclusive { first: u64, last: u64 },
+    Unsatisfiable,
+}
+
+/// Parses a `Range` header. `None` means that it is invalid, and the whole file is sent.
+fn range(text: &str, size: u64) -> Option<RequestedByteRange> {
     let (first, last) = text.strip_prefix("bytes=")?.split_once('-')?;
     let end = size.checked_sub(1);
     if first.is_empty() {
         let length: u64 = last.trim().parse().ok()?;
-        return Some(
-            end.filter(|_| length > 0)
-                .map(|end| (size.saturating_sub(length), end)),
-        );
+        return Some(match end {
+            Some(last) if length > 0 => RequestedByteRange::Inclusive {
+                first: size.saturating_sub(length),
+                last,
+            },
+            _ => RequestedByteRange::Unsatisfiable,
+        });
     }
     let first: u64 = first.trim().parse().ok()?;
     let last: u64 = match last.trim() {
@@ -225,10 +236,13 @@ fn range(text: &str, size: u64) -> Option<Option<(u64, u64)>> {
     if last < first {
         return None;
     }
-    Some(
-        end.filter(|end| first <= *end)
-            .map(|end| (first, last.min(end))),
-    )
+    Some(match end {
+        Some(end) if first <= end => RequestedByteRange::Inclusive {
+            first,
+            last: last.min(end),
+        },
+        _ => RequestedByteRange::Unsatisfiable,
+    })
 }
 
 /// Maps the virtual and the real path of every sandbox to the real one. Toil looks for a key that
@@ -266,12 +280,19 @@ mod tests {
 
     #[test]
     fn ranges_follow_http() {
-        assert_eq!(range("bytes=0-4", 10), Some(Some((0, 4))));
-        assert_eq!(range("bytes=4-", 10), Some(Some((4, 9))));
-        assert_eq!(range("bytes=-3", 10), Some(Some((7, 9))));
-        assert_eq!(range("bytes=-30", 10), Some(Some((0, 9))));
-        assert_eq!(range("bytes=10-", 10), Some(None));
-        assert_eq!(range("bytes=0-", 0), Some(None));
+        let bytes = |first, last| Some(RequestedByteRange::Inclusive { first, last });
+        assert_eq!(range("bytes=0-4", 10), bytes(0, 4));
+        assert_eq!(range("bytes=4-", 10), bytes(4, 9));
+        assert_eq!(range("bytes=-3", 10), bytes(7, 9));
+        assert_eq!(range("bytes=-30", 10), bytes(0, 9));
+        assert_eq!(
+            range("bytes=10-", 10),
+            Some(RequestedByteRange::Unsatisfiable)
+        );
+        assert_eq!(
+            range("bytes=0-", 0),
+            Some(RequestedByteRange::Unsatisfiable)
+        );
         for odd in ["bytes=4-2", "lines=1-2", "bytes=a-b", "bytes=0-1,3-4"] {
             assert_eq!(range(odd, 10), None, "{odd}");
         }

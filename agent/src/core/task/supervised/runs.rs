@@ -10,6 +10,7 @@ use allotment_types::Timestamp;
 
 use super::super::super::random::AgentRandom;
 use super::super::super::{ContainerId, ContainerLaunch, ContainerOutcome, check};
+use super::super::verdict::TaskKillInProgress;
 use super::super::{AgentTask, AgentTaskPhase, RELAUNCHES_MAX, TaskKillReason, TaskVerdict};
 use super::LifecycleState;
 use super::reports::truncated;
@@ -73,14 +74,14 @@ impl AgentTask {
             return false;
         }
         let is_terminating = self.is_terminating();
-        let why = match self.phase {
-            AgentTaskPhase::Killing { why, .. } => Some((why, false)),
+        let kill = match self.phase {
+            AgentTaskPhase::Killing { why, .. } => Some(TaskKillInProgress::after_start(why)),
             _ => None,
         };
         let Some(lifecycle) = &mut self.lifecycle else {
             return false;
         };
-        let verdict = TaskVerdict::of("Command", why, outcome, TaskState::TaskGone);
+        let verdict = TaskVerdict::of("Command", kill, outcome, TaskState::TaskGone);
         let is_killed_early = matches!(self.phase, AgentTaskPhase::Starting { killed: Some(_) });
         let has_exited = matches!(outcome, ContainerOutcome::Exited { .. });
         if lifecycle.status.phase() == Shown::Creating && has_exited && !is_killed_early {
@@ -92,7 +93,7 @@ impl AgentTask {
             && *outcome == ContainerOutcome::NeverStarted
             && self.n_relaunches < RELAUNCHES_MAX;
         if has_run {
-            lifecycle.end_run(now, outcome, (why.map(|(why, _)| why), &verdict));
+            lifecycle.end_run(now, outcome, kill.map(|kill| kill.reason), &verdict);
         } else if is_interrupted {
             self.n_relaunches += 1;
         } else if !is_terminating {
@@ -148,7 +149,8 @@ impl LifecycleState {
         &mut self,
         now: Timestamp,
         outcome: &ContainerOutcome,
-        (why, verdict): (Option<TaskKillReason>, &TaskVerdict),
+        why: Option<TaskKillReason>,
+        verdict: &TaskVerdict,
     ) {
         let status = &mut self.status;
         (status.started, status.ready) = (None, None);
