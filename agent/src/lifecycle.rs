@@ -42,9 +42,9 @@ impl AgentLifecycle {
 pub enum RelayMode {
     /// Only if the leader cannot reach the agent's own port.
     Auto,
-    /// Even if it can.
+    /// Always, even if the leader can reach the agent's own port.
     Always,
-    /// Even if it cannot.
+    /// Never, even if the leader cannot reach the agent's own port.
     Never,
 }
 
@@ -68,7 +68,8 @@ impl AgentConfig {
     /// The attribute of an ephemeral agent. Its value is `true`.
     pub const EPHEMERAL_ATTRIBUTE: &'static str = allotment_proto::pools::EPHEMERAL;
 
-    /// A relay would expose a port that the operator bound to loopback, so it is not the default there.
+    /// The configured mode. The default is `Auto`, or `Never` on loopback, where a relay would
+    /// expose a port that the operator bound locally.
     pub(crate) fn relay_mode(&self) -> RelayMode {
         match self.relay {
             Some(mode) => mode,

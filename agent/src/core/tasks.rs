@@ -17,6 +17,8 @@ use super::{
 };
 
 impl AgentCore {
+    /// Handles a launch from the master. Each task is rejected, or started as a command task, in a
+    /// group of the default executor, or in a custom executor.
     pub(super) fn on_launch(
         &mut self,
         now: Timestamp,
@@ -24,7 +26,7 @@ impl AgentCore {
         step: &mut AgentStep,
     ) {
         // The master drops these tasks when the agent unregisters. Until then they keep their
-        // resources, whereas a refusal would have them offered and launched here again.
+        // resources, whereas rejection would have them offered and launched here again.
         if self.stopping != super::ShutdownPhase::No {
             return;
         }
@@ -108,7 +110,7 @@ impl AgentCore {
                 }
             }
         }
-        // The master has allocated these executors, also those whose tasks were all refused.
+        // The master has allocated these executors, even if all their tasks were rejected.
         for key in new_executors.into_iter().map(|id| (framework.clone(), id)) {
             if !self.executors.contains_key(&key) {
                 self.report_executor_ended(&key, None, step);
@@ -123,7 +125,7 @@ impl AgentCore {
         }
     }
 
-    /// Starts a task in its own container.
+    /// Starts a command task: one that names no executor and runs in its own container.
     fn launch_alone(
         &mut self,
         now: Timestamp,
@@ -218,6 +220,7 @@ impl AgentCore {
         self.settle(now, &key, step);
     }
 
+    /// Handles the start of a container's program: an executor's, a nested container's or a task's.
     pub(super) fn on_started(
         &mut self,
         now: Timestamp,
@@ -260,6 +263,7 @@ impl AgentCore {
         self.settle(now, &key, step);
     }
 
+    /// Applies the result of a check, probe or hook, which may kill the task.
     pub(super) fn on_probed(
         &mut self,
         now: Timestamp,
@@ -292,6 +296,8 @@ impl AgentCore {
         self.settle(now, &key, step);
     }
 
+    /// Handles a kill from the master. The grace period is the kill's, or else the task's, or else
+    /// the agent's default.
     pub(super) fn on_kill(&mut self, now: Timestamp, kill: &allot::Kill, step: &mut AgentStep) {
         let (Ok(framework), Ok(id)) = (
             FrameworkId::try_from(&kill.framework_id),
@@ -322,6 +328,7 @@ impl AgentCore {
         self.settle(now, &key, step);
     }
 
+    /// Whether the framework has the capability to receive `TASK_KILLING`.
     pub(super) fn reports_killing(&self, framework: &FrameworkId) -> bool {
         use mesos::framework_info::capability::Type;
         self.frameworks
@@ -329,6 +336,10 @@ impl AgentCore {
             .is_some_and(|known| known.has_capability(Type::TaskKillingState))
     }
 
+    /// Handles the end of a container. Unless its task is restarted or relaunched, this frees the
+    /// task's resources and queues its terminal update.
+    ///
+    /// Nested containers and executors have their own handlers.
     pub(super) fn on_ended(
         &mut self,
         now: Timestamp,
@@ -385,6 +396,7 @@ impl AgentCore {
         self.settle(now, &key, step);
     }
 
+    /// Handles a framework's acknowledgement of a status update, so that the next one can be sent.
     pub(super) fn on_acknowledge(
         &mut self,
         now: Timestamp,
@@ -412,6 +424,8 @@ impl AgentCore {
         self.settle(now, &key, step);
     }
 
+    /// Kills a framework's tasks without sending further updates, and shuts down its custom
+    /// executors.
     pub(super) fn on_shutdown_framework(
         &mut self,
         now: Timestamp,

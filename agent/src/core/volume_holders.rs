@@ -1,4 +1,8 @@
 //! The tasks that hold each volume, and the rule that a writer waits for its predecessor.
+//!
+//! A *writer* is the name in a task's `WRITER_LABEL`. A task with that label is rejected while one
+//! of its persistent volumes is held by a *predecessor*: a task that has the same writer, is being
+//! killed, or belongs to another framework.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,6 +46,7 @@ fn persistent(resources: &Resources) -> impl Iterator<Item = VolumeKey> {
     (resources.volumes()).map(|(lot, volume)| VolumeKey::Persistent(volume_directory(lot, volume)))
 }
 
+/// The named and external volumes of a launch. Unlike persistent volumes, they are not resources.
 fn unreserved(launch: Option<ContainerLaunch>) -> impl Iterator<Item = VolumeKey> {
     let volumes = launch.into_iter().flat_map(|it| it.confinement.volumes);
     volumes.filter_map(|volume| match volume.source? {

@@ -28,7 +28,7 @@ pub struct PersistentMount {
     pub read_only: bool,
 }
 
-/// Why a task cannot mount a persistent volume. The text follows "asks for".
+/// Why a task cannot mount a persistent volume. Its message completes "task X asks for".
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PersistentMountError {
@@ -69,7 +69,7 @@ pub(crate) fn volume_directory(lot: &Lot, volume: &PersistentVolume) -> String {
 /// The persistent volumes that a task uses.
 ///
 /// # Errors
-/// The unsupported request. The message follows "asks for".
+/// A volume has an absolute container path.
 pub(super) fn persistent_mounts(
     resources: &Resources,
 ) -> Result<Vec<PersistentMount>, PersistentMountError> {
@@ -90,8 +90,7 @@ pub(super) fn persistent_mounts(
 /// The persistent volume at `path` of a sandbox.
 ///
 /// # Errors
-/// The path leads into a volume, where a task may have put a symlink to anywhere. The message
-/// follows "asks for".
+/// The path leads into a volume, where a task may have put a symlink to anywhere.
 fn volume_at<'a>(
     path: &str,
     persistent: &'a [PersistentMount],
@@ -124,7 +123,7 @@ fn normalize(path: &str) -> PathBuf {
 /// mounted too. A named volume resolves to the persistent volume of its name, if there is one.
 ///
 /// # Errors
-/// The invalid request. The message follows "asks for".
+/// A volume's source is a directory inside a persistent volume.
 pub(super) fn resolve_persistent(
     volumes: &mut Vec<ContainerVolume>,
     (persistent, has_image): (&[PersistentMount], bool),
@@ -168,7 +167,7 @@ pub(super) fn resolve_persistent(
 /// in the executor's sandbox.
 ///
 /// # Errors
-/// The invalid request. The message follows "asks for".
+/// A volume's source is a directory inside a persistent volume.
 pub(super) fn add_executor_volumes(
     launch: &mut ContainerLaunch,
     executors: &[PersistentMount],
@@ -211,7 +210,7 @@ impl ContainerLaunch {
     /// Mounts its persistent volumes instead of linking them into the sandbox.
     ///
     /// # Errors
-    /// The invalid request. The message follows "asks for".
+    /// A path leads into a persistent volume, or a volume cannot be mounted at its path.
     pub(crate) fn mount_volumes(&mut self, work_dir: &str) -> Result<(), ConfinementError> {
         let linked = std::mem::take(&mut self.volumes);
         resolve_persistent(&mut self.confinement.volumes, (&linked, true), work_dir)?;
@@ -224,6 +223,8 @@ impl ContainerLaunch {
 }
 
 impl AgentCore {
+    /// Adopts the total resources that the master computed after an operation, persists them, and
+    /// creates and destroys the directories of volumes.
     pub(super) fn on_apply_resources(
         &mut self,
         apply: &allot::ApplyResources,

@@ -1,5 +1,7 @@
 //! Marks a work directory that the master found to be a copy of a running agent's, so that it does
 //! not take over with stale volumes when the original is down.
+//!
+//! The master reports a copy with `Rejected { leave: Some(false) }`.
 
 use std::fs::{self, File};
 use std::io;

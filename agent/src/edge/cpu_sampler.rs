@@ -14,7 +14,9 @@ use crate::core::AgentInput;
 /// `/proc` counts in steps of 10 ms, so this resolves a hundredth of a core.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Without CPU cgroups, revocable tasks would compete with the owners as equals. `SCHED_IDLE` is no
+/// Fails unless the `cgroups/cpu` isolator is available.
+///
+/// Without it, revocable tasks would compete with other tasks as equals. `SCHED_IDLE` is no
 /// substitute: every task is a session, and the kernel's autogroups weigh sessions equally.
 pub(super) fn require_cpu_isolator(
     found: &[(Isolator, Result<String, String>)],

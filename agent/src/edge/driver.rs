@@ -371,7 +371,8 @@ impl AgentEventLoop {
         }
     }
 
-    /// Awaited, because the task that uses the volume starts next.
+    /// Creates or destroys a volume's directory. This is awaited, because the task that uses the
+    /// volume starts next.
     async fn on_volume(
         &self,
         directory: String,

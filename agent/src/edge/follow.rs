@@ -56,7 +56,7 @@ pub(super) struct OpenSandboxFile {
     sandbox: PathBuf,
     file: tokio::fs::File,
     number: u64,
-    /// The offset at which reading started, followed by the current offset.
+    /// The offset at which reading started.
     begin: u64,
     offset: u64,
     /// Data before this point may have been lost.

@@ -27,7 +27,7 @@ enum RequiredPermission {
     Everywhere(Right),
 }
 
-/// `route` is the path that the router gets.
+/// The permission for a path, after Mesos' other spellings of it have been normalized.
 fn required_permission(route: &str) -> RequiredPermission {
     match route {
         "/health" | "/api/v1/executor" => RequiredPermission::Nothing,
@@ -55,7 +55,7 @@ fn required_permission(route: &str) -> RequiredPermission {
     }
 }
 
-/// Replaces Mesos' other spellings of a path, so that the gate and the router see the same one.
+/// Normalizes Mesos' other spellings of a path, so that authorization and routing agree.
 fn normalized(uri: &Uri) -> Option<Uri> {
     let route = Some(route_of(uri.path())).filter(|route| *route != uri.path())?;
     let target = match uri.query() {

@@ -50,7 +50,7 @@ struct AgentStartup {
     queries: mpsc::Sender<AgentQuery>,
 }
 
-/// What the cgroup or batch job around the agent imposes on it.
+/// The limits and the deadline that the enclosing cgroup or batch job imposes on the agent.
 struct BatchJobContext {
     is_slurm_job: bool,
     /// When the agent must leave, and why.
@@ -66,6 +66,8 @@ struct AgentServer {
     executors: executors::ExecutorService,
 }
 
+/// Locks the work directory, recovers the checkpoint and the containers, and starts the server and
+/// the event loop.
 pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent, AgentStartError> {
     let started = clock::now();
     config.validate().map_err(AgentStartError::Config)?;

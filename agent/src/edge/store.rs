@@ -184,7 +184,7 @@ impl AgentWorkDir {
                     for container in names(&runs) {
                         let modified = fs::symlink_metadata(runs.join(&container))
                             .and_then(|metadata| metadata.modified());
-                        // `latest` is no uuid.
+                        // This skips the `latest` link, whose name is not a container id.
                         if let (Some(container), Ok(modified)) =
                             (ContainerId::parse(&container), modified)
                         {

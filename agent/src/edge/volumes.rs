@@ -100,7 +100,7 @@ impl VolumeService {
     }
 }
 
-/// Blocks.
+/// A volume's seal, path and holders, and with `measure` its size. Blocks.
 fn status_of(
     work_dir: &Path,
     volume: VolumeRef,

@@ -32,8 +32,8 @@ pub(super) fn copy(
     copy_open(file, partial, mode, size_max)
 }
 
-/// The kernel lets every thread of the agent into `/proc/self`, whatever its user, and from there
-/// to all files that the agent has open.
+/// Opens a file for reading, unless it is in `/proc`. The kernel lets every thread of the agent
+/// into `/proc/self`, whatever its user, and from there to all files that the agent has open.
 fn open(source: &Path) -> Result<File, FetchFileError> {
     // Non-blocking, so that opening a pipe by mistake cannot hang the fetch.
     let how = OpenHow::new()

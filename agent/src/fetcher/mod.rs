@@ -107,7 +107,7 @@ impl Fetcher {
     /// Fetches all of `uris` into `sandbox`, owned by `user`.
     ///
     /// # Errors
-    /// A message with the URI and the reason.
+    /// The sandbox cannot be opened, or a URI cannot be fetched. The error names that URI.
     pub(crate) async fn fetch(
         &self,
         uris: &[FetchUri],

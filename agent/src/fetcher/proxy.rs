@@ -109,7 +109,7 @@ pub(super) struct ProxyAddressError {
     cause: ProxyAddressCause,
 }
 
-/// What is wrong with the address of a proxy.
+/// The defect in a proxy's address.
 #[derive(Debug, thiserror::Error)]
 enum ProxyAddressCause {
     #[error("{scheme}:// is not supported")]

@@ -113,7 +113,8 @@ impl Verifier {
     }
 }
 
-/// webpki reports this only for a certificate that is within its validity period.
+/// Whether verification failed because the server presented a CA certificate. webpki reports this
+/// only within the certificate's validity period.
 fn is_ca_as_leaf(error: &Error) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(other)) = error else {
         return false;

@@ -185,6 +185,8 @@ impl AgentTask {
         std::mem::take(&mut self.uncounted)
     }
 
+    /// Queues a status update, after a delayed `TASK_RUNNING` if there is one, and makes its state
+    /// the task's latest.
     pub(super) fn push(&mut self, status: TaskStatus) {
         self.push_delayed();
         self.record_status(&status);

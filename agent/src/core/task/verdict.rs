@@ -76,7 +76,8 @@ impl TaskVerdict {
         status.failed_step = self.failed_step.map(Into::into);
     }
 
-    /// `subject` is "Command" or "Executor".
+    /// The verdict for a container's outcome. `subject` is "Command" or "Executor". `gone` is the
+    /// state to report if the container was lost or the agent stopped.
     pub(in super::super) fn of(
         subject: &str,
         kill: Option<TaskKillInProgress>,

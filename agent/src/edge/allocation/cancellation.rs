@@ -11,10 +11,11 @@ use tokio::sync::mpsc;
 
 use crate::core::AgentInput;
 
-/// Without a SIGTERM in this time, the job was only resumed.
+/// How long exits are held after SIGCONT. Without a SIGTERM in this time, the job was only resumed.
 const HOLD: Duration = Duration::from_secs(5);
 
-/// Returns the sender for the containerizer of an agent that stops on SIGTERM.
+/// Returns a sender for the containerizer's events. It forwards them to `core`, except that it
+/// pauses after SIGCONT and sends `Stop` first on SIGTERM.
 pub(in super::super) fn hold_exits(
     core: mpsc::Sender<AgentInput>,
 ) -> io::Result<mpsc::Sender<AgentInput>> {

@@ -9,7 +9,8 @@ use super::{AllocationFactSource, MACHINE_AD};
 /// The memory within a limit that is left to the agent and its launcher: a tenth, within these MiB.
 const RESERVE_MIB_MIN: u64 = 32;
 const RESERVE_MIB_MAX: u64 = 256;
-/// The packaged unit. Its tasks run in another one, so its memory limit is the agent's alone.
+/// The agent's systemd unit. Tasks run in another unit, so this one's memory limit does not apply
+/// to them.
 const PACKAGED_UNIT: &str = "/allot-agent.service";
 
 /// The size of the whole machine.
@@ -108,7 +109,8 @@ impl AllocationLimits {
     }
 }
 
-/// Zero means no limit: Slurm's `--mem=0` is all memory of the node.
+/// The lowest limit below the machine's size. Zero means no limit: Slurm's `--mem=0` is all memory
+/// of the node.
 fn tightest(
     found: Vec<(Option<u64>, String)>,
     whole: u64,

@@ -1,4 +1,5 @@
-//! The part of the machine that this process was given, and for how long.
+//! The agent's *allocation*: the part of the machine that a cgroup or batch job gives this process,
+//! and for how long. It is unrelated to the master's allocator.
 //!
 //! - `limits`: CPU and memory, from cgroups, CPU affinity, Slurm and HTCondor.
 //! - `end`: when the batch job ends.

@@ -1,4 +1,9 @@
 //! Leader discovery, and fencing of a master that does not know that it was replaced.
+//!
+//! - The *successor* is the master that the leader expects to lead next. Released metadata calls it
+//!   the heir.
+//! - The *spread* is the time over which agents distribute their reconnections after a failover.
+//! - The *fence* holds the latest term that the agent has seen, and rejects masters of older terms.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -30,7 +35,8 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 const SPREAD_MAX: Duration = Duration::from_secs(3);
 /// A standby connection waits this long, so that its handshake does not delay returning agents.
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
-/// It also waits for this many spreads, and a random part of as many again.
+/// A standby connection also waits this many times the spread, plus a random time of up to the same
+/// length.
 const STANDBY_SPREADS: u32 = 3;
 
 /// Why the agent did not find a leading master.

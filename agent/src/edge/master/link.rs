@@ -197,6 +197,7 @@ enum MasterLinkError {
     Lost(String),
 }
 
+/// Finds the leader, opens the stream to it, and forwards messages until the connection ends.
 async fn run(
     session: u64,
     at: &mut String,

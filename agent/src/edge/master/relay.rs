@@ -28,7 +28,7 @@ use super::link::{describe, status_text};
 use crate::{Attributes, RelayMode};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Also keeps the entry of a quiet connection in a NAT's table.
+/// The keepalive interval, which also keeps an idle connection in a NAT's table.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 const CHUNK_LEN: usize = 32 * 1024;
 

@@ -1,6 +1,6 @@
 //! Mesos' operator API of agents, `POST /api/v1`: decodes a call, checks its permission and answers.
 //!
-//! The gate has already checked that the caller may view something.
+//! The `guard` middleware has already checked that the caller may view something.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

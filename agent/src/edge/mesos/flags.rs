@@ -6,7 +6,7 @@ use allotment_proto::mesos::Flag;
 use crate::config::{AgentConfig, Isolator};
 use crate::core::AgentCoreSettings;
 
-/// Only settings that Mesos has too. `isolators` are the active ones.
+/// Lists the settings that have a Mesos flag. `isolators` are the active ones.
 pub(in super::super) fn of(
     config: &AgentConfig,
     settings: &AgentCoreSettings,

@@ -1,6 +1,7 @@
 //! Mesos' older endpoints, such as `/state` and `/monitor/statistics`.
 //!
-//! The gate has already checked that the caller may view something, or the cluster for `/flags`.
+//! The `guard` middleware has already checked that the caller may view something, or the cluster
+//! for `/flags`.
 
 use std::sync::Arc;
 

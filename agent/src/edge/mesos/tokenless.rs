@@ -1,4 +1,7 @@
 //! Identifies executors that send no token, such as those of pymesos, by their connection.
+//!
+//! A *proof* is the cached result of finding, in `/proc`, the container that holds the other end of
+//! a connection.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,7 +24,8 @@ const PROOF_LIFETIME: Duration = Duration::from_secs(60);
 const PROOFS_MAX: usize = 4096;
 /// Reading a socket table can miss an entry while other connections come and go.
 const TRIES: u32 = 3;
-/// An executor can connect before the launcher has reported its first process. It waits 5 s for that.
+/// An executor can connect before the launcher has reported its first process, so the search
+/// repeats for up to 5 s.
 const ROUNDS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(50);
 

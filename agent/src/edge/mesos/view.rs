@@ -20,9 +20,9 @@ use crate::core::{
 #[derive(Debug)]
 pub(super) struct AuthorizedAgentView {
     pub(super) agent: mesos::AgentInfo,
-    /// Without the reservations of roles that the caller may not view.
+    /// The total resources, without the reservations of roles that the caller may not view.
     pub(super) total: Resources,
-    /// Also without the reservations of roles that the caller may not view.
+    /// The allocated resources, filtered like `total`.
     pub(super) allocated: Resources,
     pub(super) frameworks: Vec<VisibleFramework>,
     /// The caller may view the whole cluster.
@@ -45,7 +45,7 @@ pub(super) struct VisibleExecutor {
 #[derive(Debug)]
 pub(super) struct VisibleTask {
     pub(super) listed: Arc<ListedTask>,
-    /// Without its resources.
+    /// The task in Mesos' form, without its resources.
     pub(super) message: mesos::Task,
 }
 

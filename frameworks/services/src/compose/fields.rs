@@ -91,7 +91,8 @@ impl<'a> ComposeMapping<'a> {
         self.unread.remove(key).filter(|value| !value.is_null())
     }
 
-    /// Reads a key whose `values` describe what happens anyway. Any other value is reported.
+    /// Accepts a key without a note if its value is one of `values`, which need no conversion. Any
+    /// other value is reported as unsupported.
     pub(super) fn allow(&mut self, key: &str, values: &[&str]) {
         let value = self.unread.get(key).and_then(scalar);
         if value.is_some_and(|value| values.contains(&value.as_str())) {

@@ -9,6 +9,8 @@
 //! - `service`: one service as an app.
 //! - `command`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a
 //!   service.
+//!
+//! A *note* is a warning for the user about a difference from Docker Compose.
 
 mod command;
 mod dotenv;
@@ -75,7 +77,7 @@ struct Project<'a> {
 /// Converts a Compose file.
 ///
 /// # Errors
-/// A message that names the key.
+/// The file is invalid or cannot be converted. The error names the key, if there is one.
 pub fn import(bytes: &[u8], context: &ComposeContext<'_>) -> Result<Imported, ComposeError> {
     let notes = ComposeWarnings::default();
     let mut file = parse(bytes)?;

@@ -3,6 +3,9 @@
 //! Between containers such a task is *idle*: its [`AgentTaskPhase`] is `Starting`, and it keeps the
 //! id of its latest container. `runs` starts and ends attempts, `probing` runs probes and hooks,
 //! `stop` handles kills, and `reports` turns changes into status updates and checkpoint records.
+//!
+//! An *attempt* is one container created for the task. A *run* is an attempt whose program started.
+//! A task with a lifecycle is also called *supervised*.
 
 mod probing;
 mod reports;
@@ -155,6 +158,8 @@ impl AgentTask {
                 .is_some_and(|lifecycle| lifecycle.is_lost)
     }
 
+    /// Whether the later tasks of its group must wait: for an init task, and for a sidecar that has
+    /// not started or is terminating.
     pub(in super::super) fn blocks_later_tasks(&self) -> bool {
         let has_started =
             (self.lifecycle.as_ref()).is_some_and(|lifecycle| lifecycle.status.started());

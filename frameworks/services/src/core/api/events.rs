@@ -41,7 +41,8 @@ pub(in crate::core) fn condition(state: TaskState) -> &'static str {
     }
 }
 
-/// Whether an update changes the known state. Repeats from reconciliation do not.
+/// Whether an update changes the known state. Repeats from reconciliation do not, nor does a late
+/// `TASK_STAGING` or `TASK_STARTING` for a running task.
 fn is_state_change(has_update: bool, known: TaskState, reported: TaskState) -> bool {
     use TaskState as S;
     let is_late = known == S::TaskRunning && matches!(reported, S::TaskStaging | S::TaskStarting);

@@ -12,6 +12,7 @@ use crate::core::response::ServicesResponse;
 use crate::core::{ServicesCore, view};
 
 impl ServicesCore {
+    /// Answers a request that changes no definition, instance or deployment.
     pub(in crate::core) fn on_read(
         &mut self,
         now: Timestamp,

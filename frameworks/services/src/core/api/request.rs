@@ -45,14 +45,14 @@ pub enum ServicesRequest {
     CreateApp {
         /// The definition.
         body: Value,
-        /// Override locks.
+        /// Proceed even if a deployment locks the apps.
         force: bool,
     },
     /// `PUT` or `PATCH /v2/apps`
     PutApps {
         /// Definitions.
         body: Value,
-        /// Override locks.
+        /// Proceed even if a deployment locks the apps.
         force: bool,
         /// Keep the fields that are not given.
         partial: bool,
@@ -72,7 +72,7 @@ pub enum ServicesRequest {
         id: String,
         /// The definition.
         body: Value,
-        /// Override locks.
+        /// Proceed even if a deployment locks the apps.
         force: bool,
         /// Keep the fields that are not given.
         partial: bool,
@@ -83,14 +83,14 @@ pub enum ServicesRequest {
     DeleteApp {
         /// The app's id.
         id: String,
-        /// Override locks.
+        /// Proceed even if a deployment locks the apps.
         force: bool,
     },
     /// `POST /v2/apps/{id}/restart`
     Restart {
         /// The app's id.
         id: String,
-        /// Override locks.
+        /// Proceed even if a deployment locks the apps.
         force: bool,
     },
     /// `GET /v2/apps/{id}/tasks`
@@ -133,7 +133,7 @@ pub enum ServicesRequest {
         /// The app's id.
         id: String,
     },
-    /// `GET /v2/why`
+    /// `GET /v2/why`: the apps that are waiting, failing or unhealthy.
     Attention,
     /// `GET /v2/tasks`
     Tasks {
@@ -198,7 +198,7 @@ pub struct KillOptions {
     pub scale: bool,
     /// Forget the instances, so that new ones replace them.
     pub wipe: bool,
-    /// Override locks.
+    /// Proceed even if a deployment locks the apps.
     pub force: bool,
 }
 

@@ -4,6 +4,9 @@
 //! any agent at all?) and with its free resources (does it fit now?). The nearest agent is the one
 //! that is short of the fewest kinds of resources, then of the smallest fraction of the request,
 //! then the first by id.
+//!
+//! The *verdict* is the response's one-word summary, such as `running` or `fits-no-agent`. The
+//! *brief* is a headline and a next step, for lists.
 
 mod attention;
 mod brief;

@@ -12,6 +12,8 @@ use crate::core::response::{ServicesResponse, ValidationProblems, Warning};
 use crate::core::{MasterConnectionState, ServicesCore, group, parse};
 
 impl ServicesCore {
+    /// The entry point for every REST request. Reads go to `on_read`. Writes are rejected with 503
+    /// while no master is connected.
     pub(in crate::core) fn on_request(
         &mut self,
         now: Timestamp,

@@ -249,7 +249,7 @@ pub struct CheckCommand {
 pub enum CheckProtocol {
     /// `GET path`; 200 to 399 is healthy.
     Http,
-    /// The same over TLS, without verifying the certificate.
+    /// As `Http`, but over TLS, without verifying the certificate.
     Https,
     /// An accepted connection is healthy.
     Tcp,
@@ -257,7 +257,7 @@ pub enum CheckProtocol {
     Command,
     /// As HTTP, but performed by the agent over loopback.
     MesosHttp,
-    /// The same over TLS, without verifying the certificate.
+    /// As `MesosHttp`, but over TLS, without verifying the certificate.
     MesosHttps,
     /// As TCP, but performed by the agent over loopback.
     MesosTcp,
@@ -455,7 +455,7 @@ impl AppDefinition {
         self.amounts().resources()
     }
 
-    /// The same, as separate amounts.
+    /// The request of one instance, including its executor's, as separate amounts.
     pub fn amounts(&self) -> RequestedAmounts {
         let own = RequestedAmounts {
             cpus: self.cpus,

@@ -1,4 +1,7 @@
 //! Network exposure of apps: conflicts of published ports, and closed groups.
+//!
+//! A *published* port is forwarded to the app by every agent. A *closed* group accepts no
+//! connections from other teams' containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -102,8 +105,8 @@ impl ServicesCore {
         })
     }
 
-    /// Gives each target the setting of its groups, and adds the apps whose setting changes with
-    /// `groups`. It is a part of their definition, so a rolling update applies it.
+    /// Sets `closed` on each target from its groups, and adds the apps whose `closed` changes with
+    /// `groups`. The flag is part of an app's definition, so a rolling update applies it.
     pub(in crate::core) fn with_closed(
         &self,
         mut targets: Vec<(AppId, AppTarget)>,

@@ -27,7 +27,7 @@ pub struct AppGroup {
     /// Paths of apps and groups that must run before everything in this group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<String>,
-    /// The group was created explicitly, and exists even without apps.
+    /// The group was created explicitly, and exists even without apps. The name is a stored key.
     pub is_made: bool,
     /// For a top-level group: its contents run in the role with the group's name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -42,7 +42,7 @@ pub enum GroupRequest {
         id: String,
         /// The group's definition.
         body: Value,
-        /// Override locks.
+        /// Proceed even if a deployment locks the apps.
         force: bool,
     },
     /// `PUT /v2/groups/{id}`
@@ -51,7 +51,7 @@ pub enum GroupRequest {
         id: String,
         /// The group's new definition.
         body: Value,
-        /// Override locks.
+        /// Proceed even if a deployment locks the apps.
         force: bool,
     },
     /// `PATCH /v2/groups/{id}`
@@ -60,14 +60,14 @@ pub enum GroupRequest {
         id: String,
         /// Whether the group enforces its role, and whether it is closed.
         body: Value,
-        /// Override locks.
+        /// Proceed even if a deployment locks the apps.
         force: bool,
     },
     /// `DELETE /v2/groups/{id}`
     Delete {
         /// The group's path.
         id: String,
-        /// Override locks.
+        /// Proceed even if a deployment locks the apps.
         force: bool,
     },
 }

@@ -27,17 +27,17 @@ pub enum PodRequest {
         body: Value,
         /// An existing pod is an error.
         is_new: bool,
-        /// Override locks.
+        /// Proceed even if a deployment locks the pod.
         force: bool,
     },
     /// `DELETE /v2/pods/{id}`
     Delete {
-        /// Override locks.
+        /// Proceed even if a deployment locks the pod.
         force: bool,
     },
     /// `POST /v2/pods/{id}::restart`, which Marathon does not have.
     Restart {
-        /// Override locks.
+        /// Proceed even if a deployment locks the pod.
         force: bool,
     },
     /// `DELETE /v2/pods/{id}::instances/{instance}`
