@@ -64,7 +64,8 @@ impl AgentCore {
         self.departure_state.idle_since = None;
     }
 
-    /// Other agents keep trying, because an operator can give them new credentials.
+    /// Stops an ephemeral agent whose credentials were rejected. Other agents keep trying, because
+    /// an operator can give them new credentials.
     pub(super) fn on_unauthenticated(
         &mut self,
         now: Timestamp,
@@ -95,7 +96,8 @@ impl AgentCore {
         first.filter(|_| self.stopping == ShutdownPhase::No)
     }
 
-    /// Runs after every input.
+    /// Updates the idle and disconnected times, and leaves if a limit is reached. Runs after every
+    /// input.
     pub(super) fn consider_departure(&mut self, now: Timestamp, step: &mut AgentStep) {
         let is_registered = self.session.registered();
         // Without a master it cannot know whether work is waiting.
@@ -109,7 +111,8 @@ impl AgentCore {
         }
     }
 
-    /// A task counts until its terminal update is acknowledged.
+    /// Whether the agent has tasks, executors, open streams or volumes. A task counts until its
+    /// terminal update is acknowledged.
     fn has_work(&self) -> bool {
         let mut resources = self.settings.resources.iter();
         self.departure_state.n_streams > 0

@@ -87,6 +87,7 @@ impl AgentCore {
         step
     }
 
+    /// Routes a message from the master. Messages on a stale connection are dropped.
     fn on_master(
         &mut self,
         now: Timestamp,
@@ -130,6 +131,7 @@ impl AgentCore {
         }
     }
 
+    /// Authenticates a custom executor's call, routes it and responds.
     fn on_executor_call(
         &mut self,
         now: Timestamp,
@@ -167,6 +169,7 @@ impl AgentCore {
         answer_executor(number, answer, step);
     }
 
+    /// Routes a command for a nested or standalone container, and responds.
     fn on_nested_command(
         &mut self,
         now: Timestamp,

@@ -281,6 +281,9 @@ impl ContainerOutcome {
 }
 
 /// A checkpoint record, which must be persisted before a step's effects become visible.
+///
+/// `Over`, `ExecutorOver` and `NestedOver` are stored names: each removes a completed task,
+/// executor or nested container from the checkpoint.
 pub type Record = allot::checkpoint_record::Record;
 
 /// Whether a record must survive a power loss, not only an exit of the agent. That applies to state

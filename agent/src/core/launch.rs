@@ -321,7 +321,8 @@ pub(super) fn disk_bytes(resources: &Resources) -> Option<u64> {
     (disk > 0).then(|| disk.saturating_mul(1 << 20) / 1000)
 }
 
-/// Running a task as the wrong user would give it that user's files and keys.
+/// Rejects a task for another user on an agent that cannot switch users. Running it as the wrong
+/// user would give it that user's files and keys.
 fn check_user(settings: &AgentCoreSettings, host_user: Option<&str>) -> Result<(), String> {
     let mut attributes = settings.attributes.iter();
     let only = attributes.find(|it| it.name == single_user::ATTRIBUTE);
@@ -338,6 +339,7 @@ fn check_user(settings: &AgentCoreSettings, host_user: Option<&str>) -> Result<(
     }
 }
 
+/// Validates the inputs and builds the launch. This part is common to tasks and custom executors.
 fn build_launch(
     settings: &AgentCoreSettings,
     agent: &AgentId,

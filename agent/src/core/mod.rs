@@ -29,6 +29,17 @@
 //!
 //! [`AgentCore`] takes inputs and the time, and returns effects. The edge starts processes, fetches
 //! files and sends bytes.
+//!
+//! Terms:
+//!
+//! - The *core* is this module, which does no I/O. The *edge* is the code that performs its
+//!   effects.
+//! - A *run* of a task or executor is one launch of it, named by a container id (`runs/ID` in
+//!   Mesos' sandbox paths). A *group run* is a run of the default executor. An *earlier run* of the
+//!   agent is an earlier agent process.
+//! - A *command task* names no executor. A *hosted* task is run by a custom executor.
+//! - A *session* is one numbered connection to a master. In `exec` and in the containerizer, it is
+//!   an additional program with an attached client.
 
 pub mod check;
 pub mod checkpoint;
@@ -317,6 +328,8 @@ impl AgentCore {
         self.containers.get(container).cloned()
     }
 
+    /// Performs all work that is due: reconnection, the deadlines of tasks and executors, group
+    /// lifecycles, sandbox deletion and shutdown. Runs after every input.
     fn act_on_time(&mut self, now: Timestamp, step: &mut AgentStep) {
         if self.stopping != ShutdownPhase::Done
             && self.removal.is_none()
@@ -387,6 +400,7 @@ impl AgentCore {
         }
     }
 
+    /// Stores and checkpoints a framework's description, if it is new or has changed.
     fn remember_framework(
         &mut self,
         id: &FrameworkId,
@@ -405,6 +419,7 @@ impl AgentCore {
         self.frameworks.insert(id.clone(), known);
     }
 
+    /// Begins a permanent shutdown by killing all tasks and executors.
     fn on_stop(&mut self, now: Timestamp, step: &mut AgentStep) {
         if self.stopping == ShutdownPhase::No {
             self.stopping = ShutdownPhase::KillingTasks;

@@ -374,6 +374,8 @@ impl AgentCore {
         }
     }
 
+    /// Checkpoints and starts a nested container. An existing name is reused only if that container
+    /// failed to start.
     pub(super) fn launch_nested(
         &mut self,
         id: &NestedId,

@@ -38,7 +38,8 @@ pub struct ContainerNetworkSpec {
     pub keeps_search: bool,
     /// The labels that are passed to network plugins.
     pub labels: BTreeMap<String, String>,
-    /// Its search domains, and the team to which it is closed.
+    /// Its search domains and, with the `CLOSED` label, the top-level role to which access to it is
+    /// restricted.
     pub scope: NetworkScope,
     /// It uses the cluster's DNS server, where the agent has one.
     pub resolves_names: bool,

@@ -84,7 +84,8 @@ pub(super) fn requests_revocable_cpus(resources: &[mesos::Resource]) -> bool {
     })
 }
 
-/// A custom executor and its tasks share one container, and so one CPU priority.
+/// Rejects a mix of revocable and ordinary cpus in a custom executor and its task. They share one
+/// container, and so one CPU priority.
 pub(super) fn check_same_priority(
     executor: &mesos::ExecutorInfo,
     task: &TaskId,
@@ -152,7 +153,7 @@ impl AgentCore {
         }
     }
 
-    /// The master assumes an estimate of zero after each registration.
+    /// Resends a nonzero estimate, because the master assumes zero after each registration.
     pub(super) fn repeat_estimate(&self, step: &mut AgentStep) {
         if !self.revocable_estimate().is_zero() {
             self.send_estimate(step);

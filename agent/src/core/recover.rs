@@ -370,6 +370,7 @@ impl AgentCore {
             || self.executor_containers.contains_key(&sandbox.container)
     }
 
+    /// Exits and leaves the tasks running for the next agent process.
     pub(super) fn on_leave(&mut self, now: Timestamp, step: &mut AgentStep) {
         if self.stopping != ShutdownPhase::Done {
             self.stopping = ShutdownPhase::Done;

@@ -64,6 +64,7 @@ impl AgentCore {
         );
     }
 
+    /// Handles the master's acceptance: checkpoints a new agent id and resends pending updates.
     pub(super) fn on_registered(
         &mut self,
         now: Timestamp,

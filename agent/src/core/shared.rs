@@ -150,7 +150,8 @@ impl ContainerLaunch {
 }
 
 impl SharedVolumeSet {
-    /// Also returns the names of the persistent volumes that are read-only.
+    /// Validates an executor's shared volumes. Also returns the names of the persistent volumes
+    /// that are read-only.
     fn read(
         requested: &allot::SharedVolumes,
         executor: &mesos::ExecutorInfo,

@@ -79,6 +79,7 @@ impl AgentCore {
         })
     }
 
+    /// Starts a standalone container, unless its name is in use.
     pub(super) fn launch_standalone(
         &mut self,
         now: Timestamp,

@@ -468,6 +468,7 @@ impl AgentTask {
         }
     }
 
+    /// Handles the start of its container, or the report that a recovered container still runs.
     pub(super) fn on_started(
         &mut self,
         now: Timestamp,

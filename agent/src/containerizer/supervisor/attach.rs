@@ -30,7 +30,7 @@ impl SessionStarter {
     /// The input of the terminal of a container's task.
     ///
     /// # Errors
-    /// A message with the cause.
+    /// The launcher rejects the request or does not reply in time, or the agent is stopping.
     pub(crate) async fn attach(
         &self,
         container: ContainerId,

@@ -1,4 +1,4 @@
-//! What differs for the containers of a task with a lifecycle: they share one sandbox, and may
+//! Special handling for the containers of a task with a lifecycle: they share one sandbox, and may
 //! refuse to run as root.
 
 use std::fs;
@@ -11,7 +11,8 @@ use crate::core::ContainerLaunch;
 
 /// Prepares the sandbox of an earlier attempt for the next. Returns false if there is none.
 ///
-/// The task has had write access to it, so only names directly in it are touched.
+/// The task has had write access to it and may have left symlinks, so no path through a
+/// subdirectory is used.
 pub(super) fn reuse_sandbox(sandbox: &Path, launch: &ContainerLaunch) -> io::Result<bool> {
     let Some(attempt) = launch.attempt.as_ref().filter(|_| sandbox.is_dir()) else {
         return Ok(false);

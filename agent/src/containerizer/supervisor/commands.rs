@@ -275,7 +275,7 @@ impl LauncherSupervisor {
             Some(Some((number, _))) => Some(number),
             None => None,
         };
-        // Destroyed while its files were fetched.
+        // The container may have been destroyed during staging.
         let Some((number, container)) = live.get(&launch.container) else {
             return;
         };
@@ -367,7 +367,7 @@ impl LauncherSupervisor {
     /// Builds the launch request for a container, or for an additional program in it.
     ///
     /// # Errors
-    /// A message if neither the image nor the task specifies a program.
+    /// Neither the image nor the task specifies a program.
     fn to_wire(
         &self,
         id: u64,
@@ -562,6 +562,7 @@ impl LauncherSupervisor {
         });
     }
 
+    /// Reports that a container failed before it was sent to the launcher.
     pub(super) fn fail(&self, id: &ContainerId, error: impl Into<LaunchError>) {
         self.end_before_launch(id, ContainerOutcome::from(error.into()));
     }

@@ -26,7 +26,7 @@ pub(in super::super) struct LiveContainer {
     run: Option<ContainerId>,
     /// Its parent container, if it is nested.
     parent: Option<ContainerId>,
-    /// Set while files are fetched.
+    /// Aborts its staging; set while that is in progress.
     pub(super) fetch: Option<AbortHandle>,
     /// Whether it was sent to a launcher, in this run or an earlier one.
     pub(super) launched: bool,

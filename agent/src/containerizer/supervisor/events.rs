@@ -53,6 +53,8 @@ impl LauncherSupervisor {
         }
     }
 
+    /// Handles one event. Container starts and exits are collected in `started` and `ended`;
+    /// session events are forwarded directly.
     fn on_launcher_event(
         &self,
         kind: launcher_event::Kind,

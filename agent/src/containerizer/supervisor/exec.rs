@@ -2,6 +2,8 @@
 //!
 //! The agent holds one end of each and the program the other. Nothing is buffered here: unread
 //! output stays in the pipe, and a program that keeps writing blocks.
+//!
+//! A *session* is one such program with its streams. It ends when its output is dropped.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -133,8 +135,8 @@ impl SessionStarter {
     /// Starts the program of `launch` in its container, which must be running.
     ///
     /// # Errors
-    /// A message if the streams cannot be created or the user is unknown. All other failures arrive
-    /// as events.
+    /// The streams cannot be created, the user is unknown, or the agent is stopping. All other
+    /// failures arrive as events.
     pub(crate) async fn enter(
         &self,
         launch: ContainerLaunch,

@@ -12,8 +12,10 @@
 //! Everything is on the file system, so the next agent finds it. The mounts are in the agent's own
 //! mount namespace, and the launcher gets detached copies of them.
 //!
-//! - `open`: what one container gets. `beneath`: paths inside a volume.
+//! - `open`: the descriptors for one container. `beneath`: paths inside a volume.
 //! - `storage`: directories and mounts. `projection`: files. `persistent`: owners and modes.
+//!
+//! A *run* is one launch of a default executor, named by its container id.
 
 mod beneath;
 mod open;
@@ -73,7 +75,8 @@ impl GroupVolumes {
         }
     }
 
-    /// Call it before the executor's end is known, so that late work cannot undo the removal.
+    /// The volumes of a run, registered on first use. Call it while the executor is live: a call
+    /// after the removal would register the run again and let late work recreate them.
     pub(super) fn group(&self, run: &str) -> Arc<ExecutorVolumes> {
         let new = || ExecutorVolumes {
             storage: GroupVolumeStorage::new(&self.directory, run),
@@ -129,6 +132,7 @@ impl GroupVolumes {
 }
 
 impl ExecutorVolumes {
+    /// Writes a volume's new files, unless a replacement with a higher `number` is already written.
     /// Blocks.
     fn replace(&self, number: u64, new: FilesReplacement) -> Result<(), VolumeFilesReplaceError> {
         let mut replaced = lock(&self.replaced);

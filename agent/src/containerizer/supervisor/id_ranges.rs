@@ -37,7 +37,7 @@ impl IdRanges {
     /// The first id of this host user's range. Blocks.
     ///
     /// # Errors
-    /// A message that names the file and the cause.
+    /// The file of assignments cannot be read or written, or all ranges are in use.
     pub(super) fn base_of(&self, uid: u32) -> Result<u32, ImageProvisionError> {
         self.assign(uid)
             .map_err(|error| ImageProvisionError::IdRange {
@@ -82,7 +82,8 @@ impl IdRanges {
     }
 }
 
-/// The search starts at a range derived from the uid, so that agents normally agree.
+/// Finds a free range. The search starts at one derived from the uid, so that different agents
+/// normally choose the same.
 fn choose(uid: u32, assigned: &AssignedIdRanges) -> Option<u32> {
     let taken: BTreeSet<u32> = assigned.values().copied().collect();
     (0..N_RANGES)

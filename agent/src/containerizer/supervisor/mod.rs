@@ -24,6 +24,14 @@
 //! - `volume_transfer`: export and import, as a `volume_archive` and under a `volume_seal`.
 //! - `sandbox`: created before a container starts and inspected after it exits. `disk`: measures
 //!   sandboxes.
+//!
+//! A launch has up to three steps here. *Preparing* creates the sandbox. *Staging* is the slow
+//! work: fetching files, provisioning, and setting the owners of volumes. Then the launch request
+//! is sent to the launcher. *Provisioning* provides a container's image, network and external
+//! volumes.
+//!
+//! A *host user* is the account on the host that a container's processes and files belong to. The
+//! *main user* of an image is the one that its program runs as inside the container.
 
 mod attach;
 mod attempts;

@@ -32,7 +32,7 @@ pub(crate) struct NestedSandbox {
 /// in it.
 ///
 /// # Errors
-/// A message with the path and the cause.
+/// The directory cannot be created, for example because its path contains a symlink.
 pub(in super::super) fn make(
     work_dir: &Path,
     launch: &ContainerLaunch,

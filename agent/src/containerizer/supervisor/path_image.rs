@@ -35,7 +35,7 @@ pub(super) enum ImageContents {
 /// Opens the image at `path` as the host user, and unpacks it if it is a file.
 ///
 /// # Errors
-/// The cause and the fix.
+/// The path cannot be opened, is of an unsupported type, or cannot be unpacked.
 pub(super) async fn open(
     importer: &Importer,
     (path, sandbox): (&str, &Path),
@@ -79,7 +79,7 @@ pub(super) fn explain(errno: Errno) -> String {
     format!("{}; {fix}", errno.desc())
 }
 
-/// The properties of such an image that a container needs.
+/// The properties that a container needs of an image that is named by a path.
 #[derive(Debug)]
 pub(super) struct InspectedImage {
     /// The shell that loads the image's variables; `None` if it has none, or no shell.

@@ -219,7 +219,8 @@ fn secure_sandboxes(directory: &Path, depth: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Only a running task without an image can have a link to a volume.
+/// Restricts each role's directory of volumes to the users of running tasks without an image,
+/// because only those can have a link to a volume.
 fn secure_volumes(work_dir: &Path, running: &[RecoveredContainer]) -> io::Result<()> {
     let has_image = |container: &RecoveredContainer| {
         let root = work_dir.join("roots").join(container.container.as_str());

@@ -293,7 +293,7 @@ impl Provisioner {
             _ => None,
         };
         let hostname = network.hostname.clone().or_else(|| {
-            // As Docker names containers.
+            // The first 12 digits of the id, as in Docker.
             let short = || owner.chars().filter(|c| *c != '-').take(12).collect();
             network.own.as_ref().map(|_| short())
         });
@@ -546,7 +546,8 @@ async fn with_progress<T>(
     }
 }
 
-/// Capabilities in a user namespace do not apply to the host's network.
+/// Rejects a privileged port on the host's network, where the capabilities of a user namespace do
+/// not apply.
 fn check_host_ports(launch: &ContainerLaunch) -> Result<(), NetworkProvisionError> {
     let lowest = launch.resources.ports().numbers().next();
     let Some(lowest) = lowest.filter(|port| *port < 1024 && launch.network.own.is_none()) else {

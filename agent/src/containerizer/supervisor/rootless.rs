@@ -43,7 +43,7 @@ impl RootlessNetwork {
     /// The rootless network for a container that requests `network`; `None`: the host's.
     ///
     /// # Errors
-    /// A message if the requested network needs root.
+    /// The requested network needs root.
     pub(super) fn of(
         network: &ContainerNetworkSpec,
     ) -> Result<Option<Self>, NetworkProvisionError> {

@@ -25,7 +25,7 @@ const FILES_MAX: usize = 100;
 /// Creates the sandbox of a launch and returns its path.
 ///
 /// # Errors
-/// A message with the path and the cause.
+/// A directory or link cannot be created, or its owner or permissions cannot be set.
 pub(crate) fn make_sandbox(
     work_dir: &Path,
     launch: &ContainerLaunch,

@@ -55,7 +55,7 @@ impl ContainerUser {
     /// agent's own user. Blocks.
     ///
     /// # Errors
-    /// A message if the user does not exist on this machine.
+    /// The user does not exist on this machine, or the lookup fails.
     pub(crate) fn find(name: Option<&str>, switch_user: bool) -> Result<Self, HostUserError> {
         let own = geteuid();
         // Without a passwd file, the agent's user is named by its uid.
@@ -80,7 +80,7 @@ impl ContainerUser {
     /// account.
     ///
     /// # Errors
-    /// A message if the user does not exist on this machine.
+    /// The user does not exist on this machine, or the lookup fails.
     pub(super) fn find_for_image(
         name: Option<&str>,
         switch_user: bool,
@@ -156,7 +156,7 @@ impl ContainerUser {
     /// Brings its [`account_files`](Self::account_files) up to date with the host's. Blocks.
     ///
     /// # Errors
-    /// A message with the directory and the cause.
+    /// The host's files cannot be read, or the copies cannot be written.
     pub(super) fn write_account_files(&self, work_dir: &Path) -> Result<(), HostUserError> {
         let (Some(directory), Some((id, ..))) = (self.account_files(work_dir), &self.switch) else {
             return Ok(());

@@ -60,7 +60,8 @@ fn xattrs(path: &Path, buffer: &mut [u8]) -> io::Result<PaxExtensions> {
         .collect()
 }
 
-/// Leaves out sockets and devices. After an error, the archive has no end marker.
+/// Writes the files below `top` as an archive, without sockets and devices. After an error, the
+/// archive has no end marker.
 pub(super) fn pack(top: &Path, record: Option<Vec<u8>>, out: &mut dyn Write) -> io::Result<()> {
     // Dropping a builder writes the end marker.
     let mut archive = std::mem::ManuallyDrop::new(Builder::new(out));

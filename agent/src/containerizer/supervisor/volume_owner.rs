@@ -127,7 +127,7 @@ impl VolumeOwners {
     /// Prepares a volume for a container of `user`. Blocks.
     ///
     /// # Errors
-    /// A message if the volume is sealed or its owner cannot be changed.
+    /// The volume is sealed, or its owner cannot be changed.
     pub(super) fn claim(
         &self,
         used: &VolumeUse,
@@ -148,8 +148,10 @@ impl VolumeOwners {
             })
     }
 
-    /// How a group uses a volume. Groups of one host user need no ACLs to share it, so it has those
-    /// only where other tasks have shared it that way. Blocks.
+    /// Describes a task group's use of a volume. Blocks.
+    ///
+    /// The tasks of a group have one host user and need no ACLs to share it. It therefore counts as
+    /// shared only if other tasks have already shared it through ACLs.
     pub(super) fn use_by_group(&self, volume: &Path) -> VolumeUse {
         VolumeUse {
             volume: volume.to_owned(),

@@ -3,6 +3,9 @@
 //! Each such volume has a file in `meta/volume-seals`. Its lock is held for one call, and its
 //! content is the seal, which survives a crash. A caller locks first and then looks for running
 //! tasks, so every task is either found or fails [`check`].
+//!
+//! A *seal* is a persisted mark that a volume is being moved or removed, or is incompletely
+//! imported.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -31,7 +34,8 @@ pub(crate) enum SealError {
     Io(#[from] io::Error),
 }
 
-/// A path can be longer than a file name, so the name is its hash.
+/// The seal file of a volume. Its name is a hash, because the volume's path can be too long for a
+/// file name.
 fn file_of(work_dir: &Path, volume: &Path) -> PathBuf {
     let relative = volume.strip_prefix(work_dir).unwrap_or(volume);
     let relative: PathBuf = relative.components().collect();
@@ -116,7 +120,7 @@ impl LockedVolume {
     }
 
     pub(crate) fn set_seal(&self, seal: VolumeSeal) -> io::Result<()> {
-        // One digit cannot be torn.
+        // A crash cannot leave a one-byte write half done.
         self.file
             .write_all_at(i32::from(seal).to_string().as_bytes(), 0)?;
         self.file.sync_all()?;

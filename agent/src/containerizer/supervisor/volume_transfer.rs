@@ -15,7 +15,7 @@ use super::{volume_archive, volume_owner};
 
 /// Where an archive is unpacked. It is inside the volume, which may be a file system of its own.
 const STAGING: &str = ".allot-import";
-/// Keeps a listing quick.
+/// Volumes with more files are not measured, which keeps a listing quick.
 const MEASURED_FILES_MAX: u64 = 100_000;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -53,14 +53,16 @@ fn contents(directory: &Path) -> io::Result<Vec<DirEntry>> {
 }
 
 impl LockedVolume {
-    /// Includes the owner record, with which another agent maps the files' owners to its own ids.
+    /// Writes the volume as a tar archive. It includes the owner record, with which another agent
+    /// maps the files' owners to its own ids.
     pub(crate) fn export(&self, out: &mut dyn Write) -> io::Result<()> {
         let record = fs::read(volume_owner::record_path(&self.work_dir, &self.directory));
         volume_archive::pack(&self.directory, record.ok(), out)?;
         out.flush()
     }
 
-    /// Returns once the new files are durable.
+    /// Replaces the volume's files with those of a tar or tar.gz archive. Returns once they are
+    /// durable.
     pub(crate) fn import(&self, input: &mut dyn BufRead, replace: bool) -> Result<(), ImportError> {
         let (volume, staging) = (&self.directory, self.directory.join(STAGING));
         let (seal, is_new) = (self.seal()?, !volume.exists());

@@ -26,7 +26,7 @@ use super::{borrow_fd, close_from, exit_now};
 
 /// The kernel reads this much of a script's first line.
 const HEAD_LEN: usize = 256;
-/// The umask applies.
+/// The mode of new files, before the umask.
 const FILE_MODE: Mode = Mode::from_bits_truncate(0o666);
 
 /// The steps of one task, as C strings.
@@ -308,6 +308,8 @@ impl CompletedStartup<'_> {
     }
 }
 
+/// The errno to report for a path that could not be used: `EACCES` if it exists, otherwise
+/// `ENOENT`.
 fn reason(path: &CStr) -> Errno {
     stat(path).map_or(Errno::ENOENT, |_| Errno::EACCES)
 }

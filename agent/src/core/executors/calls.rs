@@ -18,6 +18,8 @@ use super::super::{AgentCore, AgentEffect, AgentStep, AgentTaskKey, send};
 use super::{ExecutorCallError, MESSAGE_DATA_MAX, kill_event, send_to_executor};
 
 impl AgentCore {
+    /// Handles SUBSCRIBE: opens the event stream `number`, processes unacknowledged updates, and
+    /// sends pending kills and tasks, or SHUTDOWN.
     pub(in super::super) fn on_subscribe(
         &mut self,
         now: Timestamp,
@@ -138,6 +140,8 @@ impl AgentCore {
         tasks.into_iter().flatten().cloned().collect()
     }
 
+    /// Validates an executor's status update, queues it for the framework, and acknowledges it to
+    /// the executor.
     pub(in super::super) fn on_executor_update(
         &mut self,
         now: Timestamp,

@@ -327,7 +327,8 @@ impl AgentCore {
         }
     }
 
-    /// `finer`, or TASK_LOST for frameworks that are not partition-aware.
+    /// The state to report for a lost task: `finer`, or TASK_LOST for frameworks that are not
+    /// partition-aware.
     pub(in super::super) fn state_of_loss(
         &self,
         framework: &FrameworkId,

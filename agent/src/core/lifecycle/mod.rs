@@ -7,6 +7,9 @@
 //! A group has no state of its own. Whenever one of its tasks changes,
 //! [`AgentCore::advance_groups`] derives the next steps from the live tasks, so recovery needs no
 //! separate path.
+//!
+//! Each task has a *stage*. INIT and SIDECAR tasks start in order, before the MAIN tasks. Sidecars
+//! stop last, in reverse order. An *attempt* is one container of a task that may be restarted.
 
 mod attempt;
 mod error;
@@ -34,7 +37,7 @@ pub(super) type GroupKey = (AgentExecutorKey, u64);
 impl AgentCore {
     /// Acts on every group in which a task has changed.
     pub(super) fn advance_groups(&mut self, now: Timestamp, step: &mut AgentStep) {
-        // Each action settles a task, which lists its group again.
+        // An action that changes a task adds its group to `changed_groups` again.
         while let Some(group) = self.changed_groups.pop_first() {
             let members = self.members(&group);
             if self.end_idle(now, &members, step) {
@@ -137,6 +140,8 @@ impl AgentCore {
         }
     }
 
+    /// Starts the tasks that are due: restarts, then INIT and SIDECAR tasks in order, and the MAIN
+    /// tasks once no task blocks them.
     fn start_in_order(&mut self, now: Timestamp, members: &[AgentTaskKey], step: &mut AgentStep) {
         let (mut due, mut mains, mut is_blocked) = (Vec::new(), Vec::new(), false);
         for (key, task) in self.each(members) {
@@ -160,12 +165,14 @@ impl AgentCore {
         }
     }
 
-    /// The shared namespaces are recovered through the containers that still run, so a new
-    /// container must wait until those are reported.
+    /// Whether a member's container has not been reported since the agent restarted. A new
+    /// container must wait for that, because the shared namespaces are recovered through the
+    /// running ones.
     fn is_any_recovering(&self, members: &[AgentTaskKey]) -> bool {
         self.each(members).any(|(_, task)| task.is_recovering())
     }
 
+    /// Starts the next container of a task with a lifecycle.
     fn start_attempt(&mut self, now: Timestamp, key: &AgentTaskKey, step: &mut AgentStep) {
         let Some(task) = self.tasks.get(key) else {
             return;
@@ -240,8 +247,8 @@ impl AgentCore {
         true
     }
 
-    /// A task of a group has ended. The group's network is held until the last task of the
-    /// executor that could still start a container.
+    /// Releases a group's network after one of its tasks has ended, unless another task of the
+    /// executor could still start a container.
     pub(super) fn release_network(&self, key: &AgentTaskKey, step: &mut AgentStep) {
         let group = self.tasks.get(key).and_then(AgentTask::supervised_group);
         let Some(executor) = group.and_then(|group| self.executors.get(&group.0)) else {

@@ -58,7 +58,7 @@ impl VolumeFilesSize {
 
 impl VolumeFileSet {
     /// # Errors
-    /// A message that names the invalid value and the fix.
+    /// The files exceed a limit, or a path or mode is invalid.
     pub(super) fn from_wire(wire: &allot::VolumeFiles) -> Result<Self, VolumeFilesError> {
         VolumeFilesSize::default().plus(VolumeFilesSize {
             n_files: wire.files.len() as u64,

@@ -29,7 +29,8 @@ const RECEIVED_MAX: usize = 2 * PENDING_MAX;
 /// The environment that a task runs in.
 #[derive(Debug)]
 pub(in super::super) enum TaskHost {
-    /// A container of its own.
+    /// A container of its own, for a task that names no executor. The agent itself acts as Mesos'
+    /// command executor.
     Alone,
     /// A container of its own, in a group of the default executor.
     Group {
@@ -50,7 +51,8 @@ pub(in super::super) struct CustomExecutorTask {
     pub(in super::super) group: Option<u64>,
     /// The launch has been sent to the executor.
     pub(in super::super) sent: bool,
-    /// Set if a kill was requested, with its policy.
+    /// `Some` once a kill was requested. The inner value is the request's kill policy, if it has
+    /// one.
     pub(in super::super) kill: Option<Option<mesos::KillPolicy>>,
     /// The UUIDs of received updates, oldest first.
     pub(super) received: VecDeque<Bytes>,
@@ -97,7 +99,7 @@ impl AgentTask {
         }
     }
 
-    /// The same task in a group of the default executor.
+    /// Makes the task a member of a group of the default executor.
     pub(in super::super) fn in_group(
         mut self,
         executor: ExecutorId,

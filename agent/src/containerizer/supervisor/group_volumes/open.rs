@@ -38,7 +38,7 @@ struct SharedVolumeOpener<'a> {
     owners: &'a VolumeOwners,
     claimant: Claimant<'a>,
     task: &'a str,
-    /// The directory of its snapshots, once it has one.
+    /// The directory for the task's copies of sub paths in `files` volumes, created on first use.
     snapshots: Option<PathBuf>,
 }
 
@@ -47,7 +47,8 @@ impl ExecutorVolumes {
     /// directory in its image.
     ///
     /// # Errors
-    /// A message with the cause.
+    /// The executor has ended, the volumes belong to another host user, `fs_group` has no host id,
+    /// or a volume cannot be created or opened.
     pub(in super::super) fn open(
         &self,
         launch: &ContainerLaunch,
@@ -156,7 +157,8 @@ impl SharedVolumeOpener<'_> {
         open_or_create(open_path(&volume)?.as_fd(), part.sub_path.as_ref(), missing)
     }
 
-    /// `None` on an agent without root, where a single task uses its own namespace.
+    /// Opens the group's IPC namespace and `/dev/shm`. Returns `None` on an agent without root,
+    /// where a single task uses its own namespace.
     fn ipc(&mut self) -> io::Result<Option<[OwnedFd; 2]>> {
         if !is_rootless() {
             let shm = open_path(&self.group.storage.shm(self.claimant.owner)?)?;
@@ -178,14 +180,16 @@ fn open_path(path: &Path) -> io::Result<OwnedFd> {
     Ok(open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)
 }
 
-/// A copy of the mount. It is private, or the container's nested mounts would appear on the host.
+/// A detached copy of the mount. Its propagation is private; otherwise mounts made below it in the
+/// container would appear on the host.
 fn detach(source: &OwnedFd) -> io::Result<OwnedFd> {
     let tree = sys::clone_tree(source.as_fd())?;
     sys::stop_propagation(tree.as_fd())?;
     Ok(tree)
 }
 
-/// The root of a container whose main user is `user`. It is the same for all tasks of a group.
+/// The root user of a container whose main user is `user`, or `user` itself without an image. It is
+/// the same for all tasks of a group.
 fn root_of(user: &ContainerUser) -> ContainerUser {
     if !user.has_image {
         return user.clone();
@@ -200,6 +204,8 @@ fn root_of(user: &ContainerUser) -> ContainerUser {
     ContainerUser::in_image(String::new(), (uid, gid, groups), id_map)
 }
 
+/// The host ids for new files in the volumes: those of the container's root user, with the group
+/// replaced by `fs_group` if the agent runs as root.
 fn owner_of(
     user: &ContainerUser,
     root: &ContainerUser,
@@ -232,8 +238,10 @@ struct ContainerMountPoint<'a> {
     is_directory: bool,
 }
 
-/// Creates the mount points and the working directory that lie in shared volumes. The container's
-/// init could not, in a volume that is read-only or in a directory of another user.
+/// Creates the mount points and the working directory that lie in shared volumes.
+///
+/// The container's init cannot create them if the volume is mounted read-only or the parent
+/// directory belongs to another user.
 fn make_mount_points(
     volumes: &[ContainerVolume],
     sources: &[OwnedFd],
@@ -280,8 +288,8 @@ fn make_mount_points(
                 mode: 0o755,
                 owner,
             };
-            // A symlink may lead to a path that exists only in the container. If it does not, the
-            // init fails.
+            // Errors are ignored, because a symlink may lead to a path that exists only in the
+            // container. If the path is missing there too, the init reports the failure.
             let _ = open_or_create(source.as_fd(), inside, missing);
         }
     }

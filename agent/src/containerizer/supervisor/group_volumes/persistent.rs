@@ -17,14 +17,15 @@ use super::super::volume_owner::{VolumeOwners, is_unused, walk};
 use super::VolumeFileOwner;
 use crate::core::ContainerId;
 
-/// On the volume's directory: the last `fs_group` that got its files. Containers cannot change it.
+/// The extended attribute of a volume's directory that holds the last `fs_group` applied to its
+/// files. Containers cannot change it.
 const APPLIED: &str = "trusted.allot.fs_group";
 
 /// The container and user that claim a volume.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Claimant<'a> {
     pub(super) container: &'a ContainerId,
-    /// The root of the group's containers.
+    /// The root user of the group's containers.
     pub(super) root: &'a ContainerUser,
     pub(super) owner: VolumeFileOwner,
     pub(super) fs_group: Option<u32>,
@@ -68,8 +69,10 @@ pub(super) fn claim(
     }
 }
 
-/// A group is applied only once, so that later changes by the containers survive. PostgreSQL, for
-/// one, refuses a data directory that its group can write to.
+/// Whether `fs_group` has already been applied to the volume.
+///
+/// It is applied only once, so that later changes by the containers survive. PostgreSQL, for
+/// example, refuses a data directory that its group can write to.
 fn has_group(volume: &Path, fs_group: u32, host_gid: u32) -> io::Result<bool> {
     let mut applied = [0; 4];
     match getxattr(volume, APPLIED, &mut applied[..]) {

@@ -40,7 +40,7 @@ pub(super) fn ensure(
     if (top.uid(), top.gid()) == (owner.uid, owner.gid) {
         return Ok(());
     }
-    // The top comes last, so that an interrupted change is repeated.
+    // The volume's own directory comes last, so that an interrupted change is repeated.
     for directory in directories_in(volume) {
         chown_tree(&directory, |_, _| (owner.uid, owner.gid))?;
     }

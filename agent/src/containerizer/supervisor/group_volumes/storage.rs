@@ -16,7 +16,8 @@ use super::super::permissions::{self, PRIVATE};
 use super::super::rootless::is_rootless;
 use super::VolumeFileOwner;
 
-/// Room for two generations of the most files, and for snapshots of earlier ones.
+/// The size of the tmpfs for `files` volumes: room for two generations at the size limit, and for
+/// snapshots of earlier ones.
 const FILES_BYTES: u64 = 256 << 20;
 /// As for a container's own `/dev/shm`.
 const SHM_BYTES: u64 = 64 << 20;
@@ -157,8 +158,8 @@ fn make_private(directory: &Path) -> io::Result<()> {
     builder.mode(PRIVATE).recursive(true).create(directory)
 }
 
-/// The file system types are compared as well, because a file and its directory on an overlay may
-/// have different devices.
+/// Whether something is mounted at `path`. For a file, the file system types are compared, because
+/// on an overlay a file and its directory may have different devices.
 fn is_mount_point(path: &Path) -> io::Result<bool> {
     let above = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let found = fs::symlink_metadata(path)?;

@@ -20,7 +20,7 @@ pub(in super::super) const LOST_AND_FOUND: &str = "lost+found";
 /// Creates an empty directory for a volume. Any files there were left by a destroyed volume and are
 /// deleted.
 pub(crate) fn make_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
-    // A move seals its destination before the volume is created.
+    // Keep the seal: a move seals its destination before the volume is created.
     delete_files(work_dir, directory)?;
     prepare(work_dir, &work_dir.join(directory))
 }
