@@ -123,12 +123,16 @@ impl MasterNetworkState {
     }
 
     pub(super) fn settle_peers(&mut self, cluster: ClusterTables<'_>) {
-        while let Some((id, has_moved, is_new_fault)) = self.subnets.settle_next(&mut self.writes) {
+        while let Some(change) = self.subnets.settle_next(&mut self.writes) {
+            let id = change.agent;
             self.refresh_peer(cluster, &id);
-            if has_moved {
+            if change.has_new_subnet {
                 self.feed.reconfigure(&id);
             }
-            if let Some(problem) = self.subnet_problem(cluster, &id).filter(|_| is_new_fault) {
+            if let Some(problem) = self
+                .subnet_problem(cluster, &id)
+                .filter(|_| change.has_fault_changed)
+            {
                 self.announce_agent_problem(cluster, &id, &problem);
             }
         }

@@ -43,6 +43,14 @@ pub(super) enum SubnetFault {
     InVipRange { subnet: Ipv4Net, range: Ipv4Net },
 }
 
+/// The result of re-evaluating one agent's subnet.
+pub(super) struct AgentSubnetChange {
+    pub(super) agent: AgentId,
+    /// Whether its assigned subnet differs from the stored one.
+    pub(super) has_new_subnet: bool,
+    pub(super) has_fault_changed: bool,
+}
+
 impl AgentSubnetState {
     fn configured(&self) -> Option<Ipv4Net> {
         let subnet = self.report.subnet.as_ref().and_then(range_from_wire);
@@ -132,16 +140,19 @@ impl Subnets {
         }
     }
 
-    /// Re-evaluates one changed agent. Returns its id, and whether its assigned subnet and its
-    /// fault changed.
+    /// Re-evaluates one changed agent. Returns `None` if there is none.
     pub(super) fn settle_next(
         &mut self,
         writes: &mut PendingNetworkWrites,
-    ) -> Option<(AgentId, bool, bool)> {
+    ) -> Option<AgentSubnetChange> {
         let id = self.dirty.pop_first()?;
         let Some(entry) = self.agents.get(&id) else {
             writes.put::<AgentClaim>(id.as_str(), None);
-            return Some((id, false, false));
+            return Some(AgentSubnetChange {
+                agent: id,
+                has_new_subnet: false,
+                has_fault_changed: false,
+            });
         };
         let (subnet, fault) = self.choose(&id, entry);
         // An agent that had the subnet reserved, but has not configured it, gets another.
@@ -160,7 +171,7 @@ impl Subnets {
             None => self.faulty.remove(&id),
         };
         let entry = self.agents.get_mut(&id)?;
-        let is_new_fault = entry.fault != fault;
+        let has_fault_changed = entry.fault != fault;
         entry.fault = fault;
         let claim = AgentClaim {
             report: NetworkReport {
@@ -170,12 +181,16 @@ impl Subnets {
             },
             subnet: subnet.map(|subnet| subnet.network().into()),
         };
-        let has_moved = entry.saved.as_ref().and_then(|saved| saved.subnet) != claim.subnet;
+        let has_new_subnet = entry.saved.as_ref().and_then(|saved| saved.subnet) != claim.subnet;
         if entry.saved.as_ref() != Some(&claim) {
             writes.put(id.as_str(), Some(&claim));
             entry.saved = Some(claim);
         }
-        Some((id, has_moved, is_new_fault))
+        Some(AgentSubnetChange {
+            agent: id,
+            has_new_subnet,
+            has_fault_changed,
+        })
     }
 
     /// Keeps the configured subnet if no other agent has configured it, and otherwise the assigned

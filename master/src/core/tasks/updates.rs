@@ -37,6 +37,35 @@ pub(in super::super) fn is_agent_reportable_state(state: TaskState) -> bool {
     }
 }
 
+/// The ids of a valid status update, which its acknowledgement repeats.
+struct StatusUpdateIds {
+    framework_id: FrameworkId,
+    task_id: TaskId,
+    uuid: Bytes,
+}
+
+/// Returns `None` if the update has a state that only the master sets, names another agent, or has
+/// a malformed id or UUID.
+fn validate_update(
+    agent_id: &AgentId,
+    framework_id: &allotment_proto::mesos::FrameworkId,
+    status: &TaskStatus,
+    latest_state: TaskState,
+) -> Option<StatusUpdateIds> {
+    let reported_agent = status.agent_id.as_ref().map(|a| a.value.as_str());
+    if !is_agent_reportable_state(latest_state)
+        || !is_agent_reportable_state(status.state())
+        || reported_agent != Some(agent_id.as_str())
+    {
+        return None;
+    }
+    Some(StatusUpdateIds {
+        framework_id: FrameworkId::try_from(framework_id).ok()?,
+        task_id: TaskId::try_from(&status.task_id).ok()?,
+        uuid: status.uuid.clone().filter(|uuid| uuid.len() == 16)?,
+    })
+}
+
 impl MasterCore {
     pub(in super::super) fn on_status_update(
         &mut self,
@@ -50,19 +79,12 @@ impl MasterCore {
         // The decoded UUID is a slice of the receive buffer, and would keep the whole buffer alive
         // as long as the task.
         status.uuid = status.uuid.map(|uuid| Bytes::copy_from_slice(&uuid));
-        let ids = (
-            FrameworkId::try_from(&update.framework_id),
-            TaskId::try_from(&status.task_id),
-        );
-        let reported_agent = status.agent_id.as_ref().map(|a| a.value.as_str());
-        let uuid = status.uuid.clone().filter(|uuid| uuid.len() == 16);
-        let (true, true, (Ok(framework_id), Ok(task_id)), true, Some(uuid)) = (
-            is_agent_reportable_state(latest),
-            is_agent_reportable_state(status.state()),
-            ids,
-            reported_agent == Some(agent_id.as_str()),
+        let Some(StatusUpdateIds {
+            framework_id,
+            task_id,
             uuid,
-        ) else {
+        }) = validate_update(agent_id, &update.framework_id, &status, latest)
+        else {
             self.out.counters.updates_invalid += 1;
             return;
         };

@@ -66,8 +66,7 @@ impl MasterCore {
 
     /// The amount of each scalar resource in outstanding offers.
     pub(crate) fn offered_scalars(&self) -> BTreeMap<String, f64> {
-        let (_, _, offered) = self.resource_totals();
-        let offered = offered.to_resources();
+        let offered = self.resource_totals().offered.to_resources();
         let named = offered.scalars();
         named
             .map(|(name, amount)| (name.as_str().to_owned(), amount.as_f64()))

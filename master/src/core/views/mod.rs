@@ -54,25 +54,32 @@ pub(super) fn framework_state(framework: &MasterFramework) -> (&'static str, Tim
     }
 }
 
+/// The cluster's scalar resources, and the parts that are allocated and offered.
+#[derive(Default)]
+struct ClusterScalarTotals {
+    total: ScalarTotals,
+    allocated: ScalarTotals,
+    offered: ScalarTotals,
+}
+
 impl MasterCore {
-    /// The total, allocated and offered resources, summed over the agents that the allocation
-    /// module counts.
-    fn resource_totals(&self) -> (ScalarTotals, ScalarTotals, ScalarTotals) {
-        let mut sums = (
-            ScalarTotals::default(),
-            ScalarTotals::default(),
-            ScalarTotals::default(),
-        );
+    /// Sums the resources of the agents that the allocation module counts.
+    fn resource_totals(&self) -> ClusterScalarTotals {
+        let mut sums = ClusterScalarTotals::default();
         for agent in self.agents.values().filter(|a| a.is_allocatable()) {
-            sums.0.add(&agent.total);
-            sums.1.add(&agent.dedup_shared(&agent.allocated));
-            sums.2.add(&agent.dedup_shared(&agent.offered));
+            sums.total.add(&agent.total);
+            sums.allocated.add(&agent.dedup_shared(&agent.allocated));
+            sums.offered.add(&agent.dedup_shared(&agent.offered));
         }
         sums
     }
 
     pub(super) fn cluster_view(&self) -> allot::ClusterView {
-        let (total, allocated, offered) = self.resource_totals();
+        let ClusterScalarTotals {
+            total,
+            allocated,
+            offered,
+        } = self.resource_totals();
         let registered = self.agents.values().filter(|a| a.session().is_some());
         let frameworks = self.frameworks.values().filter(|f| !f.is_removed());
         allot::ClusterView {
@@ -346,7 +353,9 @@ impl MasterCore {
     }
 
     pub(super) fn metrics(&self) -> MasterMetrics {
-        let (total, allocated, _) = self.resource_totals();
+        let ClusterScalarTotals {
+            total, allocated, ..
+        } = self.resource_totals();
         let mut metrics = MasterMetrics {
             uptime_secs: self.out.now.since(self.started_at).as_secs_f64(),
             counters: self.out.counters,
@@ -365,8 +374,9 @@ impl MasterCore {
             *counter += 1;
             let is_deactivated = agent.maintenance.activity != Activity::Active;
             metrics.agents_deactivated += u64::from(is_deactivated && agent.session().is_some());
-            metrics.revocable_cpus.0 += agent.capacity().revocable_cpus().as_f64();
-            metrics.revocable_cpus.1 += agent.allocated.revocable_cpus().as_f64();
+            let (revocable_total, revocable_used) = &mut metrics.revocable_cpus;
+            *revocable_total += agent.capacity().revocable_cpus().as_f64();
+            *revocable_used += agent.allocated.revocable_cpus().as_f64();
             metrics.operations += agent.operations.len() as u64;
         }
         let live = [

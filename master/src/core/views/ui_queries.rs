@@ -50,7 +50,7 @@ impl MasterCore {
     }
 
     fn summary(&self) -> ClusterSummary {
-        let (total, allocated, offered) = self.resource_totals();
+        let totals = self.resource_totals();
         let is_responding = |agent: &&MasterAgent| agent.session().is_some() && !agent.unresponsive;
         let frameworks = self.frameworks.values().filter(|f| !f.is_removed());
         ClusterSummary {
@@ -59,9 +59,9 @@ impl MasterCore {
             n_agents: self.agents.len(),
             n_responding: self.agents.values().filter(is_responding).count(),
             n_awaited: self.recovery.as_ref().map_or(0, |r| r.awaited()),
-            total: total.to_resources(),
-            allocated: allocated.to_resources(),
-            offered: offered.to_resources(),
+            total: totals.total.to_resources(),
+            allocated: totals.allocated.to_resources(),
+            offered: totals.offered.to_resources(),
             frameworks: frameworks.map(|f| self.framework_row(f)).collect(),
             roles: self.role_views(),
         }
@@ -78,6 +78,7 @@ impl MasterCore {
             waits(role).is_some() || held.is_some_and(|held| !held.allocated.is_empty())
         };
         let roles = || framework.roles.iter();
+        let (allocated, _) = framework.held_sums();
         UiFrameworkRow {
             id: framework.id.clone(),
             name: framework.info.name.clone(),
@@ -89,7 +90,7 @@ impl MasterCore {
             competes_in: roles().filter(competes).cloned().collect(),
             oldest_waiting: roles().filter_map(waits).min_by_key(|(_, since)| *since),
             n_tasks: framework.tasks.len(),
-            allocated: framework.held_sums().0.to_resources(),
+            allocated: allocated.to_resources(),
             share: self.allocator.framework_share(&framework.id).as_f64(),
         }
     }

@@ -280,9 +280,9 @@ impl MasterCore {
                 continue;
             };
             if task.holds_resources {
-                let sum = by_framework.entry(framework).or_default();
-                sum.0 += 1;
-                sum.1.add(&task.grant.resources);
+                let (n_tasks, resources) = by_framework.entry(framework).or_default();
+                *n_tasks += 1;
+                resources.add(&task.grant.resources);
             }
         }
         for view in self.executor_views(agent) {

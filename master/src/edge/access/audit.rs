@@ -33,8 +33,10 @@ pub(in super::super) struct MasterAuditLog {
 #[derive(Debug)]
 struct AuditLogWriter {
     file: Option<File>,
-    /// The current minute, and the unauthenticated denials in it.
-    anonymous: (u64, u32),
+    /// The current minute since the Unix epoch.
+    minute: u64,
+    /// The unauthenticated denials in that minute.
+    n_anonymous_denials: u32,
 }
 
 impl AuditLogWriter {
@@ -50,10 +52,11 @@ impl AuditLogWriter {
     /// Logs the number of omitted denials once their minute has passed.
     fn start_minute(&mut self, now: Timestamp) {
         let minute = now.as_millis() / 60_000;
-        if self.anonymous.0 == minute {
+        if self.minute == minute {
             return;
         }
-        let (_, count) = std::mem::replace(&mut self.anonymous, (minute, 0));
+        self.minute = minute;
+        let count = std::mem::take(&mut self.n_anonymous_denials);
         if count > ANONYMOUS_PER_MINUTE {
             let more = count - ANONYMOUS_PER_MINUTE;
             self.append(&AuditRecord {
@@ -78,7 +81,8 @@ impl MasterAuditLog {
         });
         let writer = AuditLogWriter {
             file: opened.ok(),
-            anonymous: (0, 0),
+            minute: 0,
+            n_anonymous_denials: 0,
         };
         Self {
             path: Arc::new(path),
@@ -108,8 +112,8 @@ impl MasterAuditLog {
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         writer.start_minute(now());
         if record.who == ANONYMOUS && record.outcome != "ok" {
-            writer.anonymous.1 = writer.anonymous.1.saturating_add(1);
-            if writer.anonymous.1 > ANONYMOUS_PER_MINUTE {
+            writer.n_anonymous_denials = writer.n_anonymous_denials.saturating_add(1);
+            if writer.n_anonymous_denials > ANONYMOUS_PER_MINUTE {
                 return;
             }
         }

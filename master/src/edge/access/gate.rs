@@ -44,8 +44,16 @@ enum PathRequirement {
     Certificate,
 }
 
-/// Returns a path's requirement, and whether allowed requests are audited too.
-fn path_requirement(path: &str) -> (PathRequirement, bool) {
+/// Which requests to a path are written to the audit log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AuditRule {
+    Always,
+    /// Denied requests, and those that their handler marks.
+    OnDenial,
+}
+
+/// Returns a path's access requirement and audit rule.
+fn path_requirement(path: &str) -> (PathRequirement, AuditRule) {
     let Some((service, method)) = path
         .strip_prefix("/allot.v1.")
         .and_then(|p| p.split_once('/'))
@@ -56,56 +64,84 @@ fn path_requirement(path: &str) -> (PathRequirement, bool) {
                 endpoint
                     .required_permission()
                     .map_or(PathRequirement::Nothing, PathRequirement::AnyObject),
-                false,
+                AuditRule::OnDenial,
             );
         }
         return match path {
-            "/metrics" => (PathRequirement::AnyObject(Right::View), false),
-            _ if sign_in::PUBLIC_ROUTES.contains(&path) => (PathRequirement::Secret, false),
-            _ if path.starts_with(WEB_UI_PATH) => (PathRequirement::AnyObject(Right::View), false),
+            "/metrics" => (PathRequirement::AnyObject(Right::View), AuditRule::OnDenial),
+            _ if sign_in::PUBLIC_ROUTES.contains(&path) => {
+                (PathRequirement::Secret, AuditRule::OnDenial)
+            }
+            _ if path.starts_with(WEB_UI_PATH) => {
+                (PathRequirement::AnyObject(Right::View), AuditRule::OnDenial)
+            }
             // Answered with 404.
-            _ => (PathRequirement::Nothing, false),
+            _ => (PathRequirement::Nothing, AuditRule::OnDenial),
         };
     };
     match (service, method) {
         // Masters of other clusters request the status to find out which cluster a master belongs
         // to.
         ("Masters", "GetLeader" | "GetStatus") | ("Access", "WhoAmI") => {
-            (PathRequirement::Nothing, false)
+            (PathRequirement::Nothing, AuditRule::OnDenial)
         }
-        ("Masters", "Deliver") | ("Access", "Login") => (PathRequirement::Secret, false),
-        ("Masters", "Join") | ("Access", "Enroll") => (PathRequirement::Secret, true),
-        ("Access", "Renew") => (PathRequirement::Certificate, false),
-        ("Access", "Identify" | "RecordAudit") => (PathRequirement::Certificate, false),
-        ("Access", "List" | "ReadAudit") => {
-            (PathRequirement::WholeCluster(Right::Administer), false)
+        ("Masters", "Deliver") | ("Access", "Login") => {
+            (PathRequirement::Secret, AuditRule::OnDenial)
         }
-        ("Access", "ListAccessKeys") => (PathRequirement::AnyObject(Right::View), false),
+        ("Masters", "Join") | ("Access", "Enroll") => (PathRequirement::Secret, AuditRule::Always),
+        ("Access", "Renew") => (PathRequirement::Certificate, AuditRule::OnDenial),
+        ("Access", "Identify" | "RecordAudit") => {
+            (PathRequirement::Certificate, AuditRule::OnDenial)
+        }
+        ("Access", "List" | "ReadAudit") => (
+            PathRequirement::WholeCluster(Right::Administer),
+            AuditRule::OnDenial,
+        ),
+        ("Access", "ListAccessKeys") => {
+            (PathRequirement::AnyObject(Right::View), AuditRule::OnDenial)
+        }
         ("Access", "CreateAccessKey" | "DeleteAccessKey") => {
-            (PathRequirement::AnyObject(Right::View), true)
+            (PathRequirement::AnyObject(Right::View), AuditRule::Always)
         }
-        ("Secrets", "List") => (PathRequirement::AnyObject(Right::View), false),
-        ("Secrets", "Get") => (PathRequirement::AnyObject(Right::Run), false),
-        ("Secrets", "Put" | "Delete") => (PathRequirement::AnyObject(Right::Run), true),
-        ("Agent", "Connect") | ("Relay", _) => (PathRequirement::Kind(PrincipalKind::Agent), false),
+        ("Secrets", "List") => (PathRequirement::AnyObject(Right::View), AuditRule::OnDenial),
+        ("Secrets", "Get") => (PathRequirement::AnyObject(Right::Run), AuditRule::OnDenial),
+        ("Secrets", "Put" | "Delete") => {
+            (PathRequirement::AnyObject(Right::Run), AuditRule::Always)
+        }
+        ("Agent", "Connect") | ("Relay", _) => (
+            PathRequirement::Kind(PrincipalKind::Agent),
+            AuditRule::OnDenial,
+        ),
         ("Provisioning", method) => (
             PathRequirement::AnyObject(Right::Administer),
-            method != "SyncPools",
+            if method == "SyncPools" {
+                AuditRule::OnDenial
+            } else {
+                AuditRule::Always
+            },
         ),
-        ("Scheduler", "Connect") => (PathRequirement::AnyObject(Right::Run), false),
-        ("Store", _) => (PathRequirement::AnyObject(Right::Run), false),
+        ("Scheduler", "Connect") => (PathRequirement::AnyObject(Right::Run), AuditRule::OnDenial),
+        ("Store", _) => (PathRequirement::AnyObject(Right::Run), AuditRule::OnDenial),
         ("Operator", "KillTask" | "RemoveFramework") => {
-            (PathRequirement::AnyObject(Right::Run), true)
+            (PathRequirement::AnyObject(Right::Run), AuditRule::Always)
         }
-        ("Operator", "SetWeight" | "SetQuota" | "Reserve" | "Unreserve") => {
-            (PathRequirement::AnyObject(Right::Operate), true)
-        }
-        ("Operator", "SetAgent" | "SetMaintenance" | "RemoveAgent" | "SetPreemption") => {
-            (PathRequirement::WholeCluster(Right::Operate), true)
-        }
-        ("Operator", _) => (PathRequirement::AnyObject(Right::View), false),
-        ("Masters" | "Access", _) => (PathRequirement::WholeCluster(Right::Administer), true),
-        _ => (PathRequirement::WholeCluster(Right::Administer), true),
+        ("Operator", "SetWeight" | "SetQuota" | "Reserve" | "Unreserve") => (
+            PathRequirement::AnyObject(Right::Operate),
+            AuditRule::Always,
+        ),
+        ("Operator", "SetAgent" | "SetMaintenance" | "RemoveAgent" | "SetPreemption") => (
+            PathRequirement::WholeCluster(Right::Operate),
+            AuditRule::Always,
+        ),
+        ("Operator", _) => (PathRequirement::AnyObject(Right::View), AuditRule::OnDenial),
+        ("Masters" | "Access", _) => (
+            PathRequirement::WholeCluster(Right::Administer),
+            AuditRule::Always,
+        ),
+        _ => (
+            PathRequirement::WholeCluster(Right::Administer),
+            AuditRule::Always,
+        ),
     }
 }
 
@@ -244,7 +280,7 @@ pub(in super::super) async fn gate(
         request.extensions_mut().insert(call);
         return next.run(request).await;
     }
-    let (requirement, is_change) = path_requirement(&path);
+    let (requirement, audit_rule) = path_requirement(&path);
     let name = path.rsplit("allot.v1.").next().unwrap_or(&path).to_owned();
     let admitted = (proof.security).admit(
         requirement,
@@ -256,7 +292,8 @@ pub(in super::super) async fn gate(
             let call = AuthenticatedCall::new(caller, Some(proof));
             request.extensions_mut().insert(Arc::clone(&call));
             let (outcome, response) = audit::outcome(next.run(request).await).await;
-            if is_change || call.is_audited() || outcome.starts_with("denied") {
+            if audit_rule == AuditRule::Always || call.is_audited() || outcome.starts_with("denied")
+            {
                 call.record(name, call.object(), outcome);
             }
             return if is_stream(&path) {

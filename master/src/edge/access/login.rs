@@ -98,6 +98,15 @@ impl LoginProvider {
     }
 }
 
+/// The values that a browser's login has and a CLI login does not.
+#[derive(Clone, Copy)]
+struct BrowserSessionSecrets<'a> {
+    /// The nonce that the ID token must contain.
+    nonce: &'a str,
+    /// The cookie of the new session.
+    cookie: &'a str,
+}
+
 fn login_error(error: &(dyn std::error::Error + 'static)) -> Status {
     Status::failed_precondition(format!(
         "the login at the OpenID provider failed: {}; try again, or ask an administrator to check \
@@ -197,9 +206,11 @@ impl AccessService {
     async fn start_session(
         &self,
         (issuer, tokens): (&IssuerRecord, &OidcTokenResponse),
-        (nonce, cookie): (Option<&str>, Option<&str>),
+        browser: Option<BrowserSessionSecrets<'_>>,
         from: &str,
     ) -> Result<(String, String, u64), Status> {
+        let nonce = browser.map(|secrets| secrets.nonce);
+        let cookie = browser.map(|secrets| secrets.cookie);
         let token = tokens.extra_fields().id_token.as_deref().ok_or_else(|| {
             Status::failed_precondition(
                 "the provider returned no ID token; allow the scope `openid` for the cluster's client",
@@ -266,7 +277,7 @@ impl AccessService {
             let polling = provider.client.exchange_device_access_token(&started);
             let tokens = polling.request_async(&provider.http, tokio::time::sleep, timeout);
             let tokens = tokens.await.map_err(|error| login_error(&error))?;
-            let session = service.start_session((&provider.record, &tokens), (None, None), &from);
+            let session = service.start_session((&provider.record, &tokens), None, &from);
             let (id, name, ends_at) = session.await?;
             let who = (PrincipalKind::User, format!("{SESSION}{id}"));
             let access = &service.security.published().access;
@@ -334,8 +345,11 @@ impl AccessService {
             .request_async(&provider.http);
         let tokens = tokens.await.map_err(|error| login_error(&error))?;
         let cookie = random(32)?;
-        let proof = (Some(attempt.state.as_str()), Some(cookie.as_str()));
-        self.start_session((&provider.record, &tokens), proof, from)
+        let secrets = BrowserSessionSecrets {
+            nonce: &attempt.state,
+            cookie: &cookie,
+        };
+        self.start_session((&provider.record, &tokens), Some(secrets), from)
             .await?;
         Ok(cookie)
     }
