@@ -90,6 +90,7 @@ pub(crate) fn is_denial(response: &Response) -> bool {
     )
 }
 
+/// A record, the time at which it was queued, and the sender whose drop releases the response.
 type Queued = (AuditRecord, Instant, oneshot::Sender<()>);
 
 /// A client of the audit log. Clones share one queue and one connection.

@@ -174,7 +174,7 @@ fn machine() -> Option<String> {
 /// Redeems a token for a certificate of the kind that the token grants.
 ///
 /// # Errors
-/// A message with the reason and the fix.
+/// No leader responds, or it rejects the token. The message includes the fix.
 pub async fn enroll(
     invitation: &Invitation,
     enrollment: EnrollmentRequest,

@@ -73,6 +73,7 @@ enum IdentifyError {
 #[derive(Debug, Clone)]
 pub struct Guard {
     credentials: Credentials,
+    /// The cached callers, by the digest of the request that identified them.
     known: Arc<Mutex<BTreeMap<Vec<u8>, watch::Receiver<IdentityUpdate>>>>,
     audit: Reporter,
 }
@@ -132,6 +133,8 @@ impl Guard {
     }
 
     /// Creates the context of a request from its TLS peer and `Authorization` header.
+    ///
+    /// "Door" is the released name for an `AuthContext`.
     pub fn door(&self, peer: Option<&Peer>, authorization: Option<&str>) -> AuthContext {
         AuthContext {
             guard: self.clone(),
@@ -344,6 +347,9 @@ fn unauthenticated(why: impl Into<String>) -> Status {
 }
 
 impl AuthContext {
+    /// Identifies the caller through the masters, and subscribes to changes. `task` is the
+    /// framework id and task id that the request concerns. Returns `None` if this process has no
+    /// credentials.
     fn identity_updates<'a>(
         &'a self,
         task: Option<(&'a str, &'a str)>,
@@ -552,7 +558,7 @@ impl AccessPermit {
         checked.map_err(|why| denial_status(&identified.caller, &why))
     }
 
-    /// Returns the reason once the permission is revoked.
+    /// Waits until the permission is revoked, and returns the reason.
     pub async fn is_over(mut self) -> Status {
         loop {
             if let Err(status) = self.check() {

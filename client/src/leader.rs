@@ -2,6 +2,9 @@
 //!
 //! Any master of a cluster knows the leader. A master that knows none is asked to hold the request,
 //! so the client learns of a leader as soon as it is elected.
+//!
+//! The *entry* master is the one that is asked for the leader: the given one, or another known
+//! master of its cluster.
 
 use std::time::Duration;
 
@@ -203,6 +206,7 @@ enum LeaderSearchMiss<E> {
     Other(E),
 }
 
+/// Asks the entry master at `url` for the leader, until it names one that confirms its leadership.
 async fn find_through<S: Seeker>(
     seeker: &mut S,
     url: &str,
@@ -278,7 +282,8 @@ pub async fn clusters<'a, S: Seeker>(
     answers.filter_map(|answer| answer.ok()?).collect()
 }
 
-/// Calls `GetLeader`. Returns `None` if the master does not implement it.
+/// Calls `GetLeader`, which waits up to `wait` for a leader other than `unlike`. Returns `None` if
+/// the master does not implement it.
 fn get_leader(
     channel: &Channel,
     wait: Duration,

@@ -12,7 +12,8 @@ use allotment_proto::allot::GetLeaderResponse;
 
 /// How many clusters are remembered, and how many aliases of each.
 const REMEMBERED_MAX: usize = 32;
-/// In place of a cluster id: a certificate will prove the cluster.
+/// A placeholder id that matches any cluster. The masters' certificates prove their cluster
+/// instead.
 const ANY_CLUSTER: &str = "*";
 
 /// The masters of one cluster, as `host:port`.

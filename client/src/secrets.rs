@@ -45,6 +45,7 @@ impl SecretReader {
         read.map_err(|status| status.message().to_owned())
     }
 
+    /// Requests a secret once, and connects first if necessary. A failure drops the connection.
     fn ask<'a>(&'a mut self, path: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, Status>> {
         Box::pin(async move {
             let asking = async {
@@ -75,7 +76,8 @@ impl SecretReader {
     }
 }
 
-/// Older masters have no secrets, and file names can be invalid as paths.
+/// Whether the status means that there is no readable secret. That includes older masters, which
+/// store no secrets, and file names that are invalid as secret paths.
 fn is_absent(status: &Status) -> bool {
     matches!(
         status.code(),

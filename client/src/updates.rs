@@ -129,6 +129,7 @@ pub async fn follow(credentials: &Credentials, masters: &[String]) -> Infallible
     }
 }
 
+/// A random delay below `seconds`, and below `SPREAD_MAX`.
 fn random_part(seconds: f64) -> Duration {
     let spread = Duration::try_from_secs_f64(seconds).unwrap_or_default();
     let thousandths = u32::try_from(RandomState::new().hash_one(()) % 1000).unwrap_or_default();

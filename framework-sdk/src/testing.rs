@@ -77,8 +77,10 @@ pub struct Harness<F> {
     pending: BTreeMap<Role, Vec<Pending>>,
     wants: OfferRequirements,
     inverse_offers: BTreeMap<OfferId, AgentId>,
+    /// For each agent whose inverse offer was answered, whether the framework accepted it.
     leaving: BTreeMap<AgentId, bool>,
     torn_down: bool,
+    /// The source of offer ids and update uuids.
     counter: u64,
 }
 
@@ -414,6 +416,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         }
     }
 
+    /// Consumes these offers and returns the sum of their resources.
     fn pool(&mut self, agent: &AgentId, offers: &[OfferId]) -> Resources {
         let mut pool = Resources::EMPTY;
         for offer in offers {

@@ -1,4 +1,6 @@
 //! A framework's requirements for offers: the agents, the minimum size and the total amount.
+//!
+//! `wants`, here and in other released names, means `OfferRequirements`.
 
 use std::collections::BTreeMap;
 
@@ -89,6 +91,8 @@ pub struct Demand {
     pub count: u32,
     /// If no agent has room for a bundle and other frameworks have a larger share, holds resources
     /// that become free on agents until one fits. Limited in time and by the operator's settings.
+    ///
+    /// "Hole" is the released name for this accumulation of resources.
     pub hole: bool,
 }
 

@@ -275,7 +275,7 @@ impl MalformedEvent {
 /// Parses an offer made to `framework` in one of `roles`.
 ///
 /// # Errors
-/// A message that describes the defect.
+/// A required field is missing or invalid.
 pub(crate) fn offer(
     framework: &FrameworkId,
     roles: &[Role],
@@ -356,7 +356,7 @@ pub(crate) fn addresses(wire: &mesos::TaskStatus) -> Vec<IpAddr> {
 /// Parses a status update.
 ///
 /// # Errors
-/// A message that describes the defect.
+/// A required field is missing or invalid.
 pub(crate) fn update(wire: mesos::TaskStatus) -> Result<Update, MalformedEvent> {
     let task =
         TaskId::try_from(&wire.task_id).map_err(|e| MalformedEvent::UpdateId(e.to_string()))?;

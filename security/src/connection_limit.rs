@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::sync::oneshot;
 
-/// Above the thousand listeners that *services* is measured with.
+/// The most connections from one address. It exceeds the thousand event listeners that the services
+/// framework is measured with.
 const PER_ADDRESS_MAX: usize = 1024;
 /// If a process may open only few files, one address gets this fraction of them.
 const OPEN_FILES_DIVISOR: u64 = 8;

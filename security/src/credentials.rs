@@ -524,7 +524,7 @@ impl Credentials {
         self.file.as_ref().map(|file| file.as_path())
     }
 
-    /// Whether credentials are installed.
+    /// Whether credentials are installed. Without them, outgoing connections are plaintext.
     pub fn are_there(&self) -> bool {
         self.held().is_some()
     }
@@ -534,7 +534,7 @@ impl Credentials {
         self.held().map(|held| held.material.clone())
     }
 
-    /// Whether the certificate is past half of its life.
+    /// Whether the certificate is due for renewal: half of its lifetime has passed.
     pub fn are_due(&self) -> bool {
         self.held().is_some_and(|held| {
             let (from, to) = held.material.valid;

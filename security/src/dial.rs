@@ -80,7 +80,8 @@ impl Credentials {
     }
 }
 
-/// Connects an endpoint without TLS. Boxed, as [all of HTTP](crate::http).
+/// Connects an endpoint in plaintext. The future is boxed to save compile time; see
+/// [`http`](crate::http).
 pub fn connect_clear(
     endpoint: &Endpoint,
 ) -> BoxFuture<'_, Result<Channel, tonic::transport::Error>> {

@@ -1,4 +1,7 @@
 //! The names in certificates. They carry an identity, but never permissions.
+//!
+//! A *principal* is a master, an agent, a service account (`Program`) or a user. Its *generation*
+//! counts how often a principal of that name was removed.
 
 use std::fmt;
 use std::str::FromStr;

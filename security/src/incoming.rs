@@ -118,6 +118,8 @@ impl Incoming {
         }
     }
 
+    /// Returns the connection at once if this server has no TLS configuration. Otherwise a task
+    /// detects the protocol, performs any handshake, and queues the connection in `ready`.
     fn start_accept(&self, stream: TcpStream, address: SocketAddr) -> Option<Accepted> {
         if let Err(error) = stream.set_nodelay(true) {
             debug!(%error, "a connection closed before it was set up");

@@ -3,6 +3,8 @@
 //! Its form is `ALLOT-1-FINGERPRINT-ID-SECRET@HOST:PORT`. The fingerprint is the CA's, so that an
 //! enrolling client can verify the master before it sends the secret. The id is public: listings
 //! show it.
+//!
+//! `Invitation` is the released name for this join token.
 
 use std::fmt;
 use std::str::FromStr;

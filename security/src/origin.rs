@@ -54,7 +54,8 @@ pub fn refusal() -> Response {
     (StatusCode::FORBIDDEN, why).into_response()
 }
 
-/// Middleware for `axum::middleware::from_fn`, on a port that serves no web UI.
+/// Rejects cross-origin changes on a port that serves no web UI. Use it with
+/// `axum::middleware::from_fn`.
 pub async fn refuse_foreign_pages(request: Request, next: Next) -> Response {
     if is_foreign(&request, &[]) {
         return refusal();

@@ -4,6 +4,8 @@
 //! *administer*. Each is granted for the cluster, for a role and its subroles (`run:eng`), or for
 //! an app and everything below it (`run:/shop`). Unix users are granted separately (`as:hadoop`),
 //! because running as a user gives access to that user's files.
+//!
+//! A `Right` is a level of permission, and a `Grant` is a permission that a principal has.
 
 use std::fmt;
 use std::str::FromStr;

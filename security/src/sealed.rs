@@ -2,6 +2,9 @@
 //!
 //! A value sealed under one name cannot be opened under another. So write access to the store is
 //! not enough to move a secret to a place where it would be revealed.
+//!
+//! To *seal* (`close`) a value is to encrypt and authenticate it, and to *open* it is to decrypt
+//! it.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::{digest, hkdf};

@@ -66,7 +66,7 @@ impl Caller {
             || (is_owner && self.can(right, Object::Something))
     }
 
-    /// The same for a task that the master lists.
+    /// Like `can_access`, for a task that the master lists. The app is derived from the task id.
     pub fn can_access_task(&self, right: Right, id: &str, role: &str, owner: Option<&str>) -> bool {
         self.can(right, Object::Role(role))
             || self.can_access(
@@ -79,7 +79,7 @@ impl Caller {
             )
     }
 
-    /// As [`Self::can_access`].
+    /// Like [`Self::can_access`], with an error message for a denial.
     ///
     /// # Errors
     /// Names the narrowest permission that would be enough.

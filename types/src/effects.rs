@@ -1,4 +1,7 @@
 //! The contract between a pure core and the edge that drives it.
+//!
+//! A *core* is a state machine that does no I/O and reads no clock. Its *edge* is the code around
+//! it, which passes it inputs and performs its effects.
 
 /// The effects of one step: `persist` first, then `then`, in order.
 ///

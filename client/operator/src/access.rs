@@ -14,6 +14,7 @@ use crate::ClusterClient;
 use crate::leader::LeaderChannel;
 use crate::rpc::PeerComponent;
 
+/// A client of the leader's access control API.
 pub async fn client(ctx: &ClusterClient) -> anyhow::Result<AccessClient<LeaderChannel>> {
     Ok(AccessClient::new(ctx.leader().await?))
 }
@@ -39,6 +40,7 @@ pub struct TeamRow {
     pub members: Vec<String>,
 }
 
+/// The teams. A member is a principal that has all of a team's permissions.
 pub fn teams_of(access: &AccessView) -> Vec<TeamRow> {
     let team = |name: &String| {
         let rights = teams::grants(name).map(|grant| grant.to_string());
@@ -53,7 +55,8 @@ pub fn teams_of(access: &AccessView) -> Vec<TeamRow> {
     access.teams.iter().map(team).collect()
 }
 
-/// Without `apps` or `groups`, this leaves the contents of an existing group alone.
+/// Creates a team's app group, with `enforceRole` set. The request has neither `apps` nor `groups`,
+/// so the contents of an existing group stay unchanged.
 pub async fn create_group(ctx: &ClusterClient, team: &str) -> anyhow::Result<()> {
     let url = format!("{}/v2/groups/{team}", ctx.services_url().await?);
     let body = json!({"id": format!("/{team}"), "enforceRole": true}).to_string();

@@ -1,4 +1,4 @@
-//! The errors that a caller can tell from others. `allot` has an exit code for each.
+//! The kinds of error that callers can distinguish. `allot` has an exit code for each.
 
 use std::fmt;
 

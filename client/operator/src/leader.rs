@@ -70,6 +70,7 @@ impl LeaderChannel {
         })
     }
 
+    /// Sends a call to the leader, and retries it at the next leader where that is safe.
     async fn send(self, request: Request<Body>) -> Result<Response<Body>, StdError> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();

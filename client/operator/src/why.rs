@@ -25,7 +25,8 @@ pub async fn why_app(ctx: &ClusterClient, id: &str) -> anyhow::Result<WhyApp> {
     apps::send(&url, &AppsRequest::why(id), None).await?.json()
 }
 
-/// Explains one job. For a whole cluster, explains the first job that is not running.
+/// Explains one job. Without `proc`, explains the first job of the job cluster (the jobs of one
+/// submission) that is not running.
 pub async fn why_job(
     ctx: &ClusterClient,
     (cluster, proc): (u32, Option<u32>),

@@ -30,7 +30,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 static REQUESTS: Semaphore = Semaphore::const_new(4 * BODY_MAX);
 /// The bytes of large responses that may wait for their clients.
 static RESPONSES: Semaphore = Semaphore::const_new(RESPONSES_MAX);
-/// The same for the first records of streams, which have no deadline.
+/// The bytes of large first records of streams that may wait for their clients. Streams have no
+/// deadline.
 static RECORDS: Semaphore = Semaphore::const_new(RESPONSES_MAX);
 const RESPONSES_MAX: usize = 512 * 1024 * 1024;
 

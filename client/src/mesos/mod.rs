@@ -26,7 +26,7 @@ pub use codec::Codec;
 pub struct Failure {
     /// The code that Mesos uses in the same case.
     pub status: StatusCode,
-    /// What failed, the value and the fix.
+    /// A description of the failure, with the offending value and the fix.
     pub message: String,
     /// The `Allow` header of a 405.
     allowed: Option<&'static str>,

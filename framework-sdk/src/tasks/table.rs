@@ -1,6 +1,9 @@
 //! The keyed tasks, their durable records and their timers.
 //!
 //! Stored format 1: `tasks/framework`, `tasks/definition/KEY` and `tasks/progress/KEY`, as JSON.
+//!
+//! A *keyed task* is a definition under a key that the framework chooses. Each *attempt* to run it
+//! is one Mesos task. A *class* is a group of waiting tasks that the queue treats alike.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -9,14 +9,17 @@ use crate::carve;
 /// How tasks are launched.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum HarnessLaunchMode<'a> {
-    /// Plain amounts may come from reserved resources.
+    /// Unreserved amounts that a task requests may be taken from reserved resources.
     Carved,
+    /// The offers must contain the resources exactly as the task requests them.
     Exact,
     /// As a group, in this executor.
     Group(&'a Executor),
 }
 
 impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
+    /// Validates and starts `tasks`, and subtracts their resources from `pool`. Panics if a master
+    /// would reject one.
     pub(super) fn launch(
         &mut self,
         agent: &AgentId,

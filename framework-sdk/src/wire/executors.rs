@@ -120,7 +120,7 @@ fn duration(duration: Duration) -> mesos::DurationInfo {
 /// Parses a message from an executor.
 ///
 /// # Errors
-/// A message that describes the defect.
+/// A required field is missing or invalid.
 pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, MalformedEvent> {
     executor_event(
         &wire.agent_id,
@@ -132,7 +132,7 @@ pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, Malforme
 /// Parses a FAILURE event: a lost agent, or an executor that exited.
 ///
 /// # Errors
-/// A message that describes the defect.
+/// A required field is missing or invalid.
 pub(crate) fn failure(wire: &scheduler::event::Failure) -> Result<Event, MalformedEvent> {
     let agent = wire.agent_id.as_ref().ok_or(MalformedEvent::NoAgent)?;
     match &wire.executor_id {

@@ -188,7 +188,7 @@ pub(crate) fn unavailability(wire: &mesos::Unavailability) -> Unavailability {
 /// Parses an inverse offer.
 ///
 /// # Errors
-/// A message that describes the defect.
+/// A required field is missing or invalid.
 pub(crate) fn inverse_offer(wire: &mesos::InverseOffer) -> Result<InverseOffer, MalformedEvent> {
     let id =
         OfferId::try_from(&wire.id).map_err(|e| MalformedEvent::InverseOfferId(e.to_string()))?;

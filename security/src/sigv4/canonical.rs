@@ -17,7 +17,7 @@ pub(super) struct CanonicalRequest<'a> {
     pub(super) method: &'a Method,
     pub(super) uri: &'a Uri,
     pub(super) headers: &'a HeaderMap,
-    /// Sorted lowercase names between semicolons.
+    /// The lowercase header names, sorted and joined by semicolons.
     pub(super) signed_headers: &'a str,
     pub(super) service: &'a str,
     pub(super) body_hash: &'a str,
@@ -37,7 +37,7 @@ impl CanonicalRequest<'_> {
         text
     }
 
-    /// The values between commas, each with single spaces between its words.
+    /// The header's values joined by commas, with each run of whitespace reduced to one space.
     fn header(&self, name: &str) -> Vec<u8> {
         // HTTP/2 has the host in the URI.
         if name == "host" && !self.headers.contains_key(name) {

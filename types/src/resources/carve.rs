@@ -74,6 +74,7 @@ fn part(held: &ResourceValue, wanted: &ResourceValue) -> Option<ResourceValue> {
     (!empty.contains(&part)).then_some(part)
 }
 
+/// `value` minus `part`. A `part` of another type is ignored.
 fn less(value: &ResourceValue, part: &ResourceValue) -> ResourceValue {
     match (value, part) {
         (ResourceValue::Scalar(value), ResourceValue::Scalar(part)) => {

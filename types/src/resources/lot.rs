@@ -4,6 +4,8 @@
 //! volume is created from it. Amounts add up within a lot and never across lots (Mesos:
 //! `Resource`'s `reservations`, `disk`, `revocable` and `shared`, compared by `addable` in
 //! `resources.cpp`).
+//!
+//! A *lot* is one combination of that metadata. Resources are *plain* if they have none of it.
 
 use std::fmt;
 use std::sync::Arc;

@@ -32,7 +32,7 @@ pub(in super::super) struct LogStreamSettings {
     pub(in super::super) files_max: u32,
     /// For stderr: the task writes to the pipe of stdout instead, and this file stays empty.
     pub(in super::super) to_stdout: bool,
-    /// The file gets its hidden name.
+    /// Whether the file gets its name from `HIDDEN` instead of `PLAIN`.
     pub(in super::super) is_hidden: bool,
 }
 
@@ -165,7 +165,8 @@ impl TaskLogs {
         }
     }
 
-    /// Why a stream that should be complete is not. Rotated streams drop output anyway.
+    /// The first write error of a stream without a size limit. Errors of rotated streams are
+    /// ignored, because those drop output anyway.
     pub(super) fn write_error(&self) -> Option<Errno> {
         let whole = self.streams.iter().filter(|s| s.settings.size_max == 0);
         whole.filter_map(|stream| stream.write_error).next()

@@ -6,6 +6,9 @@
 //! - `process`: code common to all of them, mainly reaping.
 //! - `next`: an init can be reused for another container, and `sealed` makes that cheaper. `logs`:
 //!   stdout and stderr. `tree`: process trees without their own PID namespace.
+//!
+//! An *init* is a fork of the launcher that supervises one program. An *exec init* supervises an
+//! additional program in a running container.
 
 pub(super) mod exec;
 mod logs;

@@ -1,4 +1,5 @@
-//! An init whose containers cannot change their mounts or host name keeps both for the next one.
+//! Sealed inits. An init is *sealed* if its containers cannot change their mounts or host name, so
+//! that it keeps both for the next container.
 //!
 //! Copying and dropping the mount namespace and compiling the seccomp filter are a large part of what
 //! isolation adds to a short task. A sealed init keeps its namespace and installs the filter in
@@ -16,7 +17,8 @@ use super::super::sys;
 use super::super::sys::{Hardening, SpawnStage};
 use super::process::BASE_MOUNTS_FD;
 
-/// A sealed init never returns to its first mounts, and watches the current ones in their place.
+/// The descriptor of `/proc/self/mountinfo`. It reuses the number of `BASE_MOUNTS_FD`, because a
+/// sealed init never returns to its base mounts.
 const MOUNTINFO_FD: RawFd = BASE_MOUNTS_FD;
 
 /// Proof that this init is sealed.

@@ -300,6 +300,8 @@ impl ContainerInit {
         record_init_start(self.container, pid, self.pid_namespace)
     }
 
+    /// Sets this process's name, parent-death signal and other attributes, and starts the task of
+    /// its first container.
     fn start(&self, stack: &mut ChildStack) -> Result<(Pid, TaskLogs), (SpawnStage, Errno)> {
         let _ = prctl::set_name(c"allot-init");
         if self.bound_to.is_some() {
@@ -344,6 +346,7 @@ impl ContainerInit {
         }
     }
 
+    /// Opens the task's output files or terminal, and starts its main process.
     fn spawn(&self, stack: &mut ChildStack) -> Result<(Pid, TaskLogs), (SpawnStage, Errno)> {
         if let Some(size) = self.terminal {
             let place = (size, TERMINAL_FD);

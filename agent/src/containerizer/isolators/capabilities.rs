@@ -27,6 +27,7 @@ pub(super) struct CapabilitiesIsolator {
     effective: u64,
     /// The launcher's effective capabilities.
     own: u64,
+    /// The kernel's highest capability number.
     last: u32,
     /// The launcher's bounding set.
     inherited: u64,

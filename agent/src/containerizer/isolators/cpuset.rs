@@ -26,7 +26,7 @@ pub(super) struct Cpuset {
     cores: CorePool,
 }
 
-/// The assignment of cores to containers.
+/// The assignment of cores to containers. The `sharing` containers run on all `free` cores.
 #[derive(Debug, Default)]
 struct CorePool {
     free: Cores,
@@ -137,6 +137,7 @@ impl Isolate for Cpuset {
 }
 
 impl Cpuset {
+    /// Moves the containers without exclusive cores to the cores that are free now.
     fn move_sharing(&self) {
         let cores = CgroupSetting::Cores(print(&self.cores.free));
         for container in &self.cores.sharing {

@@ -98,6 +98,7 @@ pub(super) fn filter(actions: &BTreeMap<i64, SeccompAction>) -> Option<Vec<BpfIn
     assemble(steps)
 }
 
+/// Appends a binary search over `table`, which is sorted by call number.
 fn tree(table: &[(u32, SeccompAction)], steps: &mut Vec<BpfStep>) {
     let (left, right) = table.split_at(table.len() / 2);
     match (right.first(), table.len()) {

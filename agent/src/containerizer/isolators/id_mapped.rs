@@ -24,7 +24,7 @@ const FIRST_FREE_FD: i32 = 10;
 /// Creates the namespace.
 ///
 /// # Errors
-/// A message with the cause and possible fixes.
+/// The kernel refuses to create the namespace or to map its ids.
 pub(super) fn create(id_map: &IdMap) -> Result<OwnedFd, IsolateError> {
     try_create(id_map).map_err(|error| IsolateError::UserNamespace { error })
 }
@@ -62,7 +62,7 @@ pub(in super::super) fn user_namespace_of(init: Pid) -> io::Result<OwnedFd> {
 /// A detached mount of the image layers, with file owners mapped to the namespace's ids.
 ///
 /// # Errors
-/// A message with the cause and possible fixes.
+/// The directory cannot be opened, or cannot be mounted with mapped ids.
 pub(super) fn layers(directory: &Path, namespace: BorrowedFd<'_>) -> Result<OwnedFd, IsolateError> {
     let mapped = || -> io::Result<OwnedFd> {
         let tree = sys::clone_tree(File::open(directory)?.as_fd())?;

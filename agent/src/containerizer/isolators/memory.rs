@@ -1,5 +1,7 @@
 //! `cgroups/mem`: kills a task that exceeds its memory limit. The task's status reports the limit
 //! and the usage.
+//!
+//! A cgroup's *protection* is v2's `memory.low`: memory that the kernel avoids reclaiming.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -113,8 +115,11 @@ fn protection(limit_bytes: u64, request: Option<u64>) -> Option<u64> {
     request.or(limit)
 }
 
-/// `request` is set if it differs from the limit. Under memory pressure, v1 reclaims first from
-/// cgroups above their soft limit, and v2 spares those below their protection.
+/// The cgroup settings for a memory limit and request. `request` is set if it differs from the
+/// limit.
+///
+/// Under memory pressure, v1 reclaims first from cgroups above their soft limit, and v2 spares
+/// those below their protection.
 fn settings(version: CgroupVersion, limit_bytes: u64, request: Option<u64>) -> Vec<CgroupSetting> {
     let mut settings = match version {
         // A new group has no limit.

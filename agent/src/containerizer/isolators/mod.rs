@@ -25,6 +25,9 @@
 //!
 //! A container's requests arrive as [`crate::core::Confinement`]. An isolator that cannot satisfy a
 //! request rejects the launch with an error message.
+//!
+//! In these modules a `tree` is a descriptor of a detached mount, ready to be attached in the
+//! container. A variable named `group` holds a cgroup, not a task group.
 
 mod blkio;
 mod capabilities;

@@ -45,7 +45,7 @@ fn try_if_empty(volume: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
             return Ok(());
         }
     }
-    // The volume stays the main user's if the image's directory is root's.
+    // If root owns the image's directory, the volume keeps its owner, the container's main user.
     let mut top = fs::fstat(&source)?;
     if top.st_uid == fs::stat(c"/")?.st_uid {
         let own = fs::fstat(&volume)?;

@@ -57,9 +57,9 @@ pub(super) struct RootFs {
     pub(super) dev: Option<OwnDev>,
     /// The container's view of `/sys/fs/cgroup` if the agent is root.
     pub(super) cgroups: Option<CgroupView>,
-    /// Its init is process 1.
+    /// Whether the container's init is PID 1 of its namespace.
     pub(super) init_is_first: bool,
-    /// Set once it is entered, if it has hooks.
+    /// The host's mount namespace, in which OCI hooks run. Set by `enter` if there are hooks.
     host_mounts: OnceCell<HostMounts>,
 }
 
@@ -67,7 +67,7 @@ impl RootFs {
     /// Opens the files and directories that come from the host.
     ///
     /// # Errors
-    /// A message that names the path and the cause.
+    /// A path cannot be opened, or its mount cannot be cloned.
     pub(super) fn open(
         launch: &LaunchRequest,
         root: &RootFsSpec,
@@ -316,7 +316,8 @@ impl RootFs {
         Ok(())
     }
 
-    /// The init writes logs there as root, so no volume may have taken the sandbox's place.
+    /// Whether the sandbox's path still leads to the sandbox. No volume may cover it, because the
+    /// init writes logs there as root.
     fn has_sandbox_in_place(&self) -> bool {
         let device = |path: &str| stat(path).map(|found| found.st_dev);
         let [mnt, mesos, sandbox] = SANDBOX_PATH;

@@ -26,7 +26,7 @@ const TEMPORARY_MOUNT_POINT: &str = "/proc";
 /// Creates a detached file system that contains only the secret's file.
 ///
 /// # Errors
-/// A message with the cause.
+/// The file cannot be created or written.
 pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
     let made = || -> Result<OwnedFd, Error> {
         let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
@@ -54,7 +54,7 @@ pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
 /// Puts the secret in a memfd, for a process that cannot create file systems yet.
 ///
 /// # Errors
-/// A message with the cause.
+/// The file cannot be created or written.
 pub(super) fn text(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
     let made = || -> std::io::Result<File> {
         let mut file = File::from(memfd_create(NAME, MemfdFlags::CLOEXEC)?);

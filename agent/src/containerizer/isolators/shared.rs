@@ -16,11 +16,11 @@ use crate::core::confinement::MountSource;
 
 const SHM: &str = "/dev/shm";
 
-/// `passed` has a descriptor for each shared mount, optionally followed by those of the IPC
-/// namespace and of `/dev/shm`.
+/// Adds the task group's shared volumes and IPC namespace to `spec`. `passed` has a descriptor for
+/// each shared mount, optionally followed by those of the IPC namespace and of `/dev/shm`.
 ///
 /// # Errors
-/// A message with the cause.
+/// A descriptor is missing, or a mount or its mount point cannot be prepared.
 pub(super) fn add(
     launch: &LaunchRequest,
     passed: Vec<OwnedFd>,

@@ -20,7 +20,7 @@ fn with_host_id(option: &str, id_map: Option<&IdMap>) -> Option<String> {
     Some(format!("{key}={}", mapping.host_id(id.parse().ok()?)?))
 }
 
-/// `size=64m,noexec`, as `docker run --tmpfs` takes it.
+/// Mounts a tmpfs. Its options, such as `size=64m,noexec`, are those of `docker run --tmpfs`.
 pub(super) fn mount_tmpfs(tmpfs: &Tmpfs, id_map: Option<&IdMap>) -> Result<(), Errno> {
     let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let mut data = Vec::new();

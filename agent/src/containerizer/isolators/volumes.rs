@@ -166,7 +166,8 @@ impl VolumeIsolator {
         }
     }
 
-    /// Below the allowed directory, the path is opened as `user`, who creates it if it is missing.
+    /// Opens the source of a host path volume, which must be in an allowed directory. The part
+    /// below that directory is opened as `user`, and created if it is missing.
     fn open_host(
         &self,
         path: &Path,
@@ -475,6 +476,7 @@ fn open_in_sandbox(
     Ok((opened, sandbox_path.join(path)))
 }
 
+/// Provides a volume as a symlink in the sandbox, for a container without a mount namespace.
 fn link(
     volume: &ContainerVolume,
     sandbox: BorrowedFd<'_>,

@@ -39,7 +39,9 @@ pub(in super::super) struct LaunchedContainer {
     pub(super) memory_exceeded: bool,
     pub(in super::super) program: ProgramDescription,
     pub(in super::super) started: bool,
+    /// The `SpawnStage` and the errno, if its program failed.
     pub(in super::super) failure: Option<(i32, i32)>,
+    /// The wait status and resource usage that its init reported.
     pub(in super::super) ended: Option<(i32, ReapedUsage)>,
     /// Set while it is being destroyed: the number of retries so far.
     pub(super) destroying: Option<u32>,

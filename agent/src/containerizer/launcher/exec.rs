@@ -68,6 +68,7 @@ struct LauncherSession {
     container: u64,
     program: ProgramDescription,
     started: bool,
+    /// The `SpawnStage` and the errno, if its program failed.
     failure: Option<(i32, i32)>,
     ended: Option<i32>,
     /// Set while it is being closed: the number of retries so far.

@@ -62,6 +62,7 @@ impl LauncherProcess {
         }
     }
 
+    /// Handles a report from a container's init.
     fn on_report(&mut self, id: u64, report: InitReport) {
         let Some(container) = self.containers.get_mut(&id) else {
             return;

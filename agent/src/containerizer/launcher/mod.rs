@@ -16,6 +16,10 @@
 //! - `shared_pid`: PID namespaces that several containers share.
 //!
 //! The agent's core decides what to start and when to kill it.
+//!
+//! The agent refers to a container by a number (`id`), and inits and the journal refer to it by its
+//! uuid. A *retry* is one pass of the launcher's periodic work, about every `RETRY_INTERVAL`;
+//! timeouts here count retries.
 
 mod attach;
 mod container;
@@ -217,6 +221,8 @@ impl LauncherProcess {
         })
     }
 
+    /// The event loop. Returns once the agent is gone and no session or container needs the
+    /// launcher.
     fn run(&mut self) -> io::Result<()> {
         let mut events = [EpollEvent::empty(); 64];
         let mut more_requests = false;
@@ -270,6 +276,7 @@ impl LauncherProcess {
         Ok(())
     }
 
+    /// Reads bytes and descriptors from the agent's socket, and detects that the agent is gone.
     fn receive(&mut self, flags: EpollFlags) {
         if !flags.intersects(EpollFlags::EPOLLIN | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR) {
             return;
@@ -364,6 +371,8 @@ impl LauncherProcess {
         Ok(true)
     }
 
+    /// Locks the journal, probes the isolators, recovers earlier containers and answers with
+    /// `Ready`.
     fn set_up(&mut self, set_up: &LauncherSetup) {
         let mut ready = LauncherReady::default();
         let directory = Path::new(OsStr::from_bytes(&set_up.journal));
@@ -444,6 +453,7 @@ impl LauncherProcess {
         }
     }
 
+    /// Releases a container's journal records after the agent has persisted its exit.
     fn release(&mut self, id: u64) {
         if let (Some(file), Some(journal)) = (self.unreleased.remove(&id), &mut self.journal) {
             journal.release(file);

@@ -47,7 +47,7 @@ impl LockedJournal {
     /// Waits until no earlier launcher can start containers, and reads the journal.
     ///
     /// # Errors
-    /// The cause.
+    /// The lock cannot be taken, or the journal cannot be read or created.
     pub(in super::super) fn acquire(directory: &Path) -> Result<Self, JournalTakeoverError> {
         let failed = |error| JournalTakeoverError::Unusable {
             path: directory.to_owned(),
@@ -186,6 +186,7 @@ impl LauncherProcess {
         n_unknown
     }
 
+    /// Resumes monitoring one container, or reports that it has exited or is gone.
     fn recover(
         &mut self,
         recover: &RecoverRequest,

@@ -6,6 +6,8 @@
 //! process exits when the pipe that it reads has no writers left. The launcher holds the pipe while
 //! it knows a container in the namespace, and so does each container's init. So the namespace
 //! survives the launcher and need not be persisted.
+//!
+//! An *executor run* is one execution of an executor, identified by a uuid.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -53,7 +55,7 @@ impl LauncherProcess {
     /// process in it and the pipe that keeps it alive.
     ///
     /// # Errors
-    /// A message with the cause.
+    /// The namespace cannot be created, or its descriptors cannot be duplicated.
     pub(in super::super) fn shared_pid(
         &mut self,
         name: u128,

@@ -125,6 +125,7 @@ impl LauncherProcess {
         Ok(())
     }
 
+    /// Starts a container that is not nested: creates its cgroups and gives it an init.
     fn start_isolated(
         &mut self,
         launch: &LaunchRequest,
@@ -153,6 +154,8 @@ impl LauncherProcess {
         program.wrapper(launch.root.is_some())
     }
 
+    /// Hands the container to a compatible idle init, or else forks a new one. Returns the PID of
+    /// the init, and its channel if it is reusable.
     fn spawn_init(
         &mut self,
         launch: &LaunchRequest,

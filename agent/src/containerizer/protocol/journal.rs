@@ -51,7 +51,9 @@ pub(in super::super) struct ContainerJournalEntry {
     pub(in super::super) of_this_boot: bool,
     pub(in super::super) init: Option<InitIdentity>,
     pub(in super::super) started: bool,
+    /// The `SpawnStage` and the errno of a failure.
     pub(in super::super) failed: Option<(i32, i32)>,
+    /// The wait status and the resource usage.
     pub(in super::super) ended: Option<(i32, ReapedUsage)>,
 }
 

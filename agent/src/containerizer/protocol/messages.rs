@@ -115,7 +115,8 @@ pub(in super::super) struct RecoverRequest {
     pub(in super::super) id: u64,
     #[prost(string, tag = "2")]
     pub(in super::super) name: String,
-    /// The run of the default executor that it belongs to.
+    /// The run of the default executor that it belongs to. For a nested container's parent, see
+    /// `beside`.
     #[prost(string, optional, tag = "3")]
     pub(in super::super) parent: Option<String>,
     /// The name of its parent container, if it is nested.
@@ -140,6 +141,7 @@ pub(in super::super) struct LaunchRequest {
     /// `NAME=value` each.
     #[prost(string, repeated, tag = "5")]
     pub(in super::super) env: Vec<String>,
+    /// The path of its sandbox.
     #[prost(bytes = "vec", tag = "6")]
     pub(in super::super) directory: Vec<u8>,
     /// Absent: the launcher's own. With `id_map`, these are ids inside the container.
@@ -160,8 +162,8 @@ pub(in super::super) struct LaunchRequest {
     /// The framework that owns it.
     #[prost(string, tag = "13")]
     pub(in super::super) framework: String,
-    /// The number of the parent container, whose isolation it shares. A descriptor of its sandbox
-    /// is attached to the request, for creating stdout and stderr.
+    /// Set for a nested container: the number of its parent, whose isolation it shares. A
+    /// descriptor of its sandbox is attached to the request, for creating stdout and stderr.
     #[prost(uint64, optional, tag = "14")]
     pub(in super::super) beside: Option<u64>,
     /// Absent: its output is not rotated.
@@ -422,7 +424,7 @@ pub(in super::super) struct LauncherReady {
 pub(in super::super) struct IsolatorProbe {
     #[prost(string, tag = "1")]
     pub(in super::super) name: String,
-    /// What it enforces.
+    /// A description of the isolation that it enforces.
     #[prost(string, optional, tag = "2")]
     pub(in super::super) enforces: Option<String>,
     /// Why this machine does not support it.

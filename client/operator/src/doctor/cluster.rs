@@ -12,9 +12,9 @@ use crate::base_url;
 use crate::message::{split_detail, without_advice};
 
 const SUBJECT: &str = "cluster";
-/// Leases and times in logs tolerate this many seconds between clocks.
+/// More clock skew than this many seconds is a warning: it affects leases and times in logs.
 const SKEW_WARNING: u64 = 5;
-/// Certificates are backdated by this many seconds.
+/// Clock skew of this many seconds is an error: certificates are backdated by only this much.
 const SKEW_ERROR: u64 = 3600;
 
 /// The finding when no master responds. It is an error if the user named a cluster, or has
@@ -170,7 +170,8 @@ fn agents(all: &[AgentView]) -> Vec<DoctorFinding> {
                 ),
             )
         });
-    // A responding agent with room on its disk has a reason only if a copy of it was rejected.
+    // A responding agent with free disk space has a `reason` only if the master rejected a
+    // duplicate of it.
     let is_healthy = |agent: &&AgentView| {
         agent.state == "registered"
             && !agent.suspect()

@@ -109,8 +109,10 @@ fn cgroups() -> Option<(u8, Vec<String>)> {
     (!controllers.is_empty()).then_some((1, controllers))
 }
 
+/// Queries the masters, and probes every component that should be running.
+///
 /// # Errors
-/// Why no master responds.
+/// No master responds, or the masters belong to different clusters.
 pub(super) async fn cluster(ctx: &ClusterClient) -> Result<ClusterFacts, CliError> {
     let (first, masters) = statuses(ctx).await?;
     let mut cluster = ClusterFacts {

@@ -78,6 +78,7 @@ fn cgroups(host: &HostFacts) -> DoctorFinding {
     )
 }
 
+/// The finding for a firewall chain that drops container traffic.
 pub(super) fn dropping_chain(subject: &str, advice: &str) -> DoctorFinding {
     let (problem, fix) = split_detail(advice).unwrap_or((advice, advice));
     let problem = format!("{problem}, unless a rule accepts it");

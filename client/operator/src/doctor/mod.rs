@@ -30,7 +30,7 @@ pub struct DoctorFinding {
     pub fix: Option<String>,
 }
 
-/// A check of one subject, before its result.
+/// Builds the findings of one check of one subject. Holds the check's name and the subject.
 #[derive(Debug, Clone, Copy)]
 struct DoctorCheck<'a>(&'static str, &'a str);
 
