@@ -172,6 +172,13 @@ impl AgentGroup {
     }
 }
 
+/// The demand that was last sent for one role.
+#[derive(Debug, PartialEq)]
+struct RoleStatement {
+    waiting: Vec<Waiting>,
+    keep_offers: bool,
+}
+
 /// Tracks the demand that was sent to the master, and creates the calls that update it.
 #[derive(Debug, Default)]
 pub struct Demands {
@@ -181,7 +188,7 @@ pub struct Demands {
     pub protect_unlabelled: bool,
     /// Receive offers in a role even while nothing waits in it.
     pub keep_offers: bool,
-    stated: BTreeMap<Role, (Vec<Waiting>, bool)>,
+    stated: BTreeMap<Role, RoleStatement>,
     stale: BTreeSet<Role>,
     budgets: BTreeMap<String, u32>,
     changed_budgets: BTreeSet<String>,
@@ -214,16 +221,21 @@ impl Demands {
     /// The call that states the waiting work of a role, in order. `None` if the master already has
     /// it. A master of an earlier version reads the call as a plain [`Call::Pending`].
     pub fn state(&mut self, role: &Role, waiting: Vec<Waiting>) -> Option<(Call, Extras)> {
-        let (previous, current) = (self.stated.get(role), (waiting, self.keep_offers));
+        let previous = self.stated.get(role);
+        let current = RoleStatement {
+            waiting,
+            keep_offers: self.keep_offers,
+        };
         if !self.stale.remove(role) && previous == Some(&current) && self.changed_budgets.is_empty()
         {
             return None;
         }
-        let entries = current.0.iter().map(|entry| {
-            entry.to_wire(
-                previous.and_then(|(all, _)| all.iter().find(|known| known.key == entry.key)),
-            )
-        });
+        let entries =
+            current.waiting.iter().map(|entry| {
+                entry.to_wire(previous.and_then(|previous| {
+                    previous.waiting.iter().find(|known| known.key == entry.key)
+                }))
+            });
         let mut statement = allot::DemandStatement {
             role: role.to_string(),
             waiting: entries.collect(),
@@ -240,7 +252,7 @@ impl Demands {
         }
         let call = Call::Pending {
             role: role.clone(),
-            tasks: Some(sizes(&current.0)),
+            tasks: Some(sizes(&current.waiting)),
         };
         self.stated.insert(role.clone(), current);
         Some((call, Extras::with_statement(statement)))

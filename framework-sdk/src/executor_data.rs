@@ -17,10 +17,10 @@ use crate::groups::Progress;
 
 /// The extra data of unacknowledged updates, keyed by uuid. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct ExecutorData(
-    Arc<Mutex<BTreeMap<Bytes, UpdateAttachments>>>,
-    Arc<Mutex<BTreeMap<TaskId, TrackedProgress>>>,
-);
+pub struct ExecutorData {
+    by_uuid: Arc<Mutex<BTreeMap<Bytes, UpdateAttachments>>>,
+    by_task: Arc<Mutex<BTreeMap<TaskId, TrackedProgress>>>,
+}
 
 /// Keyed by task, because reconciliation updates have no uuid.
 #[derive(Debug)]
@@ -76,10 +76,15 @@ impl ExecutorData {
     ) {
         let mut tracked = self.tracked();
         let known = tracked.remove(&update.task);
-        let known = known.map(|known| (known.progress, known.last_update));
-        let (progress, last_update) = match (status, known) {
-            (Some(new), Some(known)) if new.sequence < known.0.status.sequence => known,
-            (Some(status), known) => (Progress { status, address }, known.and_then(|it| it.1)),
+        let TrackedProgress {
+            progress,
+            last_update,
+        } = match (status, known) {
+            (Some(new), Some(known)) if new.sequence < known.progress.status.sequence => known,
+            (Some(status), known) => TrackedProgress {
+                progress: Progress { status, address },
+                last_update: known.and_then(|known| known.last_update),
+            },
             (None, Some(known)) if !update.is_terminal() => known,
             (None, _) => return,
         };
@@ -128,11 +133,11 @@ impl ExecutorData {
     }
 
     fn tracked(&self) -> MutexGuard<'_, BTreeMap<TaskId, TrackedProgress>> {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_task.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn attachments(&self) -> MutexGuard<'_, BTreeMap<Bytes, UpdateAttachments>> {
         // Each change is atomic, so the map is valid even after a panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_uuid.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -56,6 +56,15 @@ impl SchedulingOptions {
     }
 }
 
+/// Whether the master sends offers, according to the scheduler's latest call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OfferFlow {
+    /// Neither REVIVE nor SUPPRESS was sent on this connection.
+    Unknown,
+    Revived,
+    Suppressed,
+}
+
 /// Owns a framework's demand, offers, maintenance requests and reconciliation. It is pure, and is
 /// driven through [`Workload`](super::Workload).
 #[derive(Debug)]
@@ -69,8 +78,7 @@ pub struct OfferScheduler {
     /// The roles must be chosen again, although none was added.
     pub(super) are_roles_stale: bool,
     pub(super) statements: Statements,
-    /// Whether offers are revived on the master. `None` on a new connection.
-    pub(super) is_revived: Option<bool>,
+    pub(super) offer_flow: OfferFlow,
     /// Resources were refused for a while since the last revive.
     pub(super) is_filtered: bool,
     /// Refused resources may have become useful.
@@ -99,7 +107,7 @@ impl OfferScheduler {
             plan: Plan::default(),
             are_roles_stale: false,
             statements,
-            is_revived: None,
+            offer_flow: OfferFlow::Unknown,
             is_filtered: false,
             is_woken: false,
             offers: OfferSet::default(),
@@ -123,7 +131,7 @@ impl OfferScheduler {
 
     /// Whether offers were wanted at the end of the last turn.
     pub fn wants_offers(&self) -> bool {
-        self.is_revived == Some(true)
+        self.offer_flow == OfferFlow::Revived
     }
 
     /// The master's latest plan.
@@ -273,12 +281,17 @@ impl OfferScheduler {
         }
         let is_woken = std::mem::take(&mut self.is_woken) && self.is_filtered;
         let is_wanted = !self.statements.active.is_empty();
-        let was_revived = self.is_revived.replace(is_wanted);
-        if is_wanted && (was_revived != Some(true) || is_woken) {
+        let previous = self.offer_flow;
+        self.offer_flow = if is_wanted {
+            OfferFlow::Revived
+        } else {
+            OfferFlow::Suppressed
+        };
+        if is_wanted && (previous != OfferFlow::Revived || is_woken) {
             self.is_filtered = false;
-            let was_suppressed = was_revived != Some(true);
+            let was_suppressed = previous != OfferFlow::Revived;
             self.calls.push(SchedulingCall::Revive { was_suppressed });
-        } else if !is_wanted && was_revived != Some(false) {
+        } else if !is_wanted && previous != OfferFlow::Suppressed {
             self.calls.push(SchedulingCall::Suppress);
         }
     }

@@ -40,6 +40,13 @@ pub(super) struct Statements {
     recheck_at: Option<Timestamp>,
 }
 
+/// The demand that a workload reports for one role.
+pub(super) struct CollectedDemand {
+    pub(super) entries: Vec<Waiting>,
+    /// The role needs offers for something other than tasks.
+    pub(super) needs_offers: bool,
+}
+
 impl Statements {
     pub(super) fn entries_needed(&self) -> usize {
         let n_blocked = self.blocked.values().map(BTreeMap::len).max();
@@ -72,8 +79,12 @@ impl Statements {
         now: Timestamp,
         plan: &Plan,
         role: &Role,
-        (mut entries, needs_offers): (Vec<Waiting>, bool),
+        demand: CollectedDemand,
     ) -> Option<SchedulingCall> {
+        let CollectedDemand {
+            mut entries,
+            needs_offers,
+        } = demand;
         // A task that asks for nothing cannot be stated, and takes any offer.
         let n_entries = entries.len();
         let is_empty = |shape: &crate::demand::Shape| shape.resources.is_empty();

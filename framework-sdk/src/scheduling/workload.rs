@@ -9,7 +9,8 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, OfferId, Role, TaskId, T
 use super::calls::SchedulingCall;
 use super::maintenance::{VacateReply, VacateRequest};
 use super::offers::OfferSet;
-use super::scheduler::OfferScheduler;
+use super::scheduler::{OfferFlow, OfferScheduler};
+use super::statements::CollectedDemand;
 use crate::api::{Event, ExecutorEvent, InverseOffer, Update};
 use crate::demand::Waiting;
 use crate::plan::Plan;
@@ -170,7 +171,8 @@ fn receive(workload: &mut dyn Workload, now: Timestamp, event: Event) {
     scheduler.now = now;
     let event = match event {
         Event::Subscribed { framework } => {
-            (scheduler.is_connected, scheduler.is_revived) = (true, None);
+            scheduler.is_connected = true;
+            scheduler.offer_flow = OfferFlow::Unknown;
             scheduler.roles.on_subscribed();
             scheduler.are_roles_stale = true;
             scheduler.statements.demands.reset();
@@ -312,7 +314,7 @@ fn finish_turn(workload: &mut dyn Workload, now: Timestamp) -> Vec<SchedulingCal
 fn collect_demand(
     workload: &mut dyn Workload,
     roles: BTreeSet<Role>,
-) -> BTreeMap<Role, (Vec<Waiting>, bool)> {
+) -> BTreeMap<Role, CollectedDemand> {
     if roles.is_empty() {
         return BTreeMap::new();
     }
@@ -329,7 +331,13 @@ fn collect_demand(
         } else {
             active.remove(&role);
         }
-        (role, (entries, needs_offers))
+        (
+            role,
+            CollectedDemand {
+                entries,
+                needs_offers,
+            },
+        )
     });
     demand.collect()
 }

@@ -30,7 +30,8 @@ enum AttemptEnd {
 fn next_phase(
     policy: &RetryPolicy,
     progress: &mut TaskProgress,
-    (end, ran): (AttemptEnd, Duration),
+    end: AttemptEnd,
+    ran: Duration,
     now: Timestamp,
 ) -> TaskPhase {
     let exhausts = |count: &mut u32, limit: Option<u32>| {
@@ -96,7 +97,7 @@ impl TaskTable {
         };
         let message = update.message.as_deref();
         let message = message.unwrap_or_else(|| update.state.as_str_name());
-        self.end_attempt(&key, end, (exit.code, exit.signal), message);
+        self.end_attempt(&key, end, exit.code, exit.signal, message);
     }
 
     fn on_state(&mut self, key: &str, state: TaskState) {
@@ -117,7 +118,8 @@ impl TaskTable {
         &mut self,
         key: &String,
         end: AttemptEnd,
-        (exit_code, signal): (Option<i32>, Option<i32>),
+        exit_code: Option<i32>,
+        signal: Option<i32>,
         message: &str,
     ) {
         let Some((row, attempt)) = (self.rows.get(key)).and_then(|it| Some((it, it.attempt()?)))
@@ -147,7 +149,7 @@ impl TaskTable {
         self.counts.failures += u64::from(has_failed);
         self.counts.losses += u64::from(end == AttemptEnd::Lost);
         self.change(key, |progress| {
-            progress.phase = next_phase(&policy, progress, (end, ran), now);
+            progress.phase = next_phase(&policy, progress, end, ran, now);
             progress.last_attempt = Some(report);
         });
     }
@@ -164,7 +166,7 @@ impl TaskTable {
     }
 
     pub(super) fn lose(&mut self, key: &String, message: &str) {
-        self.end_attempt(key, AttemptEnd::Lost, (None, None), message);
+        self.end_attempt(key, AttemptEnd::Lost, None, None, message);
     }
 
     /// Kills a task's attempt, or ends a waiting task that is cancelled.

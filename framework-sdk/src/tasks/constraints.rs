@@ -23,9 +23,17 @@ enum ValueTest {
     Matches(Regex),
 }
 
-/// Compiled constraints: each says whether some value of the agent must pass a test, or none may.
+#[derive(Debug)]
+struct CompiledAgentConstraint {
+    selector: Selector,
+    test: ValueTest,
+    /// Whether some selected value must pass the test. Otherwise none may.
+    must_pass: bool,
+}
+
+/// The compiled constraints of a task. An agent must satisfy all of them.
 #[derive(Debug, Default)]
-pub(super) struct AgentFilter(Vec<(Selector, ValueTest, bool)>);
+pub(super) struct AgentFilter(Vec<CompiledAgentConstraint>);
 
 fn compile(pattern: &str) -> Result<ValueTest, InvalidPattern> {
     let build = |text: &str| RegexBuilder::new(text).size_limit(PATTERN_SIZE_MAX).build();
@@ -48,7 +56,11 @@ impl AgentFilter {
                 Predicate::Matches(pattern) => (compile(pattern)?, true),
                 Predicate::NotMatches(pattern) => (compile(pattern)?, false),
             };
-            Ok((constraint.selector.clone(), test, must_pass))
+            Ok(CompiledAgentConstraint {
+                selector: constraint.selector.clone(),
+                test,
+                must_pass,
+            })
         });
         compiled.collect::<Result<_, _>>().map(Self)
     }
@@ -58,7 +70,12 @@ impl AgentFilter {
     }
 
     pub(super) fn accepts(&self, agent: &Offer) -> bool {
-        self.0.iter().all(|(selector, test, must_pass)| {
+        self.0.iter().all(|constraint| {
+            let CompiledAgentConstraint {
+                selector,
+                test,
+                must_pass,
+            } = constraint;
             let passes = values(selector, agent).iter().any(|value| match test {
                 ValueTest::Any => true,
                 ValueTest::Equals(text) => text == value,

@@ -48,6 +48,16 @@ const RAFT_RESPONSES_MAX: usize = 1024;
 /// The size of a backup chunk.
 const CHUNK_LEN: usize = 256 * 1024;
 
+/// The masters and CAs that a client keeps track of.
+struct AdvertisedMembership {
+    /// The `host:port` of each master, sorted.
+    masters: Vec<String>,
+    /// The fingerprints of the CAs.
+    authorities: Vec<String>,
+    /// A digest of both lists. A client sends it back to wait for a change.
+    revision: String,
+}
+
 /// The implementation of the `Masters` service.
 #[derive(Debug, Clone)]
 pub(super) struct MastersService {
@@ -138,19 +148,18 @@ impl MastersService {
         MastersServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX)
     }
 
-    /// The masters in a fixed order, the fingerprints of the CAs, and a digest of both.
-    fn membership(&self) -> (Vec<String>, Vec<String>, String) {
+    fn membership(&self) -> AdvertisedMembership {
         let mut masters = self.handle.view.borrow().masters.clone();
         masters.sort_unstable();
         masters.dedup();
         let published = Arc::clone(&self.handle.table.borrow());
         let authorities = published.fingerprints.clone();
         let digest = sealed::hash(&[masters.join(","), authorities.join(",")].join(" "));
-        (
+        AdvertisedMembership {
             masters,
             authorities,
-            hex(digest.get(..8).unwrap_or_default()),
-        )
+            revision: hex(digest.get(..8).unwrap_or_default()),
+        }
     }
 
     /// Returns when the revision differs from `known`, or this master loses leadership.
@@ -159,7 +168,7 @@ impl MastersService {
         loop {
             table.mark_unchanged();
             let leads = view.borrow_and_update().leading;
-            if !leads || self.membership().2 != known {
+            if !leads || self.membership().revision != known {
                 return;
             }
             let changed = tokio::select! {
@@ -348,7 +357,11 @@ impl Masters for MastersService {
         }
         view.leading &= !is_resigning;
         let leader = view.leader_seen_from(me);
-        let (masters, authorities, revision) = self.membership();
+        let AdvertisedMembership {
+            masters,
+            authorities,
+            revision,
+        } = self.membership();
         Ok(Response::new(allot::GetLeaderResponse {
             leader: leader.map(|leader| format!("http://{leader}")),
             here: view.leading,

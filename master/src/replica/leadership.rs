@@ -42,8 +42,10 @@ pub struct Leadership {
     pub term: u64,
     /// Identifies this leadership.
     pub epoch: u64,
-    /// The group's time, and the machine's time at the same moment.
-    time: (Timestamp, Timestamp),
+    /// The group's time when this leadership began.
+    group_start: Timestamp,
+    /// The machine's time at the same moment.
+    machine_start: Timestamp,
     proposed: u64,
     committed: u64,
     /// Each proposal to wait for, with the effects to perform once it commits.
@@ -54,11 +56,13 @@ impl Leadership {
     /// Creates a leadership that begins at `time`: the group's time, and the machine's time at the
     /// same moment.
     pub fn new(core: MasterCore, term: u64, epoch: u64, time: (Timestamp, Timestamp)) -> Self {
+        let (group_start, machine_start) = time;
         Self {
             core,
             term,
             epoch,
-            time,
+            group_start,
+            machine_start,
             proposed: 0,
             committed: 0,
             waiting: VecDeque::new(),
@@ -67,12 +71,12 @@ impl Leadership {
 
     /// The core's time at the machine's `now`.
     pub fn time_at(&self, now: Timestamp) -> Timestamp {
-        self.time.0 + now.since(self.time.1)
+        self.group_start + now.since(self.machine_start)
     }
 
     /// The machine's time at the core's `at`.
     pub fn machine_time(&self, at: Timestamp) -> Timestamp {
-        self.time.1 + at.since(self.time.0)
+        self.machine_start + at.since(self.group_start)
     }
 
     /// Whether more input may be accepted.

@@ -253,6 +253,13 @@ struct PeerTask {
     replica: mpsc::Sender<ToReplica>,
 }
 
+/// The reason why a stream to another master ended or did not open.
+struct RaftStreamFailure {
+    /// The stream took more than one message, so the master was reachable.
+    was_connected: bool,
+    reason: String,
+}
+
 impl PeerTask {
     async fn run(self, mut messages: mpsc::Receiver<allot::RaftMessage>) {
         let mut pause = RETRY.first;
@@ -262,8 +269,11 @@ impl PeerTask {
             };
             match self.stream(first, &mut messages).await {
                 Ok(()) => return,
-                Err((worked, reason)) => {
-                    if worked {
+                Err(RaftStreamFailure {
+                    was_connected,
+                    reason,
+                }) => {
+                    if was_connected {
                         info!(master = %self.address, %reason, "lost the connection to a master");
                         pause = RETRY.first;
                     } else {
@@ -284,26 +294,30 @@ impl PeerTask {
         let _ = self.replica.send(ToReplica::Raft(input)).await;
     }
 
-    /// Sends messages and receives responses until the stream breaks. The error holds whether
-    /// anything was sent, and the reason.
+    /// Sends messages and receives responses until the stream breaks.
     async fn stream(
         &self,
         first: allot::RaftMessage,
         messages: &mut mpsc::Receiver<allot::RaftMessage>,
-    ) -> Result<(), (bool, String)> {
+    ) -> Result<(), RaftStreamFailure> {
         let client = connect(&self.address, &self.credentials.transport)
             .await
-            .map_err(|e| (false, e.to_string()))?;
+            .map_err(|error| RaftStreamFailure {
+                was_connected: false,
+                reason: error.to_string(),
+            })?;
         let (frames, outgoing) = mpsc::channel(64);
         let mut request = Request::new(ReceiverStream::new(outgoing));
         self.credentials.sign(&mut request, Some(self.id));
         request
             .metadata_mut()
             .insert(ANSWERS, MetadataValue::from_static("1"));
-        let mut worked = false;
+        let mut was_connected = false;
         tokio::select! {
-            reason = self.receive_responses(client, request) => Err((worked, reason)),
-            () = forward_messages(first, messages, frames, &mut worked) => Ok(()),
+            reason = self.receive_responses(client, request) => {
+                Err(RaftStreamFailure { was_connected, reason })
+            }
+            () = forward_messages(first, messages, frames, &mut was_connected) => Ok(()),
         }
     }
 
@@ -377,7 +391,7 @@ async fn forward_messages(
     first: allot::RaftMessage,
     messages: &mut mpsc::Receiver<allot::RaftMessage>,
     frames: mpsc::Sender<allot::RaftFrame>,
-    worked: &mut bool,
+    was_connected: &mut bool,
 ) {
     let mut next = Some(first);
     while let Some(message) = next {
@@ -389,6 +403,6 @@ async fn forward_messages(
         next = messages.recv().await;
         // The first message may have been lost. Getting to a second one shows that the peer is
         // reachable.
-        *worked |= next.is_some();
+        *was_connected |= next.is_some();
     }
 }
