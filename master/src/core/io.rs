@@ -171,7 +171,7 @@ pub enum MasterRequest {
     StoreWatch(allot::StoreWatchRequest),
     /// Numbers for `/metrics`.
     Metrics,
-    /// Rows for the web UI.
+    /// A query of the web UI.
     Survey(super::rows::UiQuery),
     /// One page of the cluster's state.
     State(StateQuery),

@@ -12,9 +12,14 @@
 //! - `routing`: calls the components (`offers`, `demand`, `network`, `store`, `accounting`), which
 //!   cannot see [`MasterCore`], and carries out their decisions. `tables`: their read-only input.
 //! - `attempts`: finds the newest of several subscriptions or registrations.
-//! - `check`: the invariants.
+//! - `check`: the invariants. `tally`: sums over agents. `text`: formatting for messages.
 //!
 //! The allocation module decides the offers; see [`allotment_allocator`].
+//!
+//! The *core* is this state machine, and the *edge* is the I/O code around it. A *step* processes
+//! one input. A *round* is one run of the allocation module. A framework has *Mesos semantics* if
+//! its subscription set `Call.mesos_semantics`, which selects Mesos' behaviour where the native API
+//! differs.
 
 pub mod accounting;
 mod agents;

@@ -371,6 +371,7 @@ impl CoreLoop {
         }
     }
 
+    /// Passes one event to the core, or rejects it if this master is not the leader.
     fn on_event(&mut self, now: Timestamp, event: CoreLoopEvent) -> CoreStepEffects {
         let Some(leadership) = &mut self.leadership else {
             reject_not_leader(event);
@@ -463,6 +464,7 @@ impl CoreLoop {
             .step(time, MasterInput::Request { id, request })
     }
 
+    /// Carries out one effect of the core, and disconnects a peer whose queue overflows.
     fn perform(&mut self, effect: MasterEffect) {
         match effect {
             MasterEffect::ToFramework { conn, event } => {

@@ -106,7 +106,8 @@ impl MasterCore {
         }
     }
 
-    /// Unique without randomness: the leader's id, which is random, and a counter.
+    /// Returns a unique UUID. The core has no randomness, so it combines the leader's random id
+    /// with a counter.
     fn new_uuid(&mut self) -> mesos::Uuid {
         let leader = uuid::Uuid::parse_str(&self.config.info.id).unwrap_or_default();
         let bits = leader.as_u128() ^ u128::from(self.offers.next_number());
@@ -116,6 +117,7 @@ impl MasterCore {
         }
     }
 
+    /// Stores a finished operation in its agent's record until the framework acknowledges it.
     fn persist_operation(
         &mut self,
         id: &FrameworkId,

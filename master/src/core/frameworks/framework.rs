@@ -59,6 +59,7 @@ pub(in super::super) struct RoleAllocation {
     pub(in super::super) offered: ScalarTotals,
 }
 
+/// The master's record of one framework.
 #[derive(Debug)]
 pub(in super::super) struct MasterFramework {
     pub(in super::super) id: FrameworkId,
@@ -93,8 +94,9 @@ pub(in super::super) struct MasterFramework {
     pub(in super::super) backlog: FrameworkBacklog,
     /// Its last answer to an offer launched a task, so it probably wants more.
     pub(in super::super) used_last_offer: bool,
+    /// Its allocated and offered resources, by role.
     pub(in super::super) held: BTreeMap<Role, RoleAllocation>,
-    /// Oldest first.
+    /// Its most recently completed tasks, oldest first.
     pub(in super::super) ended: VecDeque<EndedTask>,
 }
 
@@ -298,6 +300,7 @@ impl MasterFramework {
         }
     }
 
+    /// The framework as the allocation module sees it.
     pub(in super::super) fn spec(&self) -> FrameworkSpec {
         let wanted = |role: &Role| RoleSpec {
             suppressed: self.suppressed.contains(role),

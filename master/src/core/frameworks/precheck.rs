@@ -125,7 +125,8 @@ impl MasterCore {
         OperationPrecheck::Skipped
     }
 
-    /// Without Mesos' semantics an id is only echoed, so any is valid.
+    /// Returns the reason why an operation's id is invalid, if it is. Without Mesos' semantics an
+    /// id is only echoed, so any is valid.
     fn operation_id_fault(&self, id: &FrameworkId, operation: &Operation) -> Option<String> {
         let value = &operation.id.as_ref()?.value;
         self.frameworks.get(id).filter(|f| f.has_mesos_semantics)?;

@@ -15,6 +15,8 @@ use super::super::{COMPLETED_FRAMEWORKS_MAX, CompletedFramework, MasterCore, TOM
 use super::framework::FrameworkState;
 
 impl MasterCore {
+    /// Handles the end of a framework's stream: withdraws its offers and starts its failover
+    /// timeout. With a timeout of zero, the framework is removed at once.
     pub(in super::super) fn on_framework_closed(&mut self, conn: ConnId) {
         let Some(Some(id)) = self.framework_conns.remove(&conn) else {
             return;
@@ -111,6 +113,7 @@ impl MasterCore {
         self.kill_all_tasks(id);
     }
 
+    /// Prevents an id from subscribing again. Only the newest `TOMBSTONES_MAX` ids are remembered.
     fn bar_framework(&mut self, id: &FrameworkId) {
         if !self.barred_frameworks.insert(id.clone()) {
             return;

@@ -33,6 +33,7 @@ impl From<String> for SubscribeRejection {
 }
 
 impl MasterCore {
+    /// Handles SUBSCRIBE, and closes the stream if the call is rejected.
     pub(super) fn on_subscribe(&mut self, conn: ConnId, call: scheduler::Call) {
         let Err(rejection) = self.subscribe(conn, call) else {
             return;
@@ -46,6 +47,8 @@ impl MasterCore {
         }
     }
 
+    /// Registers a new framework or resubscribes a known one. Sends SUBSCRIBED, followed by the
+    /// task and operation statuses that it has not acknowledged.
     fn subscribe(&mut self, conn: ConnId, call: scheduler::Call) -> Result<(), SubscribeRejection> {
         let has_mesos_semantics = call.mesos_semantics();
         let subscribe = call

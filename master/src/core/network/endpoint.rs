@@ -12,7 +12,7 @@ use super::spec::TaskNetworkPort;
 /// Leaves room for the hash in a DNS label.
 const TARGET_STEM_MAX: usize = 40;
 
-/// `domains` are those of the task's framework.
+/// Builds a task's row. `domains` are the DNS domains that its framework owns.
 pub(super) fn row(
     task: &MasterTask,
     member: &NetworkMember,
@@ -134,7 +134,8 @@ fn vip_routes(member: &NetworkMember, membership: &Membership, domain: &str) -> 
     routes
 }
 
-/// `bases` has each pair of a stem and a domain.
+/// Adds the SRV records of one port to a row. `bases` has each pair of a stem (a DNS form of the
+/// task's name) and a domain.
 fn add_srv(row: &mut NetworkEndpoint, port: &TaskNetworkPort, bases: &[(&str, &str)]) {
     let Some((stem, domain)) = bases.first() else {
         return;

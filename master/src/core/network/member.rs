@@ -164,6 +164,7 @@ impl NetworkMember {
         self.address = address.filter(is_own).or(self.address);
     }
 
+    /// Checks whether the task may receive connections.
     pub(super) fn readiness(&self, is_being_killed: bool) -> Result<(), NotReadyReason> {
         Err(match (self.healthy, self.framework_readiness) {
             _ if is_being_killed || self.stage > NetworkMemberStage::Running => {
@@ -236,7 +237,8 @@ impl NetworkMember {
         }
     }
 
-    /// `domains` has its framework's own domain first.
+    /// The memberships that the task's `VIP_` labels request. `domains` has its framework's primary
+    /// domain first.
     fn vip_memberships(&self, domains: &[&str]) -> Vec<Membership> {
         let mut by_service = BTreeMap::new();
         for port in &self.spec.ports {

@@ -15,6 +15,21 @@
 //!
 //! Handlers only mark what they changed, and `MasterCore::settle_network` derives the rest at the
 //! end of each step. See `docs/design/service-network.md`.
+//!
+//! Terms:
+//!
+//! - *Endpoint table*: the rows from which agents answer DNS queries and forward connections.
+//! - *Peer*: an agent in that table. *Member*: a task that the network tracks.
+//! - *Endpoint*: the row with a task's names and backends.
+//! - *Frontend*: an address and port that clients connect to. *Backend*: a task's port behind one.
+//! - *Published port*: a frontend that is open on every agent.
+//! - *Plain task*: one with only a name, and no ports, discovery info, health check, service labels
+//!   or network of its own.
+//! - *Domain*: a framework's name as a DNS label. Its tasks get their names below it.
+//! - *Zone*: the DNS suffix of the services that one framework declares.
+//! - *Claim*: the stored record of a subnet, domain, zone, virtual IP or port, and of its holder.
+//! - *Withdrawal*: the removal of a task as a backend. A kill waits until agents have applied it.
+//! - The table is *complete* once no agent of the registry is still awaited after a failover.
 
 mod admission;
 mod aliases;
@@ -222,14 +237,14 @@ impl MasterNetworkState {
         self.recover_declarations(cluster);
     }
 
-    /// `addresses` has the `host:port` of each master.
+    /// Sets the DNS record `master.mesos`. `addresses` has the `host:port` of each master.
     pub(super) fn on_masters(&mut self, addresses: &[String]) {
         let hosts = addresses.iter().filter_map(|at| domains::host_of(at));
         let hosts = Vec::from_iter(BTreeSet::from_iter(hosts));
         self.table.set_record("master.mesos", hosts);
     }
 
-    /// A framework has subscribed, changed or ended.
+    /// Updates the domains and the zone of a framework that has subscribed, changed or ended.
     pub(super) fn note_framework_names(&mut self, cluster: ClusterTables<'_>, id: &FrameworkId) {
         let info = cluster.frameworks.get(id).map(|framework| &framework.info);
         self.domains.set(id, info);

@@ -78,6 +78,7 @@ impl MasterNetworkState {
         }
     }
 
+    /// Records an agent's report, publishes its new problems, and subscribes it to the table.
     pub(in super::super) fn on_network_report(
         &mut self,
         cluster: ClusterTables<'_>,

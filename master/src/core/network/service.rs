@@ -48,10 +48,12 @@ pub(super) struct NetworkServiceState {
     /// How many members request each alias.
     pub(super) alias_uses: BTreeMap<String, usize>,
     pub(super) port_uses: BTreeMap<FrontendPort, usize>,
+    /// The claim as it was last written to the store.
     pub(super) saved: Option<ServiceClaim>,
     pub(super) expiry: Option<Timestamp>,
 }
 
+/// The team that a role belongs to: the first component of its path.
 pub(super) fn team(role: &str) -> &str {
     role.split_once('/').map_or(role, |(team, _)| team)
 }
@@ -141,6 +143,7 @@ impl NetworkServiceState {
     }
 }
 
+/// The port number and protocol, which only one service may publish, whatever the address.
 pub(super) const fn slot(port: FrontendPort) -> (u32, bool) {
     (port.port, port.is_udp)
 }

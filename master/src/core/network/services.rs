@@ -30,7 +30,7 @@ pub(super) struct NetworkServiceRegistry {
     names: ServiceNameIndex,
     /// The service of each published port and protocol, whatever its address.
     publishers: BTreeMap<(u32, bool), String>,
-    /// The same for declared services.
+    /// The declared service that holds each published port and protocol.
     declared: BTreeMap<(u32, bool), String>,
     expiries: BTreeSet<(Timestamp, String)>,
     dirty: BTreeSet<String>,
@@ -259,6 +259,7 @@ impl NetworkServiceRegistry {
         }
     }
 
+    /// Records that all tasks are known, so that services without tasks can start to expire.
     pub(super) fn on_complete(&mut self) {
         self.is_complete = true;
         self.dirty.extend(self.all.keys().cloned());

@@ -73,9 +73,10 @@ pub(super) struct TaskNetworkPort {
     pub(super) vips: Vec<(Vip, u32)>,
 }
 
+/// A task's parsed network configuration.
 #[derive(Debug, Default)]
 pub(super) struct TaskNetworkSpec {
-    /// Its name as one DNS label, and with its dots if it has any.
+    /// The DNS forms of the task's name: as one label, and with its dots if it has any.
     pub(super) stems: Vec<String>,
     pub(super) ports: Vec<TaskNetworkPort>,
     pub(super) mappings: Vec<TaskPortMapping>,

@@ -75,6 +75,7 @@ impl MasterEndpointTable {
         self.is_watched
     }
 
+    /// Marks the table as complete: no more agents are awaited after the failover.
     pub(super) fn complete(&mut self) {
         self.is_complete = true;
         self.has_become_complete = self.is_watched;

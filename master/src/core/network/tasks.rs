@@ -246,7 +246,8 @@ impl MasterNetworkState {
         self.table.flush_lazy_removals();
     }
 
-    /// `Call.readiness`. A task may have ended meanwhile, so unknown ids are no error.
+    /// Handles `Call.readiness`, in which a framework marks its tasks as ready or not. A task may
+    /// have ended meanwhile, so unknown ids are no error.
     pub(in super::super) fn on_readiness(
         &mut self,
         cluster: ClusterTables<'_>,

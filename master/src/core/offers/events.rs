@@ -90,7 +90,7 @@ impl PendingOfferEvents {
         Some(one.next_event_at.max(now))
     }
 
-    /// Removes the sums whose quiet period is over, and describes them for the framework `name`.
+    /// Removes the summaries that are due, and formats them for the framework called `name`.
     pub(in super::super) fn take_due(&mut self, now: Timestamp, name: &str) -> Vec<OfferSummary> {
         let mut due = Vec::new();
         for one in &mut self.outcomes {

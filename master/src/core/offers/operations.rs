@@ -1,7 +1,10 @@
 //! Validates operations on reservations and volumes, and derives their resource conversions.
 //!
-//! The rules follow Mesos' `validation.cpp`. `accept` and `reserve` apply the conversions to the
-//! master's state.
+//! The rules follow Mesos' `validation.cpp`. `frameworks/accept.rs` and `operator/reserve.rs` apply
+//! the conversions to the master's state.
+//!
+//! A *lot* is the reservations, disk and flags that distinguish resources of one name. A
+//! *conversion* moves amounts from some lots to others.
 
 mod resize;
 
@@ -28,7 +31,9 @@ pub(in super::super) struct OperationRequester<'a> {
     /// The role that the resources are allocated to; `None`: an operator.
     pub(in super::super) role: Option<&'a Role>,
     pub(in super::super) principal: Option<&'a str>,
+    /// Whether it has the `RESERVATION_REFINEMENT` capability.
     pub(in super::super) refinement: bool,
+    /// Whether it has the `SHARED_RESOURCES` capability.
     pub(in super::super) shared: bool,
 }
 
@@ -227,7 +232,7 @@ fn read(wire: &[allotment_proto::mesos::Resource]) -> Result<Resources, Operatio
     Ok(resources)
 }
 
-/// The same resources, each without its innermost reservation.
+/// Returns the resources with the innermost reservation of each removed.
 fn without_innermost_reservation(resources: &Resources) -> Resources {
     resources.relotted(|lot| {
         lot.with(|info| {

@@ -232,6 +232,8 @@ impl MasterCore {
         self.agent_view_of(&id)
     }
 
+    /// Activates, deactivates or drains an agent: persists the change, and updates its offers,
+    /// inverse offers and tasks.
     pub(super) fn set_activity(&mut self, id: &AgentId, activity: Activity, drain: DrainOptions) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;

@@ -34,7 +34,8 @@ impl MasterCore {
         planning_view!(self)
     }
 
-    /// A REQUEST with a statement. An invalid one changes nothing.
+    /// Handles a REQUEST with a demand statement, in which a framework lists its waiting tasks. An
+    /// invalid statement changes nothing.
     pub(in crate::core) fn on_statement(
         &mut self,
         id: &FrameworkId,
@@ -94,6 +95,7 @@ impl MasterCore {
         decisions.repeat
     }
 
+    /// Preempts a task that the plan selected.
     fn kill_victim(&mut self, victim: &PreemptionVictim) {
         let PreemptionVictim {
             agent,
@@ -129,7 +131,8 @@ impl MasterCore {
         );
     }
 
-    /// Offers the room of ready holds, with one offer for each entry and agent.
+    /// Offers the resources that the plan held for waiting tasks and that are now free, with one
+    /// offer for each demand entry and agent.
     fn offer_ready_holds(&mut self, outgoing: &mut OfferBatches) {
         let now = self.out.now;
         let cluster = ClusterTables::new(now, &self.agents, &self.frameworks);

@@ -183,6 +183,8 @@ impl MasterCore {
         }
     }
 
+    /// Rescinds the offers that have timed out, and filters their resources for the framework's
+    /// backoff period.
     pub(in crate::core) fn expire_offers(&mut self) {
         let now = self.out.now;
         while let Some(number) = self.offers.first_expired(now) {

@@ -11,6 +11,8 @@ use super::super::frameworks::framework::MasterFramework;
 use super::task::{MasterTask, master_status};
 
 impl MasterCore {
+    /// Handles RECONCILE: sends the state of each listed task, or of the framework's known tasks if
+    /// the list is empty.
     pub(in super::super) fn on_reconcile(
         &mut self,
         id: &FrameworkId,
@@ -120,6 +122,8 @@ impl MasterCore {
         }
     }
 
+    /// The status of a task that the master does not know. Returns `None` while a recovering agent
+    /// may still report the task.
     fn unknown_status(
         &self,
         wire_id: mesos::TaskId,

@@ -67,6 +67,10 @@ fn validate_update(
 }
 
 impl MasterCore {
+    /// Handles a task's status update from an agent: records the state, forwards the update to the
+    /// framework, and releases the resources of a terminal task.
+    ///
+    /// The master acknowledges the updates of a removed framework itself.
     pub(in super::super) fn on_status_update(
         &mut self,
         session: ConnId,

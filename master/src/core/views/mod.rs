@@ -1,8 +1,8 @@
 //! Read-only views for operators: rows and totals.
 //!
 //! `why` explains the current state in sentences, and `explain_allocation` adds the allocation
-//! module's part of the explanation. `metrics` and `activity` hold counters and gauges, and `tally`
-//! holds sums over agents. `rows` and `ui_queries` serve the web UI's queries.
+//! module's part of the explanation. `metrics` and `activity` hold counters and gauges. `rows` and
+//! `ui_queries` serve the web UI's queries.
 
 pub(super) mod activity;
 mod explain_allocation;
@@ -415,6 +415,7 @@ impl MasterCore {
     }
 }
 
+/// Converts an amount in thousandths to whole units.
 fn thousandths(amount: u64) -> f64 {
     allotment_types::Fixed::from_thousandths(amount).as_f64()
 }

@@ -19,6 +19,8 @@ use super::{agent_state, ended_view, scalars_of};
 const SUBJECT_KINDS: [&str; 4] = ["framework", "agent", "task", "role"];
 
 impl MasterCore {
+    /// Handles `allot why`: finds the framework, agent, role or task with the given name, in that
+    /// order, and explains its state.
     pub(in super::super) fn why(
         &self,
         request: &allot::WhyRequest,

@@ -348,6 +348,7 @@ fn is_stream(path: &str) -> bool {
         .contains(&method)
 }
 
+/// Returns when the caller of an open stream loses its credentials or a permission.
 async fn revoked(call: Arc<AuthenticatedCall>) -> Status {
     let keeps_all = |now: &Caller| {
         if now.has_less_than(&call.caller) {

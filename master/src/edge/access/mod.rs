@@ -10,7 +10,12 @@
 //!   tasks.
 //! - `providers`: OpenID discovery and keys. `login`: the OAuth flows. `sign_in`: their web pages.
 //! - `provisioning`: the calls of the controller of agent pools. `access_keys`: keys for AWS
-//!   clients.
+//!   clients. `rotation`: records of issued certificates, and the retirement of a CA.
+//!
+//! The *access table* is the one value in the store that holds the CAs, principals, permissions and
+//! tokens. To *seal* a value is to encrypt it with the masters' shared secret.
+//! Three released names differ from the usual terms: `Authority` is a CA, `Right` is a permission,
+//! and `ClearView` describes a caller that has not authenticated.
 
 mod access_keys;
 pub(super) mod audit;

@@ -183,7 +183,8 @@ impl ProviderKeyCache {
         }
     }
 
-    /// While the provider is unreachable, the last known keys stay valid.
+    /// Returns a provider's keys, and fetches them again if they are older than `max_age`. While
+    /// the provider is unreachable, the last known keys stay valid.
     async fn keys(&self, issuer: &IssuerRecord, max_age: Duration) -> Arc<str> {
         let options = jwt::options(issuer);
         if !options.discovery() {

@@ -18,7 +18,8 @@ use super::secrets::normalized;
 type ResolvedSecrets = BTreeMap<(String, Option<String>), Result<Bytes, Status>>;
 
 impl AccessService {
-    /// A task with a reference that cannot be resolved is added to `call.rejected_tasks`.
+    /// Replaces the secret references in a call by their values. A task with a reference that
+    /// cannot be resolved is added to `call.rejected_tasks`.
     pub(in super::super) async fn resolve_references(
         &self,
         request: &AuthenticatedCall,

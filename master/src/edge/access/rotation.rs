@@ -53,8 +53,8 @@ impl AccessService {
         }
     }
 
-    /// Also deletes the principal's obsolete records: those of retired CAs, and the one from before
-    /// its client sent a machine.
+    /// Stores the record of an issued certificate. Also deletes the principal's obsolete records:
+    /// those of retired CAs, and the one that names no machine.
     async fn store_record(
         &self,
         access: &AccessControl,
@@ -123,6 +123,8 @@ impl AccessService {
         Ok(holders)
     }
 
+    /// Collects the issued certificates, the agents that use them, and the masters that have not
+    /// renewed.
     async fn census(&self) -> Result<CertificateCensus, Status> {
         let MasterReply::Agents(agents) = self.core.request(Asked::ListAgents).await? else {
             return Err(reply_mismatch());
@@ -137,7 +139,8 @@ impl AccessService {
         })
     }
 
-    /// A master renews its certificate as soon as it sees a new CA in the table.
+    /// The other masters that do not confirm the current signing CA. A master renews its
+    /// certificate as soon as it sees a new CA in the table.
     async fn stale_masters(&self) -> Vec<String> {
         let current = self.security.published().access.fingerprints();
         // This master comes first.

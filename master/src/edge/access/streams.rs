@@ -124,6 +124,7 @@ fn roles(info: &FrameworkInfo) -> Vec<&str> {
     info.roles.iter().map(String::as_str).chain(old).collect()
 }
 
+/// Replaces the call's `denied` and `rejected_tasks` by the results of authorizing it.
 fn with_denials(caller: &Caller, mut call: scheduler::Call) -> scheduler::Call {
     call.denied = None;
     call.rejected_tasks.clear();
@@ -169,7 +170,8 @@ fn check(caller: &Caller, call: &mut scheduler::Call) -> Result<(), Denied> {
     first.map_or(Ok(()), |task| Err(Denied::because(&task.message)))
 }
 
-/// `group` is the executor of the task's group.
+/// Checks that the caller may run as each user that the task's commands name. `group` is the
+/// executor of the task's group.
 fn may_launch(
     caller: &Caller,
     task: &TaskInfo,

@@ -125,7 +125,8 @@ impl Declarations {
 }
 
 impl MasterNetworkState {
-    /// `Call.declaration`. Only a malformed zone or range rejects the call.
+    /// Handles `Call.declaration`: sets the framework's zone, and adds, replaces or removes its
+    /// services. Only a malformed zone or range rejects the call.
     pub(in crate::core) fn on_declaration(
         &mut self,
         cluster: ClusterTables<'_>,
@@ -176,7 +177,8 @@ impl MasterNetworkState {
         self.review_zones(cluster);
     }
 
-    /// A framework has subscribed, changed or been removed.
+    /// Removes the zone of a removed framework. For any other framework with a zone, schedules a
+    /// report of its problems.
     pub(in crate::core) fn review_declarer(
         &mut self,
         cluster: ClusterTables<'_>,
@@ -189,7 +191,7 @@ impl MasterNetworkState {
         }
     }
 
-    /// A task's state or address may have changed.
+    /// Updates the declared endpoints of a task whose state or address may have changed.
     pub(super) fn refresh_declared(
         &mut self,
         cluster: ClusterTables<'_>,

@@ -68,7 +68,7 @@ fn vip_row(id: &str, claim: &DeclaredClaim) -> Option<NetworkEndpoint> {
     })
 }
 
-/// `member` is the endpoint's task, if it has one.
+/// Builds the row of a declared endpoint. `member` is the endpoint's task, if it has one.
 fn row(
     id: &str,
     (claim, endpoint): (&DeclaredClaim, &DeclaredEndpoint),

@@ -336,6 +336,7 @@ impl MasterCore {
             .sum()
     }
 
+    /// Reports that a task was not launched, with a cluster event and a status update.
     pub(in crate::core) fn reject_task(
         &mut self,
         id: &FrameworkId,

@@ -293,7 +293,8 @@ fn has_own_cgroups(info: &mesos::TaskInfo) -> bool {
     linux.is_some_and(|linux| linux.share_cgroups == Some(false))
 }
 
-/// A sum would count a port that two containers request only once.
+/// Adds `more` to `needed`, and fails if both contain the same port or set item. A plain sum would
+/// count it only once.
 fn add_disjoint(needed: &mut Resources, more: &Resources) -> Result<(), TaskFault> {
     for (name, lot, value) in more.iter() {
         if matches!(value, ResourceValue::Scalar(_)) {

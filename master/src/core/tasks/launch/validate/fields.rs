@@ -93,7 +93,8 @@ fn probe_command(field: &str, info: Option<&mesos::CommandInfo>) -> Result<(), L
     command(field, info)
 }
 
-/// An agent without the feature would run the command without its wrapper.
+/// Rejects a command with a wrapper on an agent that lacks the feature, because that agent would
+/// run the command without it.
 pub(super) fn wrapper(
     agent: &mesos::AgentInfo,
     command: Option<&mesos::CommandInfo>,

@@ -15,7 +15,8 @@ pub(super) enum ContainerOwnerKind {
     Other,
 }
 
-/// An error's message begins with the field's path.
+/// Rejects a task group field that is set on the wrong kind of container, or that the agent does
+/// not support. An error's message begins with the field's path.
 pub(super) fn check(
     agent: &MasterAgent,
     container: Option<&mesos::ContainerInfo>,
