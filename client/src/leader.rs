@@ -121,6 +121,13 @@ pub async fn find<S: Seeker>(seeker: &mut S, url: &str) -> Result<FoundLeader, S
     Ok(found)
 }
 
+/// A master that responded to a first `GetLeader` call.
+struct EntryMaster {
+    channel: Channel,
+    /// Whether it named a leader, or is of a version that always runs alone.
+    knows_leader: bool,
+}
+
 /// Connects to `url` or, unless that promptly names a leader, to another master of its cluster.
 async fn connect_entry<S: Seeker>(
     seeker: &S,
@@ -131,10 +138,13 @@ async fn connect_entry<S: Seeker>(
         let channel = seeker.connect(url).await?;
         let answer = get_leader(&channel, Duration::ZERO, S::ANSWER_TIMEOUT, None).await;
         let answer = answer.map_err(|why| seeker.unanswered(url, why))?;
-        Ok::<_, S::Error>((channel, answer.is_none_or(|answer| answer.leader.is_some())))
+        Ok::<_, S::Error>(EntryMaster {
+            channel,
+            knows_leader: answer.is_none_or(|answer| answer.leader.is_some()),
+        })
     });
     let early = match tokio::time::timeout(HEAD_START, &mut given).await {
-        Ok(Ok((channel, true))) => return Ok((url.to_owned(), channel)),
+        Ok(Ok(master)) if master.knows_leader => return Ok((url.to_owned(), master.channel)),
         early => early.ok(),
     };
     let mut other = std::pin::pin!(connect_other_entry(seeker, url, known));
@@ -144,14 +154,14 @@ async fn connect_entry<S: Seeker>(
             own = &mut given => own,
             entered = &mut other => return match entered {
                 Some(entered) => Ok(entered),
-                None => Ok((url.to_owned(), given.await?.0)),
+                None => Ok((url.to_owned(), given.await?.channel)),
             },
         },
     };
     match own {
-        Ok((channel, true)) => Ok((url.to_owned(), channel)),
+        Ok(master) if master.knows_leader => Ok((url.to_owned(), master.channel)),
         // It may be partitioned from the others, or they may all be in an election.
-        Ok((channel, false)) => {
+        Ok(EntryMaster { channel, .. }) => {
             let entered = tokio::time::timeout(HEAD_START, other).await;
             Ok(entered
                 .ok()
@@ -179,9 +189,14 @@ async fn connect_other_entry<S: Seeker>(
             let answer = get_leader(&channel, HEAD_START, REACH_TIMEOUT, None)
                 .await
                 .ok()??;
-            known
-                .include(&answer)
-                .then(|| ((url, channel), answer.leader.is_some()))
+            let knows_leader = answer.leader.is_some();
+            known.include(&answer).then_some((
+                url,
+                EntryMaster {
+                    channel,
+                    knows_leader,
+                },
+            ))
         }));
     }
     let mut leaderless = None;
@@ -192,8 +207,12 @@ async fn connect_other_entry<S: Seeker>(
             2 * REACH_TIMEOUT
         };
         match tokio::time::timeout(timeout, probes.next()).await {
-            Ok(Some(Ok(Some((entered, true))))) => return Some(entered),
-            Ok(Some(Ok(Some((entered, false))))) => leaderless = Some(entered),
+            Ok(Some(Ok(Some((url, master))))) => {
+                if master.knows_leader {
+                    return Some((url, master.channel));
+                }
+                leaderless = Some((url, master.channel));
+            }
             Ok(Some(_)) => {}
             Ok(None) | Err(_) => return leaderless,
         }

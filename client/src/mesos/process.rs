@@ -128,8 +128,16 @@ pub fn metric_messages(metrics: Metrics) -> Vec<mesos::Metric> {
 pub type ApplyLevel = Box<dyn Fn(u32) + Send + Sync>;
 
 static APPLY_LEVEL: OnceLock<ApplyLevel> = OnceLock::new();
-/// The current level, and how often it was set.
-static LEVEL: Mutex<(u32, u64)> = Mutex::new((0, 0));
+static LEVEL: Mutex<LoggingLevelState> = Mutex::new(LoggingLevelState {
+    level: 0,
+    n_changes: 0,
+});
+
+/// The current logging level, and how often it was set.
+struct LoggingLevelState {
+    level: u32,
+    n_changes: u64,
+}
 
 /// Lets operators change the logging level. The program that owns the log calls this once.
 pub fn on_logging_level(apply: ApplyLevel) {
@@ -138,7 +146,7 @@ pub fn on_logging_level(apply: ApplyLevel) {
 
 /// The body of `GET_LOGGING_LEVEL`.
 pub fn logging_level() -> u32 {
-    LEVEL.lock().unwrap_or_else(PoisonError::into_inner).0
+    LEVEL.lock().unwrap_or_else(PoisonError::into_inner).level
 }
 
 /// `SET_LOGGING_LEVEL`: raises the level, which returns to 0 after `duration`.
@@ -187,11 +195,12 @@ fn raise(level: u32, duration: Duration) {
 /// Sets the level, unless there was a change after the change `latest`. Returns the number of changes.
 fn apply(level: u32, latest: Option<u64>) -> u64 {
     let mut state = LEVEL.lock().unwrap_or_else(PoisonError::into_inner);
-    if latest.is_none_or(|latest| latest == state.1) {
-        *state = (level, state.1 + 1);
+    if latest.is_none_or(|latest| latest == state.n_changes) {
+        state.level = level;
+        state.n_changes += 1;
         if let Some(apply) = APPLY_LEVEL.get() {
             apply(level);
         }
     }
-    state.1
+    state.n_changes
 }

@@ -114,7 +114,8 @@ impl TaskLogs {
         sandbox: &CStr,
         owner: Option<(u32, u32)>,
         [settings, _]: [LogStreamSettings; 2],
-        (size, master_fd): (WindowSize, RawFd),
+        size: WindowSize,
+        master_fd: RawFd,
     ) -> Result<(Self, RawFd), Errno> {
         let owner = ids(owner);
         let opened = sys::open_terminal(size)

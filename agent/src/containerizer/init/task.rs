@@ -349,10 +349,10 @@ impl ContainerInit {
     /// Opens the task's output files or terminal, and starts its main process.
     fn spawn(&self, stack: &mut ChildStack) -> Result<(Pid, TaskLogs), (SpawnStage, Errno)> {
         if let Some(size) = self.terminal {
-            let place = (size, TERMINAL_FD);
             let (directory, owner) = (self.task.directory(), self.task.owner());
-            let (logs, terminal) = TaskLogs::open_terminal(directory, owner, self.logs, place)
-                .map_err(|errno| (SpawnStage::Output, errno))?;
+            let (logs, terminal) =
+                TaskLogs::open_terminal(directory, owner, self.logs, size, TERMINAL_FD)
+                    .map_err(|errno| (SpawnStage::Output, errno))?;
             let main = sys::spawn_task(&self.task, TaskStreams::Terminal(terminal), stack)?;
             return Ok((main, logs));
         }

@@ -322,7 +322,7 @@ impl Mounts {
             .unwrap_or_default();
         let open_target = |target: &MountTarget, directory| match (target, &self.root) {
             (MountTarget::Image(path), Some(root)) => {
-                root.creating((path, &own_devices), || open_target(target, directory))
+                root.creating(path, &own_devices, || open_target(target, directory))
             }
             _ => open_target(target, directory),
         };

@@ -208,7 +208,8 @@ impl RootFs {
     /// [`own_devices`](Self::own_devices), and as the host user in the sandbox or another volume.
     pub(super) fn creating<T>(
         &self,
-        (path, own_devices): (&Path, &[u64]),
+        path: &Path,
+        own_devices: &[u64],
         work: impl FnOnce() -> Result<T, Errno>,
     ) -> Result<T, Errno> {
         let Some((id_map, _)) = &self.id_mapped else {

@@ -26,8 +26,7 @@ pub(in super::super) struct LaunchedContainer {
     pub(in super::super) parent: Option<u128>,
     /// The channel to its init, if that can be reused afterwards.
     pub(in super::super) reuse_channel: Option<InitChannel>,
-    /// Set if an earlier launcher started it. Holds a pidfd for its init while that is alive.
-    pub(in super::super) recovered: Option<Option<OwnedFd>>,
+    pub(super) origin: InitOrigin,
     /// The number of the journal file that records it.
     pub(in super::super) journal_file: u64,
     /// Whether the agent does not know this container.
@@ -47,6 +46,16 @@ pub(in super::super) struct LaunchedContainer {
     pub(super) destroying: Option<u32>,
 }
 
+/// Which launcher started a container's init. That decides how the init can be signalled.
+pub(super) enum InitOrigin {
+    /// This launcher, whose child it is.
+    Child,
+    /// An earlier launcher. Holds a pidfd for the init.
+    Recovered(OwnedFd),
+    /// An earlier launcher, and the container had terminated before it was recovered.
+    RecoveredTerminated,
+}
+
 /// How the launcher detects that a container hits its memory limit.
 pub(super) enum MemoryWatch {
     /// The limit is not monitored, or the kernel handles it.
@@ -63,19 +72,23 @@ impl LaunchedContainer {
         matches!(self.memory_watch, MemoryWatch::Later(_))
     }
 
+    pub(super) const fn is_recovered(&self) -> bool {
+        !matches!(self.origin, InitOrigin::Child)
+    }
+
     pub(super) const fn is_starting_recovered(&self) -> bool {
-        self.recovered.is_some() && !self.started && self.failure.is_none()
+        self.is_recovered() && !self.started && self.failure.is_none()
     }
 
     /// Sends a signal to its init, and never to another process that reuses the PID.
     pub(in super::super) fn signal(&mut self, signal: Signal) -> Result<(), Errno> {
         // Do not reuse the init: the signal could arrive when it already serves another container.
         self.reuse_channel = None;
-        match &self.recovered {
+        match &self.origin {
             // A child keeps its PID until it is reaped.
-            None => kill(self.init, signal),
-            Some(Some(process)) => sys::pidfd_kill(process.as_fd(), signal),
-            Some(None) => Err(Errno::ESRCH),
+            InitOrigin::Child => kill(self.init, signal),
+            InitOrigin::Recovered(process) => sys::pidfd_kill(process.as_fd(), signal),
+            InitOrigin::RecoveredTerminated => Err(Errno::ESRCH),
         }
     }
 }

@@ -34,7 +34,7 @@ use super::super::protocol::report::InitReport;
 use super::super::sys;
 use super::super::sys::Fork;
 use super::LauncherProcess;
-use super::container::LaunchedContainer;
+use super::container::{InitOrigin, LaunchedContainer};
 use super::error::ContainerSpawnError;
 use super::start::SpawnedContainer;
 
@@ -338,7 +338,8 @@ impl LauncherProcess {
         &mut self,
         launch: &LaunchRequest,
         uuid: u128,
-        (parent, directory): (u64, OwnedFd),
+        parent: u64,
+        directory: OwnedFd,
     ) -> Result<SpawnedContainer, ContainerSpawnError> {
         // Use the host's `/dev/null`, because the container's could be anything.
         let null = File::open("/dev/null");
@@ -441,11 +442,11 @@ impl LaunchedContainer {
 
     /// A pidfd for its init.
     pub(in super::super) fn handle(&self) -> io::Result<OwnedFd> {
-        match &self.recovered {
+        match &self.origin {
             // A child keeps its PID until it is reaped.
-            None => Ok(sys::pidfd_open(self.init.as_raw())?),
-            Some(Some(handle)) => handle.try_clone(),
-            Some(None) => Err(Errno::ESRCH.into()),
+            InitOrigin::Child => Ok(sys::pidfd_open(self.init.as_raw())?),
+            InitOrigin::Recovered(handle) => handle.try_clone(),
+            InitOrigin::RecoveredTerminated => Err(Errno::ESRCH.into()),
         }
     }
 }

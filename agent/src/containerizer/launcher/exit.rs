@@ -156,7 +156,7 @@ impl LauncherProcess {
                         .contains(&stage),
                 })
             }
-            None if container.recovered.is_some() && unexplained => {
+            None if container.is_recovered() && unexplained => {
                 launcher_event::Kind::Gone(ContainerGone {
                     id,
                     never_begun: false,

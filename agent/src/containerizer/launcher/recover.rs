@@ -24,7 +24,7 @@ use super::super::protocol::messages::{
 use super::super::protocol::plan::ProgramDescription;
 use super::super::sys;
 use super::container;
-use super::container::{LaunchedContainer, MemoryWatch};
+use super::container::{InitOrigin, LaunchedContainer, MemoryWatch};
 use super::error::JournalTakeoverError;
 use super::{LauncherProcess, NAME, TOKEN_RECOVERED};
 
@@ -255,7 +255,7 @@ impl LauncherProcess {
             shared_pid: None,
             parent: None,
             reuse_channel: None,
-            recovered: Some(process),
+            origin: process.map_or(InitOrigin::RecoveredTerminated, InitOrigin::Recovered),
             journal_file: entry.file,
             disowned: false,
             group: self.isolators.adopt(name),

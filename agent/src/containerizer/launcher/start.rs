@@ -15,7 +15,7 @@ use super::super::protocol::plan::{ProgramDescription, startup, task_plan, wrap}
 use super::super::sys;
 use super::super::sys::{CgroupJoinHandle, Fork, TaskWrapper};
 use super::LauncherProcess;
-use super::container::{LaunchedContainer, MemoryWatch};
+use super::container::{InitOrigin, LaunchedContainer, MemoryWatch};
 use super::error::ContainerSpawnError;
 use super::exec::fork_into_pid_namespace;
 use super::init_pool::{InitChannel, InitCompatibilityKey};
@@ -70,8 +70,8 @@ impl LauncherProcess {
             .reserve()
             .map_err(|error| ContainerSpawnError::Journal { error })?;
         let spawned = match beside {
-            Some(beside) => self.start_nested(&launch, uuid, beside),
-            None => self.start_isolated(&launch, uuid, (network, shared)),
+            Some((parent_id, directory)) => self.start_nested(&launch, uuid, parent_id, directory),
+            None => self.start_isolated(&launch, uuid, network, shared),
         };
         let SpawnedContainer {
             init,
@@ -104,7 +104,7 @@ impl LauncherProcess {
             shared_pid,
             parent: beside,
             reuse_channel: channel,
-            recovered: None,
+            origin: InitOrigin::Child,
             journal_file,
             disowned: false,
             memory_watch: match &group {
@@ -130,10 +130,11 @@ impl LauncherProcess {
         &mut self,
         launch: &LaunchRequest,
         uuid: u128,
-        (network, shared): (Option<OwnedFd>, Vec<OwnedFd>),
+        network: Option<OwnedFd>,
+        shared: Vec<OwnedFd>,
     ) -> Result<SpawnedContainer, ContainerSpawnError> {
         let (isolation, mut group) = self.isolators.prepare(launch, shared)?;
-        match self.spawn_init(launch, uuid, (isolation, network), group.as_ref()) {
+        match self.spawn_init(launch, uuid, isolation, network, group.as_ref()) {
             Ok((init, channel)) => Ok(SpawnedContainer {
                 init,
                 reuse_channel: channel,
@@ -160,7 +161,8 @@ impl LauncherProcess {
         &mut self,
         launch: &LaunchRequest,
         uuid: u128,
-        (isolation, network): (IsolationSpec, Option<OwnedFd>),
+        isolation: IsolationSpec,
+        network: Option<OwnedFd>,
         group: Option<&ContainerCgroups>,
     ) -> Result<(Pid, Option<InitChannel>), ContainerSpawnError> {
         let terminal = launch.confinement.as_ref().and_then(|c| c.terminal);
