@@ -53,7 +53,7 @@ pub enum Event {
         agent: AgentId,
         /// The executor's id.
         executor: ExecutorId,
-        /// The event.
+        /// The executor's message or exit. The field's name is kept for compatibility.
         news: ExecutorEvent,
     },
     /// A call was rejected and had no effect.
@@ -177,7 +177,7 @@ impl Offer {
             .is_none_or(|it| single_user::accepts(it, host_user))
     }
 
-    /// Whether the agent and the master support a task option; see [`features`] for the words.
+    /// Whether the agent and the master support a task option; see [`features`] for the names.
     pub fn has_feature(&self, word: &str) -> bool {
         self.attributes.iter().any(|attribute| {
             attribute.name == features::ATTRIBUTE

@@ -38,7 +38,7 @@ pub(crate) enum PeerConnectError {
     },
 }
 
-/// An endpoint for `url` (`http://host:port`), or an error message.
+/// An endpoint for `url`, which must be `http://host:port`.
 pub(crate) fn endpoint(url: &str) -> Result<Endpoint, PeerConnectError> {
     if !url.starts_with("http://") {
         return Err(PeerConnectError::WrongScheme {

@@ -21,7 +21,8 @@ use crate::cluster_binding::ClusterBinding;
 use crate::config::{ConfigError, master_url};
 use crate::leader;
 
-/// Longer than a master needs, but short enough not to stall a query about why work is waiting.
+/// The timeout of a call: longer than a master needs, but short enough not to stall a query about
+/// why work is waiting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One agent.
@@ -114,7 +115,7 @@ impl Cluster {
     /// The agents, ordered by id.
     ///
     /// # Errors
-    /// A message if no master responds within two seconds.
+    /// No master responds within two seconds.
     pub fn agents(&self) -> BoxFuture<'_, Result<Vec<Agent>, String>> {
         Box::pin(async move {
             Ok(self
@@ -129,7 +130,7 @@ impl Cluster {
     /// The agents with their regions and reservations.
     ///
     /// # Errors
-    /// A message if no master responds.
+    /// No master responds.
     pub fn details(&self) -> BoxFuture<'_, Result<Vec<AgentDetails>, String>> {
         Box::pin(async move {
             let listed = self.call_operator(|mut leader| async move {
@@ -150,7 +151,7 @@ impl Cluster {
     /// The roles with their shares and quotas.
     ///
     /// # Errors
-    /// A message if no master responds within two seconds.
+    /// No master responds within two seconds.
     pub fn shares(&self) -> BoxFuture<'_, Result<Vec<Share>, String>> {
         Box::pin(async move {
             let listed = self.call_operator(|mut leader| async move {
@@ -196,7 +197,7 @@ impl Cluster {
     /// permanently.
     ///
     /// # Errors
-    /// A message if no master responds within two seconds.
+    /// No master responds within two seconds.
     pub(crate) fn locate_agent<'a>(
         &'a self,
         agent: &'a AgentId,

@@ -48,7 +48,7 @@ impl ClusterBinding {
     /// Checks that the master at `place`, which sent this response, belongs to this cluster.
     ///
     /// # Errors
-    /// If it does not: a message with both ids and the fix.
+    /// `ClusterMismatch::OtherCluster` if it belongs to another cluster.
     pub(crate) fn admit(
         &self,
         place: &str,
@@ -74,7 +74,7 @@ impl ClusterBinding {
 /// Checks that all listed masters that responded belong to the same cluster.
 ///
 /// # Errors
-/// If they do not: a message with each master's cluster and the fix.
+/// `ClusterMismatch::MixedMasters` if they belong to different clusters.
 pub(crate) fn check_same_cluster(answers: &[(&str, String)]) -> Result<(), ClusterMismatch> {
     let Some((_, first)) = answers.first() else {
         return Ok(());

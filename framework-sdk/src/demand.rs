@@ -18,6 +18,12 @@
 //!
 //! Label each launched task with a [`TaskPolicy`] that names its entry, and use an offer that
 //! [`crate::Plan::earmark`] names for that entry only.
+//!
+//! - A *statement* is the message that reports all waiting work of one role. It replaces the
+//!   previous one.
+//! - An *entry* (`Waiting`) is one item of a statement: a key and a number of identical units.
+//! - A *unit* is a set of tasks that start together, each described by a `Shape`.
+//! - An *earmarked* offer is one that the master made for a specific entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,7 +52,8 @@ pub struct Waiting {
     pub tasks: Vec<Shape>,
     /// The number of units.
     pub count: u32,
-    /// How many units come before the next entry; `None`: all. Room is reserved only for those.
+    /// How many of these units are served before the next entry; `None`: all. The master reserves
+    /// resources only for those.
     pub ahead: Option<u32>,
     /// How many units the framework's own rules let start now; `None`: all.
     pub startable: Option<u32>,
@@ -87,7 +94,7 @@ pub struct AgentGroup {
     pub agents: Vec<AgentId>,
     /// How many more tasks the group may take; `None`: any number.
     pub capacity: Option<u32>,
-    /// How many run there already.
+    /// The number of tasks that already run in the group.
     pub running: u32,
 }
 

@@ -419,6 +419,8 @@ struct SchedulerDriver {
 }
 
 impl SchedulerDriver {
+    /// Moves calls and events between the framework, the session and the stream, until the session
+    /// ends or the framework stops.
     async fn run(mut self) {
         let mut calls = Vec::with_capacity(BATCH);
         while !self.ended {

@@ -168,7 +168,7 @@ impl Election {
         }
     }
 
-    /// The current state of the election.
+    /// This process' current view of the election. *Standing* is the former name of `LeaderState`.
     pub fn standing(&self) -> LeaderState {
         self.standing.borrow().clone()
     }
@@ -572,7 +572,8 @@ impl ElectionTask {
     }
 }
 
-/// Protobuf also decodes an empty value, and some text.
+/// Decodes a leader record. It must name a process, because Protobuf also accepts an empty value
+/// and some plain text.
 fn candidate(entry: &StoreKeyEntry) -> Option<allot::Candidate> {
     let candidate = allot::Candidate::decode(&*entry.value).ok();
     candidate.filter(|candidate| !candidate.process.is_empty())

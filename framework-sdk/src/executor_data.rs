@@ -22,7 +22,8 @@ pub struct ExecutorData {
     by_task: Arc<Mutex<BTreeMap<TaskId, TrackedProgress>>>,
 }
 
-/// Keyed by task, because reconciliation updates have no uuid.
+/// A task's latest lifecycle progress. It is keyed by task, because reconciliation updates have no
+/// uuid.
 #[derive(Debug)]
 struct TrackedProgress {
     progress: Progress,

@@ -100,7 +100,8 @@ impl Call {
         (Self::noop(), extras)
     }
 
-    /// `Call` is matched exhaustively by existing programs, so it cannot get a new variant.
+    /// A call without effect that only carries extras. Existing programs match `Call` exhaustively,
+    /// so it cannot get a new variant.
     const fn noop() -> Self {
         Self::Decline {
             offers: Vec::new(),

@@ -28,8 +28,7 @@ pub struct Leader {
 /// Connects to the leader of the cluster that the master at `url` (`http://host:port`) belongs to.
 ///
 /// # Errors
-/// A message that names the unreachable master or reports that there is no leader, with a hint on
-/// what to check.
+/// The master is unreachable, or there is no leader. The message says what to check.
 pub async fn connect(url: &str) -> Result<Leader, String> {
     let (leader, _) = connect_at(url, &ClusterBinding::default())
         .await
@@ -55,7 +54,7 @@ pub(crate) enum LeaderSearchError {
     NoLeader { place: String },
 }
 
-/// A leader and its term. A master without a term is of a version that always runs alone.
+/// A leader and its Raft term. Masters of versions without replication report no term.
 type LeaderWithTerm = (Leader, Option<u64>);
 
 /// Like `connect`, for a framework that belongs to one cluster and lists `masters`. If it has no

@@ -36,7 +36,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The key of the entry that an offer is meant for.
+    /// The offer's earmark: the key of the demand entry that the master made the offer for.
     pub fn earmark(&self, offer: &OfferId) -> Option<&str> {
         self.earmarks.get(offer.as_str()).map(String::as_str)
     }

@@ -7,7 +7,7 @@ use allotment_proto::{ANSWER_LEN_MAX, allot};
 
 use crate::Cluster;
 
-/// These calls may wait for a commit of the registry.
+/// The timeout of these calls, which may wait for a commit of the registry.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {

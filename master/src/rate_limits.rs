@@ -118,7 +118,7 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// `None` if nothing is limited.
+    /// Creates a throttle, or returns `None` if nothing is limited.
     pub fn new(limits: &RateLimits) -> Option<Self> {
         let queue =
             |l: &PrincipalRateLimit| (l.principal.clone(), ThrottleQueue::new(l.qps, l.capacity));

@@ -28,7 +28,8 @@ pub(super) fn add<S: Service>(mut routes: Routes<S>) -> Routes<S> {
         .route("/v1/why", S::WHY, get(why::<S>))
 }
 
-/// A process that waits is healthy, unless only an operator can end the wait.
+/// Serves `/health`. A process that waits for a leader is healthy, unless only an operator can end
+/// the wait.
 async fn health<S: Service>(State(process): State<Arc<Process<S>>>) -> Response {
     let status = process.status().borrow().clone();
     let body = match (status, process.obstacle()) {

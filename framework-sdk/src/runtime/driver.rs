@@ -32,7 +32,7 @@ use crate::{Event, Scheduler, SubscriptionEnd};
 
 /// How long a clean stop waits for the last commits.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
-/// With more effects and calls waiting, requests are left in their connections.
+/// The maximum number of waiting effects and calls. Beyond it, the loop reads no more requests.
 const BACKLOG_MAX: usize = 100_000;
 
 /// The reason why a term ended or did not start.
@@ -67,7 +67,7 @@ pub(super) struct RuntimeDriver<S: Service> {
     process: Arc<Process<S>>,
     context: Context<S>,
     edge: S::Edge,
-    /// Published when requests can be served.
+    /// This term's handle for request handlers, until it is published once requests can be served.
     leader: Option<Leader<S>>,
     is_subscribed: bool,
     suspects: Arc<BTreeSet<AgentId>>,
@@ -93,7 +93,7 @@ fn subscribe<S: Service>(
     if let Some(own) = config.roles.first_mut() {
         own.clone_from(process.role());
     }
-    // Only in the cluster that has its state.
+    // Subscribe only in the cluster that stores the framework's state.
     Ok(Scheduler::with_labels(
         process.store.cluster(),
         config,
@@ -167,6 +167,7 @@ impl<S: Service> RuntimeDriver<S> {
         end
     }
 
+    /// The main loop of a term: collects inputs, steps the core, and commits its records.
     async fn serve(
         &mut self,
         mut interrupted: Pin<&mut (impl Future<Output = LeaderTermEnd> + Send)>,
@@ -288,7 +289,8 @@ impl<S: Service> RuntimeDriver<S> {
         Ok(())
     }
 
-    /// Returns the reply to an abdication, if the message is one.
+    /// Handles a message from a `Handle`. For a request to step down, returns the channel for its
+    /// reply.
     fn on_message(
         &mut self,
         now: Timestamp,
@@ -331,6 +333,8 @@ impl<S: Service> RuntimeDriver<S> {
         inputs.push(input);
     }
 
+    /// Steps the core with the queued inputs. If the storage has limits, each request gets its own
+    /// batch, so that a rejected batch identifies its request.
     fn step(&mut self, now: Timestamp) {
         let inputs = std::mem::take(&mut self.context.inputs);
         if !S::Storage::HAS_LIMITS {
@@ -400,7 +404,8 @@ impl<S: Service> RuntimeDriver<S> {
         self.commit = Some(CommitInFlight { write, marks, then });
     }
 
-    /// Returns the end of the term, if the storage rejected a batch.
+    /// Performs the effects that waited for a commit. Returns the reason to end the term if the
+    /// storage rejected a batch.
     async fn on_committed(
         &mut self,
         (storage, result): CommitCompletion<S>,

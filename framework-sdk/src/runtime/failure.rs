@@ -15,7 +15,7 @@ use crate::store::limits::LimitError;
 pub struct Failure {
     /// The HTTP status.
     pub status: StatusCode,
-    /// What failed and what to do.
+    /// A description of the failure and its fix.
     pub message: String,
 }
 
@@ -26,12 +26,12 @@ impl Failure {
         Self { status, message }
     }
 
-    /// 400.
+    /// A 400 Bad Request error.
     pub fn invalid(why: impl std::fmt::Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, why.to_string())
     }
 
-    /// 503.
+    /// A 503 Service Unavailable error.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }

@@ -19,7 +19,8 @@ use super::config::Config;
 use super::failure::Failure;
 use crate::security::{ASKED_BY, AuthContext, Pool, PrincipalKind, sigv4};
 
-/// A leader that takes longer to accept a connection is suspended, partitioned or dead.
+/// The timeout for connecting to the leader. One that takes longer is suspended, partitioned or
+/// dead.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A leader that does not respond to pings for this long is also considered lost.
 const KEEPALIVE: Duration = Duration::from_secs(5);

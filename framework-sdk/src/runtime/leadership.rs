@@ -58,6 +58,8 @@ pub(super) async fn run<S: Service>(
     result
 }
 
+/// Follows the election: runs a term whenever this process may lead, and decides when to retry
+/// after the term ends.
 async fn participate<S: Service>(
     process: &Arc<Process<S>>,
     location: &LocationOf<S>,
@@ -144,7 +146,8 @@ async fn participate<S: Service>(
     }
 }
 
-/// `/health` needs no permission, so it names no key.
+/// Reports that the state exceeds a limit. The key is only logged, because `/health` needs no
+/// permission.
 fn report_unwritable<S: Service>(process: &Process<S>, limit: &str, pause: Duration) {
     let reason = format!(
         "the state exceeds a limit of the masters' store; see this process's log and `allot store \
@@ -160,7 +163,7 @@ fn report_unwritable<S: Service>(process: &Process<S>, limit: &str, pause: Durat
     process.set_status(Status::Waiting(reason));
 }
 
-/// A standby reports the framework's role, too.
+/// Reads the framework's role from the store, so that a standby can report it too.
 async fn learn_role<S: Service>(process: &Process<S>) {
     if let Ok(entries) = process.store.list(default_role::KEY).await
         && let Some(entry) = entries.first()
@@ -221,6 +224,7 @@ async fn lead<S: Service>(
     }
 }
 
+/// Takes over the storage, prepares the service, loads the core and starts subscribing.
 async fn load<S: Service>(
     process: &Arc<Process<S>>,
     location: &LocationOf<S>,

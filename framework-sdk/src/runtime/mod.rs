@@ -13,6 +13,10 @@
 //!   that loop.
 //! - `process`, `routes`, `forward`, `failure`, `builtin`: HTTP. `signature`: access keys.
 //! - `metrics`, [`traces`]: monitoring. [`volumes`]: the schema of `/v1/volumes`.
+//!
+//! The *core* is your `Framework`, and its *edge* is the I/O around it. A *term* is one period in
+//! which a process is the leader. A *notice* is an input that the edge sends to the core. An
+//! *obstacle* is a problem that keeps a process from leading until an operator acts.
 
 mod basic;
 mod builtin;

@@ -225,7 +225,8 @@ fn trim_path(head: &mut Parts) {
     }
 }
 
-/// Runs before the handlers of every route.
+/// The middleware of every route: forwards the request to the leader if needed, and otherwise
+/// authorizes and audits it.
 async fn guard<S: Service>(
     State(rule): State<Arc<RouteRule<S>>>,
     ConnectInfo(peer): ConnectInfo<Peer>,

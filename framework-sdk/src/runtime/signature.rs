@@ -52,7 +52,7 @@ pub(super) async fn verify(
     Ok(owner)
 }
 
-/// Anyone who sees a signed request can replay it, so it must not cross a network in plaintext.
+/// Rejects plaintext from other machines, because anyone who sees a signed request can replay it.
 pub(super) fn require_tls(peer: &Peer) -> Result<(), Failure> {
     if peer.is_encrypted || peer.address.ip().to_canonical().is_loopback() {
         return Ok(());

@@ -21,7 +21,7 @@ pub struct VolumeClaims {
 }
 
 impl VolumeClaims {
-    /// A response.
+    /// Creates the response to `GET`.
     pub const fn new(id_prefix: String, claims: Vec<VolumeClaim>) -> Self {
         Self { id_prefix, claims }
     }
@@ -72,7 +72,7 @@ pub struct VolumeRequest {
 }
 
 impl VolumeRequest {
-    /// A request.
+    /// Creates the body of a `POST`.
     pub const fn new(instance: String, agent: Option<String>, dry_run: bool) -> Self {
         Self {
             instance,

@@ -92,7 +92,7 @@ impl OpenVacateRequests {
         self.windows.insert(request.agent, window);
     }
 
-    /// Returns whether the agent was being vacated.
+    /// Drops an agent's request. Returns whether the agent was being vacated.
     pub(super) fn forget(&mut self, agent: &AgentId) -> bool {
         self.windows.remove(agent).is_some_and(|it| it.is_due)
     }

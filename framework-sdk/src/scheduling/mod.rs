@@ -71,6 +71,11 @@
 //! - `offers`: offers while they are filled. `ranking`: their order. `builder`: tasks.
 //! - `statements`: the demand. `roles`: the subscription's roles. `calls`: the output.
 //! - `maintenance`: inverse offers. `reconciliation`: unconfirmed tasks and kills.
+//!
+//! A *turn* is the handling of one batch of inputs, and ends with `Workload::finish_turn`. A
+//! *placement* is one call of `Workload::place`. The *lead time* is the period before a maintenance
+//! window in which tasks leave the agent. `crate::demand` defines *statement*, *entry* and
+//! *earmarked*.
 
 mod builder;
 mod calls;

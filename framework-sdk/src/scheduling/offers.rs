@@ -15,8 +15,8 @@ use crate::carve;
 use crate::demand::{RunTime, Shape, Waiting};
 use crate::extras::Extras;
 
-/// The most tasks and bytes of one call, before its last task. They keep messages small. The rest
-/// of a full offer comes back at once.
+/// The limits on the tasks and bytes of one call, checked before each task is added. They keep
+/// messages small. The rest of a full offer is offered again at once.
 const LAUNCHES_MAX: usize = 512;
 const CALL_LEN_MAX: usize = 1 << 20;
 
@@ -222,8 +222,9 @@ impl OpenOffer {
         self.operations.iter().flat_map(tasks_of).chain(&self.tasks)
     }
 
-    /// The filter for what is left. The rest of a full offer, and changed resources, are wanted
-    /// again at once. After an earmarked offer the master backs off by itself.
+    /// The refusal filter for the unused resources. It is zero for a full offer and after a
+    /// reservation or volume operation, whose resources are wanted again at once, and for an
+    /// earmarked offer, after which the master backs off by itself.
     pub(super) fn filter(&self, default: Duration) -> Duration {
         let is_changed = self.operations.iter().any(|it| tasks_of(it).is_empty());
         let is_wanted = self.is_full() || is_changed || self.earmark.is_some();

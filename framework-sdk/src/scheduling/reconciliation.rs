@@ -80,7 +80,8 @@ impl Reconciler {
         earlier(&mut self.retry_at, reconcile_at);
     }
 
-    /// A framework may use the id of a task that it has killed again.
+    /// Expects an update for a launched task. Drops any pending kill, because a framework may reuse
+    /// the id of a task that it has killed.
     pub(super) fn on_launch(&mut self, task: &TaskId, agent: &AgentId, ask_at: Timestamp) {
         self.kills.remove(task);
         self.expect(task.clone(), agent.clone(), ask_at);

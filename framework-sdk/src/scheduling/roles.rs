@@ -52,7 +52,7 @@ impl SubscribedRoles {
         }
     }
 
-    /// Permissions may have changed, and the session may be a new one.
+    /// Forgets all refusals, because permissions may have changed and the session may be a new one.
     pub(super) fn on_subscribed(&mut self) {
         *self = Self {
             is_in_doubt: self.was_ever_changed,

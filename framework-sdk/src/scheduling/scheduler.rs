@@ -15,7 +15,8 @@ use super::statements::Statements;
 use crate::api::{Offer, Unavailability, Update};
 use crate::plan::{Plan, WaitReason};
 
-/// The master plans no long-running task on an agent this close to its window either.
+/// The default lead time. The master, too, plans no long-running task on an agent this close to its
+/// maintenance window.
 const LEAVE_AHEAD: Duration = Duration::from_secs(180);
 
 /// The settings of an [`OfferScheduler`].
@@ -79,14 +80,15 @@ pub struct OfferScheduler {
     pub(super) are_roles_stale: bool,
     pub(super) statements: Statements,
     pub(super) offer_flow: OfferFlow,
-    /// Resources were refused for a while since the last revive.
+    /// A refusal filter was set since the last revive.
     pub(super) is_filtered: bool,
-    /// Refused resources may have become useful.
+    /// Filtered resources may have become useful, so the filters should be cleared with a revive.
     pub(super) is_woken: bool,
     pub(super) offers: OfferSet,
     /// When the offers must be placed next.
     pub(super) place_at: Option<Timestamp>,
-    /// By filter. They follow the statement, or the master would offer them again for old demand.
+    /// The offers to decline, by refusal time. They are declined after the demand is stated, or the
+    /// master would offer them again for outdated demand.
     pub(super) declined: BTreeMap<Duration, Vec<OfferId>>,
     pub(super) maintenance: OpenVacateRequests,
     pub(super) reconciler: Reconciler,

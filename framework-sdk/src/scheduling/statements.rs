@@ -12,7 +12,8 @@ use super::calls::{DemandUpdate, SchedulingCall};
 use crate::demand::{Demands, ENTRIES_MAX, Waiting};
 use crate::plan::{Plan, WaitReason};
 
-/// The kinds of reason that no ending task removes.
+/// The kinds of wait reason that mark an entry as blocked: waiting for tasks to finish does not
+/// resolve them.
 const BLOCKED: [&str; 4] = ["occupied", "too-large", "no-agent", "exceeds-quota"];
 /// How long a blocked entry stays out of the statement before it is checked again.
 const RECHECK_AFTER: Duration = Duration::from_secs(30);
@@ -24,7 +25,7 @@ struct BlockedEntry {
     reason: WaitReason,
     /// When the master last reported it.
     reported: Timestamp,
-    /// Since when it is stated again without such a report.
+    /// The time since which the entry has been stated again without being reported as blocked.
     unreported_since: Option<Timestamp>,
 }
 

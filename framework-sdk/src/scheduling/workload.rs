@@ -342,6 +342,7 @@ fn collect_demand(
     demand.collect()
 }
 
+/// Updates the subscription's roles, and sends a statement for each role whose demand has changed.
 fn state_demand(workload: &mut dyn Workload, now: Timestamp) {
     let scheduler = workload.scheduler();
     scheduler.statements.advance(now);

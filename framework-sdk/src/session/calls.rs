@@ -69,6 +69,8 @@ impl Session {
         }
     }
 
+    /// Updates the session's state for a call of the framework, and sends the call if it is
+    /// subscribed.
     pub(super) fn on_call(&mut self, now: Timestamp, mut call: Call, out: &mut Vec<Effect>) {
         if matches!(self.link, SessionLink::Ended) {
             return;

@@ -14,6 +14,8 @@ use crate::api::{Call, Event};
 use crate::wire;
 
 impl Session {
+    /// Handles a message from the master: renews the heartbeat deadline, validates the message, and
+    /// delivers its event.
     pub(super) fn on_event(
         &mut self,
         now: Timestamp,
@@ -214,7 +216,7 @@ impl Session {
         }
     }
 
-    /// Returns whether there was an update.
+    /// Applies an update of the master's plan. Returns whether there was one.
     fn on_plan(
         &self,
         update: Option<Box<allotment_proto::allot::PlanUpdate>>,

@@ -36,7 +36,7 @@ impl Session {
         self.send_readiness(tasks, out);
     }
 
-    /// Call this after each subscription.
+    /// Sends all readiness decisions again. Call this after each subscription.
     pub(super) fn repeat_readiness(&mut self, out: &mut Vec<Effect>) {
         let mut tasks = Vec::with_capacity(self.readiness.len());
         for (task, decision) in &mut self.readiness {

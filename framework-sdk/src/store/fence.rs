@@ -20,7 +20,7 @@ pub const EPOCH: &str = "epoch";
 /// The key of the election.
 pub const LEADER: &str = "leader";
 
-/// One commit stays well below the largest message.
+/// The size in bytes at which a new commit is started. It is well below the largest message.
 pub const COMMIT_LEN_MAX: usize = 8 * 1024 * 1024;
 
 const RETRY: ExponentialBackoff =

@@ -73,6 +73,7 @@ fn next_phase(
 }
 
 impl TaskTable {
+    /// Acknowledges a status update, and ends the task's attempt if the state is terminal.
     pub(super) fn on_update(&mut self, update: &Update) {
         let Some(key) = self.by_task.get(&update.task).cloned() else {
             return self.scheduler.discard_orphan(update, None);
@@ -114,6 +115,7 @@ impl TaskTable {
         });
     }
 
+    /// Records how a task's current attempt ended, and applies its retry policy.
     fn end_attempt(
         &mut self,
         key: &String,

@@ -49,7 +49,7 @@ impl KeyedTasks {
         Ok(Self { table, kind })
     }
 
-    /// Sets what `allot why` calls the tasks, such as `daemon`.
+    /// Sets the name that `allot why` uses for the tasks, such as `daemon`.
     #[must_use]
     pub const fn with_kind(mut self, kind: &'static str) -> Self {
         self.kind = kind;

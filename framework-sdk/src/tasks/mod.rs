@@ -8,6 +8,8 @@
 //!
 //! `table` has the durable state, `attempts` the life of an attempt, `queue` and `placement` the
 //! waiting tasks, `constraints` their agents, and `explain` the answers for `allot why`.
+//!
+//! An *attempt* is one launch of a keyed task. Its *outcome* is the result after the last attempt.
 
 mod attempts;
 mod constraints;

@@ -23,7 +23,7 @@ pub(super) struct QueuePosition {
 
 #[derive(Debug)]
 pub(super) struct TaskClass {
-    /// Its count and its eligible agents are not set.
+    /// The template of its demand entry, without the count and the eligible agents.
     pub(super) entry: Waiting,
     pub(super) role: Role,
     pub(super) ranking: Ranking,
@@ -32,7 +32,8 @@ pub(super) struct TaskClass {
     pub(super) is_restricted: bool,
     filter: AgentFilter,
     account: Option<String>,
-    /// The cached [`Shape::eligible`].
+    /// The cached [`Shape::eligible`]: `None` if it must be computed, and `Some(None)` if every
+    /// agent is eligible.
     eligible: Option<Option<Arc<Vec<AgentGroup>>>>,
     /// Keys by the order of their submission.
     pub(super) tasks: BTreeMap<u64, String>,

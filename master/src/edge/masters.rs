@@ -68,10 +68,11 @@ pub(super) struct MastersService {
     data_dir: Arc<Path>,
 }
 
-/// Waits until the master at `me` is the leader, or a leader other than `unlike` is known. Returns
-/// the current view, even after a timeout.
+/// Waits until this master is the leader, or a leader other than `unlike` is known. Returns the
+/// current view, even after a timeout.
 ///
-/// `unlike` is `host:port`, with or without `http://`.
+/// `me` is this master's `host:port`. `unlike` is a leader that the caller could not reach, as
+/// `host:port` with or without `http://`.
 pub(super) async fn wait_for_leader(
     view: &watch::Receiver<LeadershipView>,
     me: &str,
@@ -108,7 +109,7 @@ pub(super) fn not_leading(leader: Option<&str>) -> Status {
     status
 }
 
-/// Compares in constant time, wherever the secrets differ.
+/// Compares two secrets in a time that does not depend on where they differ.
 fn same_secret(given: &[u8], expected: &[u8]) -> bool {
     let mut differs = u8::from(given.len() != expected.len());
     for (at, byte) in expected.iter().enumerate() {

@@ -236,6 +236,8 @@ fn prepare_boxed(
     Box::pin(prepare(config, make))
 }
 
+/// Opens the data directory, joins or bootstraps a cluster, and starts the replica loop and the
+/// core's loop. The returned function starts the server.
 async fn prepare(
     config: MasterConfig,
     make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,

@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 
 use crate::replica::leadership::{PROPOSAL_BYTES, RegistryProposal};
 
-/// One proposal being written and one in transit, so that neither the disk nor the network is idle.
+/// The maximum number of proposals in flight: one being written and one in transit, so that neither
+/// the disk nor the network is idle.
 const IN_FLIGHT_MAX: usize = 2;
 
 /// The proposals of one leadership, in order.

@@ -42,7 +42,7 @@ impl SchedulerConnection {
     }
 }
 
-/// A new connection, its events, and a receiver that resolves when those are dropped.
+/// A new connection, its event stream, and a receiver that resolves when that stream is dropped.
 pub(super) type OpenedSchedulerStream = (
     Arc<SchedulerConnection>,
     OutboxStream<scheduler::Event>,

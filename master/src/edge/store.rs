@@ -198,7 +198,8 @@ fn describe(request: &allot::StoreCommitRequest) -> String {
     }
 }
 
-/// A key or prefix of a team needs `run:/TEAM`. All others, with the team `-`, need an administrator.
+/// Checks access to a key or prefix of the stacks namespace. A team's keys need `run:/TEAM`. All
+/// others, which have the team `-`, need an administrator.
 fn may_use_stacks(call: &AuthenticatedCall, key: &str) -> Result<(), Status> {
     let mut parts = key.splitn(3, '/').skip(1);
     let allowed = match (parts.next(), parts.next()) {
@@ -223,7 +224,7 @@ impl CoreService {
         keys: &[&str],
         writes: bool,
     ) -> Result<(), Status> {
-        // Listing the empty namespace names all others.
+        // A listing of the empty namespace returns the names of all namespaces.
         if namespace.is_empty() {
             return call.may(Right::Administer, Object::Cluster);
         }
@@ -295,7 +296,8 @@ impl Store for CoreService {
     ) -> Result<Response<Self::ListStream>, Status> {
         let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
-        // A framework's values can be confidential. Those of stacks have only placeholders.
+        // A framework's values can be confidential, so a user's read is audited. The values of
+        // stacks contain only placeholders.
         if call.caller.kind() == Some(PrincipalKind::User) && request.namespace != STACKS_NAMESPACE
         {
             call.audit();

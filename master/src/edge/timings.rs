@@ -7,7 +7,7 @@ use allotment_types::Timestamp;
 
 use crate::core::ActivityCounts;
 
-/// The same number of samples as a Mesos timer keeps.
+/// The number of samples kept, as in a Mesos timer.
 const SAMPLES_MAX: usize = 1000;
 
 /// Mesos' suffixes, with their ranks in ten-thousandths.

@@ -9,7 +9,7 @@ use crate::core::registry::{FORMAT, MasterRegistry, RegistryRecord};
 /// One proposal of a leader.
 #[derive(Clone, PartialEq, Message)]
 pub struct RegistryLogEntry {
-    /// The leadership of the proposing master, by that master's own count.
+    /// The proposing master's epoch: its local count of the periods in which it was the leader.
     #[prost(uint64, required, tag = "1")]
     pub epoch: u64,
     /// The number of the proposal within that leadership.

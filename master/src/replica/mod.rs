@@ -5,6 +5,10 @@
 //! and the group's time. From then on the core's records arrive as [`ReplicaInput::Propose`] and
 //! take effect after [`ReplicaEffect::Committed`]. [`ReplicaEffect::Follow`] ends the core. The
 //! replica uses no socket, clock or thread.
+//!
+//! An *epoch* numbers this process' periods as the leader; unlike a Raft term, it is local to one
+//! master. The *group's time* is the Raft group's clock, on which the deadlines in the log are
+//! measured.
 
 pub mod entry;
 pub mod leadership;

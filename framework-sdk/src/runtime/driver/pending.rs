@@ -20,7 +20,8 @@ pub(super) enum BatchOrigin {
     Background,
 }
 
-/// The start of a batch.
+/// The position at which a batch starts, used to separate earlier from later work if the storage
+/// rejects the batch.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BatchMark {
     pub(super) origin: BatchOrigin,

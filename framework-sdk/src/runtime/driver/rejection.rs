@@ -8,7 +8,8 @@ use crate::runtime::{Failure, Service, Status};
 use crate::store::limits::LimitError;
 
 impl<S: Service> RuntimeDriver<S> {
-    /// The storage holds everything before `mark`, and nothing from there on.
+    /// Handles a rejected batch: performs the effects before `mark`, and fails the requests from
+    /// there on. The storage holds only the records before `mark`.
     pub(super) async fn on_rejected(
         &mut self,
         error: LimitError,

@@ -46,8 +46,8 @@ fn launched(operation: &Operation) -> &[Task] {
 }
 
 impl Traces {
-    /// Exports to the endpoint in OpenTelemetry's environment variables. Call it within a runtime.
-    /// `kind` names the unit that is submitted, such as "app".
+    /// Creates a recorder from OpenTelemetry's environment variables. Call it within a tokio
+    /// runtime. `kind` names the unit that is submitted, such as "app".
     pub fn of_environment(service: &str, kind: &'static str) -> Self {
         let finished = export::start(service, kind).unwrap_or_else(|reason| {
             tracing::warn!(reason = reason.to_string(), "trace export is disabled");

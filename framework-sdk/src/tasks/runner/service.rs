@@ -132,7 +132,8 @@ pub(super) async fn reachable_address(masters: &[String]) -> IpAddr {
     Ipv4Addr::LOCALHOST.into()
 }
 
-/// Connecting a UDP socket chooses a route and sends nothing.
+/// The local address of the route to `url`. Connecting a UDP socket chooses a route and sends
+/// nothing.
 async fn source_address(url: &str) -> Option<IpAddr> {
     let authority = url.rsplit("://").next()?.split('/').next()?;
     let peer = lookup_host(authority).await.ok()?.next()?;

@@ -6,7 +6,8 @@ use allotment_proto::scheduler::Call;
 use allotment_proto::scheduler::call::Type;
 use http::StatusCode;
 
-/// `principal` is the authenticated caller, if there is one.
+/// Checks a call's required fields and ids. `principal` is the authenticated caller, if there is
+/// one.
 pub(super) fn validate(call: &Call, principal: Option<&str>) -> Result<(), Failure> {
     if call.r#type.is_none() {
         return Err(Failure::bad_request(

@@ -127,7 +127,8 @@ pub(super) async fn apply(
         .map_err(|status| rejection(kind, status))
 }
 
-/// Mesos' status code where it is not the usual one.
+/// Converts an error of the core, using Mesos' status code for the calls where it differs from the
+/// default mapping.
 fn rejection(kind: Type, status: Status) -> Failure {
     let is_not_found = status.code() == Code::NotFound;
     let mut failure = failure(status);

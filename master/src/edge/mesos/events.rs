@@ -36,6 +36,7 @@ pub(in super::super) fn size_of_change(change: &MasterStateChange) -> usize {
         }
 }
 
+/// Serves SUBSCRIBE: streams the current state, and then its changes and heartbeats.
 pub(super) async fn subscribe(
     api: &MesosApi,
     caller: Arc<AuthenticatedCall>,

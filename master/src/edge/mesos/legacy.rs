@@ -98,6 +98,7 @@ impl LegacyEndpoint {
     }
 }
 
+/// Serves a legacy endpoint, either as a read or by translating the request to a v1 call.
 pub(super) async fn serve(
     api: &MesosApi,
     caller: Arc<AuthenticatedCall>,
@@ -131,7 +132,7 @@ pub(super) async fn serve(
     Ok(changes::apply(api, &caller, call).await?.into_response())
 }
 
-/// `None` for an endpoint that only changes something.
+/// Serves a read. Returns `None` for an endpoint that only changes something.
 async fn read(
     api: &MesosApi,
     caller: &Arc<AuthenticatedCall>,

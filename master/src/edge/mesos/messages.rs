@@ -21,7 +21,7 @@ use crate::core::state::{
     OfferRow, TaskList,
 };
 
-/// What every agent supports. There are no resource providers.
+/// The capabilities of every agent. There are no resource providers.
 pub(super) const AGENT_CAPABILITIES: [capability::Type; 7] = [
     capability::Type::MultiRole,
     capability::Type::HierarchicalRole,
@@ -213,7 +213,7 @@ pub(super) fn is_active(row: &MasterAgentRow) -> bool {
     row.link == LeaderConnectionState::Connected && !row.is_deactivated
 }
 
-/// Tools take the agent's address from this.
+/// The agent's libprocess pid, from which Mesos' tools read its address.
 pub(super) fn pid(row: &MasterAgentRow) -> String {
     let address = row.url.trim_start_matches("http://").trim_end_matches('/');
     format!("slave(1)@{address}")
@@ -247,7 +247,7 @@ pub(super) fn agent(row: &MasterAgentRow) -> get_agents::Agent {
     }
 }
 
-/// Sums by name.
+/// Sums the amounts by resource name.
 pub(super) fn amounts<'a>(
     views: impl IntoIterator<Item = &'a ScalarView>,
 ) -> BTreeMap<String, value::Scalar> {

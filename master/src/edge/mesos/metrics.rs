@@ -38,7 +38,8 @@ const CALLS: [(&str, Type); 12] = [
     ("resource_request", Type::Request),
 ];
 
-/// As in Mesos, a follower reports zero for everything that only the leader knows.
+/// Collects all metrics. As in Mesos, a follower reports zero for everything that only the leader
+/// knows.
 pub(super) async fn read(api: &MesosApi, caller: &AuthenticatedCall) -> Result<Metrics, Failure> {
     let is_leader = api.core().leader_elsewhere().is_none();
     let uptime = clock::now().since(api.started_at).as_secs_f64();

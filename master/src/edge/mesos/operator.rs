@@ -17,6 +17,7 @@ use super::{MesosApi, changes, events, failure, messages, metrics};
 use crate::core::state::{MasterStatePage, MasterStateParts};
 use crate::core::{MasterReply, MasterRequest as Asked};
 
+/// Decodes a call of the operator API, and serves it as a read, a subscription or a change.
 pub(super) async fn serve(
     api: &MesosApi,
     caller: Arc<AuthenticatedCall>,
@@ -33,7 +34,7 @@ pub(super) async fn serve(
         ));
     }
     let codec = Codec::of_response(&head.headers)?;
-    // With the number of the field in `Response`.
+    // `number` is the protobuf field of `Response` that holds the encoded result.
     let (parts, number, encode): (_, _, fn(&MasterStatePage) -> Vec<u8>) = match call.r#type() {
         Type::GetState => (MasterStateParts::ALL, 9, messages::get_state),
         Type::GetAgents => (MasterStateParts::AGENTS, 10, messages::get_agents),

@@ -51,6 +51,7 @@ impl SchedulerStream {
     }
 }
 
+/// Validates, rate-limits and authorizes a scheduler call, and passes it to the core.
 pub(super) async fn serve(
     api: &Arc<MesosApi>,
     caller: Arc<AuthenticatedCall>,
@@ -187,6 +188,7 @@ async fn diagnose(
     })
 }
 
+/// Opens a framework connection, and returns its events as a streaming response.
 async fn subscribe(
     api: &Arc<MesosApi>,
     caller: Arc<AuthenticatedCall>,
@@ -260,8 +262,8 @@ struct EventRecordWriter {
 }
 
 impl EventRecordWriter {
-    /// `None` for an event that Mesos does not have. Strict clients fail on unknown fields, so
-    /// Allotment's own are removed.
+    /// Encodes an event, or returns `None` for one that Mesos does not have. Allotment's own fields
+    /// are removed, because strict clients fail on unknown fields.
     fn record(&mut self, mut event: scheduler::Event) -> Option<Bytes> {
         if let Some(rejected) = &event.call_rejected {
             self.n_dropped_calls += 1;

@@ -48,8 +48,10 @@ pub(super) fn restrict_framework(caller: &Caller, framework: &mut MasterFramewor
     }
 }
 
-/// Agents are visible to everyone who may view anything, as in the native API. A shared framework is
-/// visible to those who have tasks in it.
+/// Removes everything that the caller may not view.
+///
+/// Agents are visible to everyone who may view anything, as in the native API. A shared framework
+/// is visible to those who have tasks in it.
 fn restrict(caller: &Caller, state: &mut MasterStatePage) {
     if caller.can(Right::View, Object::Cluster) {
         return;

@@ -1,7 +1,8 @@
 //! The relay: a port on the leader for each agent whose own port is unreachable.
 //!
-//! It copies bytes outside the master's event loop, and does not inspect them. See
-//! `docs/design/relay.md`.
+//! It copies bytes outside the master's event loop, and does not inspect them. The relay announces
+//! each client on the agent's `Listen` stream. The agent picks the client up with a `Carry` call,
+//! the *carrier* of that connection's bytes. See `docs/design/relay.md`.
 //!
 //! - `ports`: assigns a port to an agent. `probe`: checks whether the agent needs one.
 
@@ -30,17 +31,18 @@ use probe::ReachabilityProbe;
 
 /// The route of the service.
 pub(super) const PATH: &str = "/allot.v1.Relay/{*method}";
-/// Exceeds the maximum size of all agent pools together.
+/// The maximum number of relayed agents. It exceeds the maximum size of all agent pools together.
 const AGENTS_MAX: usize = 4096;
 const CONNECTIONS_PER_AGENT_MAX: usize = 256;
-/// Each costs two open files, and up to one stream window while its client does not read.
+/// The maximum number of relayed connections. Each costs two open files, and up to one stream
+/// window while its client does not read.
 const CONNECTIONS_MAX: usize = 8192;
 const PROBES_MAX: usize = 256;
 /// How long a client waits for the agent to pick up its connection.
 const PICKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_LEN: usize = 32 * 1024;
 const MESSAGE_LEN_MAX: usize = 2 * CHUNK_LEN;
-/// After a failure to accept, such as too many open files.
+/// The pause after `accept` fails, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 type RelaySender<T> = mpsc::Sender<Result<T, Status>>;

@@ -22,10 +22,11 @@ pub(in super::super) struct RelayPorts {
 }
 
 impl RelayPorts {
-    /// For a master that advertises `host`.
+    /// Creates the port range of a master that advertises `host`.
     pub(in super::super) fn new(config: &MasterConfig, host: &str) -> Self {
         let ip = config.listen.ip();
-        // Such a master advertises 127.0.0.1, which clients on other machines cannot use.
+        // A master that listens on all addresses and has no hostname advertises 127.0.0.1, which
+        // clients on other machines cannot use.
         let is_nameless = ip.is_unspecified() && config.hostname.is_none();
         let machine = read_sysctl("kernel/hostname").filter(|_| is_nameless);
         let range = config.relay_ports.clone();

@@ -15,7 +15,7 @@ use tonic::Status;
 
 /// The header of an agent's `/health` that identifies its process.
 const HEADER: &str = "allot-instance";
-/// A lost first packet is sent again after one second.
+/// The timeout of one probe. It leaves time to retransmit a lost first packet after one second.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The first and the longest interval between the probes of a relayed agent.
 const RETRY: ExponentialBackoff =
@@ -29,7 +29,7 @@ pub(super) struct ReachabilityProbe {
 }
 
 impl ReachabilityProbe {
-    /// `None` for an agent that always wants a relay.
+    /// The probe of the agent's direct URL, or `None` for an agent that always wants a relay.
     pub(super) fn from_request(request: &RelayRequest) -> Result<Option<Self>, Status> {
         let Some(url) = &request.direct_url else {
             return Ok(None);
@@ -46,7 +46,8 @@ impl ReachabilityProbe {
         Ok(Some(Self { address, value }))
     }
 
-    /// The same text for every failure, so that it reveals nothing about the address.
+    /// The failure message. It is identical for every cause, so that it reveals nothing about the
+    /// address.
     pub(super) fn failure(&self) -> String {
         format!("the master cannot reach this agent at {}", self.address)
     }

@@ -3,6 +3,9 @@
 //!
 //! It has its own thread, so that neither a long iteration of the core's loop nor many connections
 //! cause a missed heartbeat or an election.
+//!
+//! A *claim* is a report from another cluster that it lists this master as a member. It usually
+//! means that this master lost its data directory and bootstrapped a new cluster.
 
 pub(super) mod frames;
 mod peers;

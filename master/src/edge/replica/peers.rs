@@ -31,11 +31,12 @@ use tracing::{debug, info};
 use super::ToReplica;
 use super::frames::{FrameAssembler, split_into_frames};
 
-/// Messages beyond this limit are dropped, as a network would drop them.
+/// The maximum number of messages queued for one master. Further ones are dropped, as a network
+/// would drop them.
 const QUEUE_MAX: usize = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum is below the election timeout, so that a restarted master receives a message from
-/// the leader before it starts an election.
+/// The reconnection backoff. Its maximum is below the election timeout, so that a restarted master
+/// receives a message from the leader before it starts an election.
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// Detects a peer whose machine has failed without closing the connection.
@@ -174,7 +175,7 @@ impl RaftPeers {
         }
     }
 
-    /// Records that master's latest stream that can carry responses.
+    /// Records the latest stream from member `from` that can carry responses.
     pub(super) fn set_response_sender(&mut self, from: u64, answers: RaftResponseSender) {
         self.response_senders.insert(from, answers);
     }

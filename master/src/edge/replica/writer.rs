@@ -21,7 +21,7 @@ pub(super) struct RaftLogWriter {
 }
 
 impl RaftLogWriter {
-    /// The directory stays locked until the thread has exited.
+    /// Starts the writer thread. The directory stays locked until the thread has exited.
     pub(super) fn start(
         directory: MasterDataDir,
         store: RaftStore,
