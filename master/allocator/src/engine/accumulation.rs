@@ -220,9 +220,10 @@ impl AllocatorState {
             && until <= now
         {
             self.end_accumulation(agent);
-            let (retry_at, n_failures) = &mut self.agents[agent].accumulation_backoff;
-            *retry_at = until + exponential_backoff(self.settings.hole_timeout, *n_failures);
-            *n_failures += 1;
+            let backoff = &mut self.agents[agent].accumulation_backoff;
+            backoff.retry_at =
+                until + exponential_backoff(self.settings.hole_timeout, backoff.n_failures);
+            backoff.n_failures += 1;
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
-use super::agents::{AgentMetadata, AllocatorAgent};
+use super::agents::{AccumulationBackoff, AgentMetadata, AllocatorAgent};
 use super::bundle::InternedBundle;
 use super::filters::AgentFilters;
 use super::slab::SlabSlot;
@@ -31,7 +31,10 @@ impl AllocatorState {
             }),
             filters: AgentFilters::default(),
             accumulation: None,
-            accumulation_backoff: (Timestamp::ZERO, 0),
+            accumulation_backoff: AccumulationBackoff {
+                retry_at: Timestamp::ZERO,
+                n_failures: 0,
+            },
             granted_accumulation: None,
             maintenance: None,
             shared_offered: None,

@@ -28,14 +28,27 @@ pub(crate) struct AllocatorAgent {
     pub(crate) filters: AgentFilters,
     /// The client that has an accumulation on this agent.
     pub(crate) accumulation: Option<SlabSlot>,
-    /// The earliest time for a new accumulation, and the number of consecutive ones that timed out
-    /// here.
-    pub(crate) accumulation_backoff: (Timestamp, u32),
+    pub(crate) accumulation_backoff: AccumulationBackoff,
     /// The client and size of the last granted accumulation, until that client responds.
     pub(crate) granted_accumulation: Option<(SlabSlot, SharedTaskSize)>,
     pub(crate) maintenance: Option<Box<AgentMaintenance>>,
-    /// A round number, and the shared lots offered in that round.
-    pub(crate) shared_offered: Option<Box<(u64, Resources)>>,
+    pub(crate) shared_offered: Option<Box<OfferedSharedLots>>,
+}
+
+/// The pause in accumulations on an agent after one timed out there.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AccumulationBackoff {
+    /// The earliest time for a new accumulation.
+    pub(crate) retry_at: Timestamp,
+    /// The number of consecutive accumulations that timed out.
+    pub(crate) n_failures: u32,
+}
+
+/// The shared lots of an agent that one round has offered. Each is offered once per round.
+#[derive(Debug)]
+pub(crate) struct OfferedSharedLots {
+    pub(crate) round: u64,
+    pub(crate) lots: Resources,
 }
 
 /// The agent properties that constraints test.

@@ -31,7 +31,8 @@ impl AllocatorState {
         &self,
         now: Timestamp,
         policy: &impl AllocationPolicy,
-        (agent, client): (SlabSlot, SlabSlot),
+        agent: SlabSlot,
+        client: SlabSlot,
         budget: &mut EvaluationBudget,
     ) -> Option<(SlabSlot, SharedTaskSize)> {
         if self.agents[agent].accumulation.is_some() {
@@ -62,7 +63,7 @@ impl AllocatorState {
     ) -> bool {
         match offer {
             EligibleResources::Whole => !self.agents[agent].free.unreserved().is_empty(),
-            EligibleResources::Part(resources, _) => resources.iter().any(|(_, lot, value)| {
+            EligibleResources::Part { resources, .. } => resources.iter().any(|(_, lot, value)| {
                 is_unreserved(lot) && matches!(value, ResourceValue::Scalar(_))
             }),
         }
@@ -101,7 +102,7 @@ impl AllocatorState {
         };
         let role = self.clients[client].role;
         if self.accumulations.count_for_role(role) >= self.settings.holes_per_role
-            || now < candidate.agent.accumulation_backoff.0
+            || now < candidate.agent.accumulation_backoff.retry_at
             || self.check_agent(&candidate).is_err()
         {
             return false;

@@ -196,7 +196,7 @@ impl AllocatorState {
             EligibleResources::Whole => {
                 self.deprioritised_from(now, client, self.agents[agent].free.scalars())
             }
-            EligibleResources::Part(resources, _) => {
+            EligibleResources::Part { resources, .. } => {
                 self.deprioritised_from(now, client, &self.scalars_of(resources))
             }
         }

@@ -31,8 +31,12 @@ pub(crate) enum AllocationPhase {
 pub(crate) enum EligibleResources {
     /// All free resources, apart from shared lots.
     Whole,
-    /// A part of the free resources, and the number of demand bundles in it.
-    Part(Resources, u32),
+    /// A part of the free resources.
+    Part {
+        resources: Resources,
+        /// The number of bundles of the client's demand in it; 0 if the client has no demand.
+        n_demand_bundles: u32,
+    },
 }
 
 /// The rule that rejected a client.
@@ -187,7 +191,10 @@ impl AllocatorState {
         if candidate.phase == AllocationPhase::Guarantees && !self.is_guaranteed(candidate, &rest) {
             return Err(Ineligible::NotGuaranteed);
         }
-        Ok(EligibleResources::Part(rest, bundles))
+        Ok(EligibleResources::Part {
+            resources: rest,
+            n_demand_bundles: bundles,
+        })
     }
 
     /// Whether the client's known task sizes suggest that it would decline these resources.

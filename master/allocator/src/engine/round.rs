@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use allotment_types::{Resources, Timestamp};
 
+use super::agents::OfferedSharedLots;
 use super::eligibility::{
     AllocationPhase, EligibleResources, OfferCandidate, QuotaCut, contains_bundle,
     divisible_amount, may_use_lot, meets_minimum,
@@ -28,6 +29,24 @@ pub(crate) struct RoundRunner<'a> {
 
 /// The best client for an agent, and what it is offered there.
 type ClientPick = Option<(SlabSlot, EligibleResources)>;
+
+/// The agent on which a demand fits most tightly, among those compared so far.
+struct BestFitChoice {
+    /// The fraction of the agent that would stay free. The lowest wins.
+    leftover: ShareRatio,
+    /// The agent's registration number, which breaks ties.
+    registration: u64,
+    /// The agent's index in the round's `evaluations`.
+    visit_index: usize,
+    offer: EligibleResources,
+}
+
+/// The first eligible client in serving order, among the changed clients compared so far.
+struct ChangedClientPick {
+    is_deprioritized: bool,
+    client: SlabSlot,
+    offer: EligibleResources,
+}
 
 impl AllocatorState {
     pub(crate) fn allocate(&mut self, now: Timestamp, policy: &mut impl AllocationPolicy) -> Round {
@@ -225,7 +244,7 @@ impl RoundRunner<'_> {
         if !self.state.is_active_client(client) {
             return false;
         }
-        let mut best: Option<(ShareRatio, u64, usize, EligibleResources)> = None;
+        let mut best: Option<BestFitChoice> = None;
         for (at, evaluation) in self.round.evaluations.iter().enumerate() {
             self.budget.spend(1);
             let open = &self.state.pending_changes.agents_with_free_resources;
@@ -248,14 +267,25 @@ impl RoundRunner<'_> {
             {
                 let left = self.state.leftover_fraction(&candidate, &offer);
                 let registration = candidate.agent.registration;
-                if best.as_ref().is_none_or(|(best_left, number, ..)| {
-                    (left, registration) < (*best_left, *number)
-                }) {
-                    best = Some((left, registration, at, offer));
+                if best
+                    .as_ref()
+                    .is_none_or(|best| (left, registration) < (best.leftover, best.registration))
+                {
+                    best = Some(BestFitChoice {
+                        leftover: left,
+                        registration,
+                        visit_index: at,
+                        offer,
+                    });
                 }
             }
         }
-        let Some((_, _, at, offer)) = best else {
+        let Some(BestFitChoice {
+            visit_index: at,
+            offer,
+            ..
+        }) = best
+        else {
             return false;
         };
         let agent = self.round.evaluations[at].agent;
@@ -367,9 +397,9 @@ impl RoundRunner<'_> {
         if cannot_accumulate || !self.state.has_unreserved_scalars(agent, offer) {
             return false;
         }
-        let beneficiary =
-            self.state
-                .find_beneficiary(self.now, policy, (agent, client), self.budget);
+        let beneficiary = self
+            .state
+            .find_beneficiary(self.now, policy, agent, client, self.budget);
         let Some((other, size)) = beneficiary else {
             return false;
         };
@@ -474,7 +504,7 @@ impl RoundRunner<'_> {
         expired_range: std::ops::Range<usize>,
     ) -> ClientPick {
         let (allocator, now) = (&*self.state, self.now);
-        let mut best: Option<(bool, SlabSlot, EligibleResources)> = None;
+        let mut best: Option<ChangedClientPick> = None;
         let mut cuts = AgentQuotaCuts::default();
         let unfiltered = self.round.expired_filters[expired_range]
             .iter()
@@ -501,17 +531,20 @@ impl RoundRunner<'_> {
             let is_deprioritised = allocator
                 .deprioritised_from_offer(now, agent, client, &offer)
                 .is_some();
-            let is_before =
-                |(best_deprioritised, first, _): &(bool, SlabSlot, EligibleResources)| {
-                    let order = is_deprioritised.cmp(best_deprioritised);
-                    order.then_with(|| allocator.compare_clients(client, *first)) == Ordering::Less
-                };
+            let is_before = |best: &ChangedClientPick| {
+                let order = is_deprioritised.cmp(&best.is_deprioritized);
+                order.then_with(|| allocator.compare_clients(client, best.client)) == Ordering::Less
+            };
             if best.as_ref().is_none_or(is_before) {
-                best = Some((is_deprioritised, client, offer));
+                best = Some(ChangedClientPick {
+                    is_deprioritized: is_deprioritised,
+                    client,
+                    offer,
+                });
             }
         }
         self.record_cuts(agent, &cuts);
-        best.map(|(_, client, offer)| (client, offer))
+        best.map(|best| (best.client, best.offer))
     }
 
     /// Records where quotas reduced offers, so that a quota change triggers another evaluation
@@ -543,9 +576,10 @@ impl RoundRunner<'_> {
         let allocator = &mut *self.state;
         let (mut bundle, n_bundles) = match offer {
             EligibleResources::Whole => (std::sync::Arc::clone(&allocator.agents[agent].free), 0),
-            EligibleResources::Part(resources, n_bundles) => {
-                (allocator.bundles.intern(&resources), n_bundles)
-            }
+            EligibleResources::Part {
+                resources,
+                n_demand_bundles,
+            } => (allocator.bundles.intern(&resources), n_demand_bundles),
         };
         if n_bundles == 0 && allocator.agents[agent].total.shared {
             let shared = allocator.take_shared_lots(self.now, agent, client);
@@ -584,7 +618,7 @@ impl RoundRunner<'_> {
         let agent_state = &mut allocator.agents[agent];
         if completes_accumulation {
             agent_state.granted_accumulation = size.map(|size| (client, size));
-            agent_state.accumulation_backoff.1 = 0;
+            agent_state.accumulation_backoff.n_failures = 0;
             allocator.end_accumulation(agent);
         } else if agent_state
             .granted_accumulation
@@ -605,8 +639,12 @@ impl AllocatorState {
         candidate: &OfferCandidate<'_>,
         offer: &EligibleResources,
     ) -> ShareRatio {
-        let (EligibleResources::Part(taken, _), Some(demand)) =
-            (offer, &candidate.subscription.demand)
+        let (
+            EligibleResources::Part {
+                resources: taken, ..
+            },
+            Some(demand),
+        ) = (offer, &candidate.subscription.demand)
         else {
             return ShareRatio::ZERO;
         };
@@ -631,13 +669,16 @@ impl AllocatorState {
         };
         let offered = candidate.agent.shared_offered.as_ref();
         let offered = offered
-            .filter(|offered| offered.0 == round)
-            .map(|offered| offered.1.clone());
+            .filter(|offered| offered.round == round)
+            .map(|offered| offered.lots.clone());
         let offered = offered.unwrap_or_default();
         let shared = candidate.agent.shared();
         let open = shared
             .filter(|name, lot| may_use_lot(lot, &candidate) && offered.get(name, lot).is_none());
-        self.agents[agent].shared_offered = Some(Box::new((round, offered.plus(&open))));
+        self.agents[agent].shared_offered = Some(Box::new(OfferedSharedLots {
+            round,
+            lots: offered.plus(&open),
+        }));
         open
     }
 }

@@ -24,10 +24,26 @@ pub(super) struct MachineIdentity {
     boot_id: Option<String>,
     /// The last ping of the current session that was answered.
     answered_ping: u64,
-    /// The process of each waiting newcomer, and the first ping that was sent after it arrived.
-    claimants: Vec<(Option<u64>, u64)>,
-    /// The latest rejection, with the host name that it concerned.
-    rejection: Option<Box<(Timestamp, String, String)>>,
+    /// Newest first.
+    claimants: Vec<AgentIdClaimant>,
+    /// The latest rejection.
+    rejection: Option<Box<RejectedAgentCopy>>,
+}
+
+/// A newcomer that waits while the registered agent's session is pinged.
+#[derive(Debug)]
+struct AgentIdClaimant {
+    process: Option<u64>,
+    /// The first ping that was sent after it arrived.
+    first_ping: u64,
+}
+
+/// The rejection of a machine that claimed the agent's id.
+#[derive(Debug)]
+struct RejectedAgentCopy {
+    rejected_at: Timestamp,
+    hostname: String,
+    message: String,
 }
 
 impl MachineIdentity {
@@ -35,7 +51,7 @@ impl MachineIdentity {
         let rejection = self.rejection.take();
         *self = Self {
             boot_id: Some(boot_id),
-            rejection: rejection.filter(|it| Some(it.1.as_str()) != new_hostname),
+            rejection: rejection.filter(|copy| Some(copy.hostname.as_str()) != new_hostname),
             ..Self::default()
         };
     }
@@ -53,12 +69,16 @@ pub(super) enum CopyVerdict {
 
 impl MasterAgent {
     pub(in super::super) fn rejected_copy(&self, now: Timestamp) -> Option<String> {
-        let (at, _, message) = self.machine.rejection.as_deref()?;
-        (now < *at + REPORTED_FOR).then(|| message.clone())
+        let copy = self.machine.rejection.as_deref()?;
+        (now < copy.rejected_at + REPORTED_FOR).then(|| copy.message.clone())
     }
 
     pub(super) fn report_copy(&mut self, now: Timestamp, hostname: &str, message: &str) {
-        self.machine.rejection = Some(Box::new((now, hostname.to_owned(), message.to_owned())));
+        self.machine.rejection = Some(Box::new(RejectedAgentCopy {
+            rejected_at: now,
+            hostname: hostname.to_owned(),
+            message: message.to_owned(),
+        }));
     }
 
     /// Whether a registration comes from another boot or address than the admitted one.
@@ -83,10 +103,14 @@ impl MasterCore {
         let agent = self
             .agents
             .get(id)
-            .filter(|it| it.is_elsewhere(new, boot_id))?;
+            .filter(|agent| agent.is_elsewhere(new, boot_id))?;
         let (known, name) = (agent.hostname.clone(), truncated(&new.info.hostname));
         let verdict = if let Some(session) = agent.session().filter(|_| !agent.unresponsive) {
-            if !self.has_answered_since_claim(id, session, new.attempt.map(|it| it.process))? {
+            if !self.has_answered_since_claim(
+                id,
+                session,
+                new.attempt.map(|attempt| attempt.process),
+            )? {
                 return Some(CopyVerdict::Undecided);
             }
             CopyVerdict::Proven(format!(
@@ -126,10 +150,20 @@ impl MasterCore {
     ) -> Option<bool> {
         let next_ping = self.agent_conns.get(&session)?.as_ref()?.ping_sequence + 1;
         let machine = &mut self.agents.get_mut(id)?.machine;
-        if let Some((_, ping)) = machine.claimants.iter().find(|it| it.0 == process) {
-            return Some(machine.answered_ping >= *ping);
+        if let Some(claimant) = machine
+            .claimants
+            .iter()
+            .find(|claimant| claimant.process == process)
+        {
+            return Some(machine.answered_ping >= claimant.first_ping);
         }
-        machine.claimants.insert(0, (process, next_ping));
+        machine.claimants.insert(
+            0,
+            AgentIdClaimant {
+                process,
+                first_ping: next_ping,
+            },
+        );
         machine.claimants.truncate(CLAIMANTS_MAX);
         self.ping(session);
         Some(false)

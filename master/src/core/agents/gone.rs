@@ -21,13 +21,21 @@ use super::agent::MasterAgent;
 /// How many removed agents are remembered.
 const GONE_AGENTS_MAX: usize = 1000;
 
-/// The removed agents, each with its removal time and whether it is banned.
+/// A removed agent. The oldest sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct GoneAgent {
+    since: Timestamp,
+    /// Whether its id may never register again.
+    is_banned: bool,
+}
+
+/// The removed agents.
 #[derive(Debug, Default)]
-pub(in super::super) struct GoneAgents(BTreeMap<AgentId, (Timestamp, bool)>);
+pub(in super::super) struct GoneAgents(BTreeMap<AgentId, GoneAgent>);
 
 impl GoneAgents {
     pub(in super::super) fn add(&mut self, id: AgentId, since: Timestamp, is_banned: bool) {
-        self.0.insert(id, (since, is_banned));
+        self.0.insert(id, GoneAgent { since, is_banned });
     }
 
     pub(in super::super) fn contains(&self, id: &AgentId) -> bool {
@@ -35,7 +43,7 @@ impl GoneAgents {
     }
 
     pub(super) fn is_banned(&self, id: &AgentId) -> bool {
-        self.0.get(id).is_some_and(|(_, is_banned)| *is_banned)
+        self.0.get(id).is_some_and(|agent| agent.is_banned)
     }
 
     /// Removes an entry. Returns whether it existed.
@@ -48,7 +56,7 @@ impl GoneAgents {
         if self.0.len() <= max {
             return None;
         }
-        let oldest = self.0.iter().min_by_key(|(_, since)| **since);
+        let oldest = self.0.iter().min_by_key(|(_, agent)| **agent);
         let id = oldest.map(|(id, _)| id.clone())?;
         self.0.remove(&id);
         Some(id)
@@ -71,7 +79,7 @@ impl MasterCore {
                 agent.hostname
             )));
         }
-        self.remove_as_gone(&id, None);
+        self.remove_as_gone(&id, false);
         Ok(())
     }
 
@@ -83,7 +91,7 @@ impl MasterCore {
     ) -> Result<(), MasterRequestError> {
         if !self.gone_agents.contains(id) {
             self.agent_by_id(id)?;
-            self.remove_as_gone(id, Some(true));
+            self.remove_as_gone(id, true);
         }
         Ok(())
     }
@@ -94,11 +102,11 @@ impl MasterCore {
             .get(id)
             .is_some_and(MasterAgent::is_due_to_be_gone)
         {
-            self.remove_as_gone(id, Some(true));
+            self.remove_as_gone(id, true);
         }
     }
 
-    fn remove_as_gone(&mut self, id: &AgentId, is_banned: Option<bool>) {
+    fn remove_as_gone(&mut self, id: &AgentId, is_banned: bool) {
         if let Some(conn) = self.agents.get(id).and_then(MasterAgent::session) {
             self.agent_conns.remove(&conn);
             self.out
@@ -129,11 +137,10 @@ impl MasterCore {
             record.unreachable_since = Some(now);
             record.gone_since = Some(now);
             record.operations.clear();
-            record.is_banned = is_banned;
+            record.is_banned = is_banned.then_some(true);
             self.out.persist(RegistryRecord::Agent(record));
         }
-        self.gone_agents
-            .add(id.clone(), self.out.now, is_banned.is_some());
+        self.gone_agents.add(id.clone(), self.out.now, is_banned);
         if let Some(oldest) = self.gone_agents.evict_oldest(GONE_AGENTS_MAX) {
             self.out
                 .persist(RegistryRecord::AgentRemoved(oldest.to_string()));

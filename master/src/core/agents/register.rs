@@ -34,6 +34,16 @@ pub(in super::super) struct AgentSession {
     pub(in super::super) unresponsive: bool,
 }
 
+/// The action that a rejected agent must take.
+#[derive(Debug, Clone, Copy)]
+enum AgentRejectionAction {
+    Retry,
+    /// Its id is marked as gone: it kills its tasks, discards the id and exits.
+    DiscardId,
+    /// Its work directory is a copy of a running agent's: it marks the directory and exits.
+    ExitAsCopy,
+}
+
 impl MasterCore {
     pub(in super::super) fn on_agent_message(
         &mut self,
@@ -70,16 +80,21 @@ impl MasterCore {
     }
 
     fn reject_agent(&mut self, conn: ConnId, message: String) {
-        self.send_rejection(conn, message, None);
+        self.send_rejection(conn, message, AgentRejectionAction::Retry);
     }
 
-    fn send_rejection(&mut self, conn: ConnId, message: String, leave: Option<bool>) {
+    fn send_rejection(&mut self, conn: ConnId, message: String, action: AgentRejectionAction) {
         self.agent_conns.remove(&conn);
         self.out.publish(
             "agent-rejected",
             EventSubject::default(),
             format!("agent registration rejected: {message}"),
         );
+        let leave = match action {
+            AgentRejectionAction::Retry => None,
+            AgentRejectionAction::DiscardId => Some(true),
+            AgentRejectionAction::ExitAsCopy => Some(false),
+        };
         let rejected = allot::Rejected {
             message: message.clone(),
             leave,
@@ -108,7 +123,7 @@ impl MasterCore {
         if self.gone_agents.is_banned(&id) || (is_ephemeral && self.gone_agents.contains(&id)) {
             let message =
                 format!("an operator marked agent {id} as gone; it must register with a new id");
-            return self.send_rejection(conn, message, Some(true));
+            return self.send_rejection(conn, message, AgentRejectionAction::DiscardId);
         }
         let mut registration = registration;
         if let Some(reason) = self.stale_registration_reason(&id, registration.attempt.as_ref()) {
@@ -137,7 +152,7 @@ impl MasterCore {
             }
             Some(CopyVerdict::Suspected(reason)) => return self.reject_agent(conn, reason),
             Some(CopyVerdict::Proven(reason)) => {
-                return self.send_rejection(conn, reason, Some(false));
+                return self.send_rejection(conn, reason, AgentRejectionAction::ExitAsCopy);
             }
             None => {}
         }
