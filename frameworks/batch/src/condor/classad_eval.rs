@@ -71,7 +71,8 @@ fn read_ad(option: &str, file: Option<String>) -> anyhow::Result<ClassAd> {
     })
 }
 
-/// Options apply in order and are not abbreviated, because `-a` is also an expression.
+/// Runs the command. Options apply in order and are not abbreviated, because `-a` is also an
+/// expression.
 pub(super) fn run(output: &dyn CommandOutput, arguments: Vec<String>) -> anyhow::Result<ExitCode> {
     let now = Timestamp::now();
     let mut evaluator = Evaluator {

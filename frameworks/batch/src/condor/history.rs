@@ -39,7 +39,7 @@ struct HistoryScan<'a> {
 }
 
 impl HistoryScan<'_> {
-    /// Returns whether the scan continues.
+    /// Prints the selected jobs among these. Returns whether the scan continues.
     fn take(&mut self, jobs: impl IntoIterator<Item = (JobView, ClassAd)>) -> anyhow::Result<bool> {
         let (mut ads, mut text, mut dates) = (Vec::new(), String::new(), DateCache::default());
         for (job, ad) in jobs {

@@ -1,6 +1,6 @@
 //! HTCondor's command-line tools, for the scripts and programs that call them.
 //!
-//! The caller gives [`run`] the arguments, a connection factory ([`PoolConnector`]) and an
+//! The caller gives [`run`] the arguments, a connection factory ([`PoolConnector`]) and a
 //! [`CommandOutput`].
 //!
 //! - `pool`: the commands' interface to the cluster.

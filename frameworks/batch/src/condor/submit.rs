@@ -157,7 +157,7 @@ fn ads(submission: &Submission, head: impl Fn(&JobView) -> String) -> String {
     text
 }
 
-/// `-dry-run`.
+/// Writes the jobs' ads to a file, or to stdout for `-`, instead of submitting them (`-dry-run`).
 fn dump(
     output: &dyn CommandOutput,
     submission: &Submission,

@@ -87,7 +87,7 @@ fn job_id(text: &str) -> Result<(u32, Option<u32>), BatchClientError> {
     parse(short.filter(|short| short.contains('.')).unwrap_or(text))
 }
 
-/// What `-status` prints for an event.
+/// The line that `-status` prints for an event.
 fn status_line(event: &ParsedLogEvent) -> Option<String> {
     let what = match event.code {
         code::SUBMITTED => "submitted".to_owned(),

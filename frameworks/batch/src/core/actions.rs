@@ -16,7 +16,8 @@ use super::{
 /// HTCondor's hold reason code for a user request.
 pub(super) const HELD_BY_USER: u32 = 1;
 
-/// A removed job of the scheduler universe may be a DAG, which still runs its FINAL node.
+/// The kill grace period in the scheduler universe. A removed job there may be a DAG, which still
+/// runs its FINAL node.
 const SCHEDULER_GRACE: Duration = Duration::from_secs(600);
 
 impl QueueCore {
@@ -62,6 +63,7 @@ impl QueueCore {
         self.jobs.of(cluster, 0).map(|(key, _)| key)
     }
 
+    /// Applies an action to the selected jobs, and replies with how many it changed.
     pub(super) fn on_act(
         &mut self,
         now: Timestamp,

@@ -193,7 +193,7 @@ pub enum JobContainerError {
 /// Validates a container description from an untrusted client.
 ///
 /// # Errors
-/// A message with the problem and its fix.
+/// The image, the network, a mount point or a service is invalid.
 pub(super) fn check(container: &JobContainer) -> Result<(), JobContainerError> {
     if !is_path(&container.image) {
         let image: Result<allotment_images::ImageReference, _> = container.image.parse();

@@ -1,5 +1,8 @@
 //! Reports idle jobs to the master as demand: one entry per line (a queue of identical idle jobs),
 //! in scheduling order.
+//!
+//! A line's *head* is its first job. A line is *stuck* while the master reports that it cannot
+//! start: its agents are occupied, none fits, or it exceeds a quota.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -243,7 +246,8 @@ impl QueueCore {
             && self.accepts_user(size, offer)
     }
 
-    /// If several users share an account, the agent itself rejects the jobs of the other users.
+    /// Whether an agent accepts any user of the account. If several users share an account, the
+    /// agent itself rejects the jobs of the other users.
     fn accepts_user(&self, size: JobSize, agent: &Offer) -> bool {
         let accepts = |uid: &Option<u32>| {
             let user = uid.map(|uid| uid.to_string());
@@ -333,7 +337,8 @@ fn jobs_in(cpus_milli: u64, size: JobSize) -> usize {
     usize::try_from(cpus_milli.div_ceil(size.all_cpus_milli().max(1))).unwrap_or(usize::MAX)
 }
 
-/// A job without cores runs a DAG and waits for other jobs, so no job may wait for it.
+/// The run time to declare to the master. A job without cores runs a DAG and waits for other jobs,
+/// so no job may wait for it.
 fn run_time(size: JobSize) -> RunTime {
     match (size.cpus_milli, size.runtime_secs) {
         (0, _) => RunTime::Unlimited,

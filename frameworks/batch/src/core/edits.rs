@@ -136,6 +136,7 @@ impl QueueCore {
         self.reply(ticket, answer.unwrap_or_else(QueueReply::Refused));
     }
 
+    /// Validates changes, and applies them to the selected jobs and factories.
     pub(super) fn edit_all(
         &mut self,
         selection: &JobSelection,

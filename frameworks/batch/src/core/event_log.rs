@@ -1,4 +1,4 @@
-//! HTCondor's event log ("user log") as text: what `condor_wait`, DAGMan and the `JobEventLog`
+//! HTCondor's event log ("user log") as the text that `condor_wait`, DAGMan and the `JobEventLog`
 //! reader parse. Times are local, as HTCondor writes them by default.
 
 use std::borrow::Cow;

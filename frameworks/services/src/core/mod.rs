@@ -185,7 +185,7 @@ pub enum ServicesInput {
 pub enum ServicesEffect {
     /// Sends this call to the master.
     Call(Call),
-    /// The same, with extra data about the tasks that it launches.
+    /// Sends this call to the master, with extra data about the tasks that it launches.
     CallWith(Call, Extras),
     /// Responds to a request.
     Respond {
@@ -321,7 +321,7 @@ pub struct ServicesCore {
     cleanup_offers_until: Option<Timestamp>,
     /// The state of groups other than their apps.
     groups: BTreeMap<GroupId, AppGroup>,
-    /// In order of creation.
+    /// The deployments in progress, numbered in order of creation.
     deployments: BTreeMap<u64, Deployment>,
     /// Set during a dry run, to whether more than the deployment's steps was requested.
     dry_run: Option<bool>,
@@ -347,14 +347,19 @@ pub struct ServicesCore {
     /// An agent that the framework was asked to vacate may have none of its tasks left.
     may_have_vacated: bool,
     agent_capacities: Option<Vec<AgentCapacity>>,
-    /// Only for responses: nothing is replaced before the master gives an agent up.
+    /// The agents that have stopped responding. They only affect responses: no instance is replaced
+    /// before the master marks its agent unreachable.
     suspects: Arc<BTreeSet<AgentId>>,
+    /// The apps that must be converged at the end of this step.
     dirty: BTreeSet<AppId>,
     /// Apps that changed and whose image may have a tag.
     untagged: BTreeSet<AppId>,
+    /// The stored size of each key with its value, in bytes.
     sizes: BTreeMap<String, usize>,
+    /// The total stored size in bytes.
     stored: usize,
     counters: ServicesStats,
+    /// The records and effects of the current step.
     out: Effects<ServicesRecord, ServicesEffect>,
 }
 

@@ -55,7 +55,7 @@ pub const STORED_MAX: usize = 56 * 1024 * 1024;
 /// rejects would terminate this process.
 pub(super) const LAUNCH_STORED_MAX: usize = 60 * 1024 * 1024;
 
-/// A value of the store has at most 1 MiB.
+/// Longer values are split into pieces, because a value of the store has at most 1 MiB.
 const PIECE_LEN_MAX: usize = 1_000_000;
 
 /// The stored size of one launched instance in bytes: names, numbers and four copies of the app's
@@ -112,6 +112,7 @@ struct StoredTask {
     agent: String,
     host: String,
     address: String,
+    /// The agent's fields, as constraints see them.
     place: ConstraintFields,
     ports: Vec<u16>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -120,13 +121,16 @@ struct StoredTask {
     staged_at: u64,
     started_at: Option<u64>,
     unreachable_since: Option<u64>,
+    /// Whether any status update was received.
     heard: bool,
     dying: bool,
     health: Vec<CheckState>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     readiness: Vec<CheckState>,
+    /// The tasks of a pod's containers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     parts: Vec<PodContainerTask>,
+    /// The latest result of the task's check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     found: Option<MarathonCheckResult>,
     #[serde(default, skip_serializing_if = "TaskTrafficState::is_default")]
@@ -140,6 +144,7 @@ struct StoredInstance {
     incarnation: u32,
     stop: bool,
     task: Option<StoredTask>,
+    /// The location of the instance's volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     home: Option<StoredHome>,
 }
@@ -202,7 +207,8 @@ struct StoredChange {
     app: AppId,
     from: Option<AppVersion>,
     to: Option<AppVersion>,
-    /// Absent if it equals `from`. Empty if the app runs nothing meanwhile.
+    /// The version that the app runs while it waits for its dependencies. Absent if it equals
+    /// `from`, and empty if the app runs nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     meanwhile: Option<Vec<AppVersion>>,
 }

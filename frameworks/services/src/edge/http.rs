@@ -135,6 +135,7 @@ async fn abdicate(
     with_leader_header(&process, answer)
 }
 
+/// Handles a request of Marathon's API on the leading process.
 async fn marathon(
     State(process): ServicesProcessState,
     leader: Leader<ServicesEdge>,
@@ -161,6 +162,7 @@ fn with_leader_header(process: &Process<ServicesEdge>, answer: ServicesResponse)
     response
 }
 
+/// Parses and authorizes a request, passes it to the core, and filters the response for the caller.
 async fn answer(
     (process, leader): (&Process<ServicesEdge>, &Leader<ServicesEdge>),
     (auth, caller, peer): (&AuthContext, &Caller, &Peer),

@@ -68,8 +68,8 @@ pub async fn start(config: ServicesConfig) -> Result<Running, StartError> {
     start_with(config, None).await
 }
 
-/// The same with a resolver for image tags, so that all instances of an app run the same image.
-/// Without one, each agent resolves tags itself.
+/// Starts the server with a resolver for image tags, so that all instances of an app run the same
+/// image. Without one, each agent resolves tags itself.
 ///
 /// # Errors
 /// As [`start`].
@@ -241,7 +241,8 @@ impl ServicesEdge {
         context.call_with(call, extras);
     }
 
-    /// At most one task runs for each check of an instance, because the core waits for the outcome.
+    /// Runs a probe in the background. At most one runs for each check of an instance, because the
+    /// core waits for the outcome.
     fn probe(&self, probe: InstanceProbe, context: &mut Context<Self>) {
         let (slots, done) = (Arc::clone(&self.probe_slots), self.probes.clone());
         context.spawn(async move {

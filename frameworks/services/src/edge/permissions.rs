@@ -231,7 +231,8 @@ pub(super) fn check(
     Ok(AuthorizationStep::Allowed)
 }
 
-/// The same for a request whose apps must be looked up in the state.
+/// Checks whether the caller may make a request whose apps had to be looked up. `state` is the
+/// response to that lookup.
 ///
 /// # Errors
 /// The response that denies access.
@@ -326,6 +327,8 @@ fn sees(caller: &Caller, part: &Value) -> bool {
     about(part).is_none_or(sees) || inner.flatten().any(|inner| self::sees(caller, inner))
 }
 
+/// Removes the apps that the caller may not view, and the environments of those that it may not
+/// run.
 fn hide(caller: &Caller, value: &mut Value) {
     match value {
         Value::Array(parts) => {

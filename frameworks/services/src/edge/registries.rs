@@ -11,8 +11,8 @@ use tokio::sync::Semaphore;
 /// many connections.
 const LOOKUPS_MAX: usize = 32;
 
-/// A registry that is unreachable from here must not delay a deployment, because agents may still
-/// reach it.
+/// The timeout of a lookup. A registry that is unreachable from here must not delay a deployment,
+/// because agents may still reach it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a tag was not resolved to a digest.

@@ -6,7 +6,7 @@ use allotment_types::Timestamp;
 use crate::core::events::MarathonEvent;
 use crate::core::id::AppVersion;
 
-/// Called when the change behind the event is durable.
+/// Starts or forgets the traces of an event's apps. Called once the event's change is persisted.
 pub(super) fn observe(traces: &mut Traces, event: &MarathonEvent) {
     match event.kind {
         _ if !traces.are_wanted() => {}

@@ -21,7 +21,8 @@ const DISTRIBUTIONS: [(&str, &str); 11] = [
     ("suse", "SUSE"),
 ];
 
-/// Adds what an agent detected, and then the operator's attributes, which override it.
+/// Adds the platform attributes that an agent detected, and then the operator's attributes, which
+/// override them.
 pub(in crate::core) fn describe(
     ad: &mut ClassAd,
     hostname: &str,

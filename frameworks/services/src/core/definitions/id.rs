@@ -1,4 +1,7 @@
 //! Identifiers: apps as paths, instances and tasks derived from them, and versions as timestamps.
+//!
+//! An instance keeps its id while its tasks are replaced. Its *incarnation* numbers those tasks
+//! from 1, and is the last part of a task id.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -266,7 +269,7 @@ impl InstanceId {
         self.task_of("_app", incarnation)
     }
 
-    /// The same for one container of a pod.
+    /// The id of the task that runs one container of a pod in this incarnation.
     pub fn task_of(&self, container: &str, incarnation: u32) -> Option<TaskId> {
         TaskId::parse(&format!("{}.{container}.{incarnation}", self.0)).ok()
     }

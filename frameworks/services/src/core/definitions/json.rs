@@ -214,7 +214,7 @@ impl<'a> JsonFieldReader<'a> {
         Some(number as u64)
     }
 
-    /// The same in a smaller integer type, which must hold the range.
+    /// A whole number within `range`, converted to a smaller integer type that must hold the range.
     pub fn small<T: TryFrom<u64>>(
         &mut self,
         key: &'static str,

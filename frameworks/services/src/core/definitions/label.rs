@@ -94,7 +94,7 @@ impl AppLabelSelector {
     /// Parses comma-separated selectors.
     ///
     /// # Errors
-    /// A message with the text that could not be parsed.
+    /// `text` is not a valid list of selectors.
     pub fn parse(text: &str) -> Result<Self, LabelSelectorError> {
         let refuse = || LabelSelectorError {
             text: text.to_owned(),

@@ -14,7 +14,7 @@ use crate::core::app::AppDefinition;
 pub const PUBLISH: &str = "ALLOT_PUBLISH";
 /// Additional names in the app's group.
 pub const ALIASES: &str = "ALLOT_ALIASES";
-/// The time from the withdrawal of an instance to its kill.
+/// The time from an instance's withdrawal from load balancers to its kill.
 pub const SHUTDOWN_DELAY: &str = "ALLOT_SHUTDOWN_DELAY";
 /// Whether an instance without checks is ready only once it listens.
 pub const WAIT_FOR_PORT: &str = "ALLOT_WAIT_FOR_PORT";
@@ -29,7 +29,7 @@ pub const PUBLISHED_MAX: usize = 64;
 pub const SHUTDOWN_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// The longest progress deadline.
 pub const PROGRESS_DEADLINE_MAX: Duration = Duration::from_secs(168 * 3600);
-/// Enough to pull a large image.
+/// The default progress deadline, long enough to pull a large image.
 const PROGRESS_DEADLINE_DEFAULT: Duration = Duration::from_secs(600);
 
 /// A port that every agent forwards to the app: `[ADDRESS:]PUBLISHED:TARGET[/PROTOCOL]`.
@@ -54,7 +54,7 @@ impl AppPublishedPort {
     }
 }
 
-/// Why a text is not an [`AppPublishedPort`] port.
+/// Why a text is not a valid [`AppPublishedPort`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishedPortError {

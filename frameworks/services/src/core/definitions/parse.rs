@@ -5,6 +5,9 @@
 //! has no effect (an empty list, `gpus: 0`), and unknown fields are ignored with a warning. Only
 //! response-only fields (`tasksRunning`, `deployments`, …) are ignored silently, so that a fetched
 //! definition can be sent back.
+//!
+//! Throughout these parsers, `f` reads the fields of one JSON object, and `p` collects errors and
+//! warnings.
 
 mod agent_check;
 mod amounts;
@@ -36,7 +39,7 @@ use crate::core::response::{ServicesResponse, ValidationProblems, Warning};
 
 /// The maximum number of instances of one app. Each costs some memory even while it waits.
 pub const INSTANCES_MAX: u64 = 100_000;
-/// More than any machine has.
+/// The maximum number of GPUs of one instance, which is more than any machine has.
 const GPUS_MAX: u64 = 10_000;
 /// A hundred years in seconds. Longer waits are mistakes, and their sums must not overflow.
 const SECONDS_MAX: u64 = 3_153_600_000;
@@ -75,7 +78,7 @@ pub fn app(
     })
 }
 
-/// The same for a pod.
+/// Parses a pod's definition, and returns it with warnings about ignored fields.
 ///
 /// # Errors
 /// 422 with every problem and its path.
@@ -364,6 +367,8 @@ fn read_id(
     }
 }
 
+/// Reads `dependencies` as absolute paths.
+///
 /// Relative paths are resolved from the app itself, so `../db` is its sibling. A bare name is also
 /// a sibling, because nothing can be below an app.
 fn read_dependencies(
@@ -580,7 +585,8 @@ fn read_constraints(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> 
     constraints
 }
 
-/// As in Marathon, roles that this framework does not serve are dropped, as long as one remains.
+/// Reads `acceptedResourceRoles`. As in Marathon, roles that this framework does not serve are
+/// dropped, as long as one remains.
 fn read_accepted_roles(
     f: &mut JsonFieldReader<'_>,
     id: Option<&AppId>,

@@ -74,10 +74,10 @@ impl ServicePorts {
 }
 
 impl ServicesCore {
-    /// Changes apps to their targets, as [`ServicesCore::change_all`] does.
+    /// Starts a deployment that changes apps to their targets, and changes no group.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`ServicesCore::change_all`].
     pub(in crate::core) fn change(
         &mut self,
         now: Timestamp,
@@ -337,6 +337,8 @@ impl ServicesCore {
         ))
     }
 
+    /// Makes a target the app's current state and persists it. Returns the change for the
+    /// deployment.
     fn put_target(
         &mut self,
         id: AppId,
@@ -470,6 +472,7 @@ impl ServicesCore {
         }
     }
 
+    /// Plans the steps of a deployment, persists it, and marks its apps for convergence.
     fn begin(
         &mut self,
         started: &StartedDeployment,
@@ -516,6 +519,7 @@ impl ServicesCore {
             .collect()
     }
 
+    /// The 409 response for a request that conflicts with these deployments.
     fn locked(&self, numbers: &[u64]) -> ServicesResponse {
         let ids: Vec<Value> = numbers
             .iter()
@@ -550,6 +554,8 @@ impl ServicesCore {
         deployment.changes.into_iter().map(|c| c.app).collect()
     }
 
+    /// Recomputes the held apps after deployments were removed. Collects the unneeded versions of
+    /// their `apps`, and marks those for convergence.
     fn release(&mut self, apps: Vec<AppId>) {
         self.update_held_apps();
         for app in apps {

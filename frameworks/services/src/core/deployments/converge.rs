@@ -40,6 +40,7 @@ impl ServicesCore {
         self.report_to_master(now);
     }
 
+    /// Adds and stops instances of one app, so that they approach its current definition.
     fn converge(&mut self, now: Timestamp, app: &AppId) {
         if self.held.get(app).is_some_and(Option::is_none) {
             return;
@@ -126,6 +127,7 @@ impl ServicesCore {
         }
     }
 
+    /// Replaces outgoing instances as fast as the upgrade strategy allows.
     fn converge_rolling(&mut self, now: Timestamp, spec: &Arc<AppDefinition>) {
         let kept = self.restart_config(spec);
         let mut census = RestartCounts::default();
@@ -175,6 +177,7 @@ impl ServicesCore {
         self.add_instances(spec, launch);
     }
 
+    /// Adds instances that wait for offers. Parked instances return before new ones are created.
     fn add_instances(&mut self, spec: &Arc<AppDefinition>, count: usize) {
         for _ in 0..count {
             let (id, parked) = match self.unpark(&spec.id) {
@@ -238,6 +241,8 @@ impl ServicesCore {
         }
     }
 
+    /// Removes an instance from the state and the store. One with volumes is parked if its app
+    /// still exists.
     pub(in crate::core) fn remove_instance(&mut self, app: &AppId, id: &InstanceId) {
         if let Some(instances) = self.instances.get_mut(app) {
             let removed = instances.remove(id);
@@ -335,6 +340,7 @@ impl ServicesCore {
             .collect();
     }
 
+    /// Whether a deployment's action on an app is complete.
     fn is_done(&self, kind: DeploymentActionKind, app: &AppId) -> bool {
         if kind == DeploymentActionKind::Start {
             return true;

@@ -12,6 +12,7 @@ use crate::core::record::LastTaskFailure;
 use crate::core::{MasterConnectionState, ServicesCore, ServicesEffect, probes};
 
 impl ServicesCore {
+    /// Persists a new framework id, and resumes launch timeouts, kills and progress deadlines.
     pub(in crate::core) fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
         self.link = MasterConnectionState::Connected;
         let body = json!({ "frameworkId": framework.as_str(), "master": self.settings.master });
@@ -53,6 +54,7 @@ impl ServicesCore {
         self.save_maintenance_window(agent);
     }
 
+    /// Forgets the framework id and all tasks, after the master has removed the framework.
     pub(in crate::core) fn on_removed(&mut self) {
         self.framework = None;
         self.save_framework();
@@ -80,6 +82,7 @@ impl ServicesCore {
             .collect()
     }
 
+    /// Acknowledges a status update and applies it to its task's instance.
     pub(in crate::core) fn on_update(&mut self, now: Timestamp, update: &Update) {
         let known = InstanceId::of_task(update.task.as_str()).filter(|(app, id, _)| {
             let instance = self
@@ -131,6 +134,8 @@ impl ServicesCore {
         }
     }
 
+    /// Records that a task is staging, starting, running or being killed. Probes start once it
+    /// runs.
     fn on_alive(&mut self, now: Timestamp, app: &AppId, id: &InstanceId, state: TaskState) {
         let Some(instance) = self.instance_mut(app, id) else {
             return;
@@ -202,6 +207,7 @@ impl ServicesCore {
         }
     }
 
+    /// Marks a task as unreachable. An instance that should stop is removed at once.
     fn on_unreachable(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
         let Some(instance) = self.instance_mut(app, id) else {
             return;
@@ -223,6 +229,7 @@ impl ServicesCore {
         self.expunge(now, app, id);
     }
 
+    /// Removes an unreachable instance if its `expungeAfterSeconds` have passed.
     fn expunge(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
         let due = self.instance_mut(app, id).and_then(|i| i.expunge_at());
         if due.is_some_and(|at| at <= now) {
@@ -230,6 +237,8 @@ impl ServicesCore {
         }
     }
 
+    /// Handles a terminal task. Its instance waits for an offer again, or is removed if it should
+    /// stop. A failure extends the app's launch delay.
     fn on_ended(&mut self, now: Timestamp, app: &AppId, id: &InstanceId, update: &Update) {
         use TaskState as S;
         let Some(instance) = self.instance_mut(app, id) else {
@@ -310,6 +319,8 @@ impl ServicesCore {
         }
     }
 
+    /// Performs the work that is due: revivals, probes, kills, and the replacement of unreachable
+    /// instances.
     pub(in crate::core) fn on_tick(&mut self, now: Timestamp) {
         let due = |at: Option<Timestamp>| at.is_some_and(|at| at <= now);
         let up = self.link == MasterConnectionState::Connected;

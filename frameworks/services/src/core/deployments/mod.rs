@@ -7,6 +7,15 @@
 //! - [`resident`]: instances with persistent data. `volume_claims`: an operator moves or abandons
 //!   that data.
 //! - `tags`: image digests. `events`: handles the master's events.
+//!
+//! Terms:
+//!
+//! - An app's *configuration* is its definition apart from scaling. It is identified by the version
+//!   that last changed it, `last_config_change_at`.
+//! - To *converge* an app is to add and stop instances until they match its definition.
+//! - An app is *held* while its deployment waits for the app's dependencies. It keeps running its
+//!   earlier definition, if it has one.
+//! - An agent is *vacated* by moving the instances off it, for a drain or a maintenance window.
 
 pub mod backoff;
 pub(super) mod change;

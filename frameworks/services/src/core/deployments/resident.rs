@@ -1,4 +1,5 @@
-//! Apps with persistent volumes: each instance returns to the agent that has its data.
+//! *Resident* apps, those with persistent volumes: each instance returns to the agent that has its
+//! data.
 //!
 //! Volumes are created from reserved disk, using one offer. The next offer of that agent contains
 //! them, and the instance starts there. Replaced instances restart on the same agent. When an app
@@ -42,7 +43,8 @@ pub struct InstanceVolumeLocation {
 /// The location of abandoned volumes: agent and role, as in [`InstanceVolumeLocation`].
 pub(in crate::core) type AbandonedVolumeLocation = (AgentId, Option<Role>);
 
-/// An instance that is scaled away but keeps its data.
+/// An instance that was removed by scaling down. It has no task, but keeps its volumes until the
+/// app is scaled up again or deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParkedInstance {
     /// The number of its next task.

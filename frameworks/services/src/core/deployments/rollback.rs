@@ -2,6 +2,8 @@
 //! when they fail.
 //!
 //! Only the rollback is stored. After a failover, the deadline and the count of crashes start again.
+//!
+//! A new instance is *stable* once it has been ready for `STABLE_FOR`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +23,8 @@ use crate::core::{MasterConnectionState, ServicesCore, ServicesEffect, why};
 /// default `update-monitor`. Otherwise an instance that crashes at once would still get the old one
 /// killed.
 const STABLE_FOR: Duration = Duration::from_secs(5);
-/// One crash may be the agent's fault.
+/// The number of crashes of new instances at which an update fails. A single crash may be the
+/// agent's fault.
 const CRASHES_MAX: u32 = 3;
 
 /// The latest automatic rollback of an app. It is kept until the app's next update.
@@ -103,7 +106,8 @@ impl ServicesCore {
         ))
     }
 
-    /// `None` if there is nothing to roll back to, or the deployment is itself a rollback.
+    /// Starts monitoring an app's update. `None` if there is nothing to roll back to, or the
+    /// deployment is itself a rollback.
     fn new_watch(&self, now: Timestamp, spec: &AppDefinition) -> Option<RollbackWatch> {
         if self.apps.get(&spec.id)?.rollback.is_some() {
             return None;
@@ -140,6 +144,7 @@ impl ServicesCore {
         })
     }
 
+    /// Records an update's progress, and marks it as failed if it has made none within `deadline`.
     fn judge_progress(
         &self,
         now: Timestamp,
@@ -185,7 +190,7 @@ impl ServicesCore {
         }
     }
 
-    /// Time without a master does not count towards progress deadlines.
+    /// Restarts all progress deadlines, because time without a master does not count towards them.
     pub(in crate::core) fn restart_deadlines(&mut self, now: Timestamp) {
         for (app, watch) in &mut self.watches {
             watch.progress_at = now;
@@ -193,7 +198,8 @@ impl ServicesCore {
         }
     }
 
-    /// A task of the current configuration crashed, was rejected, or was killed as unhealthy.
+    /// Records that a task of the current configuration crashed, was rejected, or was killed as
+    /// unhealthy.
     pub(in crate::core) fn on_new_instance_failed(
         &mut self,
         app: &AppId,

@@ -3,6 +3,9 @@
 //! The master receives readiness calls. Traefik and marathon-lb reread the list of apps at each
 //! `status_update_event`, and skip tasks that are starting or being killed. The list therefore
 //! shows a new instance as running no later than it shows the one that it replaces as withdrawn.
+//!
+//! A task is *withdrawn* when load balancers are told to stop using it. It then *lingers* for the
+//! shutdown delay, and is killed after that.
 
 use std::time::Duration;
 

@@ -79,7 +79,8 @@ impl ServicesCore {
         Ok(())
     }
 
-    /// Checks the constraints against the agents of the other instances' volumes.
+    /// The id of `agent`, if the app's constraints allow the `moved` instance there, given the
+    /// agents of the other instances' volumes.
     fn suitable_agent(
         &self,
         app: &AppDefinition,
@@ -131,7 +132,8 @@ impl ServicesCore {
         }
     }
 
-    /// The replacement is a new instance, so its volumes have new ids.
+    /// Removes an instance and marks its volumes for destruction. Its replacement is a new
+    /// instance, whose volumes have new ids.
     fn abandon_instance_data(&mut self, app: &AppId, id: &InstanceId) {
         if let Some(parked) = self.parked.get_mut(app).and_then(|all| all.remove(id)) {
             self.save_parked(app, id);

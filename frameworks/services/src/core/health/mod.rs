@@ -4,7 +4,9 @@
 //! probe is retried soon (100 ms, doubling up to the interval) instead of a whole interval later.
 //! An instance therefore counts as healthy shortly after it is.
 //!
-//! [`check`]: checks that agents run. `probes`: those that this process runs. `suspects`: instances on agents that have stopped responding. [`listening`]: readiness without checks.
+//! - [`check`]: checks that agents run. `probes`: those that this process runs.
+//! - `suspects`: instances on agents that have stopped responding.
+//! - [`listening`]: readiness without checks.
 
 pub mod check;
 pub mod listening;

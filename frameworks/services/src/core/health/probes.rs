@@ -136,6 +136,7 @@ impl ServicesCore {
         }
     }
 
+    /// Applies a probe's outcome to its check, and kills a task that has failed too often.
     pub(in crate::core) fn on_probed(
         &mut self,
         now: Timestamp,

@@ -1,4 +1,6 @@
 //! Instances on agents that have stopped responding. They are not reported as running.
+//!
+//! Such an instance is *suspect* until its agent responds again or the master marks it unreachable.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! Statistics on how a waiting app's offers were used or declined.
+//!
+//! They form a *funnel*: the reasons to decline are checked in a fixed order, and each counts only
+//! the offers that passed all earlier ones.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +77,7 @@ impl OfferFunnel {
             .filter_map(|(agent, reason)| Some((agent, (*reason)?)))
     }
 
-    /// `processedOffersSummary`.
+    /// The statistics as Marathon's `processedOffersSummary`.
     pub fn summary(&self) -> Value {
         let mut last = BTreeMap::new();
         for reason in self.last.values().flatten() {
@@ -99,7 +102,7 @@ impl OfferFunnel {
     }
 }
 
-/// Each reason counts only the offers that passed all earlier ones.
+/// The counts for each reason to decline, out of the offers that passed all earlier ones.
 fn steps(processed: u64, declined: &BTreeMap<OfferDeclineReason, u64>) -> Vec<Value> {
     let mut left = processed;
     OfferDeclineReason::ALL

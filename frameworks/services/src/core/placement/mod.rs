@@ -6,6 +6,10 @@
 //! - `task_labels`: its names and published ports, for the master.
 //! - `disks`: PATH and MOUNT disks for new persistent volumes.
 //! - `workload`: the connection to the SDK's scheduler, with maintenance and drains.
+//!
+//! An offer is *earmarked* if the master made it for one entry of the reported demand. Only the app
+//! of that entry may use it. The *peers* of an instance are the other instances that its
+//! constraints are evaluated against.
 
 pub mod container_info;
 pub(super) mod disks;

@@ -40,6 +40,8 @@ pub(in crate::core) struct LastAgentOffer {
 type PerAgent = BTreeMap<AgentId, usize>;
 
 impl ServicesCore {
+    /// Runs one round: places waiting instances on these offers, one app at a time in rotation, and
+    /// destroys abandoned volumes.
     pub(in crate::core) fn on_offers(&mut self, now: Timestamp, offers: &mut OfferSet) {
         let mut candidates: Vec<CandidateOffer> =
             offers.iter_mut().map(CandidateOffer::new).collect();
@@ -289,6 +291,7 @@ impl ServicesCore {
         could.map(|(_, known)| &known.fields)
     }
 
+    /// Creates the task of an instance, adds its launch to the offer, and persists the instance.
     fn launch(
         &mut self,
         now: Timestamp,
@@ -404,8 +407,10 @@ fn best(
     best.map(|(_, i)| i)
 }
 
-/// If the first instance chooses a value for all, picks the value with the most capacity. On
-/// another, the remaining instances might wait forever.
+/// Handles constraints under which the first instance fixes a field's value for all others.
+///
+/// Only offers with the value that has the most capacity stay acceptable. With another value, the
+/// remaining instances might wait forever.
 fn choose_for_all(
     spec: &AppDefinition,
     peers: &PeerInstances<'_>,

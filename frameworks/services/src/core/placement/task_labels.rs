@@ -11,12 +11,19 @@ use crate::core::options::AppPublishedPort;
 use crate::core::pod::PodEndpoint;
 use crate::core::{names, ports};
 
-/// An app's own labels with these keys never reach its tasks, because they could claim any name.
+/// The labels that only the framework sets. An app's own labels with these keys never reach its
+/// tasks, because they could claim any name.
 pub(in crate::core) const RESERVED: [&str; 6] =
     [SERVICE, ALIASES, PUBLISH, SEARCH, CLOSED, READINESS];
 
-/// Sets these labels on one task of an instance. In a pod, `at` is the container's index. `domain`
-/// is the framework's.
+/// Sets the network and drain labels of one task of an instance.
+///
+/// - `SERVICE`, `ALIASES`: its DNS names. `SEARCH`: the domains in which it looks up short names.
+/// - `PUBLISH`: its published ports. `CLOSED`: other teams' containers cannot connect to it.
+/// - `READINESS`: it is not ready until this framework reports so.
+/// - `DRAIN`: a drain kills it at once if it cannot move, unless the app sets this label.
+///
+/// In a pod, `at` is the container's index. `domain` is the framework's DNS domain.
 pub(in crate::core) fn write(
     app: &AppDefinition,
     launched: &InstanceTask,

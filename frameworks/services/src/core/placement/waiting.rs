@@ -84,6 +84,8 @@ impl ServicesCore {
         demand.collect()
     }
 
+    /// The demand entries of an app: one for all its waiting instances, or one for each instance
+    /// with persistent volumes.
     fn entries(&self, app: &AppDefinition) -> Vec<Waiting> {
         let waiting = || {
             self.instances_of(&app.id)
@@ -308,7 +310,8 @@ pub(in crate::core) fn app_of(key: &str) -> &str {
     key.split_once(' ').map_or(key, |(app, _)| app)
 }
 
-/// An instance with persistent volumes is tied to an agent, so it has an entry of its own.
+/// The key of an instance's demand entry. An instance with persistent volumes is tied to an agent,
+/// so it has an entry of its own.
 fn key(instance: &AppInstance) -> String {
     if instance.app.is_resident() {
         format!("{} {}", instance.app.id, instance.id)

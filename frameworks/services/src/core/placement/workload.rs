@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::core::instance::InstanceTask;
 use crate::core::{MasterConnectionState, ServicesCore, ServicesEffect, ServicesSettings};
 
-/// A drain starts now by the master's clock, which may be ahead of ours.
+/// How far the master's clock may be ahead of ours. A drain starts at the master's current time.
 const CLOCK_SKEW: Duration = Duration::from_secs(10);
 
 pub(in crate::core) fn scheduler(settings: &ServicesSettings) -> OfferScheduler {

@@ -10,7 +10,7 @@ use crate::core::response::ValidationProblems;
 /// The ports that a check may name.
 #[derive(Clone, Copy)]
 pub(super) enum CheckablePorts<'a> {
-    /// An app's ports, given by their number.
+    /// The number of an app's ports, which a check names by index.
     Counted(usize),
     /// A container's endpoints.
     Named(&'a [&'a str]),

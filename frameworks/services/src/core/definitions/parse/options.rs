@@ -13,13 +13,14 @@ use crate::core::options::{
 use crate::core::response::ValidationProblems;
 use crate::core::{names, ports, task_labels};
 
-/// The master's limit.
+/// The maximum number of aliases of one app, which is the master's limit.
 const ALIASES_MAX: usize = 32;
 
 fn at(label: &str) -> String {
     format!("/labels/{label}")
 }
 
+/// Validates the app's option labels, and adds the port mappings that its published ports need.
 pub(super) fn read(app: &mut AppDefinition, p: &mut ValidationProblems) {
     check_aliases(app, p);
     let mut published = published(app, p);

@@ -17,6 +17,7 @@ fn missing(what: &str, name: &str) -> ServicesResponse {
 }
 
 impl ServicesCore {
+    /// Handles a request below `/v2/pods`.
     pub(in crate::core) fn on_pod(
         &mut self,
         now: Timestamp,
