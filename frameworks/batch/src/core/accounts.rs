@@ -71,10 +71,15 @@ pub(super) struct FairShareAccounts {
 }
 
 /// The scheduling order of an account, lowest first.
-///
-/// The parts are: whether it exceeds a quota, its group's usage in thousandths of the quota (1000
-/// without a quota), and its own usage weighted by effective priority.
-pub(super) type FairShareRank = (bool, u64, u64);
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct FairShareRank {
+    /// The job would exceed a quota.
+    is_surplus: bool,
+    /// The group's usage in thousandths of its quota, or 1000 without a quota.
+    quota_used_permille: u64,
+    /// The account's own usage, weighted by its effective priority.
+    weighted_usage: u64,
+}
 
 impl FairShareAccount {
     fn priority(&self, now: Timestamp) -> f64 {
@@ -177,13 +182,13 @@ impl FairShareAccounts {
     ) -> Option<FairShareRank> {
         let account = self.get(number)?;
         let mut is_surplus = false;
-        let mut filled = 1000;
+        let mut quota_used_permille = 1000;
         for group in account.groups.iter().filter_map(|group| self.get(*group)) {
             // A user's own quota is a ceiling, not a guarantee.
             if let Some(quota @ 1..) = group.stored.quota
                 && group.name != account.name
             {
-                filled = group.subtree_used * 1000 / quota;
+                quota_used_permille = group.subtree_used * 1000 / quota;
             }
             let has_room = |quota| group.subtree_used + cpus_milli <= quota;
             if !group.stored.quota.is_none_or(has_room) {
@@ -195,7 +200,7 @@ impl FairShareAccounts {
         }
         // A single account needs no ranking.
         if self.all.len() == 1 {
-            return Some((false, 0, 0));
+            return Some(FairShareRank::default());
         }
         let effective = account.priority(now) * account.stored.factor;
         #[expect(
@@ -204,8 +209,12 @@ impl FairShareAccounts {
             clippy::cast_sign_loss,
             reason = "an order"
         )]
-        let rank = ((account.used + NEXT_JOB_CPUS_MILLI) as f64 * effective) as u64;
-        Some((is_surplus, filled, rank))
+        let weighted_usage = ((account.used + NEXT_JOB_CPUS_MILLI) as f64 * effective) as u64;
+        Some(FairShareRank {
+            is_surplus,
+            quota_used_permille,
+            weighted_usage,
+        })
     }
 
     pub(super) fn name(&self, number: u32) -> &str {
@@ -241,7 +250,9 @@ impl FairShareAccounts {
             return 0;
         };
         let level = u128::from(account.used + NEXT_JOB_CPUS_MILLI);
-        let lead = (level * u128::from(other.2) / u128::from(rank.2.max(1))).saturating_sub(level);
+        let lead = (level * u128::from(other.weighted_usage)
+            / u128::from(rank.weighted_usage.max(1)))
+        .saturating_sub(level);
         u64::try_from(lead).unwrap_or(u64::MAX).max(1)
     }
 

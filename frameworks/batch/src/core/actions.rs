@@ -20,6 +20,13 @@ pub(super) const HELD_BY_USER: u32 = 1;
 /// runs its FINAL node.
 const SCHEDULER_GRACE: Duration = Duration::from_secs(600);
 
+/// The result of stopping a job.
+#[derive(Default)]
+struct StoppedJob {
+    /// The pending acknowledgement of its run's end, to be sent once everything is persisted.
+    acknowledgement: Option<Call>,
+}
+
 impl QueueCore {
     /// Resolves a selection to unfinished jobs.
     ///
@@ -123,7 +130,7 @@ impl QueueCore {
 
     pub(super) fn remove(&mut self, now: Timestamp, key: JobKey, reason: &str) -> bool {
         self.log_eviction(now, key, reason);
-        let Some(acknowledgement) = self.stop(key, None) else {
+        let Some(StoppedJob { acknowledgement }) = self.stop(key, None) else {
             return false;
         };
         self.log(now, key, JobLogEvent::Aborted { reason });
@@ -150,7 +157,7 @@ impl QueueCore {
         if code == HELD_BY_USER {
             self.log_eviction(now, key, reason);
         }
-        let Some(acknowledgement) = self.stop(key, None) else {
+        let Some(StoppedJob { acknowledgement }) = self.stop(key, None) else {
             return false;
         };
         self.hold_without_run(now, key, code, subcode, reason);
@@ -204,9 +211,8 @@ impl QueueCore {
         true
     }
 
-    /// Removes a job from the idle queue or ends its run. Returns any pending acknowledgement, to
-    /// be sent once everything is persisted, or `None` if there is no such job.
-    fn stop(&mut self, key: JobKey, grace: Option<Duration>) -> Option<Option<Call>> {
+    /// Removes a job from the idle queue or ends its run. `None` if there is no such job.
+    fn stop(&mut self, key: JobKey, grace: Option<Duration>) -> Option<StoppedJob> {
         let cluster = self.clusters.get(&key.cluster)?;
         let submitted = cluster.submitted;
         let grace =
@@ -215,9 +221,9 @@ impl QueueCore {
         match std::mem::replace(&mut job.state, BatchJobState::Idle) {
             BatchJobState::Idle => {
                 self.idle.remove(job.size, job.priority, submitted, key);
-                Some(None)
+                Some(StoppedJob::default())
             }
-            BatchJobState::Held { .. } => Some(None),
+            BatchJobState::Held { .. } => Some(StoppedJob::default()),
             BatchJobState::Running(running) => {
                 let task = running.run.task.clone();
                 let has_ended = running.ending.is_some();
@@ -234,7 +240,9 @@ impl QueueCore {
                     });
                 }
                 self.out.then.push(QueueEffect::RunEnded(task));
-                Some(running.ending.and_then(|ending| ending.acknowledgement))
+                Some(StoppedJob {
+                    acknowledgement: running.ending.and_then(|ending| ending.acknowledgement),
+                })
             }
         }
     }

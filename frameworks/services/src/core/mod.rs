@@ -267,6 +267,30 @@ impl AppState {
     }
 }
 
+/// The contents of a dry run's response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DryRunDetail {
+    /// Only the deployment's steps.
+    Steps,
+    /// Also the changed fields, and the effect on each instance.
+    StepsAndChanges,
+}
+
+/// The state of an app while it waits for its dependencies.
+#[derive(Debug)]
+enum HeldApp {
+    /// The app has no earlier definition to run.
+    NotStarted,
+    /// The app keeps running this earlier definition.
+    Runs(Arc<AppDefinition>),
+}
+
+impl HeldApp {
+    const fn is_started(&self) -> bool {
+        matches!(self, Self::Runs(_))
+    }
+}
+
 /// The state of the connection to the master.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum MasterConnectionState {
@@ -323,13 +347,12 @@ pub struct ServicesCore {
     groups: BTreeMap<GroupId, AppGroup>,
     /// The deployments in progress, numbered in order of creation.
     deployments: BTreeMap<u64, Deployment>,
-    /// Set during a dry run, to whether more than the deployment's steps was requested.
-    dry_run: Option<bool>,
+    /// Set while the current request is a dry run.
+    dry_run: Option<DryRunDetail>,
     /// The caller of the current request, on a secured cluster.
     caller: Option<allotment_framework_sdk::security::Caller>,
-    /// Apps that wait for others to be deployed, each with the definition that applies until then.
-    /// `None` means that the app does not start yet.
-    held: BTreeMap<AppId, Option<Arc<AppDefinition>>>,
+    /// Apps that wait for their dependencies to be deployed.
+    held: BTreeMap<AppId, HeldApp>,
     /// The updates that are rolled back if they fail.
     watches: BTreeMap<AppId, rollback::RollbackWatch>,
     next_deployment: u64,
@@ -526,7 +549,8 @@ impl ServicesCore {
     /// exist or does not start yet.
     fn current(&self, app: &AppId) -> Option<Arc<AppDefinition>> {
         match self.held.get(app) {
-            Some(before) => before.clone(),
+            Some(HeldApp::NotStarted) => None,
+            Some(HeldApp::Runs(definition)) => Some(Arc::clone(definition)),
             None => self.apps.get(app).map(|state| Arc::clone(&state.spec)),
         }
     }

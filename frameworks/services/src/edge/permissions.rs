@@ -291,19 +291,26 @@ pub(super) fn filter_response(caller: &Caller, mut answer: ServicesResponse) -> 
     answer
 }
 
-/// An event as the caller may see it: `None` if hidden, `Some(None)` if unchanged, or else the
-/// filtered body.
-pub(super) fn event(caller: &Caller, event: &MarathonEvent) -> Option<Option<String>> {
+/// How much of an event a caller may see.
+pub(super) enum EventVisibility {
+    Hidden,
+    Whole,
+    /// Only this JSON body.
+    Filtered(String),
+}
+
+/// An event as the caller may see it.
+pub(super) fn event(caller: &Caller, event: &MarathonEvent) -> EventVisibility {
     if !caller.is_limited() || caller.can(Right::Run, Object::Cluster) {
-        return Some(None);
+        return EventVisibility::Whole;
     }
     let sees = |app: &AppId| caller.can(Right::View, Object::App(app.as_str()));
     if !event.apps.is_empty() && !event.apps.iter().any(sees) {
-        return None;
+        return EventVisibility::Hidden;
     }
     let mut body = event.body.clone();
     hide(caller, &mut body);
-    Some(Some(body.to_string()))
+    EventVisibility::Filtered(body.to_string())
 }
 
 /// The app that a part of a response is about.

@@ -15,15 +15,17 @@ use serde_json::{Value, json};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::permissions;
+use super::permissions::{self, EventVisibility};
 use crate::core::events::MarathonEvent;
 use crate::core::id::iso;
 use allotment_framework_sdk::runtime::{self, Status};
 
 /// A subscriber that is more events behind than this is disconnected.
 const BEHIND_MAX: usize = 16 * 1024;
-/// The size of the replay buffer, in events and in bytes.
-const REPLAY_MAX: (usize, usize) = (10_000, 16 * 1024 * 1024);
+/// The maximum number of events in the replay buffer.
+const REPLAY_EVENTS_MAX: usize = 10_000;
+/// The maximum size of the replay buffer in bytes.
+const REPLAY_LEN_MAX: usize = 16 * 1024 * 1024;
 /// After this much idle time a comment is sent, so that both sides notice a broken connection.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
@@ -99,7 +101,7 @@ impl MarathonEventHub {
             text,
         });
         log.recent.push_back(Arc::clone(&sent));
-        while log.recent.len() > REPLAY_MAX.0 || log.len > REPLAY_MAX.1 {
+        while log.recent.len() > REPLAY_EVENTS_MAX || log.len > REPLAY_LEN_MAX {
             let Some(old) = log.recent.pop_front() else {
                 break;
             };
@@ -244,10 +246,13 @@ impl MarathonEventHub {
         if !wants && (is_opt_in || !listener.kinds.is_empty()) {
             return None;
         }
-        Some(match permissions::event(&listener.caller, &sent.event)? {
-            Some(rest) => self.frame(sent.number, sent.event.kind, &rest),
-            None => sent.text.clone(),
-        })
+        match permissions::event(&listener.caller, &sent.event) {
+            EventVisibility::Hidden => None,
+            EventVisibility::Whole => Some(sent.text.clone()),
+            EventVisibility::Filtered(body) => {
+                Some(self.frame(sent.number, sent.event.kind, &body))
+            }
+        }
     }
 }
 

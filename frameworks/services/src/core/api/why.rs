@@ -194,9 +194,9 @@ impl ServicesCore {
         )];
         let mut verdict = if waiting > 0 { "waiting" } else { "running" };
         let (mut nearest, mut no_room) = (Value::Null, None);
-        if let Some(before) = self.held.get(id) {
+        if let Some(held) = self.held.get(id) {
             verdict = "waiting";
-            lines.push(self.explain_held(id, before.is_some()));
+            lines.push(self.explain_held(id, held.is_started()));
         } else if app.instances == 0 {
             verdict = "suspended";
             lines.push("it is scaled to 0; scale it up to run it".to_owned());

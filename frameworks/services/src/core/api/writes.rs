@@ -9,7 +9,7 @@ use crate::core::id::{AppId, AppVersion, GroupId, InstanceId};
 use crate::core::instance::InstanceGoal;
 use crate::core::request::{KillOptions, ServicesRequest, app_id, objects};
 use crate::core::response::{ServicesResponse, ValidationProblems, Warning};
-use crate::core::{MasterConnectionState, ServicesCore, group, parse};
+use crate::core::{DryRunDetail, MasterConnectionState, ServicesCore, group, parse};
 
 impl ServicesCore {
     /// The entry point for every REST request. Reads go to `on_read`. Writes are rejected with 503
@@ -60,7 +60,11 @@ impl ServicesCore {
             ServicesRequest::Pod { id, operation } => self.on_pod(now, &id, operation),
             ServicesRequest::Group(request) => self.on_group(now, request),
             ServicesRequest::DryRun { request, changes } => {
-                self.dry_run = Some(changes);
+                self.dry_run = Some(if changes {
+                    DryRunDetail::StepsAndChanges
+                } else {
+                    DryRunDetail::Steps
+                });
                 let answer = self.on_request(now, *request);
                 self.dry_run = None;
                 Ok(answer)

@@ -210,8 +210,8 @@ impl ServicesCore {
             joined,
             separate,
         } = self.inherited(&named, &effective, &layers, force);
-        if let Some(changes) = self.dry_run {
-            return Err(self.dry_run_response(now, effective, joined, &layers, changes));
+        if let Some(detail) = self.dry_run {
+            return Err(self.dry_run_response(now, effective, joined, &layers, detail));
         }
         let mut started = self.new_deployment(now);
         if effective.is_empty() && joined.is_empty() {

@@ -17,7 +17,7 @@ use crate::core::id::{self, AppId, AppVersion, InstanceId};
 use crate::core::instance::{AppInstance, InstanceGoal};
 use crate::core::rolling::{self, RestartCounts};
 use crate::core::spread;
-use crate::core::{MasterConnectionState, ServicesCore};
+use crate::core::{HeldApp, MasterConnectionState, ServicesCore};
 
 impl ServicesCore {
     /// Converges all changed apps, and tells the master whether offers are needed.
@@ -42,7 +42,7 @@ impl ServicesCore {
 
     /// Adds and stops instances of one app, so that they approach its current definition.
     fn converge(&mut self, now: Timestamp, app: &AppId) {
-        if self.held.get(app).is_some_and(Option::is_none) {
+        if matches!(self.held.get(app), Some(HeldApp::NotStarted)) {
             return;
         }
         let Some(spec) = self.current(app) else {
@@ -336,7 +336,13 @@ impl ServicesCore {
     pub(in crate::core) fn update_held_apps(&mut self) {
         let held = self.deployments.values().flat_map(Deployment::held);
         self.held = held
-            .map(|change| (change.app.clone(), change.meanwhile.clone()))
+            .map(|change| {
+                let state = match &change.meanwhile {
+                    Some(definition) => HeldApp::Runs(Arc::clone(definition)),
+                    None => HeldApp::NotStarted,
+                };
+                (change.app.clone(), state)
+            })
             .collect();
     }
 

@@ -13,20 +13,20 @@ use crate::core::id::{AppId, AppVersion, InstanceId};
 use crate::core::instance::InstanceGoal;
 use crate::core::response::ServicesResponse;
 use crate::core::view::{definition, steps_view};
-use crate::core::{ServicesCore, spread};
+use crate::core::{DryRunDetail, ServicesCore, spread};
 
 /// Version fields, which are not reported as differences.
 const VERSION_FIELDS: [&str; 2] = ["version", "versionInfo"];
 
 impl ServicesCore {
-    /// The steps of a change, and with `changes` also their effects.
+    /// The steps of a change, and their effects if `detail` asks for them.
     pub(in crate::core) fn dry_run_response(
         &self,
         now: Timestamp,
         effective: Vec<(AppId, AppTarget)>,
         joined: Vec<DeploymentAppChange>,
         layers: &Layers,
-        changes: bool,
+        detail: DryRunDetail,
     ) -> ServicesResponse {
         let version = AppVersion(now.as_millis().max(self.last_version.0 + 1));
         let effective = effective.into_iter().map(|(app, target)| {
@@ -49,7 +49,7 @@ impl ServicesCore {
         effective.sort_by(|a, b| a.app.cmp(&b.app));
         let steps = deployment::plan(&effective, |app| self.has_stale(app), layers);
         let mut body = json!({ "steps": steps_view(&steps, &effective) });
-        if changes {
+        if detail == DryRunDetail::StepsAndChanges {
             let last: std::collections::BTreeMap<_, _> =
                 steps.iter().flatten().map(|a| (&a.app, a.kind)).collect();
             let views = effective

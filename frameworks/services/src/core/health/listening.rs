@@ -13,8 +13,10 @@ use crate::core::{InstanceProbe, ports};
 /// The longest wait, unless the app explicitly asks to wait, because many apps declare ports on
 /// which they never listen.
 const WAIT_MAX: Duration = Duration::from_secs(15);
-/// The first and the longest pause between two probes.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The pause between two probes grows by this much with each failure.
+const PAUSE_STEP: Duration = Duration::from_millis(50);
+/// The longest pause between two probes.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of waiting for an instance to listen.
@@ -80,7 +82,7 @@ pub(super) fn on_outcome(
         return task.traffic.port_wait.take().is_some();
     };
     wait.attempts = wait.attempts.wrapping_add(1);
-    wait.due = Some(now + PAUSES.0.saturating_mul(wait.attempts).min(PAUSES.1));
+    wait.due = Some(now + PAUSE_STEP.saturating_mul(wait.attempts).min(PAUSE_MAX));
     wait.cause = Some(cause.clone());
     false
 }

@@ -32,8 +32,10 @@ pub struct Spread(BTreeMap<String, SpreadLevel>);
 
 #[derive(Debug, Clone)]
 struct SpreadLevel {
-    /// The lowest instance count among the values that could take one more, and that value.
-    emptiest: (u32, Option<String>),
+    /// The lowest instance count among the values that could take one more.
+    n_on_emptiest: u32,
+    /// The value with that count. `None` if there is none, or it is not known yet.
+    emptiest: Option<String>,
     /// The requested number of values, if that many are already in use and no other may be added.
     closed: Option<u32>,
 }
@@ -69,15 +71,16 @@ impl Spread {
             let awaits_unknown_values =
                 more_may_come && wanted.is_some_and(|n| values.len() < as_usize(n));
             let emptiest = values.iter().min_by_key(|(_, n)| **n);
-            let least = match emptiest {
+            let (n_on_emptiest, emptiest) = match emptiest {
                 Some((value, n)) if !awaits_unknown_values => (*n, Some((*value).to_owned())),
                 _ => (0, None),
             };
-            candidates.retain(|place| here(place).is_some_and(|(_, n)| n <= least.0));
+            candidates.retain(|place| here(place).is_some_and(|(_, n)| n <= n_on_emptiest));
             levels.insert(
                 field.to_owned(),
                 SpreadLevel {
-                    emptiest: least,
+                    n_on_emptiest,
+                    emptiest,
                     closed,
                 },
             );
@@ -95,7 +98,12 @@ impl Spread {
         value: &'a str,
         here: u32,
     ) -> Result<(), ConstraintViolation<'a>> {
-        let Some(SpreadLevel { emptiest, closed }) = self.0.get(field) else {
+        let Some(SpreadLevel {
+            n_on_emptiest,
+            emptiest,
+            closed,
+        }) = self.0.get(field)
+        else {
             return Ok(());
         };
         if let Some(wanted) = closed
@@ -106,16 +114,16 @@ impl Spread {
                 wanted: *wanted,
             });
         }
-        if here <= emptiest.0 {
+        if here <= *n_on_emptiest {
             return Ok(());
         }
-        Err(match &emptiest.1 {
+        Err(match emptiest {
             Some(other) => ConstraintViolation::EmptierValue {
                 field,
                 value,
                 n_instances: here,
                 other,
-                n_on_other: emptiest.0,
+                n_on_other: *n_on_emptiest,
             },
             None => ConstraintViolation::ExpectedValues {
                 field,

@@ -199,9 +199,9 @@ impl ServicesCore {
             since,
             brief,
         };
-        if let Some(before) = self.held.get(&app.id) {
+        if let Some(held) = self.held.get(&app.id) {
             let brief = BriefExplanation::new(
-                self.explain_held(&app.id, before.is_some()),
+                self.explain_held(&app.id, held.is_started()),
                 "check why its dependencies are not ready",
             );
             return Some(waiting(Timestamp::from_millis(app.version.0), brief));
