@@ -59,7 +59,7 @@ impl Default for AllocatorBenchArgs {
     }
 }
 
-/// What can be measured.
+/// The workloads that can be measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum AllocatorWorkload {
     /// W-EMPTY, 10,000 agents x 1,000 frameworks, one role

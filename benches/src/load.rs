@@ -19,7 +19,7 @@ use crate::ledger::TaskLedger;
 /// How long the unused part of an offer is filtered.
 const REFUSE_FOR: Duration = Duration::from_millis(100);
 
-/// What to launch, and where.
+/// The tasks to launch, and the cluster to launch them on.
 #[derive(Debug, Clone)]
 pub struct TaskLoadPlan {
     /// The masters, `host:port` each.

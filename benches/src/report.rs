@@ -65,7 +65,7 @@ pub(crate) fn note(text: &str) {
 /// One measured number beside its target.
 #[derive(Debug)]
 pub(crate) struct BenchFigure {
-    /// What was measured.
+    /// The name of the measured quantity.
     pub(crate) what: String,
     /// The value with its unit.
     pub(crate) measured: String,

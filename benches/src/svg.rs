@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 #[derive(Debug)]
 pub(crate) struct SlotUsagePanel {
     pub(crate) title: String,
-    /// What each framework ran, as (start, end) in seconds.
+    /// The work that each framework ran, as (start, end) in seconds.
     pub(crate) series: Vec<(String, Vec<(f64, f64)>)>,
 }
 

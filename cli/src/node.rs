@@ -101,7 +101,7 @@ enum NodeCommand {
     Unreserve(NodeReservationArgs),
 }
 
-/// What is reserved where, and for whom.
+/// The node, resources and role of a reservation.
 #[derive(Debug, clap::Args)]
 struct NodeReservationArgs {
     /// Node id, id prefix or host name

@@ -16,7 +16,7 @@ use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, WatchArgs
 use crate::rpc::PeerComponent;
 use crate::{discover, exit, http, task_io};
 
-/// What follows `allot spark`.
+/// The subcommands of `allot spark`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SparkCommand {
     /// Write a Spark configuration for this cluster and print its directory

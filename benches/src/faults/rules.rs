@@ -6,7 +6,7 @@ use std::time::Duration;
 /// A host's index in the network.
 pub(super) type HostId = usize;
 
-/// What to do with one packet.
+/// The action to take on one packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PacketVerdict {
     /// Drop it silently.

@@ -13,7 +13,7 @@ use crate::report::clock;
 /// How often a framework that receives no events checks whether it may launch.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// What each framework launches.
+/// The tasks that each framework launches.
 #[derive(Debug, Clone)]
 pub(super) struct LoadClientPlan {
     pub(super) masters: Vec<String>,

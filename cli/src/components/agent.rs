@@ -150,7 +150,7 @@ impl ExecutorFlags {
     }
 }
 
-/// What single isolators are told.
+/// The flags of individual isolators.
 #[derive(Debug, clap::Args)]
 struct IsolatorFlags {
     /// Enforce each task's CPU request as a hard limit (isolator cgroups/cpu)

@@ -24,7 +24,7 @@ use crate::exit::CliError;
 use crate::output;
 use crate::rpc::{self, PeerComponent};
 
-/// What to attach to.
+/// The arguments of `allot task attach`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Streams the task's new output until it exits; `allot task logs` prints earlier output.

@@ -26,7 +26,7 @@ pub(super) const HEARTBEAT: Duration = Duration::from_secs(10);
 /// The number of input messages that may be queued for the connection.
 pub(super) const INPUT_QUEUE_LEN: usize = 8;
 
-/// What to run and how.
+/// The arguments of `allot task exec`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 The command runs in the task's container, with the task's user, isolation, limits, environment

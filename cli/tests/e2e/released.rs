@@ -1,5 +1,6 @@
-//! What users stored opens in every later version: the directory of an `allot local` that wrote
-//! registry, agent checkpoints, queue and services' keys of format 1, and was ended by `kill -9`.
+//! Every later version opens the data that users stored: the directory of an `allot local` that
+//! wrote registry, agent checkpoints, queue and services' keys of format 1, and was ended by `kill
+//! -9`.
 
 mod flags;
 mod secured;

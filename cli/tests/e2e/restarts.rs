@@ -1,4 +1,4 @@
-//! What survives the crash of each process.
+//! The state that survives the crash of each process.
 
 use std::time::Duration;
 

@@ -175,14 +175,14 @@ impl QueueStore {
         Ok(name.trim().to_owned())
     }
 
-    /// The id of the cluster that the queue in `directory` belongs to, if known. It is stored
-    /// outside the database because standbys need it too.
+    /// The id of the Allotment cluster that the queue in `directory` belongs to, if known. It is
+    /// stored outside the database because standbys need it too.
     pub fn cluster(directory: &Path) -> Option<String> {
         let text = std::fs::read_to_string(directory.join(CLUSTER_ID_FILE)).ok()?;
         Some(text.trim().to_owned()).filter(|id| !id.is_empty())
     }
 
-    /// Persists the id of the cluster that the queue in `directory` belongs to.
+    /// Persists the id of the Allotment cluster that the queue in `directory` belongs to.
     ///
     /// # Errors
     /// [`QueueStoreError::Io`].

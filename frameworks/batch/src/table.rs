@@ -143,7 +143,7 @@ impl IndexedJobTable {
     /// Validates and indexes a table.
     ///
     /// # Errors
-    /// A message that describes the malformed part.
+    /// The rows are not valid text, or a row is too long or refers to no pattern.
     pub fn new(table: JobTable) -> Result<Self, JobTableError> {
         let rows = table.rows.unwrap_or_default();
         let text = std::str::from_utf8(&rows).ok();

@@ -101,7 +101,7 @@ pub struct MapFunctionStatus {
 /// The payload of an item for [`crate::definition::COMMAND_RUNTIME`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CommandInput {
-    /// What replaces `{}`.
+    /// The argument that replaces `{}`.
     #[prost(bytes = "vec", tag = "1")]
     pub argument: Vec<u8>,
     /// The contents of the file that the argument names.

@@ -44,7 +44,7 @@ impl Schedule {
     /// Reads an expression. Unlike EventBridge, it also takes a rate in seconds.
     ///
     /// # Errors
-    /// What is wrong, with examples.
+    /// The expression is invalid. The message gives examples.
     pub fn parse(expression: &str) -> Result<Self, ScheduleParseError> {
         let inside = |kind: &str| expression.trim().strip_prefix(kind)?.strip_suffix(')');
         let parsed = match (inside("rate("), inside("cron(")) {

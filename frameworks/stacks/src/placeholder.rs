@@ -20,7 +20,7 @@ pub const FUNCTIONS: &str = "functions";
 /// Followed by a pool's name: the address of its first agent.
 pub const POOL: &str = "pool ";
 
-/// What a placeholder stands for.
+/// The target of a placeholder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placeholder<'a> {
     /// One value of a secret, by its id in [`PlaceholderValues`].
@@ -111,7 +111,7 @@ fn map_texts(value: &Value, change: &impl Fn(&str) -> String) -> Value {
     }
 }
 
-/// What a stack's placeholders stand for.
+/// The values of a stack's placeholders.
 ///
 /// Each value of a secret has its own id, `NAME.NUMBER`. So a changed secret changes the
 /// definitions that use it, and an old revision still names the old value.

@@ -1,4 +1,4 @@
-//! What a stack consists of, whichever dialect described it.
+//! The resources of a stack, independent of the template dialect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -44,7 +44,7 @@ impl fmt::Display for StackResourceKind {
     }
 }
 
-/// What identifies a resource in the cluster.
+/// The kind and name that identify a resource in the cluster.
 pub type StackResourceKey = (StackResourceKind, String);
 
 /// One resource that a stack creates.
@@ -65,7 +65,7 @@ pub struct Resource {
     pub retain: bool,
 }
 
-/// What a template or a revision asks for.
+/// The stack that a template or a revision describes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Stack {
     /// The template's description.
@@ -170,7 +170,7 @@ pub(crate) fn parse_app(spec: &Value) -> Result<(AppDefinition, Vec<Warning>), V
 }
 
 impl Resource {
-    /// What identifies it in the cluster.
+    /// The key that identifies it in the cluster.
     pub fn key(&self) -> StackResourceKey {
         (self.kind, self.name.clone())
     }

@@ -1,4 +1,4 @@
-//! What was allocated, offered and free over the last hours, by resource and by role.
+//! The allocated, offered and free amounts over the last hours, by resource and by role.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-// What a task writes, read on from where the last reading ended.
+// Reads a task's output, continuing where the previous read ended.
 
 import { get } from "./api.js";
 import { h } from "./dom.js";

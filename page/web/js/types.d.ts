@@ -1,10 +1,10 @@
-// What the modules hand each other, and what the routes below /ui/api/ answer.
+// The types that the modules share, and the responses of the routes below /ui/api/.
 
 type Props = Record<string, string | number | boolean | null | undefined | ((event: never) => unknown)>;
 type Tag = { tag: string; props: Props; children: View[] };
 type View = Tag | string | number | boolean | null | undefined | View[];
 type Query = Record<string, string | number | boolean | null | undefined>;
-/** What stands behind the `?` of the address. */
+/** The query parameters of the URL. */
 type Params = Record<string, string | undefined>;
 /** Draws a screen: once a second, and whenever something was done. */
 type Draw = (params: Params, cluster: Cluster) => Promise<View>;

@@ -1,4 +1,4 @@
-//! What users and operators do to the cluster, and what they observe.
+//! The actions of users and operators on the cluster, and their observations.
 
 use allotment_batch::core::{self as batch, job::JobKey};
 use allotment_master::core::{MasterReply, MasterRequest};

@@ -39,7 +39,7 @@ pub(crate) enum StreamDirection {
     FromMaster,
 }
 
-/// What a stream carries to the master.
+/// A message that a stream carries to the master.
 #[derive(Debug, Clone)]
 pub(crate) enum UpstreamMessage {
     Opened,
@@ -48,7 +48,7 @@ pub(crate) enum UpstreamMessage {
     Closed,
 }
 
-/// What a stream carries from the master.
+/// A message that a stream carries from the master.
 #[derive(Debug, Clone)]
 pub(crate) enum DownstreamMessage {
     Event(Box<scheduler::Event>),

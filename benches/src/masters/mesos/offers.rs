@@ -28,7 +28,7 @@ const INTERVALS: f64 = 3.25;
 /// A heartbeat is late this many intervals after the one before. After two, one is missed.
 const LATE: f64 = 1.1;
 
-/// What one framework has seen.
+/// The statistics of one framework.
 #[derive(Debug, Default)]
 struct DeclinerStats {
     /// When SUBSCRIBED and each heartbeat arrived.

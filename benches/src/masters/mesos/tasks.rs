@@ -64,7 +64,7 @@ fn over_http(
     measured
 }
 
-/// What the launcher needs to know of the event stream.
+/// The offer events that the launcher needs from the event stream.
 enum OfferChange {
     Offered(Vec<mesos::Offer>),
     Rescinded(mesos::OfferId),

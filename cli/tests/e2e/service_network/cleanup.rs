@@ -1,4 +1,5 @@
-//! What an agent leaves in its host's kernel after `kill -9`, and after it has left the cluster.
+//! The kernel state that an agent leaves on its host after `kill -9`, and after it has left the
+//! cluster.
 
 use std::net::Ipv4Addr;
 

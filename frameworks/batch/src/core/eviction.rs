@@ -70,6 +70,7 @@ impl QueueCore {
         true
     }
 
+    /// Records and persists that the job's run is being evicted. `hold` is as in `Eviction`.
     pub(super) fn mark_evicted(
         &mut self,
         now: Timestamp,
@@ -89,7 +90,7 @@ impl QueueCore {
         self.persist_job(key);
     }
 
-    /// The job was released before its run had ended.
+    /// Cancels the pending hold of a job that was released before its evicted run had ended.
     pub(super) fn cancel_hold(&mut self, now: Timestamp, key: JobKey) {
         self.mark_evicted(now, key, None, "it was held and released");
     }

@@ -2,6 +2,8 @@
 //!
 //! A job that is not materialized has no state, no events and no history. It costs only its
 //! description.
+//!
+//! A *factory* is the state from which such a cluster creates (*materializes*) its remaining jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,7 +168,8 @@ impl QueueCore {
         }
     }
 
-    /// Applies an action on a whole cluster to its factory, after its jobs. True if that changed it.
+    /// Applies an action on a whole cluster to its factory, after it was applied to the cluster's
+    /// jobs. Returns whether the factory changed.
     pub(super) fn act_on_factory(
         &mut self,
         now: Timestamp,
@@ -201,7 +204,8 @@ impl QueueCore {
         true
     }
 
-    /// Remembers an edit of a whole cluster for its later jobs. True if it has any.
+    /// Stores an edit of a whole cluster for the jobs that are not materialized yet. Returns
+    /// whether there are any.
     pub(super) fn edit_factory(&mut self, id: u32, changes: &JobSpec) -> bool {
         let has_more = !self.unmaterialized(id).is_empty();
         let Some(factory) = self.factories.all.get_mut(&id).filter(|_| has_more) else {

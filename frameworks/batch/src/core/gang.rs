@@ -29,6 +29,7 @@ const HELD_MAX: Duration = Duration::from_secs(3600);
 /// How long no offers are held for a job that found too few resources.
 const HOLD_BACKOFF: Duration = Duration::from_secs(20);
 
+/// The offers that are held for a parallel job until all its nodes fit.
 #[derive(Debug, Default)]
 pub(super) struct GangOffers {
     /// The job for which offers are held, and since when.

@@ -1,4 +1,10 @@
 //! Clusters, jobs and the data of each job state.
+//!
+//! - A *cluster* is HTCondor's term for the jobs of one submission. It is not a set of machines.
+//! - A *proc* is a job's number within its cluster.
+//! - A *run* is one attempt to execute a job, as one task. A parallel job has one for each node.
+//!   In the released names `ProcRun` and `StoredCluster::runs`, it is a range of consecutive procs.
+//! - A job's *size* is its resource request, together with its account and autocluster.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -57,11 +63,13 @@ pub struct JobCluster {
 }
 
 impl JobCluster {
+    /// The table row of job `proc`, if a table describes it.
     fn row(&self, proc: u32) -> Option<JobTableRow<'_>> {
         let at = self.tables.partition_point(|t| t.procs().end <= proc);
         self.tables.get(at)?.row(proc)
     }
 
+    /// The index of the range in `runs` that contains job `proc`.
     fn run(&self, proc: u32) -> usize {
         let after = self.runs.partition_point(|(first, _)| *first <= proc);
         after.saturating_sub(1)
@@ -75,7 +83,8 @@ impl JobCluster {
         }
     }
 
-    /// Jobs of the same variant request the same resources.
+    /// A key that is equal for jobs with the same range, table and pattern. Such jobs request the
+    /// same resources.
     pub(super) fn variant(&self, proc: u32) -> (usize, usize, Option<usize>) {
         let table = self.tables.partition_point(|t| t.procs().end <= proc);
         (self.run(proc), table, self.row(proc).map(|row| row.index))
@@ -334,7 +343,7 @@ pub struct ActiveRun {
     pub waits_for: Option<Arc<str>>,
     /// Set when the run has ended and its output is being transferred.
     pub ending: Option<RunEnding>,
-    /// The concurrency limits that it consumes.
+    /// The amounts of concurrency limits that it consumes.
     pub shares: Arc<[LimitShare]>,
     /// The account that it is charged to, and its CPUs in thousandths of a core.
     pub charged_to: (u32, u64),

@@ -22,6 +22,7 @@ use super::{FinishedJob, OutputTransferError, QueueCore, QueueEffect, checkpoint
 const UNKNOWN_TASK_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl QueueCore {
+    /// Persists a new framework id, and repeats the kills of runs that are being evicted.
     pub(super) fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
         if self.framework.as_ref() != Some(&framework) {
             // The master has killed the tasks of the previous framework id.
@@ -55,6 +56,7 @@ impl QueueCore {
         }
     }
 
+    /// Performs the work that is due: grace periods, periodic policies, held offers and node kills.
     pub(super) fn on_tick(&mut self, now: Timestamp) {
         self.expire_unreachable(now);
         self.run_policy_round(now);
@@ -62,6 +64,8 @@ impl QueueCore {
         self.kill_lingering_nodes(now);
     }
 
+    /// Applies a task status update to its job. The end of a run is acknowledged only after its
+    /// output is transferred and the result is persisted.
     pub(super) fn on_update(
         &mut self,
         now: Timestamp,
@@ -204,6 +208,7 @@ impl QueueCore {
         }
     }
 
+    /// Records and logs the first time that a run is seen running.
     fn on_started(&mut self, now: Timestamp, key: JobKey) {
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
@@ -236,6 +241,8 @@ impl QueueCore {
         }
     }
 
+    /// Handles the exit of a run: holds the job if its program could not start, and otherwise
+    /// transfers its output, if any, before `finish_run`.
     fn on_exited(
         &mut self,
         now: Timestamp,
@@ -276,6 +283,8 @@ impl QueueCore {
         }
     }
 
+    /// Handles the result of an output transfer: finishes the run, holds the job, or requeues it if
+    /// the sandbox is gone.
     pub(super) fn on_transferred(
         &mut self,
         now: Timestamp,

@@ -13,14 +13,15 @@ use allotment_types::{AgentId, Timestamp};
 use super::QueueCore;
 use super::job::{JobKey, JobRun};
 
-/// Corresponds to two runs that each used almost a whole agent lifetime.
+/// The sum of lost lifetimes at which a job is held. It corresponds to two runs that each used
+/// almost a whole agent lifetime.
 const LIFETIMES_LOST_MAX: f64 = 1.6;
 /// Allows for the difference between the clocks of the queue and the master.
 const CLOCK_SKEW: Duration = Duration::from_secs(5);
 /// How long an agent is remembered after its lifetime ends, because it may leave the plan before
 /// its last updates arrive.
 const AGENT_RETENTION: Duration = Duration::from_secs(600);
-/// HTCondor's `SystemPolicy`.
+/// HTCondor's hold code `SystemPolicy`.
 pub(super) const HOLD_CODE: u32 = 26;
 
 #[derive(Debug, Default)]
@@ -33,6 +34,7 @@ pub(super) struct AgentLifetimes {
 #[derive(Debug, Default)]
 struct LifetimeLosses {
     n_runs: u32,
+    /// The sum of the lost runs, each as a fraction of its agent's lifetime.
     lives: f64,
     longest: Duration,
     /// The job's number of checkpoints. A new one is progress.

@@ -18,7 +18,7 @@ pub struct LimitShare {
 }
 
 impl LimitShare {
-    /// Formats the share in HTCondor's style.
+    /// Formats the share as `name:amount/capacity`.
     pub(super) fn text(&self) -> String {
         format!("{}:{}/{:?}", self.name, self.amount, self.capacity)
     }

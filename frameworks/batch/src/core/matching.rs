@@ -42,6 +42,8 @@ pub(super) struct JobPlacement<'a> {
 }
 
 impl QueueCore {
+    /// Places idle jobs on a set of offers: parallel jobs first, then single-node jobs, offer by
+    /// offer in the order of the first idle job's `Rank` and then of the tightest fit.
     pub(super) fn on_offers(&mut self, now: Timestamp, offers: &mut OfferSet) {
         let size = |offer: &Offer| (offer.resources.cpus(), offer.resources.mem());
         for offer in offers.iter().map(|offer| &**offer) {
@@ -90,6 +92,7 @@ impl QueueCore {
         offers.iter().map(|it| (it.id.clone(), rank(it))).collect()
     }
 
+    /// Launches idle jobs on one offer until no more fit.
     fn fill_offer(&mut self, now: Timestamp, open: &mut OpenOffer) {
         let offer = open.offer();
         let (mut room, match_cache) = (
@@ -167,7 +170,7 @@ impl QueueCore {
         rank.filter(|_| self.is_within_limits(size))
     }
 
-    /// Whether a quota alone keeps such a job waiting.
+    /// Whether a job of this size waits for its account's quota, and not for a concurrency limit.
     pub(crate) fn is_over_quota(&self, size: JobSize) -> bool {
         self.is_within_limits(size) && self.fair_share_rank(self.now, size).is_none()
     }
@@ -182,6 +185,7 @@ impl QueueCore {
             && match_cache.meets(&self.autoclusters, size.autocluster)
     }
 
+    /// Creates the cache of requirement and rank results for one offer.
     pub(super) fn match_cache<'a>(&self, now: Timestamp, offer: &'a Offer) -> MatchCache<'a> {
         let whole = self
             .scheduler

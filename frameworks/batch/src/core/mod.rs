@@ -462,6 +462,7 @@ pub struct QueueCore {
     recovered_at: Timestamp,
     /// The largest offer of each agent, used as the description of its machine.
     hosts: BTreeMap<AgentId, Offer>,
+    /// The offers that are held for a parallel job.
     gathering: GangOffers,
     /// When to kill the nodes of a parallel job that outlive node 0.
     lingering: BTreeMap<JobKey, Timestamp>,

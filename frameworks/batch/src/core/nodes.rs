@@ -38,6 +38,7 @@ impl QueueCore {
             .find(|(node, _)| node.run.task == *task)
     }
 
+    /// Applies a task status update to a node other than node 0.
     pub(super) fn on_node_update(
         &mut self,
         now: Timestamp,

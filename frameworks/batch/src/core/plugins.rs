@@ -16,28 +16,31 @@ pub const ERROR_FILE: &str = "_condor_plugin_error";
 /// The fallback that uploads output to `http` or `https` URLs when there is no plugin.
 pub const CURL: &str = "curl";
 
-/// The scheme of a URL in lower case; `None`: it is a path.
+/// The scheme of a URL in lower case. `None` for a path.
 pub fn scheme(url: &str) -> Option<String> {
     let (scheme, _) = url.split_once("://")?;
     let proper = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
     (!scheme.is_empty() && scheme.chars().all(proper)).then(|| scheme.to_ascii_lowercase())
 }
 
+/// The job's plugin for the scheme of `url`, if it has one.
 fn plugin<'a>(spec: &'a JobSpec, url: &str) -> Option<&'a str> {
     let (all, scheme) = (spec.plugins.as_ref()?, scheme(url)?);
     Some(&all.items.iter().find(|plugin| plugin.name == scheme)?.value)
 }
 
-/// The plugin that fetches an input; `None`: the agent does.
+/// The plugin that fetches an input. `None` if the agent fetches it.
 pub(super) fn fetcher<'a>(spec: &'a JobSpec, url: &str) -> Option<&'a str> {
     plugin(spec, url).filter(|plugin| *plugin != CURL)
 }
 
+/// A line of shell script that calls `function` with `words`, each quoted.
 fn line(function: &str, words: &[&str]) -> String {
     let words = words.iter().map(|word| format!(" {}", shell::quote(word)));
     format!("{function}{}\n", words.collect::<String>())
 }
 
+/// The lines of the wrapper script that upload the job's output to URLs.
 fn uploads(spec: &JobSpec) -> String {
     let mut script = String::new();
     let mut remapped = Vec::new();

@@ -1,5 +1,7 @@
 //! Job policies: `on_exit_…` expressions when a run has ended, `periodic_…` expressions every
 //! [`PERIODIC_INTERVAL`], and resource request expressions that are evaluated again for each run.
+//!
+//! A *round* is one evaluation of all jobs with periodic policies. It may take several steps.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +55,7 @@ fn policy_text<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {
         .map(|policy| policy.value.as_str())
 }
 
-/// HTCondor's text for a policy that applies.
+/// HTCondor's reason text for a policy expression that evaluated to true.
 fn triggered_reason(spec: &JobSpec, name: &str) -> String {
     let text = policy_text(spec, name).unwrap_or_default();
     let text = (text.parse::<AdExpression>()).map_or_else(|_| text.to_owned(), |e| e.to_string());

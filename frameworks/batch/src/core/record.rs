@@ -71,7 +71,7 @@ pub struct StoredCluster {
     /// The description that its jobs share.
     #[prost(message, optional, tag = "4")]
     pub template: Option<JobSpec>,
-    /// The per-job changes to the template.
+    /// The changes to the template, for each range of consecutive jobs.
     #[prost(message, repeated, tag = "5")]
     pub runs: Vec<StoredChanges>,
     /// The number of jobs.
@@ -509,6 +509,7 @@ impl QueueCore {
     }
 }
 
+/// Restores the persisted state of a job on top of the job as it was submitted.
 fn apply(job: &mut BatchJob, stored: &StoredJob) {
     job.since = Timestamp::from_nanos(stored.since);
     job.starts = stored.starts;

@@ -18,7 +18,8 @@ pub const FILE_SYSTEM_DOMAIN: &str = "FileSystemDomain";
 pub struct FileSharing {
     /// Agents with this `FileSystemDomain` see the queue's files.
     pub domain: Option<String>,
-    /// Jobs without an owner's account run as the queue's Unix user, who accesses their files.
+    /// Whether jobs that do not run as their owner run as the queue's Unix user, and so have the
+    /// same access to files as the queue.
     pub runs_as_queue: bool,
 }
 
@@ -37,7 +38,7 @@ pub struct DirectFileAccess {
 }
 
 impl DirectFileAccess {
-    /// Whether it uses any.
+    /// Whether the run accesses any of these files directly.
     pub const fn any(self) -> bool {
         self.directory || self.output || self.error
     }
@@ -88,7 +89,8 @@ pub(super) fn is_on_own_site(spec: &JobSpec, offer: &Offer, hostname: &str) -> b
 }
 
 impl FileSharing {
-    /// Decides for a run on `offer`, whose agent `is_near` if it is on the queue's machine or Slurm site.
+    /// Decides which files a run on `offer` accesses directly. `is_near` is whether the agent is on
+    /// the queue's machine or Slurm site.
     pub(super) fn direct(&self, spec: &JobSpec, offer: &Offer, is_near: bool) -> DirectFileAccess {
         let mut attributes = offer.attributes.iter();
         let domain = attributes.find(|it| it.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN));

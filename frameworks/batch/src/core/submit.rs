@@ -27,6 +27,7 @@ const CLUSTERS_MAX: u32 = 1000;
 pub const NODES_MAX: u32 = 512;
 
 impl QueueCore {
+    /// Reserves `count` consecutive cluster ids and replies with the first.
     pub(super) fn on_reserve(&mut self, ticket: QueueTicket, count: u32) {
         if count == 0 || count > CLUSTERS_MAX {
             let problem = InvalidQueueRequest::ReservationCount {
@@ -57,6 +58,7 @@ impl QueueCore {
         self.reply(ticket, QueueReply::Reserved(first));
     }
 
+    /// Handles a submission and replies with its clusters or the reason for its rejection.
     pub(super) fn on_submit(
         &mut self,
         now: Timestamp,
@@ -69,6 +71,7 @@ impl QueueCore {
         }
     }
 
+    /// Validates all clusters of a request, then numbers them and adds them to the queue.
     fn accept_submission(
         &mut self,
         now: Timestamp,
@@ -129,6 +132,7 @@ impl QueueCore {
         Ok(submitted)
     }
 
+    /// Persists a cluster and adds its jobs, or its factory. Returns the number of its jobs.
     fn add_cluster(&mut self, now: Timestamp, id: u32, submission: ClusterSubmission) -> u32 {
         let mut total = 0u32;
         let mut runs = Vec::with_capacity(submission.procs.len());

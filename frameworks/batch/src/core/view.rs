@@ -188,6 +188,7 @@ impl QueueCore {
         }
     }
 
+    /// The view of an unfinished job, without its complete description.
     pub(super) fn view(&self, key: JobKey, job: &BatchJob, cluster: &JobCluster) -> JobView {
         let spec = job.spec(key, cluster);
         let services = services(&spec);

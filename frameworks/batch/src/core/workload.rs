@@ -64,7 +64,7 @@ impl Workload for QueueCore {
             SchedulingEvent::PlanChanged { previous, .. } => self.on_plan(&previous),
             SchedulingEvent::AgentLost(agent) => self.on_agent_lost(self.now, &agent),
             SchedulingEvent::OfferLost(id) => self.gathering.offers.retain(|it| it.id != id),
-            // Its jobs use the queue's own role instead.
+            // The jobs of the rejected role use the queue's own role instead.
             SchedulingEvent::RoleRefused(_) => self.request_reschedule(),
             _ => {}
         }

@@ -19,7 +19,7 @@ pub enum DagConfigError {
 /// Applies the settings in `text`. Returns the names of those that have no effect.
 ///
 /// # Errors
-/// A message about the first invalid line.
+/// A line is not an assignment or has an invalid value. Only the first is reported.
 pub fn apply(limits: &mut DagLimits, text: &str) -> Result<Vec<String>, DagConfigError> {
     let mut others = Vec::new();
     for (line, number) in text.lines().map(str::trim).zip(1..) {

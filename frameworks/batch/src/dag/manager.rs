@@ -11,7 +11,7 @@ use super::{Dag, DagNode, DagNodeKind};
 
 /// The exit value of a node's jobs that did not run because its PRE script failed.
 const SKIPPED: i32 = -1004;
-/// `$DAG_STATUS` of a DAG that a halt ended.
+/// The `$DAG_STATUS` of a DAG that ended because it was halted.
 const HALTED: u32 = 6;
 
 /// Concurrency limits and settings of a DAG. A limit of 0 means unlimited.
@@ -142,6 +142,7 @@ pub struct DagManager {
     ready: DagNodeQueue,
     submittable: DagNodeQueue,
     postable: DagNodeQueue,
+    /// The number of nodes that count against each limit.
     running: BTreeMap<DagLimitKind, usize>,
     /// The number of started nodes in each category.
     categories: BTreeMap<String, usize>,
@@ -418,6 +419,8 @@ impl DagManager {
         }
     }
 
+    /// Sets a node's final stage. If it is done, children without other pending parents become
+    /// ready. Otherwise its waiting descendants become futile.
     fn settle(&mut self, at: usize, stage: DagNodeStage) {
         self.set(at, stage);
         if stage == DagNodeStage::Done {

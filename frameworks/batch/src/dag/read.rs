@@ -91,7 +91,7 @@ pub fn read(file: &str, files: DagFileReader<'_>) -> Result<Dag, DagParseError> 
 /// Reads several DAG files as one DAG. With `others`, node names start with `0.`, `1.` and so on.
 ///
 /// # Errors
-/// As [`read`].
+/// The first invalid line in any of the files, or a dependency cycle.
 pub fn read_all(
     file: &str,
     others: &[String],
@@ -393,7 +393,8 @@ impl DagParser<'_> {
         Ok(())
     }
 
-    /// Resolves a name to one node, the nodes of a splice, or all nodes.
+    /// Resolves a name to one node, the nodes of a splice, or all nodes. For a splice, `first`
+    /// selects its initial nodes rather than its terminal nodes.
     fn resolve_nodes(
         &self,
         location: &DagLocation<'_>,
@@ -600,7 +601,7 @@ impl DagParser<'_> {
         Ok(())
     }
 
-    /// `SCRIPT [DEFER 4 60] [DEBUG file all] PRE name program arguments`.
+    /// Parses `SCRIPT [DEFER 4 60] [DEBUG file all] PRE name program arguments`.
     fn script(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
         let (mut word, mut rest) = split_word(rest);
         let (mut defer, mut stdout, mut stderr) = (None, None, None);
@@ -752,7 +753,7 @@ fn apply_node_directive(
     Ok(())
 }
 
-/// `a="1" b = "with \"quotes\""`.
+/// Parses the variables of a `VARS` line, such as `a="1" b = "with \"quotes\""`.
 fn variables(text: &str) -> Option<Vec<(String, String)>> {
     let mut all = Vec::new();
     let mut rest = text.trim();

@@ -9,7 +9,7 @@ use super::{Dag, DagNodeKind};
 /// The maximum number of rescue files of a DAG.
 pub const NUMBER_MAX: u32 = 999;
 
-/// `x.dag.rescue001`.
+/// The name of a rescue file, such as `x.dag.rescue001`.
 pub fn name(file: &str, number: u32) -> String {
     format!("{file}.rescue{number:03}")
 }

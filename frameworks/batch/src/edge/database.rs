@@ -66,7 +66,7 @@ impl Storage for QueueDatabase {
         Ok((Self { store, reader }, durable))
     }
 
-    /// All groups are one transaction.
+    /// Commits all groups in one transaction.
     async fn commit(&mut self, groups: Vec<Vec<QueueRecord>>) -> Result<(), StorageError> {
         let join = |mut all: Vec<QueueRecord>, mut next: Vec<QueueRecord>| {
             all.append(&mut next);
@@ -106,7 +106,7 @@ impl QueueDatabase {
     }
 }
 
-/// A new queue records its default role beside the database.
+/// Chooses the default role. A new queue records it in a file next to the database.
 fn choose_role(directory: &Path, role: &DefaultRole, durable: &StoredQueue) -> std::io::Result<()> {
     let file = directory.join(default_role::KEY);
     let stored = file

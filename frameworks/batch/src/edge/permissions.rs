@@ -110,6 +110,7 @@ impl QueueCaller {
         }
     }
 
+    /// Checks that the caller has this permission on the queue.
     pub(crate) fn may(&self, right: Right) -> Result<(), Status> {
         if self.rules.as_owners {
             if right == Right::Operate

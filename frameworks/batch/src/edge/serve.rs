@@ -67,6 +67,7 @@ impl QueueServer {
         self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Sends a request to the event loop and waits for the reply. A rejection becomes an error.
     pub(super) async fn ask(&self, request: QueueRequest) -> Result<QueueReply, Status> {
         match self.handle.ask(request).await? {
             QueueReply::Refused(refusal) => Err(rejection_status(&refusal)),
@@ -126,6 +127,7 @@ impl QueueServer {
         permissions::restrict_to_own(selection, (&own, &others), caller)
     }
 
+    /// Authorizes an action and applies it to the selected jobs.
     async fn act(
         &self,
         action: JobAction,

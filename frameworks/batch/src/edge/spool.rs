@@ -63,7 +63,7 @@ impl InputFileServer {
             return;
         };
         for task in tasks.iter_mut().filter(|task| !task.uris.is_empty()) {
-            // Its job was stopped in the turn that launched it.
+            // The task's job was stopped in the same turn that launched it.
             let Some(access) = access(&task.id) else {
                 continue;
             };

@@ -64,7 +64,8 @@ pub(crate) struct OutputTransfers {
 }
 
 impl OutputTransfers {
-    /// Dropping it aborts all transfers; agents repeat the updates that were not acknowledged.
+    /// Creates an empty set of transfers. Dropping it aborts all of them; agents repeat the updates
+    /// that were not acknowledged.
     pub(crate) fn new(agents: SandboxAccess, core: Handle<QueueCore>) -> Self {
         Self {
             agents,

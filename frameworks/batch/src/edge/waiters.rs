@@ -105,7 +105,7 @@ impl Waiters {
         }
     }
 
-    /// Jobs were removed before they were materialized.
+    /// Reports jobs that were removed before they were materialized.
     pub(crate) fn dropped(&mut self, cluster: u32, procs: std::ops::Range<u32>) {
         for proc in procs {
             self.ended(FinishedJob {

@@ -70,6 +70,7 @@ impl JobDiagnosis {
         })
     }
 
+    /// The sentences that explain why an unfinished job is held, running or idle.
     pub(crate) async fn explain(&self, job: &JobView, cluster: &Cluster) -> Vec<String> {
         let mut lines = Vec::new();
         match job.state.as_str() {
@@ -177,7 +178,7 @@ impl JobDiagnosis {
             ));
         }
         if let Some(reason) = &self.reason {
-            // The lines above say more about a job that fits nowhere.
+            // For a job that fits nowhere, the lines above are more specific than the master's.
             if !["too-large", "no-agent"].contains(&reason.kind.as_str()) {
                 lines.extend([reason.cause.clone(), reason.advice.clone()]);
             } else if self.has_pools {

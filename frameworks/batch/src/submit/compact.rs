@@ -255,7 +255,7 @@ impl Compactor<'_> {
         fits
     }
 
-    /// Adds the row of the job that was read if its punctuation has a pattern.
+    /// Adds the row of the current job if its punctuation has a pattern.
     fn add_known(&mut self, values: &[Cow<'_, str>], builder: &mut JobSpecBuilder<'_>) -> bool {
         if let Some(shaped) = self.known.get(&self.key).and_then(|it| it.shaped.clone()) {
             self.latest = Some(shaped);
@@ -282,7 +282,7 @@ impl Compactor<'_> {
         true
     }
 
-    /// Adds a shape for the punctuation of the job that was read, and its pattern.
+    /// Adds a shape for the punctuation of the current job, and its pattern.
     fn add_shape(&mut self, values: &[Cow<'_, str>]) {
         let Some(known) = self.known.get_mut(&self.key) else {
             return;

@@ -81,7 +81,8 @@ impl<'a> SubmitFileChecker<'a> {
         }
     }
 
-    /// Whether the paths of a pattern are valid with the words of one job. It gives no reason.
+    /// Whether the paths of a table pattern are valid once they are filled with the words of one
+    /// job. Unlike the other checks, it builds no error.
     pub(super) fn exist(&mut self, pattern: &JobSpec, words: &[&str]) -> bool {
         let is_marked = |path: &&String| path.starts_with('/') && path.contains(MARK);
         let inputs = pattern.transfer_input.iter().flat_map(|list| &list.items);

@@ -96,7 +96,8 @@ impl SubmitCommandReader<'_, '_> {
             .ok()
     }
 
-    /// `Some(true)` if such a command is true.
+    /// Reads a boolean command. Returns `Some(true)` if it is true and `None` otherwise, so that
+    /// the description omits the default.
     fn flag(&mut self, names: &[&str]) -> Option<bool> {
         self.named(names, boolean).filter(|is| *is)
     }
@@ -155,6 +156,7 @@ impl<'a> JobSpecBuilder<'a> {
         }
     }
 
+    /// Reads all commands of one job. Errors are collected in `reader`.
     fn read(&mut self, reader: &mut SubmitCommandReader<'_, '_>) -> JobSpec {
         let notification = reader.text(SubmitCommand::Notification);
         if notification

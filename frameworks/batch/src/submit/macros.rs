@@ -3,6 +3,9 @@
 //! - `expand`: `$(name)` and `$FUNCTION(...)`.
 //! - `columns`: the references that differ between jobs.
 //! - `text`, `format`: string and number helpers for the functions.
+//!
+//! A *live* macro is one whose value differs between jobs, such as `$(Process)` or a `queue`
+//! variable.
 
 mod columns;
 mod error;

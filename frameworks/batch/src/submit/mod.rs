@@ -58,7 +58,7 @@ const COMPACT_JOBS_MIN: usize = 1000;
 /// How the jobs of large `queue` statements are described.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubmissionForm {
-    /// Each by its changes to the template.
+    /// Each job is described by its changes to the template.
     Changes,
     /// In [tables](crate::table), where possible.
     Tables,

@@ -9,7 +9,7 @@ use super::error::SubmitQuoteError;
 /// The words of an `arguments` value.
 ///
 /// # Errors
-/// A description of the syntax error.
+/// The quoting is invalid.
 pub fn arguments(value: &str) -> Result<Vec<String>, SubmitQuoteError> {
     if let Some(inner) = new_syntax(value)? {
         return words(&inner);
@@ -20,7 +20,7 @@ pub fn arguments(value: &str) -> Result<Vec<String>, SubmitQuoteError> {
 /// The variables of an `environment` value, in order.
 ///
 /// # Errors
-/// A description of the syntax error.
+/// The quoting is invalid, or an entry is not of the form `NAME=value`.
 pub fn environment(value: &str) -> Result<Vec<(String, String)>, SubmitQuoteError> {
     let entries = match new_syntax(value)? {
         Some(inner) => words(&inner)?,

@@ -60,8 +60,8 @@ pub(super) fn when(value: &str) -> Result<OutputTransferTiming, SubmitValueError
     }
 }
 
-/// Validates a ClassAd expression and returns it as written. `None` if it equals one of the
-/// `neutral_values` values.
+/// Validates a ClassAd expression and returns it as written. `None` if it equals one of
+/// `neutral_values`.
 pub(super) fn expression(
     text: &str,
     neutral_values: &[&str],
@@ -156,7 +156,7 @@ pub(super) fn integer(value: &str, low: i64, high: i64) -> Result<i64, SubmitVal
 /// Parses an amount of memory into MiB, in the syntax of `request_memory`: `512`, `16g`, `1.5 GB`.
 ///
 /// # Errors
-/// A description of the problem.
+/// The value is not a size, or is out of range.
 pub fn memory_mib(value: &str) -> Result<u64, SubmitValueError> {
     size(value, 1024, 1.0)
 }

@@ -17,7 +17,7 @@ use crate::link::{BATCH_LEN, CallItem, CallOutcome};
 
 /// The queued and failed events of one role, which are also in memory.
 const ROLE_LEN_MAX: usize = 256 * 1024 * 1024;
-/// What an event takes beside its payload, including its error.
+/// The bytes that an event takes in addition to its payload, including its error.
 const OVERHEAD_LEN: usize = 1024;
 
 /// The record `function/NAME/event/NUMBER`.

@@ -13,7 +13,7 @@ use crate::definition::{Code, FunctionView};
 use crate::runtimes::Runtime;
 use crate::trigger::Trigger;
 
-/// What is wrong with a function.
+/// A problem with a function.
 struct FunctionProblem {
     state: &'static str,
     headline: String,

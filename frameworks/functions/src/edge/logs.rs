@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::lock;
 
 const FUNCTION_LEN_MAX: usize = 1024 * 1024;
-/// What a chunk takes beside its text.
+/// The bytes that a chunk takes in addition to its text.
 const OVERHEAD_LEN: usize = 64;
 
 /// The response of `GET /v1/functions/NAME/logs`.

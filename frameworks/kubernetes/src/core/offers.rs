@@ -25,11 +25,11 @@ const BATCH_WAIT: Duration = Duration::from_millis(100);
 /// The part of an offer that is set aside for one pod.
 #[derive(Debug)]
 struct PodOfferShare {
-    /// What its tasks and executor hold.
+    /// The resources that its tasks and executor hold.
     held: Resources,
     /// The volumes among those that must be created first.
     new_volumes: Resources,
-    /// What it takes from the offer.
+    /// The resources that it takes from the offer.
     taken: Resources,
 }
 

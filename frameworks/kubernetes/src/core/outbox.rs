@@ -19,7 +19,7 @@ const EVENTS_UNTIL: usize = 20_000;
 /// The pause after the API server was unavailable.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// What a write is about, the most urgent first.
+/// The subject of a write, the most urgent first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ApiWriteSlot {
     Token(PodUid, TokenKind),

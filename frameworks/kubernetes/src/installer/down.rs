@@ -13,7 +13,7 @@ use super::apps::{self, ControlPlaneApps};
 use super::installation;
 use crate::NAME;
 
-/// What to remove.
+/// The options that select the data to remove.
 #[derive(Debug)]
 pub struct UninstallOptions {
     /// Also delete all Kubernetes objects and the control plane's keys.

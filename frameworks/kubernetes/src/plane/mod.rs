@@ -62,7 +62,8 @@ pub struct Plane {
     pub node_ports: (u16, u16),
 }
 
-/// What the masters store as one secret. Its format is stable.
+/// The installation's settings and keys, which the masters store as one secret. Its format is
+/// stable.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Installation {
     /// The settings.

@@ -96,7 +96,7 @@ fn port(container: &Container, port: &IntOrString) -> Result<u32, PodConversionE
     }
 }
 
-/// What is wrong with the container's probes and hooks, each starting with its field.
+/// The problems with the container's probes and hooks, each starting with its field.
 pub(super) fn problems(container: &Container) -> impl Iterator<Item = String> {
     let probes = [
         ("startupProbe", &container.startup_probe),

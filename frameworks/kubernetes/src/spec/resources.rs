@@ -50,7 +50,7 @@ pub(super) fn limit(container: &Container, name: &str) -> Option<f64> {
     positive(container.resources.as_ref()?.limits.as_ref(), name)
 }
 
-/// What one container requests.
+/// The resources that one container requests.
 pub(super) fn of_container(container: &Container) -> Resources {
     let cpus = request(container, "cpu").map_or(DEFAULT_CPUS, |cores| amount(cores * 1000.0));
     let mem = request(container, "memory").map_or(DEFAULT_MEM, mebibytes);
@@ -69,8 +69,8 @@ pub(super) fn limits(container: &Container) -> BTreeMap<ResourceName, f64> {
         .collect()
 }
 
-/// What the pod needs without its volumes: its long-running containers, or its largest init
-/// container beside the sidecars.
+/// The resources that the pod needs without its volumes: those of its long-running containers, or
+/// of its largest init container plus the sidecars.
 pub(crate) fn of_pod(pod: &Pod) -> Resources {
     let mut needs = Resources::EMPTY;
     for name in [ResourceName::CPUS, ResourceName::MEM, ResourceName::GPUS] {

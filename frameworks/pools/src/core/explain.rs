@@ -103,7 +103,7 @@ impl AgentPool {
         }
     }
 
-    /// What it does for an entry that has tasks on `n` machines that are coming.
+    /// Describes how the pool grows for a demand entry with tasks planned on `n` pending machines.
     fn growth(&self, n: usize) -> String {
         let mut queued = self
             .machines

@@ -36,7 +36,7 @@ pub enum Removal {
     Forget,
 }
 
-/// What the pool's agents report about themselves.
+/// The facts that the pool's agents report about themselves.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LearnedAgentFacts {
     /// The `allot.*` attributes.

@@ -34,7 +34,7 @@ const RESERVED_FLAGS: [(&str, &str); 9] = [
     ("--ephemeral", "nothing: it is always set"),
 ];
 
-/// What an operator defines. `docs/autoscaling.md` describes the fields.
+/// An operator's definition of a pool. `docs/autoscaling.md` describes the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PoolSpec {
@@ -101,7 +101,7 @@ impl Default for PoolSpec {
 /// Checks the name of a pool or a provider, which becomes part of paths and of providers' labels.
 ///
 /// # Errors
-/// What a valid name looks like.
+/// The name is invalid. The message describes a valid one.
 pub fn check_name(kind: &'static str, name: &str) -> Result<(), PoolSpecError> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if name.starts_with(|c: char| c.is_ascii_lowercase())
@@ -239,7 +239,7 @@ impl PoolSpec {
         format!("{declared};ports:[{first}-{last}]")
     }
 
-    /// What a provider needs to start a machine, apart from the token.
+    /// The description that a provider needs to start a machine, apart from the token.
     pub fn machine(
         &self,
         pool: &str,

@@ -67,7 +67,7 @@ pub struct DemandView {
     pub key: String,
     /// The tasks that no agent has room for.
     pub needs: String,
-    /// What the pool does, or why it does nothing.
+    /// The pool's action, or its reason for taking none.
     pub decision: String,
 }
 

@@ -32,7 +32,7 @@ pub struct NewPod {
     pub(super) program: PodProgram,
 }
 
-/// What a pod runs.
+/// The program that a pod runs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct PodProgram {
     /// The command. If empty, Spark itself runs with `args`.

@@ -20,8 +20,8 @@ use crate::core::SparkResponse;
 pub(super) struct SparkVisitor {
     pub(super) auth: AuthContext,
     pub(super) caller: Caller,
-    /// What a driver sends in the caller's name: a new token for a caller with a certificate, or
-    /// else the one in the request.
+    /// The token that a driver sends on the caller's behalf: a new token for a caller with a
+    /// certificate, or else the one in the request.
     pub(super) token: Option<String>,
     peer: Peer,
 }

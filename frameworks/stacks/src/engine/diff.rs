@@ -17,9 +17,9 @@ const PRIVATE: [&str; 4] = ["env", "environment", "options", "agent_flags"];
 pub struct StackValueChange {
     /// Such as `container.docker.image`.
     pub path: String,
-    /// What the cluster has.
+    /// The current value in the cluster.
     pub from: Value,
-    /// What it will have.
+    /// The value after the change.
     pub to: Value,
 }
 
@@ -148,7 +148,7 @@ pub(super) fn volumes(app: &Value) -> Vec<(&Value, &Value)> {
     kept
 }
 
-/// What a resource must give up before another gets it: its claims and its external volumes.
+/// The claims and external volumes that a resource must release before another can use them.
 pub(super) fn claims(resource: &Resource) -> Vec<String> {
     let volumes = resource.spec["container"]["volumes"]
         .as_array()

@@ -1,4 +1,4 @@
-//! What a stack may contain, and what its caller may apply.
+//! Checks of a stack's contents, and of the caller's permission to apply them.
 //!
 //! A team's members can write its stored state directly. So nothing in that state is trusted to
 //! stay within the team, least of all when an administrator acts on it.
@@ -50,7 +50,7 @@ pub(super) fn outside(stack: &StackName, resource: &Resource) -> Option<String> 
     (!is_inside).then(|| format!("the {kind} {name} is outside team {team}: apps must be below /{team}, and functions in its role"))
 }
 
-/// What a stored definition would do with permissions that its team may lack.
+/// The action of a stored definition, if any, that needs permissions its team may not have.
 fn privilege(team: &str, resource: &Resource) -> Option<String> {
     if resource.kind == StackResourceKind::Function {
         let mut triggers = resource.spec["triggers"].as_array().into_iter().flatten();

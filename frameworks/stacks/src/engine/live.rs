@@ -1,4 +1,4 @@
-//! What the cluster has, in one form for all kinds.
+//! The resources that exist in the cluster, in one form for all kinds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -25,7 +25,7 @@ pub enum StackGoalSource {
     Nothing,
 }
 
-/// What the cluster should have.
+/// The desired state of a stack.
 #[derive(Debug, Clone)]
 pub struct StackGoal {
     /// Its resources and outputs.
@@ -34,7 +34,7 @@ pub struct StackGoal {
     pub source: StackGoalSource,
 }
 
-/// What the user allows.
+/// The caller of an apply, and the changes that the caller allows.
 #[derive(Debug, Clone)]
 pub struct StackApplyOptions {
     /// The user.
@@ -45,7 +45,7 @@ pub struct StackApplyOptions {
     pub delete_volumes: bool,
 }
 
-/// What happens to a resource.
+/// The planned action on a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StackPlanAction {
@@ -68,7 +68,7 @@ pub enum StackPlanAction {
 /// One line of a plan.
 #[derive(Debug, Clone, Serialize)]
 pub struct StackPlanStep {
-    /// What happens.
+    /// The planned action.
     pub action: StackPlanAction,
     /// The resource's kind.
     pub kind: StackResourceKind,
@@ -84,7 +84,7 @@ pub struct StackPlanStep {
     pub changes: Vec<StackValueChange>,
 }
 
-/// What is done for a step.
+/// The operation that carries out a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StackPlanWork {
     Write(ResourceWriteMode),
@@ -504,7 +504,7 @@ impl StackPlanner<'_> {
                 StackPlanWork::Save,
                 "buckets are never deleted",
             ),
-            // What never became healthy is not worth retaining.
+            // A resource that never became healthy is not worth retaining.
             _ if resource.retain && record.phase != StackResourcePhase::Creating => (
                 StackPlanAction::Keep,
                 StackPlanWork::Save,

@@ -78,7 +78,7 @@ pub trait StackCluster {
     ) -> Result<(), StackFault>;
     /// Begins to delete a resource, unless it is gone.
     async fn remove(&mut self, record: &StackRecord) -> Result<(), StackFault>;
-    /// What `allot why` says about an app or a job that is waited for.
+    /// The `allot why` explanation of an app or a job that is being waited for.
     async fn explain(&mut self, record: &StackRecord) -> Vec<String>;
     /// Waits briefly, reports the reason, and returns the elapsed time.
     async fn pause(&mut self, reason: &str) -> Duration;
@@ -104,7 +104,7 @@ pub struct StackRun<'a, C> {
     pub state: StackState,
     /// Its secrets, and the facts that are known.
     pub values: PlaceholderValues,
-    /// What the user allows.
+    /// The caller, and the changes that the caller allows.
     pub options: StackApplyOptions,
     /// How long one stage may take.
     pub timeout: Duration,
@@ -114,7 +114,7 @@ pub struct StackRun<'a, C> {
     pub now: f64,
 }
 
-/// What has been seen of a resource during a wait.
+/// The observed health of a resource during a wait.
 #[derive(Default)]
 struct ResourceHealthWatch {
     failures: BTreeSet<String>,
@@ -182,7 +182,7 @@ impl<C: StackCluster> StackRun<'_, C> {
     /// Performs a plan for `goal` that has no blockers.
     ///
     /// # Errors
-    /// What has failed, and what became of the stack.
+    /// The failure, and the resulting state of the stack.
     pub async fn apply(
         &mut self,
         goal: &StackGoal,
@@ -230,7 +230,7 @@ impl<C: StackCluster> StackRun<'_, C> {
             self.store_revision(goal, (!is_current).then_some(digest))
                 .await?;
         }
-        // What is deleted cannot be brought back, so a failure from here on undoes nothing.
+        // Deleted resources cannot be restored, so a failure from here on undoes nothing.
         if let Err(fault) = self.perform(clean).await {
             if let StackFault::Failed(why) = &fault {
                 let op = self.state.set_head(|head| head.error = Some(why.clone()));

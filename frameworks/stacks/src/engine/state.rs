@@ -1,4 +1,4 @@
-//! What the masters' store keeps of a stack, as JSON.
+//! A stack's state in the masters' store, as JSON.
 //!
 //! | key | value |
 //! |---|---|
@@ -29,7 +29,7 @@ pub fn lease_key(name: &StackName) -> String {
     format!("lease/{}", name.in_keys())
 }
 
-/// What last happened to a stack.
+/// The status of the latest operation on a stack.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StackStatus {
@@ -54,9 +54,9 @@ pub enum StackStatus {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackHead {
-    /// What last happened.
+    /// The status of the latest operation.
     pub status: StackStatus,
-    /// Why that failed.
+    /// The reason why that operation failed.
     pub error: Option<String>,
     /// The revision that an unfinished `rollback` returns to.
     pub target: Option<u32>,
@@ -100,12 +100,12 @@ pub enum StackResourcePhase {
     Kept,
 }
 
-/// What was last done to a resource.
+/// The record of the latest operation on a resource.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StackRecord {
     /// The definition that was applied.
     pub resource: Resource,
-    /// How far that has come.
+    /// The progress of that operation.
     pub phase: StackResourcePhase,
     /// It existed before the stack took it over, and no revision has it yet. It is never deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -1,4 +1,4 @@
-//! What both readers collect, and the limits on evaluation.
+//! The state that both template readers collect, and the limits on evaluation.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -47,7 +47,7 @@ impl TemplateInputs {
     /// Adds those of a file: a map, or CloudFormation's list of `ParameterKey` and `ParameterValue`.
     ///
     /// # Errors
-    /// What is wrong with the file, without any of its values.
+    /// The file is invalid. The error contains none of its values.
     pub fn read(&mut self, text: &str) -> Result<(), InputsFileError> {
         let at_line = |(line, error)| InputsFileError::Yaml { line, error };
         let (root, warnings) = tree::parse(text).map_err(at_line)?;
@@ -99,7 +99,7 @@ pub(super) struct TemplateInput<'a> {
 }
 
 impl TemplateContext {
-    /// What the user gave for this name.
+    /// The value that the user supplied for this name.
     pub(super) fn given(&self, name: &str) -> Option<TemplateNode> {
         self.requested_inputs.borrow_mut().insert(name.to_owned());
         let value = self.settings.inputs.0.get(name)?;

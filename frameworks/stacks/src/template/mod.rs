@@ -37,7 +37,7 @@ const OUTPUTS_LEN_MAX: usize = 128 << 10;
 /// Each is read with its own request.
 const SECRETS_MAX: usize = 100;
 
-/// What a reader needs beside the text.
+/// The settings that a template reader needs in addition to the text.
 #[derive(Debug, Clone)]
 pub struct TemplateSettings {
     /// The stack's name.
@@ -73,7 +73,7 @@ impl std::fmt::Debug for S3 {
     }
 }
 
-/// What a finding means for the plan.
+/// The effect of a finding on the plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
@@ -98,7 +98,7 @@ pub struct TemplateFinding {
     pub line: usize,
     /// The resource, input or output; empty for the whole template.
     pub subject: String,
-    /// What it means.
+    /// Its effect on the plan.
     pub severity: Severity,
     /// One sentence.
     pub text: String,
@@ -119,7 +119,7 @@ impl std::fmt::Display for TemplateFinding {
 /// A template that can be planned.
 #[derive(Debug)]
 pub struct StackTemplate {
-    /// What it asks for.
+    /// The stack that it describes.
     pub stack: Stack,
     /// By line. None is a refusal.
     pub findings: Vec<TemplateFinding>,

@@ -1,4 +1,5 @@
-//! What the readers reject, and the meaning of types that no other program checks for us.
+//! The templates that the readers reject, and the meaning of types that no other program checks for
+//! us.
 
 use allotment_stacks::template::{Severity, code};
 use serde_json::{Value, json};

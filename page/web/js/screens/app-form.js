@@ -20,7 +20,7 @@ const FIELDS = [
   ["Cores", "cpus", "number"],
   ["Memory in MiB", "mem", "number"],
 ];
-/** What answers hold beside the definition. */
+/** The response fields that are not part of the definition. */
 const NOT_DEFINING = /^(version|versionInfo|tasks.*|deployments|lastTaskFailure|readinessCheckResults|ports)$/;
 const TYPING_MS = 250;
 

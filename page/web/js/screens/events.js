@@ -1,4 +1,4 @@
-// What happened at 12:04?
+// The events screen: the cluster's events by time.
 
 import { get } from "../api.js";
 import { choice, pager, searchBox } from "../lists.js";

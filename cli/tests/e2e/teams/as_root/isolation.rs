@@ -1,4 +1,4 @@
-//! What ordinary features must not let one team do to another.
+//! Isolation between teams: ordinary features must not let one team interfere with another.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

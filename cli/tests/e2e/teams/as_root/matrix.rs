@@ -184,7 +184,7 @@ fn every_route_and_rpc_has_a_row() {
     assert!(missing.is_empty(), "matrix.txt has no row for {missing:#?}");
 }
 
-/// What a request came to, in the words of `matrix.txt`, and details for a failure.
+/// The outcome of a request, in the words of `matrix.txt`, and details for a failure.
 async fn send_request(
     mut channel: Channel,
     row: &PermissionMatrixRow,

@@ -117,6 +117,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The exit code that makes the DAG's job run again.
 const INTERRUPTED: u8 = 143;
 
+/// The driver of a `DagManager`: it journals the inputs and executes the actions.
 struct DagRunner<'a> {
     queue: DagQueueClient<'a>,
     output: Arc<dyn CommandOutput>,
@@ -130,7 +131,7 @@ struct DagRunner<'a> {
     active: BTreeMap<u32, ActiveDagNode>,
     /// The cluster of each node's latest submission.
     clusters: BTreeMap<usize, u32>,
-    /// By node with a POST script: how its latest jobs ended.
+    /// For each node with a POST script, the outcome of its latest jobs.
     outcomes: BTreeMap<usize, NodeJobsOutcome>,
     to_submit: VecDeque<usize>,
     scripts: JoinSet<Option<DagInput>>,
@@ -182,7 +183,8 @@ async fn run_dag(
         // A new file rather than a truncated one, which the queue may still have open.
         remove_if_present(&args.path(".nodes.log"))?;
         std::fs::File::create(args.path(".nodes.log"))?;
-        // For a job, `condor_submit_dag` has removed it, so one that exists now is meant for this run.
+        // For a job, `condor_submit_dag` has removed the old halt file, so one that exists now is
+        // meant for this run.
         if !is_job {
             remove_if_present(&args.path(".halt"))?;
         }
@@ -310,7 +312,7 @@ impl DagRunner<'_> {
         for input in inputs {
             actions.extend(self.manager.step(input));
         }
-        // Before the FINAL node, which may read the file or be killed.
+        // Write the rescue file before the FINAL node runs, which may read it or be killed.
         if self.rescue.is_none()
             && self.manager.needs_rescue()
             && self.manager.exit_code().is_none()

@@ -249,7 +249,8 @@ enum SubmitRejection {
 }
 
 impl SubmitRejection {
-    /// Released queues tell an unknown reservation from other invalid submissions only by its text.
+    /// Classifies a rejection. In released versions of the queue, only the message text
+    /// distinguishes an unknown reservation from other invalid submissions.
     fn of(status: &tonic::Status) -> Self {
         let rest = status.message().strip_prefix("cluster ID ");
         match rest.and_then(|rest| rest.split_once(' ')) {

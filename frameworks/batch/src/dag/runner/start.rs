@@ -91,7 +91,8 @@ pub(super) fn replay(
     })
 }
 
-/// The DAG before its journal, and the number of the rescue file that was applied.
+/// The DAG's state before its journal is replayed, and the number of the rescue file that was
+/// applied.
 fn load_dag(args: &DagRunOptions, has_journal: bool) -> anyhow::Result<(DagManager, u32)> {
     let file = args.file.to_string_lossy().into_owned();
     let read_file = |path: &Path| {

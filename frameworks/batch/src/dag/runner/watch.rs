@@ -17,8 +17,8 @@ const PROVISIONED: (&str, &str) = ("ProvisionerState", "2");
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NodeSubmission {
     pub(super) cluster: u32,
-    /// With late materialization, the number of its jobs. The history cannot tell it, because jobs
-    /// that are removed before they materialize never appear there.
+    /// With late materialization, the number of its jobs. It cannot be derived from the history,
+    /// because jobs that are removed before they materialize never appear there.
     pub(super) factory_jobs: Option<u32>,
 }
 
@@ -117,7 +117,8 @@ impl DagRunner<'_> {
         let ends = self.queue.history(request).await?;
         self.since = ends.next_since.unwrap_or(self.since);
         inputs.extend(self.on_jobs_ended(&ends.jobs).await?);
-        // Their materialized jobs succeeded, and the others were removed.
+        // Factories that left the queue but are still active here: their materialized jobs
+        // succeeded, and the others were removed.
         inputs.extend(gone.into_iter().filter_map(|id| self.close(id, REMOVED)));
         Ok(inputs)
     }

@@ -1,5 +1,8 @@
 //! The parallel universe: all `queue` statements of a cluster form one job, whose nodes start
 //! together.
+//!
+//! Each `ProcRun` in `JobParallel::nodes` is a range of `count` consecutive nodes with the same
+//! `changes` to the job's description.
 
 use allotment_proto::allot::{ClusterSubmission, JobParallel, JobSpec, ProcRun};
 
@@ -13,6 +16,8 @@ use crate::core::NODES_MAX;
 pub(super) const PARALLEL: u32 = 11;
 
 impl JobSpecBuilder<'_> {
+    /// Reads `machine_count` and `+ParallelShutdownPolicy` into `spec.parallel`. In other universes
+    /// it only warns about a `machine_count` above 1.
     pub(super) fn read_nodes(
         &mut self,
         reader: &mut SubmitCommandReader<'_, '_>,

@@ -1,6 +1,7 @@
 //! The macro references whose values differ between jobs, such as `$(Item)` or `$Fn(file)`.
 //!
-//! While they are tracked, each can be given a value that replaces its expansion.
+//! Such a reference is called a *column*. While columns are tracked, each can be given a value that
+//! replaces its expansion.
 
 use std::cell::{Cell, RefCell};
 

@@ -1,4 +1,4 @@
-//! What `Ref` and `Fn::GetAtt` return, also for the resources that SAM implies.
+//! The return values of `Ref` and `Fn::GetAtt`, also for the resources that SAM implies.
 
 use allotment_functions::definition::{ACCOUNT, REGION, arn};
 
