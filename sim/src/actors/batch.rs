@@ -337,7 +337,7 @@ impl BatchActor {
                     ));
                 }
                 self.durable.jobs.remove(&key);
-                self.durable.ended.insert(key, (end.removed, end.success));
+                self.durable.ended.insert(key, end.outcome());
                 self.durable.next_sequence = end.sequence + 1;
             }
             QueueRecord::ClusterEnded(id) => {

@@ -256,7 +256,24 @@ pub struct JobSize {
     pub autocluster: u32,
 }
 
+/// The CPUs that a running job is charged for, and the account that pays for them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AccountCharge {
+    /// The number of the account.
+    pub account: u32,
+    /// The CPUs of all nodes, in thousandths of a core.
+    pub cpus_milli: u64,
+}
+
 impl JobSize {
+    /// The charge for a running job of this size.
+    pub fn charge(&self) -> AccountCharge {
+        AccountCharge {
+            account: self.account,
+            cpus_milli: self.all_cpus_milli(),
+        }
+    }
+
     /// The CPUs of all nodes together, assuming that each is as large as node 0.
     pub fn all_cpus_milli(&self) -> u64 {
         self.cpus_milli * self.nodes.max(1)
@@ -345,8 +362,8 @@ pub struct ActiveRun {
     pub ending: Option<RunEnding>,
     /// The amounts of concurrency limits that it consumes.
     pub shares: Arc<[LimitShare]>,
-    /// The account that it is charged to, and its CPUs in thousandths of a core.
-    pub charged_to: (u32, u64),
+    /// The account that it is charged to, and the amount.
+    pub charged_to: AccountCharge,
     /// For a parallel job, nodes 1 and above.
     pub nodes: Vec<ParallelNode>,
     /// The output of node 0 has been transferred, and the job waits for the other nodes.
@@ -368,7 +385,7 @@ impl ActiveRun {
             waits_for: None,
             ending: None,
             shares: Arc::default(),
-            charged_to: (0, 0),
+            charged_to: AccountCharge::default(),
             nodes: Vec::new(),
             transferred: false,
             closing: false,

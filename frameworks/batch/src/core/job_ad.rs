@@ -45,18 +45,22 @@ pub const SUMMARY_ATTRIBUTES: [&str; 20] = [
 /// can be fetched.
 const SPOOLED_LEAVE_IN_QUEUE: &str = "JobStatus == 4 && time() - CompletionDate < 864000";
 
-/// An ad under construction, with an optional list of the only attributes to include.
-struct JobAdBuilder<'a>(ClassAd, Option<&'a [String]>);
+/// An ad under construction.
+struct JobAdBuilder<'a> {
+    class_ad: ClassAd,
+    /// The only attributes to include. `None` means all.
+    only: Option<&'a [String]>,
+}
 
 impl JobAdBuilder<'_> {
     fn wants(&self, name: &str) -> bool {
-        self.1
+        self.only
             .is_none_or(|only| only.iter().any(|one| one.eq_ignore_ascii_case(name)))
     }
 
     fn put(&mut self, name: &str, value: AdValue) {
         if self.wants(name) {
-            self.0.insert(name, AdExpression::Literal(value));
+            self.class_ad.insert(name, AdExpression::Literal(value));
         }
     }
 
@@ -70,7 +74,7 @@ impl JobAdBuilder<'_> {
         if self.wants(name)
             && let Ok(expression) = text.parse()
         {
-            self.0.insert(name, expression);
+            self.class_ad.insert(name, expression);
         }
     }
 
@@ -123,7 +127,10 @@ pub fn is_left_in_queue(view: &JobView, now: f64) -> bool {
 }
 
 fn build(view: &JobView, now: f64, only: Option<&[String]>) -> ClassAd {
-    let mut ad = JobAdBuilder(ClassAd::default(), only);
+    let mut ad = JobAdBuilder {
+        class_ad: ClassAd::default(),
+        only,
+    };
     ad.text("MyType", "Job");
     ad.text("TargetType", "Machine");
     ad.whole("ClusterId", view.cluster);
@@ -185,7 +192,7 @@ fn build(view: &JobView, now: f64, only: Option<&[String]>) -> ClassAd {
     if let Some(spec) = view.spec.as_deref() {
         add_spec_attributes(&mut ad, spec);
     }
-    ad.0
+    ad.class_ad
 }
 
 /// The view of a job as it would be submitted.

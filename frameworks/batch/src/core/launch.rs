@@ -98,7 +98,8 @@ pub(super) fn build(
     id: TaskId,
     spec: &JobSpec,
     offer: &Offer,
-    (near, direct): (bool, DirectFileAccess),
+    near: bool,
+    direct: DirectFileAccess,
     context: &LaunchContext<'_>,
     is_resumed: bool,
 ) -> Task {

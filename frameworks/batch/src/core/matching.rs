@@ -17,7 +17,7 @@ use super::agent_unavailability::is_relayed;
 use super::autoclusters::MatchCache;
 use super::error::PrepareTaskError;
 use super::idle::IdleOrderKey;
-use super::job::{ActiveRun, BatchJobState, JobKey, JobRun, JobSize, ParallelNode};
+use super::job::{AccountCharge, ActiveRun, BatchJobState, JobKey, JobRun, JobSize, ParallelNode};
 use super::offer_remainder::OfferRemainder;
 use super::record::QueueRecord;
 use super::spool::{self, JobFileAccess};
@@ -240,9 +240,10 @@ impl QueueCore {
 
     /// Records that an account starts or stops using CPUs. A group that was at its quota may then
     /// start jobs again.
-    pub(super) fn record_usage(&mut self, (account, cpus_milli): (u32, u64), is_start: bool) {
+    pub(super) fn record_usage(&mut self, charge: AccountCharge, is_start: bool) {
         let accounts = &mut self.autoclusters.accounts;
-        let due_record = accounts.record_usage(account, cpus_milli, is_start, self.now);
+        let due_record =
+            accounts.record_usage(charge.account, charge.cpus_milli, is_start, self.now);
         if let Some((name, stored)) = due_record {
             self.out
                 .persist
@@ -343,7 +344,7 @@ impl QueueCore {
             node: placement.node,
             hosts: placement.hosts,
         };
-        let mut task = launch::build(id, &spec, offer, (near, direct), &context, is_resumed);
+        let mut task = launch::build(id, &spec, offer, near, direct, &context, is_resumed);
         if let Some(others) = self.autoclusters.custom_resources(placement.size) {
             task.resources.add(others);
         }
@@ -373,7 +374,7 @@ impl QueueCore {
         };
         let shares = self.autoclusters.shares(job.size.autocluster);
         self.limits.acquire(&shares);
-        let charged_to = (job.size.account, job.size.all_cpus_milli());
+        let charged_to = job.size.charge();
         job.starts = job.starts.saturating_add(1);
         job.since = now;
         job.reason = None;

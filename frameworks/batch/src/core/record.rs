@@ -236,6 +236,30 @@ pub struct StoredEnd {
     pub left: bool,
 }
 
+/// How a job left the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FinishedJobOutcome {
+    /// It completed successfully.
+    Succeeded,
+    /// It completed unsuccessfully.
+    Failed,
+    /// It was removed.
+    Removed,
+}
+
+impl StoredEnd {
+    /// How the job left the queue.
+    pub const fn outcome(&self) -> FinishedJobOutcome {
+        if self.removed {
+            FinishedJobOutcome::Removed
+        } else if self.success {
+            FinishedJobOutcome::Succeeded
+        } else {
+            FinishedJobOutcome::Failed
+        }
+    }
+}
+
 /// The persisted state that is loaded when the process starts.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StoredQueue {
@@ -253,8 +277,8 @@ pub struct StoredQueue {
     pub factories: BTreeMap<u32, StoredFactory>,
     /// Their unfinished jobs that have changed since submission.
     pub jobs: BTreeMap<JobKey, StoredJob>,
-    /// Their finished jobs, each with the flags `(removed, success)`.
-    pub ended: BTreeMap<JobKey, (bool, bool)>,
+    /// The outcomes of their finished jobs.
+    pub ended: BTreeMap<JobKey, FinishedJobOutcome>,
 }
 
 impl From<RunExit> for StoredExit {
@@ -413,7 +437,7 @@ impl QueueCore {
         mut cluster: JobCluster,
         existing: u32,
         changed: &mut BTreeMap<JobKey, StoredJob>,
-        ended: &BTreeMap<JobKey, (bool, bool)>,
+        ended: &BTreeMap<JobKey, FinishedJobOutcome>,
     ) {
         let key = |proc| JobKey { cluster: id, proc };
         let done = ended.range(key(0)..key(existing)).count();
@@ -422,9 +446,9 @@ impl QueueCore {
         for key in (0..existing).map(key) {
             if let Some(end) = ended.get(&key) {
                 match end {
-                    (true, _) => cluster.removed += 1,
-                    (false, true) => cluster.completed += 1,
-                    (false, false) => cluster.failed += 1,
+                    FinishedJobOutcome::Removed => cluster.removed += 1,
+                    FinishedJobOutcome::Succeeded => cluster.completed += 1,
+                    FinishedJobOutcome::Failed => cluster.failed += 1,
                 }
                 continue;
             }
@@ -489,7 +513,7 @@ impl QueueCore {
             BatchJobState::Running(running) => {
                 running.shares = self.autoclusters.shares(job.size.autocluster);
                 self.limits.acquire(&running.shares);
-                running.charged_to = (job.size.account, job.size.all_cpus_milli());
+                running.charged_to = job.size.charge();
                 let accounts = &mut self.autoclusters.accounts;
                 accounts.record_usage(job.size.account, job.size.all_cpus_milli(), true, self.now);
                 self.tasks

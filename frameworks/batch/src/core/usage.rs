@@ -11,11 +11,13 @@ use super::job::{BatchJob, RunExit};
 
 /// Shorter runs are not measured. Their usage comes with their exit.
 const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(5);
-/// The maximum sampling intervals for jobs with and without periodic policies.
+/// The maximum sampling interval for jobs without periodic policies.
 ///
 /// The interval starts at the run's age and therefore doubles, because most programs allocate their
 /// memory soon after they start.
-const INTERVALS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+const INTERVAL_MAX: Duration = Duration::from_secs(300);
+/// The maximum sampling interval for jobs with periodic policies.
+const POLICY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// A run's resource usage so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,8 +36,8 @@ impl QueueCore {
         let due = self.tasks.iter().filter_map(|(task, key)| {
             let running = self.jobs.get(key)?.running()?;
             let longest = match self.has_periodic_policies(key.cluster) {
-                true => INTERVALS.0,
-                false => INTERVALS.1,
+                true => POLICY_INTERVAL_MAX,
+                false => INTERVAL_MAX,
             };
             let since = running.usage.map_or(running.run.launched, |(_, at)| at);
             let interval = since

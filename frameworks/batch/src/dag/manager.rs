@@ -130,6 +130,15 @@ enum DagLimitKind {
     Post,
 }
 
+/// The result of a DAG that stops early.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct EarlyDagExit {
+    /// DAGMan's `$DAG_STATUS`.
+    status: u32,
+    /// The DAG's exit code.
+    code: i32,
+}
+
 /// The state machine of a running DAG.
 #[derive(Debug)]
 pub struct DagManager {
@@ -151,8 +160,8 @@ pub struct DagManager {
     /// The number of nodes in each stage.
     counts: [usize; DagNodeStage::COUNT],
     is_halted: bool,
-    /// Set if the DAG stops early: DAGMan's status and the exit code.
-    early_exit: Option<(u32, i32)>,
+    /// Set if the DAG stops early.
+    early_exit: Option<EarlyDagExit>,
     final_started: bool,
     /// The provisioner, while the others wait for it.
     awaited: Option<usize>,
@@ -245,8 +254,8 @@ impl DagManager {
     pub fn status(&self) -> (u32, usize) {
         let status = match self.early_exit {
             // `ABORT-DAG-ON … RETURN 0` is a success.
-            Some((_, 0)) => 0,
-            Some((status, _)) => status,
+            Some(EarlyDagExit { code: 0, .. }) => 0,
+            Some(exit) => exit.status,
             None if self.n_failed > 0 => 2,
             None => 0,
         };
@@ -259,7 +268,7 @@ impl DagManager {
             return None;
         }
         let code = match self.early_exit {
-            Some((_, code)) => code,
+            Some(exit) => exit.code,
             None => i32::from(self.n_failed > 0),
         };
         let Some(last) = self.graph.final_node else {
@@ -450,7 +459,7 @@ impl DagManager {
         if self.early_exit.is_some() {
             return;
         }
-        self.early_exit = Some((status, code));
+        self.early_exit = Some(EarlyDagExit { status, code });
         self.awaited = None;
         for line in [&mut self.ready, &mut self.submittable, &mut self.postable] {
             line.clear();

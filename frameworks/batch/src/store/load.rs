@@ -168,8 +168,7 @@ impl QueueStore {
         }
         for (key, bytes) in raw.ended {
             let stored: StoredEnd = decode("job history record", &bytes)?;
-            let end = (stored.removed, stored.success);
-            durable.ended.insert(key_of(key), end);
+            durable.ended.insert(key_of(key), stored.outcome());
         }
         Ok(durable)
     }

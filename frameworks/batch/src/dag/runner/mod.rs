@@ -110,8 +110,10 @@ pub(crate) fn remove_if_present(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// The minimum and maximum intervals between polls of the queue.
-const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
+/// The minimum interval between polls of the queue.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+/// The maximum interval, which is reached while nothing changes.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// The interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The exit code that makes the DAG's job run again.
@@ -232,7 +234,7 @@ impl DagRunner<'_> {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut report_timer = tokio::time::interval(REPORT_INTERVAL);
         report_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut pause = POLL_INTERVALS.0;
+        let mut pause = POLL_INTERVAL_MIN;
         // Applies a halt file before the first submission.
         self.handle_inputs(Vec::new()).await?;
         loop {
@@ -242,7 +244,7 @@ impl DagRunner<'_> {
             }
             tokio::select! {
                 Some(ended) = self.scripts.join_next(), if !self.scripts.is_empty() => {
-                    pause = POLL_INTERVALS.0;
+                    pause = POLL_INTERVAL_MIN;
                     self.handle_inputs(ended?.into_iter().collect()).await?;
                 }
                 _ = terminate.recv() => {
@@ -261,7 +263,11 @@ impl DagRunner<'_> {
                 }
                 () = tokio::time::sleep(pause) => {
                     let new_inputs = self.poll().await?;
-                    pause = if new_inputs.is_empty() { (pause * 5 / 4).min(POLL_INTERVALS.1) } else { POLL_INTERVALS.0 };
+                    pause = if new_inputs.is_empty() {
+                        (pause * 5 / 4).min(POLL_INTERVAL_MAX)
+                    } else {
+                        POLL_INTERVAL_MIN
+                    };
                     self.handle_inputs(new_inputs).await?;
                 }
             }
