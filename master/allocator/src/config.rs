@@ -1,4 +1,11 @@
 //! The configuration of the built-in modules.
+//!
+//! The released field names use older terms:
+//!
+//! - a *hole* is an accumulation: resources freed on an agent are withheld until a large task fits;
+//! - *kept* resources are those withheld for accumulations;
+//! - a *look* is an evaluation of one client on one agent;
+//! - *aside* means deprioritized, and *patience* is the number of unused offers that leads to it.
 
 use std::time::Duration;
 
@@ -21,7 +28,7 @@ pub struct AllocatorSettings {
     /// The maximum number of accumulations per role, if lower than `kept_percent` allows. 0
     /// disables them.
     pub holes_per_role: u32,
-    /// The maximum percentage of each cluster resource that may be set aside for accumulations.
+    /// The maximum percentage of each cluster resource that may be withheld for accumulations.
     pub kept_percent: u32,
     /// The evaluation budget of one `allocate` call, after which it starts no more work. One
     /// evaluation considers one client on one agent.

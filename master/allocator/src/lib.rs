@@ -229,7 +229,7 @@ pub trait Allocator: fmt::Debug + Send {
     /// their unreserved allocations. Revocable resources are excluded.
     fn consumed(&self, role: &Role) -> Amounts;
 
-    /// The current accumulations.
+    /// The current accumulations. "Hole" is the released name for an accumulation.
     fn holes(&self) -> Vec<Hole>;
 
     /// The current accumulations with their progress. Empty if the module does not report progress.

@@ -107,6 +107,9 @@ impl Modules {
 }
 
 /// The JSON configuration of the built-in modules. Omitted fields keep their defaults.
+///
+/// The keys are released names. The `config` module explains their terms: a *hole* is an
+/// accumulation, a *look* is an evaluation, and *aside* means deprioritized.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct ModuleConfig {
@@ -124,11 +127,11 @@ struct ModuleConfig {
     seed: Option<u64>,
     /// The number of consecutive unused offers after which a framework is deprioritized.
     decline_patience: Option<u32>,
-    /// How long it stays deprioritized, in seconds.
+    /// How long a framework stays deprioritized, in seconds.
     aside_secs: Option<u64>,
     /// How many accumulations a role may have at once.
     holes_per_role: Option<u32>,
-    /// The percentage of the cluster that may be set aside for accumulations.
+    /// The percentage of the cluster that may be withheld for accumulations.
     kept_percent: Option<u32>,
     /// How long an accumulation lasts if nothing is freed on its agent, in seconds.
     hole_timeout_secs: Option<u64>,

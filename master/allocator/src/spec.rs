@@ -68,7 +68,10 @@ pub struct Demand {
     /// The number of bundles.
     pub count: u32,
     /// Whether resources freed on an agent may be accumulated until a bundle fits, when this
-    /// framework has less than others. The module's configuration bounds this.
+    /// framework has less than others.
+    ///
+    /// "Hole" is the released name for an accumulation. The module's configuration bounds
+    /// accumulations.
     pub hole: bool,
 }
 
@@ -176,7 +179,8 @@ pub struct InverseAllocation {
     pub unavailability: Unavailability,
 }
 
-/// The result of one allocation round.
+/// The result of one call of `allocate`: a whole allocation round, or a part of one if `unfinished`
+/// is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Round {
     /// In the order of the decisions. All of it counts as allocated from here on.
@@ -186,7 +190,7 @@ pub struct Round {
     /// Whether the call returned before the round was complete. The next call continues it and is
     /// due immediately. The decisions so far remain valid.
     pub unfinished: bool,
-    /// The number of evaluations, each of which considers one client on one agent.
+    /// The number of evaluations ("looks"), each of which considers one client on one agent.
     pub looks: u64,
 }
 
@@ -202,7 +206,7 @@ impl Round {
 pub struct RoundProgress {
     /// Calls so far.
     pub calls: u64,
-    /// The number of evaluations after which a call starts no more work.
+    /// The number of evaluations ("looks") after which a call starts no more work.
     pub looks_per_call: u64,
     /// The current phase.
     pub part: RoundPhase,
@@ -225,7 +229,8 @@ pub enum RoundPhase {
     Demands,
     /// Allocates by share, agent by agent.
     FairShare,
-    /// Unused: accumulations for large tasks are decided in the fair-share phase.
+    /// The round has nothing to do: no agent that it would examine has free resources. Despite the
+    /// released name, accumulations ("holes") are not decided in this phase.
     Holes,
 }
 

@@ -41,7 +41,7 @@ pub struct OidcClaims {
     pub issued_at: Option<u64>,
 }
 
-/// What a token is used for, which decides its audience.
+/// The purpose of a token, which decides its audience.
 #[derive(Debug, Clone, Copy)]
 pub enum OidcTokenPurpose<'a> {
     /// It came in an `Authorization` header.
@@ -97,7 +97,7 @@ pub fn issuer_of<'a>(
 /// Validates a token against a provider and its current `keys`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The token is malformed, or its signature, audience, times, nonce or user name is invalid.
 pub fn validate(
     token: &str,
     (issuer, keys): (&IssuerRecord, &str),

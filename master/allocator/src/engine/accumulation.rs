@@ -1,4 +1,18 @@
 //! Accumulations: resources freed on one agent are set aside for a client until its task fits.
+//!
+//! Without them, small tasks would take each core as it is freed, and large tasks would starve. An
+//! agent has at most one accumulation, and `beneficiary` chooses its client. In the fair-share
+//! phase, other clients get no unreserved resources there. It ends when the task size is granted,
+//! when the client stops waiting, or when nothing is freed within the timeout.
+//!
+//! If more is freed but the task still does not fit, the accumulation is *reviewed*, because shares
+//! may have changed. `begin_review` suspends it, and the round picks a client as usual, except that
+//! clients that appear to need more than is free get no unreserved resources. The outcomes are:
+//!
+//! - A client is picked and a beneficiary takes precedence: `start_accumulation` replaces the
+//!   accumulation. If the beneficiary is the same, it keeps its start time.
+//! - A client is granted unreserved resources: `drop_reviewed_accumulation` discards it.
+//! - Neither happens: `end_review` restores it with a new timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +33,7 @@ use crate::{Accumulation, AccumulationProgress};
 struct AccumulationEntry {
     client: SlabSlot,
     size: SharedTaskSize,
-    /// The agent's free resources when this was last decided. It is reviewed once more is free.
+    /// The agent's free resources at its start or latest review. A review is due when more is free.
     free_when_decided: InternedBundle,
     since: Timestamp,
     until: Timestamp,
@@ -30,9 +44,9 @@ struct AccumulationEntry {
 struct AccumulationUnderReview {
     agent: SlabSlot,
     entry: AccumulationEntry,
-    /// Its index among its client's accumulations. `later_total` is the total size of those after
-    /// it.
+    /// Its index among its client's accumulations, oldest first.
     index: usize,
+    /// The total size of the client's newer accumulations.
     later_total: ScalarSums,
 }
 
@@ -85,6 +99,9 @@ impl AllocatorState {
         self.settings.kept_percent > 0 && self.settings.holes_per_role > 0
     }
 
+    /// Starts an accumulation for `client`, replacing any that is under review. If that one had the
+    /// same agent and client, its start time and its index among the client's accumulations are
+    /// kept.
     pub(crate) fn start_accumulation(
         &mut self,
         now: Timestamp,
@@ -227,7 +244,7 @@ impl AllocatorState {
         }
     }
 
-    /// Opens an agent's accumulation to other clients if more was freed there since the last
+    /// Suspends the agent's accumulation to decide it again, if more was freed there since the last
     /// decision and its client's task still cannot be granted.
     ///
     /// Returns whether it did. [`Self::end_review`] must follow.
@@ -244,6 +261,7 @@ impl AllocatorState {
             self.eligible_resources(&case, &mut QuotaCut::default())
                 .is_ok()
         });
+        // No review is needed: the accumulation stays, so that its client gets the grant.
         if fits {
             let seen = InternedBundle::clone(free);
             if let Some(entry) = self.accumulations.by_agent.get_mut(&agent) {
@@ -278,8 +296,10 @@ impl AllocatorState {
         self.accumulations.under_review = None;
     }
 
-    /// Restores the accumulation under review if no other client took the resources. `decided` is
-    /// false if the agent's evaluation is not finished.
+    /// Restores the accumulation under review, unless it was dropped or replaced.
+    ///
+    /// `decided` is false if the budget ran out during the review. The accumulation then keeps its
+    /// old timeout, and the next call reviews it again.
     pub(crate) fn end_review(&mut self, now: Timestamp, decided: bool) {
         if let Some(reviewed) = self.accumulations.under_review.take() {
             let AccumulationUnderReview {
@@ -331,7 +351,8 @@ pub(crate) fn exponential_backoff(time: Duration, n_failures: u32) -> Duration {
 
 /// Queries about accumulations.
 impl AllocatorState {
-    /// What must fit on the agent before this client is granted anything there.
+    /// The task size of this client's accumulation on the agent, including one under review. It
+    /// must fit before the client gets a fair-share grant there.
     pub(crate) fn accumulation_size_for(
         &self,
         agent: SlabSlot,
@@ -358,7 +379,7 @@ impl AllocatorState {
         self.accumulations.under_review.is_some()
     }
 
-    /// What must fit on the agent before its accumulation is granted.
+    /// The task size that the agent's accumulation waits for.
     pub(crate) fn accumulation_size(&self, agent: SlabSlot) -> Option<&SharedTaskSize> {
         Some(&self.accumulations.by_agent.get(&agent)?.size)
     }

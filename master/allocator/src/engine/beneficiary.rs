@@ -1,5 +1,11 @@
-//! Chooses the client for which freed resources are accumulated, when its task needs more than is
-//! freed at one time. See "What is kept" in `docs/design/allocation.md`.
+//! Chooses the *beneficiary*: the client for which freed resources are accumulated, because its
+//! task needs more than is freed at one time.
+//!
+//! Before a client is granted unreserved resources, the clients that may be waiting for a larger
+//! task are compared with it. The policy decides which take precedence; by default, those with a
+//! lower share. The first of them whose task is likely to fit on the agent soon is chosen. The
+//! *accumulation budget* limits the total size of all accumulations to a percentage of the cluster.
+//! See "Accumulations" in `docs/design/allocation.md`.
 
 use allotment_types::{ResourceName, ResourceValue, Resources, Timestamp};
 
@@ -130,6 +136,9 @@ impl AllocatorState {
             // The client's filter on this agent outlasts any accumulation.
             return false;
         }
+        // The missing amounts have to be freed by clients with higher shares. If they hold less
+        // than twice as much here, the accumulation is unlikely to complete soon and gets a smaller
+        // budget.
         let mut divisor = 1;
         let others = self.held_by_higher_shares(agent, client);
         for (name, missing) in missing {

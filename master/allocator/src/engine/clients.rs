@@ -69,9 +69,9 @@ pub(crate) struct ClientSubscription {
     pub(crate) n_grants: u64,
     /// The global sequence number of its latest grant.
     pub(crate) last_grant: u64,
-    /// The number of consecutive unused offers. The next field is the round in which the last one
-    /// was counted.
+    /// The number of consecutive unused offers.
     pub(crate) decline_streak: u32,
+    /// The round in which the latest unused offer was counted.
     pub(crate) last_decline_round: Option<u64>,
     /// The bundles declined in this streak, oldest first, each with the time until which the client
     /// is deprioritized for it.

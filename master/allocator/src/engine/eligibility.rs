@@ -1,7 +1,16 @@
 //! The eligibility rules, which determine the resources of an agent that a client may be granted.
-//! See "Bundles" in `docs/design/allocation.md`.
 //!
-//! The same code decides and explains: each rejection names the rule that caused it.
+//! They are applied in this order, and numbered as under "Bundles" in `docs/design/allocation.md`:
+//!
+//! 1. Agent: it must pass the client's constraints and the GPU and region checks.
+//! 2. Lots: only those that the client's role and capabilities allow are included.
+//! 3. Quota: unreserved amounts are capped by limits and by the headroom for guarantees.
+//! 4. Accumulation: its client gets nothing until the task fits; others get nothing unreserved.
+//! 5. Demand: a client with a demand gets only whole bundles of it.
+//! 6. Minimum: the result must reach the client's minimum offer size.
+//! 7. Filters: the result must not be contained in one of the client's decline filters.
+//!
+//! Rounds and explanations share this code: each rejection names the rule that caused it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,7 +28,8 @@ use super::state::AllocatorState;
 use super::sums::{ResourceKind, Scalars, amount, fixed};
 use crate::{Amounts, Capabilities};
 
-/// The phase of a round in which a client is evaluated.
+/// The variant of the rules to apply. Unlike the public `RoundPhase` it has no demand phase,
+/// because demands are placed under the fair-share rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AllocationPhase {
     Guarantees,
@@ -51,7 +61,7 @@ pub(crate) enum Ineligible {
     Limit,
     /// The resources are needed for other roles' guarantees.
     Headroom,
-    /// The resources are being accumulated for another client.
+    /// The resources are being accumulated for another client, or the planner withholds them.
     Accumulation,
     /// The client's own accumulation is not complete yet.
     Accumulating,
@@ -59,6 +69,7 @@ pub(crate) enum Ineligible {
     Demand,
     /// The resources are below its minimum offer size.
     TooSmall,
+    /// A decline filter covers the resources until this time.
     Filtered(Timestamp),
     /// In the guarantee phase, none of the resources count towards an unsatisfied guarantee.
     NotGuaranteed,
@@ -115,6 +126,7 @@ impl AllocatorState {
         candidate: &OfferCandidate<'_>,
         cut: &mut QuotaCut,
     ) -> Result<EligibleResources, Ineligible> {
+        // Rule 1: the agent.
         self.check_agent(candidate)?;
         let free = &candidate.agent.free;
         let withheld = self.restrictions.agents.get(&candidate.agent.id);
@@ -124,21 +136,26 @@ impl AllocatorState {
             && candidate.agent.accumulation.is_none()
             && !self.is_under_review()
             && candidate.subscription.demand.is_none();
+        // Fast path: rules 2 to 5 would remove nothing.
         if whole {
             self.check_size_and_filters(candidate, &free.resources, free.scalars())?;
             return Ok(EligibleResources::Whole);
         }
+        // `reason` is the last rule that reduced `rest`. It is reported if too little remains.
         let (mut rest, mut reason) = (free.resources.clone(), Ineligible::TooSmall);
+        // Rule 2: usable lots.
         if !free.plain {
             rest = rest.filter(|_, lot| may_use_lot(lot, candidate));
             if rest.is_empty() {
                 return Err(Ineligible::NoUsableLots);
             }
         }
+        // The resources that the master's planner holds for waiting tasks.
         if let Some(withheld) = withheld {
             rest.subtract(withheld);
             reason = Ineligible::Accumulation;
         }
+        // Rule 3: quota.
         if let Some(allowed) = self.quota_allowance(candidate, &rest, cut) {
             rest = chop(&rest, &allowed, |name| self.bundles.kinds.find(name));
             reason = if cut.by_limit {
@@ -147,7 +164,7 @@ impl AllocatorState {
                 Ineligible::Headroom
             };
         }
-        // Guarantees take precedence over accumulations.
+        // Rule 4: accumulations. The guarantee phase ignores them.
         if candidate.phase == AllocationPhase::FairShare {
             if let Some(size) =
                 self.accumulation_size_for(candidate.agent_slot, candidate.client_slot)
@@ -158,6 +175,8 @@ impl AllocatorState {
             } else if candidate.agent.accumulation.is_some()
                 || self.is_under_review() && self.needs_more(candidate, &rest)
             {
+                // The accumulation is for another client. While it is under review, only the
+                // clients that would probably decline these resources are excluded.
                 rest = without_unreserved(&rest);
                 reason = Ineligible::Accumulation;
             }
@@ -165,6 +184,7 @@ impl AllocatorState {
         if rest.is_empty() {
             return Err(reason);
         }
+        // Rule 5: whole bundles of the demand.
         let mut bundles = 0;
         if let Some(demand) = &candidate.subscription.demand {
             let before = rest;
@@ -180,6 +200,7 @@ impl AllocatorState {
             sums = self.sum_where(&rest, |_| true);
             &sums
         };
+        // Rules 6 and 7: minimum size and filters.
         self.check_size_and_filters(candidate, &rest, scalars)
             .map_err(|rejection| {
                 if rejection == Ineligible::TooSmall {
@@ -333,7 +354,7 @@ impl AllocatorState {
             })
     }
 
-    /// The part of the given resources that the client may use (rules 1 and 2) and that can be
+    /// The part of the given resources that the client may use (rule 2) and that can be
     /// accumulated.
     pub(crate) fn accumulable_part(
         &self,

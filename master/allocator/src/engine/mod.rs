@@ -1,11 +1,33 @@
 //! The engine of the built-in modules: state, eligibility rules and rounds. An [`AllocationPolicy`]
 //! decides the order of clients.
 //!
-//! `docs/design/allocation.md` specifies its behaviour. A *client* is a framework in one of its
-//! roles; it is *active* while it accepts offers. Inputs update the [`AllocatorState`] immediately
-//! ([`framework_inputs`], [`agent_inputs`]). Any change that may enable a new grant is recorded in
-//! [`PendingChanges`](changes::PendingChanges). A [`round`] examines only those changes and applies
-//! the eligibility rules ([`eligibility`]) to find what a client may be granted.
+//! `docs/design/allocation.md` specifies its behaviour. Inputs update the [`AllocatorState`]
+//! immediately ([`framework_inputs`], [`agent_inputs`]). Any change that may enable a new grant is
+//! recorded in [`PendingChanges`](changes::PendingChanges). A [`round`] examines only those changes
+//! and applies the eligibility rules ([`eligibility`]) to find what a client may be granted. Start
+//! reading at `round`.
+//!
+//! # Terms
+//!
+//! - *Client*: a framework in one of its roles. It is *active* while it accepts offers.
+//! - *Grant*: the decision to offer resources of one agent to one client. The client then *holds*
+//!   them, whether they are still on offer or in use.
+//! - *Lot*: the part of a resource that has the same reservations, disk information, and shared and
+//!   revocable flags. It is *plain* if it has none of these.
+//! - *Bundle*: a set of resources on one agent. The bundle of a demand is the size of one task.
+//! - *Demand*: a client's request for a number of bundles of one size. The client is then offered
+//!   only whole bundles.
+//! - *Headroom*: the free unreserved resources needed for unsatisfied quota guarantees. The amount
+//!   beyond it is *spare*.
+//! - *Accumulation*: resources freed on one agent are withheld from other clients until a large
+//!   task of one client, the *beneficiary*, fits. The released API calls it a *hole*.
+//! - *Review*: deciding an accumulation again, because more was freed but the task still does not
+//!   fit.
+//! - *Deprioritized*: served last for bundles no larger than those that the client keeps declining.
+//! - *Evaluation*: considering one client on one agent; the unit in which work is limited. The
+//!   released API calls it a *look*.
+//! - *Restrictions*: resources and quota that the master's demand planner withholds from rounds.
+//! - *Slot*: the index of an agent, framework, client or role in its table.
 
 mod accumulation;
 mod agent_inputs;

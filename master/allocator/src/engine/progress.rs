@@ -57,7 +57,7 @@ pub(crate) enum ClientScope {
     },
 }
 
-/// An agent that a round examines.
+/// An agent that a round visits, and the clients to evaluate there.
 #[derive(Debug)]
 pub(crate) struct AgentEvaluation {
     pub(crate) agent: SlabSlot,
@@ -67,21 +67,26 @@ pub(crate) struct AgentEvaluation {
 /// The state of a round in progress.
 #[derive(Debug)]
 pub(crate) struct RoundState {
+    /// The current phase. `Holes` means that the round has nothing to do.
     pub(crate) stage: RoundPhase,
     /// The number of calls spent on it.
     pub(crate) calls: u64,
-    /// The current stage's position in `evaluations` or `client_queue`.
+    /// The index of the next item in `evaluations`, or in `client_queue` during the demand phase.
     pub(crate) position: usize,
     /// The agents to examine, in placement order: the changed ones, and those with an accumulation,
     /// which may end.
     pub(crate) evaluations: Vec<AgentEvaluation>,
+    /// The clients that may have become eligible on any agent.
     pub(crate) changed_clients: Vec<SlabSlot>,
+    /// The (agent, client) pairs whose filter expired, sorted.
     pub(crate) expired_filters: Vec<(SlabSlot, SlabSlot)>,
-    /// The clients to serve in a stage that iterates over clients.
+    /// The clients that the demand phase serves, in order.
     pub(crate) client_queue: Vec<SlabSlot>,
     /// Saved between calls: the agents whose accumulation ended in this round and which must be
     /// examined again.
     pub(crate) ended_accumulations: Vec<SlabSlot>,
+    /// Saved between calls: the agents that this round itself marked as changed. They are kept
+    /// apart from the changes that are queued for the next round.
     pub(crate) changed_agents: FixedBitSet,
 }
 
@@ -101,6 +106,8 @@ impl RoundState {
         }
         agents.extend(expired_filters.iter().map(|(agent, _)| *agent as usize));
         agents.intersect_with(&state.pending_changes.agents_with_free_resources);
+        // If over a quarter of the active clients changed, evaluate all of them in the policy's
+        // order.
         let all_clients =
             everything || changed_clients.len() * 4 > state.active_clients.count_ones(..);
         let mut order: Vec<SlabSlot> = agents.ones().map(slot_from_index).collect();

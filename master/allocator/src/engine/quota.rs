@@ -77,7 +77,7 @@ impl RoleTree {
             .unwrap_or(0)
     }
 
-    /// What must be kept available for guarantees.
+    /// The amounts that must stay available for unsatisfied guarantees.
     pub(crate) fn required_headroom(&self) -> &ScalarSums {
         &self.nodes[ROOT].unmet_below
     }

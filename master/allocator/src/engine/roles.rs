@@ -48,11 +48,11 @@ pub(crate) struct RoleNode {
     pub(crate) held: ScalarSums,
     /// Held by clients of the role itself.
     pub(super) own_held: ScalarSums,
-    /// The total size of the subtree's accumulations. The next field covers only the role's own
-    /// clients.
+    /// The total size of the subtree's accumulations.
     pub(super) accumulating: ScalarSums,
+    /// The total size of the accumulations of the role's own clients.
     pub(super) own_accumulating: ScalarSums,
-    /// What counts against quotas.
+    /// The amounts that count against quotas.
     pub(crate) consumed: ScalarSums,
     /// The unsatisfied guarantees of this node or its descendants.
     pub(super) unmet: ScalarSums,

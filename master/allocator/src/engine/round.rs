@@ -1,4 +1,23 @@
-//! The allocation round, which decides the offers. [`RoundState`] holds its state between calls.
+//! The allocation round, which decides the offers. The parent module defines the terms.
+//!
+//! A round visits the agents on which a grant may have become possible, in placement order, in
+//! three phases:
+//!
+//! 1. Guarantees: grants that count towards an unsatisfied quota guarantee. Accumulations are
+//!    ignored.
+//! 2. Demands: each demand that the policy puts first goes to the agent where it fits most tightly.
+//!    Only the `best-fit` policy uses this phase.
+//! 3. Fair share: on each agent, the first eligible client in the policy's order gets a grant,
+//!    until no client is eligible.
+//!
+//! In phases 2 and 3, a grant of unreserved resources may be replaced by an accumulation for a
+//! client that the policy prefers and whose task does not fit yet. In phase 3, an existing
+//! accumulation may be reviewed; `accumulation` lists the outcomes. An accumulation that ends
+//! releases resources to other clients, so the phases then repeat for its agent.
+//!
+//! A round may span several calls of `allocate`, because each call has a work limit. [`RoundState`]
+//! holds its state between calls. `Round` is the result of one call, and `RoundProgress` is the
+//! public summary of an unfinished round.
 
 use std::cmp::Ordering;
 
@@ -49,6 +68,9 @@ struct ChangedClientPick {
 }
 
 impl AllocatorState {
+    /// Continues the unfinished round or starts a new one, and returns the decisions of this call.
+    ///
+    /// Filters, deprioritizations and accumulations expire first, even while allocation is paused.
     pub(crate) fn allocate(&mut self, now: Timestamp, policy: &mut impl AllocationPolicy) -> Round {
         self.calls += 1;
         let mut budget = EvaluationBudget::new(self.settings.round_looks);
@@ -61,8 +83,9 @@ impl AllocatorState {
             return result;
         }
         let has_changes = self.pending_changes.any();
+        // Skip this when a round resumes with no pending changes: only that round's own grants
+        // have changed quota consumption since the last check.
         if has_changes || self.unfinished_round.is_none() {
-            // Otherwise only the round itself has changed quota consumption.
             self.queue_quota_changes();
         }
         if let Some(progress) = self.unfinished_round.take() {
@@ -177,6 +200,7 @@ impl AllocatorState {
 impl RoundRunner<'_> {
     /// Advances the round as far as the budget allows. Returns whether it is complete.
     fn advance(&mut self, policy: &mut impl AllocationPolicy) -> bool {
+        // A round with nothing to do (`Holes`) does not need the client order.
         if self.round.stage != RoundPhase::Holes {
             self.state.sort();
         }
@@ -189,6 +213,7 @@ impl RoundRunner<'_> {
                 }
                 RoundPhase::Demands => self.place_demands(policy),
                 RoundPhase::FairShare => self.run_phase(policy, AllocationPhase::FairShare),
+                // Despite its released name, this phase means that the round has nothing to do.
                 RoundPhase::Holes => true,
             };
             if !done {
@@ -214,7 +239,7 @@ impl RoundRunner<'_> {
         self.round.position == 0 && self.state.roles.required_headroom().is_zero()
     }
 
-    /// Evaluates each agent in order. Returns whether the phase is complete.
+    /// Visits each remaining agent in order. Returns whether the phase is complete.
     fn run_phase(&mut self, policy: &mut impl AllocationPolicy, phase: AllocationPhase) -> bool {
         while self.round.position < self.round.evaluations.len() {
             if !self.evaluate(policy, phase, self.round.position) {
@@ -226,6 +251,7 @@ impl RoundRunner<'_> {
     }
 
     /// Meets the demands that the policy places before fair share, one client after the other.
+    /// Returns whether the phase is complete.
     fn place_demands(&mut self, policy: &impl AllocationPolicy) -> bool {
         while let Some(client) = self.round.client_queue.get(self.round.position).copied() {
             if self.budget.is_spent() {
@@ -239,7 +265,7 @@ impl RoundRunner<'_> {
     }
 
     /// Grants the client's demand on the agent where the least of the demanded resources stays
-    /// free. Returns whether there was such an agent.
+    /// free, unless an accumulation starts there instead. Returns whether there was such an agent.
     fn place_best_fit(&mut self, policy: &impl AllocationPolicy, client: SlabSlot) -> bool {
         if !self.state.is_active_client(client) {
             return false;
@@ -297,8 +323,8 @@ impl RoundRunner<'_> {
         true
     }
 
-    /// Schedules the agents whose accumulations ended for another pass through both phases. Returns
-    /// whether there are any.
+    /// Schedules the agents whose accumulations ended for another pass through the phases, and
+    /// skips all other agents in that pass. Returns whether any accumulation ended.
     fn requeue_ended_accumulations(&mut self) -> bool {
         if self.state.accumulations.ended.is_empty() {
             return false;
@@ -315,8 +341,8 @@ impl RoundRunner<'_> {
         true
     }
 
-    /// Makes grants on one agent until no client is eligible. Returns false if the budget ran out
-    /// first.
+    /// Visits one agent: makes all its grants and, in the fair-share phase, reviews its
+    /// accumulation if that is due. Returns false if the budget ran out first.
     fn evaluate(
         &mut self,
         policy: &mut impl AllocationPolicy,
@@ -328,14 +354,18 @@ impl RoundRunner<'_> {
         if phase == AllocationPhase::Guarantees || !has_changes {
             return self.grant_all(policy, phase, at);
         }
+        // A review suspends the agent's accumulation, so every client competes for the resources.
         if self.state.begin_review(self.now, evaluation.agent) {
             evaluation.scope = ClientScope::All;
         }
         let done = self.grant_all(policy, phase, at);
+        // Restores a suspended accumulation that no grant or new accumulation has replaced.
         self.state.end_review(self.now, done);
         done
     }
 
+    /// Picks a client and grants to it, until nothing is free on the agent or no client is
+    /// eligible. Returns false if the budget ran out first.
     fn grant_all(
         &mut self,
         policy: &mut impl AllocationPolicy,
@@ -370,21 +400,26 @@ impl RoundRunner<'_> {
             let Some((client, offer)) = pick else {
                 return true;
             };
+            // A guarantee is always granted. A fair-share grant may yield to a new accumulation;
+            // the next pick then finds the unreserved resources withheld.
             if phase == AllocationPhase::Guarantees {
                 self.grant(agent, client, offer);
             } else if !self.try_accumulate_for_other(policy, agent, client, &offer) {
                 if self.state.has_unreserved_scalars(agent, &offer) {
+                    // If an accumulation is under review, this grant takes its resources, so it
+                    // must not be restored.
                     self.state.drop_reviewed_accumulation();
                 }
                 self.grant(agent, client, offer);
             }
+            // Any client may be eligible for the remainder.
             self.round.evaluations[at].scope = ClientScope::All;
         }
         true
     }
 
-    /// Starts an accumulation instead of this grant if another client takes precedence. Returns
-    /// whether it did.
+    /// Starts an accumulation on the agent instead of granting `offer` to `client`, if a client
+    /// with a task that does not fit yet takes precedence. Returns whether it did.
     fn try_accumulate_for_other(
         &mut self,
         policy: &impl AllocationPolicy,
@@ -407,6 +442,8 @@ impl RoundRunner<'_> {
         true
     }
 
+    /// The first eligible client in the policy's order. A client that is deprioritized for its
+    /// offer is picked only if every eligible client is.
     fn pick_from_all_clients(
         &mut self,
         policy: &mut impl AllocationPolicy,
@@ -416,6 +453,7 @@ impl RoundRunner<'_> {
         let n_clients = self.state.clients.slots();
         let agent_state = &mut self.state.agents[agent];
         let free = std::sync::Arc::clone(&agent_state.free);
+        // On an agent with many filters, a mask lets the walk skip the filtered clients cheaply.
         agent_state.filters.prepare_mask(&free, n_clients);
         if phase == AllocationPhase::FairShare {
             self.state.mark_accumulation_for_guarantees(agent);
@@ -497,6 +535,8 @@ impl RoundRunner<'_> {
         !minimums.any(|minimum| meets_minimum(minimum, free))
     }
 
+    /// Picks a client for an agent that has not changed. Only clients that changed, or whose filter
+    /// on it expired, can have become eligible, so only those are compared.
     fn pick_from_changed_clients(
         &mut self,
         phase: AllocationPhase,
@@ -570,7 +610,8 @@ impl RoundRunner<'_> {
         }
     }
 
-    /// Gives `offer` of an agent to `client`.
+    /// Allocates `offer` on the agent to `client`, and updates its share, its demand and the
+    /// agent's accumulation.
     fn grant(&mut self, agent: SlabSlot, client: SlabSlot, offer: EligibleResources) {
         self.budget.spend(1);
         let allocator = &mut *self.state;
@@ -581,6 +622,7 @@ impl RoundRunner<'_> {
                 n_demand_bundles,
             } => (allocator.bundles.intern(&resources), n_demand_bundles),
         };
+        // A client without a demand also gets the shared volumes that it may use.
         if n_bundles == 0 && allocator.agents[agent].total.shared {
             let shared = allocator.take_shared_lots(self.now, agent, client);
             let all = bundle.resources.plus(&shared);
@@ -617,6 +659,7 @@ impl RoundRunner<'_> {
                 .is_some_and(|size| contains_bundle(&bundle.resources, &size.amounts));
         let agent_state = &mut allocator.agents[agent];
         if completes_accumulation {
+            // Remembered until the client responds, because declining it starts a cool-down.
             agent_state.granted_accumulation = size.map(|size| (client, size));
             agent_state.accumulation_backoff.n_failures = 0;
             allocator.end_accumulation(agent);

@@ -22,7 +22,7 @@ const ENDED_MAX: usize = 4;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TaskSizeInfo {
     pub(crate) amounts: Amounts,
-    /// The same without ports, which are counted and not measured.
+    /// The scalar amounts. Ports are excluded, because they are ranges.
     pub(crate) scalars: Box<Scalars>,
 }
 

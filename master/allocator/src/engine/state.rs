@@ -43,6 +43,7 @@ pub(crate) struct AllocatorState {
     pub(crate) roles: RoleTree,
     pub(crate) agents: Slab<AllocatorAgent>,
     pub(crate) agent_slots: BTreeMap<AgentId, SlabSlot>,
+    /// The number of agent registrations so far.
     pub(crate) registrations: u64,
     pub(crate) filter_expiries: FilterExpiries,
     /// The clients that are deprioritized after repeated declines.
@@ -55,18 +56,20 @@ pub(crate) struct AllocatorState {
     /// The round that the last call left unfinished.
     pub(crate) unfinished_round: Option<Box<super::progress::RoundState>>,
     pub(crate) paused: bool,
+    /// The resources and quota that the master's planner withholds from rounds.
     pub(crate) restrictions: crate::Restrictions,
     /// The registration number after that of the most recently granted agent. Round-robin placement
     /// resumes here.
     pub(crate) next_registration: u64,
-    /// The number of grants so far. The next field counts demands.
+    /// The number of grants so far.
     pub(crate) grants: u64,
+    /// The number of demands stated so far.
     pub(crate) demands: u64,
     pub(crate) accumulations: super::accumulation::Accumulations,
     pub(crate) maintenance: super::maintenance::MaintenanceTracker,
-    /// The spare amounts at the end of the last round. The next field is the quota change counter
-    /// at that time.
+    /// The spare amounts at the end of the last round.
     pub(crate) last_spare: ScalarSums,
+    /// The quota change counter at the end of the last round.
     pub(crate) last_quota_changes: u64,
 }
 

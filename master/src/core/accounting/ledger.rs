@@ -1,4 +1,8 @@
 //! Turns usage reports into batches of store operations, and bounds the stored data.
+//!
+//! Usage is summed per account (role, user and framework) and *period*. A *tier* is one resolution
+//! of periods, hourly or daily. Its *horizon* is the time before which its sums were deleted. A
+//! *cursor* identifies the last report recorded from an agent, so that duplicates are ignored.
 
 use std::collections::BTreeMap;
 
@@ -32,11 +36,13 @@ pub(super) struct UsageLedger {
     sweep_at: u64,
 }
 
-/// The sizes of one tier's periods, including the batch.
+/// Adds to and expires the sums of one tier, and tracks the size of each period, including the
+/// uncommitted batch.
 #[derive(Debug)]
 struct TierSizes {
     tier: UsageTier,
     bytes_by_start: BTreeMap<u64, usize>,
+    /// The time before which sums were deleted. Usage from before it is ignored.
     horizon: u64,
 }
 
@@ -154,6 +160,8 @@ impl TierSizes {
         }
     }
 
+    /// Adds `amounts` to the account's sum for the period that contains `time`. In a full period,
+    /// a new account is merged into `OTHER`.
     fn add(
         &mut self,
         stored: &StoreNamespace,
@@ -187,6 +195,7 @@ impl TierSizes {
     fn expire(&mut self, now: u64, stored: &StoreNamespace, batch: &mut UsageBatch) {
         let tier = self.tier;
         let mut total: usize = self.bytes_by_start.values().sum();
+        // The first iteration takes the cutoff, so a call deletes at most one period for its age.
         let mut cutoff = Some(tier.floor(now.saturating_sub(tier.retention)));
         while let Some(oldest) = self.bytes_by_start.first_entry()
             && (cutoff.take().is_some_and(|cutoff| *oldest.key() < cutoff)

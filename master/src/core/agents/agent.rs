@@ -47,9 +47,9 @@ pub(in super::super) struct MasterAgent {
     pub(in super::super) executors: BTreeMap<MasterExecutorKey, MasterExecutor>,
     /// Numbers of the outstanding offers of its resources.
     pub(in super::super) offers: BTreeSet<u64>,
-    /// The total of its tasks and executors; the next field totals its offers. Shared volumes count
-    /// once per holder.
+    /// The total of its tasks and executors. Shared volumes count once per holder.
     pub(in super::super) allocated: Resources,
+    /// The total of its outstanding offers. Shared volumes count once per holder.
     pub(in super::super) offered: Resources,
     /// Copies of shared volumes that tasks hold beyond those that the allocation module handed
     /// out: an offer brings one copy, and any number of tasks may use it.
@@ -154,8 +154,8 @@ impl MasterAgent {
         self.info.resources = convert::resources_to_wire(&self.total, None);
     }
 
-    /// Deducts unbacked volume copies from released resources, and returns the part to recover in
-    /// the allocation module.
+    /// Deducts the extra copies of shared volumes from released resources, and returns the part to
+    /// recover in the allocation module.
     pub(in super::super) fn release_unbacked(
         &mut self,
         framework: &FrameworkId,

@@ -94,6 +94,7 @@ impl MasterCore {
         }
     }
 
+    /// Checks whether a registration comes from a copy of a known agent. `None` if it may proceed.
     pub(super) fn check_for_copy(
         &mut self,
         id: &AgentId,
@@ -141,7 +142,8 @@ impl MasterCore {
         Some(verdict)
     }
 
-    /// Whether the session has answered a ping that was sent after `process` first registered.
+    /// Whether the session has answered a ping that was sent after `process` first registered. The
+    /// first call for a process sends that ping. `None` if the session or agent no longer exists.
     fn has_answered_since_claim(
         &mut self,
         id: &AgentId,

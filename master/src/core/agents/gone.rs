@@ -106,6 +106,8 @@ impl MasterCore {
         }
     }
 
+    /// Removes an agent, reports its tasks as gone and records it in the registry. With
+    /// `is_banned`, its id cannot register again.
     fn remove_as_gone(&mut self, id: &AgentId, is_banned: bool) {
         if let Some(conn) = self.agents.get(id).and_then(MasterAgent::session) {
             self.agent_conns.remove(&conn);

@@ -45,6 +45,8 @@ enum AgentRejectionAction {
 }
 
 impl MasterCore {
+    /// Handles a message on an agent's stream. The first must be `register`; each later one also
+    /// shows that the agent is alive.
     pub(in super::super) fn on_agent_message(
         &mut self,
         conn: ConnId,
@@ -55,6 +57,7 @@ impl MasterCore {
         let agent = match self.agent_conns.get_mut(&conn) {
             // The connection was just closed, and this message was still in flight.
             None => return,
+            // The stream is open, but no agent has registered on it yet.
             Some(None) => {
                 if let Some(Said::Register(register)) = message.message {
                     self.on_register(conn, register);
@@ -103,6 +106,11 @@ impl MasterCore {
         self.out.close_agent(conn, message);
     }
 
+    /// Registers or re-registers an agent.
+    ///
+    /// Rejects banned ids, stale attempts, wrong certificates and copied work directories.
+    /// Otherwise it replaces any previous session, reconciles the reported tasks and executors,
+    /// adds the agent to the allocator, replies `registered` and starts the pings.
     fn on_register(&mut self, conn: ConnId, mut register: allot::Register) {
         let host = register.host.take();
         let boot_id = register.boot_id.clone();

@@ -11,6 +11,18 @@
 //!
 //! [`ClusterDemand`] reads the cluster through [`PlanningView`]. It changes only itself and the
 //! allocator, and returns the offers to make or rescind and the tasks to kill.
+//!
+//! # Terms
+//!
+//! - *Statement*: a framework's list of its waiting tasks in one role.
+//! - *Unit*: one task, or several tasks that must start together. A *shape* is one kind of task in
+//!   it.
+//! - *Entry*: a number of identical units in a statement, identified by a key.
+//! - *Room*: the resources on agents that a unit needs.
+//! - *Hold*: room or quota that is withheld from offers for one unit. It has one *claim* per task.
+//! - *Earmarked offer*: an offer of a hold's room, made for that entry. Other offers are
+//!   *ordinary*.
+//! - *Backfill*: starting a task in held room when that does not delay the hold.
 
 mod apply;
 mod error;

@@ -49,6 +49,7 @@ pub(super) struct WaitingShape {
     pub(super) any_ports: usize,
     pub(super) copies: u32,
     pub(super) eligible: Option<Arc<EligibleAgentGroups>>,
+    /// `Some(true)`: only reserved resources. `Some(false)`: only unreserved ones. `None`: both.
     pub(super) reserved: Option<bool>,
 }
 

@@ -40,6 +40,8 @@ pub(in super::super) struct AcceptedResources {
 }
 
 impl MasterCore {
+    /// Handles ACCEPT: combines the offers, applies the operations in order, and returns the unused
+    /// resources to the allocator as declined. If an offer is invalid, no operation is applied.
     pub(in super::super) fn on_accept(
         &mut self,
         conn: ConnId,
@@ -296,6 +298,7 @@ impl MasterCore {
         }
     }
 
+    /// Handles DECLINE: returns each offer to the allocator, with the requested filter.
     pub(in super::super) fn on_decline(
         &mut self,
         id: &FrameworkId,

@@ -16,6 +16,8 @@ use super::error::SchedulerCallError;
 use super::framework::own_roles;
 
 impl MasterCore {
+    /// Identifies the framework of a connection and handles its call. The first call must be
+    /// SUBSCRIBE.
     pub(in super::super) fn on_framework_call(&mut self, conn: ConnId, mut call: scheduler::Call) {
         let kind = self.count_call(&call);
         if let Some(denied) = call.denied.take() {
@@ -24,6 +26,7 @@ impl MasterCore {
         let id = match self.framework_conns.get(&conn) {
             // The connection was just closed, and this call was still in flight.
             None => return,
+            // The stream is open, but no framework has subscribed on it yet.
             Some(None) => {
                 if kind == Type::Subscribe {
                     self.on_subscribe(conn, call);

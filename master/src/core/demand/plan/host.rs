@@ -8,7 +8,7 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 /// A task without a declared run time is expected to run as long again as it has, and at least
 /// this long. Among younger tasks the agent with the fewest to wait for is therefore chosen.
 const FINITE_GUESS: Duration = Duration::from_secs(60);
-/// The same for a task that may never end.
+/// The minimum expected remaining run time of a task that may never end.
 const UNKNOWN_GUESS: Duration = Duration::from_secs(600);
 /// Starting and stopping a container adds to a declared run time.
 const OVERRUN: Duration = Duration::from_secs(2);
@@ -59,8 +59,9 @@ pub(in crate::core::demand) struct PlanningHost<'a> {
     pub(super) occupants: Vec<HostOccupant<'a>>,
     /// The start of its maintenance window.
     pub(super) leaves_at: Option<Timestamp>,
-    /// The resources that waiting units will take. The next field is the part withheld from offers.
+    /// The resources that waiting units will take.
     pub(super) claimed: Resources,
+    /// The part of `claimed` that is withheld from offers.
     pub(super) withheld: Resources,
     /// Backfilled tasks must end by then; `None`: a claim has no reliable start time.
     pub(super) backfill_until: Option<Timestamp>,

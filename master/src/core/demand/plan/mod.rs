@@ -6,6 +6,9 @@
 //! - `order`: the serving order. `serve`: the decision for one unit. `outcome`: its reason.
 //! - `search`, `host`: placement. `victims`: preemption. `ledger`: quotas.
 //! - `budget`: limits on reserved room.
+//!
+//! A *host* is an agent during planning, and an *occupant* is a task or task group that runs on it.
+//! The parent module defines the other terms.
 
 mod budget;
 mod host;
@@ -134,17 +137,21 @@ struct DemandPlanner<'a> {
     hosts: Vec<PlanningHost<'a>>,
     disruptions: BTreeMap<(&'a FrameworkId, &'a str), u32>,
     shares: PlannerShares<'a>,
-    /// Four ledgers: with all planned units; without the tentative ones; of tasks that are not
-    /// stopping; and of tasks that never end.
+    /// Quota consumption with all planned units.
     ledger: QuotaLedger<'a>,
+    /// Quota consumption without the tentative holds.
     confirmed: QuotaLedger<'a>,
+    /// Quota consumption of the tasks that are not stopping.
     surviving: QuotaLedger<'a>,
+    /// Quota consumption of the tasks that never end.
     permanent: QuotaLedger<'a>,
-    /// Among frameworks without a statement: the last position, and the first position of one that
-    /// used its last offer.
+    /// The last position in the serving order of a framework without a statement.
     last_unstated: Option<Vec<u128>>,
+    /// The first position of a framework without a statement that used its last offer.
     first_eager: Option<Vec<u128>>,
+    /// The agents on which the allocation module has an accumulation.
     accumulating: BTreeSet<AgentId>,
+    /// The agents that had a waiting hold before this plan.
     held_before: BTreeSet<AgentId>,
     /// The units planned so far. The holds among the first `n_confirmed` are kept.
     units: Vec<serve::PlannedUnit>,
@@ -155,6 +162,8 @@ struct DemandPlanner<'a> {
     plan: DemandPlan,
 }
 
+/// Plans the waiting units: first those that already have a hold, then those that are next in their
+/// frameworks' order, then the rest.
 pub(super) fn plan(mut snapshot: PlannerSnapshot<'_>, mut holds: Vec<DemandHold>) -> DemandPlan {
     let entries = std::mem::take(&mut snapshot.entries);
     let shares_before = snapshot.shares.clone();

@@ -13,9 +13,9 @@ pub(in crate::core::demand) struct PlannerShares<'a> {
     total: Resources,
     weights: &'a BTreeMap<Role, u64>,
     subtrees: BTreeMap<Role, Resources>,
-    /// The allocations of each role's own frameworks together. The next field has them per
-    /// framework.
+    /// The combined allocations of each role's own frameworks.
     leaves: BTreeMap<&'a Role, Resources>,
+    /// The allocations of each framework in each role.
     clients: BTreeMap<(&'a FrameworkId, &'a Role), Resources>,
 }
 

@@ -53,6 +53,8 @@ impl<'a> DemandPlanner<'a> {
         self.confirm();
     }
 
+    /// Plans the entry's next unit: starts it if quota and room allow, and otherwise records why it
+    /// waits. `held` is its hold from the last plan.
     pub(super) fn serve(&mut self, item: &mut PlanningEntry<'a>, held: Option<DemandHold>) {
         item.guarantee = self.ledger.covering(item.role, &item.charge, &item.credit);
         if item.entry.waiting.preemption_only && item.guarantee.is_none() {
@@ -180,6 +182,8 @@ impl<'a> DemandPlanner<'a> {
         );
     }
 
+    /// Handles a unit that quota allows but that fits nowhere now: preempts for it if that is due,
+    /// or else tries to hold the room that is expected to be free first.
     fn wait_for_room(
         &mut self,
         item: &mut PlanningEntry<'a>,
