@@ -291,14 +291,13 @@ impl RoundRunner<'_> {
                 .state
                 .eligible_resources(&candidate, &mut QuotaCut::default())
             {
-                let left = self.state.leftover_fraction(&candidate, &offer);
+                let leftover = self.state.leftover_fraction(&candidate, &offer);
                 let registration = candidate.agent.registration;
-                if best
-                    .as_ref()
-                    .is_none_or(|best| (left, registration) < (best.leftover, best.registration))
-                {
+                if best.as_ref().is_none_or(|best| {
+                    (leftover, registration) < (best.leftover, best.registration)
+                }) {
                     best = Some(BestFitChoice {
-                        leftover: left,
+                        leftover,
                         registration,
                         visit_index: at,
                         offer,
@@ -568,16 +567,16 @@ impl RoundRunner<'_> {
             let Ok(offer) = eligible else {
                 continue;
             };
-            let is_deprioritised = allocator
+            let is_deprioritized = allocator
                 .deprioritised_from_offer(now, agent, client, &offer)
                 .is_some();
             let is_before = |best: &ChangedClientPick| {
-                let order = is_deprioritised.cmp(&best.is_deprioritized);
+                let order = is_deprioritized.cmp(&best.is_deprioritized);
                 order.then_with(|| allocator.compare_clients(client, best.client)) == Ordering::Less
             };
             if best.as_ref().is_none_or(is_before) {
                 best = Some(ChangedClientPick {
-                    is_deprioritized: is_deprioritised,
+                    is_deprioritized,
                     client,
                     offer,
                 });
