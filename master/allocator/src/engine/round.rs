@@ -658,7 +658,7 @@ impl RoundRunner<'_> {
                 .is_some_and(|size| contains_bundle(&bundle.resources, &size.amounts));
         let agent_state = &mut allocator.agents[agent];
         if completes_accumulation {
-            // Remembered until the client responds, because declining it starts a cool-down.
+            // Remembered until the client responds, because declining it may start a cool-down.
             agent_state.granted_accumulation = size.map(|size| (client, size));
             agent_state.accumulation_backoff.n_failures = 0;
             allocator.end_accumulation(agent);
