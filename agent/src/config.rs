@@ -191,14 +191,14 @@ pub enum AgentConfigError {
     NoMaster,
     /// A host name is invalid.
     #[error(
-        "{name} is {given:?}, which is not a valid host name; give one such as {example}, or \
+        "{name} is {value:?}, which is not a valid host name; give one such as {example}, or \
          omit it"
     )]
     Host {
         /// The setting's name.
         name: &'static str,
         /// The configured value.
-        given: String,
+        value: String,
         /// A sensible value.
         example: &'static str,
     },
@@ -280,7 +280,7 @@ impl AgentConfig {
     /// # Errors
     /// The reason why the text is invalid.
     pub fn log_size(text: &str) -> Result<u64, LogSizeError> {
-        super::core::logs::size(text)?.ok_or(LogSizeError::Unlimited)
+        super::core::logs::parse_size(text)?.ok_or(LogSizeError::Unlimited)
     }
 
     /// Checks that the settings make sense together.
@@ -373,10 +373,10 @@ impl AgentConfig {
         if self.work_dir.as_os_str().is_empty() {
             return Err(AgentConfigError::EmptyWorkDir);
         }
-        let reject = |name, given: &str, example| {
+        let reject = |name, value: &str, example| {
             Err(AgentConfigError::Host {
                 name,
-                given: given.to_owned(),
+                value: value.to_owned(),
                 example,
             })
         };

@@ -11,10 +11,10 @@ pub(crate) fn resolve_auto_gpus(text: &str, dev: &Path) -> String {
         Some((name, value))
             if name.trim() == "gpus" && value.trim().eq_ignore_ascii_case("auto") =>
         {
-            let of_job = crate::edge::job_gpus().map(|names| names.len());
+            let n_job_gpus = crate::edge::job_gpus().map(|names| names.len());
             format!(
                 "gpus:{}",
-                of_job.unwrap_or_else(|| nvidia_numbers(dev).len())
+                n_job_gpus.unwrap_or_else(|| nvidia_numbers(dev).len())
             )
         }
         _ => part.to_owned(),

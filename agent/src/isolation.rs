@@ -180,23 +180,23 @@ impl Isolator {
 
     /// A short text for a set of isolators. A complete group is shown by its group name.
     pub fn summary(isolators: &BTreeSet<Self>) -> String {
-        let mut left = isolators.clone();
+        let mut remaining = isolators.clone();
         let mut names = Vec::new();
         for isolator in Self::ALL {
-            if !left.contains(&isolator) {
+            if !remaining.contains(&isolator) {
                 continue;
             }
-            let whole = GROUPS.iter().find(|(_, members)| {
-                members.contains(&isolator) && members.iter().all(|m| left.contains(m))
+            let complete_group = GROUPS.iter().find(|(_, members)| {
+                members.contains(&isolator) && members.iter().all(|m| remaining.contains(m))
             });
-            match whole {
+            match complete_group {
                 Some((group, members)) => {
                     names.push(*group);
-                    left.retain(|isolator| !members.contains(isolator));
+                    remaining.retain(|isolator| !members.contains(isolator));
                 }
                 None => {
                     names.push(isolator.name());
-                    left.remove(&isolator);
+                    remaining.remove(&isolator);
                 }
             }
         }

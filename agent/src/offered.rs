@@ -63,18 +63,18 @@ impl DeclaredResources {
         before: &Resources,
         held: &Resources,
     ) -> Resources {
-        let now = self.completed(detected);
-        if now.contains(&held.without_revocable_cpus().declared())
-            && before.reapplied_to(&now).is_ok()
+        let current_total = self.completed(detected);
+        if current_total.contains(&held.without_revocable_cpus().declared())
+            && before.reapplied_to(&current_total).is_ok()
         {
-            return now;
+            return current_total;
         }
         // A custom kind that was dropped from the flag is removed. Recovery reports anything that
         // still uses it.
         let is_kept = |name: &ResourceName| self.kinds.is_empty() || DETECTED.contains(name);
-        let kept = before.declared().filter(|name, _| is_kept(name));
-        let new = detected.filter(|name, _| kept.iter().all(|(known, ..)| known != name));
-        self.completed(&kept.plus(&new))
+        let retained = before.declared().filter(|name, _| is_kept(name));
+        let new = detected.filter(|name, _| retained.iter().all(|(known, ..)| known != name));
+        self.completed(&retained.plus(&new))
     }
 }
 
@@ -84,7 +84,7 @@ impl DeclaredResources {
 /// The mistake, with a suggested correction.
 pub fn resources(setting: &str) -> Result<DeclaredResources, ResourcesFlagError> {
     let Some(path) = setting.trim().strip_prefix("file://") else {
-        return read(setting);
+        return parse_declared(setting);
     };
     let bytes = std::fs::read(path).map_err(|error| ResourcesFlagError::ReadFile {
         path: path.to_owned(),
@@ -94,13 +94,13 @@ pub fn resources(setting: &str) -> Result<DeclaredResources, ResourcesFlagError>
         path: path.to_owned(),
         error,
     })?;
-    read(&text).map_err(|error| ResourcesFlagError::InFile {
+    parse_declared(&text).map_err(|error| ResourcesFlagError::InFile {
         path: path.to_owned(),
         error: Box::new(error),
     })
 }
 
-fn read(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
+fn parse_declared(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
     let text = text.trim();
     if !text.starts_with(['[', '{']) {
         // In a file there may be one kind a line.
@@ -118,11 +118,11 @@ fn read(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
         serde_json::from_str(text).map_err(|error| ResourcesFlagError::JsonSyntax { error })?;
     let list = match value {
         Value::Array(list) => list,
-        one => vec![one],
+        entry => vec![entry],
     };
-    let wire = list.iter().map(|one| {
-        let one = one.to_string();
-        json::decode::<mesos::Resource>(one.as_bytes())
+    let wire = list.iter().map(|entry| {
+        let entry = entry.to_string();
+        json::decode::<mesos::Resource>(entry.as_bytes())
             .map_err(|error| ResourcesFlagError::JsonResource { error })
     });
     let wire = wire.collect::<Result<Vec<_>, _>>()?;
@@ -131,7 +131,9 @@ fn read(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
         .check()
         .map_err(|reason| ResourcesFlagError::Implausible { reason })?;
     disks::check_declared(&wire)?;
-    let kinds = wire.iter().map(|one| ResourceName::from(one.name.as_str()));
+    let kinds = wire
+        .iter()
+        .map(|entry| ResourceName::from(entry.name.as_str()));
     let kinds = kinds.collect();
     Ok(DeclaredResources { resources, kinds })
 }

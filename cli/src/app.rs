@@ -269,8 +269,8 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                 let request = AppsRequest::patch(checked_id(&app)?).force_if(change.force);
                 (api.send(request, Some(body)).await?, "app")
             };
-            let what = format!("{kind} {} scaled to {instances}", path(&app));
-            report_deployment(ctx, &api, &what, &reply, change.wait).await?;
+            let summary = format!("{kind} {} scaled to {instances}", path(&app));
+            report_deployment(ctx, &api, &summary, &reply, change.wait).await?;
         }
         AppCommand::Restart { app, change } => {
             let ((method, target), kind) = match api.pod(&app).await? {
@@ -284,8 +284,8 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                 }
             };
             let reply = api.request(method, &target, None).await?;
-            let what = format!("{kind} {} restarted", path(&app));
-            report_deployment(ctx, &api, &what, &reply, change.wait).await?;
+            let summary = format!("{kind} {} restarted", path(&app));
+            report_deployment(ctx, &api, &summary, &reply, change.wait).await?;
         }
         AppCommand::Update {
             app,
@@ -308,8 +308,8 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                 (method, target, "app")
             };
             let reply = api.request(method, &target, Some(body)).await?;
-            let what = format!("{kind} {} updated", path(&app));
-            report_deployment(ctx, &api, &what, &reply, change.wait).await?;
+            let summary = format!("{kind} {} updated", path(&app));
+            report_deployment(ctx, &api, &summary, &reply, change.wait).await?;
         }
         AppCommand::Rm { app, group, wait } => {
             let (target, kind) = if group {
@@ -321,8 +321,8 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                 (request.target().to_owned(), "app")
             };
             let reply = api.request(Method::DELETE, &target, None).await?;
-            let what = format!("{kind} {} removed", path(&app));
-            report_deployment(ctx, &api, &what, &reply, wait).await?;
+            let summary = format!("{kind} {} removed", path(&app));
+            report_deployment(ctx, &api, &summary, &reply, wait).await?;
         }
         AppCommand::Versions { app } => versions(ctx, &api, &app).await?,
         AppCommand::Rollback {
@@ -420,16 +420,16 @@ async fn add(
     if is_group(&body) || is_pod(&body) {
         let kind = if is_pod(&body) { "pod" } else { "group" };
         let id = body.get("id").and_then(Value::as_str).unwrap_or_default();
-        let what = format!("{kind} {} added", path(id));
+        let summary = format!("{kind} {} added", path(id));
         let target = format!("/v2/{kind}s{}", force_query(change.force));
         let reply = api.request(Method::POST, &target, Some(body)).await?;
-        return report_deployment(ctx, api, &what, &reply, change.wait).await;
+        return report_deployment(ctx, api, &summary, &reply, change.wait).await;
     }
     let request = AppsRequest::create().force_if(change.force);
     let reply = api.send(request, Some(body)).await?;
     let created: AppDetails = reply.json()?;
-    let what = format!("app {} added", created.id);
-    report_deployment(ctx, api, &what, &reply, change.wait).await
+    let summary = format!("app {} added", created.id);
+    report_deployment(ctx, api, &summary, &reply, change.wait).await
 }
 
 /// Whether a definition is a group. Only groups contain apps, groups or pods.
@@ -443,7 +443,7 @@ fn is_group(body: &Value) -> bool {
 async fn report_deployment(
     ctx: &CliContext,
     api: &ServicesApiClient,
-    what: &str,
+    summary: &str,
     reply: &RestResponse,
     wait: bool,
 ) -> anyhow::Result<()> {
@@ -457,12 +457,12 @@ async fn report_deployment(
     if wait {
         api.wait_with(&id, async || Ok(())).await?;
     }
-    report(ctx, what, &answer, &id, wait)
+    report(ctx, summary, &answer, &id, wait)
 }
 
 fn report(
     ctx: &CliContext,
-    what: &str,
+    summary: &str,
     answer: &Value,
     id: &str,
     is_complete: bool,
@@ -473,7 +473,7 @@ fn report(
         "has started"
     };
     if ctx.output == OutputFormat::Table {
-        return output::line(&format!("{what}: deployment {id} {state}"));
+        return output::line(&format!("{summary}: deployment {id} {state}"));
     }
     output::one(ctx.output, answer, &[])
 }

@@ -116,9 +116,12 @@ impl CliContext {
 
     /// The context of a component, which has its own credentials.
     pub(crate) fn new(connection: ConnectionArgs) -> Self {
-        let given = connection.master.as_deref().unwrap_or(DEFAULT_MASTER);
-        let given = given.split(',').map(str::trim);
-        let masters: Vec<String> = given.filter(|m| !m.is_empty()).map(base_url).collect();
+        let master_argument = connection.master.as_deref().unwrap_or(DEFAULT_MASTER);
+        let master_argument = master_argument.split(',').map(str::trim);
+        let masters: Vec<String> = master_argument
+            .filter(|m| !m.is_empty())
+            .map(base_url)
+            .collect();
         Self {
             cluster: ClusterClient {
                 is_named: connection.master.is_some(),
@@ -135,6 +138,8 @@ impl CliContext {
 }
 
 /// An empty variable counts as unset.
-fn file_named(given: Option<&OsStr>) -> Option<PathBuf> {
-    given.filter(|given| !given.is_empty()).map(PathBuf::from)
+fn file_named(argument: Option<&OsStr>) -> Option<PathBuf> {
+    argument
+        .filter(|argument| !argument.is_empty())
+        .map(PathBuf::from)
 }

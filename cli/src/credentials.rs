@@ -124,10 +124,10 @@ pub(crate) fn of_user(
 
 /// Parses a token, or reads it from a file. A file is safer, because other local users can read
 /// command lines.
-pub(crate) fn token(given: &str) -> Result<Invitation, String> {
-    let file = Path::new(given);
-    if Invitation::is_meant(given) || !file.exists() {
-        return given.parse();
+pub(crate) fn token(argument: &str) -> Result<Invitation, String> {
+    let file = Path::new(argument);
+    if Invitation::is_meant(argument) || !file.exists() {
+        return argument.parse();
     }
     let text = files::read_text("the token", file).map_err(|error| error.to_string())?;
     text.parse()
@@ -292,7 +292,7 @@ async fn rejoin(
 /// that others use.
 pub(crate) fn hosts(names: &[Option<&str>], ip: std::net::IpAddr) -> Vec<String> {
     let mut hosts: Vec<String> = Vec::new();
-    let own = allotment_operator::host::hostname();
+    let local_hostname = allotment_operator::host::hostname();
     let named = names.iter().flatten().map(|name| {
         let name = name
             .split_once("://")
@@ -303,7 +303,10 @@ pub(crate) fn hosts(names: &[Option<&str>], ip: std::net::IpAddr) -> Vec<String>
             .map_or(name, |(host, _)| host)
     });
     let address = (!ip.is_unspecified()).then(|| ip.to_string());
-    let all = named.map(ToOwned::to_owned).chain([own]).chain(address);
+    let all = named
+        .map(ToOwned::to_owned)
+        .chain([local_hostname])
+        .chain(address);
     for host in all.chain(["localhost".to_owned(), "127.0.0.1".to_owned()]) {
         if !hosts.contains(&host) {
             hosts.push(host);

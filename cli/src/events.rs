@@ -46,7 +46,8 @@ fn print_event(format: OutputFormat, event: &ClusterEvent) -> anyhow::Result<()>
             let kind = TableCell::new(format!("{:24}", event.kind), tone(&event.kind));
             output::line(&format!(
                 "{}  {}  {}",
-                TableCell::new(output::clock(event.time), CellTone::Dim).painted(colours),
+                TableCell::new(output::format_unix_time(event.time), CellTone::Dim)
+                    .painted(colours),
                 kind.painted(colours),
                 TableCell::from(event.message.as_str()).painted(colours)
             ))
@@ -61,7 +62,7 @@ impl TableRow for ClusterEvent {
 
     fn cells(&self) -> Vec<TableCell> {
         vec![
-            TableCell::new(output::clock(self.time), CellTone::Dim),
+            TableCell::new(output::format_unix_time(self.time), CellTone::Dim),
             TableCell::new(self.kind.as_str(), tone(&self.kind)),
             self.message.as_str().into(),
         ]

@@ -6,14 +6,15 @@ use allotment_types::text;
 
 use crate::exit::CliError;
 
-/// Reads a text file in any encoding that editors commonly use. `what` names the file in errors,
+/// Reads a text file in any encoding that editors commonly use. `label` names the file in errors,
 /// for example "the scenario".
 ///
 /// # Errors
 /// [`CliError::Usage`] with the path and the cause.
-pub(crate) fn read_text(what: &str, file: &Path) -> Result<String, CliError> {
-    let refused =
-        |why: String| CliError::Usage(format!("cannot read {what} {}: {why}", file.display()));
+pub(crate) fn read_text(label: &str, file: &Path) -> Result<String, CliError> {
+    let refused = |reason: String| {
+        CliError::Usage(format!("cannot read {label} {}: {reason}", file.display()))
+    };
     let bytes = std::fs::read(file).map_err(|error| refused(error.to_string()))?;
     let text = text::decode(&bytes).map_err(|error| refused(error.to_string()))?;
     Ok(text.into_owned())

@@ -72,7 +72,7 @@ impl TableRow for FrameworkView {
             output::age(self.since).into(),
             self.tasks_live.to_string().into(),
             self.offers_outstanding.to_string().into(),
-            output::short(view::scalar(&self.allocated, "cpus")).into(),
+            output::format_decimal(view::scalar(&self.allocated, "cpus")).into(),
             output::mib(view::scalar(&self.allocated, "mem")).into(),
             view::percent(self.dominant_share).into(),
             self.webui_url.as_deref().unwrap_or("-").into(),

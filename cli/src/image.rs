@@ -108,7 +108,7 @@ pub(crate) async fn run(ctx: &CliContext, args: ImageArgs) -> anyhow::Result<Exi
             }
             let results = results
                 .into_iter()
-                .map(|results| results.map_err(|(_, why)| why));
+                .map(|results| results.map_err(|(_, reason)| reason));
             return print_results(results.collect());
         }
     }
@@ -158,12 +158,12 @@ async fn list(ctx: &CliContext, nodes: &[String]) -> anyhow::Result<Vec<NodeImag
     Ok(rows)
 }
 
-async fn pull(node: &AgentView, image: &str, anew: bool) -> Result<String, String> {
+async fn pull(node: &AgentView, image: &str, force: bool) -> Result<String, String> {
     let refused = |status: tonic::Status| format!("{}: {}", node.hostname, status.message());
     let mut client = client(node).await.map_err(|error| format!("{error:#}"))?;
     let request = PullImageRequest {
         name: image.to_owned(),
-        anew: Some(anew),
+        anew: Some(force),
     };
     let mut events = client.pull(request).await.map_err(refused)?.into_inner();
     let mut last = None;
@@ -217,7 +217,7 @@ fn print_results(results: Vec<Result<String, String>>) -> anyhow::Result<ExitCod
     for results in results {
         match results {
             Ok(line) => output::line(&line)?,
-            Err(why) => failed.push(why),
+            Err(reason) => failed.push(reason),
         }
     }
     if failed.is_empty() {

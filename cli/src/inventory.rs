@@ -267,7 +267,7 @@ impl VolumeInventory {
 
     pub(crate) fn select(&self, selector: &VolumeSelector) -> Result<&ListedVolume, CliError> {
         let (requested, node) = (&selector.volume, selector.node.as_ref());
-        let there = self
+        let on_node = self
             .volumes
             .iter()
             .filter(|it| node.is_none_or(|node| [&it.node, &it.agent_id].contains(&node)));
@@ -275,11 +275,11 @@ impl VolumeInventory {
             |owner: &String| owner == requested || owner.strip_prefix('/') == Some(requested);
         let is_named =
             |it: &&ListedVolume| it.id == *requested || it.owner.as_ref().is_some_and(is_owner);
-        let mut found: Vec<&ListedVolume> = there.clone().filter(is_named).collect();
+        let mut found: Vec<&ListedVolume> = on_node.clone().filter(is_named).collect();
         // Match substrings only for long names: a short one, such as `db`, may occur in a random
         // ID.
         if found.is_empty() && requested.len() >= 8 {
-            found.extend(there.filter(|it| it.id.contains(requested)));
+            found.extend(on_node.filter(|it| it.id.contains(requested)));
         }
         match found[..] {
             [] => Err(CliError::NotFound(format!(

@@ -219,9 +219,9 @@ async fn edit(ctx: &CliContext, words: Vec<String>) -> anyhow::Result<ExitCode> 
 }
 
 /// `12` is a cluster, `12.3` a job.
-fn selection(given: &[String]) -> anyhow::Result<JobSelection> {
+fn selection(arguments: &[String]) -> anyhow::Result<JobSelection> {
     let mut selection = JobSelection::default();
-    for text in given {
+    for text in arguments {
         match parse(text)? {
             (cluster, None) => selection.clusters.push(cluster),
             (cluster, Some(proc)) => selection.jobs.push(JobId { cluster, proc }),

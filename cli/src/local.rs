@@ -106,7 +106,7 @@ fn settings(args: LocalArgs) -> anyhow::Result<LocalClusterSettings> {
     let n_agents = usize::from(args.agents);
     let shares = plan::share(machine::measure(&directory), args.agents.into());
     let nothing = DeclaredResources::default();
-    let given: Vec<&DeclaredResources> = match args.resources.as_slice() {
+    let agent_resources: Vec<&DeclaredResources> = match args.resources.as_slice() {
         [] => vec![&nothing; n_agents],
         [same] if n_agents > 1 && !same.completed(&Resources::EMPTY).ports().is_empty() => {
             return Err(crate::exit::usage(format!(
@@ -126,8 +126,8 @@ fn settings(args: LocalArgs) -> anyhow::Result<LocalClusterSettings> {
     };
     let shares = shares
         .iter()
-        .zip(given)
-        .map(|(share, given)| given.completed(share));
+        .zip(agent_resources)
+        .map(|(share, agent_resources)| agent_resources.completed(share));
     let domains = domains(args.domain, n_agents)?;
     let master_domain = domains.first().cloned().flatten();
     let declared = args.file_system_domain.iter();
@@ -174,11 +174,14 @@ fn settings(args: LocalArgs) -> anyhow::Result<LocalClusterSettings> {
 }
 
 /// The fault domain of each agent.
-fn domains(given: Vec<FaultDomain>, n_agents: usize) -> anyhow::Result<Vec<Option<FaultDomain>>> {
-    match given.len() {
+fn domains(
+    requested: Vec<FaultDomain>,
+    n_agents: usize,
+) -> anyhow::Result<Vec<Option<FaultDomain>>> {
+    match requested.len() {
         0 => Ok(vec![None; n_agents]),
-        1 => Ok(vec![given.into_iter().next(); n_agents]),
-        n if n == n_agents => Ok(given.into_iter().map(Some).collect()),
+        1 => Ok(vec![requested.into_iter().next(); n_agents]),
+        n if n == n_agents => Ok(requested.into_iter().map(Some).collect()),
         n => Err(crate::exit::usage(format!(
             "--domain is given {n} times for {n_agents} agents; pass it once for all, or once \
              per agent"

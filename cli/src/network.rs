@@ -61,8 +61,8 @@ async fn show(ctx: &CliContext, name: &str) -> anyhow::Result<()> {
         subject == service.name || service.endpoints.iter().any(|e| e.task_id == subject)
     };
     view.problems.retain(|problem| is_own(&problem.subject));
-    let mut whole = serde_json::to_value(service)?;
-    whole["problems"] = serde_json::to_value(&view.problems)?;
+    let mut document = serde_json::to_value(service)?;
+    document["problems"] = serde_json::to_value(&view.problems)?;
     let fields = [
         ("name", service.name.as_str().into()),
         ("DNS names", listed(&service.names)),
@@ -72,7 +72,7 @@ async fn show(ctx: &CliContext, name: &str) -> anyhow::Result<()> {
         ("role", service.role.as_str().into()),
         ("ready", ready(service)),
     ];
-    output::one(ctx.output, &whole, &fields)?;
+    output::one(ctx.output, &document, &fields)?;
     if ctx.output == OutputFormat::Table {
         section(&service.endpoints)?;
         problems(&view.problems)?;
@@ -207,7 +207,7 @@ impl TableRow for NetworkEndpointView {
     fn cells(&self) -> Vec<TableCell> {
         let state = (self.reason.as_deref()).map_or_else(
             || TableCell::new("ready", CellTone::Good),
-            |why| TableCell::new(why, CellTone::Busy),
+            |reason| TableCell::new(reason, CellTone::Busy),
         );
         vec![
             self.task_id.as_str().into(),

@@ -220,9 +220,13 @@ fn show(ctx: &CliContext, agent: &AgentView) -> anyhow::Result<()> {
         |from| match agent.unavailable_seconds {
             Some(seconds) => {
                 let lasts = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-                format!("{} for {}", output::clock(from), output::duration(lasts))
+                format!(
+                    "{} for {}",
+                    output::format_unix_time(from),
+                    output::duration(lasts)
+                )
             }
-            None => format!("{} indefinitely", output::clock(from)),
+            None => format!("{} indefinitely", output::format_unix_time(from)),
         },
     );
     let mut attributes = agent.attributes.iter().filter_map(|it| it.split_once(':'));
@@ -247,7 +251,7 @@ fn show(ctx: &CliContext, agent: &AgentView) -> anyhow::Result<()> {
             ("url", agent.url.as_str().into()),
             ("state", view::state(state(agent))),
             ("reason", agent.reason.as_deref().unwrap_or("-").into()),
-            ("since", output::clock(agent.since).into()),
+            ("since", output::format_unix_time(agent.since).into()),
             ("activity", view::state(agent.activity())),
             ("drain", drain::progress(agent).into()),
             ("lifetime", lifetime.into()),

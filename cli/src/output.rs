@@ -13,7 +13,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-pub(crate) use allotment_operator::view::{clock, mib, short};
+pub(crate) use allotment_operator::view::{format_decimal, format_unix_time, mib};
 use anyhow::Context as _;
 use console::{Style, Term};
 use serde::Serialize;
@@ -215,41 +215,41 @@ fn structured<T: Serialize + ?Sized>(format: OutputFormat, object: &T) -> anyhow
 }
 
 /// Prints one line on stdout.
-pub(crate) fn line(what: &str) -> anyhow::Result<()> {
-    text(&format!("{what}\n"))
+pub(crate) fn line(content: &str) -> anyhow::Result<()> {
+    text(&format!("{content}\n"))
 }
 
 /// Prints text on stdout and flushes it.
-pub(crate) fn text(what: &str) -> anyhow::Result<()> {
-    bytes(what.as_bytes())
+pub(crate) fn text(content: &str) -> anyhow::Result<()> {
+    bytes(content.as_bytes())
 }
 
 /// Writes bytes to stdout and flushes it.
-pub(crate) fn bytes(what: &[u8]) -> anyhow::Result<()> {
+pub(crate) fn bytes(data: &[u8]) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
-    out.write_all(what)
+    out.write_all(data)
         .and_then(|()| out.flush())
         .context("cannot write to stdout")
 }
 
 /// Writes bytes to stderr. Errors are ignored, because there is nowhere to report them.
-pub(crate) fn error_bytes(what: &[u8]) {
+pub(crate) fn error_bytes(data: &[u8]) {
     let mut out = std::io::stderr().lock();
-    let _unwritable = out.write_all(what).and_then(|()| out.flush());
+    let _unwritable = out.write_all(data).and_then(|()| out.flush());
 }
 
 /// Prints `note: …` on stderr.
-pub(crate) fn note(what: &str) {
+pub(crate) fn note(message: &str) {
     let colours = std::io::stderr().is_terminal() && colours_wanted();
     let mark = paint("note:", CellTone::Busy, colours);
-    error_bytes(format!("{mark} {}\n", lines(what)).as_bytes());
+    error_bytes(format!("{mark} {}\n", lines(message)).as_bytes());
 }
 
 /// Prints `error: …` on stderr.
-pub(crate) fn print_error(what: &str) {
+pub(crate) fn print_error(message: &str) {
     let colours = std::io::stderr().is_terminal() && colours_wanted();
     let mark = paint("error:", CellTone::Bad, colours);
-    error_bytes(format!("{mark} {}\n", lines(what)).as_bytes());
+    error_bytes(format!("{mark} {}\n", lines(message)).as_bytes());
 }
 
 /// Whether the user has not switched colours off (<https://no-color.org>).

@@ -30,20 +30,20 @@ impl Connect for CliContext {
 pub(crate) struct StdioOutput;
 
 impl CommandOutput for StdioOutput {
-    fn bytes(&self, what: &[u8]) -> anyhow::Result<()> {
-        output::bytes(what)
+    fn bytes(&self, data: &[u8]) -> anyhow::Result<()> {
+        output::bytes(data)
     }
 
-    fn error_bytes(&self, what: &[u8]) {
-        output::error_bytes(what);
+    fn error_bytes(&self, data: &[u8]) {
+        output::error_bytes(data);
     }
 
-    fn note(&self, what: &str) {
-        output::note(what);
+    fn note(&self, message: &str) {
+        output::note(message);
     }
 
-    fn print_error(&self, what: &str) {
-        output::print_error(what);
+    fn print_error(&self, message: &str) {
+        output::print_error(message);
     }
 
     fn sanitize(&self, text: &str) -> String {

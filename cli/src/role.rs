@@ -198,7 +198,7 @@ fn show(ctx: &CliContext, role: &RoleView) -> anyhow::Result<()> {
         role,
         &[
             ("role", role.name.as_str().into()),
-            ("weight", output::short(role.weight).into()),
+            ("weight", output::format_decimal(role.weight).into()),
             ("share", view::percent(role.dominant_share).into()),
             ("guarantee", view::scalars(&role.guarantees).into()),
             ("limit", view::scalars(&role.limits).into()),
@@ -226,9 +226,9 @@ impl TableRow for RoleView {
     fn cells(&self) -> Vec<TableCell> {
         vec![
             self.name.as_str().into(),
-            output::short(self.weight).into(),
+            output::format_decimal(self.weight).into(),
             self.frameworks.len().to_string().into(),
-            output::short(view::scalar(&self.allocated, "cpus")).into(),
+            output::format_decimal(view::scalar(&self.allocated, "cpus")).into(),
             output::mib(view::scalar(&self.allocated, "mem")).into(),
             view::percent(self.dominant_share).into(),
             view::resources(&self.offered).into(),

@@ -168,9 +168,9 @@ async fn listing(request_path: &str, directory: &Path) -> Response {
     let title = escape(&percent_decode(request_path).unwrap_or_default());
     let mut html = format!("<!doctype html><title>{title}</title><h1>{title}</h1><ul>");
     for name in names {
-        let shown = escape(&name);
+        let escaped_name = escape(&name);
         let link = utf8_percent_encode(&name, ESCAPED_IN_LINKS);
-        let _infallible = write!(html, "<li><a href=\"./{link}\">{shown}</a>");
+        let _infallible = write!(html, "<li><a href=\"./{link}\">{escaped_name}</a>");
     }
     html.push_str("</ul>\n");
     respond(StatusCode::OK, "text/html; charset=utf-8", Body::from(html)).unwrap_or_default()

@@ -165,8 +165,8 @@ fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
         .iter()
         .any(|unit| Path::new(&unit.credentials_file().0).exists());
     if join.is_none() && has_joined && !Path::new(ADMIN_CREDENTIALS).exists() {
-        let why = "this machine already belongs to a cluster; to add components, pass --join with a new token";
-        return Err(CliError::Usage(why.to_owned()).into());
+        let reason = "this machine already belongs to a cluster; to add components, pass --join with a new token";
+        return Err(CliError::Usage(reason.to_owned()).into());
     }
     let default_name = earlier.unwrap_or_else(hostname);
     let name = match args.name {
@@ -217,8 +217,8 @@ fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
 /// Runs the command.
 pub(crate) async fn run(args: SetupArgs) -> anyhow::Result<ExitCode> {
     if !nix::unistd::geteuid().is_root() {
-        let why = "setup writes to /etc/allot and starts units; run it as root";
-        return Err(CliError::Usage(why.to_owned()).into());
+        let reason = "setup writes to /etc/allot and starts units; run it as root";
+        return Err(CliError::Usage(reason.to_owned()).into());
     }
     let plan = plan(args)?;
     prepare(&plan)?;
@@ -322,9 +322,9 @@ async fn create_cluster(plan: &SetupPlan, masters: &[String]) -> anyhow::Result<
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     };
-    let own = credentials::user_file(None)?;
-    credentials::back_up(&own)?;
-    admin.material().unwrap_or_default().write(&own)?;
+    let user_file = credentials::user_file(None)?;
+    credentials::back_up(&user_file)?;
+    admin.material().unwrap_or_default().write(&user_file)?;
     admin.use_for_process();
     for unit in plan.roles.iter().filter(|unit| **unit != SetupUnit::Master) {
         let invitation = invite(masters, *unit).await?;

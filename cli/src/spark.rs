@@ -202,9 +202,12 @@ fn show(format: OutputFormat, app: &AppView) -> anyhow::Result<()> {
         ("role", app.role.as_str().into()),
         ("mode", app.mode.as_str().into()),
         ("state", state(&app.state)),
-        ("submitted", output::clock(app.created).into()),
+        ("submitted", output::format_unix_time(app.created).into()),
     ];
-    fields.extend(app.ended.map(|at| ("ended", output::clock(at).into())));
+    fields.extend(
+        app.ended
+            .map(|at| ("ended", output::format_unix_time(at).into())),
+    );
     fields.extend(
         app.exit_code
             .map(|code| ("exit code", code.to_string().into())),

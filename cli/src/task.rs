@@ -156,8 +156,11 @@ fn show(ctx: &CliContext, task: &TaskView) -> anyhow::Result<()> {
             ("id", task.id.as_str().into()),
             ("name", task.name.as_str().into()),
             ("state", view::state(&task.state)),
-            ("since", output::clock(task.since).into()),
-            ("launched", output::clock(task.launched_at).into()),
+            ("since", output::format_unix_time(task.since).into()),
+            (
+                "launched",
+                output::format_unix_time(task.launched_at).into(),
+            ),
             (
                 "framework",
                 format!("{} ({})", task.framework_id, task.framework_name).into(),
@@ -213,7 +216,7 @@ impl TableRow for TaskView {
             output::age(self.since).into(),
             self.hostname.as_str().into(),
             self.executor_id.as_deref().unwrap_or("-").into(),
-            output::short(view::scalar(&self.resources, "cpus")).into(),
+            output::format_decimal(view::scalar(&self.resources, "cpus")).into(),
             output::mib(view::scalar(&self.resources, "mem")).into(),
             message
                 .or_else(|| exit_status(self))

@@ -55,21 +55,25 @@ async fn query(ctx: &CliContext, route: &str) -> anyhow::Result<Value> {
     }
 }
 
-async fn fetch(ctx: &CliContext, place: TopNavigation) -> anyhow::Result<TopData> {
+async fn fetch(ctx: &CliContext, navigation: TopNavigation) -> anyhow::Result<TopData> {
     let mut known = TopData {
         cluster: query(ctx, "cluster").await?,
         ..TopData::default()
     };
-    let filter = format!("text={}&skip={}", escaped(&place.search), place.skip);
+    let filter = format!(
+        "text={}&skip={}",
+        escaped(&navigation.search),
+        navigation.skip
+    );
     // A part that is unavailable is replaced with its error message.
     let part = async |route: String| {
         query(ctx, &route)
             .await
-            .unwrap_or_else(|why| why.to_string().into())
+            .unwrap_or_else(|reason| reason.to_string().into())
     };
-    match &place.screen {
+    match &navigation.screen {
         TopScreen::Tasks => {
-            let state = if place.ended { "ended" } else { "" };
+            let state = if navigation.ended { "ended" } else { "" };
             known.list = query(ctx, &format!("tasks?{filter}&state={state}")).await?;
             known.attention = query(ctx, "attention").await?;
         }
@@ -115,18 +119,18 @@ async fn shell(ctx: &CliContext, task: &TopTaskRef) -> anyhow::Result<String> {
 pub(crate) async fn run(ctx: &CliContext) -> anyhow::Result<ExitCode> {
     // This reports unreachable masters as every other command does, and renews credentials.
     ctx.leader().await?;
-    let mut place = TopNavigation::default();
-    let known = fetch(ctx, place.clone()).await?;
+    let mut navigation = TopNavigation::default();
+    let known = fetch(ctx, navigation.clone()).await?;
     if ctx.output != OutputFormat::Table {
         output::one(ctx.output, &known.overview(), &[])?;
     } else if stdin().is_terminal() && stdout().is_terminal() {
         tokio::select! {
-            watched = watch(ctx, &mut place, known) => watched?,
+            watched = watch(ctx, &mut navigation, known) => watched?,
             () = terminal::signalled()? => {}
         }
     } else {
         output::line(
-            &screens::render_for_pipe(&place, &known, output::colours_on_stdout()).join("\n"),
+            &screens::render_for_pipe(&navigation, &known, output::colours_on_stdout()).join("\n"),
         )?;
     }
     Ok(ExitCode::SUCCESS)
@@ -134,36 +138,42 @@ pub(crate) async fn run(ctx: &CliContext) -> anyhow::Result<ExitCode> {
 
 async fn watch(
     ctx: &CliContext,
-    place: &mut TopNavigation,
+    navigation: &mut TopNavigation,
     mut known: TopData,
 ) -> anyhow::Result<()> {
-    let fetch_in = async |pause, place| {
+    let fetch_in = async |pause, navigation| {
         tokio::time::sleep(pause).await;
-        fetch(ctx, place).await
+        fetch(ctx, navigation).await
     };
     let mut screen = FullScreen::enter()?;
-    let mut fetching = Box::pin(fetch_in(INTERVAL, place.clone()));
+    let mut fetching = Box::pin(fetch_in(INTERVAL, navigation.clone()));
     // The error of the last refresh, and the result of the last key press.
     let (mut refresh_error, mut note) = (String::new(), String::new());
     loop {
-        screen
-            .draw(|frame| draw::draw(frame, place, &known, &[&*refresh_error, &note].concat()))?;
+        screen.draw(|frame| {
+            draw::draw(
+                frame,
+                navigation,
+                &known,
+                &[&*refresh_error, &note].concat(),
+            )
+        })?;
         tokio::select! {
             fetched = &mut fetching => {
                 match fetched {
                     Ok(new) => (known, refresh_error) = (new, String::new()),
                     Err(why) => refresh_error = why.to_string(),
                 }
-                fetching.set(fetch_in(INTERVAL, place.clone()));
+                fetching.set(fetch_in(INTERVAL, navigation.clone()));
             }
             keys = keys::next() => for key in keys? {
                 note.clear();
-                match place.on_key(key, &known) {
+                match navigation.on_key(key, &known) {
                     TopAction::Draw => {}
                     TopAction::Quit => return Ok(()),
                     TopAction::Fetch => {
                         known = TopData { cluster: known.cluster, attention: known.attention, ..TopData::default() };
-                        fetching.set(fetch_in(Duration::ZERO, place.clone()));
+                        fetching.set(fetch_in(Duration::ZERO, navigation.clone()));
                     }
                     TopAction::Shell(task) => {
                         drop(screen);

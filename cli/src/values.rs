@@ -75,13 +75,13 @@ pub(crate) fn name(text: &str) -> Result<String, FunctionDefinitionError> {
 /// The environment that `--env-file` and `--env` describe.
 pub(crate) fn variables(
     files: &[PathBuf],
-    given: &[String],
+    arguments: &[String],
 ) -> Result<BTreeMap<String, String>, CliError> {
     let mut env = BTreeMap::new();
     for file in files {
         env.extend(variables_in(file)?);
     }
-    for text in given {
+    for text in arguments {
         let (key, value) = variable(text)?;
         env.insert(key, value);
     }
@@ -113,9 +113,9 @@ fn variable(text: &str) -> Result<(String, String), CliError> {
 /// Reads an environment file as Docker does: values are literal, including quotes, and a bare name
 /// takes its value from the local environment if it is set there.
 fn variables_in(file: &Path) -> Result<Vec<(String, String)>, CliError> {
-    let place = file.display();
+    let display_path = file.display();
     let text = std::fs::read_to_string(file)
-        .map_err(|error| CliError::Usage(format!("cannot read {place}: {error}")))?;
+        .map_err(|error| CliError::Usage(format!("cannot read {display_path}: {error}")))?;
     let mut variables = Vec::new();
     let text = text.trim_start_matches('\u{feff}');
     for (n, line) in text.lines().enumerate() {
@@ -129,7 +129,7 @@ fn variables_in(file: &Path) -> Result<Vec<(String, String)>, CliError> {
         };
         if key.is_empty() || key.contains(char::is_whitespace) || line.contains('\0') {
             return Err(CliError::Usage(format!(
-                "{place}, line {}: {key:?} is not a valid variable name; use NAME=VALUE",
+                "{display_path}, line {}: {key:?} is not a valid variable name; use NAME=VALUE",
                 n + 1
             )));
         }

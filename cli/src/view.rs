@@ -8,7 +8,11 @@ use crate::output::{self, CellTone, TableCell};
 /// `1.5/4`: used and total cores.
 pub(crate) fn cpus_of(used: &ResourcesView, total: &ResourcesView) -> String {
     let (used, total) = (scalar(used, "cpus"), scalar(total, "cpus"));
-    format!("{}/{}", output::short(used), output::short(total))
+    format!(
+        "{}/{}",
+        output::format_decimal(used),
+        output::format_decimal(total)
+    )
 }
 
 /// `64 MiB/2 GiB`: used and total memory.
@@ -49,7 +53,7 @@ fn abbreviate_ranges(ranges: &str) -> String {
 fn scalar_text(scalar: &ScalarView) -> String {
     let amount = match scalar.name.as_str() {
         "mem" | "disk" => output::mib(scalar.value),
-        _ => output::short(scalar.value),
+        _ => output::format_decimal(scalar.value),
     };
     let lot = scalar.lot.as_deref().unwrap_or_default();
     format!("{}{lot} {amount}", scalar.name)
@@ -66,7 +70,10 @@ pub(crate) fn scalars(amounts: &[ScalarView]) -> String {
 
 /// A share of the cluster, `12.5 %`.
 pub(crate) fn percent(share: f64) -> String {
-    format!("{} %", output::short((share * 1000.0).round() / 10.0))
+    format!(
+        "{} %",
+        output::format_decimal((share * 1000.0).round() / 10.0)
+    )
 }
 
 /// The state of an agent, framework or task in its colour.

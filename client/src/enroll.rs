@@ -78,22 +78,22 @@ impl Seeker for EnrollmentSeeker<'_> {
 
     async fn connect(&self, url: &str) -> Result<Channel, EnrollmentError> {
         let address = url.strip_prefix("http://").unwrap_or(url);
-        let cannot = |cause: String| {
+        let unreachable_error = |cause: String| {
             EnrollmentError::NoLeader(format!("cannot reach master {address}: {cause}"))
         };
         let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEP_ALIVE);
-        let endpoint = endpoint.map_err(|error| cannot(innermost(&error)))?;
+        let endpoint = endpoint.map_err(|error| unreachable_error(innermost(&error)))?;
         let connected = match self {
             Self::Unenrolled(dial) => dial.clone().connect(&endpoint).await,
             Self::Enrolled(credentials) => {
                 credentials.connect(&endpoint, PrincipalKind::Master).await
             }
         };
-        connected.map_err(|error| cannot(innermost(&error)))
+        connected.map_err(|error| unreachable_error(innermost(&error)))
     }
 
-    fn unanswered(&self, url: &str, why: NoAnswer) -> EnrollmentError {
-        match why {
+    fn unanswered(&self, url: &str, reason: NoAnswer) -> EnrollmentError {
+        match reason {
             NoAnswer::Refused(status) => {
                 EnrollmentError::Failed(format!("{url} rejected the request: {}", status.message()))
             }
@@ -110,7 +110,7 @@ impl Seeker for EnrollmentSeeker<'_> {
 }
 
 async fn leader(
-    applicant: &mut EnrollmentSeeker<'_>,
+    seeker: &mut EnrollmentSeeker<'_>,
     masters: &[String],
 ) -> Result<FoundLeader, EnrollmentError> {
     let mut reasons = Vec::new();
@@ -119,7 +119,7 @@ async fn leader(
             "http://{}",
             master.strip_prefix("http://").unwrap_or(master)
         );
-        match find(applicant, &url).await {
+        match find(seeker, &url).await {
             Ok(found) => return Ok(found),
             Err(reason) => reasons.push(reason),
         }
@@ -166,7 +166,7 @@ fn material(key: Key, enrolled: allot::Enrolled) -> Material {
 }
 
 /// This machine's host name, which distinguishes the certificates of one principal.
-fn machine() -> Option<String> {
+fn local_hostname() -> Option<String> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     Some(name.trim().to_owned())
 }
@@ -224,7 +224,7 @@ fn enroll_with(
             hosts: enrollment.hosts,
             name: enrollment.name,
             kind: kind.map(|kind| kind.to_string()),
-            machine: machine(),
+            machine: local_hostname(),
         };
         let mut enrolled = with_timeout(AccessClient::new(channel).enroll(request)).await?;
         let secret = enrolled.secret.take();
@@ -247,23 +247,23 @@ pub fn renew(
 ) -> BoxFuture<'_, Result<(), String>> {
     Box::pin(async move {
         // The masters record the renewal, so a certificate that cannot be stored is not requested.
-        let held = credentials.clone();
-        tokio::task::spawn_blocking(move || held.check_writable())
+        let shared_credentials = credentials.clone();
+        tokio::task::spawn_blocking(move || shared_credentials.check_writable())
             .await
-            .map_err(|died| died.to_string())?
+            .map_err(|join_error| join_error.to_string())?
             .map_err(|error| error.to_string())?;
         let key = Key::make().map_err(|error| error.to_string())?;
         let request = allot::RenewRequest {
             public_key: key.public().to_vec().into(),
             hosts,
-            machine: machine(),
+            machine: local_hostname(),
         };
         let enrolled = with_timeout(AccessClient::new(leader).renew(request)).await?;
         let material = material(key, enrolled);
-        let held = credentials.clone();
-        tokio::task::spawn_blocking(move || held.renew(material))
+        let shared_credentials = credentials.clone();
+        tokio::task::spawn_blocking(move || shared_credentials.renew(material))
             .await
-            .map_err(|died| died.to_string())?
+            .map_err(|join_error| join_error.to_string())?
             .map_err(|error| error.to_string())
     })
 }
@@ -273,7 +273,7 @@ pub fn renew(
 /// # Errors
 /// The reason why no connection was made.
 pub async fn leader_known_to(credentials: &Credentials) -> Result<Channel, String> {
-    let masters = credentials.material().map(|held| held.masters);
+    let masters = credentials.material().map(|material| material.masters);
     let found = leader_among(credentials, &masters.unwrap_or_default()).await?;
     Ok(found.channel)
 }
@@ -326,7 +326,7 @@ pub async fn keep(credentials: Credentials, hosts: Vec<String>) {
     if !hosts.is_empty() {
         credentials.set_hosts(hosts);
     }
-    let Some(_keeping) = credentials.keeping() else {
+    let Some(_renewal_guard) = credentials.keeping() else {
         return;
     };
     match updates::follow(&credentials, &[]).await {}

@@ -51,7 +51,7 @@ struct IdentifiedCaller {
     app: Option<String>,
     owner: Option<String>,
     /// The task belongs to the caller's own framework.
-    own: bool,
+    is_own_task: bool,
     /// Set for a request about an access key.
     signing_key: Option<Bytes>,
 }
@@ -74,7 +74,7 @@ enum IdentifyError {
 pub struct Guard {
     credentials: Credentials,
     /// The cached callers, by the digest of the request that identified them.
-    known: Arc<Mutex<BTreeMap<Vec<u8>, watch::Receiver<IdentityUpdate>>>>,
+    callers: Arc<Mutex<BTreeMap<Vec<u8>, watch::Receiver<IdentityUpdate>>>>,
     audit: Reporter,
 }
 
@@ -128,7 +128,7 @@ impl Guard {
         Self {
             audit: Reporter::new(credentials.clone()),
             credentials,
-            known: Arc::default(),
+            callers: Arc::default(),
         }
     }
 
@@ -159,19 +159,26 @@ impl Guard {
         };
         // A process that forwards for another caller never uses its own permissions.
         let certified = std::mem::replace(&mut peer.certified, PeerCertificate::Nobody);
-        let own = self.credentials.material().and_then(|held| held.identity());
-        if let (Some(own), PeerCertificate::Somebody(certified)) = (own, certified)
-            && own.kind == PrincipalKind::Program
-            && (own.kind, &own.name) == (certified.kind, &certified.name)
-            && let Some((kind, name)) = text(ASKED_BY).and_then(|asked| asked.split_once('/'))
+        let local_identity = self
+            .credentials
+            .material()
+            .and_then(|material| material.identity());
+        if let (Some(local_identity), PeerCertificate::Somebody(certified)) =
+            (local_identity, certified)
+            && local_identity.kind == PrincipalKind::Program
+            && (local_identity.kind, &local_identity.name) == (certified.kind, &certified.name)
+            && let Some((kind, name)) = text(ASKED_BY).and_then(|asked_by| asked_by.split_once('/'))
             && let Ok(kind) = kind.parse()
         {
             if let Some(address) = name.strip_prefix(UNCERTIFIED) {
                 peer.address = address.parse().unwrap_or(peer.address);
             } else {
                 let name = name.to_owned();
-                peer.certified =
-                    PeerCertificate::Somebody(Arc::new(Identity { kind, name, ..own }));
+                peer.certified = PeerCertificate::Somebody(Arc::new(Identity {
+                    kind,
+                    name,
+                    ..local_identity
+                }));
             }
         } else {
             // No other peer may act on behalf of a caller.
@@ -181,7 +188,7 @@ impl Guard {
     }
 
     fn cache(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, watch::Receiver<IdentityUpdate>>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Subscribes to the masters' description of a caller. If the request is new, also returns its
@@ -191,17 +198,17 @@ impl Guard {
         request: allot::IdentifyRequest,
     ) -> (watch::Receiver<IdentityUpdate>, Option<Vec<u8>>) {
         let key = digest(&request);
-        let mut known = self.cache();
-        if let Some(identified) = known
+        let mut callers = self.cache();
+        if let Some(identified) = callers
             .get(&key)
             .filter(|identified| identified.has_changed().is_ok())
         {
             return (identified.clone(), None);
         }
-        known.retain(|_, identified| identified.has_changed().is_ok());
+        callers.retain(|_, identified| identified.has_changed().is_ok());
         let (update, identified) = watch::channel(None);
-        if known.len() < CACHED_CALLERS_MAX {
-            known.insert(key.clone(), identified.clone());
+        if callers.len() < CACHED_CALLERS_MAX {
+            callers.insert(key.clone(), identified.clone());
         }
         tokio::spawn(stream_identity(self.credentials.clone(), request, update));
         (identified, Some(key))
@@ -221,8 +228,13 @@ fn digest(request: &allot::IdentifyRequest) -> Vec<u8> {
     let mut parts = parts
         .map(|part| part.as_deref().unwrap_or_default())
         .to_vec();
-    if let Some(own) = &request.signing {
-        parts.extend([&*own.key_id, &own.date, &own.region, &own.service]);
+    if let Some(signing) = &request.signing {
+        parts.extend([
+            &*signing.key_id,
+            &signing.date,
+            &signing.region,
+            &signing.service,
+        ]);
     }
     sealed::hash(&parts.join("\0"))
 }
@@ -243,7 +255,7 @@ async fn stream_identity(
     update: watch::Sender<IdentityUpdate>,
 ) {
     // One receiver is held by the guard's cache.
-    let unwanted = async {
+    let idle_timeout = async {
         let mut idle = Duration::ZERO;
         while idle < CACHE_IDLE_TTL && !update.is_closed() {
             tokio::time::sleep(RETRY_DELAY).await;
@@ -283,7 +295,7 @@ async fn stream_identity(
                 }
                 Err(status) => Some(status),
             };
-            let known = matches!(&*update.borrow(), Some(Ok(_)));
+            let was_identified = matches!(&*update.borrow(), Some(Ok(_)));
             match ended {
                 Some(status)
                     if matches!(
@@ -296,7 +308,7 @@ async fn stream_identity(
                     return;
                 }
                 // While no master responds, the last known identity stays valid.
-                Some(status) if !known => {
+                Some(status) if !was_identified => {
                     let reason = IdentifyError::NoMaster(status.message().to_owned());
                     update.send_replace(Some(Err(reason)));
                 }
@@ -306,7 +318,7 @@ async fn stream_identity(
         }
     };
     tokio::select! {
-        () = unwanted => {}
+        () = idle_timeout => {}
         () = streaming => {}
     }
 }
@@ -337,13 +349,13 @@ fn caller_from_view(view: allot::CallerView) -> IdentifiedCaller {
         role: view.role,
         app: view.app,
         owner: view.owner,
-        own: view.own == Some(true),
+        is_own_task: view.own == Some(true),
         signing_key: view.signing_key,
     }
 }
 
-fn unauthenticated(why: impl Into<String>) -> Status {
-    Status::unauthenticated(why)
+fn unauthenticated(reason: impl Into<String>) -> Status {
+    Status::unauthenticated(reason)
 }
 
 impl AuthContext {
@@ -368,8 +380,8 @@ impl AuthContext {
                     request.kind = Some(identity.kind.to_string());
                     request.name = Some(identity.name.clone());
                 }
-                Some(PeerCertificate::Worthless(why)) => {
-                    return Err(unauthenticated(why.to_string()));
+                Some(PeerCertificate::Worthless(reason)) => {
+                    return Err(unauthenticated(reason.to_string()));
                 }
                 _ if self.signer.is_some() => request.signing = self.signer.as_deref().cloned(),
                 Some(PeerCertificate::Nobody) | None => {
@@ -424,11 +436,11 @@ impl AuthContext {
         let (outcome, response) = audit::outcome(response).await;
         let checked = self.audit_info.caller.get();
         if is_change || is_denial {
-            let who = checked.map(|(caller, _)| caller.to_string());
-            let who = who.or_else(|| Some(self.identity()?.to_string()));
+            let principal = checked.map(|(caller, _)| caller.to_string());
+            let principal = principal.or_else(|| Some(self.identity()?.to_string()));
             let from = self.peer.as_ref().map(|peer| peer.address.to_string());
             let record = allot::AuditRecord {
-                who: who.unwrap_or_else(|| "anonymous".to_owned()),
+                who: principal.unwrap_or_else(|| "anonymous".to_owned()),
                 from: from.unwrap_or_default(),
                 call: call.to_owned(),
                 object: self.audit_info.object.get().cloned().unwrap_or_default(),
@@ -438,7 +450,9 @@ impl AuthContext {
             self.guard.audit.report(record).await;
         }
         match checked.cloned() {
-            Some((first, update)) => cutoff::until(response, Box::pin(revoked(first, update))),
+            Some((initial_caller, update)) => {
+                cutoff::until(response, Box::pin(revoked(initial_caller, update)))
+            }
             None => response,
         }
     }
@@ -466,7 +480,7 @@ impl AuthContext {
         let update = identified.borrow().clone();
         match update {
             Some(Ok(identified)) => Ok(identified.caller),
-            Some(Err(why)) => Err(unauthenticated(why.to_string())),
+            Some(Err(reason)) => Err(unauthenticated(reason.to_string())),
             None => Err(unauthenticated(NO_MASTER)),
         }
     }
@@ -499,17 +513,18 @@ impl AuthContext {
         let caller = self.caller().await?;
         caller
             .may(right, object)
-            .map_err(|why| denial_status(&caller, &why))
+            .map_err(|reason| denial_status(&caller, &reason))
     }
 }
 
-/// Returns when the caller is no longer authenticated, or has fewer permissions than `first`.
-async fn revoked(first: Caller, mut update: watch::Receiver<IdentityUpdate>) -> Status {
+/// Returns when the caller is no longer authenticated, or has fewer permissions than
+/// `initial_caller`.
+async fn revoked(initial_caller: Caller, mut update: watch::Receiver<IdentityUpdate>) -> Status {
     loop {
         match &*update.borrow_and_update() {
-            Some(Err(why)) => return unauthenticated(why.to_string()),
-            Some(Ok(identified)) if identified.caller.has_less_than(&first) => {
-                return lost_permission(&first);
+            Some(Err(reason)) => return unauthenticated(reason.to_string()),
+            Some(Ok(identified)) if identified.caller.has_less_than(&initial_caller) => {
+                return lost_permission(&initial_caller);
             }
             Some(Ok(_)) | None => {}
         }
@@ -526,10 +541,10 @@ pub fn lost_permission(caller: &Caller) -> Status {
     ))
 }
 
-fn denial_status(caller: &Caller, why: &Denied) -> Status {
+fn denial_status(caller: &Caller, reason: &Denied) -> Status {
     match caller.name() {
-        Some(_) => Status::permission_denied(why.to_string()),
-        None => unauthenticated(why.to_string()),
+        Some(_) => Status::permission_denied(reason.to_string()),
+        None => unauthenticated(reason.to_string()),
     }
 }
 
@@ -541,12 +556,12 @@ impl AccessPermit {
         let update = identified.borrow().clone();
         let identified = match update {
             Some(Ok(identified)) => identified,
-            Some(Err(why)) => return Err(unauthenticated(why.to_string())),
+            Some(Err(reason)) => return Err(unauthenticated(reason.to_string())),
             None => {
                 return Err(unauthenticated(NO_MASTER));
             }
         };
-        if identified.own {
+        if identified.is_own_task {
             return Ok(());
         }
         let task = TaskScope {
@@ -555,7 +570,7 @@ impl AccessPermit {
             owner: identified.owner.as_deref(),
         };
         let checked = identified.caller.may_access(self.right, task);
-        checked.map_err(|why| denial_status(&identified.caller, &why))
+        checked.map_err(|reason| denial_status(&identified.caller, &reason))
     }
 
     /// Waits until the permission is revoked, and returns the reason.

@@ -7,10 +7,12 @@ use allotment_security::Credentials;
 
 /// The disk of `directory`, the MTU and the expiry of the certificate. Blocks.
 pub fn report(directory: &Path, credentials: &Credentials) -> HostReport {
-    let held = credentials.material().filter(|held| !held.key.is_empty());
+    let material = credentials
+        .material()
+        .filter(|material| !material.key.is_empty());
     let mut report = HostReport {
         mtu: mtu(),
-        certificate_expires_at: held.map(|held| held.valid.1.as_millis() / 1000),
+        certificate_expires_at: material.map(|material| material.valid.1.as_millis() / 1000),
         ..HostReport::default()
     };
     measure_disk(directory, &mut report);

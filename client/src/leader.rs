@@ -98,15 +98,16 @@ pub use self::FoundLeader as Found;
 /// The seeker's error.
 pub async fn find<S: Seeker>(seeker: &mut S, url: &str) -> Result<FoundLeader, S::Error> {
     let others = members::of(url);
-    let others = others.filter(|known| known.masters() != [members::bare(url)]);
+    let others =
+        others.filter(|known_masters| known_masters.masters() != [members::strip_scheme(url)]);
     let (entry, channel) = match &others {
-        Some(known) => connect_entry(seeker, url, known).await?,
+        Some(known_masters) => connect_entry(seeker, url, known_masters).await?,
         None => (url.to_owned(), seeker.connect(url).await?),
     };
     let found = match (find_through(seeker, &entry, channel).await, &others) {
         // That master stopped while it was being asked.
-        (Err(LeaderSearchMiss::Unanswered(error)), Some(known)) => {
-            let (entry, channel) = connect_other_entry(seeker, &entry, known)
+        (Err(LeaderSearchMiss::Unanswered(error)), Some(known_masters)) => {
+            let (entry, channel) = connect_other_entry(seeker, &entry, known_masters)
                 .await
                 .ok_or(error)?;
             find_through(seeker, &entry, channel).await
@@ -132,9 +133,9 @@ struct EntryMaster {
 async fn connect_entry<S: Seeker>(
     seeker: &S,
     url: &str,
-    known: &Members,
+    known_masters: &Members,
 ) -> Result<(String, Channel), S::Error> {
-    let mut given = std::pin::pin!(async {
+    let mut direct_connection = std::pin::pin!(async {
         let channel = seeker.connect(url).await?;
         let answer = get_leader(&channel, Duration::ZERO, S::ANSWER_TIMEOUT, None).await;
         let answer = answer.map_err(|why| seeker.unanswered(url, why))?;
@@ -143,27 +144,27 @@ async fn connect_entry<S: Seeker>(
             knows_leader: answer.is_none_or(|answer| answer.leader.is_some()),
         })
     });
-    let early = match tokio::time::timeout(HEAD_START, &mut given).await {
+    let early_result = match tokio::time::timeout(HEAD_START, &mut direct_connection).await {
         Ok(Ok(master)) if master.knows_leader => return Ok((url.to_owned(), master.channel)),
-        early => early.ok(),
+        early_result => early_result.ok(),
     };
-    let mut other = std::pin::pin!(connect_other_entry(seeker, url, known));
-    let own = match early {
-        Some(own) => own,
+    let mut other = std::pin::pin!(connect_other_entry(seeker, url, known_masters));
+    let direct_result = match early_result {
+        Some(direct_result) => direct_result,
         None => tokio::select! {
-            own = &mut given => own,
-            entered = &mut other => return match entered {
-                Some(entered) => Ok(entered),
-                None => Ok((url.to_owned(), given.await?.channel)),
+            direct_result = &mut direct_connection => direct_result,
+            other_entry = &mut other => return match other_entry {
+                Some(other_entry) => Ok(other_entry),
+                None => Ok((url.to_owned(), direct_connection.await?.channel)),
             },
         },
     };
-    match own {
+    match direct_result {
         Ok(master) if master.knows_leader => Ok((url.to_owned(), master.channel)),
         // It may be partitioned from the others, or they may all be in an election.
         Ok(EntryMaster { channel, .. }) => {
-            let entered = tokio::time::timeout(HEAD_START, other).await;
-            Ok(entered
+            let other_entry = tokio::time::timeout(HEAD_START, other).await;
+            Ok(other_entry
                 .ok()
                 .flatten()
                 .unwrap_or_else(|| (url.to_owned(), channel)))
@@ -176,11 +177,11 @@ async fn connect_entry<S: Seeker>(
 async fn connect_other_entry<S: Seeker>(
     seeker: &S,
     url: &str,
-    known: &Members,
+    known_masters: &Members,
 ) -> Option<(String, Channel)> {
     let mut probes = FuturesUnordered::new();
-    for master in known.masters() {
-        if master == members::bare(url) {
+    for master in known_masters.masters() {
+        if master == members::strip_scheme(url) {
             continue;
         }
         let url = format!("http://{master}");
@@ -190,7 +191,7 @@ async fn connect_other_entry<S: Seeker>(
                 .await
                 .ok()??;
             let knows_leader = answer.leader.is_some();
-            known.include(&answer).then_some((
+            known_masters.includes_responder(&answer).then_some((
                 url,
                 EntryMaster {
                     channel,
@@ -231,11 +232,11 @@ async fn find_through<S: Seeker>(
     url: &str,
     channel: Channel,
 ) -> Result<FoundLeader, LeaderSearchMiss<S::Error>> {
-    let mut unlike = None;
+    let mut stale_leader = None;
     for _ in 0..S::ASKED_MAX {
-        let query = get_leader(&channel, WAIT, S::ANSWER_TIMEOUT, unlike.clone()).await;
+        let query = get_leader(&channel, WAIT, S::ANSWER_TIMEOUT, stale_leader.clone()).await;
         let answer =
-            query.map_err(|why| LeaderSearchMiss::Unanswered(seeker.unanswered(url, why)))?;
+            query.map_err(|reason| LeaderSearchMiss::Unanswered(seeker.unanswered(url, reason)))?;
         if let Some(answer) = &answer {
             seeker
                 .hear(url, answer)
@@ -254,7 +255,7 @@ async fn find_through<S: Seeker>(
             }
         };
         match leader {
-            Some(leader) if unlike.as_ref() != Some(&leader) => {
+            Some(leader) if stale_leader.as_ref() != Some(&leader) => {
                 match reach(seeker, &leader).await {
                     Some((channel, answer)) if seeker.follows(&leader, &answer) => {
                         return Ok(FoundLeader {
@@ -264,7 +265,7 @@ async fn find_through<S: Seeker>(
                         });
                     }
                     // That leader is stale: the other masters are about to elect another one.
-                    _ => unlike = Some(leader),
+                    _ => stale_leader = Some(leader),
                 }
             }
             _ => break,

@@ -37,7 +37,7 @@ impl Members {
     }
 
     /// Whether the master that sent this response belongs to the cluster.
-    pub(crate) fn include(&self, answer: &GetLeaderResponse) -> bool {
+    pub(crate) fn includes_responder(&self, answer: &GetLeaderResponse) -> bool {
         self.cluster == ANY_CLUSTER || answer.serves(&self.cluster)
     }
 
@@ -51,7 +51,7 @@ impl Members {
 struct KnownClusters(Vec<Members>);
 
 impl KnownClusters {
-    fn at(&self, address: &str) -> Option<&Members> {
+    fn by_address(&self, address: &str) -> Option<&Members> {
         let mut all = self.0.iter();
         all.find(|members| members.addresses().any(|known| known == address))
     }
@@ -59,18 +59,18 @@ impl KnownClusters {
     /// Records the masters of a cluster that was reached through `entries`.
     fn record(&mut self, cluster: &str, entries: &[&str], masters: &[String]) {
         let mut aliases: Vec<String> = entries.iter().map(|&entry| entry.to_owned()).collect();
-        let same = |old: &mut Members| {
-            let shares = || {
+        let is_same_cluster = |old: &mut Members| {
+            let shares_address = || {
                 old.addresses()
                     .any(|a| masters.contains(a) || entries.contains(&&**a))
             };
             if old.cluster == ANY_CLUSTER {
-                shares()
+                shares_address()
             } else {
                 old.cluster == cluster
             }
         };
-        for old in self.0.extract_if(.., same) {
+        for old in self.0.extract_if(.., is_same_cluster) {
             aliases.extend(old.addresses().cloned());
         }
         aliases.retain(|alias| !masters.contains(alias));
@@ -119,7 +119,7 @@ struct KnownMastersCache {
     stored: Option<(PathBuf, String)>,
 }
 
-fn known() -> MutexGuard<'static, KnownMastersCache> {
+fn lock_cache() -> MutexGuard<'static, KnownMastersCache> {
     static KNOWN: Mutex<KnownMastersCache> = Mutex::new(KnownMastersCache {
         clusters: KnownClusters(Vec::new()),
         stored: None,
@@ -128,30 +128,30 @@ fn known() -> MutexGuard<'static, KnownMastersCache> {
 }
 
 /// `host:port` of an address that may have a scheme.
-pub(crate) fn bare(url: &str) -> &str {
+pub(crate) fn strip_scheme(url: &str) -> &str {
     let url = url.trim().trim_end_matches('/');
-    url.split_once("://").map_or(url, |(_, place)| place)
+    url.split_once("://").map_or(url, |(_, address)| address)
 }
 
 /// Loads the masters that earlier processes stored in `file`, and stores later changes there.
 pub fn persist_in(file: &Path) {
     let text = std::fs::read_to_string(file).unwrap_or_default();
-    let mut known = known();
-    known.clusters.0.extend(KnownClusters::from_text(&text).0);
-    known.stored = Some((file.to_owned(), text));
+    let mut cache = lock_cache();
+    cache.clusters.0.extend(KnownClusters::from_text(&text).0);
+    cache.stored = Some((file.to_owned(), text));
 }
 
 /// Records that `entries` lead to the cluster whose credentials list `masters`.
 pub fn link(entries: &[String], masters: &[String]) {
-    let entries: Vec<&str> = entries.iter().map(|entry| bare(entry)).collect();
+    let entries: Vec<&str> = entries.iter().map(|entry| strip_scheme(entry)).collect();
     if !masters.is_empty() {
-        known().clusters.record(ANY_CLUSTER, &entries, masters);
+        lock_cache().clusters.record(ANY_CLUSTER, &entries, masters);
     }
 }
 
 /// The masters of the cluster that `url` last led to.
 pub fn of(url: &str) -> Option<Members> {
-    known().clusters.at(bare(url)).cloned()
+    lock_cache().clusters.by_address(strip_scheme(url)).cloned()
 }
 
 /// Records the response of a leader that was reached through `url`. If the masters have changed,
@@ -160,16 +160,19 @@ pub fn learn(url: &str, answer: &GetLeaderResponse) {
     if !answer.here || answer.masters.is_empty() {
         return;
     }
-    let mut known = known();
-    let KnownMastersCache { clusters, stored } = &mut *known;
+    let mut cache = lock_cache();
+    let KnownMastersCache { clusters, stored } = &mut *cache;
     let is_current = |m: &Members| m.cluster == answer.cluster_id && m.masters == answer.masters;
-    if clusters.at(bare(url)).is_some_and(is_current) {
+    if clusters
+        .by_address(strip_scheme(url))
+        .is_some_and(is_current)
+    {
         return;
     }
-    clusters.record(&answer.cluster_id, &[bare(url)], &answer.masters);
+    clusters.record(&answer.cluster_id, &[strip_scheme(url)], &answer.masters);
     let text = clusters.to_text();
     if let Some((file, old)) = stored.as_mut().filter(|(_, old)| *old != text) {
-        match write(file, &text) {
+        match write_atomically(file, &text) {
             Ok(()) => *old = text,
             Err(error) => {
                 tracing::info!(file = %file.display(), %error, "cannot store the list of masters");
@@ -179,7 +182,7 @@ pub fn learn(url: &str, answer: &GetLeaderResponse) {
 }
 
 /// Replaces the file atomically.
-fn write(file: &Path, text: &str) -> std::io::Result<()> {
+fn write_atomically(file: &Path, text: &str) -> std::io::Result<()> {
     let directory = file.parent().unwrap_or_else(|| Path::new("."));
     std::fs::create_dir_all(directory)?;
     let mut draft = tempfile::NamedTempFile::new_in(directory)?;
@@ -206,8 +209,11 @@ mod tests {
         clusters.record("c", &["b:1"], &list("b:1,d:1"));
         let restarted = KnownClusters::from_text(&clusters.to_text());
         assert_eq!(restarted, clusters);
-        assert_eq!(restarted.at("a:1").unwrap().masters, list("b:1,d:1"));
-        assert_eq!(restarted.at("x:1"), None);
+        assert_eq!(
+            restarted.by_address("a:1").unwrap().masters,
+            list("b:1,d:1")
+        );
+        assert_eq!(restarted.by_address("x:1"), None);
     }
 
     #[test]
@@ -215,12 +221,12 @@ mod tests {
         let mut clusters = KnownClusters::default();
         clusters.record("old", &["a:1"], &list("a:1,b:1"));
         clusters.record("new", &["a:1"], &list("a:1"));
-        assert_eq!(clusters.at("a:1").unwrap().cluster, "new");
-        let old = clusters.at("b:1").unwrap();
+        assert_eq!(clusters.by_address("a:1").unwrap().cluster, "new");
+        let old = clusters.by_address("b:1").unwrap();
         let answer = GetLeaderResponse {
             cluster_id: "new".to_owned(),
             ..GetLeaderResponse::default()
         };
-        assert!(!old.include(&answer));
+        assert!(!old.includes_responder(&answer));
     }
 }

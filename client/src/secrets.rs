@@ -38,24 +38,29 @@ impl SecretReader {
     /// No master leads, or the secret cannot be decrypted.
     pub async fn read(&mut self, path: &str) -> Result<Option<Bytes>, String> {
         let was_connected = self.leader.is_some();
-        let mut read = self.ask(path).await;
+        let mut read = self.read_from_leader(path).await;
         if was_connected && self.leader.is_none() {
-            read = self.ask(path).await;
+            read = self.read_from_leader(path).await;
         }
         read.map_err(|status| status.message().to_owned())
     }
 
     /// Requests a secret once, and connects first if necessary. A failure drops the connection.
-    fn ask<'a>(&'a mut self, path: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, Status>> {
+    fn read_from_leader<'a>(
+        &'a mut self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, Status>> {
         Box::pin(async move {
-            let asking = async {
+            let request = async {
                 let leader = match self.leader.take() {
                     Some(leader) => leader,
                     None => {
-                        let known = self.credentials.material().map(|held| held.masters);
-                        let masters = [known.unwrap_or_default(), self.masters.clone()].concat();
-                        let found = leader_among(&self.credentials, &masters).await;
-                        found
+                        let stored_masters =
+                            self.credentials.material().map(|material| material.masters);
+                        let masters =
+                            [stored_masters.unwrap_or_default(), self.masters.clone()].concat();
+                        let response = leader_among(&self.credentials, &masters).await;
+                        response
                             .map_err(|error| Status::unavailable(error.to_string()))?
                             .channel
                     }
@@ -63,14 +68,14 @@ impl SecretReader {
                 let path = path.to_owned();
                 let mut client = SecretsClient::new(leader.clone());
                 let value = match client.get(SecretPath { path }).await {
-                    Ok(found) => Some(found.into_inner().value),
+                    Ok(response) => Some(response.into_inner().value),
                     Err(status) if is_absent(&status) => None,
                     Err(status) => return Err(status),
                 };
                 self.leader = Some(leader);
                 Ok(value)
             };
-            let answer = tokio::time::timeout(TIMEOUT, asking).await;
+            let answer = tokio::time::timeout(TIMEOUT, request).await;
             answer.map_err(|_| Status::unavailable("the leading master does not respond"))?
         })
     }

@@ -51,11 +51,11 @@ pub fn apply<'a>(
 }
 
 async fn store_masters(credentials: &Credentials, masters: &[String]) {
-    let differ = |held: &[String]| {
-        held.len() != masters.len() || !masters.iter().all(|master| held.contains(master))
+    let differ = |current: &[String]| {
+        current.len() != masters.len() || !masters.iter().all(|master| current.contains(master))
     };
-    let held = credentials.material();
-    if masters.is_empty() || !held.is_some_and(|held| differ(&held.masters)) {
+    let current = credentials.material();
+    if masters.is_empty() || !current.is_some_and(|current| differ(&current.masters)) {
         return;
     }
     let (credentials, masters) = (credentials.clone(), masters.to_vec());
@@ -88,7 +88,7 @@ pub fn watch<'a>(
             };
             members::learn(url, &answer);
             if credentials.are_outdated(&answer.authorities) {
-                tokio::time::sleep(random_part(answer.spread_seconds * RENEWAL_COST)).await;
+                tokio::time::sleep(random_delay(answer.spread_seconds * RENEWAL_COST)).await;
             }
             match apply(credentials, leader, Some(&answer)).await {
                 Ok(renewed) => {
@@ -117,12 +117,12 @@ pub fn watch<'a>(
 /// the credentials list them.
 pub async fn follow(credentials: &Credentials, masters: &[String]) -> Infallible {
     loop {
-        let mut all = credentials
+        let mut candidates = credentials
             .material()
-            .map(|held| held.masters)
+            .map(|material| material.masters)
             .unwrap_or_default();
-        all.extend_from_slice(masters);
-        if let Ok(found) = leader_among(credentials, &all).await {
+        candidates.extend_from_slice(masters);
+        if let Ok(found) = leader_among(credentials, &candidates).await {
             watch(credentials, &found.url, &found.channel).await;
         }
         tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -130,7 +130,7 @@ pub async fn follow(credentials: &Credentials, masters: &[String]) -> Infallible
 }
 
 /// A random delay below `seconds`, and below `SPREAD_MAX`.
-fn random_part(seconds: f64) -> Duration {
+fn random_delay(seconds: f64) -> Duration {
     let spread = Duration::try_from_secs_f64(seconds).unwrap_or_default();
     let thousandths = u32::try_from(RandomState::new().hash_one(()) % 1000).unwrap_or_default();
     spread.min(SPREAD_MAX) * thousandths / 1000

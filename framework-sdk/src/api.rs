@@ -160,7 +160,12 @@ pub struct InverseOffer {
 impl Offer {
     /// The value of one of the agent's text attributes.
     pub fn text_attribute(&self, name: &str) -> Option<&str> {
-        match &self.attributes.iter().find(|it| it.name == name)?.value {
+        match &self
+            .attributes
+            .iter()
+            .find(|attribute| attribute.name == name)?
+            .value
+        {
             AttributeValue::Text(text) => Some(text),
             _ => None,
         }
@@ -174,15 +179,15 @@ impl Offer {
     /// Whether the agent accepts tasks with this host user.
     pub fn accepts_user(&self, host_user: &str) -> bool {
         (self.text_attribute(single_user::ATTRIBUTE))
-            .is_none_or(|it| single_user::accepts(it, host_user))
+            .is_none_or(|agent_user| single_user::accepts(agent_user, host_user))
     }
 
     /// Whether the agent and the master support a task option; see [`features`] for the names.
-    pub fn has_feature(&self, word: &str) -> bool {
+    pub fn has_feature(&self, feature: &str) -> bool {
         self.attributes.iter().any(|attribute| {
             attribute.name == features::ATTRIBUTE
                 && matches!(&attribute.value, AttributeValue::Text(words)
-                    if words.split(' ').any(|own| own == word))
+                    if words.split(' ').any(|supported| supported == feature))
         })
     }
 

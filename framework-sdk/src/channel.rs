@@ -27,12 +27,12 @@ pub(crate) enum PeerConnectError {
     #[error("{0}")]
     Credentials(String),
     #[error(
-        "cannot reach {role} {place}: {cause}; check that `{command}` is running there and that \
+        "cannot reach {role} {address}: {cause}; check that `{command}` is running there and that \
          the address is correct"
     )]
     Unreachable {
         role: String,
-        place: String,
+        address: String,
         cause: String,
         command: String,
     },
@@ -77,7 +77,7 @@ pub(crate) async fn connect(
     let connected = credentials.connect(&endpoint(url)?, kind).await;
     connected.map_err(|error| PeerConnectError::Unreachable {
         role: role.to_owned(),
-        place: address.to_owned(),
+        address: address.to_owned(),
         cause: innermost(&error),
         command: command.to_owned(),
     })

@@ -91,7 +91,7 @@ pub use self::BlockedWork as Blocked;
 #[derive(Debug, Clone)]
 pub struct Cluster {
     masters: Arc<Vec<String>>,
-    home: ClusterBinding,
+    binding: ClusterBinding,
     channel: Arc<Mutex<Option<Channel>>>,
 }
 
@@ -107,7 +107,7 @@ impl Cluster {
         let masters: Result<Vec<_>, _> = masters.iter().map(|m| master_url(m)).collect();
         Ok(Self {
             masters: Arc::new(masters?),
-            home: ClusterBinding::default(),
+            binding: ClusterBinding::default(),
             channel: Arc::default(),
         })
     }
@@ -203,7 +203,7 @@ impl Cluster {
         agent: &'a AgentId,
     ) -> BoxFuture<'a, Result<Option<AgentLocation>, MasterCallError>> {
         Box::pin(async move {
-            let found = self.call_operator(|mut leader| {
+            let agent_view = self.call_operator(|mut leader| {
                 let agent_id = agent.to_string();
                 async move {
                     let query = allot::GetAgentRequest {
@@ -222,7 +222,7 @@ impl Cluster {
                     }
                 }
             });
-            Ok(found.await?.map(|view| AgentLocation {
+            Ok(agent_view.await?.map(|view| AgentLocation {
                 is_registered: view.state == "registered",
                 url: view.url,
                 state: view.state,
@@ -264,16 +264,17 @@ impl Cluster {
             *self.channel.lock().await = None;
         }
         for master in self.masters.iter() {
-            let found = leader::connect_in_cluster(master, &self.masters, &self.home);
-            let found = tokio::time::timeout(CALL_TIMEOUT, found).await;
-            let found = found.map(|found| found.map_err(MasterCallError::Search));
-            let found = found.unwrap_or_else(|_| {
+            let search_result = leader::connect_in_cluster(master, &self.masters, &self.binding);
+            let search_result = tokio::time::timeout(CALL_TIMEOUT, search_result).await;
+            let search_result =
+                search_result.map(|search_result| search_result.map_err(MasterCallError::Search));
+            let search_result = search_result.unwrap_or_else(|_| {
                 let address = master.strip_prefix("http://").unwrap_or(master);
                 Err(MasterCallError::SearchTimeout {
-                    place: address.to_owned(),
+                    address: address.to_owned(),
                 })
             });
-            match found {
+            match search_result {
                 Ok((leader, _)) => {
                     match with_timeout(timeout, request(leader.channel.clone())).await {
                         Ok(answer) => {
@@ -298,8 +299,8 @@ pub(crate) enum MasterCallError {
     NoMasters,
     #[error(transparent)]
     Search(leader::LeaderSearchError),
-    #[error("master {place} did not report a leader")]
-    SearchTimeout { place: String },
+    #[error("master {address} did not report a leader")]
+    SearchTimeout { address: String },
     #[error("no response within {} s", .0.as_secs())]
     Timeout(Duration),
     #[error("{0}")]
@@ -371,18 +372,21 @@ fn agent(view: allot::AgentView) -> Agent {
 /// Parses a human-readable view back into resources. Reservations, volumes and unparsable entries
 /// are omitted, because they are not available to every role.
 fn resources(view: &allot::ResourcesView) -> Resources {
-    in_lots(view, |lot| lot.is_none().then_some(Lot::PLAIN))
+    parse_resources(view, |lot| lot.is_none().then_some(Lot::PLAIN))
 }
 
 /// The resources that are reserved and have no other qualifier: their lot is written `(role)`.
 fn reserved(view: &allot::ResourcesView) -> Resources {
-    in_lots(view, |lot| {
+    parse_resources(view, |lot| {
         let role = lot?.strip_prefix('(')?.strip_suffix(')')?;
         Role::parse(role).ok().map(Lot::reserved_statically)
     })
 }
 
-fn in_lots(view: &allot::ResourcesView, lot_of: impl Fn(Option<&str>) -> Option<Lot>) -> Resources {
+fn parse_resources(
+    view: &allot::ResourcesView,
+    lot_of: impl Fn(Option<&str>) -> Option<Lot>,
+) -> Resources {
     let mut resources = Resources::EMPTY;
     for scalar in &view.scalars {
         if let (Ok(amount), Some(lot)) =

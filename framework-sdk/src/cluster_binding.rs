@@ -9,14 +9,14 @@ use allotment_proto::allot::GetLeaderResponse;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClusterMismatch {
     #[error(
-        "master {place} belongs to cluster {theirs}, and this framework to cluster {ours}; check \
+        "master {address} belongs to cluster {master_cluster}, and this framework to cluster {framework_cluster}; check \
          the masters' addresses. If the registry of the framework's own cluster is permanently \
-         lost, start the new master with --succeeds {ours}"
+         lost, start the new master with --succeeds {framework_cluster}"
     )]
     OtherCluster {
-        place: String,
-        theirs: String,
-        ours: String,
+        address: String,
+        master_cluster: String,
+        framework_cluster: String,
     },
     /// Each master with its cluster.
     #[error(
@@ -36,38 +36,40 @@ impl ClusterBinding {
         Self(Arc::new(Mutex::new(cluster)))
     }
 
-    fn known(&self) -> MutexGuard<'_, Option<String>> {
+    fn lock(&self) -> MutexGuard<'_, Option<String>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The cluster's id, once it is known.
     pub(crate) fn cluster(&self) -> Option<String> {
-        self.known().clone()
+        self.lock().clone()
     }
 
-    /// Checks that the master at `place`, which sent this response, belongs to this cluster.
+    /// Checks that the master at `address`, which sent this response, belongs to this cluster.
     ///
     /// # Errors
     /// `ClusterMismatch::OtherCluster` if it belongs to another cluster.
-    pub(crate) fn admit(
+    pub(crate) fn check_master(
         &self,
-        place: &str,
+        address: &str,
         answer: &GetLeaderResponse,
     ) -> Result<(), ClusterMismatch> {
-        let theirs = &answer.cluster_id;
-        match &*self.known() {
-            Some(ours) if !answer.serves(ours) => Err(ClusterMismatch::OtherCluster {
-                place: place.to_owned(),
-                theirs: theirs.clone(),
-                ours: ours.clone(),
-            }),
+        let master_cluster = &answer.cluster_id;
+        match &*self.lock() {
+            Some(framework_cluster) if !answer.serves(framework_cluster) => {
+                Err(ClusterMismatch::OtherCluster {
+                    address: address.to_owned(),
+                    master_cluster: master_cluster.clone(),
+                    framework_cluster: framework_cluster.clone(),
+                })
+            }
             _ => Ok(()),
         }
     }
 
     /// Binds to the cluster of a master that was reached.
     pub(crate) fn bind(&self, cluster: String) {
-        *self.known() = Some(cluster);
+        *self.lock() = Some(cluster);
     }
 }
 
@@ -82,13 +84,13 @@ pub(crate) fn check_same_cluster(answers: &[(&str, String)]) -> Result<(), Clust
     if answers.iter().all(|(_, cluster)| cluster == first) {
         return Ok(());
     }
-    let each = answers.iter().map(|(url, cluster)| {
+    let descriptions = answers.iter().map(|(url, cluster)| {
         format!(
             "{} to {cluster}",
             url.strip_prefix("http://").unwrap_or(url)
         )
     });
-    Err(ClusterMismatch::MixedMasters(each.collect()))
+    Err(ClusterMismatch::MixedMasters(descriptions.collect()))
 }
 
 #[cfg(test)]
@@ -103,14 +105,17 @@ mod tests {
             ..Default::default()
         };
         let home = ClusterBinding::default();
-        assert_eq!(home.admit("m:1", &of("a", &[])), Ok(()));
+        assert_eq!(home.check_master("m:1", &of("a", &[])), Ok(()));
         home.bind("a".to_owned());
-        let refused = home.admit("m:1", &of("b", &[])).unwrap_err().to_string();
+        let refused = home
+            .check_master("m:1", &of("b", &[]))
+            .unwrap_err()
+            .to_string();
         assert!(
             refused.contains("m:1 belongs to cluster b") && refused.contains("cluster a"),
             "{refused}"
         );
-        assert_eq!(home.admit("m:1", &of("b", &["a"])), Ok(()));
+        assert_eq!(home.check_master("m:1", &of("b", &["a"])), Ok(()));
     }
 
     #[test]

@@ -141,20 +141,20 @@ impl std::fmt::Debug for ConfigError {
 /// # Errors
 /// [`ConfigError::Master`] if it has neither form, or starts with `https://` and this process has
 /// no credentials. With credentials, every address is reached over TLS.
-pub fn master_url(given: &str) -> Result<String, ConfigError> {
+pub fn master_url(address: &str) -> Result<String, ConfigError> {
     let refuse = |problem| {
         Err(ConfigError::Master {
-            given: given.chars().take(200).collect(),
+            given: address.chars().take(200).collect(),
             problem,
         })
     };
-    let secure = given.strip_prefix("https://");
+    let secure = address.strip_prefix("https://");
     if secure.is_some() && !Credentials::of_process().is_ok_and(Credentials::are_there) {
         return refuse("uses TLS, which needs a credentials file in ALLOT_CREDENTIALS");
     }
     let rest = secure
-        .or_else(|| given.strip_prefix("http://"))
-        .unwrap_or(given);
+        .or_else(|| address.strip_prefix("http://"))
+        .unwrap_or(address);
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     if rest
         .chars()

@@ -36,9 +36,10 @@ impl DefaultRole {
     /// subscribing, if any.
     pub fn choose(&self, stored: Option<&[u8]>, is_new: bool) -> Option<Vec<u8>> {
         let if_new = self.if_new.as_ref()?;
-        let kept = stored.and_then(|text| Role::parse(str::from_utf8(text).ok()?.trim()).ok());
-        let to_store = kept.is_none().then(|| if_new.as_str().into());
-        let role = kept.or_else(|| is_new.then(|| if_new.clone()))?;
+        let stored_role =
+            stored.and_then(|text| Role::parse(str::from_utf8(text).ok()?.trim()).ok());
+        let to_store = stored_role.is_none().then(|| if_new.as_str().into());
+        let role = stored_role.or_else(|| is_new.then(|| if_new.clone()))?;
         self.chosen.get_or_init(|| role);
         to_store
     }

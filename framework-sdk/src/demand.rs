@@ -110,10 +110,9 @@ impl Waiting {
     }
 
     fn to_wire(&self, previous: Option<&Self>) -> allot::WaitingTasks {
-        let tasks =
-            self.tasks.iter().enumerate().map(|(at, shape)| {
-                shape.to_wire(previous.and_then(|previous| previous.tasks.get(at)))
-            });
+        let tasks = self.tasks.iter().enumerate().map(|(index, shape)| {
+            shape.to_wire(previous.and_then(|previous| previous.tasks.get(index)))
+        });
         allot::WaitingTasks {
             key: self.key.clone(),
             tasks: tasks.collect(),

@@ -75,7 +75,7 @@ pub struct Scheduler {
     buffered: VecDeque<Event>,
     handle: Handle,
     framework: Arc<OnceLock<FrameworkId>>,
-    home: ClusterBinding,
+    binding: ClusterBinding,
     data: ExecutorData,
     plan: SharedPlan,
     suspects: watch::Receiver<SuspectAgents>,
@@ -200,12 +200,12 @@ impl Scheduler {
         let session = Session::new(&config, seed)?.with_labels(labels);
         let (calls, calls_out) = mpsc::channel(config.calls_max);
         let (events_in, events) = mpsc::channel(config.events_max);
-        let home = ClusterBinding::new(cluster);
+        let binding = ClusterBinding::new(cluster);
         let masters: Result<Vec<_>, _> = config.masters.iter().map(|m| master_url(m)).collect();
         let driver = SchedulerDriver {
             session,
             masters: masters?.into(),
-            home: home.clone(),
+            binding: binding.clone(),
             clock: SdkClock::start(),
             calls: calls_out,
             events: events_in,
@@ -223,7 +223,7 @@ impl Scheduler {
             buffered: VecDeque::new(),
             handle: Handle { calls },
             framework: driver.framework.clone(),
-            home,
+            binding,
             data: driver.session.executor_data(),
             plan: driver.session.plan.clone(),
             suspects: driver.session.suspects.subscribe(),
@@ -267,7 +267,7 @@ impl Scheduler {
     /// The id of the framework's cluster, from the first [`Event::Subscribed`] on. Persist it with
     /// the framework's id, for [`Self::within`].
     pub fn cluster(&self) -> Option<String> {
-        self.home.cluster()
+        self.binding.cluster()
     }
 
     /// The data that a custom executor attached to this update (Mesos' `data`). Available until the
@@ -372,7 +372,7 @@ impl Scheduler {
             task,
             buffered: _,
             framework: _,
-            home: _,
+            binding: _,
             data: _,
             plan: _,
             suspects: _,
@@ -399,7 +399,7 @@ enum DriverWakeup {
 struct SchedulerDriver {
     session: Session,
     masters: Arc<[String]>,
-    home: ClusterBinding,
+    binding: ClusterBinding,
     clock: SdkClock,
     calls: mpsc::Receiver<QueuedCall>,
     events: mpsc::Sender<Event>,
@@ -430,7 +430,7 @@ impl SchedulerDriver {
             if deadline.is_some_and(|at| at <= now) && self.undelivered.is_empty() {
                 // Messages that have already arrived are processed before a heartbeat counts as
                 // missed.
-                if !self.take_ready() {
+                if !self.poll_link() {
                     let step = self.session.step(self.clock.now(), Input::Tick);
                     self.perform(step);
                 }
@@ -438,24 +438,24 @@ impl SchedulerDriver {
             }
             let wake = deadline.map(|at| self.clock.instant(at));
             // Cloned only when the stream is backed up: cloning the sender is cheap, but not free.
-            let full = (!self.unsent.is_empty())
+            let blocked_sender = (!self.unsent.is_empty())
                 .then(|| self.link.out().cloned())
                 .flatten();
-            let delivered = self.undelivered.is_empty();
+            let is_all_delivered = self.undelivered.is_empty();
             let takes_calls =
                 self.unsent.is_empty() && self.undelivered.len() < self.undelivered_max;
-            let turn = tokio::select! {
+            let wakeup = tokio::select! {
                 n = self.calls.recv_many(&mut calls, BATCH), if takes_calls => DriverWakeup::Calls(n),
-                link_event = self.link.next(), if delivered => DriverWakeup::Link(link_event),
+                link_event = self.link.next(), if is_all_delivered => DriverWakeup::Link(link_event),
                 () = self.events.closed() => DriverWakeup::Abandoned,
                 // This task is the only sender, so the capacity is still available in `flush`.
-                _ = self.events.reserve(), if !delivered => DriverWakeup::Retry,
-                () = wait_for_capacity(full.as_ref()), if full.is_some() => DriverWakeup::Retry,
-                () = sleep_until(wake), if delivered => DriverWakeup::Retry,
+                _ = self.events.reserve(), if !is_all_delivered => DriverWakeup::Retry,
+                () = wait_for_capacity(blocked_sender.as_ref()), if blocked_sender.is_some() => DriverWakeup::Retry,
+                () = sleep_until(wake), if is_all_delivered => DriverWakeup::Retry,
             };
-            match turn {
+            match wakeup {
                 DriverWakeup::Calls(0) | DriverWakeup::Abandoned => break,
-                DriverWakeup::Calls(_) => self.take_calls(&mut calls),
+                DriverWakeup::Calls(_) => self.handle_calls(&mut calls),
                 DriverWakeup::Link(link_event) => self.on_link_event(link_event),
                 DriverWakeup::Retry => {}
             }
@@ -463,7 +463,7 @@ impl SchedulerDriver {
         self.shut_down(calls).await;
     }
 
-    fn take_calls(&mut self, calls: &mut Vec<QueuedCall>) {
+    fn handle_calls(&mut self, calls: &mut Vec<QueuedCall>) {
         let now = self.clock.now();
         for (call, extras) in calls.drain(..) {
             let step = match extras {
@@ -495,7 +495,7 @@ impl SchedulerDriver {
     }
 
     /// Processes any input that the link has ready, and returns whether there was any.
-    fn take_ready(&mut self) -> bool {
+    fn poll_link(&mut self) -> bool {
         use futures_util::FutureExt;
         let link_event = self.link.next().now_or_never();
         let any = link_event.is_some();
@@ -619,7 +619,7 @@ impl SchedulerDriver {
     /// Sends a call. Tasks that would make it too large are not launched, and the framework is
     /// notified.
     fn send_call(&mut self, mut call: scheduler::Call) {
-        let refused = size::shrink(&mut call);
+        let rejections = size::shrink(&mut call);
         self.unsent.push_back(call);
         let connection = match &self.link {
             SchedulerLink::Closed => return,
@@ -628,7 +628,7 @@ impl SchedulerDriver {
             }
         };
         let now = self.clock.now();
-        for event in refused {
+        for event in rejections {
             let event = Box::new(event);
             let step = self
                 .session
@@ -642,8 +642,8 @@ impl SchedulerDriver {
         // The queue is new, so it has room.
         let _ = out.try_send(subscribe);
         self.unsent.clear();
-        let (masters, home) = (Arc::clone(&self.masters), self.home.clone());
-        let opening = Box::pin(async move { link::open(&master, &masters, &home, calls).await });
+        let (masters, binding) = (Arc::clone(&self.masters), self.binding.clone());
+        let opening = Box::pin(async move { link::open(&master, &masters, &binding, calls).await });
         self.link = SchedulerLink::Opening {
             connection,
             out,
@@ -661,7 +661,7 @@ impl SchedulerDriver {
         while let Ok(call) = self.calls.try_recv() {
             calls.push(call);
         }
-        self.take_calls(&mut calls);
+        self.handle_calls(&mut calls);
         let SchedulerLink::Open {
             out, mut stream, ..
         } = std::mem::replace(&mut self.link, SchedulerLink::Closed)

@@ -47,21 +47,21 @@ const LEASE_MAX: Duration = Duration::from_secs(3600);
 #[error(
     "leader_lease is {} ms but must be between {} and {} ms: the lease is renewed three times \
      per period, and there is no leader for that long when a machine fails",
-    given.as_millis(), LEASE_MIN.as_millis(), LEASE_MAX.as_millis()
+    lease.as_millis(), LEASE_MIN.as_millis(), LEASE_MAX.as_millis()
 )]
 pub struct LeaseError {
-    given: Duration,
+    lease: Duration,
 }
 
 /// Checks whether a lease is valid for an election. Use it to validate settings in advance.
 ///
 /// # Errors
 /// [`LeaseError`], which states the valid range.
-pub fn check_lease(given: Duration) -> Result<(), LeaseError> {
-    if (LEASE_MIN..=LEASE_MAX).contains(&given) {
+pub fn check_lease(lease: Duration) -> Result<(), LeaseError> {
+    if (LEASE_MIN..=LEASE_MAX).contains(&lease) {
         Ok(())
     } else {
-        Err(LeaseError { given })
+        Err(LeaseError { lease })
     }
 }
 
@@ -138,7 +138,7 @@ enum ElectionCommand {
 /// ```
 #[derive(Debug)]
 pub struct Election {
-    standing: watch::Receiver<LeaderState>,
+    leader_state: watch::Receiver<LeaderState>,
     is_stuck: Arc<AtomicBool>,
     commands: mpsc::Sender<ElectionCommand>,
     task: JoinHandle<()>,
@@ -150,18 +150,18 @@ impl Election {
         let unknown = LeaderState::Unknown("the masters have not been contacted yet".to_owned());
         let (publish, state) = watch::channel(unknown);
         let (commands, received) = mpsc::channel(1);
-        let own = process::own(config.url.clone());
+        let local_candidate = process::local_candidate(config.url.clone());
         let election_task = ElectionTask {
             store,
-            value: own.encode_to_vec().into(),
-            own,
+            value: local_candidate.encode_to_vec().into(),
+            local_candidate,
             config,
             clock: SdkClock::start(),
             state: publish,
             is_stuck: Arc::default(),
         };
         Self {
-            standing: state,
+            leader_state: state,
             is_stuck: Arc::clone(&election_task.is_stuck),
             commands,
             task: tokio::spawn(election_task.run(received)),
@@ -170,7 +170,7 @@ impl Election {
 
     /// This process' current view of the election. *Standing* is the former name of `LeaderState`.
     pub fn standing(&self) -> LeaderState {
-        self.standing.borrow().clone()
+        self.leader_state.borrow().clone()
     }
 
     /// Whether the latest attempt to lead failed in a way that only an operator can repair: a
@@ -182,21 +182,25 @@ impl Election {
 
     /// Whether this process leads now.
     pub fn leads(&self) -> bool {
-        *self.standing.borrow() == LeaderState::Leads
+        *self.leader_state.borrow() == LeaderState::Leads
     }
 
     /// Waits until the state differs from that at the last call, and returns it.
     pub async fn changed(&mut self) -> LeaderState {
-        if self.standing.changed().await.is_err() {
+        if self.leader_state.changed().await.is_err() {
             return std::future::pending().await;
         }
-        self.standing.borrow_and_update().clone()
+        self.leader_state.borrow_and_update().clone()
     }
 
     /// Waits until this process is not the leader, and returns the reason. Returns immediately if
     /// it is not the leader now.
     pub async fn lost(&mut self) -> String {
-        match self.standing.wait_for(|s| *s != LeaderState::Leads).await {
+        match self
+            .leader_state
+            .wait_for(|s| *s != LeaderState::Leads)
+            .await
+        {
             Ok(state) => match &*state {
                 LeaderState::Unknown(reason) => reason.clone(),
                 LeaderState::Follows(leader) => {
@@ -212,7 +216,7 @@ impl Election {
     /// already is.
     pub async fn follows(&mut self) -> Candidate {
         let follows = |s: &LeaderState| matches!(s, LeaderState::Follows(_));
-        let leader = match self.standing.wait_for(follows).await.as_deref() {
+        let leader = match self.leader_state.wait_for(follows).await.as_deref() {
             Ok(LeaderState::Follows(leader)) => Some(leader.clone()),
             Ok(_) | Err(_) => None,
         };
@@ -263,7 +267,7 @@ struct HeldLease {
 enum ElectionAttempt {
     Won(HeldLease),
     /// Another process is the leader.
-    Taken(allot::Candidate),
+    HeldByOther(allot::Candidate),
     /// Another process was faster, or a response was lost: read the key again.
     Retry,
     /// No master answered, or one rejected the attempt.
@@ -282,7 +286,7 @@ enum LeadershipEnd {
 struct ElectionTask {
     store: Store,
     config: ElectionConfig,
-    own: allot::Candidate,
+    local_candidate: allot::Candidate,
     value: Bytes,
     clock: SdkClock,
     state: watch::Sender<LeaderState>,
@@ -296,15 +300,15 @@ type LeaveConfirmation = Option<oneshot::Sender<()>>;
 impl ElectionTask {
     async fn run(self, mut commands: ElectionCommands) {
         loop {
-            let held = match self.compete(&mut commands).await {
-                Ok(held) => held,
+            let held_lease = match self.compete(&mut commands).await {
+                Ok(held_lease) => held_lease,
                 Err(done) => {
                     self.release_key().await;
                     let _ = done.map(|done| done.send(()));
                     return;
                 }
             };
-            match self.lead(held, &mut commands).await {
+            match self.lead(held_lease, &mut commands).await {
                 LeadershipEnd::Lost(reason) => {
                     warn!(reason, "leadership lost");
                     self.state.send_replace(LeaderState::Unknown(reason));
@@ -338,19 +342,19 @@ impl ElectionTask {
             let is_stuck = match &attempt {
                 ElectionAttempt::Failed(error) => !error.is_temporary(),
                 ElectionAttempt::InvalidRecord => true,
-                ElectionAttempt::Won(_) | ElectionAttempt::Taken(_) | ElectionAttempt::Retry => {
-                    false
-                }
+                ElectionAttempt::Won(_)
+                | ElectionAttempt::HeldByOther(_)
+                | ElectionAttempt::Retry => false,
             };
             self.is_stuck.store(is_stuck, Ordering::Relaxed);
             match attempt {
-                ElectionAttempt::Won(held) => return Ok(held),
+                ElectionAttempt::Won(held_lease) => return Ok(held_lease),
                 ElectionAttempt::Retry => {}
-                ElectionAttempt::Taken(leader) => {
+                ElectionAttempt::HeldByOther(leader) => {
                     retry = RETRY.first;
                     self.follow(&leader);
                     let problem = tokio::select! {
-                        problem = self.until_gone(&leader) => problem,
+                        problem = self.wait_for_leader_loss(&leader) => problem,
                         command = wait_for_leave(commands) => return Err(command),
                     };
                     if let Some(problem) = problem {
@@ -397,34 +401,34 @@ impl ElectionTask {
 
     fn is_own(&self, entry: &StoreKeyEntry) -> bool {
         allot::Candidate::decode(&*entry.value)
-            .is_ok_and(|candidate| candidate.process == self.own.process)
+            .is_ok_and(|candidate| candidate.process == self.local_candidate.process)
     }
 
-    async fn read(&self) -> Result<Option<StoreKeyEntry>, StoreError> {
+    async fn read_leader_key(&self) -> Result<Option<StoreKeyEntry>, StoreError> {
         let entries = self.store.list(&self.config.key).await?;
         Ok(entries.into_iter().find(|e| e.key == self.config.key))
     }
 
     async fn attempt(&self) -> ElectionAttempt {
-        let seen = match self.read().await {
-            Ok(seen) => seen,
+        let leader_entry = match self.read_leader_key().await {
+            Ok(leader_entry) => leader_entry,
             Err(error) => return ElectionAttempt::Failed(error),
         };
-        let expected = match seen {
+        let expected = match leader_entry {
             None => Expected::Absent,
             Some(entry) if self.config.alone || self.is_own(&entry) => {
                 Expected::Version(entry.version)
             }
-            Some(entry) => match candidate(&entry) {
-                Some(other) if process::is_dead(&self.own, &other) => {
+            Some(entry) => match decode_candidate(&entry) {
+                Some(other) if process::is_dead(&self.local_candidate, &other) => {
                     Expected::Version(entry.version)
                 }
-                Some(other) => return ElectionAttempt::Taken(other),
+                Some(other) => return ElectionAttempt::HeldByOther(other),
                 None => return ElectionAttempt::InvalidRecord,
             },
         };
-        match self.put(expected).await {
-            Ok(held) => ElectionAttempt::Won(held),
+        match self.write_lease(expected).await {
+            Ok(held_lease) => ElectionAttempt::Won(held_lease),
             Err(StoreError::Conflict { .. }) => ElectionAttempt::Retry,
             Err(error) => ElectionAttempt::Failed(error),
         }
@@ -432,7 +436,7 @@ impl ElectionTask {
 
     /// Writes the key. The lease counts from before the request, and is shortened by a tenth for
     /// clock drift.
-    async fn put(&self, expected: Expected) -> Result<HeldLease, StoreError> {
+    async fn write_lease(&self, expected: Expected) -> Result<HeldLease, StoreError> {
         let requested_at = self.clock.now();
         let op = StoreOp::put(self.config.key.as_str(), self.value.clone())
             .expecting(expected)
@@ -446,18 +450,18 @@ impl ElectionTask {
     }
 
     /// Returns once `leader` is no longer the leader, or with an error message if the watch fails.
-    async fn until_gone(&self, leader: &allot::Candidate) -> Option<String> {
+    async fn wait_for_leader_loss(&self, leader: &allot::Candidate) -> Option<String> {
         let mut watch = match self.store.watch(&self.config.key).await {
             Ok(watch) => watch,
             Err(error) => return Some(error.to_string()),
         };
-        let neighbour = process::shares_pid_space(&self.own, leader);
-        let (mut found, mut caught_up) = (false, false);
+        let is_on_same_machine = process::shares_pid_space(&self.local_candidate, leader);
+        let (mut has_seen_key, mut caught_up) = (false, false);
         loop {
             let event = tokio::select! {
                 event = watch.next() => event,
-                () = tokio::time::sleep(LIVENESS_CHECK_INTERVAL), if neighbour => {
-                    if process::is_dead(&self.own, leader) {
+                () = tokio::time::sleep(LIVENESS_CHECK_INTERVAL), if is_on_same_machine => {
+                    if process::is_dead(&self.local_candidate, leader) {
                         return None;
                     }
                     continue;
@@ -466,8 +470,10 @@ impl ElectionTask {
             match event {
                 Err(error) => return Some(error.to_string()),
                 Ok(WatchEvent::Put(entry)) if entry.key == self.config.key => {
-                    found = true;
-                    if candidate(&entry).is_none_or(|now| now.process != leader.process) {
+                    has_seen_key = true;
+                    if decode_candidate(&entry)
+                        .is_none_or(|current| current.process != leader.process)
+                    {
                         return None;
                     }
                 }
@@ -475,23 +481,27 @@ impl ElectionTask {
                 Ok(WatchEvent::Put(_) | WatchEvent::Deleted { .. }) => {}
                 Ok(WatchEvent::CaughtUp) => caught_up = true,
             }
-            if caught_up && !found {
+            if caught_up && !has_seen_key {
                 return None;
             }
         }
     }
 
     /// Leads until the lease cannot be renewed in time or this process steps down.
-    async fn lead(&self, mut held: HeldLease, commands: &mut ElectionCommands) -> LeadershipEnd {
+    async fn lead(
+        &self,
+        mut held_lease: HeldLease,
+        commands: &mut ElectionCommands,
+    ) -> LeadershipEnd {
         let mut problem = "the masters responded too late".to_owned();
         // A response that took as long as the lease grants no leadership.
-        if self.clock.now() < held.until {
+        if self.clock.now() < held_lease.until {
             self.state.send_replace(LeaderState::Leads);
         }
         loop {
             let renewed = tokio::select! {
                 biased;
-                () = tokio::time::sleep_until(self.clock.instant(held.until)) => {
+                () = tokio::time::sleep_until(self.clock.instant(held_lease.until)) => {
                     return LeadershipEnd::Lost(format!("the lease could not be renewed in time: {problem}"));
                 }
                 Some(command) = commands.recv() => match command {
@@ -504,41 +514,44 @@ impl ElectionTask {
                     }
                     ElectionCommand::Leave(done) => return LeadershipEnd::Left(done),
                 },
-                renewed = self.renew(&held) => renewed,
+                renewed = self.renew(&held_lease) => renewed,
             };
             match renewed {
-                Ok(new) => held = new,
-                Err(StoreError::Conflict { .. }) => match self.after_conflict(&mut held).await {
-                    Ok(()) => {}
-                    Err(reason) => return LeadershipEnd::Lost(reason),
-                },
+                Ok(new) => held_lease = new,
+                Err(StoreError::Conflict { .. }) => {
+                    match self.after_conflict(&mut held_lease).await {
+                        Ok(()) => {}
+                        Err(reason) => return LeadershipEnd::Lost(reason),
+                    }
+                }
                 Err(error) => {
                     debug!(%error, "the lease was not renewed");
                     problem = error.to_string();
-                    held.renew_at = self.clock.now() + RETRY.first;
+                    held_lease.renew_at = self.clock.now() + RETRY.first;
                 }
             }
         }
     }
 
-    async fn renew(&self, held: &HeldLease) -> Result<HeldLease, StoreError> {
-        tokio::time::sleep_until(self.clock.instant(held.renew_at)).await;
-        self.put(Expected::Version(held.version)).await
+    async fn renew(&self, held_lease: &HeldLease) -> Result<HeldLease, StoreError> {
+        tokio::time::sleep_until(self.clock.instant(held_lease.renew_at)).await;
+        self.write_lease(Expected::Version(held_lease.version))
+            .await
     }
 
     /// Handles an unexpected version of the key: either this process wrote it and missed the
     /// response, or it lost the key.
-    async fn after_conflict(&self, held: &mut HeldLease) -> Result<(), String> {
-        let left = held.until.since(self.clock.now());
-        let seen = tokio::time::timeout(left, self.read()).await;
-        match seen {
+    async fn after_conflict(&self, held_lease: &mut HeldLease) -> Result<(), String> {
+        let remaining = held_lease.until.since(self.clock.now());
+        let leader_entry = tokio::time::timeout(remaining, self.read_leader_key()).await;
+        match leader_entry {
             // The start time of the unconfirmed write is unknown, so the expiry stays unchanged.
-            Ok(Ok(Some(entry))) if self.is_own(&entry) => held.version = entry.version,
+            Ok(Ok(Some(entry))) if self.is_own(&entry) => held_lease.version = entry.version,
             Ok(Ok(Some(_))) => return Err("another process is now the leader".to_owned()),
             Ok(Ok(None)) => return Err("the lease expired on the masters".to_owned()),
             Ok(Err(_)) | Err(_) => {}
         }
-        held.renew_at = self.clock.now() + RETRY.first;
+        held_lease.renew_at = self.clock.now() + RETRY.first;
         Ok(())
     }
 
@@ -547,7 +560,7 @@ impl ElectionTask {
     async fn release_key(&self) {
         let release = async {
             loop {
-                let version = match self.read().await {
+                let version = match self.read_leader_key().await {
                     Ok(Some(entry)) if self.is_own(&entry) => entry.version,
                     Ok(_) => return,
                     Err(error) => {
@@ -574,7 +587,7 @@ impl ElectionTask {
 
 /// Decodes a leader record. It must name a process, because Protobuf also accepts an empty value
 /// and some plain text.
-fn candidate(entry: &StoreKeyEntry) -> Option<allot::Candidate> {
+fn decode_candidate(entry: &StoreKeyEntry) -> Option<allot::Candidate> {
     let candidate = allot::Candidate::decode(&*entry.value).ok();
     candidate.filter(|candidate| !candidate.process.is_empty())
 }

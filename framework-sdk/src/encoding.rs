@@ -52,7 +52,9 @@ pub(crate) mod optional_message {
         to: S,
     ) -> Result<S::Ok, S::Error> {
         let bytes = message.as_ref().map(prost::Message::encode_to_vec);
-        bytes.map(|it| BASE64_STANDARD.encode(it)).serialize(to)
+        bytes
+            .map(|encoded| BASE64_STANDARD.encode(encoded))
+            .serialize(to)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>, M: prost::Message + Default>(

@@ -226,7 +226,8 @@ struct ExecutorDriver {
 
 impl ExecutorDriver {
     fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Self, ExecutorError> {
-        let needed = |name: &'static str| variable(name).ok_or(ExecutorError::Environment { name });
+        let required_variable =
+            |name: &'static str| variable(name).ok_or(ExecutorError::Environment { name });
         fn malformed(name: &'static str, value: &str) -> impl FnOnce(String) -> ExecutorError {
             let value = value.to_owned();
             move |reason| ExecutorError::Malformed {
@@ -235,9 +236,9 @@ impl ExecutorDriver {
                 reason,
             }
         }
-        let framework = needed("MESOS_FRAMEWORK_ID")?;
-        let executor = needed("MESOS_EXECUTOR_ID")?;
-        let agent = needed("MESOS_AGENT_ENDPOINT")?;
+        let framework = required_variable("MESOS_FRAMEWORK_ID")?;
+        let executor = required_variable("MESOS_EXECUTOR_ID")?;
+        let agent = required_variable("MESOS_AGENT_ENDPOINT")?;
         let token_name = "MESOS_EXECUTOR_AUTHENTICATION_TOKEN";
         let token = variable(token_name).map(|token| {
             let value = format!("Bearer {token}").parse();
@@ -263,7 +264,7 @@ impl ExecutorDriver {
         mut commands: mpsc::UnboundedReceiver<ExecutorDriverCommand>,
     ) {
         while !self.is_done() {
-            match self.session(&events, &mut commands).await {
+            match self.run_connection(&events, &mut commands).await {
                 ExecutorConnectionEnd::Permanent => return,
                 ExecutorConnectionEnd::Lost(reason) => {
                     tracing::debug!(%reason, "not connected to the agent; retrying");
@@ -277,7 +278,7 @@ impl ExecutorDriver {
         self.closing && self.updates.is_empty()
     }
 
-    fn call(&self, kind: call::Type) -> Call {
+    fn new_call(&self, kind: call::Type) -> Call {
         Call {
             executor_id: (&self.executor).into(),
             framework_id: (&self.framework).into(),
@@ -286,12 +287,12 @@ impl ExecutorDriver {
         }
     }
 
-    fn update(&self, status: &TaskStatus) -> Call {
+    fn update_call(&self, status: &TaskStatus) -> Call {
         Call {
             update: Some(call::Update {
                 status: status.clone(),
             }),
-            ..self.call(call::Type::Update)
+            ..self.new_call(call::Type::Update)
         }
     }
 
@@ -308,7 +309,7 @@ impl ExecutorDriver {
     }
 
     /// Runs one connection until it ends.
-    async fn session(
+    async fn run_connection(
         &mut self,
         events: &mpsc::Sender<Event>,
         commands: &mut mpsc::UnboundedReceiver<ExecutorDriverCommand>,
@@ -325,7 +326,7 @@ impl ExecutorDriver {
                 unacknowledged_tasks: self.tasks.values().cloned().collect(),
                 unacknowledged_updates: self.first_updates(),
             }),
-            ..self.call(call::Type::Subscribe)
+            ..self.new_call(call::Type::Subscribe)
         };
         let _ = calls.try_send(subscribe);
         let mut request = Request::new(ReceiverStream::new(queue));
@@ -357,14 +358,14 @@ impl ExecutorDriver {
                 command = commands.recv() => {
                     let call = match command {
                         Some(ExecutorDriverCommand::Update(status)) => {
-                            let call = self.update(&status);
+                            let call = self.update_call(&status);
                             let uuid = status.uuid.clone().unwrap_or_default();
                             self.updates.insert(uuid, *status);
                             call
                         }
                         Some(ExecutorDriverCommand::Message(data)) => Call {
                             message: Some(call::Message { data }),
-                            ..self.call(call::Type::Message)
+                            ..self.new_call(call::Type::Message)
                         },
                         // Even if the executor was dropped without `close`, its last updates are
                         // still delivered.
@@ -385,7 +386,7 @@ impl ExecutorDriver {
                 }
                 _ = repeat.tick() => {
                     for status in self.updates.values() {
-                        if calls.try_send(self.update(status)).is_err() {
+                        if calls.try_send(self.update_call(status)).is_err() {
                             break;
                         }
                     }
@@ -468,13 +469,13 @@ impl ExecutorDriver {
                 .map(|label| (label.key.clone(), label.value.clone().unwrap_or_default()))
                 .collect(),
         };
-        let named = mesos::TaskInfo {
+        let minimal_info = mesos::TaskInfo {
             name: info.name,
             task_id: info.task_id,
             agent_id: info.agent_id,
             ..Default::default()
         };
-        self.tasks.insert(id, named);
+        self.tasks.insert(id, minimal_info);
         Some(Event::Launch(task))
     }
 }

@@ -76,17 +76,19 @@ impl ExecutorData {
         address: Option<IpAddr>,
     ) {
         let mut tracked = self.tracked();
-        let known = tracked.remove(&update.task);
+        let previous = tracked.remove(&update.task);
         let TrackedProgress {
             progress,
             last_update,
-        } = match (status, known) {
-            (Some(new), Some(known)) if new.sequence < known.progress.status.sequence => known,
-            (Some(status), known) => TrackedProgress {
+        } = match (status, previous) {
+            (Some(new), Some(previous)) if new.sequence < previous.progress.status.sequence => {
+                previous
+            }
+            (Some(status), previous) => TrackedProgress {
                 progress: Progress { status, address },
-                last_update: known.and_then(|known| known.last_update),
+                last_update: previous.and_then(|previous| previous.last_update),
             },
-            (None, Some(known)) if !update.is_terminal() => known,
+            (None, Some(previous)) if !update.is_terminal() => previous,
             (None, _) => return,
         };
         let uuid = update.uuid.as_deref().filter(|_| update.is_terminal());
@@ -128,7 +130,11 @@ impl ExecutorData {
     pub(crate) fn forget(&self, task: &TaskId, uuid: &Bytes) {
         self.attachments().remove(uuid);
         let mut tracked = self.tracked();
-        if tracked.get(task).and_then(|it| it.last_update.as_ref()) == Some(uuid) {
+        if tracked
+            .get(task)
+            .and_then(|entry| entry.last_update.as_ref())
+            == Some(uuid)
+        {
             tracked.remove(task);
         }
     }

@@ -43,15 +43,15 @@ pub(crate) enum LeaderSearchError {
     Connect(#[from] PeerConnectError),
     #[error(transparent)]
     Cluster(#[from] ClusterMismatch),
-    #[error("master {place}: {reason}")]
-    Rejected { place: String, reason: String },
-    #[error("master {place} did not report a leader within {seconds} s; check its log")]
-    Late { place: String, seconds: u64 },
+    #[error("master {address}: {reason}")]
+    Rejected { address: String, reason: String },
+    #[error("master {address} did not report a leader within {seconds} s; check its log")]
+    Late { address: String, seconds: u64 },
     #[error(
-        "no leader is elected, according to {place}: a majority of the masters must be running \
+        "no leader is elected, according to {address}: a majority of the masters must be running \
          and able to reach each other; see `allot master check`"
     )]
-    NoLeader { place: String },
+    NoLeader { address: String },
 }
 
 /// A leader and its Raft term. Masters of versions without replication report no term.
@@ -62,21 +62,28 @@ type LeaderWithTerm = (Leader, Option<u64>);
 pub(crate) async fn connect_in_cluster(
     url: &str,
     masters: &[String],
-    home: &ClusterBinding,
+    binding: &ClusterBinding,
 ) -> Result<LeaderWithTerm, LeaderSearchError> {
-    if home.cluster().is_none() && masters.len() > 1 {
-        let clusters =
-            search::clusters(&FrameworkLeaderSeeker(home), masters, CLUSTER_CHECK_TIMEOUT).await;
+    if binding.cluster().is_none() && masters.len() > 1 {
+        let clusters = search::clusters(
+            &FrameworkLeaderSeeker(binding),
+            masters,
+            CLUSTER_CHECK_TIMEOUT,
+        )
+        .await;
         check_same_cluster(&clusters)?;
     }
-    connect_at(url, home).await
+    connect_at(url, binding).await
 }
 
-async fn connect_at(url: &str, home: &ClusterBinding) -> Result<LeaderWithTerm, LeaderSearchError> {
-    let found = search::find(&mut FrameworkLeaderSeeker(home), url).await?;
+async fn connect_at(
+    url: &str,
+    binding: &ClusterBinding,
+) -> Result<LeaderWithTerm, LeaderSearchError> {
+    let found = search::find(&mut FrameworkLeaderSeeker(binding), url).await?;
     let term = found.answer.as_ref().map(|answer| answer.term);
     if let Some(answer) = found.answer {
-        home.bind(answer.cluster_id);
+        binding.bind(answer.cluster_id);
     }
     let (url, channel) = (found.url, found.channel);
     Ok((Leader { url, channel }, term))
@@ -99,30 +106,30 @@ impl Seeker for FrameworkLeaderSeeker<'_> {
         url: &str,
         answer: &GetLeaderResponse,
     ) -> Result<(), LeaderSearchError> {
-        Ok(self.0.admit(host_and_port(url), answer)?)
+        Ok(self.0.check_master(host_and_port(url), answer)?)
     }
 
     fn follows(&self, url: &str, answer: &GetLeaderResponse) -> bool {
-        self.0.admit(url, answer).is_ok()
+        self.0.check_master(url, answer).is_ok()
     }
 
-    fn unanswered(&self, url: &str, why: NoAnswer) -> LeaderSearchError {
-        let place = host_and_port(url).to_owned();
-        match why {
+    fn unanswered(&self, url: &str, cause: NoAnswer) -> LeaderSearchError {
+        let address = host_and_port(url).to_owned();
+        match cause {
             NoAnswer::Refused(status) => LeaderSearchError::Rejected {
-                place,
+                address,
                 reason: channel::status_text(&status),
             },
             NoAnswer::Late => LeaderSearchError::Late {
-                place,
+                address,
                 seconds: Self::ANSWER_TIMEOUT.as_secs(),
             },
         }
     }
 
     fn nobody(&self, url: &str) -> LeaderSearchError {
-        let place = host_and_port(url).to_owned();
-        LeaderSearchError::NoLeader { place }
+        let address = host_and_port(url).to_owned();
+        LeaderSearchError::NoLeader { address }
     }
 }
 

@@ -43,13 +43,13 @@ impl OutstandingOffers {
     /// Removes an offer that was accepted, declined or rescinded. Returns whether it was
     /// outstanding.
     pub(crate) fn remove(&mut self, offer: &OfferId) -> bool {
-        let known = self.held.remove(offer).is_some();
+        let was_outstanding = self.held.remove(offer).is_some();
         while let Some((_, first)) = self.order.front()
             && !self.held.contains_key(first)
         {
             self.order.pop_front();
         }
-        known
+        was_outstanding
     }
 
     pub(crate) fn clear(&mut self) {
@@ -64,7 +64,7 @@ impl OutstandingOffers {
 
     /// A warning about the offers that have timed out since the last call. Each offer is reported
     /// once.
-    pub(crate) fn forgotten(&mut self, now: Timestamp) -> Option<String> {
+    pub(crate) fn take_forgotten_warning(&mut self, now: Timestamp) -> Option<String> {
         let mut first = None;
         let mut others = 0;
         while let Some((since, id)) = self.order.front()
@@ -125,13 +125,21 @@ mod tests {
         assert!(offered.remove(&"O1".parse().unwrap()));
         assert!(!offered.remove(&"O1".parse().unwrap()));
         assert!(offered.remove(&"O3".parse().unwrap()));
-        assert_eq!(offered.forgotten(then + Duration::from_secs(9)), None);
-        let told = offered.forgotten(then + FORGOTTEN_AFTER).unwrap();
+        assert_eq!(
+            offered.take_forgotten_warning(then + Duration::from_secs(9)),
+            None
+        );
+        let told = offered
+            .take_forgotten_warning(then + FORGOTTEN_AFTER)
+            .unwrap();
         for named in ["O2", "node7", "cpus:4", "10 s"] {
             assert!(told.contains(named), "{named}: {told}");
         }
         assert!(!told.contains("others"), "{told}");
-        assert_eq!(offered.forgotten(then + FORGOTTEN_AFTER * 9), None);
+        assert_eq!(
+            offered.take_forgotten_warning(then + FORGOTTEN_AFTER * 9),
+            None
+        );
         // The offer may still be used.
         assert!(offered.remove(&"O2".parse().unwrap()));
     }

@@ -173,12 +173,12 @@ impl Sandbox {
                 .await?
                 .into_inner();
             let address = self.address.clone();
-            let mut at = from;
+            let mut position = from;
             Ok(stream.map(move |chunk| {
-                let chunk = chunk.map_err(|status| error(&address, &status))?;
+                let chunk = chunk.map_err(|status| classify_status(&address, &status))?;
                 // A different file, or a truncated one, starts at offset 0.
-                let restarts = chunk.gap() || at.file.is_some_and(|file| chunk.file != Some(file));
-                let expected = if restarts { 0 } else { at.offset };
+                let restarts = chunk.gap() || position.file.is_some_and(|file| chunk.file != Some(file));
+                let expected = if restarts { 0 } else { position.offset };
                 if chunk.offset != expected {
                     return Err(SandboxError::Unavailable(format!(
                         "agent {address} sent offset {} instead of the expected offset {expected}; resume \
@@ -186,14 +186,14 @@ impl Sandbox {
                         chunk.offset
                     )));
                 }
-                at = Position {
+                position = Position {
                     file: chunk.file,
                     offset: expected + chunk.data.len() as u64,
                 };
                 Ok(FileChunk {
                     gap: chunk.gap(),
                     bytes: chunk.data,
-                    next: at,
+                    next: position,
                 })
             }))
         })
@@ -268,10 +268,12 @@ pub async fn read_text(
         length: Some(len_max),
         ..Window::default()
     };
-    text(read(agent_url, framework, task, path, window).await?).await
+    collect_text(read(agent_url, framework, task, path, window).await?).await
 }
 
-async fn text<E>(mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin) -> Result<String, E> {
+async fn collect_text<E>(
+    mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
+) -> Result<String, E> {
     let mut text = Vec::new();
     while let Some(chunk) = chunks.next().await {
         text.extend_from_slice(&chunk?);
@@ -284,7 +286,7 @@ async fn with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<tonic::Response<T>, SandboxError> {
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(answer) => answer.map_err(|status| error(address, &status)),
+        Ok(answer) => answer.map_err(|status| classify_status(address, &status)),
         Err(_) => Err(SandboxError::Unavailable(format!(
             "agent {address} did not respond within {} s; check its log",
             CALL_TIMEOUT.as_secs()
@@ -292,7 +294,7 @@ async fn with_timeout<T>(
     }
 }
 
-fn error(address: &str, status: &Status) -> SandboxError {
+fn classify_status(address: &str, status: &Status) -> SandboxError {
     let text = format!("agent {address}: {}", channel::status_text(status));
     match status.code() {
         Code::NotFound => SandboxError::NotFound(text),

@@ -284,7 +284,7 @@ impl Session {
             Input::Tick => self.on_tick(now, &mut out),
             Input::Received { connection, event } => {
                 if self.is_current(connection) {
-                    if let Some(forgotten) = self.offers.forgotten(now) {
+                    if let Some(forgotten) = self.offers.take_forgotten_warning(now) {
                         self.warning = Some(forgotten);
                     }
                     self.on_event(now, connection, *event, &mut out);

@@ -136,10 +136,10 @@ impl StoreOp {
 
 /// Merges the operations of a commit so that each key appears once, as the masters require.
 fn merge_by_key(ops: &[StoreOp]) -> Result<Vec<StoreOp>, StoreError> {
-    let mut each: IndexMap<&str, StoreOp> = IndexMap::with_capacity(ops.len());
+    let mut merged: IndexMap<&str, StoreOp> = IndexMap::with_capacity(ops.len());
     for op in ops {
-        let Some(earlier) = each.get_mut(op.key.as_str()) else {
-            each.insert(&op.key, op.clone());
+        let Some(earlier) = merged.get_mut(op.key.as_str()) else {
+            merged.insert(&op.key, op.clone());
             continue;
         };
         let expected = match (earlier.expected, op.expected) {
@@ -155,7 +155,7 @@ fn merge_by_key(ops: &[StoreOp]) -> Result<Vec<StoreOp>, StoreError> {
         };
         *earlier = op.clone().expecting(expected);
     }
-    Ok(each.into_values().collect())
+    Ok(merged.into_values().collect())
 }
 
 /// One key of the store.
@@ -259,7 +259,7 @@ pub struct Store {
 #[derive(Debug)]
 struct StoreConnection {
     masters: Vec<String>,
-    home: ClusterBinding,
+    binding: ClusterBinding,
     current: Mutex<CurrentMaster>,
 }
 
@@ -298,7 +298,7 @@ impl Store {
             runtime_keys: keys::RuntimeKeys::default(),
             shared: Arc::new(StoreConnection {
                 masters: masters?,
-                home: ClusterBinding::new(cluster),
+                binding: ClusterBinding::new(cluster),
                 current: Mutex::default(),
             }),
         })
@@ -307,7 +307,7 @@ impl Store {
     /// The id of the cluster that holds this store, once it is given or reached. A framework that
     /// passes it to [`crate::Scheduler::within`] subscribes only in the cluster that has its state.
     pub fn cluster(&self) -> Option<String> {
-        self.shared.home.cluster()
+        self.shared.binding.cluster()
     }
 
     /// The namespace.
@@ -392,11 +392,11 @@ impl Store {
     }
 
     /// Performs `request` on the master used last. Tries the next ones as long as the request has
-    /// certainly not been performed, or is `harmless` to repeat.
+    /// certainly not been performed, or is `is_idempotent` to repeat.
     // Not `AsyncFn`: the compiler could not prove that its future is `Send`.
     async fn call_with_failover<T, F>(
         &self,
-        harmless: bool,
+        is_idempotent: bool,
         request: impl Fn(StoreClient<Channel>) -> F,
     ) -> Result<T, StoreError>
     where
@@ -430,7 +430,7 @@ impl Store {
                 StoreFailureKind::NotLeader(reason) => reasons.push(reason),
                 StoreFailureKind::Indeterminate(reason) => {
                     self.next_master(master).await;
-                    if !harmless {
+                    if !is_idempotent {
                         return Err(StoreError::Unavailable {
                             reason,
                             maybe_applied: true,
@@ -462,7 +462,8 @@ impl Store {
             return Ok((master, channel.clone()));
         }
         let url = self.shared.masters.get(master).map_or("", String::as_str);
-        let leader = leader::connect_in_cluster(url, &self.shared.masters, &self.shared.home).await;
+        let leader =
+            leader::connect_in_cluster(url, &self.shared.masters, &self.shared.binding).await;
         let (Leader { channel, .. }, _) = leader.map_err(|error| (master, error.to_string()))?;
         current.channel = Some(channel.clone());
         Ok((master, channel))

@@ -78,7 +78,7 @@ pub struct Harness<F> {
     wants: OfferRequirements,
     inverse_offers: BTreeMap<OfferId, AgentId>,
     /// For each agent whose inverse offer was answered, whether the framework accepted it.
-    leaving: BTreeMap<AgentId, bool>,
+    inverse_offer_responses: BTreeMap<AgentId, bool>,
     torn_down: bool,
     /// The source of offer ids and update uuids.
     counter: u64,
@@ -116,7 +116,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
             pending: BTreeMap::new(),
             wants: OfferRequirements::default(),
             inverse_offers: BTreeMap::new(),
-            leaving: BTreeMap::new(),
+            inverse_offer_responses: BTreeMap::new(),
             torn_down: false,
             counter: 0,
         }
@@ -141,8 +141,8 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         self.repeat_updates(false);
     }
 
-    fn repeat_updates(&mut self, all: bool) {
-        for update in self.updates.retries(self.now, all) {
+    fn repeat_updates(&mut self, include_not_due: bool) {
+        for update in self.updates.retries(self.now, include_not_due) {
             self.deliver(Event::Update(update));
         }
     }
@@ -223,7 +223,9 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
     /// The framework's response to the inverse offer for this agent: whether it will vacate the
     /// agent.
     pub fn is_leaving(&self, name: &str) -> Option<bool> {
-        self.leaving.get(&parse::<AgentId>(name)).copied()
+        self.inverse_offer_responses
+            .get(&parse::<AgentId>(name))
+            .copied()
     }
 
     /// The framework's latest demand in the role of the harness.
@@ -256,17 +258,17 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
 
     /// The task ends with exit code 0.
     pub fn finished(&mut self, task: &str) {
-        self.ended(task, TaskState::TaskFinished, Some(0), None);
+        self.report_state(task, TaskState::TaskFinished, Some(0), None);
     }
 
     /// The task ends with `code`.
     pub fn failed(&mut self, task: &str, code: i32) {
-        self.ended(task, TaskState::TaskFailed, Some(code), None);
+        self.report_state(task, TaskState::TaskFailed, Some(code), None);
     }
 
     /// The task ends because it was killed.
     pub fn killed(&mut self, task: &str) {
-        self.ended(task, TaskState::TaskKilled, None, None);
+        self.report_state(task, TaskState::TaskKilled, None, None);
     }
 
     /// Removes the agent and its tasks.
@@ -279,18 +281,24 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         self.offers.forget_agent(&agent);
         self.executors.forget_agent(&agent);
         self.deliver(Event::AgentLost(agent.clone()));
-        let there = self.tasks.iter().filter(|(_, t)| t.agent == agent);
-        for task in there.map(|(id, _)| id.to_string()).collect::<Vec<_>>() {
-            self.ended(&task, TaskState::TaskGone, None, Some(Reason::AgentRemoved));
+        let on_agent = self.tasks.iter().filter(|(_, t)| t.agent == agent);
+        for task in on_agent.map(|(id, _)| id.to_string()).collect::<Vec<_>>() {
+            self.report_state(&task, TaskState::TaskGone, None, Some(Reason::AgentRemoved));
         }
     }
 
     /// The task's agent reports `state`.
     pub fn update(&mut self, task: &str, state: TaskState) {
-        self.ended(task, state, None, None);
+        self.report_state(task, state, None, None);
     }
 
-    fn ended(&mut self, task: &str, state: TaskState, code: Option<i32>, reason: Option<Reason>) {
+    fn report_state(
+        &mut self,
+        task: &str,
+        state: TaskState,
+        code: Option<i32>,
+        reason: Option<Reason>,
+    ) {
         let task: TaskId = parse(task);
         let Some(launched) = self.tasks.get_mut(&task) else {
             panic!("task {task} is not live, so it cannot become {state:?}");
@@ -301,8 +309,8 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
             && let Some(launched) = self.tasks.remove(&task)
         {
             self.release(&agent, &launched.task.resources);
-            if let Some(held) = self.executors.remove_task(&agent, &task) {
-                self.release(&agent, &held);
+            if let Some(executor_resources) = self.executors.remove_task(&agent, &task) {
+                self.release(&agent, &executor_resources);
             }
         }
         self.counter += 1;
@@ -354,7 +362,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                     tasks,
                     ..
                 } => {
-                    let mut pool = self.pool(&agent, &offers);
+                    let mut pool = self.take_offered_resources(&agent, &offers);
                     self.launch(&agent, &mut pool, tasks, HarnessLaunchMode::Carved);
                     self.release(&agent, &pool);
                 }
@@ -398,8 +406,8 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                     self.offers.take_all();
                 }
                 Call::ShutdownExecutor { agent, executor } => {
-                    if let Some(held) = self.executors.shut_down(&agent, &executor) {
-                        self.release(&agent, &held);
+                    if let Some(executor_resources) = self.executors.shut_down(&agent, &executor) {
+                        self.release(&agent, &executor_resources);
                     }
                 }
                 Call::Kill { .. } | Call::Message { .. } => {}
@@ -410,25 +418,28 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
     fn on_inverse_offer_response(&mut self, offers: Vec<OfferId>, leaving: bool) {
         for offer in offers {
             match self.inverse_offers.remove(&offer) {
-                Some(agent) => self.leaving.insert(agent, leaving),
+                Some(agent) => self.inverse_offer_responses.insert(agent, leaving),
                 None => panic!("inverse offer {offer} not found"),
             };
         }
     }
 
     /// Consumes these offers and returns the sum of their resources.
-    fn pool(&mut self, agent: &AgentId, offers: &[OfferId]) -> Resources {
+    fn take_offered_resources(&mut self, agent: &AgentId, offers: &[OfferId]) -> Resources {
         let mut pool = Resources::EMPTY;
         for offer in offers {
-            let (at, resources) = self.offers.take(offer);
-            assert_eq!(at, *agent, "offer {offer} belongs to another agent");
+            let (offer_agent, resources) = self.offers.take(offer);
+            assert_eq!(
+                offer_agent, *agent,
+                "offer {offer} belongs to another agent"
+            );
             pool.add(&resources);
         }
         pool
     }
 
     fn operate(&mut self, agent: &AgentId, offers: &[OfferId], operations: Vec<Operation>) {
-        let mut pool = self.pool(agent, offers);
+        let mut pool = self.take_offered_resources(agent, offers);
         for operation in operations {
             let (from, to) = match operation {
                 Operation::Launch(tasks) => {
@@ -474,10 +485,10 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                 .collect::<Vec<_>>()
         };
         for task in requested {
-            let known = self.tasks.get(&task);
+            let live_task = self.tasks.get(&task);
             self.events.push_back(Event::Update(Update {
-                agent: known.map(|launched| launched.agent.clone()),
-                state: known.map_or(TaskState::TaskUnknown, |launched| launched.state),
+                agent: live_task.map(|launched| launched.agent.clone()),
+                state: live_task.map_or(TaskState::TaskUnknown, |launched| launched.state),
                 task,
                 message: None,
                 reason: Some(Reason::Reconciliation),

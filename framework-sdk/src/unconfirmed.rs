@@ -47,8 +47,8 @@ impl UnconfirmedTasks {
         for (task, agent) in tasks {
             let has_room = self.tasks.len() < LAUNCHED_MAX;
             match self.tasks.get_mut(task) {
-                Some(known) if agent.is_none() => agent.clone_from(known),
-                Some(known) => known.clone_from(agent),
+                Some(known_agent) if agent.is_none() => agent.clone_from(known_agent),
+                Some(known_agent) => known_agent.clone_from(agent),
                 None if has_room => {
                     self.tasks.insert(task.clone(), agent.clone());
                 }

@@ -282,32 +282,32 @@ pub(crate) fn offer(
     wire: &mut mesos::Offer,
 ) -> Result<Offer, MalformedEvent> {
     let id = OfferId::try_from(&wire.id).map_err(MalformedEvent::id)?;
-    let refuse = |problem: String| MalformedEvent::Offer {
+    let malformed = |problem: String| MalformedEvent::Offer {
         id: id.clone(),
         problem,
     };
     if wire.framework_id.value != framework.as_str() {
-        return Err(refuse(format!(
+        return Err(malformed(format!(
             "it is addressed to framework {:?}, but this is {framework}",
             wire.framework_id.value
         )));
     }
-    let agent = AgentId::try_from(&wire.agent_id).map_err(|e| refuse(e.to_string()))?;
+    let agent = AgentId::try_from(&wire.agent_id).map_err(|e| malformed(e.to_string()))?;
     let role = wire
         .allocation_info
         .as_ref()
         .and_then(|info| info.role.as_deref())
-        .ok_or_else(|| refuse("it has no role".to_owned()))?;
+        .ok_or_else(|| malformed("it has no role".to_owned()))?;
     let role = roles
         .iter()
-        .find(|ours| ours.as_str() == role)
+        .find(|subscribed| subscribed.as_str() == role)
         .ok_or_else(|| {
-            refuse(format!(
+            malformed(format!(
                 "it is for role {role:?}, which this framework does not have"
             ))
         })?;
     let resources =
-        convert::resources_from_wire(&wire.resources).map_err(|e| refuse(e.to_string()))?;
+        convert::resources_from_wire(&wire.resources).map_err(|e| malformed(e.to_string()))?;
     let attributes = wire.attributes.iter().map(|attribute| {
         convert::attribute_from_wire(attribute)
             .map_err(|fault| format!("attribute {:?} {fault}", attribute.name))
@@ -316,10 +316,11 @@ pub(crate) fn offer(
     Ok(Offer {
         agent,
         hostname: std::mem::take(&mut wire.hostname),
-        agent_url: agent_url(wire).ok_or_else(|| refuse("its agent has no address".to_owned()))?,
+        agent_url: agent_url(wire)
+            .ok_or_else(|| malformed("its agent has no address".to_owned()))?,
         role: role.clone(),
         resources,
-        attributes: attributes.map_err(refuse)?,
+        attributes: attributes.map_err(malformed)?,
         domain: wire.domain.as_ref().and_then(convert::domain_from_wire),
         unavailability: wire
             .unavailability
@@ -360,29 +361,29 @@ pub(crate) fn addresses(wire: &mesos::TaskStatus) -> Vec<IpAddr> {
 pub(crate) fn update(wire: mesos::TaskStatus) -> Result<Update, MalformedEvent> {
     let task =
         TaskId::try_from(&wire.task_id).map_err(|e| MalformedEvent::UpdateId(e.to_string()))?;
-    let refuse = |problem: String| MalformedEvent::Update {
+    let malformed = |problem: String| MalformedEvent::Update {
         task: task.clone(),
         problem,
     };
     let state = mesos::TaskState::try_from(wire.state).map_err(|_| {
-        refuse(format!(
+        malformed(format!(
             "state {} is not a valid Mesos task state",
             wire.state
         ))
     })?;
     let agent = match &wire.agent_id {
-        Some(agent) => Some(AgentId::try_from(agent).map_err(|e| refuse(e.to_string()))?),
+        Some(agent) => Some(AgentId::try_from(agent).map_err(|e| malformed(e.to_string()))?),
         None => None,
     };
     if let Some(uuid) = &wire.uuid {
         if uuid.len() != UUID_LEN {
-            return Err(refuse(format!(
+            return Err(malformed(format!(
                 "its uuid has {} bytes instead of {UUID_LEN}",
                 uuid.len()
             )));
         }
         if agent.is_none() {
-            return Err(refuse(
+            return Err(malformed(
                 "it requires an acknowledgement but has no agent ID".to_owned(),
             ));
         }

@@ -18,7 +18,7 @@ pub enum PullError {
     },
     /// Credentials are missing or wrong.
     #[error(
-        "{registry} denied access to {image}: {why}; put credentials for {registry} into the \
+        "{registry} denied access to {image}: {reason}; put credentials for {registry} into the \
          agent's Docker configuration"
     )]
     Refused {
@@ -27,17 +27,17 @@ pub enum PullError {
         /// The registry that was asked.
         registry: String,
         /// The registry's response.
-        why: String,
+        reason: String,
     },
     /// The registry does not respond, or its response is invalid.
-    #[error("cannot pull {image} from {registry}: {why}")]
+    #[error("cannot pull {image} from {registry}: {reason}")]
     Unreachable {
         /// The image's name.
         image: String,
         /// The registry that was asked.
         registry: String,
         /// The cause.
-        why: String,
+        reason: String,
     },
     /// The registry's rate limit requires too long a wait.
     #[error(
@@ -68,22 +68,22 @@ pub enum PullError {
     },
     /// The downloaded data is not what was requested.
     #[error(
-        "{image} is corrupt or was modified: {why}; pull it again, or contact the registry's \
+        "{image} is corrupt or was modified: {reason}; pull it again, or contact the registry's \
          operator"
     )]
     Corrupt {
         /// The image's name.
         image: String,
         /// The mismatch.
-        why: String,
+        reason: String,
     },
     /// The image cannot be stored or unpacked on this machine.
-    #[error("{image} cannot be unpacked on this agent: {why}")]
+    #[error("{image} cannot be unpacked on this agent: {reason}")]
     Local {
         /// The image's name.
         image: String,
         /// The cause.
-        why: String,
+        reason: String,
     },
 }
 
@@ -98,11 +98,11 @@ fn describe_tags(tags: &[String]) -> String {
     if tags.is_empty() {
         return String::new();
     }
-    let shown: Vec<&str> = tags.iter().rev().take(8).map(String::as_str).collect();
-    let more = if tags.len() > shown.len() {
+    let listed: Vec<&str> = tags.iter().rev().take(8).map(String::as_str).collect();
+    let more = if tags.len() > listed.len() {
         ", …"
     } else {
         ""
     };
-    format!(", but has the tags {}{more}", shown.join(", "))
+    format!(", but has the tags {}{more}", listed.join(", "))
 }

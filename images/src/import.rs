@@ -90,11 +90,11 @@ impl Importer {
         let turn = self.digest_locks.lock(&hash).await;
         let (this, name) = (self.clone(), format!("sif:{name}"));
         // The import continues for the other tasks if this one is killed.
-        let kept = spawn_blocking(move || {
+        let stored = spawn_blocking(move || {
             let _turn = turn;
             this.keep((&file, partition), &hash, &name)
         });
-        kept.await?
+        stored.await?
     }
 
     fn hashes(&self) -> MutexGuard<'_, BTreeMap<ImageFileVersion, String>> {

@@ -461,10 +461,10 @@ fn packing_of(archive: &mut File) -> io::Result<ArchiveCompression> {
 
 /// The absolute path of an entry in the image.
 fn image_path(path: &Path) -> Result<PathBuf, LayerError> {
-    let mut place = PathBuf::from("/");
+    let mut resolved = PathBuf::from("/");
     for part in path.components() {
         match part {
-            Component::Normal(name) => place.push(name),
+            Component::Normal(name) => resolved.push(name),
             Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
             Component::ParentDir => {
                 return Err(LayerError::OutsideImage {
@@ -473,7 +473,7 @@ fn image_path(path: &Path) -> Result<PathBuf, LayerError> {
             }
         }
     }
-    Ok(place)
+    Ok(resolved)
 }
 
 fn remove(path: &Path) -> io::Result<()> {

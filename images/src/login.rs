@@ -227,7 +227,7 @@ async fn run_helper(
 ) -> Result<Option<RegistryLogin>, RegistryLoginError> {
     let program = format!("docker-credential-{helper}");
 
-    let asked = async {
+    let helper_call = async {
         let mut child = Command::new(&program)
             .arg("get")
             .stdin(Stdio::piped())
@@ -240,7 +240,7 @@ async fn run_helper(
         }
         child.wait_with_output().await
     };
-    let output = match tokio::time::timeout(HELPER_TIMEOUT, asked).await {
+    let output = match tokio::time::timeout(HELPER_TIMEOUT, helper_call).await {
         Ok(Ok(output)) => output,
         Ok(Err(error)) => return Err(RegistryLoginError::HelperFailed { program, error }),
         Err(_) => return Err(RegistryLoginError::HelperTimedOut { program }),
@@ -270,7 +270,7 @@ pub enum Logins {
     /// Docker's configuration file, read again for each image because users may log in at any time.
     File(PathBuf),
     /// A fixed configuration.
-    Given(DockerConfig),
+    Explicit(DockerConfig),
 }
 
 impl Logins {
@@ -282,7 +282,7 @@ impl Logins {
         match self {
             Self::None => Ok(None),
             Self::File(file) => read(file).await?.login(registry).await,
-            Self::Given(config) => config.login(registry).await,
+            Self::Explicit(config) => config.login(registry).await,
         }
     }
 }

@@ -16,12 +16,12 @@ pub struct ImageReference(Reference);
 /// An invalid image name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{given:?} is not a valid image name: {why}; write for example nginx:1.27 or \
+    "{input:?} is not a valid image name: {reason}; write for example nginx:1.27 or \
      registry.example:5000/team/app:2"
 )]
 pub struct NameError {
-    given: String,
-    why: String,
+    input: String,
+    reason: String,
 }
 
 impl FromStr for ImageReference {
@@ -29,9 +29,9 @@ impl FromStr for ImageReference {
 
     /// Parses a name as Docker does. A `docker://` prefix, as HTCondor uses it, is ignored.
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let refuse = |why: &str| NameError {
-            given: text.chars().take(300).collect(),
-            why: why.to_owned(),
+        let refuse = |reason: &str| NameError {
+            input: text.chars().take(300).collect(),
+            reason: reason.to_owned(),
         };
         let name = text.trim();
         let name = name.strip_prefix("docker://").unwrap_or(name);

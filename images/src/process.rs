@@ -100,10 +100,14 @@ impl ImageProcess {
         &self,
         requested: RequestedCommand<'_>,
     ) -> Result<Vec<String>, ImageProcessError> {
-        let own = |text: &str| text.to_owned();
+        let to_owned = |text: &str| text.to_owned();
         let command = match requested {
-            RequestedCommand::Shell(line) => vec![own("/bin/sh"), own("-c"), own(line)],
-            RequestedCommand::Program(program, arguments) => [&[own(program)], arguments].concat(),
+            RequestedCommand::Shell(line) => {
+                vec![to_owned("/bin/sh"), to_owned("-c"), to_owned(line)]
+            }
+            RequestedCommand::Program(program, arguments) => {
+                [&[to_owned(program)], arguments].concat()
+            }
             RequestedCommand::Arguments([]) | RequestedCommand::Words([]) => {
                 [&self.entrypoint[..], &self.cmd].concat()
             }

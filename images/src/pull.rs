@@ -147,7 +147,7 @@ impl ImagePuller {
         let config = config.without_helpers();
         Self {
             credentials: config.fingerprint(),
-            client: Arc::new(self.client.with_logins(Logins::Given(config))),
+            client: Arc::new(self.client.with_logins(Logins::Explicit(config))),
             ..self.clone()
         }
     }
@@ -217,7 +217,7 @@ impl ImagePuller {
                 .unwrap_or_else(PoisonError::into_inner);
             if in_progress
                 .get(&key)
-                .is_some_and(|there| Arc::ptr_eq(there, &pull))
+                .is_some_and(|existing| Arc::ptr_eq(existing, &pull))
             {
                 in_progress.remove(&key);
             }
@@ -236,9 +236,9 @@ impl ImagePuller {
         report(format!("requesting the manifest from {}", name.registry()));
         let (digest, manifest) = self.manifest(name, &report).await?;
         let name = &name.clone();
-        let damaged = |why: String| PullError::Corrupt {
+        let damaged = |reason: String| PullError::Corrupt {
             image: name.to_string(),
-            why,
+            reason,
         };
         let config = manifest.config();
         // Pin before the image is stored, or another task's sweep could delete it immediately.
@@ -287,9 +287,9 @@ impl ImagePuller {
         pin: ImagePin,
     ) -> Result<PinnedImage, PullError> {
         image.pulled_with = vec![self.credentials.clone()];
-        let kept = self.store.commit_image(image, &name.to_string());
-        let kept = kept.map_err(|error| local(name, &error.to_string()))?;
-        Ok(PinnedImage::new(kept, pin))
+        let stored = self.store.commit_image(image, &name.to_string());
+        let stored = stored.map_err(|error| local(name, &error.to_string()))?;
+        Ok(PinnedImage::new(stored, pin))
     }
 
     /// The manifest for this machine's platform, and the digest that the name resolves to.
@@ -298,9 +298,9 @@ impl ImagePuller {
         name: &ImageReference,
         report: &(dyn Fn(String) + Send + Sync),
     ) -> Result<(String, ImageManifest), PullError> {
-        let damaged = |why: String| PullError::Corrupt {
+        let damaged = |reason: String| PullError::Corrupt {
             image: name.to_string(),
-            why,
+            reason,
         };
         let mut version = name.version().to_owned();
         let mut first = None;
@@ -339,10 +339,10 @@ impl ImagePuller {
     ) -> Result<Bytes, PullError> {
         let (digest, len) = (blob.digest().to_string(), blob.size());
         if len > DOCUMENT_LEN_MAX as u64 {
-            let why = format!("its configuration is too large: {len} bytes");
+            let reason = format!("its configuration is too large: {len} bytes");
             return Err(PullError::Corrupt {
                 image: name.to_string(),
-                why,
+                reason,
             });
         }
         let answer = self.client.blob(name, &digest, 0, report).await?;
@@ -354,10 +354,10 @@ impl ImagePuller {
             .to_bytes();
         let found = digest_of(&text);
         if found != digest {
-            let why = format!("its configuration has the digest {found} instead of {digest}");
+            let reason = format!("its configuration has the digest {found} instead of {digest}");
             return Err(PullError::Corrupt {
                 image: name.to_string(),
-                why,
+                reason,
             });
         }
         Ok(text)
@@ -434,7 +434,7 @@ impl ImagePuller {
         let unpacking = tokio::task::spawn_blocking(move || {
             let layer = store.begin_layer().map_err(|error| error.to_string())?;
             let unpacked = unpacker.apply(archive, &store.layers_dir(), &below, &layer, limits);
-            let kept = unpacked
+            let stored = unpacked
                 .map_err(|error| error.to_string())
                 .and_then(|applied| {
                     if applied.diff_id != diff {
@@ -443,19 +443,20 @@ impl ImagePuller {
                             applied.diff_id
                         ));
                     }
-                    let kept = store.commit_layer(&layer, &chain, applied.bytes);
-                    kept.map_err(|error| error.to_string())
+                    let stored = store.commit_layer(&layer, &chain, applied.bytes);
+                    stored
+                        .map_err(|error| error.to_string())
                         .map(|()| applied.bytes)
                 });
-            if kept.is_err() {
+            if stored.is_err() {
                 store.drop_layer(&layer);
             }
-            kept.map(|bytes| (layer, bytes))
+            stored.map(|bytes| (layer, bytes))
         });
         let done = unpacking
             .await
             .unwrap_or_else(|error| Err(error.to_string()));
-        done.map_err(|why| local(name, &why))
+        done.map_err(|reason| local(name, &reason))
     }
 
     /// Downloads and verifies a blob, and returns it as an open file. A broken download is resumed.
@@ -489,11 +490,11 @@ impl ImagePuller {
                             continue;
                         };
                         if part.len + data.len() as u64 > size {
-                            let why =
+                            let reason =
                                 format!("a layer is longer than the {size} bytes it should have");
                             return Err(PullError::Corrupt {
                                 image: name.to_string(),
-                                why,
+                                reason,
                             });
                         }
                         progress.send_modify(|progress| progress.bytes += data.len() as u64);
@@ -507,18 +508,18 @@ impl ImagePuller {
             if part.len < size {
                 tries = if part.len > before { 0 } else { tries + 1 };
                 if tries >= 5 {
-                    let why = format!("{stopped} after {} of {size} bytes", part.len);
-                    return Err(self.client.unreachable(name, why));
+                    let reason = format!("{stopped} after {} of {size} bytes", part.len);
+                    return Err(self.client.unreachable(name, reason));
                 }
             }
         }
         let found = part.digest();
         if found != digest {
             let _ = std::fs::remove_file(&path);
-            let why = format!("a layer has the digest {found} instead of {digest}");
+            let reason = format!("a layer has the digest {found} instead of {digest}");
             return Err(PullError::Corrupt {
                 image: name.to_string(),
-                why,
+                reason,
             });
         }
         File::open(&path).map_err(broken)
@@ -606,10 +607,10 @@ fn chains(diffs: &[String]) -> Vec<String> {
     chains
 }
 
-fn local(name: &ImageReference, why: &str) -> PullError {
+fn local(name: &ImageReference, reason: &str) -> PullError {
     PullError::Local {
         image: name.to_string(),
-        why: why.to_owned(),
+        reason: reason.to_owned(),
     }
 }
 
@@ -635,15 +636,18 @@ fn choose(name: &ImageReference, index: &ImageIndex) -> Result<String, PullError
             platform.os().to_string(),
             platform.architecture().to_string(),
         );
-        let own = platform.variant().clone().unwrap_or_default();
-        if os == "linux" && arch == architecture && (own.is_empty() || own == variant) {
+        let platform_variant = platform.variant().clone().unwrap_or_default();
+        if os == "linux"
+            && arch == architecture
+            && (platform_variant.is_empty() || platform_variant == variant)
+        {
             return Ok(entry.digest().to_string());
         }
         // Attestations are listed beside their images, with the OS `unknown`.
         if os != "unknown" {
             available.push(format!(
-                "{os}/{arch}{}{own}",
-                if own.is_empty() { "" } else { "/" }
+                "{os}/{arch}{}{platform_variant}",
+                if platform_variant.is_empty() { "" } else { "/" }
             ));
         }
     }

@@ -88,27 +88,27 @@ enum RegistryAttemptError {
 
 /// A registry or its token server is unreachable, overloaded or limiting requests.
 struct Outage {
-    why: String,
+    reason: String,
     is_rate_limit: bool,
     retry_after: Option<Duration>,
 }
 
 impl RegistryAttemptError {
-    fn no_response(why: String) -> Self {
+    fn no_response(reason: String) -> Self {
         Self::Temporary(Outage {
-            why,
+            reason,
             is_rate_limit: false,
             retry_after: None,
         })
     }
 
-    /// The failure for a 429 or 5xx response from `who`.
-    fn outage(who: &str, answer: &Response<HttpResponseBody>) -> Option<Self> {
+    /// The failure for a 429 or 5xx response from `server`.
+    fn outage(server: &str, answer: &Response<HttpResponseBody>) -> Option<Self> {
         let status = answer.status();
         let is_rate_limit = status == StatusCode::TOO_MANY_REQUESTS;
         (is_rate_limit || status.is_server_error()).then(|| {
             Self::Temporary(Outage {
-                why: format!("{who} returned {status}"),
+                reason: format!("{server} returned {status}"),
                 is_rate_limit,
                 retry_after: retry_after(answer.headers()),
             })
@@ -164,24 +164,24 @@ impl RegistryClient {
             base: base(host),
             mirrors: Some(registry.to_owned()),
         });
-        let own = RegistryEndpoint {
+        let origin = RegistryEndpoint {
             base: base(name.host()),
             mirrors: None,
         };
-        let mut endpoints: Vec<RegistryEndpoint> = mirrors.chain([own]).collect();
+        let mut endpoints: Vec<RegistryEndpoint> = mirrors.chain([origin]).collect();
         let mut demoted = self.demoted.lock().unwrap_or_else(PoisonError::into_inner);
         demoted.retain(|_, until| *until > clock::now());
         endpoints.sort_by_key(|one| one.mirrors.is_some() && demoted.contains_key(&one.base));
         endpoints
     }
 
-    fn demote(&self, mirror: &RegistryEndpoint, why: &str) {
+    fn demote(&self, mirror: &RegistryEndpoint, reason: &str) {
         let mut demoted = self.demoted.lock().unwrap_or_else(PoisonError::into_inner);
         let until = clock::now() + MIRROR_DEMOTION;
         if demoted.insert(mirror.base.clone(), until).is_none() {
             tracing::warn!(
                 mirror = mirror.base,
-                why,
+                why = reason,
                 "registry mirror failed; trying it last"
             );
         }
@@ -209,7 +209,7 @@ impl RegistryClient {
         }?;
         document(answer)
             .await
-            .map_err(|why| self.unreachable(name, why))
+            .map_err(|error| self.unreachable(name, error))
     }
 
     /// Requests a blob from byte `from`. The response starts there or, with status 200, at the
@@ -242,7 +242,7 @@ impl RegistryClient {
     ) -> Result<Response<HttpResponseBody>, PullError> {
         let (mut n_rounds, mut waited) = (0, Duration::ZERO);
         loop {
-            let mut own = RegistryAttemptError::WantsTls;
+            let mut origin_error = RegistryAttemptError::WantsTls;
             for endpoint in self.endpoints(name) {
                 let is_mirror = endpoint.mirrors.is_some();
                 let is_probe = is_mirror && n_rounds == 0 && path.starts_with("manifests/");
@@ -258,19 +258,19 @@ impl RegistryClient {
                 };
                 match self.request_at(&endpoint, query).await {
                     Ok(answer) => return Ok(answer),
-                    Err(failure) if !is_mirror => own = failure,
+                    Err(failure) if !is_mirror => origin_error = failure,
                     Err(RegistryAttemptError::Temporary(outage)) => {
-                        self.demote(&endpoint, &outage.why)
+                        self.demote(&endpoint, &outage.reason)
                     }
                     Err(RegistryAttemptError::Final(_) | RegistryAttemptError::WantsTls) => {}
                 }
             }
-            let outage = match own {
+            let outage = match origin_error {
                 RegistryAttemptError::Temporary(outage) => outage,
                 RegistryAttemptError::Final(error) => return Err(error),
                 RegistryAttemptError::WantsTls => {
-                    let why = format!("it returned {}", StatusCode::BAD_REQUEST);
-                    return Err(self.unreachable(name, why));
+                    let reason = format!("it returned {}", StatusCode::BAD_REQUEST);
+                    return Err(self.unreachable(name, reason));
                 }
             };
             let pause = ExponentialBackoff::new(PAUSE, Duration::MAX).delay(n_rounds);
@@ -280,8 +280,8 @@ impl RegistryClient {
             if waited > WAIT_MAX || n_rounds >= TRIES_MAX {
                 return Err(self.exhausted_error(name, outage, wait));
             }
-            let (registry, why, seconds) = (name.registry(), outage.why, wait.as_secs());
-            listener(format!("{registry}: {why}; trying again in {seconds} s"));
+            let (registry, reason, seconds) = (name.registry(), outage.reason, wait.as_secs());
+            listener(format!("{registry}: {reason}; trying again in {seconds} s"));
             tokio::time::sleep(wait).await;
         }
     }
@@ -361,7 +361,7 @@ impl RegistryClient {
                 wait,
             };
         }
-        self.unreachable(name, outage.why)
+        self.unreachable(name, outage.reason)
     }
 
     fn token(&self, endpoint: &RegistryEndpoint, name: &ImageReference) -> Option<HeaderValue> {
@@ -379,7 +379,7 @@ impl RegistryClient {
         headers: &HeaderMap,
     ) -> Result<(), RegistryAttemptError> {
         let name = query.name;
-        let refused = |why: String| RegistryAttemptError::Final(self.refused(name, why));
+        let refused = |reason: String| RegistryAttemptError::Final(self.refused(name, reason));
         // A mirror is another host, so the original registry's credentials are not sent to it.
         let host = match &endpoint.mirrors {
             Some(_) => endpoint.base.split_once("://").map_or("", |(_, host)| host),
@@ -434,12 +434,13 @@ impl RegistryClient {
         scope: &str,
         login: Option<RegistryLogin>,
     ) -> Result<RegistryToken, RegistryAttemptError> {
-        let refused = |why: String| RegistryAttemptError::Final(self.refused(query.name, why));
+        let refused =
+            |reason: String| RegistryAttemptError::Final(self.refused(query.name, reason));
         let invalid = |error: &dyn std::fmt::Display| {
             refused(format!("its token server {realm:?} is invalid: {error}"))
         };
-        let no_response = |why: &dyn std::fmt::Display| {
-            RegistryAttemptError::no_response(format!("its token server failed: {why}"))
+        let no_response = |reason: &dyn std::fmt::Display| {
+            RegistryAttemptError::no_response(format!("its token server failed: {reason}"))
         };
         let mut url = url::Url::parse(realm).map_err(|error| invalid(&error))?;
         let mut fields = vec![("scope", scope)];
@@ -470,14 +471,16 @@ impl RegistryClient {
         if !status.is_success() {
             return Err(refused(format!("its token server returned {status}")));
         }
-        let text = document(answer).await.map_err(|why| no_response(&why))?;
+        let text = document(answer)
+            .await
+            .map_err(|reason| no_response(&reason))?;
         RegistryToken::read(&text).map_err(|error| refused(error.to_string()))
     }
 
     /// The repository's tags, for the error message about an unknown tag.
     async fn tags(&self, name: &ImageReference) -> Vec<String> {
         let mut endpoints = self.endpoints(name).into_iter();
-        let Some(own) = endpoints.find(|endpoint| endpoint.mirrors.is_none()) else {
+        let Some(origin) = endpoints.find(|endpoint| endpoint.mirrors.is_none()) else {
             return Vec::new();
         };
         let query = RegistryRequest {
@@ -486,7 +489,7 @@ impl RegistryClient {
             headers: &HeaderMap::new(),
             timeout: STALL_TIMEOUT,
         };
-        let Ok(answer) = self.request_at(&own, query).await else {
+        let Ok(answer) = self.request_at(&origin, query).await else {
             return Vec::new();
         };
         document(answer)
@@ -494,19 +497,19 @@ impl RegistryClient {
             .map_or_else(|_| Vec::new(), |text| tags_in(&text))
     }
 
-    pub(crate) fn unreachable(&self, name: &ImageReference, why: String) -> PullError {
+    pub(crate) fn unreachable(&self, name: &ImageReference, reason: String) -> PullError {
         PullError::Unreachable {
             image: name.to_string(),
             registry: name.registry().to_owned(),
-            why,
+            reason,
         }
     }
 
-    fn refused(&self, name: &ImageReference, why: String) -> PullError {
+    fn refused(&self, name: &ImageReference, reason: String) -> PullError {
         PullError::Refused {
             image: name.to_string(),
             registry: name.registry().to_owned(),
-            why,
+            reason,
         }
     }
 }

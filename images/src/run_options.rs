@@ -136,15 +136,17 @@ impl RunOptions {
         }
         let key = name(key);
         // Spaces around a variable's value are part of it.
-        let (whole, value) = (value.trim_start(), value.trim());
-        let own = || value.to_owned();
+        let (untrimmed, value) = (value.trim_start(), value.trim());
+        let owned_value = || value.to_owned();
         match key.as_str() {
-            "env" | "e" => self.environment.push(pair(whole, "NAME=VALUE")?),
-            "entrypoint" => self.entrypoint = Some(Vec::from_iter((!value.is_empty()).then(own))),
+            "env" | "e" => self.environment.push(pair(untrimmed, "NAME=VALUE")?),
+            "entrypoint" => {
+                self.entrypoint = Some(Vec::from_iter((!value.is_empty()).then(owned_value)))
+            }
             "workdir" | "w" if value.is_empty() => {}
             "workdir" | "w" => self.working_dir = Some(absolute(value)?),
-            "user" | "u" => self.user = Some(own()),
-            "group-add" => self.groups.push(own()),
+            "user" | "u" => self.user = Some(owned_value()),
+            "group-add" => self.groups.push(owned_value()),
             "stop-signal" => {
                 let signal = signal_number(value).ok_or(RunOptionError::InvalidSignal)?;
                 self.stop_signal = Some(signal);
@@ -152,14 +154,16 @@ impl RunOptions {
             "read-only" => self.read_only = flag(value)?,
             "tmpfs" => self.tmpfs.push(tmpfs(value)?),
             "hostname" | "h" => self.hostname = Some(hostname(value)?),
-            "domainname" if value.len() <= 253 && is_word(value) => self.domainname = Some(own()),
+            "domainname" if value.len() <= 253 && is_word(value) => {
+                self.domainname = Some(owned_value())
+            }
             "domainname" => {
                 return Err(RunOptionError::InvalidDomain);
             }
             "network" | "net" if value.starts_with("container:") => {
                 return Err(RunOptionError::ContainerNetwork);
             }
-            "network" | "net" => self.network = Some(own()),
+            "network" | "net" => self.network = Some(owned_value()),
             "add-host" => self.hosts.push(host(value)?),
             "publish" | "p" => {
                 let invalid = RunOptionError::InvalidPublish;
@@ -167,10 +171,10 @@ impl RunOptions {
                     .push(PublishOption::parse(value).ok_or(invalid)?);
             }
             "dns" => self.dns_servers.push(address(value)?),
-            "dns-search" => self.dns_search.push(own()),
-            "dns-option" | "dns-opt" => self.dns_options.push(own()),
+            "dns-search" => self.dns_search.push(owned_value()),
+            "dns-option" | "dns-opt" => self.dns_options.push(owned_value()),
             "volume" | "v" => self.volumes.push(value.parse()?),
-            "volume-driver" => self.volume_driver = Some(own()),
+            "volume-driver" => self.volume_driver = Some(owned_value()),
             "mount" => self.read_mount(value)?,
             "device" => self.devices.push(device(value)?),
             "sysctl" => self.sysctls.push(sysctl(value)?),

@@ -101,14 +101,14 @@ pub(crate) fn root_partition(file: &File, len: u64) -> Result<Range<u64>, SifErr
     if number(root, FILE_SYSTEM_AT, 4) != FILE_SYSTEM_SQUASHFS {
         return Err(SifError::UnsupportedFileSystem);
     }
-    let ours = std::env::consts::ARCH;
+    let host_arch = std::env::consts::ARCH;
     let mut known = ARCHITECTURES.iter();
     if let Some((_, arch)) = known.find(|(code, _)| root[ARCH_AT..].starts_with(code))
-        && *arch != ours
+        && *arch != host_arch
     {
         return Err(SifError::WrongArchitecture {
             image: arch,
-            agent: ours,
+            agent: host_arch,
         });
     }
     let start = number(root, OFFSET_AT, 8);

@@ -211,11 +211,11 @@ impl MasterConfig {
                 return Err(MasterConfigError::Zero { name, example });
             }
         }
-        if let Some(given) = &self.succeeds
-            && uuid::Uuid::parse_str(given).is_err()
+        if let Some(predecessor) = &self.succeeds
+            && uuid::Uuid::parse_str(predecessor).is_err()
         {
-            let given = given.chars().take(100).collect();
-            return Err(MasterConfigError::Cluster { given });
+            let predecessor = predecessor.chars().take(100).collect();
+            return Err(MasterConfigError::Cluster { given: predecessor });
         }
         let has_peers =
             self.bootstrap || self.secure || self.invitation.is_some() || !self.join.is_empty();

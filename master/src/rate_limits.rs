@@ -46,12 +46,12 @@ impl FromStr for RateLimits {
             )
         })?;
         let mut principals = BTreeSet::new();
-        if let Some(twice) = parsed
+        if let Some(duplicate) = parsed
             .limits
             .iter()
             .find(|l| !principals.insert(&l.principal))
         {
-            let principal = &twice.principal;
+            let principal = &duplicate.principal;
             return Err(format!(
                 "principal {principal:?} has two rate limits; remove one"
             ));
@@ -60,11 +60,11 @@ impl FromStr for RateLimits {
             parsed.aggregate_default_qps,
             parsed.aggregate_default_capacity,
         );
-        let all = parsed
+        let rates = parsed
             .limits
             .iter()
             .map(|limit| (limit.qps, limit.capacity));
-        for limit in all.chain([default]) {
+        for limit in rates.chain([default]) {
             match limit {
                 (Some(qps), _) if qps < QPS_MIN => {
                     return Err(format!(
@@ -140,8 +140,9 @@ impl Throttle {
         now: Timestamp,
         principal: Option<&str>,
     ) -> Result<Duration, CapacityExceeded> {
-        let own = principal.and_then(|principal| self.by_principal.get_mut(principal));
-        let Some(queue) = own.unwrap_or(&mut self.default) else {
+        let principal_limiter =
+            principal.and_then(|principal| self.by_principal.get_mut(principal));
+        let Some(queue) = principal_limiter.unwrap_or(&mut self.default) else {
             return Ok(Duration::ZERO);
         };
         let wait = queue.next.since(now);

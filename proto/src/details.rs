@@ -64,20 +64,21 @@ pub fn encode(mut task: mesos::Task) -> Bytes {
 
 /// The parts of a container that select its network and map its ports, if it has any.
 fn network_of(info: &mesos::ContainerInfo) -> Option<Box<mesos::ContainerInfo>> {
-    let mut kept = mesos::ContainerInfo {
+    let mut network_only = mesos::ContainerInfo {
         r#type: info.r#type,
         docker: info.docker.clone(),
         network_infos: info.network_infos.clone(),
         ..Default::default()
     };
-    if let Some(docker) = &mut kept.docker {
+    if let Some(docker) = &mut network_only.docker {
         let parameters = &mut docker.parameters;
         parameters.retain(|parameter| matches!(parameter.key.as_str(), "net" | "network"));
     }
-    for network in &mut kept.network_infos {
+    for network in &mut network_only.network_infos {
         network.labels = None;
     }
-    (kept.docker.is_some() || !kept.network_infos.is_empty()).then(|| Box::new(kept))
+    (network_only.docker.is_some() || !network_only.network_infos.is_empty())
+        .then(|| Box::new(network_only))
 }
 
 /// The inverse of [`encode`]. Unreadable details count as none.
@@ -99,10 +100,10 @@ pub fn status(status: &mesos::TaskStatus) -> mesos::TaskStatus {
 
 /// An executor without its data, its secrets, the values of its variables and the passwords in its URIs.
 pub fn executor(info: &mesos::ExecutorInfo) -> mesos::ExecutorInfo {
-    let mut shown = info.clone();
-    shown.data = None;
-    shown.container = info.container.as_ref().map(container);
-    if let Some(command) = &mut shown.command {
+    let mut redacted = info.clone();
+    redacted.data = None;
+    redacted.container = info.container.as_ref().map(container);
+    if let Some(command) = &mut redacted.command {
         command.host_user = None;
         command.wrapper.clear();
         for variable in command
@@ -117,11 +118,11 @@ pub fn executor(info: &mesos::ExecutorInfo) -> mesos::ExecutorInfo {
             uri.value = without_credentials(&uri.value);
         }
     }
-    shown
+    redacted
 }
 
 fn container(info: &mesos::ContainerInfo) -> mesos::ContainerInfo {
-    let mut shown = mesos::ContainerInfo {
+    let mut redacted = mesos::ContainerInfo {
         r#type: info.r#type,
         volumes: info.volumes.clone(),
         hostname: info.hostname.clone(),
@@ -133,8 +134,8 @@ fn container(info: &mesos::ContainerInfo) -> mesos::ContainerInfo {
         tty_info: info.tty_info,
         ..Default::default()
     };
-    let mut images = Vec::from_iter(shown.mesos.as_mut().and_then(|m| m.image.as_mut()));
-    for volume in &mut shown.volumes {
+    let mut images = Vec::from_iter(redacted.mesos.as_mut().and_then(|m| m.image.as_mut()));
+    for volume in &mut redacted.volumes {
         images.extend(volume.image.as_mut());
         if let Some(source) = &mut volume.source {
             source.secret.iter_mut().for_each(redact);
@@ -148,11 +149,11 @@ fn container(info: &mesos::ContainerInfo) -> mesos::ContainerInfo {
         docker.config.iter_mut().for_each(redact);
         docker.credential = None;
     }
-    if let Some(docker) = &mut shown.docker {
+    if let Some(docker) = &mut redacted.docker {
         let parameters = &mut docker.parameters;
         parameters.retain(|parameter| !matches!(parameter.key.as_str(), "e" | "env"));
     }
-    shown
+    redacted
 }
 
 /// Keeps only the name of a referenced secret.

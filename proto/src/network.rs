@@ -47,11 +47,14 @@ pub fn is_read_by_masters(key: &str) -> bool {
 /// A name as one DNS label, by the rules of Mesos-DNS: lower case, `-` for `.` and `_`, no other
 /// punctuation, and at most 63 bytes. Empty if the name has no ASCII letter or digit.
 pub fn dns_label(name: &str) -> String {
-    let kept = name.chars().filter_map(|c| match c {
+    let label_chars = name.chars().filter_map(|c| match c {
         '-' | '.' | '_' => Some('-'),
         _ => c.is_ascii_alphanumeric().then(|| c.to_ascii_lowercase()),
     });
-    let mut label: String = kept.skip_while(|c| *c == '-').take(LABEL_LEN_MAX).collect();
+    let mut label: String = label_chars
+        .skip_while(|c| *c == '-')
+        .take(LABEL_LEN_MAX)
+        .collect();
     label.truncate(label.trim_end_matches('-').len());
     label
 }

@@ -131,8 +131,8 @@ impl TaskPolicy {
 }
 
 fn invalid(key: &str, value: &str, expected: &str) -> String {
-    let shown: String = value.chars().take(100).collect();
-    format!("{key} is {shown:?}; use {expected}")
+    let truncated: String = value.chars().take(100).collect();
+    format!("{key} is {truncated:?}; use {expected}")
 }
 
 /// Whether an agent reports this label when it registers.

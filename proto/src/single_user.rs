@@ -9,5 +9,5 @@ pub fn accepts(attribute: &str, host_user: &str) -> bool {
     let user = host_user
         .split_once(':')
         .map_or(host_user, |(user, _)| user);
-    attribute.split('/').any(|own| own == user)
+    attribute.split('/').any(|listed_user| listed_user == user)
 }

@@ -120,7 +120,7 @@ impl Authority {
         Ok(Issuer::new(params(&self.id, &self.key, now)?, &self.key))
     }
 
-    /// Signs a certificate that is valid from `now` for `life`.
+    /// Signs a certificate that is valid from `now` for `lifetime`.
     ///
     /// # Errors
     /// The public key or a host is invalid.
@@ -128,11 +128,11 @@ impl Authority {
         &self,
         leaf: &Leaf<'_>,
         now: Timestamp,
-        life: Duration,
+        lifetime: Duration,
     ) -> Result<CertificateDer<'static>, AuthorityError> {
         if leaf.public_key.len() != PUBLIC_KEY_LEN || leaf.public_key[0] != 4 {
-            let what = "the public key is not an uncompressed P-256 point";
-            return Err(AuthorityError(what.to_owned()));
+            let problem = "the public key is not an uncompressed P-256 point";
+            return Err(AuthorityError(problem.to_owned()));
         }
         let mut names = vec![SanType::URI(Ia5String::try_from(leaf.identity.to_uri())?)];
         for host in leaf.hosts {
@@ -155,7 +155,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         params.use_authority_key_identifier_extension = true;
-        set_validity(&mut params, now, life)?;
+        set_validity(&mut params, now, lifetime)?;
         let signed = params.signed_by(&LeafPublicKey(leaf.public_key), &self.issuer(now)?)?;
         Ok(signed.der().clone())
     }
@@ -179,11 +179,11 @@ impl Authority {
         chain: &[CertificateDer<'_>],
         now: Timestamp,
     ) -> Result<(), AuthorityError> {
-        let wrong = |what: &str| AuthorityError(format!("the certificate {what}"));
-        let (first, others) = chain.split_first().ok_or_else(|| wrong("is missing"))?;
-        let own = crate::verify::fingerprint(&self.certificate);
-        if crate::verify::fingerprint(first) != own {
-            return Err(wrong(
+        let invalid = |problem: &str| AuthorityError(format!("the certificate {problem}"));
+        let (first, others) = chain.split_first().ok_or_else(|| invalid("is missing"))?;
+        let own_fingerprint = crate::verify::fingerprint(&self.certificate);
+        if crate::verify::fingerprint(first) != own_fingerprint {
+            return Err(invalid(
                 "is not for this CA's key; have your CA sign the request that `allot ca request` \
                  prints",
             ));
@@ -200,9 +200,9 @@ impl Authority {
             hosts: &[],
         };
         let signed = self.sign(&leaf, now, LEAF_LIFE)?;
-        crate::verify::verify_chain(&signed, chain, top, now).map_err(|why| {
-            wrong(&format!(
-                "does not let this CA sign certificates ({why}); it must be a CA certificate \
+        crate::verify::verify_chain(&signed, chain, top, now).map_err(|error| {
+            invalid(&format!(
+                "does not let this CA sign certificates ({error}); it must be a CA certificate \
                  (CA:TRUE), keep the name in the request, be valid today, and be followed by its \
                  chain in order"
             ))
@@ -251,24 +251,24 @@ fn ca_params(id: &str, key: &KeyPair) -> CertificateParams {
 fn set_validity(
     params: &mut CertificateParams,
     now: Timestamp,
-    life: Duration,
+    lifetime: Duration,
 ) -> Result<(), AuthorityError> {
     let mut serial = [0; 16];
-    fill(&mut serial)?;
+    fill_random(&mut serial)?;
     // Keeps the number positive and at its full length.
     serial[0] = serial[0] & 0x3f | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
-    let at = |at: Timestamp| {
-        let seconds = i64::try_from(at.as_millis() / 1000).unwrap_or(i64::MAX);
+    let time_value = |time_value: Timestamp| {
+        let seconds = i64::try_from(time_value.as_millis() / 1000).unwrap_or(i64::MAX);
         OffsetDateTime::from_unix_timestamp(seconds)
             .map_err(|error| AuthorityError(format!("this machine's clock is wrong: {error}")))
     };
-    params.not_before = at(now - BACKDATED)?;
-    params.not_after = at(now + life)?;
+    params.not_before = time_value(now - BACKDATED)?;
+    params.not_after = time_value(now + lifetime)?;
     Ok(())
 }
 
-pub(crate) fn fill(bytes: &mut [u8]) -> Result<(), AuthorityError> {
+pub(crate) fn fill_random(bytes: &mut [u8]) -> Result<(), AuthorityError> {
     let filled = SystemRandom::new().fill(bytes);
     filled.map_err(|_| AuthorityError("the system's random number generator failed".to_owned()))
 }
@@ -279,7 +279,7 @@ pub(crate) fn fill(bytes: &mut [u8]) -> Result<(), AuthorityError> {
 /// The system's random number generator fails.
 pub fn random_hex(bytes: usize) -> Result<String, AuthorityError> {
     let mut random = vec![0; bytes];
-    fill(&mut random)?;
+    fill_random(&mut random)?;
     Ok(hex(&random))
 }
 

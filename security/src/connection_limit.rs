@@ -22,7 +22,7 @@ const OPEN_FILES_DIVISOR: u64 = 8;
 pub(crate) struct ConnectionLimiter {
     kind: &'static str,
     per_address_max: usize,
-    places: Arc<Mutex<ConnectionSlots>>,
+    slots: Arc<Mutex<ConnectionSlots>>,
 }
 
 #[derive(Debug, Default)]
@@ -57,16 +57,16 @@ impl ConnectionLimiter {
     /// `kind` is for the log.
     pub(crate) fn new(kind: &'static str) -> Self {
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
-        let part = usize::try_from(files / OPEN_FILES_DIVISOR).unwrap_or(usize::MAX);
+        let per_address = usize::try_from(files / OPEN_FILES_DIVISOR).unwrap_or(usize::MAX);
         Self {
             kind,
-            per_address_max: part.clamp(1, PER_ADDRESS_MAX),
-            places: Arc::default(),
+            per_address_max: per_address.clamp(1, PER_ADDRESS_MAX),
+            slots: Arc::default(),
         }
     }
 
     fn slots(&self) -> MutexGuard<'_, ConnectionSlots> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes a slot. Returns `None` if there is no room and the newest connection is the one to
@@ -77,9 +77,9 @@ impl ConnectionLimiter {
         let mut slots = self.slots();
         slots.n_issued += 1;
         let number = slots.n_issued;
-        let held = slots.by_address.entry(address).or_default();
-        if held.by_age.len() >= self.per_address_max && !is_local {
-            if !std::mem::replace(&mut held.was_logged, true) {
+        let address_slots = slots.by_address.entry(address).or_default();
+        if address_slots.by_age.len() >= self.per_address_max && !is_local {
+            if !std::mem::replace(&mut address_slots.was_logged, true) {
                 tracing::warn!(
                     %address,
                     "one address has {} connections {}, so further ones are closed; block it, or \
@@ -89,12 +89,12 @@ impl ConnectionLimiter {
                 );
             }
             match order {
-                EvictionOrder::Oldest => drop(held.by_age.pop_first()),
+                EvictionOrder::Oldest => drop(address_slots.by_age.pop_first()),
                 EvictionOrder::Newest => return None,
             }
         }
         let (evict, eviction) = oneshot::channel();
-        held.by_age.insert(number, evict);
+        address_slots.by_age.insert(number, evict);
         Some(ConnectionSlot {
             limiter: self.clone(),
             address,
@@ -114,9 +114,9 @@ impl ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut slots = self.limiter.slots();
-        if let Some(held) = slots.by_address.get_mut(&self.address) {
-            held.by_age.remove(&self.number);
-            if held.by_age.is_empty() {
+        if let Some(address_slots) = slots.by_address.get_mut(&self.address) {
+            address_slots.by_age.remove(&self.number);
+            if address_slots.by_age.is_empty() {
                 slots.by_address.remove(&self.address);
             }
         }

@@ -41,8 +41,8 @@ const CERTIFICATE: &str = "CERTIFICATE";
 pub struct CredentialsError(String);
 
 impl CredentialsError {
-    pub(crate) const fn because(why: String) -> Self {
-        Self(why)
+    pub(crate) const fn new(reason: String) -> Self {
+        Self(reason)
     }
 }
 
@@ -68,8 +68,8 @@ impl Key {
     /// # Errors
     /// The system's random number generator fails.
     pub fn make() -> Result<Self, CredentialsError> {
-        let made = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256);
-        Ok(Self(made.map_err(AuthorityError::from)?))
+        let generated = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256);
+        Ok(Self(generated.map_err(AuthorityError::from)?))
     }
 
     /// The public key, which the CA signs.
@@ -118,13 +118,13 @@ impl Material {
 
     /// The text of the file.
     pub fn to_pem(&self) -> String {
-        let who = self.identity().map_or_else(
+        let subject = self.identity().map_or_else(
             || "nobody yet".to_owned(),
             |identity| format!("{identity} of cluster {}", identity.cluster),
         );
         let (from, to) = self.valid;
         let mut text = format!(
-            "# Allotment credentials. Whoever has this file is {who}.\n# masters: {}\n# valid: {} \
+            "# Allotment credentials. Whoever has this file is {subject}.\n# masters: {}\n# valid: {} \
              {}\n",
             self.masters.join(","),
             from.as_millis() / 1000,
@@ -144,9 +144,9 @@ impl Material {
     /// # Errors
     /// A description of the defect.
     pub fn from_pem(text: &str) -> Result<Self, CredentialsError> {
-        let wrong = |what: &str| {
+        let invalid = |problem: &str| {
             CredentialsError(format!(
-                "these are not valid Allotment credentials ({what}); create new ones with `allot \
+                "these are not valid Allotment credentials ({problem}); create new ones with `allot \
                  login`"
             ))
         };
@@ -173,7 +173,7 @@ impl Material {
             valid: (seconds(valid.next()), seconds(valid.next())),
             ..Self::default()
         };
-        for block in pem::parse_many(text).map_err(|error| wrong(&error.to_string()))? {
+        for block in pem::parse_many(text).map_err(|error| invalid(&error.to_string()))? {
             match block.tag() {
                 PRIVATE_KEY => material.key = block.into_contents(),
                 CERTIFICATE => {
@@ -184,14 +184,14 @@ impl Material {
                         material.chain.push(certificate);
                     }
                 }
-                other => return Err(wrong(&format!("they contain an unexpected {other:?}"))),
+                other => return Err(invalid(&format!("they contain an unexpected {other:?}"))),
             }
         }
         if material.roots.is_empty() {
-            return Err(wrong("they contain no CA certificate"));
+            return Err(invalid("they contain no CA certificate"));
         }
         if material.key.is_empty() != material.chain.is_empty() {
-            return Err(wrong("they contain only one of key and certificate"));
+            return Err(invalid("they contain only one of key and certificate"));
         }
         Ok(material)
     }
@@ -220,16 +220,16 @@ impl Material {
         let directory = directory.unwrap_or_else(|| Path::new("."));
         std::fs::create_dir_all(directory)?;
         // Concurrent commands may write at the same time.
-        let mut unfinished = tempfile::Builder::new()
+        let mut temporary = tempfile::Builder::new()
             .prefix(".credentials-")
             .tempfile_in(directory)?;
-        unfinished.write_all(self.to_pem().as_bytes())?;
+        temporary.write_all(self.to_pem().as_bytes())?;
         if let Ok(old) = std::fs::metadata(file) {
             // Root may renew a component's file. Others cannot change the owner, and need not.
-            let _ = std::os::unix::fs::fchown(unfinished.as_file(), Some(old.uid()), None);
+            let _ = std::os::unix::fs::fchown(temporary.as_file(), Some(old.uid()), None);
         }
-        unfinished.as_file().sync_all()?;
-        unfinished.persist(file)?;
+        temporary.as_file().sync_all()?;
+        temporary.persist(file)?;
         File::open(directory)?.sync_all()
     }
 }
@@ -288,12 +288,13 @@ impl LoadedCredentials {
         let server = presented.map(|material| {
             // The chain includes the CA, because enrolling clients know only its fingerprint.
             let chain = material.chain.iter().chain(&material.roots).cloned();
-            let own = CertifiedKey::from_der(chain.collect(), key(material), &provider())?;
+            let certified_key =
+                CertifiedKey::from_der(chain.collect(), key(material), &provider())?;
             let mut config = ServerConfig::builder_with_provider(provider())
                 .with_safe_default_protocol_versions()?
                 .with_client_cert_verifier(Arc::new(DeferredClientVerifier(provider())))
                 .with_cert_resolver(Arc::new(site::ServerCertificateResolver(Some(Arc::new(
-                    own,
+                    certified_key,
                 )))));
             config.alpn_protocols = site::PROTOCOLS.map(<[u8]>::to_vec).into();
             config.ticketer = Arc::new(tickets.clone());
@@ -301,11 +302,16 @@ impl LoadedCredentials {
             Ok::<_, rustls::Error>(Arc::new(config))
         });
         let roots: Arc<[_]> = material.roots.clone().into();
-        let of = |kind| client(ServerTrust::Roots(Arc::clone(&roots), kind), presented);
+        let client_config = |kind| client(ServerTrust::Roots(Arc::clone(&roots), kind), presented);
         let [a, b, c, d] = PrincipalKind::ALL;
         Ok(Self {
             server: server.transpose()?,
-            clients: [of(a)?, of(b)?, of(c)?, of(d)?],
+            clients: [
+                client_config(a)?,
+                client_config(b)?,
+                client_config(c)?,
+                client_config(d)?,
+            ],
             material,
         })
     }
@@ -314,7 +320,7 @@ impl LoadedCredentials {
 /// Holds a process' certificate and trusted CAs. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Credentials {
-    held: Arc<RwLock<Option<Arc<LoadedCredentials>>>>,
+    loaded_credentials: Arc<RwLock<Option<Arc<LoadedCredentials>>>>,
     /// The file to which renewed credentials are written.
     file: Option<Arc<PathBuf>>,
     /// A task is renewing them.
@@ -342,7 +348,8 @@ impl Drop for RenewalGuard {
 /// Two holders are equal if they hold the same material.
 impl PartialEq for Credentials {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.held, &other.held) || self.material() == other.material()
+        Arc::ptr_eq(&self.loaded_credentials, &other.loaded_credentials)
+            || self.material() == other.material()
     }
 }
 
@@ -359,9 +366,9 @@ impl Credentials {
     /// # Errors
     /// The material cannot be used.
     pub fn new(material: Material) -> Result<Self, CredentialsError> {
-        let made = Self::default();
-        made.install(material)?;
-        Ok(made)
+        let credentials = Self::default();
+        credentials.install(material)?;
+        Ok(credentials)
     }
 
     /// Loads the credentials in a file, and writes later renewals to it.
@@ -369,10 +376,10 @@ impl Credentials {
     /// # Errors
     /// The file cannot be read or used.
     pub fn read(file: &Path) -> Result<Self, CredentialsError> {
-        let made = Self::new(Material::read(file)?)?;
+        let credentials = Self::new(Material::read(file)?)?;
         Ok(Self {
             file: Some(Arc::new(file.to_owned())),
-            ..made
+            ..credentials
         })
     }
 
@@ -390,11 +397,11 @@ impl Credentials {
     /// # Errors
     /// The file cannot be read or used.
     pub fn of_process() -> Result<&'static Self, CredentialsError> {
-        let held = OF_PROCESS.get_or_init(|| match std::env::var_os(VARIABLE) {
+        let current = OF_PROCESS.get_or_init(|| match std::env::var_os(VARIABLE) {
             Some(file) if !file.is_empty() => Self::read(Path::new(&file)),
             _ => Ok(Self::none()),
         });
-        held.as_ref().map_err(Clone::clone)
+        current.as_ref().map_err(Clone::clone)
     }
 
     /// Sets the credentials that the libraries in this process use. Only the first call has an
@@ -409,7 +416,10 @@ impl Credentials {
     /// The material cannot be used. The previous credentials stay in use.
     pub fn install(&self, material: Material) -> Result<(), CredentialsError> {
         let loaded = Arc::new(LoadedCredentials::new(material, &self.tickets)?);
-        *self.held.write().unwrap_or_else(PoisonError::into_inner) = Some(loaded);
+        *self
+            .loaded_credentials
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = Some(loaded);
         self.installations.fetch_add(1, Ordering::Release);
         Ok(())
     }
@@ -454,11 +464,14 @@ impl Credentials {
     /// # Errors
     /// The file cannot be read or written. The list in memory is replaced even then.
     pub fn set_masters(&self, masters: &[String]) -> Result<(), CredentialsError> {
-        let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(loaded) = &mut *held {
+        let mut current = self
+            .loaded_credentials
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(loaded) = &mut *current {
             Arc::make_mut(loaded).material.masters = masters.to_vec();
         }
-        drop(held);
+        drop(current);
         let Some(file) = self.file() else {
             return Ok(());
         };
@@ -484,10 +497,10 @@ impl Credentials {
     /// Whether the certificate predates a rotation or retirement, given the fingerprints of the CAs
     /// that the cluster trusts now.
     pub fn are_outdated(&self, authorities: &[String]) -> bool {
-        self.held().is_some_and(|held| {
-            let own = held.material.roots.iter().filter_map(fingerprint);
-            let can_renew = !held.material.key.is_empty() && !authorities.is_empty();
-            can_renew && !own.eq(authorities.iter().cloned())
+        self.loaded_credentials().is_some_and(|current| {
+            let held_roots = current.material.roots.iter().filter_map(fingerprint);
+            let can_renew = !current.material.key.is_empty() && !authorities.is_empty();
+            can_renew && !held_roots.eq(authorities.iter().cloned())
         })
     }
 
@@ -495,8 +508,8 @@ impl Credentials {
         self.installations.load(Ordering::Acquire)
     }
 
-    fn held(&self) -> Option<Arc<LoadedCredentials>> {
-        self.held
+    fn loaded_credentials(&self) -> Option<Arc<LoadedCredentials>> {
+        self.loaded_credentials
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -505,8 +518,8 @@ impl Credentials {
     /// Claims the job of renewing the credentials until the guard is dropped. `None` if another
     /// task has it.
     pub fn keeping(&self) -> Option<RenewalGuard> {
-        let were_kept = self.has_renewer.swap(true, Ordering::Relaxed);
-        (!were_kept).then(|| RenewalGuard(Arc::clone(&self.has_renewer)))
+        let had_renewer = self.has_renewer.swap(true, Ordering::Relaxed);
+        (!had_renewer).then(|| RenewalGuard(Arc::clone(&self.has_renewer)))
     }
 
     /// Shares TLS session tickets: servers with the same secret resume each other's sessions.
@@ -516,7 +529,10 @@ impl Credentials {
 
     /// Drops the certificate and the trusted CAs.
     pub fn forget(&self) {
-        *self.held.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self
+            .loaded_credentials
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// The file in which they are stored.
@@ -526,33 +542,34 @@ impl Credentials {
 
     /// Whether credentials are installed. Without them, outgoing connections are plaintext.
     pub fn are_there(&self) -> bool {
-        self.held().is_some()
+        self.loaded_credentials().is_some()
     }
 
     /// The installed material.
     pub fn material(&self) -> Option<Material> {
-        self.held().map(|held| held.material.clone())
+        self.loaded_credentials()
+            .map(|current| current.material.clone())
     }
 
     /// Whether the certificate is due for renewal: half of its lifetime has passed.
     pub fn are_due(&self) -> bool {
-        self.held().is_some_and(|held| {
-            let (from, to) = held.material.valid;
-            !held.material.key.is_empty() && clock::now() >= from + to.since(from) / 2
+        self.loaded_credentials().is_some_and(|current| {
+            let (from, to) = current.material.valid;
+            !current.material.key.is_empty() && clock::now() >= from + to.since(from) / 2
         })
     }
 
     pub(crate) fn server(&self) -> Option<(Arc<ServerConfig>, Vec<CertificateDer<'static>>)> {
-        let Some(held) = self.held() else {
+        let Some(current) = self.loaded_credentials() else {
             return Some((site::server()?, Vec::new()));
         };
-        Some((held.server.clone()?, held.material.roots.clone()))
+        Some((current.server.clone()?, current.material.roots.clone()))
     }
 
     pub(crate) fn client(&self, kind: PrincipalKind) -> Option<Arc<ClientConfig>> {
-        let held = self.held()?;
-        let at = PrincipalKind::ALL.iter().position(|k| *k == kind)?;
-        held.clients.get(at).cloned()
+        let current = self.loaded_credentials()?;
+        let index = PrincipalKind::ALL.iter().position(|k| *k == kind)?;
+        current.clients.get(index).cloned()
     }
 }
 

@@ -146,9 +146,9 @@ async fn open(
         if error.kind() == io::ErrorKind::InvalidData
             && error.to_string().contains("InvalidContentType")
         {
-            let what = "the server does not use TLS, but this process has credentials and \
+            let message = "the server does not use TLS, but this process has credentials and \
                         requires it: the server uses plaintext, or is another program";
-            return io::Error::new(io::ErrorKind::InvalidData, what);
+            return io::Error::new(io::ErrorKind::InvalidData, message);
         }
         error
     })?;

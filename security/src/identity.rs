@@ -129,9 +129,9 @@ pub fn check_name(name: &str) -> Result<(), String> {
     if begins && name.len() <= NAME_MAX && name.chars().all(plain) {
         return Ok(());
     }
-    let shown: String = name.chars().take(NAME_MAX).collect();
+    let truncated: String = name.chars().take(NAME_MAX).collect();
     Err(format!(
-        "{shown:?} is not a valid name; start with a letter or digit and use letters, digits and \
+        "{truncated:?} is not a valid name; start with a letter or digit and use letters, digits and \
          ._@+- after it, {NAME_MAX} at most"
     ))
 }

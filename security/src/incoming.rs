@@ -86,7 +86,7 @@ pub struct Accepted {
 
 #[derive(Debug)]
 enum AcceptedStream {
-    Clear(TcpStream),
+    Plaintext(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
@@ -99,7 +99,7 @@ pub struct Incoming {
     sender: mpsc::Sender<Accepted>,
     /// Connections before their handshake. They are counted separately and the oldest is evicted,
     /// because otherwise a task could lock out the agent whose address it shares.
-    opening: ConnectionLimiter,
+    awaiting_handshake: ConnectionLimiter,
     uncertified: ConnectionLimiter,
 }
 
@@ -113,7 +113,7 @@ impl Incoming {
             credentials,
             ready,
             sender,
-            opening: ConnectionLimiter::new("that have sent no data"),
+            awaiting_handshake: ConnectionLimiter::new("that have sent no data"),
             uncertified: ConnectionLimiter::new("without a certificate"),
         }
     }
@@ -125,8 +125,8 @@ impl Incoming {
             debug!(%error, "a connection closed before it was set up");
             return None;
         }
-        let clear = move |stream| Accepted {
-            stream: AcceptedStream::Clear(stream),
+        let plaintext = move |stream| Accepted {
+            stream: AcceptedStream::Plaintext(stream),
             slot: None,
             verified: None,
             peer: Peer {
@@ -137,25 +137,27 @@ impl Incoming {
         };
         let verified = (self.credentials.clone(), self.credentials.installations());
         let Some((config, roots)) = self.credentials.server() else {
-            return Some(clear(stream));
+            return Some(plaintext(stream));
         };
         let (sender, uncertified) = (self.sender.clone(), self.uncertified.clone());
-        let slot = self.opening.acquire(address.ip(), EvictionOrder::Oldest)?;
+        let slot = self
+            .awaiting_handshake
+            .acquire(address.ip(), EvictionOrder::Oldest)?;
         tokio::spawn(async move {
-            let opening = async {
+            let handshake = async {
                 let mut first = [0];
                 if stream.peek(&mut first).await? == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
                 }
                 if first[0] != TLS_HANDSHAKE {
-                    return Ok(clear(stream));
+                    return Ok(plaintext(stream));
                 }
                 let stream = TlsAcceptor::from(config).accept(stream).await?;
                 let presented = stream.get_ref().1.peer_certificates();
                 let certified = match presented.map(|chain| identify(chain, &roots, clock::now())) {
                     None => PeerCertificate::Nobody,
                     Some(Ok(identity)) => PeerCertificate::Somebody(Arc::new(identity)),
-                    Some(Err(why)) => PeerCertificate::Worthless(Arc::new(why)),
+                    Some(Err(reason)) => PeerCertificate::Worthless(Arc::new(reason)),
                 };
                 Ok(Accepted {
                     stream: AcceptedStream::Tls(Box::new(stream)),
@@ -169,7 +171,7 @@ impl Incoming {
                 })
             };
             let opened = tokio::select! {
-                opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, opening) => opened,
+                opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake) => opened,
                 () = slot.evicted() => return,
             };
             let mut accepted = match opened {
@@ -284,7 +286,7 @@ impl FromStream<IncomingStream<'_, Incoming>> for PeerSocket {
     fn connect_info(stream: IncomingStream<'_, Incoming>) -> Self {
         let accepted = stream.io();
         let socket = match &accepted.stream {
-            AcceptedStream::Clear(socket) => socket,
+            AcceptedStream::Plaintext(socket) => socket,
             AcceptedStream::Tls(stream) => stream.get_ref().0,
         };
         Self {
@@ -303,7 +305,7 @@ impl AsyncRead for Accepted {
         let this = self.get_mut();
         this.check_authority()?;
         match &mut this.stream {
-            AcceptedStream::Clear(stream) => Pin::new(stream).poll_read(context, into),
+            AcceptedStream::Plaintext(stream) => Pin::new(stream).poll_read(context, into),
             AcceptedStream::Tls(stream) => Pin::new(stream).poll_read(context, into),
         }
     }
@@ -316,7 +318,7 @@ impl AsyncWrite for Accepted {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match &mut self.get_mut().stream {
-            AcceptedStream::Clear(stream) => Pin::new(stream).poll_write(context, bytes),
+            AcceptedStream::Plaintext(stream) => Pin::new(stream).poll_write(context, bytes),
             AcceptedStream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
@@ -327,28 +329,30 @@ impl AsyncWrite for Accepted {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match &mut self.get_mut().stream {
-            AcceptedStream::Clear(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
+            AcceptedStream::Plaintext(stream) => {
+                Pin::new(stream).poll_write_vectored(context, bytes)
+            }
             AcceptedStream::Tls(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match &self.stream {
-            AcceptedStream::Clear(stream) => stream.is_write_vectored(),
+            AcceptedStream::Plaintext(stream) => stream.is_write_vectored(),
             AcceptedStream::Tls(stream) => stream.is_write_vectored(),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().stream {
-            AcceptedStream::Clear(stream) => Pin::new(stream).poll_flush(context),
+            AcceptedStream::Plaintext(stream) => Pin::new(stream).poll_flush(context),
             AcceptedStream::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().stream {
-            AcceptedStream::Clear(stream) => Pin::new(stream).poll_shutdown(context),
+            AcceptedStream::Plaintext(stream) => Pin::new(stream).poll_shutdown(context),
             AcceptedStream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }

@@ -52,8 +52,8 @@ impl Invitation {
 
     /// Whether a text looks like a token, even a damaged one.
     pub fn is_meant(text: &str) -> bool {
-        let begin = text.trim().get(..PREFIX.len() - 2);
-        begin.is_some_and(|begin| begin.eq_ignore_ascii_case(&PREFIX[..PREFIX.len() - 2]))
+        let prefix = text.trim().get(..PREFIX.len() - 2);
+        prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case(&PREFIX[..PREFIX.len() - 2]))
     }
 }
 
@@ -86,7 +86,7 @@ impl FromStr for Invitation {
             "the token has no master address; give it as ALLOT-1-...@HOST:PORT".to_owned()
         })?;
         let token = token.to_ascii_lowercase();
-        let cut = || {
+        let truncated_error = || {
             "the token is truncated or mistyped; copy the whole token, from ALLOT-1- to the port"
                 .to_owned()
         };
@@ -97,7 +97,7 @@ impl FromStr for Invitation {
         };
         let parts: Vec<&str> = rest.split('-').collect();
         let &[fingerprint, id, secret] = parts.as_slice() else {
-            return Err(cut());
+            return Err(truncated_error());
         };
         let is_hex =
             |text: &str, len| text.len() == len && text.bytes().all(|b| b.is_ascii_hexdigit());
@@ -105,11 +105,13 @@ impl FromStr for Invitation {
             || !is_hex(id, ID_LEN)
             || !is_hex(secret, SECRET_LEN)
         {
-            return Err(cut());
+            return Err(truncated_error());
         }
         let masters = masters.split(',').map(|master| {
             let master = master.trim().trim_end_matches('/');
-            let master = master.split_once("://").map_or(master, |(_, place)| place);
+            let master = master
+                .split_once("://")
+                .map_or(master, |(_, authority)| authority);
             let port = master.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
             match port {
                 Some(Ok(1..)) => Ok(master.to_owned()),

@@ -37,21 +37,22 @@ pub fn is_foreign(request: &Request, names: &[String]) -> bool {
         return false;
     };
     let origin = origin.to_str().ok().and_then(|text| text.split_once("://"));
-    let (Some((scheme, page)), Some(here)) = (origin, addressed(request)) else {
+    let (Some((scheme, page_authority)), Some(target)) = (origin, addressed(request)) else {
         return true;
     };
     // Behind a proxy that rewrites `Host`, only the browser knows the origin. It sends this header
     // only over https.
     let site = request.headers().get("sec-fetch-site");
-    let is_same = here == page || scheme == "https" && site.is_some_and(|s| s == "same-origin");
-    !(is_same && (scheme == "https" || is_own_host(here.host(), names)))
+    let is_same =
+        target == page_authority || scheme == "https" && site.is_some_and(|s| s == "same-origin");
+    !(is_same && (scheme == "https" || is_own_host(target.host(), names)))
 }
 
 /// The response to a cross-origin request.
 pub fn refusal() -> Response {
-    let why = "cross-origin requests may not change the cluster; use the master's web UI, \
+    let reason = "cross-origin requests may not change the cluster; use the master's web UI, \
                `allot`, or a client that sends no `Origin`\n";
-    (StatusCode::FORBIDDEN, why).into_response()
+    (StatusCode::FORBIDDEN, reason).into_response()
 }
 
 /// Rejects cross-origin changes on a port that serves no web UI. Use it with

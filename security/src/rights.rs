@@ -75,9 +75,10 @@ pub enum Object<'a> {
     Something,
 }
 
-/// Whether `path` is `above` or lies below it. Whole segments count: `/web` is not above `/web2`.
-fn is_within(path: &str, above: &str) -> bool {
-    let rest = path.strip_prefix(above.trim_end_matches('/'));
+/// Whether `path` is `ancestor` or lies below it. Whole segments count: `/web` is not above
+/// `/web2`.
+fn is_within(path: &str, ancestor: &str) -> bool {
+    let rest = path.strip_prefix(ancestor.trim_end_matches('/'));
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -89,8 +90,8 @@ impl Grant {
         *granted >= right
             && match (scope, object) {
                 (Scope::Cluster, _) | (_, Object::Something) => true,
-                (Scope::Role(above), Object::Role(role)) => is_within(role, above),
-                (Scope::App(above), Object::App(app)) => is_within(app, above),
+                (Scope::Role(ancestor), Object::Role(role)) => is_within(role, ancestor),
+                (Scope::App(ancestor), Object::App(app)) => is_within(app, ancestor),
                 (Scope::Role(_) | Scope::App(_), _) => false,
             }
     }
@@ -100,8 +101,8 @@ impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Do(right, Scope::Cluster) => f.write_str(right.as_str()),
-            Self::Do(right, Scope::Role(at) | Scope::App(at)) => {
-                write!(f, "{}:{at}", right.as_str())
+            Self::Do(right, Scope::Role(scope_name) | Scope::App(scope_name)) => {
+                write!(f, "{}:{scope_name}", right.as_str())
             }
             Self::RunAs(user) => write!(f, "as:{user}"),
         }
@@ -112,31 +113,33 @@ impl FromStr for Grant {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || {
-            let shown: String = text.chars().take(100).collect();
+        let invalid = || {
+            let truncated: String = text.chars().take(100).collect();
             format!(
-                "{shown:?} is not a permission; give view, run, operate or administer, alone or \
+                "{truncated:?} is not a permission; give view, run, operate or administer, alone or \
                  for a role (run:eng) or an app (run:/shop), or a Unix user to run tasks as \
                  (as:hadoop)"
             )
         };
         let text = text.trim();
-        let (word, at) = match text.split_once(':') {
-            Some((_, "")) => return Err(wrong()),
-            Some((word, at)) => (word, Some(at)),
+        let (word, scope_name) = match text.split_once(':') {
+            Some((_, "")) => return Err(invalid()),
+            Some((word, scope_name)) => (word, Some(scope_name)),
             None => (text, None),
         };
-        if at.is_some_and(|at| at.len() > 1024 || at.chars().any(|c| c.is_control() || c == ' ')) {
-            return Err(wrong());
+        if scope_name.is_some_and(|scope_name| {
+            scope_name.len() > 1024 || scope_name.chars().any(|c| c.is_control() || c == ' ')
+        }) {
+            return Err(invalid());
         }
         if word.eq_ignore_ascii_case("as") {
-            return at
+            return scope_name
                 .map(|user| Self::RunAs(user.to_owned()))
-                .ok_or_else(wrong);
+                .ok_or_else(invalid);
         }
-        let mut all = Right::ALL.into_iter();
-        let right = all.find(|right| word.eq_ignore_ascii_case(right.as_str()));
-        let scope = match at {
+        let mut rights = Right::ALL.into_iter();
+        let right = rights.find(|right| word.eq_ignore_ascii_case(right.as_str()));
+        let scope = match scope_name {
             None | Some("*" | "/") => Scope::Cluster,
             Some(app) if app.starts_with('/') => Scope::App(app.trim_end_matches('/').to_owned()),
             Some(role) => {
@@ -144,7 +147,7 @@ impl FromStr for Grant {
                 Scope::Role(role.as_str().to_owned())
             }
         };
-        Ok(Self::Do(right.ok_or_else(wrong)?, scope))
+        Ok(Self::Do(right.ok_or_else(invalid)?, scope))
     }
 }
 
@@ -239,7 +242,9 @@ impl Caller {
             // A grant for `*` would be one for the whole cluster.
             Object::Role("*") => return Err(self.missing_default_role(right)),
             Object::Cluster | Object::Something => right.as_str().to_owned(),
-            Object::Role(at) | Object::App(at) => format!("{}:{at}", right.as_str()),
+            Object::Role(scope_name) | Object::App(scope_name) => {
+                format!("{}:{scope_name}", right.as_str())
+            }
         };
         Err(self.missing_permission(&missing))
     }

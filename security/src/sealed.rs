@@ -9,7 +9,7 @@
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::{digest, hkdf};
 
-use crate::authority::{AuthorityError, fill};
+use crate::authority::{AuthorityError, fill_random};
 
 /// An encryption key. It opens values that were sealed with the same secret.
 pub struct Seal(LessSafeKey);
@@ -24,8 +24,8 @@ impl Seal {
     /// Derives the key from an unguessable secret, the masters' own.
     pub fn of(secret: &str) -> Option<Self> {
         let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"allotment registry");
-        let made = salt.extract(secret.as_bytes());
-        let key = made.expand(&[b"seal 1"], &AES_256_GCM).ok()?;
+        let pseudorandom_key = salt.extract(secret.as_bytes());
+        let key = pseudorandom_key.expand(&[b"seal 1"], &AES_256_GCM).ok()?;
         Some(Self(LessSafeKey::new(UnboundKey::from(key))))
     }
 
@@ -33,16 +33,16 @@ impl Seal {
     ///
     /// # Errors
     /// The system's random number generator fails.
-    pub fn close(&self, name: &str, open: &[u8]) -> Result<Vec<u8>, AuthorityError> {
+    pub fn close(&self, name: &str, plaintext: &[u8]) -> Result<Vec<u8>, AuthorityError> {
         let mut nonce = [0; NONCE_LEN];
-        fill(&mut nonce)?;
-        let mut sealed = open.to_vec();
+        fill_random(&mut nonce)?;
+        let mut sealed = plaintext.to_vec();
         let name = Aad::from(name.as_bytes());
-        let closed =
+        let encrypted =
             self.0
                 .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), name, &mut sealed);
         // Fails only for 64 GiB or more.
-        closed.map_err(|_| rcgen::Error::RingUnspecified)?;
+        encrypted.map_err(|_| rcgen::Error::RingUnspecified)?;
         Ok([&nonce[..], &sealed].concat())
     }
 
@@ -50,11 +50,15 @@ impl Seal {
     pub fn open(&self, name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, sealed) = sealed.split_at_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let mut open = sealed.to_vec();
+        let mut plaintext = sealed.to_vec();
         let name = Aad::from(name.as_bytes());
-        let len = self.0.open_in_place(nonce, name, &mut open).ok()?.len();
-        open.truncate(len);
-        Some(open)
+        let len = self
+            .0
+            .open_in_place(nonce, name, &mut plaintext)
+            .ok()?
+            .len();
+        plaintext.truncate(len);
+        Some(plaintext)
     }
 }
 
@@ -65,11 +69,11 @@ pub fn hash(secret: &str) -> Vec<u8> {
         .to_vec()
 }
 
-/// Whether `given` is the secret with this [`hash`]. The comparison takes constant time.
-pub fn is_of(given: &str, hashed: &[u8]) -> bool {
-    let given = hash(given);
-    let mut differs = u8::from(given.len() != hashed.len());
-    for (a, b) in given.iter().zip(hashed) {
+/// Whether `presented` is the secret with this [`hash`]. The comparison takes constant time.
+pub fn is_of(presented: &str, hashed: &[u8]) -> bool {
+    let presented = hash(presented);
+    let mut differs = u8::from(presented.len() != hashed.len());
+    for (a, b) in presented.iter().zip(hashed) {
         differs |= a ^ b;
     }
     std::hint::black_box(differs) == 0

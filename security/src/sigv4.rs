@@ -83,7 +83,8 @@ impl Scope<'_> {
         const DAY: u64 = 24 * 3600;
         let now = now.as_millis() / 1000;
         let days = [now.saturating_sub(DAY), now, now + DAY];
-        days.iter().any(|day| date_of(&time(*day)) == self.date)
+        days.iter()
+            .any(|day| date_of(&format_amz_date(*day)) == self.date)
     }
 }
 
@@ -102,12 +103,12 @@ impl std::fmt::Display for Scope<'_> {
 #[error("{0}")]
 pub struct Rejected(String);
 
-fn mismatch(why: impl std::fmt::Display) -> Rejected {
-    Rejected(format!("{MISMATCH} the signature you provided: {why}"))
+fn mismatch(reason: impl std::fmt::Display) -> Rejected {
+    Rejected(format!("{MISMATCH} the signature you provided: {reason}"))
 }
 
 /// Seconds since the Unix epoch as `YYYYMMDDTHHMMSSZ`, which sorts like the time.
-fn time(seconds: u64) -> String {
+fn format_amz_date(seconds: u64) -> String {
     Timestamp::from_secs(seconds).utc().replace(['-', ':'], "")
 }
 
@@ -115,7 +116,7 @@ fn date_of(time: &str) -> &str {
     time.get(..8).unwrap_or_default()
 }
 
-fn is_time(text: &str) -> bool {
+fn is_amz_date(text: &str) -> bool {
     let digit_or_same = |byte: u8| if byte.is_ascii_digit() { b'0' } else { byte };
     text.bytes().map(digit_or_same).eq(*b"00000000T000000Z")
 }
@@ -127,8 +128,8 @@ fn mac(key: &[u8], text: &str) -> hmac::Tag {
 /// The key that signs within `scope`. It does not reveal `secret`.
 pub fn signing_key(secret: &str, scope: Scope<'_>) -> Vec<u8> {
     let parts = [scope.date, scope.region, scope.service, "aws4_request"];
-    let first = format!("AWS4{secret}").into_bytes();
-    (parts.iter()).fold(first, |key, part| mac(&key, part).as_ref().to_vec())
+    let initial_key = format!("AWS4{secret}").into_bytes();
+    (parts.iter()).fold(initial_key, |key, part| mac(&key, part).as_ref().to_vec())
 }
 
 fn signature(key: &[u8], time: &str, scope: Scope<'_>, canonical_request: &[u8]) -> String {
@@ -154,7 +155,7 @@ pub fn sign(
             headers.insert(name, value);
         }
     };
-    let (time, body_hash) = (time(now.as_millis() / 1000), sha256(body));
+    let (time, body_hash) = (format_amz_date(now.as_millis() / 1000), sha256(body));
     if let Some(host) = canonical::host(&head.uri)
         && !head.headers.contains_key(header::HOST)
     {
@@ -234,7 +235,7 @@ impl<'a> Signature<'a> {
                 "{kind:.60} is not supported; sign the SHA-256 hash of the whole body"
             )));
         }
-        let time = text(DATE).filter(|time| is_time(time)).ok_or_else(|| {
+        let time = text(DATE).filter(|time| is_amz_date(time)).ok_or_else(|| {
             mismatch("`x-amz-date` is missing or invalid; send it as YYYYMMDDTHHMMSSZ")
         })?;
         let parsed = text("authorization").and_then(|value| Self::parse(value, time, headers));
@@ -293,12 +294,14 @@ impl<'a> Signature<'a> {
             )));
         }
         let (now, skew) = (now.as_millis() / 1000, CLOCK_SKEW_MAX.as_secs());
-        if !(&*time(now.saturating_sub(skew))..=&*time(now + skew)).contains(&self.time) {
+        if !(&*format_amz_date(now.saturating_sub(skew))..=&*format_amz_date(now + skew))
+            .contains(&self.time)
+        {
             return Err(Rejected(format!(
                 "{EXPIRED}: the request's time {} is more than 15 minutes from the server's time \
                  {}; correct the clock",
                 self.time,
-                time(now)
+                format_amz_date(now)
             )));
         }
         Ok(())
@@ -323,12 +326,12 @@ impl<'a> Signature<'a> {
             service: self.scope.service,
             body_hash: &sha256(body),
         };
-        let given = sealed::hash(self.value);
+        let presented_hash = sealed::hash(self.value);
         let matches = |query: &str| {
             let canonical = request.with_query(query);
             sealed::is_of(
                 &signature(signing_key, self.time, self.scope, &canonical),
-                &given,
+                &presented_hash,
             )
         };
         // botocore signs the query of a ready-made URL without encoding it again.

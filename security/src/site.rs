@@ -38,21 +38,21 @@ fn site_certificate() -> Option<Arc<CertifiedKey>> {
 /// # Errors
 /// The file cannot be read, or contains no certificate.
 pub fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, CredentialsError> {
-    let cannot = |why: &str| {
+    let unusable = |reason: &str| {
         let file = file.display();
-        CredentialsError::because(format!("cannot use the certificates in {file}: {why}"))
+        CredentialsError::new(format!("cannot use the certificates in {file}: {reason}"))
     };
-    let text = std::fs::read(file).map_err(|error| cannot(&error.to_string()))?;
+    let text = std::fs::read(file).map_err(|error| unusable(&error.to_string()))?;
     // The DER tag of a sequence, with which no PEM text begins.
     if text.first() == Some(&0x30) {
         return Ok(vec![text]);
     }
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let all = all.map_err(|error| cannot(&error.to_string()))?;
-    if all.is_empty() {
-        return Err(cannot("the file contains no certificate"));
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    let parsed = parsed.map_err(|error| unusable(&error.to_string()))?;
+    if parsed.is_empty() {
+        return Err(unusable("the file contains no certificate"));
     }
-    Ok(all.into_iter().map(|one| one.to_vec()).collect())
+    Ok(parsed.into_iter().map(|one| one.to_vec()).collect())
 }
 
 /// The files of the operator's certificate. Both paths may name the same file.
@@ -66,18 +66,18 @@ pub struct SiteCertificate {
 
 impl SiteCertificate {
     fn read(&self) -> Result<CertifiedKey, CredentialsError> {
-        let cannot = |why: &dyn std::fmt::Display| {
-            CredentialsError::because(format!(
-                "cannot use the certificate in {} with the key in {}: {why}",
+        let unusable = |reason: &dyn std::fmt::Display| {
+            CredentialsError::new(format!(
+                "cannot use the certificate in {} with the key in {}: {reason}",
                 self.certificate.display(),
                 self.key.display()
             ))
         };
         let chain = CertificateDer::pem_file_iter(&self.certificate);
-        let chain: Result<Vec<_>, _> = chain.map_err(|error| cannot(&error))?.collect();
-        let chain = chain.map_err(|error| cannot(&error))?;
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| cannot(&error))?;
-        CertifiedKey::from_der(chain, key, &provider()).map_err(|error| cannot(&error))
+        let chain: Result<Vec<_>, _> = chain.map_err(|error| unusable(&error))?.collect();
+        let chain = chain.map_err(|error| unusable(&error))?;
+        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| unusable(&error))?;
+        CertifiedKey::from_der(chain, key, &provider()).map_err(|error| unusable(&error))
     }
 
     /// Serves this certificate from now on, and reloads it periodically from the files.
@@ -104,7 +104,7 @@ impl SiteCertificate {
     async fn load(&self) -> Result<CertifiedKey, CredentialsError> {
         let files = self.clone();
         let read = tokio::task::spawn_blocking(move || files.read()).await;
-        read.map_err(|died| CredentialsError::because(died.to_string()))?
+        read.map_err(|join_error| CredentialsError::new(join_error.to_string()))?
     }
 }
 
@@ -122,8 +122,8 @@ pub(crate) struct ServerCertificateResolver(pub(crate) Option<Arc<CertifiedKey>>
 impl ResolvesServerCert for ServerCertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let mut offered = hello.alpn().into_iter().flatten();
-        let is_of_a_cluster = offered.any(|protocol| protocol == PROTOCOL);
-        let site = site_certificate().filter(|_| !is_of_a_cluster);
+        let is_cluster_client = offered.any(|protocol| protocol == PROTOCOL);
+        let site = site_certificate().filter(|_| !is_cluster_client);
         site.or_else(|| self.0.clone())
     }
 }

@@ -80,11 +80,11 @@ pub fn identify(
     roots: &[CertificateDer<'_>],
     now: Timestamp,
 ) -> Result<Identity, InvalidCertificate> {
-    let strange = |error: webpki::Error| InvalidCertificate::Strange(error.to_string());
+    let malformed = |error: webpki::Error| InvalidCertificate::Strange(error.to_string());
     let (leaf, others) = chain.split_first().ok_or(InvalidCertificate::Foreign)?;
-    let leaf = EndEntityCert::try_from(leaf).map_err(strange)?;
+    let leaf = EndEntityCert::try_from(leaf).map_err(malformed)?;
     let anchors: Result<Vec<_>, _> = roots.iter().map(webpki::anchor_from_trusted_cert).collect();
-    let anchors = anchors.map_err(strange)?;
+    let anchors = anchors.map_err(malformed)?;
     let check = |at: UnixTime| {
         let algorithms = [webpki::ring::ECDSA_P256_SHA256];
         let usage = KeyUsage::client_auth();
@@ -119,7 +119,7 @@ pub fn identify(
             | webpki::Error::InvalidSignatureForPublicKey
             | webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_),
         ) => Err(InvalidCertificate::Foreign),
-        Err(error) => Err(strange(error)),
+        Err(error) => Err(malformed(error)),
     }
 }
 
@@ -179,9 +179,10 @@ impl ServerTrust {
         let now = clock::now();
         let (identity, kind) = match self {
             Self::Roots(roots, kind) => (identify(chain, roots, now)?, *kind),
-            Self::Fingerprint(wanted) => {
-                let mut known = chain.iter().skip(1);
-                let root = known.find(|c| fingerprint(c).as_deref() == Some(wanted));
+            Self::Fingerprint(expected_fingerprint) => {
+                let mut issuers = chain.iter().skip(1);
+                let root =
+                    issuers.find(|c| fingerprint(c).as_deref() == Some(expected_fingerprint));
                 let root = root.ok_or(InvalidCertificate::Foreign)?;
                 let identity = identify(chain, std::slice::from_ref(root), now)?;
                 (identity, PrincipalKind::Master)

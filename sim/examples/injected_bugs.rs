@@ -17,11 +17,11 @@ const SEEDS: u64 = 500;
 
 fn main() {
     let mut wanted: Vec<String> = std::env::args().skip(1).collect();
-    let given = wanted.first().and_then(|seeds| seeds.parse().ok());
-    if given.is_some() {
+    let requested_seeds = wanted.first().and_then(|seeds| seeds.parse().ok());
+    if requested_seeds.is_some() {
         wanted.remove(0);
     }
-    let seeds = given.unwrap_or(SEEDS);
+    let seeds = requested_seeds.unwrap_or(SEEDS);
     let bugs: Vec<InjectedBug> = InjectedBug::ALL
         .into_iter()
         .filter(|bug| wanted.is_empty() || wanted.contains(&format!("{bug:?}")))

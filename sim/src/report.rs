@@ -32,8 +32,8 @@ impl fmt::Display for InvariantViolation {
             "seed {} violates an invariant at step {} ({}):\n  {}",
             self.seed, self.step, self.at, self.invariant
         )?;
-        let made = if self.shrunk { "reproduces it" } else { "ran" };
-        writeln!(f, "this cluster {made}: {}", self.cluster)?;
+        let verb = if self.shrunk { "reproduces it" } else { "ran" };
+        writeln!(f, "this cluster {verb}: {}", self.cluster)?;
         for line in &self.faults {
             writeln!(f, "  {line}")?;
         }

@@ -78,13 +78,16 @@ impl fmt::Display for Shortfall {
     /// `cpus: requested 4, available 2`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let unit = self.name.unit();
-        let (name, lot, asked) = (&self.name, &self.lot, &self.asked);
+        let (name, lot, requested) = (&self.name, &self.lot, &self.asked);
         match &self.held {
             Some(held) => write!(
                 f,
-                "{name}{lot}: requested {asked}{unit}, available {held}{unit}"
+                "{name}{lot}: requested {requested}{unit}, available {held}{unit}"
             ),
-            None => write!(f, "{name}{lot}: requested {asked}{unit}, none available"),
+            None => write!(
+                f,
+                "{name}{lot}: requested {requested}{unit}, none available"
+            ),
         }
     }
 }
@@ -108,8 +111,8 @@ impl Resources {
     }
 
     fn value(&self, entry: &ResourceEntry) -> Option<&ResourceValue> {
-        let at = self.find(&entry.name, &entry.lot).ok()?;
-        self.entries().get(at).map(|found| &found.value)
+        let index = self.find(&entry.name, &entry.lot).ok()?;
+        self.entries().get(index).map(|found| &found.value)
     }
 
     /// Cores and MiB of memory, the common pair.
@@ -136,15 +139,15 @@ impl Resources {
     pub fn with(mut self, name: ResourceName, lot: Lot, value: ResourceValue) -> Self {
         match (self.find(&name, &lot), value.is_empty()) {
             (Err(_), true) => {}
-            (Ok(at), true) => self.remove(at),
-            (Ok(at), false) => {
-                if let Some(entry) = self.entries_mut().get_mut(at) {
+            (Ok(index), true) => self.remove(index),
+            (Ok(index), false) => {
+                if let Some(entry) = self.entries_mut().get_mut(index) {
                     entry.value = value;
                 }
             }
-            (Err(at), false) => self
+            (Err(index), false) => self
                 .entries_mut()
-                .insert(at, ResourceEntry { name, lot, value }),
+                .insert(index, ResourceEntry { name, lot, value }),
         }
         self
     }
@@ -153,9 +156,9 @@ impl Resources {
         Arc::make_mut(self.0.get_or_insert_with(Arc::default))
     }
 
-    fn remove(&mut self, at: usize) {
+    fn remove(&mut self, index: usize) {
         let entries = self.entries_mut();
-        entries.remove(at);
+        entries.remove(index);
         if entries.is_empty() {
             self.0 = None;
         }
@@ -163,8 +166,8 @@ impl Resources {
 
     /// The value of `name` in `lot`.
     pub fn get(&self, name: &ResourceName, lot: &Lot) -> Option<&ResourceValue> {
-        let at = self.find(name, lot).ok()?;
-        self.entries().get(at).map(|entry| &entry.value)
+        let index = self.find(name, lot).ok()?;
+        self.entries().get(index).map(|entry| &entry.value)
     }
 
     /// The amount of `name` over all lots. Zero if it is absent or not a scalar.
@@ -216,11 +219,11 @@ impl Resources {
     /// The part whose name and lot `keep` selects.
     #[must_use]
     pub fn filter(&self, keep: impl Fn(&ResourceName, &Lot) -> bool + Copy) -> Self {
-        let kept = self.entries().iter().filter(|e| keep(&e.name, &e.lot));
-        if kept.clone().count() == self.entries().len() {
+        let retained = self.entries().iter().filter(|e| keep(&e.name, &e.lot));
+        if retained.clone().count() == self.entries().len() {
             return self.clone();
         }
-        Self::from_sorted(kept.cloned().collect())
+        Self::from_sorted(retained.cloned().collect())
     }
 
     /// The part that is unreserved, not revocable, not shared and not a specific disk.
@@ -262,9 +265,9 @@ impl Resources {
         }
     }
 
-    /// Every resource of which `asked` has more than this bundle, by name and then by lot.
-    pub fn shortfalls(&self, asked: &Self) -> Vec<Shortfall> {
-        asked
+    /// Every resource of which `requested` has more than this bundle, by name and then by lot.
+    pub fn shortfalls(&self, requested: &Self) -> Vec<Shortfall> {
+        requested
             .entries()
             .iter()
             .filter(|entry| !self.value(entry).is_some_and(|v| v.contains(&entry.value)))
@@ -284,12 +287,12 @@ impl Resources {
             self.clone_from(other);
             return;
         }
-        for more in other.entries() {
-            match self.find(&more.name, &more.lot) {
-                Err(at) => self.entries_mut().insert(at, more.clone()),
-                Ok(at) => {
-                    if let Some(entry) = self.entries_mut().get_mut(at) {
-                        entry.value.add(&more.value);
+        for addend in other.entries() {
+            match self.find(&addend.name, &addend.lot) {
+                Err(index) => self.entries_mut().insert(index, addend.clone()),
+                Ok(index) => {
+                    if let Some(entry) = self.entries_mut().get_mut(index) {
+                        entry.value.add(&addend.value);
                     }
                 }
             }
@@ -302,13 +305,13 @@ impl Resources {
             self.0 = None;
             return;
         }
-        for less in other.entries() {
-            if let Ok(at) = self.find(&less.name, &less.lot)
-                && let Some(entry) = self.entries_mut().get_mut(at)
+        for subtrahend in other.entries() {
+            if let Ok(index) = self.find(&subtrahend.name, &subtrahend.lot)
+                && let Some(entry) = self.entries_mut().get_mut(index)
             {
-                entry.value.subtract(&less.value);
+                entry.value.subtract(&subtrahend.value);
                 if entry.value.is_empty() {
-                    self.remove(at);
+                    self.remove(index);
                 }
             }
         }

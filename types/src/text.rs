@@ -64,13 +64,13 @@ fn decode_except(
     bytes: &[u8],
     is_comment: impl Fn(&[u8]) -> bool,
 ) -> Result<Cow<'_, str>, TextError> {
-    if let Some((text, in_order)) = utf16(bytes) {
-        return from_utf16(text, in_order).map(Cow::Owned);
+    if let Some((text, to_code_unit)) = utf16(bytes) {
+        return from_utf16(text, to_code_unit).map(Cow::Owned);
     }
     let bytes = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
     let text = match std::str::from_utf8(bytes) {
         Ok(text) => Cow::Borrowed(text),
-        Err(_) => Cow::Owned(by_lines(bytes, is_comment)?),
+        Err(_) => Cow::Owned(decode_lines(bytes, is_comment)?),
     };
     Ok(if text.contains("\r\n") {
         Cow::Owned(text.replace("\r\n", "\n"))
@@ -80,20 +80,20 @@ fn decode_except(
 }
 
 /// Decodes line by line, so that an invalid byte is reported with its line and comments are exempt.
-fn by_lines(bytes: &[u8], is_comment: impl Fn(&[u8]) -> bool) -> Result<String, TextError> {
+fn decode_lines(bytes: &[u8], is_comment: impl Fn(&[u8]) -> bool) -> Result<String, TextError> {
     let mut text = String::with_capacity(bytes.len());
     for (number, line) in bytes.split_inclusive(|b| *b == b'\n').enumerate() {
         match std::str::from_utf8(line) {
             Ok(line) => text.push_str(line),
             Err(_) if is_comment(line) => text.push_str(&String::from_utf8_lossy(line)),
             Err(error) => {
-                let (good, bad) = line.split_at(error.valid_up_to());
-                let good = String::from_utf8_lossy(good);
-                let skipped = good.chars().count().saturating_sub(20);
+                let (valid, bad) = line.split_at(error.valid_up_to());
+                let valid = String::from_utf8_lossy(valid);
+                let skipped = valid.chars().count().saturating_sub(20);
                 return Err(TextError::Encoding {
                     line: number + 1,
                     byte: bad.first().copied().unwrap_or_default(),
-                    before: good.chars().skip(skipped).collect(),
+                    before: valid.chars().skip(skipped).collect(),
                 });
             }
         }

@@ -71,7 +71,7 @@ pub(crate) enum NetworkAssignmentError {
     /// The request is invalid.
     Invalid(AttachRequestError),
     /// Another container holds the port or address, and may be about to release it.
-    Taken(AttachConflictError),
+    InUse(AttachConflictError),
 }
 
 /// All containers of one agent that have a network of their own.
@@ -135,7 +135,7 @@ impl NetworkAssignments {
                 ));
             }
             if let Some(holder) = self.holder(port) {
-                return Err(NetworkAssignmentError::Taken(
+                return Err(NetworkAssignmentError::InUse(
                     AttachConflictError::PortMapped {
                         port: *port,
                         holder: holder.to_owned(),
@@ -147,10 +147,10 @@ impl NetworkAssignments {
     }
 
     fn holder(&self, port: &HostPortMapping) -> Option<&str> {
-        let has =
+        let holds_port =
             |record: &ContainerNetworkRecord| record.ports.iter().any(|held| held.overlaps(port));
         let mut records = self.containers.iter();
-        let (holder, _) = records.find(|(_, record)| has(record))?;
+        let (holder, _) = records.find(|(_, record)| holds_port(record))?;
         Some(holder)
     }
 
@@ -162,7 +162,7 @@ impl NetworkAssignments {
         subnet: Subnet,
     ) -> Result<Ipv4Addr, NetworkAssignmentError> {
         self.check(container, ports)?;
-        let taken = |host_number: u8| {
+        let is_assigned = |host_number: u8| {
             let address = subnet.at(u32::from(host_number));
             let mut records = self.containers.values();
             records.any(
@@ -171,8 +171,8 @@ impl NetworkAssignments {
         };
         let start = self.next.max(*HOST_NUMBERS.start());
         let mut host_numbers = (start..=*HOST_NUMBERS.end()).chain(*HOST_NUMBERS.start()..start);
-        let Some(host_number) = host_numbers.find(|host_number| !taken(*host_number)) else {
-            return Err(NetworkAssignmentError::Taken(
+        let Some(host_number) = host_numbers.find(|host_number| !is_assigned(*host_number)) else {
+            return Err(NetworkAssignmentError::InUse(
                 AttachConflictError::AddressesExhausted { subnet },
             ));
         };
@@ -279,7 +279,7 @@ mod tests {
             let name = n.to_string();
             books.assign(&name, &[], subnet()).unwrap();
         }
-        let Err(NetworkAssignmentError::Taken(refusal)) = books.assign("late", &[], subnet())
+        let Err(NetworkAssignmentError::InUse(refusal)) = books.assign("late", &[], subnet())
         else {
             panic!("the subnet is full")
         };
@@ -296,7 +296,7 @@ mod tests {
     fn a_host_port_maps_to_one_container() {
         let mut books = NetworkAssignments::default();
         books.assign("web", &[port(8080)], subnet()).unwrap();
-        let Err(NetworkAssignmentError::Taken(refusal)) = books.check("other", &[port(8080)])
+        let Err(NetworkAssignmentError::InUse(refusal)) = books.check("other", &[port(8080)])
         else {
             panic!("it may be given back")
         };

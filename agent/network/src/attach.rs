@@ -46,7 +46,7 @@ impl NetworkManager {
             mtu_max: self
                 .cluster
                 .as_ref()
-                .and_then(|own| own.container_defaults().mtu),
+                .and_then(|cluster_state| cluster_state.container_defaults().mtu),
         };
         let make = async {
             let bound = bind(&request.ports)?;
@@ -78,8 +78,8 @@ impl NetworkManager {
                 },
             })
         };
-        let made = make.await;
-        self.or_undo(container, made).await
+        let result = make.await;
+        self.or_undo(container, result).await
     }
 
     /// Connects a container to one of the operator's networks.
@@ -134,8 +134,8 @@ impl NetworkManager {
                 dns,
             })
         };
-        let made = make.await;
-        self.or_undo(container, made).await
+        let result = make.await;
+        self.or_undo(container, result).await
     }
 
     /// Reserves a container's address and ports.
@@ -153,7 +153,7 @@ impl NetworkManager {
             let conflict = match reserve(&mut lock(&self.assignments)) {
                 Ok(reserved) => return Ok(reserved),
                 Err(NetworkAssignmentError::Invalid(error)) => return Err(error.into()),
-                Err(NetworkAssignmentError::Taken(conflict)) => conflict,
+                Err(NetworkAssignmentError::InUse(conflict)) => conflict,
             };
             if timeout_at(deadline, released).await.is_err() {
                 return Err(conflict.into());
@@ -164,12 +164,12 @@ impl NetworkManager {
     async fn or_undo(
         self: &Arc<Self>,
         container: &str,
-        made: Result<AttachedNetwork, ContainerNetworkError>,
+        result: Result<AttachedNetwork, ContainerNetworkError>,
     ) -> Result<AttachedNetwork, ContainerNetworkError> {
-        if made.is_err() {
+        if result.is_err() {
             self.detach(container).await;
         }
-        made
+        result
     }
 
     /// Persists a container's record.
@@ -183,9 +183,9 @@ impl NetworkManager {
         container: &str,
         namespace: &OwnedFd,
     ) -> Result<(), ContainerNetworkError> {
-        let kept = namespace.try_clone();
-        let kept = kept.map_err(ContainerNetworkError::DuplicateNamespace)?;
-        lock(&self.namespaces).insert(container.to_owned(), kept);
+        let duplicate = namespace.try_clone();
+        let duplicate = duplicate.map_err(ContainerNetworkError::DuplicateNamespace)?;
+        lock(&self.namespaces).insert(container.to_owned(), duplicate);
         Ok(())
     }
 

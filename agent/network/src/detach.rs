@@ -110,8 +110,8 @@ impl NetworkManager {
             let removed = attachment.remove(&container, namespace, &plugin_dirs).await;
             match &removed {
                 Ok(()) => agent.store.remove(&container),
-                Err(why) => {
-                    warn!(%container, %why, "CNI plugins have not removed the container's network yet")
+                Err(error) => {
+                    warn!(%container, why = %error, "CNI plugins have not removed the container's network yet")
                 }
             }
             removed.is_ok()

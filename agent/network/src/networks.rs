@@ -213,8 +213,8 @@ impl Networks {
 
     /// Whether [`Networks::cluster_dns`] can return a configuration.
     pub fn may_serve_names(&self) -> bool {
-        let serves = |own: &ClusterNetworkState| {
-            own.is_eager() || own.container_defaults().resolver.is_some()
+        let serves = |cluster_state: &ClusterNetworkState| {
+            cluster_state.is_eager() || cluster_state.container_defaults().resolver.is_some()
         };
         self.agent.cluster.as_ref().is_some_and(serves)
     }
@@ -267,7 +267,7 @@ impl NetworkManager {
         let subnet = kernel::take_subnet(&self.names, self.settings.pool, preferred, start)?;
         self.store.write_subnet(subnet)?;
         self.forward();
-        self.change_table(subnet, |_| PortRulesChange::Whole);
+        self.change_table(subnet, |_| PortRulesChange::Recreate);
         if let Some(cluster) = &self.cluster {
             cluster.activate(self, Some(subnet));
         }

@@ -36,7 +36,7 @@ impl NetworkManager {
                     mtu_max: self
                         .cluster
                         .as_ref()
-                        .and_then(|own| own.container_defaults().mtu),
+                        .and_then(|cluster_state| cluster_state.container_defaults().mtu),
                 };
                 AttachedNetwork {
                     namespace: match namespace {

@@ -42,13 +42,13 @@ impl Resolver {
         };
         let machine = parse(first);
         // Without a server, programs query 127.0.0.1 (resolv.conf(5)).
-        let asked = machine.servers.first().copied();
-        let asked = asked.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let first_server = machine.servers.first().copied();
+        let first_server = first_server.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         let mut dns = reachable(machine);
         if dns.servers.is_empty() {
             dns.servers = reachable(parse(second)).servers;
         }
-        let host_only_server = dns.servers.is_empty().then_some(asked);
+        let host_only_server = dns.servers.is_empty().then_some(first_server);
         Self {
             dns,
             host_only_server,

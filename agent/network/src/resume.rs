@@ -35,8 +35,8 @@ impl NetworkManager {
         let wanted = self.wanted_links(&live, keeps_gateway);
         let agent = self.clone();
         let removed = blocking(move || agent.remove_leftovers(&wanted));
-        if let Err(why) = removed.await {
-            warn!(%why, "cannot remove the network interfaces of a previous agent run");
+        if let Err(error) = removed.await {
+            warn!(why = %error, "cannot remove the network interfaces of a previous agent run");
         }
         for (container, record) in dead {
             match record.by {
@@ -57,11 +57,13 @@ impl NetworkManager {
     /// Whether an earlier agent's gateway is needed without containers. It is removed if the agent
     /// should have another subnet.
     fn serves_cluster(&self, has_tasks: bool) -> bool {
-        let (Some(cluster), Some(own)) = (&self.cluster, self.store.subnet()) else {
+        let (Some(cluster), Some(local_subnet)) = (&self.cluster, self.store.subnet()) else {
             return false;
         };
-        let is_right = self.settings.pool.contains(own.at(0))
-            && cluster.assigned().is_none_or(|assigned| assigned == own);
+        let is_right = self.settings.pool.contains(local_subnet.at(0))
+            && cluster
+                .assigned()
+                .is_none_or(|assigned| assigned == local_subnet);
         (cluster.is_eager() || has_tasks) && is_right && kernel::has_link(self.names.agent())
     }
 
@@ -82,8 +84,8 @@ impl NetworkManager {
         lock(&self.firewall).leave();
         let agent = self.clone();
         let removed = blocking(move || agent.remove_leftovers(&BTreeSet::new()));
-        if let Err(why) = removed.await {
-            warn!(%why, "cannot remove the agent's network interfaces");
+        if let Err(error) = removed.await {
+            warn!(why = %error, "cannot remove the agent's network interfaces");
         }
     }
 
@@ -93,13 +95,13 @@ impl NetworkManager {
         keeps_gateway: bool,
     ) -> BTreeSet<String> {
         let tunnel = self.cluster.as_ref().map(|_| self.names.tunnel());
-        let own = tunnel.into_iter().chain([self.names.agent().to_owned()]);
-        let own = own.filter(|_| keeps_gateway);
+        let agent_links = tunnel.into_iter().chain([self.names.agent().to_owned()]);
+        let agent_links = agent_links.filter(|_| keeps_gateway);
         let links = live.iter().filter_map(|(_, record)| match record.by {
             NetworkProvider::Agent(address) => Some(self.names.link(address)),
             NetworkProvider::Plugins(_) => None,
         });
-        own.chain(links).collect()
+        agent_links.chain(links).collect()
     }
 
     fn remove_leftovers(&self, wanted: &BTreeSet<String>) -> Result<(), ContainerNetworkError> {
@@ -137,14 +139,14 @@ impl NetworkManager {
         let held = blocking(move || {
             let held = kernel::hold_subnet(&agent.names, subnet);
             agent.forward();
-            agent.change_table(subnet, |_| PortRulesChange::Whole);
+            agent.change_table(subnet, |_| PortRulesChange::Recreate);
             if let Some(cluster) = &agent.cluster {
                 cluster.activate(&agent, Some(subnet));
             }
             Ok(held?)
         });
-        if let Err(why) = held.await {
-            warn!(%why, "containers may have lost outbound connectivity");
+        if let Err(error) = held.await {
+            warn!(why = %error, "containers may have lost outbound connectivity");
         }
         let _ = self.range.set(subnet);
         self.maintain_table(subnet).await;
@@ -155,8 +157,8 @@ impl NetworkManager {
             for port in record.ports {
                 match bind_again(port).await {
                     Ok(bound) => self.serve(&container, [(port, bound)], address),
-                    Err(why) => {
-                        warn!(%container, %why, "cannot forward a published port from 127.0.0.1 to the container");
+                    Err(error) => {
+                        warn!(%container, why = %error, "cannot forward a published port from 127.0.0.1 to the container");
                     }
                 }
             }

@@ -33,8 +33,8 @@ impl PortProxies {
     /// # Errors
     /// A message that names the current holder of a port.
     pub fn bind(ports: &[HostPortMapping]) -> Result<Self, HostPortError> {
-        let taken = ports.iter().map(|port| Ok((take(*port)?, *port)));
-        taken.collect::<Result<_, _>>().map(Self)
+        let bound = ports.iter().map(|port| Ok((take(*port)?, *port)));
+        bound.collect::<Result<_, _>>().map(Self)
     }
 
     /// Whether there is nothing to serve.

@@ -24,10 +24,10 @@ pub(crate) struct NetworkStateStore {
 impl NetworkStateStore {
     pub(crate) fn open(directory: &Path) -> Result<Self, NetworkStoreError> {
         let containers = directory.join("containers");
-        let made = fs::create_dir_all(&containers)
+        let created = fs::create_dir_all(&containers)
             .and_then(|()| fs::set_permissions(directory, fs::Permissions::from_mode(0o700)))
             .and_then(|()| directory.canonicalize());
-        let directory = made.map_err(|error| NetworkStoreError::Open {
+        let directory = created.map_err(|error| NetworkStoreError::Open {
             path: directory.to_owned(),
             error,
         })?;

@@ -18,7 +18,7 @@ use crate::subnet::Subnet;
 /// A change of the assignments that the table must reflect.
 #[derive(Debug)]
 pub(crate) enum PortRulesChange {
-    Whole,
+    Recreate,
     Published(Vec<PublishedHostPort>),
     Withdrawn(Vec<PublishedHostPort>),
 }
@@ -74,12 +74,12 @@ impl NetworkManager {
             PortRulesChange::Withdrawn(ports) => {
                 table.change(&self.names, &NftTableChange::Withdraw(ports))
             }
-            PortRulesChange::Whole => Err(Errno::ENOENT),
+            PortRulesChange::Recreate => Err(Errno::ENOENT),
         };
         // Another program may have flushed the firewall. In that case the table is recreated.
         let changed = changed.or_else(|_| {
             let published = lock(&self.assignments).published();
-            table.change(&self.names, &NftTableChange::Whole(subnet, &published))
+            table.change(&self.names, &NftTableChange::Recreate(subnet, &published))
         });
         if let Err(error) = changed {
             firewall.warn_once(format!(
@@ -96,7 +96,7 @@ impl NetworkManager {
     fn forget_connections(&self, change: &PortRulesChange) {
         let mut connections = lock(&self.connections);
         match change {
-            PortRulesChange::Whole => {}
+            PortRulesChange::Recreate => {}
             PortRulesChange::Published(ports) => {
                 let datagrams = ports
                     .iter()
@@ -146,7 +146,7 @@ impl NetworkManager {
         let is_there = lock(&self.firewall).table.has_agent_table(&self.names);
         if is_there == Ok(false) {
             info!("the nftables rules for containers were removed; recreating them");
-            self.change_table(subnet, |_| PortRulesChange::Whole);
+            self.change_table(subnet, |_| PortRulesChange::Recreate);
         }
         let mut firewall = lock(&self.firewall);
         if firewall.has_left {

@@ -20,8 +20,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     allotment_agent::restore_wrapped_task();
-    let given: Vec<OsString> = std::env::args_os().skip(1).collect();
-    if let [command, flag, words @ ..] = &given[..]
+    let raw_arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    if let [command, flag, words @ ..] = &raw_arguments[..]
         && command == "launcher"
         && flag == "--unpack"
     {

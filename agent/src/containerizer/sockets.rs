@@ -35,7 +35,7 @@ struct ProcTcpSocket {
 impl AcceptedConnection {
     /// Looks up the connection of one of this process' sockets.
     pub(crate) fn from_inode(inode: u64) -> Option<Self> {
-        let local_socket = sockets(AGENT).find(|socket| socket.inode == inode)?;
+        let local_socket = established_sockets(AGENT).find(|socket| socket.inode == inode)?;
         let peer_inode = local_socket.other_end(AGENT);
         Some(Self {
             local_socket,
@@ -52,13 +52,15 @@ impl AcceptedConnection {
             return false;
         }
         let processes = descendants(Pid::from_raw(init), &BTreeSet::new());
-        let inside = || self.local_socket.other_end(&processes.first()?.to_string());
-        let Some(peer_inode) = self.peer_inode.or_else(inside) else {
+        let find_in_container = || self.local_socket.other_end(&processes.first()?.to_string());
+        let Some(peer_inode) = self.peer_inode.or_else(find_in_container) else {
             return false;
         };
         // If our end was closed meanwhile, `peer_inode` may be a new connection from the same port.
-        processes.iter().any(|pid| holds(*pid, peer_inode))
-            && sockets(AGENT).any(|socket| socket == self.local_socket)
+        processes
+            .iter()
+            .any(|pid| process_holds_socket(*pid, peer_inode))
+            && established_sockets(AGENT).any(|socket| socket == self.local_socket)
     }
 }
 
@@ -66,23 +68,28 @@ impl ProcTcpSocket {
     /// The inode of the socket at the other end, in the network namespace of a process.
     fn other_end(&self, process: &str) -> Option<u64> {
         let is_peer = |other: &Self| (other.local, other.remote) == (self.remote, self.local);
-        sockets(process).find(is_peer).map(|other| other.inode)
+        established_sockets(process)
+            .find(is_peer)
+            .map(|other| other.inode)
     }
 }
 
 /// The established TCP sockets in the network namespace of a process.
-fn sockets(process: &str) -> impl Iterator<Item = ProcTcpSocket> + use<> {
+fn established_sockets(process: &str) -> impl Iterator<Item = ProcTcpSocket> + use<> {
     let tables = ["tcp", "tcp6"].map(|table| format!("/proc/{process}/net/{table}"));
     let files = tables
         .into_iter()
         .filter_map(|table| File::open(table).ok());
     let lines = files.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
-    lines.filter_map(|line| parse(&line))
+    lines.filter_map(|line| parse_socket_line(&line))
 }
 
-fn parse(line: &str) -> Option<ProcTcpSocket> {
+fn parse_socket_line(line: &str) -> Option<ProcTcpSocket> {
     let mut fields = line.split_ascii_whitespace().skip(1);
-    let (local, remote) = (address(fields.next()?)?, address(fields.next()?)?);
+    let (local, remote) = (
+        parse_address(fields.next()?)?,
+        parse_address(fields.next()?)?,
+    );
     fields.next().filter(|state| *state == ESTABLISHED)?;
     let inode = fields.nth(5)?.parse().ok()?;
     Some(ProcTcpSocket {
@@ -93,7 +100,7 @@ fn parse(line: &str) -> Option<ProcTcpSocket> {
 }
 
 /// The kernel prints an address as 32-bit words in the host's byte order.
-fn address(text: &str) -> Option<SocketAddr> {
+fn parse_address(text: &str) -> Option<SocketAddr> {
     let (words, port) = text.split_once(':')?;
     let mut bytes = Vec::with_capacity(16);
     for word in words.as_bytes().chunks(8) {
@@ -107,7 +114,7 @@ fn address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
-fn holds(pid: i32, inode: u64) -> bool {
+fn process_holds_socket(pid: i32, inode: u64) -> bool {
     let name = format!("socket:[{inode}]");
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd"));
     let mut descriptors = descriptors.into_iter().flatten().flatten();
@@ -154,8 +161,11 @@ mod tests {
     #[cfg(target_endian = "little")]
     fn mapped_addresses_equal_their_ipv4_form() {
         let expected = "127.0.0.1:5051".parse().ok();
-        assert_eq!(address("0100007F:13BB"), expected);
-        assert_eq!(address("0000000000000000FFFF00000100007F:13BB"), expected);
-        assert_eq!(address("local_address"), None);
+        assert_eq!(parse_address("0100007F:13BB"), expected);
+        assert_eq!(
+            parse_address("0000000000000000FFFF00000100007F:13BB"),
+            expected
+        );
+        assert_eq!(parse_address("local_address"), None);
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct ProcessTreeUsage {
 }
 
 /// The usage of all descendants of a container's init. Blocks.
-pub(crate) fn usage_below(init: i32) -> ProcessTreeUsage {
+pub(crate) fn process_tree_usage(init: i32) -> ProcessTreeUsage {
     let mut usage = ProcessTreeUsage::default();
     for pid in descendants(Pid::from_raw(init), &BTreeSet::new()) {
         let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
@@ -36,15 +36,15 @@ pub(crate) fn usage_below(init: i32) -> ProcessTreeUsage {
         let ticks = fields.split_ascii_whitespace().skip(11).take(4);
         let ticks: f64 = ticks.filter_map(|ticks| ticks.parse::<f64>().ok()).sum();
         usage.cpu_seconds += ticks / TICKS_PER_SECOND;
-        let memory = kib(&read("smaps_rollup"), "Pss:");
-        let memory = memory.or_else(|| kib(&read("status"), "VmRSS:"));
+        let memory = parse_kib(&read("smaps_rollup"), "Pss:");
+        let memory = memory.or_else(|| parse_kib(&read("status"), "VmRSS:"));
         usage.memory_kib += memory.unwrap_or(0);
         usage.processes += 1;
     }
     usage
 }
 
-fn kib(text: &str, name: &str) -> Option<u64> {
+fn parse_kib(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_ascii_whitespace().next()?.parse().ok()
 }

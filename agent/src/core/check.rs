@@ -91,8 +91,8 @@ pub enum CheckProbeResult {
 
 impl CheckProbeResult {
     /// Why this is a failure, if it is one. HTTP statuses from 200 to 399 are a success.
-    pub(super) fn fault(&self) -> Option<String> {
-        HealthCheckState::default().fault(self)
+    pub(super) fn failure_reason(&self) -> Option<String> {
+        HealthCheckState::default().failure_reason(self)
     }
 }
 
@@ -106,7 +106,7 @@ pub(super) enum CheckOutcome {
     /// The task is healthy, for the first time or again.
     Healthy,
     /// The task is unhealthy. `kill` is set if it has failed too often.
-    Unhealthy { why: String, kill: bool },
+    Unhealthy { reason: String, kill: bool },
 }
 
 /// One check of one task.
@@ -121,10 +121,10 @@ pub(super) struct Checker {
     health: HealthCheckState,
     /// When the task's program started; `None` before that, and for a task that an earlier agent
     /// version checkpointed without this time.
-    began: Option<Timestamp>,
+    started_at: Option<Timestamp>,
     /// When the next probe is due; `None` while one is in progress, or before the task runs.
     due_at: Option<Timestamp>,
-    last: Option<mesos::CheckStatusInfo>,
+    last_status: Option<mesos::CheckStatusInfo>,
 }
 
 /// The additional state of a health check.
@@ -184,18 +184,22 @@ pub(super) enum CheckSpecError {
 ///
 /// # Errors
 /// The invalid part. The message follows "asks for".
-pub(super) fn checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, CheckSpecError> {
-    let check = info.check.as_deref().map(check).transpose()?;
-    let health = info.health_check.as_deref().map(health).transpose()?;
+pub(super) fn parse_checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, CheckSpecError> {
+    let check = info.check.as_deref().map(parse_check).transpose()?;
+    let health = info
+        .health_check
+        .as_deref()
+        .map(parse_health_check)
+        .transpose()?;
     let checks: Vec<Checker> = check.into_iter().chain(health).collect();
-    let own = info
+    let task_user = info
         .command
         .as_ref()
         .and_then(|command| command.user.as_deref());
     for checker in &checks {
         if let CheckProbe::Command(command) = &checker.probe
             && let Some(user) = &command.user
-            && own != Some(user)
+            && task_user != Some(user)
         {
             return Err(CheckSpecError::OtherUser { user: user.clone() });
         }
@@ -203,7 +207,7 @@ pub(super) fn checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, CheckSpecEr
     Ok(checks)
 }
 
-fn check(info: &mesos::CheckInfo) -> Result<Checker, CheckSpecError> {
+fn parse_check(info: &mesos::CheckInfo) -> Result<Checker, CheckSpecError> {
     let probe = match (info.r#type(), &info.http, &info.tcp) {
         (check_info::Type::Http, Some(http), _) => {
             let (tls, ipv6) = (false, false);
@@ -218,7 +222,7 @@ fn check(info: &mesos::CheckInfo) -> Result<Checker, CheckSpecError> {
         }
         _ => return Err(CheckSpecError::MissingType),
     };
-    let empty = status(&probe, None);
+    let empty = wire_check_status(&probe, None);
     Ok(Checker {
         kind: CheckKind::Check,
         probe,
@@ -226,13 +230,13 @@ fn check(info: &mesos::CheckInfo) -> Result<Checker, CheckSpecError> {
         delay: seconds("delay_seconds", info.delay_seconds())?,
         interval: seconds("interval_seconds", info.interval_seconds())?,
         health: HealthCheckState::default(),
-        began: None,
+        started_at: None,
         due_at: None,
-        last: Some(empty),
+        last_status: Some(empty),
     })
 }
 
-fn health(info: &mesos::HealthCheck) -> Result<Checker, CheckSpecError> {
+fn parse_health_check(info: &mesos::HealthCheck) -> Result<Checker, CheckSpecError> {
     let ipv6 = |protocol| protocol == mesos::network_info::Protocol::IPv6;
     let probe = match (info.r#type(), &info.http, &info.tcp) {
         (health_check::Type::Http, Some(http), _) => {
@@ -268,14 +272,14 @@ fn health(info: &mesos::HealthCheck) -> Result<Checker, CheckSpecError> {
             failures: 0,
             has_reported: false,
         },
-        began: None,
+        started_at: None,
         due_at: None,
-        last: None,
+        last_status: None,
     })
 }
 
 fn command_probe(info: Option<&mesos::CommandInfo>) -> Result<CheckProbe, CheckSpecError> {
-    let command = ExecCommand::of(info.ok_or(CheckSpecError::MissingType)?);
+    let command = ExecCommand::from_wire(info.ok_or(CheckSpecError::MissingType)?);
     let command = command.map_err(|error| CheckSpecError::Command { error })?;
     Ok(CheckProbe::Command(Box::new(command)))
 }
@@ -328,19 +332,19 @@ fn seconds(name: &'static str, value: f64) -> Result<Duration, CheckSpecError> {
 impl Checker {
     /// Schedules the first probe, once the task runs.
     pub(super) fn start(&mut self, now: Timestamp) {
-        self.began = Some(now);
+        self.started_at = Some(now);
         self.due_at = Some(now + self.delay);
     }
 
     /// Restores the results of an earlier run of the agent.
     pub(super) fn recover(&mut self, saved: &SavedCheckState) {
-        self.began = saved.started_at;
+        self.started_at = saved.started_at;
         match self.kind {
             CheckKind::Health => {
                 self.health.has_reported = saved.healthy.is_some();
                 self.health.failures = saved.failures;
             }
-            _ if saved.last.is_some() => self.last.clone_from(&saved.last),
+            _ if saved.last.is_some() => self.last_status.clone_from(&saved.last),
             _ => {}
         }
     }
@@ -348,13 +352,13 @@ impl Checker {
     /// Resumes probing after an agent restart. The delay and grace period still count from the
     /// task's start.
     pub(super) fn resume(&mut self, now: Timestamp) {
-        let started_at = *self.began.get_or_insert(now);
+        let started_at = *self.started_at.get_or_insert(now);
         let soon = now + self.delay.min(self.interval);
         self.due_at = Some(soon.max(started_at + self.delay));
     }
 
     pub(super) const fn started_at(&self) -> Option<Timestamp> {
-        self.began
+        self.started_at
     }
 
     /// The number of consecutive health check failures.
@@ -372,8 +376,8 @@ impl Checker {
     }
 
     /// The check's last result; `None` for a health check.
-    pub(super) const fn last(&self) -> Option<&mesos::CheckStatusInfo> {
-        self.last.as_ref()
+    pub(super) const fn last_status(&self) -> Option<&mesos::CheckStatusInfo> {
+        self.last_status.as_ref()
     }
 
     pub(super) fn on_probed(&mut self, now: Timestamp, result: &CheckProbeResult) -> CheckOutcome {
@@ -386,19 +390,19 @@ impl Checker {
             (_, CheckProbeResult::NotAttempted(_)) => CheckOutcome::Unchanged,
             (CheckKind::Health, _) => self.on_health(now, result),
             _ => {
-                let found = status(&self.probe, Some(result));
-                if self.last.as_ref() == Some(&found) {
+                let new_status = wire_check_status(&self.probe, Some(result));
+                if self.last_status.as_ref() == Some(&new_status) {
                     return CheckOutcome::Unchanged;
                 }
-                self.last = Some(found);
-                CheckOutcome::Status(found, status_message(result))
+                self.last_status = Some(new_status);
+                CheckOutcome::Status(new_status, status_message(result))
             }
         }
     }
 
     fn on_health(&mut self, now: Timestamp, result: &CheckProbeResult) -> CheckOutcome {
         let health = &mut self.health;
-        let Some(why) = health.fault(result) else {
+        let Some(reason) = health.failure_reason(result) else {
             let has_changed = !health.has_reported || health.failures > 0;
             health.has_reported = true;
             health.failures = 0;
@@ -408,7 +412,7 @@ impl Checker {
                 CheckOutcome::Unchanged
             };
         };
-        let age = now.since(self.began.unwrap_or(now));
+        let age = now.since(self.started_at.unwrap_or(now));
         if !health.has_reported && age <= health.grace && !health.grace.is_zero() {
             return CheckOutcome::Unchanged;
         }
@@ -418,8 +422,8 @@ impl Checker {
         let failures_max = health.failures_max.max(1);
         CheckOutcome::Unhealthy {
             kill: health.failures >= failures_max,
-            why: format!(
-                "health check failed, {} of {failures_max} times in a row: {why}",
+            reason: format!(
+                "health check failed, {} of {failures_max} times in a row: {reason}",
                 health.failures
             ),
         }
@@ -428,7 +432,7 @@ impl Checker {
 
 impl HealthCheckState {
     /// Why a result is a failure; `None` for a success.
-    fn fault(&self, result: &CheckProbeResult) -> Option<String> {
+    fn failure_reason(&self, result: &CheckProbeResult) -> Option<String> {
         match result {
             CheckProbeResult::Connected
             | CheckProbeResult::NotAttempted(_)
@@ -441,15 +445,15 @@ impl HealthCheckState {
             }
             CheckProbeResult::Http(status) => {
                 let status = u32::from(*status);
-                let good = if self.statuses.is_empty() {
+                let is_expected = if self.statuses.is_empty() {
                     (200..400).contains(&status)
                 } else {
                     self.statuses.contains(&status)
                 };
-                (!good).then(|| format!("the HTTP status was {status}"))
+                (!is_expected).then(|| format!("the HTTP status was {status}"))
             }
             CheckProbeResult::Refused => Some("connection refused".to_owned()),
-            CheckProbeResult::Failed(why) => Some(why.clone()),
+            CheckProbeResult::Failed(reason) => Some(reason.clone()),
         }
     }
 }
@@ -458,15 +462,18 @@ impl HealthCheckState {
 fn status_message(result: &CheckProbeResult) -> Option<String> {
     match result {
         CheckProbeResult::Exited { output, .. } => (!output.is_empty()).then(|| output.clone()),
-        CheckProbeResult::Failed(why) | CheckProbeResult::NotAttempted(why) => {
-            Some(format!("check failed: {why}"))
+        CheckProbeResult::Failed(reason) | CheckProbeResult::NotAttempted(reason) => {
+            Some(format!("check failed: {reason}"))
         }
         CheckProbeResult::Http(_) | CheckProbeResult::Connected | CheckProbeResult::Refused => None,
     }
 }
 
 /// The check status for the wire. It is empty before the first result and if the probe gave none.
-fn status(probe: &CheckProbe, result: Option<&CheckProbeResult>) -> mesos::CheckStatusInfo {
+fn wire_check_status(
+    probe: &CheckProbe,
+    result: Option<&CheckProbeResult>,
+) -> mesos::CheckStatusInfo {
     match probe {
         CheckProbe::Command(_) => mesos::CheckStatusInfo {
             r#type: Some(check_info::Type::Command.into()),

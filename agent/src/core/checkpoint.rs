@@ -67,7 +67,7 @@ pub struct RecoveredContainer {
     /// ancestor.
     pub sandbox: String,
     /// The run of the default executor that it belongs to.
-    pub run: Option<ContainerId>,
+    pub group_run: Option<ContainerId>,
     /// Set for a nested container.
     pub nested: Option<Nesting>,
     /// Bytes of disk it was granted; `None`: not counted.
@@ -99,7 +99,7 @@ impl Checkpoint {
                 self.frameworks.insert(id, info);
             }
             Record::Task(task) => {
-                let key = key(&task.framework_id, &task.task.task_id)?;
+                let key = parse_task_key(&task.framework_id, &task.task.task_id)?;
                 let agent = AgentId::try_from(&task.agent_id)?;
                 let container = ContainerId::parse(&task.container_id).ok_or_else(|| {
                     CheckpointRecordError::TaskContainerId {
@@ -117,7 +117,7 @@ impl Checkpoint {
                 let saved = SavedTask {
                     agent,
                     framework: key.0.clone(),
-                    host: host(&task.task, task.group, task.parent_container_id.as_deref())?,
+                    host: task_host(&task.task, task.group, task.parent_container_id.as_deref())?,
                     position: task.position,
                     info: task.task,
                     container,
@@ -126,16 +126,17 @@ impl Checkpoint {
                 self.tasks.insert(key, saved);
             }
             Record::Progress(progress) => {
-                let key = key(&progress.framework_id, &progress.task_id)?;
+                let key = parse_task_key(&progress.framework_id, &progress.task_id)?;
                 self.task(&key)?.progress = progress;
             }
             Record::Acknowledged(acknowledged) => {
-                let key = key(&acknowledged.framework_id, &acknowledged.task_id)?;
+                let key = parse_task_key(&acknowledged.framework_id, &acknowledged.task_id)?;
                 let pending = &mut self.task(&key)?.progress.pending;
                 pending.retain(|status| status.uuid.as_ref() != Some(&acknowledged.uuid));
             }
-            Record::Over(over) => {
-                self.tasks.remove(&key(&over.framework_id, &over.task_id)?);
+            Record::Over(finished) => {
+                self.tasks
+                    .remove(&parse_task_key(&finished.framework_id, &finished.task_id)?);
             }
             Record::Executor(executor) => {
                 let info = executor.executor;
@@ -166,8 +167,8 @@ impl Checkpoint {
                 })?;
                 executor.progress = Some(progress);
             }
-            Record::ExecutorOver(over) => {
-                let key = executor_key(&over.framework_id, &over.executor_id)?;
+            Record::ExecutorOver(finished) => {
+                let key = executor_key(&finished.framework_id, &finished.executor_id)?;
                 self.executors.remove(&key);
             }
             Record::Nested(nested) => {
@@ -182,8 +183,8 @@ impl Checkpoint {
                 })?;
                 entry.apply_exit(ended);
             }
-            Record::NestedOver(over) => {
-                if let Some(container) = ContainerId::parse(&over.container_id) {
+            Record::NestedOver(finished) => {
+                if let Some(container) = ContainerId::parse(&finished.container_id) {
                     self.nested.remove(&container);
                 }
             }
@@ -221,9 +222,9 @@ impl Checkpoint {
     pub fn held(&self) -> Resources {
         let total = self.resources.clone().unwrap_or_default();
         let mut held = Resources::EMPTY;
-        let of_executors = self.executors.values().map(SavedExecutor::resources);
+        let executor_resources = self.executors.values().map(SavedExecutor::resources);
         let live = self.tasks.values().filter(|saved| saved.is_live());
-        for resources in of_executors.chain(live.map(SavedTask::resources)) {
+        for resources in executor_resources.chain(live.map(SavedTask::resources)) {
             let resources = resources.naming_volumes_of(&total);
             held.add(&resources.unshared());
             let shared = resources.shared();
@@ -238,7 +239,7 @@ impl Checkpoint {
         let live = live.filter(|(_, saved)| saved.is_live() && !saved.is_idle());
         let tasks = live.filter_map(|((framework, task), saved)| {
             let owner = match &saved.host {
-                TaskHost::Alone => SandboxOwner::Task(task.clone()),
+                TaskHost::CommandExecutor => SandboxOwner::Task(task.clone()),
                 TaskHost::Group {
                     executor, parent, ..
                 } => SandboxOwner::Nested {
@@ -246,7 +247,7 @@ impl Checkpoint {
                     executor: executor.clone(),
                     parent: parent.clone(),
                 },
-                TaskHost::Executor(_) => return None,
+                TaskHost::CustomExecutor(_) => return None,
             };
             let sandbox = SandboxId {
                 framework: framework.clone(),
@@ -257,7 +258,7 @@ impl Checkpoint {
             Some(RecoveredContainer {
                 container: latest.unwrap_or_else(|| saved.container.clone()),
                 sandbox: sandbox.directory(&saved.agent),
-                run: sandbox.run().cloned(),
+                group_run: sandbox.group_run().cloned(),
                 nested: None,
                 disk_limit_bytes: Confinement::disk_limit(&saved.info),
             })
@@ -272,7 +273,7 @@ impl Checkpoint {
             RecoveredContainer {
                 container: saved.container.clone(),
                 sandbox: sandbox.directory(&saved.agent),
-                run: None,
+                group_run: None,
                 nested: None,
                 disk_limit_bytes: None,
             }
@@ -281,7 +282,7 @@ impl Checkpoint {
         let nested = nested.map(|(container, entry)| RecoveredContainer {
             container: container.clone(),
             sandbox: entry.sandbox.clone(),
-            run: None,
+            group_run: None,
             nested: Some(entry.nesting.clone()),
             disk_limit_bytes: None,
         });
@@ -318,13 +319,13 @@ impl Checkpoint {
             .chain(executors.keys().map(|(framework, _)| framework))
             .collect();
         for framework in &owners {
-            let nameless = || mesos::FrameworkInfo {
+            let placeholder = || mesos::FrameworkInfo {
                 id: Some((*framework).into()),
                 ..Default::default()
             };
             frameworks
                 .entry((*framework).clone())
-                .or_insert_with(nameless);
+                .or_insert_with(placeholder);
         }
         frameworks.retain(|id, _| owners.contains(id));
         CheckpointParts {
@@ -353,13 +354,13 @@ impl SavedExecutor {
 }
 
 /// The executor or group that a checkpointed task runs in.
-fn host(
+fn task_host(
     task: &mesos::TaskInfo,
     group: Option<u64>,
     parent: Option<&str>,
 ) -> Result<TaskHost, CheckpointRecordError> {
     let Some(info) = &task.executor else {
-        return Ok(TaskHost::Alone);
+        return Ok(TaskHost::CommandExecutor);
     };
     let executor = ExecutorId::try_from(&info.executor_id).map_err(|error| {
         CheckpointRecordError::TaskExecutorId {
@@ -376,7 +377,9 @@ fn host(
         (true, ..) => Err(CheckpointRecordError::TaskWithoutGroup {
             task: task.task_id.value.clone(),
         }),
-        (false, ..) => Ok(TaskHost::Executor(CustomExecutorTask::new(executor, group))),
+        (false, ..) => Ok(TaskHost::CustomExecutor(CustomExecutorTask::new(
+            executor, group,
+        ))),
     }
 }
 
@@ -397,7 +400,9 @@ impl SavedTask {
         use allot::lifecycle_status::Phase;
         let status = self.progress.lifecycle.as_ref();
         self.position.is_some()
-            && status.is_none_or(|own| matches!(own.phase(), Phase::Waiting | Phase::Backoff))
+            && status.is_none_or(|lifecycle_status| {
+                matches!(lifecycle_status.phase(), Phase::Waiting | Phase::Backoff)
+            })
     }
 
     fn is_live(&self) -> bool {
@@ -427,7 +432,7 @@ pub(super) fn agent_record(
     })
 }
 
-fn key(
+fn parse_task_key(
     framework: &mesos::FrameworkId,
     task: &mesos::TaskId,
 ) -> Result<AgentTaskKey, CheckpointRecordError> {

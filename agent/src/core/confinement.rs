@@ -181,9 +181,9 @@ pub enum MountSource {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GroupMembership {
     /// It is not in a group.
-    Alone,
+    Ungrouped,
     /// It is in a group of the default executor.
-    Nested,
+    InGroup,
 }
 
 impl Confinement {
@@ -194,16 +194,16 @@ impl Confinement {
     ///
     /// # Errors
     /// The invalid request. The message follows "task x asks for".
-    pub fn of(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
-        Self::read(info, GroupMembership::Alone)
+    pub fn for_task(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
+        Self::read(info, GroupMembership::Ungrouped)
     }
 
     /// Reads the container settings of a task in a group of the default executor.
     ///
     /// # Errors
     /// The invalid request. The message follows "task x asks for".
-    pub fn of_nested(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
-        Self::read(info, GroupMembership::Nested)
+    pub fn for_group_task(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
+        Self::read(info, GroupMembership::InGroup)
     }
 
     fn read(info: &mesos::TaskInfo, membership: GroupMembership) -> Result<Self, ConfinementError> {
@@ -328,28 +328,33 @@ impl Confinement {
         membership: GroupMembership,
     ) -> Result<(), ConfinementError> {
         let mut options = docker::options(container)?;
-        let of_option = options.volume_driver.take();
-        docker::confine(options, self);
-        let of_field = container.docker.as_ref().map_or("", |d| d.volume_driver());
-        let driver = of_option.as_deref().unwrap_or(of_field);
+        let option_driver = options.volume_driver.take();
+        docker::apply_isolation_options(options, self);
+        let field_driver = container.docker.as_ref().map_or("", |d| d.volume_driver());
+        let driver = option_driver.as_deref().unwrap_or(field_driver);
         for volume in &mut self.volumes {
             if let Some(MountSource::Named(name)) = &volume.source {
-                volume.source = Some(external::source(driver, name, None)?);
+                volume.source = Some(external::docker_volume_source(driver, name, None)?);
             }
         }
         for volume in &container.volumes {
-            let source = source(volume, membership, driver)?;
-            let is_dockers = matches!(source, MountSource::Named(_) | MountSource::External(_));
+            let source = mount_source(volume, membership, driver)?;
+            let is_docker_volume =
+                matches!(source, MountSource::Named(_) | MountSource::External(_));
             self.add_volume(&volume.container_path, volume.mode(), source)?;
             if let Some(added) = self.volumes.last_mut() {
-                added.populate = is_dockers && container.docker.is_some();
+                added.populate = is_docker_volume && container.docker.is_some();
             }
         }
         self.read_shared(container, membership)?;
         if let Some(linux) = &container.linux_info {
             self.read_linux(linux, membership)?;
         }
-        self.stdin = container.stdin.as_deref().map(input).transpose()?;
+        self.stdin = container
+            .stdin
+            .as_deref()
+            .map(stdin_file_name)
+            .transpose()?;
         self.stderr_to_stdout = container.stderr_to_stdout();
         self.prefers_private_tmp = container.prefer_private_tmp();
         if let Some(startup) = &container.startup {
@@ -375,14 +380,14 @@ impl Confinement {
             return Err(ConfinementError::SharedVolumesOnTask);
         }
         for mount in &container.shared_mounts {
-            if membership == GroupMembership::Alone {
+            if membership == GroupMembership::Ungrouped {
                 return Err(ConfinementError::SharedMountsOutsideGroup);
             }
             let mode = match mount.read_only() {
                 true => mesos::volume::Mode::Ro,
                 false => mesos::volume::Mode::Rw,
             };
-            let source = MountSource::Shared(SharedPart::of(mount)?);
+            let source = MountSource::Shared(SharedPart::from_wire(mount)?);
             self.add_volume(&mount.container_path, mode, source)?;
         }
         Ok(())
@@ -410,7 +415,7 @@ impl Confinement {
         mode: mesos::volume::Mode,
         source: MountSource,
     ) -> Result<(), ConfinementError> {
-        if !is_inside(container_path.trim_start_matches('/')) {
+        if !stays_inside_base(container_path.trim_start_matches('/')) {
             return Err(ConfinementError::ContainerPath {
                 container_path: container_path.to_owned(),
             });
@@ -443,10 +448,10 @@ impl Confinement {
             return Err(ConfinementError::EffectiveExceedsBounding);
         }
         self.share_pids = linux.share_pid_namespace == Some(true);
-        if self.share_pids && membership == GroupMembership::Alone {
+        if self.share_pids && membership == GroupMembership::Ungrouped {
             return Err(ConfinementError::AgentPidNamespace);
         }
-        if membership == GroupMembership::Alone && linux.share_cgroups == Some(false) {
+        if membership == GroupMembership::Ungrouped && linux.share_cgroups == Some(false) {
             return Err(ConfinementError::ShareCgroupsOutsideGroup);
         }
         if let Some(seccomp) = &linux.seccomp {
@@ -472,8 +477,8 @@ impl Confinement {
 const MIB: f64 = 1_048_576.0;
 
 /// Converts a validated, non-negative amount to smaller units.
-fn scaled(amount: f64, by: f64) -> u64 {
-    let value = amount * by;
+fn scaled(amount: f64, factor: f64) -> u64 {
+    let value = amount * factor;
     if value >= 9e18 {
         return Confinement::UNLIMITED;
     }
@@ -482,12 +487,12 @@ fn scaled(amount: f64, by: f64) -> u64 {
         clippy::cast_sign_loss,
         reason = "bounded above, and casts clamp at zero"
     )]
-    let whole = value as u64;
-    whole
+    let truncated = value as u64;
+    truncated
 }
 
 /// `driver` is the container's `volume_driver`, or empty.
-fn source(
+fn mount_source(
     volume: &mesos::Volume,
     membership: GroupMembership,
     driver: &str,
@@ -506,7 +511,7 @@ fn source(
             "" if !path.is_empty() => ".",
             below => below,
         };
-        if path == "." || is_inside(path) {
+        if path == "." || stays_inside_base(path) {
             Ok(MountSource::Sandbox(path.to_owned()))
         } else {
             Err(ConfinementError::SandboxPath {
@@ -521,15 +526,15 @@ fn source(
         } else if driver.is_empty() || path.starts_with('.') || path.contains('/') {
             sandbox(path)
         } else {
-            Ok(external::source(driver, path, None)?)
+            Ok(external::docker_volume_source(driver, path, None)?)
         };
     };
-    if let (Type::DockerVolume, Some(own)) = (source.r#type(), &source.docker_volume) {
-        let driver = own.driver.as_deref().unwrap_or(driver);
-        return Ok(external::source(
+    if let (Type::DockerVolume, Some(docker_volume)) = (source.r#type(), &source.docker_volume) {
+        let driver = docker_volume.driver.as_deref().unwrap_or(driver);
+        return Ok(external::docker_volume_source(
             driver,
-            &own.name,
-            own.driver_options.as_ref(),
+            &docker_volume.name,
+            docker_volume.driver_options.as_ref(),
         )?);
     }
     match (source.r#type(), &source.host_path, &source.sandbox_path) {
@@ -543,7 +548,7 @@ fn source(
         }
         (Type::SandboxPath, _, Some(from)) => {
             if from.r#type() == sandbox_path::Type::Parent {
-                if membership == GroupMembership::Nested {
+                if membership == GroupMembership::InGroup {
                     sandbox(&from.path)?;
                     return Ok(MountSource::Parent(from.path.clone()));
                 }
@@ -569,15 +574,15 @@ fn source(
 }
 
 /// Whether a path stays within its base directory: relative, and without `..`.
-pub(crate) fn is_inside(path: &str) -> bool {
+pub(crate) fn stays_inside_base(path: &str) -> bool {
     let plain = |part| matches!(part, std::path::Component::Normal(_));
     !path.is_empty() && !path.contains('\0') && std::path::Path::new(path).components().all(plain)
 }
 
 /// Validates the stdin file name. It must have no directory part, so that only the top of the
 /// sandbox is read.
-fn input(name: &str) -> Result<String, ConfinementError> {
-    if is_inside(name) && !name.contains('/') {
+fn stdin_file_name(name: &str) -> Result<String, ConfinementError> {
+    if stays_inside_base(name) && !name.contains('/') {
         return Ok(name.to_owned());
     }
     Err(ConfinementError::StdinPath {

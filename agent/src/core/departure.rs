@@ -80,9 +80,10 @@ impl AgentCore {
     /// The next departure, unless something changes before it.
     pub(super) fn next_departure(&self) -> Option<(Timestamp, Departure)> {
         let (policy, state) = (&self.settings.exit, &self.departure_state);
-        let after = |since: Option<Timestamp>, max: Option<Duration>, why: fn(_) -> Departure| {
-            Some((since? + max?, why(max?)))
-        };
+        let after =
+            |since: Option<Timestamp>, max: Option<Duration>, reason: fn(_) -> Departure| {
+                Some((since? + max?, reason(max?)))
+            };
         let candidates = [
             policy.ends_at.map(|at| (at, Departure::Expired)),
             after(state.idle_since, policy.idle_max, Departure::Idle),
@@ -93,13 +94,13 @@ impl AgentCore {
             ),
         ];
         let first = candidates.into_iter().flatten().min_by_key(|(at, _)| *at);
-        first.filter(|_| self.stopping == ShutdownPhase::No)
+        first.filter(|_| self.shutdown_phase == ShutdownPhase::Running)
     }
 
     /// Updates the idle and disconnected times, and leaves if a limit is reached. Runs after every
     /// input.
     pub(super) fn consider_departure(&mut self, now: Timestamp, step: &mut AgentStep) {
-        let is_registered = self.session.registered();
+        let is_registered = self.session.is_registered();
         // Without a master it cannot know whether work is waiting.
         let is_idle = is_registered && self.settings.exit.idle_max.is_some() && !self.has_work();
         let since = |holds: bool, before: Option<Timestamp>| holds.then(|| before.unwrap_or(now));
@@ -123,7 +124,7 @@ impl AgentCore {
     }
 
     fn depart(&mut self, now: Timestamp, departure: Departure, step: &mut AgentStep) {
-        if self.stopping == ShutdownPhase::No {
+        if self.shutdown_phase == ShutdownPhase::Running {
             self.departure_state.departure = Some(departure);
             self.on_stop(now, step);
         }

@@ -43,9 +43,9 @@ impl AgentCore {
             AgentInput::ExecutorCall {
                 number,
                 token,
-                from,
+                caller_container,
                 call,
-            } => self.on_executor_call(now, (number, token, from), *call, &mut step),
+            } => self.on_executor_call(now, (number, token, caller_container), *call, &mut step),
             AgentInput::ExecutorClosed { number } => {
                 self.on_executor_closed(now, number, &mut step)
             }
@@ -83,7 +83,7 @@ impl AgentCore {
             AgentInput::Stop => self.on_stop(now, &mut step),
             AgentInput::Leave => self.on_leave(now, &mut step),
         }
-        self.act_on_time(now, &mut step);
+        self.run_due_work(now, &mut step);
         step
     }
 
@@ -135,13 +135,13 @@ impl AgentCore {
     fn on_executor_call(
         &mut self,
         now: Timestamp,
-        (number, token, from): (u64, Option<String>, Option<ContainerId>),
+        (number, token, caller_container): (u64, Option<String>, Option<ContainerId>),
         call: executor::Call,
         step: &mut AgentStep,
     ) {
-        let key = match self.authenticate(&call, token.as_deref(), from.as_ref()) {
+        let key = match self.authenticate(&call, token.as_deref(), caller_container.as_ref()) {
             Ok(key) => key,
-            Err(refusal) => return answer_executor(number, Err(refusal), step),
+            Err(error) => return answer_executor(number, Err(error), step),
         };
         let answer = match call.r#type() {
             // The event stream starts with the response.
@@ -174,19 +174,19 @@ impl AgentCore {
         &mut self,
         now: Timestamp,
         (number, id): (u64, &NestedId),
-        order: NestedCommand,
+        nested_command: NestedCommand,
         step: &mut AgentStep,
     ) {
-        let answer = match order {
+        let answer = match nested_command {
             NestedCommand::Launch(command) => self.launch_nested(id, *command, step),
             NestedCommand::LaunchStandalone(info) => self.launch_standalone(now, *info, step),
-            NestedCommand::Kill(how) if id.is_standalone() => {
-                self.kill_standalone(&id.name, how, step)
+            NestedCommand::Kill(kill_mode) if id.is_standalone() => {
+                self.kill_standalone(&id.name, kill_mode, step)
             }
             NestedCommand::Remove if id.is_standalone() => {
                 self.remove_standalone(now, &id.name, step)
             }
-            NestedCommand::Kill(how) => self.kill_nested(id, how, step),
+            NestedCommand::Kill(kill_mode) => self.kill_nested(id, kill_mode, step),
             NestedCommand::Remove => self.remove_nested(id, step),
         };
         step.then.push(AgentEffect::AnswerNested { number, answer });
@@ -194,8 +194,8 @@ impl AgentCore {
 }
 
 /// Unwraps a required field of a call.
-fn required<T>(part: Option<T>, otherwise: &str) -> Result<T, ExecutorCallError> {
-    part.ok_or_else(|| ExecutorCallError::Invalid(otherwise.to_owned()))
+fn required<T>(field: Option<T>, error_message: &str) -> Result<T, ExecutorCallError> {
+    field.ok_or_else(|| ExecutorCallError::Invalid(error_message.to_owned()))
 }
 
 fn answer_executor(number: u64, answer: Result<(), ExecutorCallError>, step: &mut AgentStep) {

@@ -78,22 +78,24 @@ pub(super) fn options(container: &mesos::ContainerInfo) -> Result<Options, Docke
 }
 
 /// Names the parameters that [`options`] skips, with the reasons. Values may be secrets.
-pub(super) fn warning(container: Option<&mesos::ContainerInfo>) -> Option<String> {
+pub(super) fn ignored_parameters_warning(
+    container: Option<&mesos::ContainerInfo>,
+) -> Option<String> {
     let parameters = &container?.docker.as_ref()?.parameters;
     let ignored = parameters
         .iter()
         .filter_map(|mesos::Parameter { key, value }| {
-            let why = Ignored::of(key, value)?;
+            let reason = Ignored::of(key, value)?;
             let key = key.trim_start_matches('-');
-            Some(format!("the Docker parameter {key} is ignored: {why}"))
+            Some(format!("the Docker parameter {key} is ignored: {reason}"))
         });
     let ignored: BTreeSet<String> = ignored.collect();
-    let shown: Vec<String> = ignored.into_iter().take(WARNINGS_MAX).collect();
-    (!shown.is_empty()).then(|| shown.join("; "))
+    let listed: Vec<String> = ignored.into_iter().take(WARNINGS_MAX).collect();
+    (!listed.is_empty()).then(|| listed.join("; "))
 }
 
 /// Adds the options that concern isolation.
-pub(super) fn confine(options: Options, confinement: &mut Confinement) {
+pub(super) fn apply_isolation_options(options: Options, confinement: &mut Confinement) {
     let volumes = options.volumes.into_iter().map(volume);
     confinement.volumes.extend(volumes);
     let limits = options.ulimits.iter().filter_map(|(name, soft, hard)| {
@@ -117,7 +119,7 @@ pub(super) fn confine(options: Options, confinement: &mut Confinement) {
 
 fn volume(requested: run_options::DockerVolumeOption) -> ContainerVolume {
     let source = match requested.source {
-        VolumeSource::Anonymous => anonymous(&requested.path),
+        VolumeSource::Anonymous => anonymous_volume_source(&requested.path),
         VolumeSource::Named(name) => MountSource::Named(name),
         VolumeSource::Host(path) => MountSource::Host(path),
     };
@@ -130,6 +132,6 @@ fn volume(requested: run_options::DockerVolumeOption) -> ContainerVolume {
 }
 
 /// The source of an anonymous volume at an absolute path.
-pub(crate) fn anonymous(path: &str) -> MountSource {
+pub(crate) fn anonymous_volume_source(path: &str) -> MountSource {
     MountSource::Sandbox(format!("{ANONYMOUS}{path}"))
 }

@@ -43,10 +43,10 @@ pub struct AttachableTask {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExecError {
     /// The task or container is unknown.
-    #[error("{what} is not running on this agent: it never ran here, or it has exited")]
+    #[error("{subject} is not running on this agent: it never ran here, or it has exited")]
     Unknown {
         /// The task or container.
-        what: String,
+        subject: String,
     },
     /// The task is not running at the moment.
     #[error("task {task} is {state} and not running; check it with `allot task show`")]
@@ -67,23 +67,23 @@ pub enum ExecError {
     },
     /// The requested user differs from the task's, the only one that its container has.
     #[error(
-        "task {task} runs as {own:?}, and so does everything in its container, not as {requested:?}"
+        "task {task} runs as {task_user:?}, and so does everything in its container, not as {requested:?}"
     )]
     OtherUser {
         /// The task's id.
         task: TaskId,
         /// The user that the task runs as.
-        own: String,
+        task_user: String,
         /// The requested user.
         requested: String,
     },
     /// An executor's container cannot be entered.
-    #[error("cannot enter the container of executor {executor}: {why}")]
+    #[error("cannot enter the container of executor {executor}: {reason}")]
     NoExecutor {
         /// The executor's id.
         executor: ExecutorId,
         /// The reason, as a clause.
-        why: String,
+        reason: String,
     },
     /// The container must be killed first.
     #[error("container {name} is still running; kill it first")]
@@ -110,20 +110,20 @@ pub enum ExecError {
     #[error("the agent has never registered with a master, or is stopping; try again later")]
     Unavailable,
     /// A standalone container cannot be launched.
-    #[error("cannot launch container {name}: {why}")]
+    #[error("cannot launch container {name}: {reason}")]
     NotLaunched {
         /// The name that its client gave it.
         name: String,
         /// The reason, as a clause.
-        why: String,
+        reason: String,
     },
     /// The task's launch can no longer be planned.
-    #[error("cannot enter the container of task {task}: {why}")]
+    #[error("cannot enter the container of task {task}: {reason}")]
     Unplannable {
         /// The task's id.
         task: TaskId,
         /// The reason, as a clause.
-        why: String,
+        reason: String,
     },
 }
 
@@ -154,16 +154,18 @@ impl ExecCommand {
     ///
     /// # Errors
     /// The problem. The message has the command as its subject.
-    pub fn of(info: &mesos::CommandInfo) -> Result<Self, ExecCommandError> {
-        let (program, argv) = launch::program(info)?;
+    pub fn from_wire(info: &mesos::CommandInfo) -> Result<Self, ExecCommandError> {
+        let (program, argv) = launch::program_and_argv(info)?;
         if !info.wrapper.is_empty() {
             return Err(ExecCommandError::Wrapper);
         }
         if !info.uris.is_empty() {
             return Err(ExecCommandError::Uris);
         }
-        let given = info.environment.iter().flat_map(|e| &e.variables);
-        let environment = given.map(launch::variable).collect::<Result<Vec<_>, _>>()?;
+        let requested_variables = info.environment.iter().flat_map(|e| &e.variables);
+        let environment = requested_variables
+            .map(launch::parse_variable)
+            .collect::<Result<Vec<_>, _>>()?;
         if argv.len() + environment.len() > ARGUMENTS_MAX {
             return Err(ExecCommandError::TooLarge {
                 n_arguments: argv.len(),
@@ -210,7 +212,7 @@ impl AgentCore {
         }
         let key = self.containers.get(container);
         let key = key.ok_or_else(|| ExecError::Unknown {
-            what: format!("container {container}"),
+            subject: format!("container {container}"),
         })?;
         self.plan_exec_in_task(key, command)
     }
@@ -222,34 +224,34 @@ impl AgentCore {
         command: ExecCommand,
     ) -> Result<ContainerLaunch, ExecError> {
         let unknown = || ExecError::Unknown {
-            what: format!("executor {} of framework {}", key.1, key.0),
+            subject: format!("executor {} of framework {}", key.1, key.0),
         };
         let executor = self.executors.get(key).ok_or_else(unknown)?;
-        let known = self.frameworks.get(&key.0).ok_or_else(unknown)?;
-        let unplannable = |why: String| ExecError::NoExecutor {
+        let agent_framework = self.frameworks.get(&key.0).ok_or_else(unknown)?;
+        let unplannable = |reason: String| ExecError::NoExecutor {
             executor: key.1.clone(),
-            why,
+            reason,
         };
         let AgentExecutorKind::Custom(custom) = &executor.kind else {
-            let why = "it is built into the agent and has no container; specify the container of \
+            let reason = "it is built into the agent and has no container; specify the container of \
                        one of its tasks";
-            return Err(unplannable(why.to_owned()));
+            return Err(unplannable(reason.to_owned()));
         };
         if !matches!(custom.phase, CustomExecutorPhase::Running { .. }) {
             return Err(unplannable(
                 "it has not started yet or has exited".to_owned(),
             ));
         }
-        let held = resources_to_wire(&custom.held, None);
+        let held = resources_to_wire(&custom.container_resources, None);
         let planned = launch::plan_executor(
             &self.settings,
             &executor.agent,
-            &known.info,
+            &agent_framework.info,
             (&key.0, &key.1, &executor.container),
             (&executor.info, &held, ""),
-            &self.free.plus(&custom.held.unshared()),
+            &self.free.plus(&custom.container_resources.unshared()),
         );
-        let mut launch = planned.map_err(|refusal| unplannable(refusal.message))?;
+        let mut launch = planned.map_err(|rejection| unplannable(rejection.message))?;
         // Only the executor's own program may authenticate as the executor.
         let token = "MESOS_EXECUTOR_AUTHENTICATION_TOKEN";
         launch.environment.retain(|(name, _)| name != token);
@@ -283,16 +285,16 @@ impl AgentCore {
     /// [`ExecError`].
     pub fn terminal_in(&self, ids: &[String]) -> Result<AttachableTask, ExecError> {
         let key = self
-            .container_of(ids)
+            .resolve_container_ids(ids)
             .and_then(|id| self.containers.get(&id));
         let key = key.ok_or_else(|| ExecError::Unknown {
-            what: format!("container {}", ids.join(" in ")),
+            subject: format!("container {}", ids.join(" in ")),
         })?;
         self.attachable(key)
     }
 
     fn attachable(&self, key: &AgentTaskKey) -> Result<AttachableTask, ExecError> {
-        let task = self.running(key)?;
+        let task = self.running_task(key)?;
         let container = task.info().container.as_ref();
         if container.is_none_or(|container| container.tty_info.is_none()) {
             return Err(ExecError::NoTerminal {
@@ -306,10 +308,10 @@ impl AgentCore {
         })
     }
 
-    fn running(&self, key: &AgentTaskKey) -> Result<&AgentTask, ExecError> {
+    fn running_task(&self, key: &AgentTaskKey) -> Result<&AgentTask, ExecError> {
         let (framework, id) = key;
         let task = self.tasks.get(key).ok_or_else(|| ExecError::Unknown {
-            what: format!("task {id} of framework {framework}"),
+            subject: format!("task {id} of framework {framework}"),
         })?;
         if task.is_running() || task.is_killing() {
             return Ok(task);
@@ -327,33 +329,33 @@ impl AgentCore {
     ) -> Result<ContainerLaunch, ExecError> {
         let (framework, id) = key;
         let unknown = || ExecError::Unknown {
-            what: format!("task {id} of framework {framework}"),
+            subject: format!("task {id} of framework {framework}"),
         };
-        let task = self.running(key)?;
-        let known = self.frameworks.get(framework).ok_or_else(unknown)?;
-        if let TaskHost::Executor(hosted) = task.host() {
+        let task = self.running_task(key)?;
+        let agent_framework = self.frameworks.get(framework).ok_or_else(unknown)?;
+        if let TaskHost::CustomExecutor(hosted) = task.host() {
             return Err(ExecError::Unplannable {
                 task: id.clone(),
-                why: format!(
+                reason: format!(
                     "it has no container of its own, because executor {} runs it",
                     hosted.executor
                 ),
             });
         }
-        let run = task.run();
-        let room = task.available_with_own(&self.free);
-        let planned = launch::plan(
+        let run = task.group_run();
+        let available = task.available_with_own(&self.free);
+        let planned = launch::plan_launch(
             &self.settings,
             task.agent(),
-            &known.info,
+            &agent_framework.info,
             (framework, id, task.sandbox_container()),
             task.info(),
-            &room,
+            &available,
             run.as_ref(),
         );
-        let mut launch = planned.map_err(|refusal| ExecError::Unplannable {
+        let mut launch = planned.map_err(|rejection| ExecError::Unplannable {
             task: id.clone(),
-            why: refusal.message,
+            reason: rejection.message,
         })?;
         task.adapt_launch(&mut launch);
         if let Some(requested) = &command.user
@@ -362,7 +364,7 @@ impl AgentCore {
         {
             return Err(ExecError::OtherUser {
                 task: id.clone(),
-                own: launch.user.unwrap_or_default(),
+                task_user: launch.user.unwrap_or_default(),
                 requested: requested.clone(),
             });
         }
@@ -373,7 +375,7 @@ impl AgentCore {
 
     /// Replaces the program of a launch.
     fn with_command(&self, mut launch: ContainerLaunch, command: ExecCommand) -> ContainerLaunch {
-        let directory = self.directory(&launch);
+        let directory = self.visible_sandbox_path(&launch);
         if let Some(image) = &mut launch.image {
             image.arguments = None;
             image.user = command.user.or_else(|| image.user.take());
@@ -381,14 +383,16 @@ impl AgentCore {
         launch.program = command.program;
         launch.argv = command.argv;
         for (name, value) in command.environment {
-            launch.environment.retain(|(set, _)| *set != name);
+            launch
+                .environment
+                .retain(|(existing_name, _)| *existing_name != name);
             let value = value.replace("${MESOS_SANDBOX}", &directory);
             launch.environment.push((name, value));
         }
         launch
     }
 
-    fn directory(&self, launch: &ContainerLaunch) -> String {
+    fn visible_sandbox_path(&self, launch: &ContainerLaunch) -> String {
         if launch.image.is_some() {
             return SANDBOX.to_owned();
         }

@@ -75,8 +75,8 @@ impl Default for ExecutorSettings {
 impl AgentCoreSettings {
     /// How long an executor has to exit after SHUTDOWN.
     pub(super) fn shutdown_grace(&self, info: &mesos::ExecutorInfo) -> Duration {
-        let own = info.shutdown_grace_period.as_ref();
-        own.map_or(self.executors.shutdown_grace, |grace| {
+        let requested = info.shutdown_grace_period.as_ref();
+        requested.map_or(self.executors.shutdown_grace, |grace| {
             Duration::from_nanos(u64::try_from(grace.nanoseconds).unwrap_or(0))
         })
     }
@@ -156,11 +156,11 @@ pub(super) struct CustomExecutorState {
     pub(super) recovered: bool,
     /// Set until this run of the agent has received an event about its container.
     pub(super) recovering: bool,
-    pub(super) of_earlier_boot: bool,
+    pub(super) is_from_earlier_boot: bool,
     /// The reason reported for its tasks when it terminates, if the agent is killing it.
     pub(super) kill_reason: Option<ExecutorKillReason>,
     /// The resources of its container.
-    pub(super) held: Resources,
+    pub(super) container_resources: Resources,
     pub(super) changed: bool,
     /// Its key in the core's index of deadlines.
     pub(super) indexed_deadline: Option<Timestamp>,
@@ -188,7 +188,7 @@ pub(super) struct ExecutorKillReason {
 }
 
 impl AgentExecutor {
-    pub(super) const fn custom(&mut self) -> Option<&mut CustomExecutorState> {
+    pub(super) const fn custom_state_mut(&mut self) -> Option<&mut CustomExecutorState> {
         match &mut self.kind {
             AgentExecutorKind::Custom(custom) => Some(custom),
             AgentExecutorKind::Default => None,
@@ -284,7 +284,7 @@ impl AgentExecutor {
                 subscribed: progress.subscribed(),
                 recovered: true,
                 recovering: true,
-                of_earlier_boot: rebooted,
+                is_from_earlier_boot: rebooted,
                 kill_reason,
                 ..CustomExecutorState::new(token)
             }))
@@ -318,9 +318,9 @@ impl CustomExecutorState {
             past_tasks: VecDeque::new(),
             recovered: false,
             recovering: false,
-            of_earlier_boot: false,
+            is_from_earlier_boot: false,
             kill_reason: None,
-            held: Resources::EMPTY,
+            container_resources: Resources::EMPTY,
             changed: false,
             indexed_deadline: None,
         }
@@ -345,23 +345,23 @@ impl CustomExecutorState {
         }
     }
 
-    /// The terminal status of a task that was still live when the executor exited. `gone` is the
-    /// state for a lost task.
+    /// The terminal status of a task that was still live when the executor exited. `lost_state` is
+    /// the state for a lost task.
     ///
     /// As in Mesos, this is TASK_FAILED unless the machine or the agent caused the exit.
     pub(super) fn terminal_status(
         &self,
         outcome: ContainerOutcome,
-        gone: TaskState,
+        lost_state: TaskState,
     ) -> TaskVerdict {
-        let outcome = if self.of_earlier_boot && outcome.may_be_shutdown() {
+        let outcome = if self.is_from_earlier_boot && outcome.may_be_shutdown() {
             ContainerOutcome::Restarted {
                 message: "The machine rebooted, and its tasks were lost".to_owned(),
             }
         } else {
             outcome
         };
-        let mut status = TaskVerdict::of("Executor", None, &outcome, gone);
+        let mut status = TaskVerdict::from_outcome("Executor", None, &outcome, lost_state);
         let limitations = [
             Reason::ContainerLimitation,
             Reason::ContainerLimitationMemory,
@@ -377,7 +377,7 @@ impl CustomExecutorState {
             status.reason = Some(kill_reason.reason);
             status.message.clone_from(&kill_reason.message);
             if kill_reason.reason == Reason::AgentRemoved {
-                status.state = gone;
+                status.state = lost_state;
             } else if kill_reason.reason == Reason::ContainerPreempted {
                 status.state = TaskState::TaskKilled;
             }
@@ -387,7 +387,7 @@ impl CustomExecutorState {
 }
 
 /// An empty event of this type.
-pub(super) fn event_of(kind: executor::event::Type) -> executor::Event {
+pub(super) fn empty_event(kind: executor::event::Type) -> executor::Event {
     executor::Event {
         r#type: Some(kind.into()),
         ..Default::default()

@@ -25,7 +25,7 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, TaskId, Times
 
 use super::executor::{
     AgentExecutor, AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase, CustomExecutorState,
-    event_of,
+    empty_event,
 };
 use super::launch;
 use super::launch::LaunchRejection;
@@ -63,7 +63,7 @@ pub(super) struct TaskLaunchContext<'a> {
     /// The framework expects TASK_STARTING before TASK_RUNNING.
     pub(super) has_mesos_semantics: bool,
     /// Executors that the master believes to be here.
-    pub(super) running: &'a [mesos::ExecutorId],
+    pub(super) expected_executors: &'a [mesos::ExecutorId],
 }
 
 /// Whether tasks for a custom executor were launched as a task group.
@@ -87,30 +87,33 @@ impl AgentCore {
         let found = ExecutorId::try_from(&info.executor_id)
             .map_err(|error| LaunchRejection::invalid(error.to_string()))
             .and_then(|id| {
-                let wanted: Vec<_> = tasks
+                let task_resources: Vec<_> = tasks
                     .iter()
                     .flat_map(|(_, t)| t.resources.clone())
                     .collect();
                 let key = (context.framework.clone(), id);
-                let fresh = self.find_or_start_executor(context, &key, info, &wanted, step)?;
-                Ok((key, fresh))
+                let is_new_executor =
+                    self.find_or_start_executor(context, &key, info, &task_resources, step)?;
+                Ok((key, is_new_executor))
             });
-        let (key, fresh) = match found {
+        let (key, is_new_executor) = match found {
             Ok(found) => found,
-            Err(refusal) => {
+            Err(rejection) => {
                 for (id, task) in tasks {
-                    self.reject_task(now, context, (id, task), &refusal, step);
+                    self.reject_task(now, context, (id, task), &rejection, step);
                 }
                 return;
             }
         };
         let group = if grouping == ExecutorTaskGrouping::Group {
-            self.executors.get_mut(&key).map(AgentExecutor::take_group)
+            self.executors
+                .get_mut(&key)
+                .map(AgentExecutor::next_group_number)
         } else {
             None
         };
         for (id, task) in tasks {
-            let fitting = launch::check_fit(
+            let fit_result = launch::check_fit(
                 &self.settings,
                 &context.agent,
                 context.info,
@@ -118,9 +121,9 @@ impl AgentCore {
                 &task,
                 &self.free,
             );
-            let mountable = fitting.and_then(|resources| {
+            let validated = fit_result.and_then(|resources| {
                 check_same_priority(info, &id, &resources)?;
-                if !fresh && resources.volumes().next().is_some() {
+                if !is_new_executor && resources.volumes().next().is_some() {
                     return Err(LaunchRejection::invalid(format!(
                         "task {id} asks for a persistent volume, but its executor is already \
                          running and cannot mount new volumes; request it in the executor's \
@@ -129,10 +132,10 @@ impl AgentCore {
                 }
                 Ok(resources)
             });
-            let resources = match mountable {
+            let resources = match validated {
                 Ok(resources) => resources,
-                Err(refusal) => {
-                    self.reject_task(now, context, (id, task), &refusal, step);
+                Err(rejection) => {
+                    self.reject_task(now, context, (id, task), &rejection, step);
                     continue;
                 }
             };
@@ -141,7 +144,7 @@ impl AgentCore {
             };
             executor.tasks.insert(id.clone());
             let container = executor.container.clone();
-            if let Some(custom) = executor.custom() {
+            if let Some(custom) = executor.custom_state_mut() {
                 custom.queue.push_back(id.clone());
             }
             self.free.subtract(&resources.unshared());
@@ -150,7 +153,7 @@ impl AgentCore {
             let task = AgentTask::hosted(agent, framework, task, container, resources, hosted);
             self.add_task(now, (context.framework.clone(), id), task, step);
         }
-        self.resize(&key, step);
+        self.resize_executor(&key, step);
         self.send_queued_tasks(now, &key, step);
     }
 
@@ -160,21 +163,30 @@ impl AgentCore {
         context: &TaskLaunchContext<'_>,
         key: &AgentExecutorKey,
         info: &mesos::ExecutorInfo,
-        wanted: &[mesos::Resource],
+        task_resources: &[mesos::Resource],
         step: &mut AgentStep,
     ) -> Result<bool, LaunchRejection> {
         let gone = || LaunchRejection::executor_gone(context.info, &key.1);
         match self.executors.get(key) {
             Some(held) if held.takes_tasks() => return Ok(false),
             Some(_) => return Err(gone()),
-            None if context.running.iter().any(|id| id.value == key.1.as_str()) => {
+            None if context
+                .expected_executors
+                .iter()
+                .any(|id| id.value == key.1.as_str()) =>
+            {
                 return Err(gone());
             }
             None => {}
         }
         let container = ContainerId::from_random(&mut self.random);
         let token = self.settings.executor_token(&container);
-        let held: Vec<_> = info.resources.iter().chain(wanted).cloned().collect();
+        let held: Vec<_> = info
+            .resources
+            .iter()
+            .chain(task_resources)
+            .cloned()
+            .collect();
         let launch = launch::plan_executor(
             &self.settings,
             &context.agent,
@@ -183,22 +195,22 @@ impl AgentCore {
             (info, &held, &token),
             &self.free,
         )?;
-        let own = resources_from_wire(&info.resources)
+        let executor_resources = resources_from_wire(&info.resources)
             .map_err(|error| LaunchRejection::invalid(format!("executor {}: {error}", key.1)))?
             .naming_volumes_of(&self.settings.resources);
         let custom = CustomExecutorState {
-            held: launch.resources.clone(),
+            container_resources: launch.resources.clone(),
             ..CustomExecutorState::new(token)
         };
         self.add_executor(
             context,
             key,
             info,
-            (container, own),
+            (container, executor_resources),
             AgentExecutorKind::Custom(Box::new(custom)),
             step,
         );
-        if let Some(warning) = super::docker::warning(info.container.as_ref()) {
+        if let Some(warning) = super::docker::ignored_parameters_warning(info.container.as_ref()) {
             let (framework, id) = key;
             let text = format!("executor {id} of framework {framework}: {warning}");
             step.then.push(AgentEffect::Warn(text));
@@ -236,7 +248,7 @@ impl AgentCore {
     }
 
     /// Resizes an executor's container to the resources of the executor and its tasks.
-    pub(super) fn resize(&mut self, key: &AgentExecutorKey, step: &mut AgentStep) {
+    pub(super) fn resize_executor(&mut self, key: &AgentExecutorKey, step: &mut AgentStep) {
         let Some(executor) = self.executors.get_mut(key) else {
             return;
         };
@@ -247,11 +259,11 @@ impl AgentCore {
             }
         }
         let container = executor.container.clone();
-        let Some(custom) = executor.custom() else {
+        let Some(custom) = executor.custom_state_mut() else {
             return;
         };
-        if custom.held != held {
-            custom.held = held.clone();
+        if custom.container_resources != held {
+            custom.container_resources = held.clone();
             step.then.push(AgentEffect::Resize {
                 container,
                 memory_bytes: launch::memory_bytes(&held),
@@ -264,13 +276,17 @@ impl AgentCore {
     /// Sends an executor its queued tasks.
     fn send_queued_tasks(&mut self, now: Timestamp, key: &AgentExecutorKey, step: &mut AgentStep) {
         loop {
-            let Some(custom) = self.executors.get_mut(key).and_then(AgentExecutor::custom) else {
+            let Some(custom) = self
+                .executors
+                .get_mut(key)
+                .and_then(AgentExecutor::custom_state_mut)
+            else {
                 return;
             };
             let CustomExecutorPhase::Running { .. } = custom.phase else {
                 return;
             };
-            let Some(number) = custom.stream else {
+            let Some(stream) = custom.stream else {
                 return;
             };
             let address = custom.address.or(self.settings.ip);
@@ -286,7 +302,11 @@ impl AgentCore {
                         .into_iter()
                         .filter(|id| self.group_of(&key.0, id) == group),
                 );
-                if let Some(custom) = self.executors.get_mut(key).and_then(AgentExecutor::custom) {
+                if let Some(custom) = self
+                    .executors
+                    .get_mut(key)
+                    .and_then(AgentExecutor::custom_state_mut)
+                {
                     custom.queue.retain(|id| !ids.contains(id));
                 }
             }
@@ -298,31 +318,31 @@ impl AgentCore {
                     task.set_address(address);
                     infos.push(task.info().clone());
                 }
-                self.settle(now, &key, step);
+                self.advance_task(now, &key, step);
             }
-            let mut event = event_of(event::Type::Launch);
+            let mut event = empty_event(event::Type::Launch);
             if group.is_some() {
-                event = event_of(event::Type::LaunchGroup);
+                event = empty_event(event::Type::LaunchGroup);
                 let task_group = mesos::TaskGroupInfo { tasks: infos };
                 event.launch_group = Some(event::LaunchGroup { task_group });
             } else {
                 event.launch = infos.pop().map(|task| event::Launch { task });
             }
-            send_to_executor(step, number, event);
+            send_to_executor(step, stream, event);
         }
     }
 
     fn group_of(&self, framework: &FrameworkId, task: &TaskId) -> Option<u64> {
         let task = self.tasks.get(&(framework.clone(), task.clone()))?;
         match task.host() {
-            TaskHost::Executor(hosted) => hosted.group,
-            TaskHost::Group { .. } | TaskHost::Alone => None,
+            TaskHost::CustomExecutor(hosted) => hosted.group,
+            TaskHost::Group { .. } | TaskHost::CommandExecutor => None,
         }
     }
 }
 
 impl AgentExecutor {
-    pub(super) const fn take_group(&mut self) -> u64 {
+    pub(super) const fn next_group_number(&mut self) -> u64 {
         self.next_group += 1;
         self.next_group
     }
@@ -332,12 +352,14 @@ fn custom_queue(
     executors: &mut std::collections::BTreeMap<AgentExecutorKey, AgentExecutor>,
     key: &AgentExecutorKey,
 ) -> Vec<TaskId> {
-    let custom = executors.get_mut(key).and_then(AgentExecutor::custom);
+    let custom = executors
+        .get_mut(key)
+        .and_then(AgentExecutor::custom_state_mut);
     custom.map_or_else(Vec::new, |custom| custom.queue.iter().cloned().collect())
 }
 
 fn kill_event(id: &TaskId, kill_policy: Option<mesos::KillPolicy>) -> executor::Event {
-    let mut event = event_of(event::Type::Kill);
+    let mut event = empty_event(event::Type::Kill);
     event.kill = Some(event::Kill {
         task_id: id.into(),
         kill_policy,
@@ -345,7 +367,10 @@ fn kill_event(id: &TaskId, kill_policy: Option<mesos::KillPolicy>) -> executor::
     event
 }
 
-fn send_to_executor(step: &mut AgentStep, number: u64, event: executor::Event) {
+fn send_to_executor(step: &mut AgentStep, stream: u64, event: executor::Event) {
     let event = Box::new(event);
-    step.then.push(AgentEffect::ToExecutor { number, event });
+    step.then.push(AgentEffect::ToExecutor {
+        number: stream,
+        event,
+    });
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use allotment_proto::mesos;
 
 use super::ContainerLaunch;
-use super::confinement::{ContainerVolume, MountSource, is_inside};
+use super::confinement::{ContainerVolume, MountSource, stays_inside_base};
 
 /// A volume as its plugin knows it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -48,7 +48,7 @@ impl ContainerLaunch {
     pub(crate) fn has_external_volumes(&self) -> bool {
         let is_external =
             |volume: &ContainerVolume| matches!(volume.source, Some(MountSource::External(_)));
-        names_any(&self.environment) || self.confinement.volumes.iter().any(is_external)
+        names_external_volume(&self.environment) || self.confinement.volumes.iter().any(is_external)
     }
 }
 
@@ -56,7 +56,7 @@ impl ContainerLaunch {
 ///
 /// # Errors
 /// The invalid request. The message follows "asks for".
-pub(super) fn source(
+pub(super) fn docker_volume_source(
     driver: &str,
     name: &str,
     options: Option<&mesos::Parameters>,
@@ -77,7 +77,7 @@ pub(super) fn source(
             }),
         };
     }
-    if !is_inside(driver) {
+    if !stays_inside_base(driver) {
         return Err(ExternalVolumeError::DriverName {
             driver: driver.to_owned(),
         });
@@ -89,7 +89,7 @@ pub(super) fn source(
     }
     let options = options
         .iter()
-        .map(|one| (one.key.clone(), one.value.clone()));
+        .map(|option| (option.key.clone(), option.value.clone()));
     Ok(MountSource::External(PluginVolume {
         driver: driver.to_owned(),
         name: name.to_owned(),
@@ -100,7 +100,7 @@ pub(super) fn source(
 const NAME: &str = "DVDI_VOLUME_NAME";
 
 /// Whether an environment may name an external volume.
-fn names_any(environment: &[(String, String)]) -> bool {
+fn names_external_volume(environment: &[(String, String)]) -> bool {
     environment.iter().any(|(name, _)| name.starts_with(NAME))
 }
 
@@ -110,8 +110,8 @@ pub(crate) fn from_environment(
 ) -> Result<Vec<ContainerVolume>, ExternalVolumeError> {
     let mut volumes = Vec::new();
     for digit in ["", "1", "2", "3", "4", "5", "6", "7", "8", "9"] {
-        let get = |what: &str| {
-            let key = format!("DVDI_VOLUME_{what}{digit}");
+        let get = |setting: &str| {
+            let key = format!("DVDI_VOLUME_{setting}{digit}");
             environment
                 .iter()
                 .find(|(name, _)| *name == key)
@@ -122,13 +122,13 @@ pub(crate) fn from_environment(
         };
         let driver = get("DRIVER").unwrap_or("rexray");
         // Managed plugins have names such as `vieux/sshfs`.
-        if !is_inside(driver) {
+        if !stays_inside_base(driver) {
             return Err(ExternalVolumeError::DvdiDriverName {
                 driver: driver.to_owned(),
             });
         }
         let path = get("CONTAINERPATH").unwrap_or(name);
-        if !is_inside(path.trim_start_matches('/')) {
+        if !stays_inside_base(path.trim_start_matches('/')) {
             return Err(ExternalVolumeError::DvdiContainerPath {
                 name: name.to_owned(),
                 path: path.to_owned(),
@@ -166,8 +166,8 @@ mod tests {
         assert!(
             matches!(&volumes[0].source, Some(MountSource::External(e)) if e.options["iops"] == "9")
         );
-        assert!(source("../other", "a", None).is_err());
-        assert!(source("local", "a/../..", None).is_err());
+        assert!(docker_volume_source("../other", "a", None).is_err());
+        assert!(docker_volume_source("local", "a/../..", None).is_err());
         assert!(with("DVDI_VOLUME_DRIVER", "../other").is_err());
         assert!(with("DVDI_VOLUME_CONTAINERPATH", "a/../..").is_err());
     }

@@ -19,11 +19,11 @@ const RETENTION_MIN: Duration = Duration::from_secs(10 * 60);
 /// In Mesos a sandbox is kept for `gc_delay * max(0, 1 - gc_disk_headroom - usage)`. Here it is
 /// kept for at least [`RETENTION_MIN`], if `gc_delay` is that long.
 fn retention_cut(settings: &AgentCoreSettings, used_permille: u32) -> Duration {
-    let taken = settings
+    let unavailable_permille = settings
         .gc_headroom_permille
         .saturating_add(used_permille)
         .min(1000);
-    let early = settings.gc_delay / 1000 * taken;
+    let early = settings.gc_delay / 1000 * unavailable_permille;
     early.min(settings.gc_delay.saturating_sub(RETENTION_MIN))
 }
 
@@ -37,28 +37,29 @@ impl AgentCore {
     ) {
         if !self.is_in_use(&sandbox) {
             let at = modified + self.settings.gc_delay;
-            self.collect_at.insert((at, sandbox), agent);
+            self.sandbox_deletions.insert((at, sandbox), agent);
         }
     }
 
     /// Adjusts sandbox retention to the current disk usage.
     pub(super) fn on_disk_usage(&mut self, used_permille: u32) {
-        self.collect_early = retention_cut(&self.settings, used_permille);
+        self.retention_reduction = retention_cut(&self.settings, used_permille);
     }
 
     /// When the next sandbox is deleted.
     pub(super) fn next_collection(&self) -> Option<Timestamp> {
-        let ((at, _), _) = self.collect_at.first_key_value()?;
-        Some(*at - self.collect_early)
+        let ((at, _), _) = self.sandbox_deletions.first_key_value()?;
+        Some(*at - self.retention_reduction)
     }
 
     pub(super) fn collect_garbage(&mut self, now: Timestamp, step: &mut AgentStep) {
-        while let Some(entry) = self.collect_at.first_entry() {
-            if entry.key().0 - self.collect_early > now {
+        while let Some(entry) = self.sandbox_deletions.first_entry() {
+            if entry.key().0 - self.retention_reduction > now {
                 break;
             }
             let ((_, sandbox), agent) = entry.remove_entry();
-            step.then.push(AgentEffect::Collect { agent, sandbox });
+            step.then
+                .push(AgentEffect::DeleteSandbox { agent, sandbox });
         }
     }
 }

@@ -35,11 +35,11 @@ impl ContainerLaunch {
             return Some(AssignedGpus::All);
         }
         let (_, text) = (self.environment.iter()).rfind(|(name, _)| name == CUDA_DEVICES)?;
-        Some(AssignedGpus::Numbers(numbers(text).collect()))
+        Some(AssignedGpus::Numbers(parse_gpu_numbers(text).collect()))
     }
 }
 
-fn numbers(text: &str) -> impl Iterator<Item = usize> + '_ {
+fn parse_gpu_numbers(text: &str) -> impl Iterator<Item = usize> + '_ {
     text.split(',').filter_map(|number| number.parse().ok())
 }
 
@@ -60,9 +60,12 @@ fn n_requested(info: &mesos::TaskInfo) -> usize {
 fn assigned_numbers(info: &mesos::TaskInfo) -> impl Iterator<Item = usize> + '_ {
     let command = info.command.as_ref().filter(|_| n_requested(info) > 0);
     let variables = command.and_then(|command| command.environment.as_ref());
-    let mut variables = variables.into_iter().flat_map(|all| &all.variables).rev();
+    let mut variables = variables
+        .into_iter()
+        .flat_map(|environment| &environment.variables)
+        .rev();
     let variable = variables.find(|variable| variable.name == CUDA_DEVICES);
-    numbers(
+    parse_gpu_numbers(
         variable
             .and_then(|v| v.value.as_deref())
             .unwrap_or_default(),
@@ -77,10 +80,10 @@ impl AgentCore {
             return;
         }
         let live = self.tasks.values().filter(|task| !task.is_completed());
-        let taken: BTreeSet<usize> = live
+        let in_use: BTreeSet<usize> = live
             .flat_map(|task| assigned_numbers(task.info()))
             .collect();
-        let mut free = (0..).filter(|number| !taken.contains(number));
+        let mut free = (0..).filter(|number| !in_use.contains(number));
         for info in tasks {
             let numbers = free.by_ref().take(n_requested(info));
             let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();

@@ -37,17 +37,17 @@ impl AgentCore {
         step: &mut AgentStep,
     ) {
         self.assign_gpus(tasks.iter_mut().map(|(_, task)| task));
-        let completed =
-            lifecycle::complete_group(&mut tasks).map_err(|error| invalid(error.to_string()));
+        let completed = lifecycle::add_default_lifecycles(&mut tasks)
+            .map_err(|error| invalid(error.to_string()));
         match completed.and_then(|()| self.plan_group(context, info, &tasks)) {
-            Ok((key, own, run, launches)) => {
-                if let Some(own) = own {
+            Ok((key, new_executor, run, launches)) => {
+                if let Some(new_executor) = new_executor {
                     let container = run.container.clone();
                     self.add_executor(
                         context,
                         &key,
                         info,
-                        (container, own),
+                        (container, new_executor),
                         AgentExecutorKind::Default,
                         step,
                     );
@@ -55,7 +55,7 @@ impl AgentCore {
                 let Some(executor) = self.executors.get_mut(&key) else {
                     return;
                 };
-                let group = executor.take_group();
+                let group = executor.next_group_number();
                 executor
                     .tasks
                     .extend(tasks.iter().map(|(id, _)| id.clone()));
@@ -77,15 +77,15 @@ impl AgentCore {
                     self.report_start(now, context, &mut task, step);
                     if !task.has_lifecycle() {
                         step.then.push(AgentEffect::Start(Box::new(launch)));
-                    } else if launch.network.own.is_none() {
+                    } else if launch.network.kind.is_none() {
                         task.set_address(self.settings.ip);
                     }
                     self.add_task(now, task_key, task, step);
                 }
             }
-            Err(refusal) => {
+            Err(rejection) => {
                 for (id, task) in tasks {
-                    self.reject_task(now, context, (id, task), &refusal, step);
+                    self.reject_task(now, context, (id, task), &rejection, step);
                 }
             }
         }
@@ -111,7 +111,7 @@ impl AgentCore {
             ExecutorId::try_from(&info.executor_id).map_err(|error| invalid(error.to_string()))?;
         let key = (context.framework.clone(), id);
         let mut free = self.free.clone();
-        let (container, own) = match self.executors.get(&key) {
+        let (container, new_executor) = match self.executors.get(&key) {
             Some(AgentExecutor {
                 kind: AgentExecutorKind::Default,
                 container,
@@ -123,14 +123,18 @@ impl AgentCore {
                     key.1
                 )));
             }
-            None if context.running.iter().any(|id| id.value == key.1.as_str()) => {
+            None if context
+                .expected_executors
+                .iter()
+                .any(|id| id.value == key.1.as_str()) =>
+            {
                 return Err(LaunchRejection::executor_gone(context.info, &key.1));
             }
             None => {
-                let own = resources_from_wire(&info.resources)
+                let new_executor = resources_from_wire(&info.resources)
                     .map_err(|error| invalid(format!("executor {}: {error}", key.1)))?
                     .naming_volumes_of(&self.settings.resources);
-                let shortfalls = free.shortfalls(&own);
+                let shortfalls = free.shortfalls(&new_executor);
                 if let Some(shortfall) = shortfalls.first() {
                     return Err(LaunchRejection {
                         state: launch::dropped_state(context.info),
@@ -142,8 +146,11 @@ impl AgentCore {
                         ),
                     });
                 }
-                free.subtract(&own.unshared());
-                (ContainerId::from_random(&mut self.random), Some(own))
+                free.subtract(&new_executor.unshared());
+                (
+                    ContainerId::from_random(&mut self.random),
+                    Some(new_executor),
+                )
             }
         };
         let run = GroupRun {
@@ -151,7 +158,7 @@ impl AgentCore {
             container,
         };
         check_ports(info, tasks)
-            .map_err(|what| invalid(format!("executor {} asks for {what}", key.1)))?;
+            .map_err(|problem| invalid(format!("executor {} asks for {problem}", key.1)))?;
         let mut launches = Vec::with_capacity(tasks.len());
         for (id, task) in tasks {
             let container = ContainerId::from_random(&mut self.random);
@@ -160,7 +167,7 @@ impl AgentCore {
             free.subtract(&launch.resources.unshared());
             launches.push(launch);
         }
-        Ok((key, own, run, launches))
+        Ok((key, new_executor, run, launches))
     }
 
     /// Plans the container of one task of a group, at its launch and at every restart.
@@ -171,10 +178,10 @@ impl AgentCore {
         (id, container, task): (&TaskId, &ContainerId, &mesos::TaskInfo),
         free: &Resources,
     ) -> Result<ContainerLaunch, LaunchRejection> {
-        let volumes = self.volumes_of(key, info).map_err(invalid)?;
+        let volumes = self.executor_volumes(key, info).map_err(invalid)?;
         let network = shared_network(info, run)
-            .map_err(|what| invalid(format!("executor {} asks for {what}", key.1)))?;
-        let mut launch = launch::plan(
+            .map_err(|problem| invalid(format!("executor {} asks for {problem}", key.1)))?;
+        let mut launch = launch::plan_launch(
             &self.settings,
             agent,
             framework,
@@ -184,25 +191,25 @@ impl AgentCore {
             Some(run),
         )?;
         volumes::add_executor_volumes(&mut launch, &volumes, &self.settings.work_dir)
-            .map_err(|what| invalid(format!("task {id} asks for {what}")))?;
-        if let (Some(network), None) = (&network, &launch.network.own) {
+            .map_err(|problem| invalid(format!("task {id} asks for {problem}")))?;
+        if let (Some(network), None) = (&network, &launch.network.kind) {
             launch.network.enter(network);
         }
-        if launch.network.own.is_none() {
+        if launch.network.kind.is_none() {
             launch.set_container_ip(self.settings.ip);
         }
         Ok(launch)
     }
 
     /// Plans a live task of a group again, with the sandbox of `container`.
-    pub(super) fn plan_again(
+    pub(super) fn replan_member(
         &self,
         key: &AgentTaskKey,
         task: &AgentTask,
         container: &ContainerId,
     ) -> Result<ContainerLaunch, LaunchRejection> {
         let gone = || invalid(format!("the executor of task {} has exited", key.1));
-        let run = task.run().ok_or_else(gone)?;
+        let run = task.group_run().ok_or_else(gone)?;
         let executor_key = (key.0.clone(), run.executor.clone());
         let executor = self.executors.get(&executor_key).ok_or_else(gone)?;
         let framework = self.frameworks.get(&key.0).ok_or_else(gone)?;
@@ -216,7 +223,7 @@ impl AgentCore {
 
     /// The persistent volumes of an existing or requested default executor, with their paths in its
     /// sandbox.
-    fn volumes_of(
+    fn executor_volumes(
         &self,
         key: &AgentExecutorKey,
         requested: &mesos::ExecutorInfo,
@@ -227,9 +234,9 @@ impl AgentCore {
             .map_or(requested, |existing| &existing.info);
         let resources = resources_from_wire(&info.resources)
             .map_err(|error| format!("executor {}: {error}", key.1))?;
-        volumes::persistent_mounts(&resources).map_err(|what| {
+        volumes::persistent_mounts(&resources).map_err(|problem| {
             format!(
-                "executor {} asks for {what}; use a relative `container_path`",
+                "executor {} asks for {problem}; use a relative `container_path`",
                 key.1
             )
         })
@@ -266,8 +273,9 @@ impl AgentCore {
             return;
         };
         group.push(key.clone());
-        let waits = |key: &AgentTaskKey| self.tasks.get(key).is_some_and(AgentTask::is_starting);
-        if group.iter().any(waits) {
+        let is_starting =
+            |key: &AgentTaskKey| self.tasks.get(key).is_some_and(AgentTask::is_starting);
+        if group.iter().any(is_starting) {
             return;
         }
         for key in group {
@@ -275,7 +283,7 @@ impl AgentCore {
                 && task.is_running_unreported()
             {
                 task.report_running(now, &mut self.random);
-                self.settle(now, &key, step);
+                self.advance_task(now, &key, step);
             }
         }
     }
@@ -300,9 +308,9 @@ impl AgentCore {
             self.kill_each(now, &peers, TaskKillReason::Group, step);
         }
         self.release_network(key, step);
-        if let Some(held) = self.executors.get_mut(&executor) {
-            held.on_task_terminated(&key.1);
-            if held.tasks.is_empty() {
+        if let Some(agent_executor) = self.executors.get_mut(&executor) {
+            agent_executor.on_task_terminated(&key.1);
+            if agent_executor.tasks.is_empty() {
                 self.forget_executor(now, &executor, Some(0), step);
             }
         }
@@ -332,13 +340,13 @@ impl AgentCore {
             let reports_killing = self.reports_killing(&key.0);
             if let Some(task) = self.tasks.get_mut(key) {
                 let kill = TaskKillRequest {
-                    grace: task.own_grace().unwrap_or(self.settings.kill_grace),
+                    grace: task.kill_policy_grace().unwrap_or(self.settings.kill_grace),
                     reason,
                     reports_killing,
                 };
                 task.kill(now, &kill, &mut self.random, &mut step.then);
             }
-            self.settle(now, key, step);
+            self.advance_task(now, key, step);
         }
     }
 }
@@ -349,7 +357,7 @@ impl ContainerLaunch {
         const NAME: &str = "MESOS_CONTAINER_IP";
         self.fill_in_address(address);
         let is_set = self.environment.iter().any(|(name, _)| name == NAME);
-        if let Some(address) = address.filter(|_| self.sandbox.run().is_some() && !is_set) {
+        if let Some(address) = address.filter(|_| self.sandbox.group_run().is_some() && !is_set) {
             self.environment
                 .push((NAME.to_owned(), address.to_string()));
         }
@@ -364,9 +372,9 @@ fn shared_network(
     let Some(container) = &info.container else {
         return Ok(None);
     };
-    let mut network = ContainerNetworkSpec::of(container, &Options::default())?;
-    network.of_executor = Some(run.container.clone());
-    Ok(network.own.is_some().then_some(network))
+    let mut network = ContainerNetworkSpec::from_wire(container, &Options::default())?;
+    network.executor_container = Some(run.container.clone());
+    Ok(network.kind.is_some().then_some(network))
 }
 
 /// Why the ports that a default executor publishes are rejected.
@@ -386,7 +394,7 @@ fn check_ports(
     let Some(container) = &info.container else {
         return Ok(());
     };
-    let network = ContainerNetworkSpec::of(container, &Options::default())?;
+    let network = ContainerNetworkSpec::from_wire(container, &Options::default())?;
     let mut held = Resources::EMPTY;
     for resources in tasks
         .iter()

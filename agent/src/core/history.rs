@@ -34,8 +34,8 @@ enum CompletedEntry {
 impl CompletedEntry {
     fn framework(&self) -> &FrameworkId {
         match self {
-            Self::Task(task) => &task.run.framework,
-            Self::Executor(executor) => &executor.run.framework,
+            Self::Task(task) => &task.executor_run.framework,
+            Self::Executor(executor) => &executor.executor_run.framework,
         }
     }
 }
@@ -50,8 +50,8 @@ impl CompletedHistory {
         if len > LEN_MAX {
             return;
         }
-        let known = self.frameworks.entry(entry.framework().clone());
-        let (info, n_entries) = known.or_default();
+        let framework_entry = self.frameworks.entry(entry.framework().clone());
+        let (info, n_entries) = framework_entry.or_default();
         if info != framework {
             info.clone_from(framework);
         }
@@ -92,24 +92,24 @@ impl CompletedHistory {
 
 impl AgentCore {
     /// Records a task whose terminal update was acknowledged, while its framework is still known.
-    pub(super) fn complete_task(&mut self, task: &AgentTask) {
-        if let Some(known) = self.frameworks.get(task.framework())
-            && let Some(listed) = task.listed(&known.info, self.started)
+    pub(super) fn record_completed_task(&mut self, task: &AgentTask) {
+        if let Some(framework) = self.frameworks.get(task.framework())
+            && let Some(listed) = task.listed(&framework.info, self.started)
         {
             self.history
-                .add(CompletedEntry::Task(Arc::new(listed)), &known.info);
+                .add(CompletedEntry::Task(Arc::new(listed)), &framework.info);
         }
     }
 
     /// Records an executor that has exited, while its framework is still known.
-    pub(super) fn complete_executor(&mut self, executor: &AgentExecutor) {
-        if let Some(known) = self.frameworks.get(&executor.framework) {
+    pub(super) fn record_completed_executor(&mut self, executor: &AgentExecutor) {
+        if let Some(framework) = self.frameworks.get(&executor.framework) {
             let listed = ListedExecutor {
                 is_completed: true,
-                ..executor.listed(&known.info)
+                ..executor.listed(&framework.info)
             };
             self.history
-                .add(CompletedEntry::Executor(Arc::new(listed)), &known.info);
+                .add(CompletedEntry::Executor(Arc::new(listed)), &framework.info);
         }
     }
 }

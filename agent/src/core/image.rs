@@ -117,7 +117,7 @@ impl ImageAndNetwork {
     ///
     /// # Errors
     /// The unsupported request. The message follows "asks for".
-    pub(super) fn of(
+    pub(super) fn from_wire(
         container: Option<&mesos::ContainerInfo>,
         command: &mesos::CommandInfo,
         default_executor: Option<&mesos::ExecutorInfo>,
@@ -126,13 +126,13 @@ impl ImageAndNetwork {
             return Ok(Self::default());
         };
         let options = docker::options(container)?;
-        let network = ContainerNetworkSpec::of(container, &options)?;
-        let has_own_network = network.own.is_some()
+        let network = ContainerNetworkSpec::from_wire(container, &options)?;
+        let has_own_network = network.kind.is_some()
             || default_executor.is_some_and(ContainerNetworkSpec::is_shared_by);
         let sysctls = options.check_sysctls(has_own_network);
         sysctls.map_err(|error| ImageRequestError::Sysctl { error })?;
         let mut mappings = container.docker.iter().flat_map(|d| &d.port_mappings);
-        if network.own.is_none() && mappings.any(|port| port.host_port != port.container_port) {
+        if network.kind.is_none() && mappings.any(|port| port.host_port != port.container_port) {
             return Err(ImageRequestError::PortMappingOnHost);
         }
         let Some((name, force_pull, login)) = requested_image(container)? else {
@@ -142,7 +142,7 @@ impl ImageAndNetwork {
                 environment: options.environment,
             });
         };
-        let own_program =
+        let uses_image_program =
             !command.shell() && command.value.as_deref().unwrap_or_default().is_empty();
         let user = command.user.clone().filter(|user| !user.is_empty());
         let is_path = apptainer::is_path(name);
@@ -158,7 +158,7 @@ impl ImageAndNetwork {
             name,
             force_pull,
             login,
-            arguments: own_program.then(|| command.arguments.clone()),
+            arguments: uses_image_program.then(|| command.arguments.clone()),
             entrypoint: options.entrypoint,
             working_dir: options.working_dir,
             in_sandbox: container.docker.is_none(),
@@ -191,7 +191,11 @@ fn requested_image(
     container: &mesos::ContainerInfo,
 ) -> Result<Option<RequestedImage<'_>>, ImageRequestError> {
     if let Some(docker) = &container.docker {
-        let login = container.pull_config.as_deref().map(login_in).transpose()?;
+        let login = container
+            .pull_config
+            .as_deref()
+            .map(login_from_secret)
+            .transpose()?;
         return Ok(Some((&docker.image, docker.force_pull_image(), login)));
     }
     if container.pull_config.is_some() {
@@ -204,14 +208,15 @@ fn requested_image(
         return Err(ImageRequestError::UnsupportedImageType);
     };
     let login = match &docker.config {
-        None => (docker.credential.as_deref()).and_then(|own| config_of(&docker.name, own)),
-        Some(secret) => Some(login_in(secret)?),
+        None => (docker.credential.as_deref())
+            .and_then(|credential| docker_config_json(&docker.name, credential)),
+        Some(secret) => Some(login_from_secret(secret)?),
     };
     Ok(Some((&docker.name, !image.cached(), login)))
 }
 
 /// The `config.json` in a secret.
-fn login_in(secret: &mesos::Secret) -> Result<Vec<u8>, ImageRequestError> {
+fn login_from_secret(secret: &mesos::Secret) -> Result<Vec<u8>, ImageRequestError> {
     match &secret.value {
         Some(value) if value.data.len() > LOGIN_LEN_MAX => {
             Err(ImageRequestError::CredentialsTooLarge {
@@ -224,7 +229,7 @@ fn login_in(secret: &mesos::Secret) -> Result<Vec<u8>, ImageRequestError> {
 }
 
 /// A `config.json` with a user name and password for an image's registry, if it has one.
-fn config_of(image: &str, credential: &mesos::Credential) -> Option<Vec<u8>> {
+fn docker_config_json(image: &str, credential: &mesos::Credential) -> Option<Vec<u8>> {
     let name: ImageReference = image.parse().ok()?;
     let login = json!({ "username": credential.principal, "password": credential.secret() });
     let config = json!({ "auths": { name.registry(): login } });

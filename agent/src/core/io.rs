@@ -139,7 +139,7 @@ pub enum AgentInput {
         /// The caller's authentication token.
         token: Option<String>,
         /// The container that owns the other end of its connection, if the edge has proven that.
-        from: Option<ContainerId>,
+        caller_container: Option<ContainerId>,
         /// The call.
         call: Box<executor::Call>,
     },
@@ -221,7 +221,7 @@ pub enum AgentInput {
 pub struct OutOfMemory {
     /// Whether the machine, or a cgroup that contains this agent, ran out of memory. Otherwise the
     /// container reached its own limit.
-    pub of_machine: bool,
+    pub is_machine_wide: bool,
     /// Its limit.
     pub limit_bytes: u64,
     /// Its peak usage, if known.
@@ -236,11 +236,11 @@ pub enum ContainerOutcome {
         /// Its exit status and resource usage.
         exit: allot::TaskExit,
         /// Set if the OOM killer killed one of its processes.
-        memory: Option<OutOfMemory>,
+        out_of_memory: Option<OutOfMemory>,
         /// Whether it failed and its sandbox's disk is full.
         disk_full: bool,
         /// Set if it was killed for exceeding its disk limit: the limit and the usage, in bytes.
-        disk: Option<(u64, u64)>,
+        disk_exceeded: Option<(u64, u64)>,
     },
     /// It never ran.
     NotStarted {
@@ -269,14 +269,18 @@ impl ContainerOutcome {
     /// and finally SIGKILL to every process, and a shell reports those as 128 plus the signal.
     pub(super) fn may_be_shutdown(&self) -> bool {
         let Self::Exited {
-            exit, memory, disk, ..
+            exit,
+            out_of_memory,
+            disk_exceeded,
+            ..
         } = self
         else {
             return true;
         };
         let signal = exit.signal.or_else(|| Some(exit.code? - 128));
-        let is_of_shutdown = matches!(signal, Some(libc::SIGTERM | libc::SIGHUP | libc::SIGKILL));
-        is_of_shutdown && memory.is_none() && disk.is_none()
+        let is_shutdown_signal =
+            matches!(signal, Some(libc::SIGTERM | libc::SIGHUP | libc::SIGKILL));
+        is_shutdown_signal && out_of_memory.is_none() && disk_exceeded.is_none()
     }
 }
 
@@ -336,7 +340,7 @@ pub fn is_externally_visible(effect: &AgentEffect) -> bool {
         | AgentEffect::Disconnect { .. }
         | AgentEffect::Send { .. }
         | AgentEffect::Release(_)
-        | AgentEffect::Collect { .. }
+        | AgentEffect::DeleteSandbox { .. }
         | AgentEffect::MakeVolume { .. }
         | AgentEffect::DestroyVolume { .. }
         | AgentEffect::Stopped => true,
@@ -441,7 +445,7 @@ pub enum AgentEffect {
         command: SharedVolumeCommand,
     },
     /// Delete a sandbox.
-    Collect {
+    DeleteSandbox {
         /// The agent id in its path.
         agent: AgentId,
         /// The sandbox.

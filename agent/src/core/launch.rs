@@ -113,8 +113,8 @@ pub enum EmptyCommandError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EnvVariableError {
-    #[error("variable {name:?} {why}")]
-    Value { name: String, why: &'static str },
+    #[error("variable {name:?} {reason}")]
+    Value { name: String, reason: &'static str },
     #[error("variable {name:?} configures the agent and cannot be a secret; give it a `value`")]
     SecretSetting { name: String },
     #[error("variable {name:?} has an invalid name; a name must not be empty or contain `=`")]
@@ -142,7 +142,7 @@ struct LaunchInputs<'a> {
 }
 
 /// Plans the launch of a task's container.
-pub(super) fn plan(
+pub(super) fn plan_launch(
     settings: &AgentCoreSettings,
     agent: &AgentId,
     framework: &mesos::FrameworkInfo,
@@ -151,16 +151,17 @@ pub(super) fn plan(
     free: &Resources,
     run: Option<&GroupRun>,
 ) -> Result<ContainerLaunch, LaunchRejection> {
-    let invalid = |what: String| LaunchRejection::invalid(format!("task {id} {what}"));
-    check::checks(info).map_err(|what| invalid(format!("asks for {what}")))?;
+    let invalid = |problem: String| LaunchRejection::invalid(format!("task {id} {problem}"));
+    check::parse_checks(info).map_err(|problem| invalid(format!("asks for {problem}")))?;
     match (lifecycle_of(info), run) {
         (None, _) => {}
         (Some(lifecycle), Some(_)) => {
             LifecycleSpec::from_wire(lifecycle).map_err(|error| invalid(error.to_string()))?;
         }
         (Some(_), None) => {
-            let why = "has a lifecycle outside a group; use LAUNCH_GROUP with the default executor";
-            return Err(invalid(why.to_owned()));
+            let reason =
+                "has a lifecycle outside a group; use LAUNCH_GROUP with the default executor";
+            return Err(invalid(reason.to_owned()));
         }
     }
     let grace = info.kill_policy.as_ref();
@@ -178,8 +179,8 @@ pub(super) fn plan(
     let command = info.command.as_ref();
     let command = command.ok_or_else(|| invalid("has no command; set TaskInfo.command".into()))?;
     let confinement = match run {
-        None => Confinement::of(info),
-        Some(_) => Confinement::of_nested(info),
+        None => Confinement::for_task(info),
+        Some(_) => Confinement::for_group_task(info),
     };
     let (owner, executor) = match run {
         None => (SandboxOwner::Task(id.clone()), id.as_str()),
@@ -202,7 +203,7 @@ pub(super) fn plan(
             container: container.clone(),
         },
         resources,
-        confinement: confinement.map_err(|what| invalid(format!("asks for {what}")))?,
+        confinement: confinement.map_err(|problem| invalid(format!("asks for {problem}")))?,
         variables: vec![
             ("MESOS_TASK_ID", id.to_string()),
             ("MESOS_EXECUTOR_ID", executor.to_owned()),
@@ -221,7 +222,7 @@ pub(super) fn plan_executor(
     (info, held, token): (&mesos::ExecutorInfo, &[mesos::Resource], &str),
     free: &Resources,
 ) -> Result<ContainerLaunch, LaunchRejection> {
-    let invalid = |what: String| LaunchRejection::invalid(format!("executor {id} {what}"));
+    let invalid = |problem: String| LaunchRejection::invalid(format!("executor {id} {problem}"));
     let command = info.command.as_ref();
     let command =
         command.ok_or_else(|| invalid("has no command; set ExecutorInfo.command".into()))?;
@@ -236,8 +237,8 @@ pub(super) fn plan_executor(
     };
     let subject = format!("executor {id}");
     let resources = check_fit(settings, agent, framework, &subject, &requested, free)?;
-    let mut confinement =
-        Confinement::of(&requested).map_err(|what| invalid(format!("asks for {what}")))?;
+    let mut confinement = Confinement::for_task(&requested)
+        .map_err(|problem| invalid(format!("asks for {problem}")))?;
     confinement.revocable = requests_revocable_cpus(&info.resources);
     let grace = settings.shutdown_grace(info);
     let mut variables = vec![
@@ -325,13 +326,22 @@ pub(super) fn disk_bytes(resources: &Resources) -> Option<u64> {
 /// user would give it that user's files and keys.
 fn check_user(settings: &AgentCoreSettings, host_user: Option<&str>) -> Result<(), String> {
     let mut attributes = settings.attributes.iter();
-    let only = attributes.find(|it| it.name == single_user::ATTRIBUTE);
-    match only.and_then(|it| it.text.as_ref()).zip(host_user) {
-        Some((only, user)) if !single_user::accepts(&only.value, user) => {
-            let own = only.value.split('/').next().unwrap_or_default();
+    let single_user_value = attributes.find(|attribute| attribute.name == single_user::ATTRIBUTE);
+    match single_user_value
+        .and_then(|attribute| attribute.text.as_ref())
+        .zip(host_user)
+    {
+        Some((single_user_value, user))
+            if !single_user::accepts(&single_user_value.value, user) =>
+        {
+            let agent_user = single_user_value
+                .value
+                .split('/')
+                .next()
+                .unwrap_or_default();
             Err(format!(
-                " must run as {user}, but the agent on {} runs as {own} and cannot change its user; \
-                 use an agent that runs as root. With --no-switch-user, this one runs all tasks as {own}",
+                " must run as {user}, but the agent on {} runs as {agent_user} and cannot change its user; \
+                 use an agent that runs as root. With --no-switch-user, this one runs all tasks as {agent_user}",
                 settings.hostname
             ))
         }
@@ -355,49 +365,53 @@ fn build_launch(
         mut confinement,
         mut variables,
     } = inputs;
-    let invalid = |what: String| LaunchRejection::invalid(format!("{subject}{what}"));
+    let invalid = |problem: String| LaunchRejection::invalid(format!("{subject}{problem}"));
     check_user(settings, command.effective_host_user(framework)).map_err(invalid)?;
     // Use the resources as requested. The held ones name volumes as the agent does, without this
     // container's mount paths.
     let requested =
         resources_from_wire(&info.resources).map_err(|error| invalid(format!(": {error}")))?;
-    let volumes = persistent_mounts(&requested).map_err(|what| {
+    let volumes = persistent_mounts(&requested).map_err(|problem| {
         invalid(format!(
-            " asks for {what}; use a relative `container_path`, and mount that sandbox path \
+            " asks for {problem}; use a relative `container_path`, and mount that sandbox path \
              elsewhere in `container.volumes`"
         ))
     })?;
-    let default_executor = info.executor.as_deref().filter(|_| sandbox.run().is_some());
-    let surroundings = ImageAndNetwork::of(info.container.as_deref(), command, default_executor);
+    let default_executor = info
+        .executor
+        .as_deref()
+        .filter(|_| sandbox.group_run().is_some());
+    let image_and_network =
+        ImageAndNetwork::from_wire(info.container.as_deref(), command, default_executor);
     let ImageAndNetwork {
         image,
         mut network,
-        environment: of_container,
-    } = surroundings.map_err(|what| invalid(format!(" asks for {what}")))?;
+        environment: container_variables,
+    } = image_and_network.map_err(|problem| invalid(format!(" asks for {problem}")))?;
     network
         .check_ports(&resources.ports())
-        .map_err(|what| invalid(format!(" asks for {what}")))?;
+        .map_err(|problem| invalid(format!(" asks for {problem}")))?;
     let persistent = (&volumes[..], image.is_some());
     resolve_persistent(&mut confinement.volumes, persistent, &settings.work_dir)
-        .map_err(|what| invalid(format!(" asks for {what}")))?;
+        .map_err(|problem| invalid(format!(" asks for {problem}")))?;
     let (mounted, volumes): (Vec<_>, Vec<_>) = volumes
         .into_iter()
         .partition(|volume| volume.read_only || image.is_some());
     for volume in mounted {
-        let place = volume.host_path(&settings.work_dir);
+        let host_path = volume.host_path(&settings.work_dir);
         confinement
-            .add_persistent(&volume.path, volume.read_only, place)
-            .map_err(|what| invalid(format!(" asks for {what}")))?;
+            .add_persistent(&volume.path, volume.read_only, host_path)
+            .map_err(|problem| invalid(format!(" asks for {problem}")))?;
     }
-    let own_program = image.as_ref().and_then(|image| image.arguments.clone());
-    let (program, argv) = match own_program {
+    let image_arguments = image.as_ref().and_then(|image| image.arguments.clone());
+    let (program, argv) = match image_arguments {
         // The image determines the program.
         Some(arguments) => (String::new(), arguments),
-        None => program(command).map_err(|what| invalid(format!(" {what}")))?,
+        None => program_and_argv(command).map_err(|problem| invalid(format!(" {problem}")))?,
     };
     if !command.wrapper.is_empty() && confinement.startup.is_some() {
-        let why = " has both `command.wrapper` and `container.startup`; omit one of them";
-        return Err(invalid(why.to_owned()));
+        let reason = " has both `command.wrapper` and `container.startup`; omit one of them";
+        return Err(invalid(reason.to_owned()));
     }
     confinement.wrapper.clone_from(&command.wrapper);
     let n_arguments = command.wrapper.len() + argv.len();
@@ -419,17 +433,17 @@ fn build_launch(
         .unwrap_or_else(|| Role::star().to_string());
     network
         .join_cluster(info, &role)
-        .map_err(|what| invalid(format!(" asks for {what}")))?;
+        .map_err(|problem| invalid(format!(" asks for {problem}")))?;
     // Mesos sets it only in Docker containers, and programs use it to detect one.
     if info
         .container
         .as_ref()
-        .is_some_and(|it| it.docker.is_some())
+        .is_some_and(|container_info| container_info.docker.is_some())
     {
         let name = format!("mesos-{}", sandbox.container.as_str());
         variables.push(("MESOS_CONTAINER_NAME", name));
     }
-    let place = (agent, &sandbox.framework, directory.as_str());
+    let host_path = (agent, &sandbox.framework, directory.as_str());
     // An image's programs are at its own paths, so the host's variables do not apply.
     let host_env = if image.is_some() {
         &[][..]
@@ -438,17 +452,17 @@ fn build_launch(
     };
     // These variables cannot select GPUs other than the assigned ones.
     let has_gpus = !resources.scalar(&ResourceName::GPUS).is_zero();
-    let overrides = of_container.into_iter();
+    let overrides = container_variables.into_iter();
     let overrides = overrides.filter(|(name, _)| !has_gpus || name != CUDA_DEVICES);
-    let environment = environment(
+    let environment = build_environment(
         settings,
-        place,
+        host_path,
         (role, variables),
         (host_env, command, overrides),
     )
-    .map_err(|what| invalid(format!(": {what}")))?;
-    let logs = logs::bounds(settings.log_limit, &environment)
-        .map_err(|what| invalid(format!(": {what}")))?;
+    .map_err(|problem| invalid(format!(": {problem}")))?;
+    let logs = logs::log_bounds(settings.log_limit, &environment)
+        .map_err(|problem| invalid(format!(": {problem}")))?;
     let uris = command
         .uris
         .iter()
@@ -482,8 +496,8 @@ fn build_launch(
         shared: None,
         nested: None,
     };
-    shared::join(&mut launch, default_executor, &settings.work_dir)
-        .map_err(|what| invalid(format!(" asks for {what}")))?;
+    shared::add_shared_volumes(&mut launch, default_executor, &settings.work_dir)
+        .map_err(|problem| invalid(format!(" asks for {problem}")))?;
     Ok(launch)
 }
 
@@ -538,11 +552,11 @@ pub(super) fn dropped_state(framework: &mesos::FrameworkInfo) -> TaskState {
 }
 
 /// Whether a framework announced a capability.
-pub(super) fn has_capability(framework: &mesos::FrameworkInfo, inputs: Type) -> bool {
+pub(super) fn has_capability(framework: &mesos::FrameworkInfo, wanted: Type) -> bool {
     framework
         .capabilities
         .iter()
-        .any(|capability| capability.r#type() == inputs)
+        .any(|capability| capability.r#type() == wanted)
 }
 
 /// Rejects a negative duration. Zero is valid and means immediately.
@@ -556,7 +570,7 @@ fn reject_negative(name: &str, time: Option<&mesos::DurationInfo>) -> Result<(),
 }
 
 /// Program and argv of a command, with or without a shell.
-pub(super) fn program(
+pub(super) fn program_and_argv(
     command: &mesos::CommandInfo,
 ) -> Result<(String, Vec<String>), EmptyCommandError> {
     let value = command.value.clone().unwrap_or_default();
@@ -580,10 +594,10 @@ pub(super) fn program(
 }
 
 /// A container's environment: the variables that Mesos defines, overridden by the command's own.
-fn environment(
+fn build_environment(
     settings: &AgentCoreSettings,
     (agent, framework, directory): (&AgentId, &FrameworkId, &str),
-    (role, own): (String, Vec<(&'static str, String)>),
+    (role, builtin_variables): (String, Vec<(&'static str, String)>),
     (defaults, command, overrides): (
         &[(String, String)],
         &mesos::CommandInfo,
@@ -605,34 +619,34 @@ fn environment(
             u8::from(settings.tasks_outlive_agent).to_string(),
         ),
     ];
-    let given = command
+    let requested_variables = command
         .environment
         .iter()
         .flat_map(|environment| &environment.variables);
-    let mut set: indexmap::IndexMap<String, String> = defaults.iter().cloned().collect();
-    let own = general.into_iter().chain(own);
-    set.extend(own.map(|(name, value)| (name.to_owned(), value)));
-    for variable in given {
-        let (name, value) = self::variable(variable)?;
+    let mut merged: indexmap::IndexMap<String, String> = defaults.iter().cloned().collect();
+    let builtin_variables = general.into_iter().chain(builtin_variables);
+    merged.extend(builtin_variables.map(|(name, value)| (name.to_owned(), value)));
+    for variable in requested_variables {
+        let (name, value) = self::parse_variable(variable)?;
         if variable.secret.is_some() {
-            set.insert(name, value);
+            merged.insert(name, value);
             continue;
         }
         // Only the agent knows the sandbox's path, and not every command has a shell to expand it.
-        set.insert(name, value.replace("${MESOS_SANDBOX}", directory));
+        merged.insert(name, value.replace("${MESOS_SANDBOX}", directory));
     }
-    set.extend(overrides);
-    Ok(set.into_iter().collect())
+    merged.extend(overrides);
+    Ok(merged.into_iter().collect())
 }
 
 /// Name and value of a variable. The value may be a secret, and belongs in no log or message.
-pub(super) fn variable(
+pub(super) fn parse_variable(
     variable: &mesos::environment::Variable,
 ) -> Result<(String, String), EnvVariableError> {
     let name = &variable.name;
-    let value = variable_from_wire(variable).map_err(|why| EnvVariableError::Value {
+    let value = variable_from_wire(variable).map_err(|reason| EnvVariableError::Value {
         name: name.clone(),
-        why,
+        reason,
     })?;
     // The agent reads these itself, and quotes them in errors. Plugin options may hold a password.
     let is_setting = name.starts_with("CONTAINER_LOGGER_")

@@ -57,7 +57,7 @@ pub struct ExecutorRunIds {
 #[derive(Debug)]
 pub struct ListedExecutor {
     /// Its ids.
-    pub run: ExecutorRunIds,
+    pub executor_run: ExecutorRunIds,
     /// Its description.
     pub info: mesos::ExecutorInfo,
     /// Its own resources, without those of its tasks.
@@ -85,7 +85,7 @@ pub enum ListedTaskStage {
 #[derive(Debug)]
 pub struct ListedTask {
     /// Its executor.
-    pub run: ExecutorRunIds,
+    pub executor_run: ExecutorRunIds,
     /// Its id.
     pub id: String,
     /// Its name.
@@ -110,7 +110,7 @@ pub struct ListedTask {
 #[derive(Debug, Clone)]
 pub struct ListedContainer {
     /// The container of its executor; `None` for a standalone container and those in it.
-    pub run: Option<ContainerId>,
+    pub executor_container: Option<ContainerId>,
     /// Its id as clients name it, its addresses and its first process.
     pub status: mesos::ContainerStatus,
     /// The process trees whose statistics are summed. A default executor has one for each task.
@@ -172,7 +172,10 @@ impl ContainerPart {
 }
 
 /// The role that resources are allocated to.
-pub(super) fn role_of(resources: &[mesos::Resource], framework: &mesos::FrameworkInfo) -> String {
+pub(super) fn allocation_role(
+    resources: &[mesos::Resource],
+    framework: &mesos::FrameworkInfo,
+) -> String {
     let mut resources = resources.iter();
     let allocated = resources.find_map(|r| r.allocation_info.as_ref()?.role.as_deref());
     let role = allocated.or_else(|| framework.roles.first().map(String::as_str));
@@ -182,7 +185,7 @@ pub(super) fn role_of(resources: &[mesos::Resource], framework: &mesos::Framewor
 impl AgentExecutor {
     pub(super) fn listed(&self, framework: &mesos::FrameworkInfo) -> ListedExecutor {
         ListedExecutor {
-            run: ExecutorRunIds {
+            executor_run: ExecutorRunIds {
                 agent: self.agent.clone(),
                 framework: self.framework.clone(),
                 executor: self.id.as_str().to_owned(),
@@ -193,7 +196,7 @@ impl AgentExecutor {
                 ..details::executor(&self.info)
             },
             resources: self.resources.clone(),
-            role: role_of(&self.info.resources, framework),
+            role: allocation_role(&self.info.resources, framework),
             is_completed: false,
         }
     }
@@ -202,12 +205,12 @@ impl AgentExecutor {
 impl AgentCore {
     /// The frameworks, executors and tasks, with the recently completed ones.
     pub fn listing(&self) -> AgentListing {
-        let info_of = |id: &FrameworkId| self.frameworks.get(id).map(|known| &known.info);
+        let info_of = |id: &FrameworkId| self.frameworks.get(id).map(|framework| &framework.info);
         let completed = self.history.frameworks().map(|(id, info)| (id, info, true));
         let active = self
             .frameworks
             .iter()
-            .map(|(id, known)| (id, &known.info, false));
+            .map(|(id, framework)| (id, &framework.info, false));
         let mut frameworks = BTreeMap::new();
         for (id, info, is_completed) in completed.chain(active) {
             if id.as_str() != super::STANDALONE {
@@ -236,15 +239,15 @@ impl AgentCore {
     /// All containers, each after its parent.
     pub fn listed_containers(&self) -> Vec<ListedContainer> {
         let executors = self.executors.values();
-        let mut all: Vec<_> = executors.map(|e| self.executor_container(e)).collect();
-        all.extend(self.tasks.values().filter_map(AgentTask::listed_container));
+        let mut containers: Vec<_> = executors.map(|e| self.executor_container(e)).collect();
+        containers.extend(self.tasks.values().filter_map(AgentTask::listed_container));
         let mut nested: Vec<_> = self.nested.live().collect();
         nested.sort_by_key(|(_, entry)| entry.nesting.path.len());
         for (container, entry) in nested {
             let is_root = |listed: &&ListedContainer| {
                 (listed.parts.first()).is_some_and(|part| part.container == entry.root)
             };
-            let Some(mut listed) = all.iter().find(is_root).cloned() else {
+            let Some(mut listed) = containers.iter().find(is_root).cloned() else {
                 continue;
             };
             for name in &entry.nesting.path {
@@ -255,9 +258,9 @@ impl AgentCore {
             }
             listed.status.executor_pid = entry.init.and_then(|pid| u32::try_from(pid).ok());
             listed.parts = vec![ContainerPart::new(container, entry.init, &Resources::EMPTY)];
-            all.push(listed);
+            containers.push(listed);
         }
-        all
+        containers
     }
 
     fn executor_container(&self, executor: &AgentExecutor) -> ListedContainer {
@@ -299,7 +302,7 @@ impl AgentCore {
             }
         }
         ListedContainer {
-            run: Some(executor.container.clone()),
+            executor_container: Some(executor.container.clone()),
             status,
             parts,
         }
@@ -309,7 +312,7 @@ impl AgentCore {
         let mut states = ExecutorStates::default();
         for task in self
             .framework_tasks()
-            .filter(|t| matches!(t.host(), TaskHost::Alone))
+            .filter(|t| matches!(t.host(), TaskHost::CommandExecutor))
         {
             states.registering += usize::from(task.is_starting());
             states.running += usize::from(task.is_running() || task.is_killing());

@@ -59,7 +59,7 @@ pub(super) enum LogVariableError {
 
 impl LogBounds {
     /// Whether either stream has a size limit.
-    pub const fn are_set(&self) -> bool {
+    pub const fn has_size_limit(&self) -> bool {
         self.stdout.size_max.is_some() || self.stderr.size_max.is_some()
     }
 }
@@ -76,19 +76,22 @@ impl super::ContainerLaunch {
 }
 
 /// The limits of a task with this environment.
-pub(super) fn bounds(
+pub(super) fn log_bounds(
     default: LogBound,
     environment: &[(String, String)],
 ) -> Result<LogBounds, LogVariableError> {
     let get = |name: &str| {
-        let found = environment.iter().rev().find(|(set, _)| set == name);
+        let found = environment
+            .iter()
+            .rev()
+            .find(|(variable_name, _)| variable_name == name);
         found.map(|(_, value)| value.as_str())
     };
     let bound = |stream: &str| -> Result<LogBound, LogVariableError> {
         let mut bound = default;
         let name = format!("CONTAINER_LOGGER_MAX_{stream}_SIZE");
         if let Some(text) = get(&name) {
-            bound.size_max = size(text).map_err(|error| LogVariableError::Size {
+            bound.size_max = parse_size(text).map_err(|error| LogVariableError::Size {
                 name,
                 text: text.to_owned(),
                 error,
@@ -96,10 +99,11 @@ pub(super) fn bounds(
         }
         let name = format!("CONTAINER_LOGGER_LOGROTATE_{stream}_OPTIONS");
         if let Some(text) = get(&name) {
-            bound.files_max = files(text).ok_or_else(|| LogVariableError::RotateOptions {
-                name,
-                text: text.to_owned(),
-            })?;
+            bound.files_max =
+                parse_rotate_count(text).ok_or_else(|| LogVariableError::RotateOptions {
+                    name,
+                    text: text.to_owned(),
+                })?;
         }
         Ok(bound)
     };
@@ -110,7 +114,7 @@ pub(super) fn bounds(
 }
 
 /// Parses a size such as `10MB` in powers of 1024, as Mesos does; `None` for zero.
-pub(crate) fn size(text: &str) -> Result<Option<u64>, LogSizeError> {
+pub(crate) fn parse_size(text: &str) -> Result<Option<u64>, LogSizeError> {
     match allotment_types::resources::bytes(text).ok_or(LogSizeError::Malformed)? {
         0 => Ok(None),
         1..SIZE_MIN => Err(LogSizeError::TooSmall),
@@ -118,7 +122,7 @@ pub(crate) fn size(text: &str) -> Result<Option<u64>, LogSizeError> {
     }
 }
 
-fn files(options: &str) -> Option<u32> {
+fn parse_rotate_count(options: &str) -> Option<u32> {
     let mut words = options.split_whitespace();
     match (words.next()?, words.next()?.parse().ok()?, words.next()) {
         ("rotate", n @ 0..=FILES_MAX, None) => Some(n),
@@ -140,7 +144,7 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        bounds(DEFAULT, &environment)
+        log_bounds(DEFAULT, &environment)
     }
 
     #[test]
@@ -153,11 +157,11 @@ mod tests {
         assert_eq!(bounds.stdout.size_max, Some(10 << 20));
         assert_eq!(bounds.stdout.files_max, 9);
         assert_eq!((bounds.stderr.size_max, bounds.stderr.files_max), (None, 3));
-        assert!(bounds.are_set());
+        assert!(bounds.has_size_limit());
         assert!(
             !of(&[("CONTAINER_LOGGER_MAX_STDOUT_SIZE", "0B")])
                 .unwrap()
-                .are_set()
+                .has_size_limit()
         );
     }
 

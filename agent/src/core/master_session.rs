@@ -64,12 +64,12 @@ impl MasterSession {
         }
     }
 
-    pub(super) const fn registered(&self) -> bool {
+    pub(super) const fn is_registered(&self) -> bool {
         matches!(self.state, MasterSessionState::Registered { .. })
     }
 
     /// The connection on which this agent is registered.
-    pub(super) const fn current_registered(&self) -> Option<u64> {
+    pub(super) const fn registered_session(&self) -> Option<u64> {
         match self.state {
             MasterSessionState::Registered { session, .. } => Some(session),
             MasterSessionState::Waiting { .. }
@@ -115,14 +115,14 @@ impl MasterSession {
     }
 
     /// Records a message from the master. Returns false if it came on a stale connection.
-    pub(super) fn on_message(&mut self, now: Timestamp, from: u64) -> bool {
+    pub(super) fn on_message(&mut self, now: Timestamp, message_session: u64) -> bool {
         match &mut self.state {
-            MasterSessionState::Registering { session, .. } => *session == from,
+            MasterSessionState::Registering { session, .. } => *session == message_session,
             MasterSessionState::Registered {
                 session,
                 last_message_at,
                 ..
-            } if *session == from => {
+            } if *session == message_session => {
                 *last_message_at = now;
                 true
             }
@@ -154,7 +154,7 @@ impl MasterSession {
     pub(super) fn on_disconnected(
         &mut self,
         now: Timestamp,
-        gone: u64,
+        closed_session: u64,
         settings: &AgentCoreSettings,
         random: &mut AgentRandom,
     ) {
@@ -164,7 +164,7 @@ impl MasterSession {
         else {
             return;
         };
-        if session == gone {
+        if session == closed_session {
             self.back_off(now, settings, random);
         }
     }
@@ -183,7 +183,7 @@ impl MasterSession {
     }
 
     fn back_off(&mut self, now: Timestamp, settings: &AgentCoreSettings, random: &mut AgentRandom) {
-        if self.registered() && settings.n_masters > 2 {
+        if self.is_registered() && settings.n_masters > 2 {
             let others = settings.n_masters.saturating_sub(1).max(1);
             self.n_skipped = random.next_u64() % others as u64;
         }
@@ -194,7 +194,7 @@ impl MasterSession {
     }
 
     /// Connects when the delay has passed, and disconnects from a silent master.
-    pub(super) fn act_on_time(
+    pub(super) fn run_due_work(
         &mut self,
         now: Timestamp,
         settings: &AgentCoreSettings,

@@ -153,10 +153,10 @@ pub struct AgentCore {
     /// `None` unless this agent oversubscribes.
     estimator: Option<OversubscriptionEstimator>,
     /// The sandboxes of terminated tasks, by deletion time.
-    collect_at: BTreeMap<(Timestamp, SandboxId), AgentId>,
+    sandbox_deletions: BTreeMap<(Timestamp, SandboxId), AgentId>,
     /// How much earlier sandboxes are deleted because of disk usage.
-    collect_early: Duration,
-    stopping: ShutdownPhase,
+    retention_reduction: Duration,
+    shutdown_phase: ShutdownPhase,
     departure_state: departure::DepartureState,
     /// The master's explanation, once an operator has marked this agent as gone.
     removal: Option<String>,
@@ -181,7 +181,7 @@ impl AgentFramework {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ShutdownPhase {
-    No,
+    Running,
     /// Killing tasks.
     KillingTasks,
     /// Nothing runs any more, but some terminal updates are unsent, because each task's updates are
@@ -220,9 +220,9 @@ impl AgentCore {
             changed_groups: BTreeSet::new(),
             nested: nested::NestedContainers::default(),
             metering: Metering::new(process),
-            collect_at: BTreeMap::new(),
-            collect_early: Duration::ZERO,
-            stopping: ShutdownPhase::No,
+            sandbox_deletions: BTreeMap::new(),
+            retention_reduction: Duration::ZERO,
+            shutdown_phase: ShutdownPhase::Running,
             departure_state: departure::DepartureState::default(),
             removal: None,
             counts: AgentCounters::default(),
@@ -233,7 +233,7 @@ impl AgentCore {
 
     /// The next time at which [`AgentInput::Tick`] has an effect.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        if self.stopping == ShutdownPhase::Done {
+        if self.shutdown_phase == ShutdownPhase::Done {
             return None;
         }
         self.deadlines
@@ -246,9 +246,9 @@ impl AgentCore {
                     .next_deadline()
                     .filter(|_| self.removal.is_none()),
             )
-            .chain(match self.stopping {
+            .chain(match self.shutdown_phase {
                 ShutdownPhase::FlushingUpdates { until } => Some(until),
-                ShutdownPhase::No | ShutdownPhase::KillingTasks | ShutdownPhase::Done => None,
+                ShutdownPhase::Running | ShutdownPhase::KillingTasks | ShutdownPhase::Done => None,
             })
             .chain(self.next_collection())
             .chain(self.next_departure().map(|(at, _)| at))
@@ -257,15 +257,16 @@ impl AgentCore {
 
     /// A summary of the agent's state.
     pub fn overview(&self) -> AgentOverview {
-        let count =
-            |wanted: fn(&AgentTask) -> bool| self.framework_tasks().filter(|t| wanted(t)).count();
+        let count = |predicate: fn(&AgentTask) -> bool| {
+            self.framework_tasks().filter(|t| predicate(t)).count()
+        };
         let executors = self.executors.values();
         let idle = executors.filter(|e| e.kind.is_custom() && e.tasks.is_empty());
         AgentOverview {
             idle_executors: idle.clone().count(),
             held_idle: idle.fold(Resources::EMPTY, |sum, e| sum.plus(&e.resources)),
             agent: self.agent.clone(),
-            registered: self.session.registered(),
+            registered: self.session.is_registered(),
             tasks_starting: count(AgentTask::is_starting),
             tasks_staging: count(|t| t.is_starting() && t.state() == mesos::TaskState::TaskStaging),
             tasks_running: count(AgentTask::is_running),
@@ -275,9 +276,12 @@ impl AgentCore {
             executors: self.executors.len(),
             executor_states: self.executor_states(),
             frameworks: self.frameworks.len() - usize::from(self.has_standalone()),
-            sandbox_age_max: self.settings.gc_delay.saturating_sub(self.collect_early),
+            sandbox_age_max: self
+                .settings
+                .gc_delay
+                .saturating_sub(self.retention_reduction),
             updates_pending: self.framework_tasks().map(AgentTask::n_pending).sum(),
-            sandboxes_kept: self.collect_at.len(),
+            sandboxes_kept: self.sandbox_deletions.len(),
             total: self.settings.resources.clone(),
             free: self
                 .free
@@ -293,14 +297,16 @@ impl AgentCore {
             .containers
             .values()
             .filter_map(|key| self.tasks.get(key));
-        let of_tasks = tasks.filter_map(|task| task.info().container.as_deref());
-        let executors = self.executors.values().filter(|it| it.kind.is_custom());
-        let of_executors = executors.filter_map(|it| it.info.container.as_ref());
-        let all = of_tasks.chain(of_executors);
-        all.filter(|it| {
-            it.docker.is_some() || it.mesos.as_ref().is_some_and(|it| it.image.is_some())
-        })
-        .count()
+        let task_containers = tasks.filter_map(|task| task.info().container.as_deref());
+        let executors = self.executors.values().filter(|item| item.kind.is_custom());
+        let executor_container_infos = executors.filter_map(|item| item.info.container.as_ref());
+        let container_infos = task_containers.chain(executor_container_infos);
+        container_infos
+            .filter(|item| {
+                item.docker.is_some()
+                    || item.mesos.as_ref().is_some_and(|item| item.image.is_some())
+            })
+            .count()
     }
 
     /// Whether a task is running here or is about to start.
@@ -318,8 +324,8 @@ impl AgentCore {
     /// The custom executor of a task, as long as the task is known here.
     pub fn custom_executor_of(&self, framework: &FrameworkId, task: &TaskId) -> Option<ExecutorId> {
         match self.tasks.get(&(framework.clone(), task.clone()))?.host() {
-            TaskHost::Executor(hosted) => Some(hosted.executor.clone()),
-            TaskHost::Alone | TaskHost::Group { .. } => None,
+            TaskHost::CustomExecutor(hosted) => Some(hosted.executor.clone()),
+            TaskHost::CommandExecutor | TaskHost::Group { .. } => None,
         }
     }
 
@@ -330,43 +336,43 @@ impl AgentCore {
 
     /// Performs all work that is due: reconnection, the deadlines of tasks and executors, group
     /// lifecycles, sandbox deletion and shutdown. Runs after every input.
-    fn act_on_time(&mut self, now: Timestamp, step: &mut AgentStep) {
-        if self.stopping != ShutdownPhase::Done
+    fn run_due_work(&mut self, now: Timestamp, step: &mut AgentStep) {
+        if self.shutdown_phase != ShutdownPhase::Done
             && self.removal.is_none()
             && let Some(effect) = self
                 .session
-                .act_on_time(now, &self.settings, &mut self.random)
+                .run_due_work(now, &self.settings, &mut self.random)
         {
             step.then.push(effect);
         }
-        let online = self.session.current_registered();
+        let registered_session = self.session.registered_session();
         while let Some((at, _)) = self.deadlines.first()
             && *at <= now
             && let Some((_, key)) = self.deadlines.pop_first()
         {
-            self.settle(now, &key, step);
+            self.advance_task(now, &key, step);
         }
         while let Some((at, _)) = self.executor_deadlines.first()
             && *at <= now
             && let Some((_, key)) = self.executor_deadlines.pop_first()
         {
-            self.settle_executor(now, &key, step);
+            self.advance_executor(now, &key, step);
         }
         self.advance_groups(now, step);
         self.collect_garbage(now, step);
         self.consider_departure(now, step);
         let empty =
             self.containers.is_empty() && self.executors.is_empty() && !self.nested.any_live();
-        if self.stopping == ShutdownPhase::KillingTasks && empty {
+        if self.shutdown_phase == ShutdownPhase::KillingTasks && empty {
             let until = now + self.flush_timeout();
-            self.stopping = ShutdownPhase::FlushingUpdates { until };
+            self.shutdown_phase = ShutdownPhase::FlushingUpdates { until };
         }
-        if let ShutdownPhase::FlushingUpdates { until } = self.stopping
-            && (until <= now || online.is_none() || !self.awaits_frameworks())
+        if let ShutdownPhase::FlushingUpdates { until } = self.shutdown_phase
+            && (until <= now || registered_session.is_none() || !self.awaits_frameworks())
         {
-            self.stopping = ShutdownPhase::Done;
+            self.shutdown_phase = ShutdownPhase::Done;
             self.flush_usage(now, step);
-            if let Some(session) = online {
+            if let Some(session) = registered_session {
                 send(
                     step,
                     session,
@@ -407,27 +413,27 @@ impl AgentCore {
         info: &mesos::FrameworkInfo,
         step: &mut AgentStep,
     ) {
-        let known = self.frameworks.get(id);
-        if known.is_some_and(|known| known.info == *info) {
+        let framework = self.frameworks.get(id);
+        if framework.is_some_and(|framework| framework.info == *info) {
             return;
         }
-        let known = AgentFramework {
+        let framework = AgentFramework {
             info: info.clone(),
-            n_users: known.map_or(0, |known| known.n_users),
+            n_users: framework.map_or(0, |framework| framework.n_users),
         };
-        step.persist.push(known.record());
-        self.frameworks.insert(id.clone(), known);
+        step.persist.push(framework.record());
+        self.frameworks.insert(id.clone(), framework);
     }
 
     /// Begins a permanent shutdown by killing all tasks and executors.
     fn on_stop(&mut self, now: Timestamp, step: &mut AgentStep) {
-        if self.stopping == ShutdownPhase::No {
-            self.stopping = ShutdownPhase::KillingTasks;
+        if self.shutdown_phase == ShutdownPhase::Running {
+            self.shutdown_phase = ShutdownPhase::KillingTasks;
             for task in self.tasks.values_mut() {
                 task.kill_with_agent(&mut step.then);
             }
             self.kill_executors_with_agent(now, step);
-            self.settle_all(now, step);
+            self.advance_all_tasks(now, step);
         }
     }
 }

@@ -203,7 +203,7 @@ impl NestedContainer {
 }
 
 impl NestedEnd {
-    fn of(outcome: ContainerOutcome) -> Option<Self> {
+    fn from_outcome(outcome: ContainerOutcome) -> Option<Self> {
         let status = wait_status(&outcome);
         let (message, failed_to_start) = match outcome {
             ContainerOutcome::Exited { .. } => (None, false),
@@ -302,23 +302,26 @@ impl AgentCore {
     }
 
     fn find_nested(&self, id: &NestedId) -> Option<ContainerId> {
-        let parent = self.container_of(&id.parents)?;
+        let parent = self.resolve_container_ids(&id.parents)?;
         self.nested.by_name.get(&(parent, id.name.clone())).cloned()
     }
 
     /// The container that clients name by these ids, innermost first.
-    pub(super) fn container_of(&self, ids: &[String]) -> Option<ContainerId> {
-        let (own, above) = ids.split_first()?;
-        if let Some(task) = self.standalone(own).filter(|_| above.is_empty()) {
+    pub(super) fn resolve_container_ids(&self, ids: &[String]) -> Option<ContainerId> {
+        let (innermost, ancestors) = ids.split_first()?;
+        if let Some(task) = self.standalone(innermost).filter(|_| ancestors.is_empty()) {
             return Some(task.container().clone());
         }
-        if let Some(container) = ContainerId::parse(own) {
+        if let Some(container) = ContainerId::parse(innermost) {
             // Ignore its ancestors: a task in a group is named below its executor.
             return Some(container);
         }
-        let above = above.get(..above.len().min(DEPTH_MAX))?;
-        let parent = self.container_of(above)?;
-        self.nested.by_name.get(&(parent, own.clone())).cloned()
+        let ancestors = ancestors.get(..ancestors.len().min(DEPTH_MAX))?;
+        let parent = self.resolve_container_ids(ancestors)?;
+        self.nested
+            .by_name
+            .get(&(parent, innermost.clone()))
+            .cloned()
     }
 
     /// Plans the launch of `command` in the container with these ids, innermost first.
@@ -330,9 +333,11 @@ impl AgentCore {
         ids: &[String],
         command: ExecCommand,
     ) -> Result<ContainerLaunch, ExecError> {
-        let container = self.container_of(ids).ok_or_else(|| ExecError::Unknown {
-            what: format!("container {}", ids.join(" in ")),
-        })?;
+        let container = self
+            .resolve_container_ids(ids)
+            .ok_or_else(|| ExecError::Unknown {
+                subject: format!("container {}", ids.join(" in ")),
+            })?;
         self.plan_exec_in_container(&container, command)
     }
 
@@ -345,8 +350,8 @@ impl AgentCore {
     ) -> Option<Result<ContainerLaunch, ExecError>> {
         let entry = self.nested.get(container)?;
         if entry.state != NestedState::Running {
-            let what = format!("container {}", entry.name());
-            return Some(Err(ExecError::Unknown { what }));
+            let subject = format!("container {}", entry.name());
+            return Some(Err(ExecError::Unknown { subject }));
         }
         let launch = self.plan_exec_in_container(&entry.root, command);
         Some(launch.map(|mut launch| {
@@ -427,9 +432,9 @@ impl AgentCore {
 
     fn known_nested(&self, id: &NestedId) -> Result<(ContainerId, &NestedContainer), ExecError> {
         let container = self.find_nested(id);
-        let known = container.and_then(|id| Some((id.clone(), self.nested.get(&id)?)));
-        known.ok_or_else(|| ExecError::Unknown {
-            what: format!("container {}", id.name),
+        let resolved = container.and_then(|id| Some((id.clone(), self.nested.get(&id)?)));
+        resolved.ok_or_else(|| ExecError::Unknown {
+            subject: format!("container {}", id.name),
         })
     }
 
@@ -487,7 +492,7 @@ impl AgentCore {
             return false;
         };
         step.then.push(AgentEffect::Release(container.clone()));
-        let end = NestedEnd::of(outcome.clone());
+        let end = NestedEnd::from_outcome(outcome.clone());
         if end.as_ref().is_none_or(|end| end.failed_to_start) {
             step.then.push(AgentEffect::RemoveNestedSandbox {
                 sandbox: entry.sandbox.clone(),
@@ -531,13 +536,13 @@ impl AgentCore {
         }
         let orphans = self.nested.entries.iter().filter(|(_, entry)| {
             let parent = &entry.nesting.parent;
-            let is_there = self.containers.contains_key(parent)
+            let is_parent_live = self.containers.contains_key(parent)
                 || self.executor_containers.contains_key(parent)
                 || self
                     .nested
                     .get(parent)
                     .is_some_and(NestedContainer::is_live);
-            entry.is_live() && !is_there
+            entry.is_live() && !is_parent_live
         });
         let orphans = orphans.map(|(container, _)| AgentEffect::Destroy(container.clone()));
         step.then.extend(orphans);
@@ -545,8 +550,8 @@ impl AgentCore {
 
     /// Forgets all nested containers, because they were killed with an earlier run.
     pub(super) fn lose_nested(&mut self, step: &mut AgentStep) {
-        let all: Vec<ContainerId> = self.nested.entries.keys().cloned().collect();
-        for container in all {
+        let containers: Vec<ContainerId> = self.nested.entries.keys().cloned().collect();
+        for container in containers {
             self.nested.forget(&container, step);
         }
     }

@@ -23,7 +23,7 @@ const SEARCH_DOMAINS_MAX: usize = 128;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerNetworkSpec {
     /// The kind of network; `None`: the host's.
-    pub own: Option<Kind>,
+    pub kind: Option<Kind>,
     /// The host ports that are forwarded to it.
     pub ports: Vec<HostPortMapping>,
     /// Its host name; `None`: the host's, or a short generated one if it has its own network.
@@ -44,7 +44,7 @@ pub struct ContainerNetworkSpec {
     /// It uses the cluster's DNS server, where the agent has one.
     pub resolves_names: bool,
     /// The container of the default executor whose network this is, for all of its tasks.
-    pub of_executor: Option<super::ContainerId>,
+    pub executor_container: Option<super::ContainerId>,
 }
 
 impl ContainerNetworkSpec {
@@ -52,7 +52,7 @@ impl ContainerNetworkSpec {
     ///
     /// # Errors
     /// The unsupported request. The message follows "asks for".
-    pub(super) fn of(
+    pub(super) fn from_wire(
         container: &mesos::ContainerInfo,
         options: &Options,
     ) -> Result<Self, NetworkRequestError> {
@@ -62,7 +62,7 @@ impl ContainerNetworkSpec {
             more => return Err(NetworkRequestError::TooManyNetworks { count: more.len() }),
         };
         let named = info.map(|info| info.name.as_deref().unwrap_or("bridge"));
-        let own = match (&options.network, &container.docker) {
+        let kind = match (&options.network, &container.docker) {
             (Some(name), _) => named_kind(name),
             (None, Some(docker)) => match docker.network() {
                 docker_info::Network::Host if docker.network.is_some() || named.is_none() => None,
@@ -75,22 +75,22 @@ impl ContainerNetworkSpec {
             (None, None) => named.and_then(named_kind),
         };
         let mut ports = Vec::new();
-        if own.is_some() {
-            let of_docker = container.docker.iter().flat_map(|d| &d.port_mappings);
-            let of_docker =
-                of_docker.map(|port| (port.host_port, port.container_port, &port.protocol));
-            let of_mesos = info.iter().flat_map(|info| &info.port_mappings);
-            let of_mesos =
-                of_mesos.map(|port| (port.host_port, port.container_port, &port.protocol));
-            for (host, inside, protocol) in of_docker.chain(of_mesos) {
+        if kind.is_some() {
+            let docker_ports = container.docker.iter().flat_map(|d| &d.port_mappings);
+            let docker_ports =
+                docker_ports.map(|port| (port.host_port, port.container_port, &port.protocol));
+            let mesos_ports = info.iter().flat_map(|info| &info.port_mappings);
+            let mesos_ports =
+                mesos_ports.map(|port| (port.host_port, port.container_port, &port.protocol));
+            for (host, inside, protocol) in docker_ports.chain(mesos_ports) {
                 let port = port(host, inside, protocol.as_deref())?;
                 if !ports.contains(&port) {
                     ports.push(port);
                 }
             }
         }
-        let ports = restricted(&ports, &options.publish)?;
-        if own == Some(Kind::None) && !ports.is_empty() {
+        let ports = restrict_host_addresses(&ports, &options.publish)?;
+        if kind == Some(Kind::None) && !ports.is_empty() {
             return Err(NetworkRequestError::PortsWithoutNetwork);
         }
         if info.is_some_and(|info| {
@@ -113,8 +113,8 @@ impl ContainerNetworkSpec {
         let labels = info.iter().flat_map(|info| &info.labels);
         let labels = labels.flat_map(|labels| &labels.labels);
         Ok(Self {
-            own,
-            of_executor: None,
+            kind,
+            executor_container: None,
             scope: NetworkScope::default(),
             resolves_names: false,
             ports,
@@ -172,7 +172,7 @@ impl ContainerNetworkSpec {
                 });
             }
         };
-        self.resolves_names = self.own == Some(Kind::Bridge)
+        self.resolves_names = self.kind == Some(Kind::Bridge)
             || task.discovery.is_some()
             || !self.scope.search.is_empty()
             || self.keeps_search && !self.dns.search.is_empty();
@@ -182,16 +182,17 @@ impl ContainerNetworkSpec {
     /// Whether a default executor has a network of its own for its tasks.
     pub(super) fn is_shared_by(executor: &mesos::ExecutorInfo) -> bool {
         let container = executor.container.as_ref();
-        let network = container.and_then(|own| Self::of(own, &Options::default()).ok());
-        network.is_some_and(|network| network.own.is_some())
+        let network = container
+            .and_then(|container_info| Self::from_wire(container_info, &Options::default()).ok());
+        network.is_some_and(|network| network.kind.is_some())
     }
 
     /// Moves a task into its executor's network. It keeps its own names and resolver settings.
     pub(super) fn enter(&mut self, shared: &Self) {
-        let own = std::mem::replace(self, shared.clone());
-        self.hostname = own.hostname.or_else(|| self.hostname.take());
-        (self.domainname, self.hosts) = (own.domainname, own.hosts);
-        (self.dns, self.scope) = (own.dns, own.scope);
+        let previous = std::mem::replace(self, shared.clone());
+        self.hostname = previous.hostname.or_else(|| self.hostname.take());
+        (self.domainname, self.hosts) = (previous.domainname, previous.hosts);
+        (self.dns, self.scope) = (previous.dns, previous.scope);
         (self.resolves_names, self.keeps_search) = (true, true);
     }
 
@@ -257,7 +258,7 @@ fn matches(publish: &PublishOption, port: &HostPortMapping) -> bool {
 
 /// `ports`, each restricted to the host addresses that the `publish` parameters give it.
 /// Parameters that name a mapping's host port take precedence over those that name none.
-fn restricted(
+fn restrict_host_addresses(
     ports: &[HostPortMapping],
     parameters: &[PublishOption],
 ) -> Result<Vec<HostPortMapping>, NetworkRequestError> {
@@ -267,7 +268,7 @@ fn restricted(
             publish: publish.clone(),
         });
     }
-    let mut all = Vec::new();
+    let mut mappings = Vec::new();
     for port in ports {
         let matching = parameters.iter().filter(|publish| matches(publish, port));
         let closest = matching
@@ -279,13 +280,13 @@ fn restricted(
         if addresses.is_empty() || addresses.contains(&None) {
             addresses = [None].into();
         }
-        all.extend(
+        mappings.extend(
             addresses
                 .into_iter()
                 .map(|host_ip| HostPortMapping { host_ip, ..*port }),
         );
     }
-    Ok(all)
+    Ok(mappings)
 }
 
 #[cfg(test)]
@@ -294,7 +295,7 @@ mod tests {
 
     fn of(container: mesos::ContainerInfo) -> anyhow::Result<ContainerNetworkSpec> {
         let options = crate::core::docker::options(&container)?;
-        Ok(ContainerNetworkSpec::of(&container, &options)?)
+        Ok(ContainerNetworkSpec::from_wire(&container, &options)?)
     }
 
     fn docker(network: docker_info::Network) -> mesos::ContainerInfo {
@@ -315,10 +316,10 @@ mod tests {
     #[test]
     fn mesos_and_docker_mean_the_same_networks() {
         let bridge = of(docker(docker_info::Network::Bridge)).unwrap();
-        assert_eq!(bridge.own, Some(Kind::Bridge));
+        assert_eq!(bridge.kind, Some(Kind::Bridge));
         assert_eq!(bridge.ports[0].protocol, Protocol::Udp);
         let host = of(docker(docker_info::Network::Host)).unwrap();
-        assert_eq!((host.own, host.ports.len()), (None, 0));
+        assert_eq!((host.kind, host.ports.len()), (None, 0));
         let error = of(docker(docker_info::Network::None))
             .unwrap_err()
             .to_string();
@@ -332,7 +333,7 @@ mod tests {
                 network_infos: vec![info],
                 ..Default::default()
             };
-            of(info).unwrap().own
+            of(info).unwrap().kind
         };
         assert_eq!(mesos(None), Some(Kind::Bridge));
         assert_eq!(mesos(Some("mesos-bridge")), Some(Kind::Bridge));

@@ -109,7 +109,9 @@ impl AgentCore {
         let tasks =
             tasks.filter_map(|task| Some((task.container(), task.pid()?, task.resources())));
         let executors = self.executors.values().filter_map(|e| match &e.kind {
-            AgentExecutorKind::Custom(custom) => Some((&e.container, custom.pid()?, &custom.held)),
+            AgentExecutorKind::Custom(custom) => {
+                Some((&e.container, custom.pid()?, &custom.container_resources))
+            }
             AgentExecutorKind::Default => None,
         });
         tasks
@@ -161,7 +163,7 @@ impl AgentCore {
     }
 
     fn send_estimate(&self, step: &mut AgentStep) {
-        if let Some(session) = self.session.current_registered() {
+        if let Some(session) = self.session.registered_session() {
             let cpus_milli = self.revocable_estimate().thousandths();
             let estimate = allot::RevocableEstimate { cpus_milli };
             send(
@@ -214,8 +216,8 @@ impl AgentCore {
             self.kill_each(now, &[key], TaskKillReason::Evicted, step);
         } else if let Some(key) = self.executor_containers.get(container).cloned() {
             step.then.push(warn(format!("executor {}", key.1)));
-            let why = (Reason::ContainerPreempted, EVICTED.to_owned());
-            self.shut_down(now, &key, Some(why), step);
+            let reason = (Reason::ContainerPreempted, EVICTED.to_owned());
+            self.shut_down_executor(now, &key, Some(reason), step);
         }
     }
 }

@@ -26,7 +26,7 @@ use super::{
 #[error(
     "{holders} on this agent hold {held}, but its settings offer {offered} ({}); offer at least \
      what they hold, or remove them first: {remedy}",
-    list(shortfalls)
+    join_shortfalls(shortfalls)
 )]
 pub struct ResourcesShrunkError {
     /// The holders of the missing resources.
@@ -41,7 +41,7 @@ pub struct ResourcesShrunkError {
     pub shortfalls: Vec<Shortfall>,
 }
 
-fn list(shortfalls: &[Shortfall]) -> String {
+fn join_shortfalls(shortfalls: &[Shortfall]) -> String {
     let shortfalls: Vec<String> = shortfalls.iter().map(ToString::to_string).collect();
     shortfalls.join(", ")
 }
@@ -116,7 +116,7 @@ impl AgentCore {
             let resources = saved.resources();
             let resources = resources.naming_volumes_of(&core.settings.resources);
             core.free.subtract(&resources.unshared());
-            let supervised = saved.position.map(|at| (at, saved.progress.clone()));
+            let supervised = saved.position.map(|index| (index, saved.progress.clone()));
             let mut task = AgentTask::recovered(saved, resources, rebooted);
             if let Some((position, progress)) = supervised {
                 let is_lost = rebooted || !core.settings.tasks_outlive_agent;
@@ -133,21 +133,21 @@ impl AgentCore {
         let allowed = core.settings.capacity().revocable_cpus();
         let cause = "the agent restarted with fewer cpus or without --oversubscribe";
         core.evict_unless_within(now, allowed, cause, &mut step);
-        core.settle_all(now, &mut step);
+        core.advance_all_tasks(now, &mut step);
         core.advance_groups(now, &mut step);
         Ok((core, step))
     }
 
     /// Restores the addresses of recovered containers, which the checkpoint does not hold. The first
     /// registration needs them, and may come before the launcher has reported the containers.
-    pub fn recover_addresses(&mut self, own: impl Fn(&ContainerId) -> Option<IpAddr>) {
+    pub fn recover_addresses(&mut self, address_of: impl Fn(&ContainerId) -> Option<IpAddr>) {
         let tasks = self.tasks.values_mut();
         for task in tasks.filter(|task| task.is_running() || task.is_killing()) {
-            task.set_address(own(task.container()).or(self.settings.ip));
+            task.set_address(address_of(task.container()).or(self.settings.ip));
         }
         for executor in self.executors.values_mut() {
-            let address = own(&executor.container);
-            if let Some(custom) = executor.custom() {
+            let address = address_of(&executor.container);
+            if let Some(custom) = executor.custom_state_mut() {
                 custom.address = address;
             }
         }
@@ -186,7 +186,7 @@ impl AgentCore {
                             None => AgentEffect::Destroy(container),
                         });
                     }
-                    self.settle_executor(now, &key, step);
+                    self.advance_executor(now, &key, step);
                 }
             }
         }
@@ -195,32 +195,37 @@ impl AgentCore {
     /// The live tasks whose custom executor's record is lost, each with the state to report.
     fn tasks_without_executor(&self) -> Vec<(AgentTaskKey, TaskState)> {
         let lost = self.tasks.iter().filter(|(key, task)| {
-            let TaskHost::Executor(hosted) = task.host() else {
+            let TaskHost::CustomExecutor(hosted) = task.host() else {
                 return false;
             };
             let executor = (key.0.clone(), hosted.executor.clone());
             !task.is_ended() && !self.executors.contains_key(&executor)
         });
-        lost.map(|(key, _)| (key.clone(), self.state_of_loss(&key.0, TaskState::TaskGone)))
-            .collect()
+        lost.map(|(key, _)| {
+            (
+                key.clone(),
+                self.lost_task_state(&key.0, TaskState::TaskGone),
+            )
+        })
+        .collect()
     }
 
     fn recover_task(&mut self, key: AgentTaskKey, mut task: AgentTask, step: &mut AgentStep) {
         task.assume_address(self.settings.ip);
         if !task.is_ended() {
-            if !matches!(task.host(), TaskHost::Executor(_)) {
+            if !matches!(task.host(), TaskHost::CustomExecutor(_)) {
                 self.containers
                     .insert(task.container().clone(), key.clone());
             }
             task.repeat_kill(&mut step.then);
-            self.rejoin(&key, &task);
+            self.rejoin_executor(&key, &task);
         }
         self.retain_framework(&key.0);
         self.tasks.insert(key, task);
     }
 
     /// Adds a recovered live task to its executor again.
-    fn rejoin(&mut self, key: &AgentTaskKey, task: &AgentTask) {
+    fn rejoin_executor(&mut self, key: &AgentTaskKey, task: &AgentTask) {
         let Some(id) = task.executor() else {
             return;
         };
@@ -252,11 +257,12 @@ impl AgentCore {
         executor.tasks.insert(key.1.clone());
         let group = match task.host() {
             TaskHost::Group { group, .. } => Some(*group),
-            TaskHost::Executor(hosted) => hosted.group,
-            TaskHost::Alone => None,
+            TaskHost::CustomExecutor(hosted) => hosted.group,
+            TaskHost::CommandExecutor => None,
         };
         executor.next_group = executor.next_group.max(group.unwrap_or(0));
-        if let (TaskHost::Executor(hosted), Some(custom)) = (task.host(), executor.custom())
+        if let (TaskHost::CustomExecutor(hosted), Some(custom)) =
+            (task.host(), executor.custom_state_mut())
             && !hosted.sent
         {
             custom.queue.push_back(key.1.clone());
@@ -274,8 +280,8 @@ impl AgentCore {
         for container in containers {
             let message = "The agent exited, which killed its tasks".to_owned();
             let outcome = ContainerOutcome::Restarted { message };
-            let left = allot::SandboxSummary::default();
-            self.on_ended(now, container, (outcome, left), step);
+            let sandbox_summary = allot::SandboxSummary::default();
+            self.on_ended(now, container, (outcome, sandbox_summary), step);
         }
         // All resources are free now, whatever the tasks held of the earlier total.
         self.free = self.settings.capacity();
@@ -326,22 +332,22 @@ impl AgentCore {
         if !task.may_relaunch() {
             return false;
         }
-        let fresh = ContainerId::from_random(&mut self.random);
-        let room = task.available_with_own(&self.free);
-        let run = task.run();
-        let planned = launch::plan(
+        let new_container = ContainerId::from_random(&mut self.random);
+        let available = task.available_with_own(&self.free);
+        let run = task.group_run();
+        let planned = launch::plan_launch(
             &self.settings,
             &agent,
             &framework.info,
-            (&key.0, &key.1, &fresh),
+            (&key.0, &key.1, &new_container),
             task.info(),
-            &room,
+            &available,
             run.as_ref(),
         );
         let Ok(mut launch) = planned else {
             return false;
         };
-        if launch.network.own.is_none() {
+        if launch.network.kind.is_none() {
             launch.set_container_ip(self.settings.ip);
         }
         if run.is_none() {
@@ -352,15 +358,16 @@ impl AgentCore {
                 container: container.clone(),
             };
             let at = now + self.settings.gc_delay;
-            self.collect_at.insert((at, former), task.agent().clone());
+            self.sandbox_deletions
+                .insert((at, former), task.agent().clone());
         }
-        task.relaunch(&agent, fresh.clone());
+        task.relaunch(&agent, new_container.clone());
         step.persist.push(Record::Task(task.checkpoint()));
         self.containers.remove(container);
-        self.containers.insert(fresh, key.clone());
+        self.containers.insert(new_container, key.clone());
         step.then.push(AgentEffect::Release(container.clone()));
         step.then.push(AgentEffect::Start(Box::new(launch)));
-        self.settle(now, &key, step);
+        self.advance_task(now, &key, step);
         true
     }
 
@@ -372,8 +379,8 @@ impl AgentCore {
 
     /// Exits and leaves the tasks running for the next agent process.
     pub(super) fn on_leave(&mut self, now: Timestamp, step: &mut AgentStep) {
-        if self.stopping != ShutdownPhase::Done {
-            self.stopping = ShutdownPhase::Done;
+        if self.shutdown_phase != ShutdownPhase::Done {
+            self.shutdown_phase = ShutdownPhase::Done;
             self.flush_usage(now, step);
             step.then.push(AgentEffect::Stopped);
         }

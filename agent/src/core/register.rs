@@ -18,14 +18,14 @@ impl AgentCore {
             return;
         }
         let tasks = self.framework_tasks().filter(|task| !task.is_forgotten());
-        let mut room = Some(DETAILS_LEN_MAX);
+        let mut remaining_len = Some(DETAILS_LEN_MAX);
         let record = |task: &AgentTask| {
-            let details = room.map(|_| task.registered_details(self.started));
+            let details = remaining_len.map(|_| task.registered_details(self.started));
             let details = details.filter(|details| !details.is_empty());
             let len = details.as_ref().map_or(0, |details| details.len());
-            room = room.and_then(|room| room.checked_sub(len));
+            remaining_len = remaining_len.and_then(|remaining_len| remaining_len.checked_sub(len));
             allot::TaskRecord {
-                details: room.and(details),
+                details: remaining_len.and(details),
                 ..task.record()
             }
         };
@@ -89,7 +89,7 @@ impl AgentCore {
         for task in self.tasks.values_mut() {
             task.on_new_session();
         }
-        self.settle_all(now, step);
+        self.advance_all_tasks(now, step);
         self.repeat_estimate(step);
     }
 
@@ -123,7 +123,7 @@ impl AgentCore {
             // Stopping has already requested the destruction of every container.
             task.forget(&mut Vec::new());
         }
-        self.settle_all(now, step);
+        self.advance_all_tasks(now, step);
     }
 
     /// The master's explanation, if this agent stops because it was marked as gone.

@@ -104,7 +104,7 @@ impl SandboxId {
     }
 
     /// The run of the default executor that contains it.
-    pub const fn run(&self) -> Option<&ContainerId> {
+    pub const fn group_run(&self) -> Option<&ContainerId> {
         match &self.owner {
             SandboxOwner::Nested { parent, .. } => Some(parent),
             SandboxOwner::Task(_) | SandboxOwner::Executor(_) => None,

@@ -66,10 +66,12 @@ pub struct SharedPart {
 impl SharedPart {
     /// # Errors
     /// The invalid sub path. The message follows "asks for".
-    pub(super) fn of(mount: &allot::SharedMount) -> Result<Self, SharedVolumeError> {
-        let sub_path = relative(mount.sub_path()).map_err(|error| SharedVolumeError::SubPath {
-            volume: mount.volume.clone(),
-            error,
+    pub(super) fn from_wire(mount: &allot::SharedMount) -> Result<Self, SharedVolumeError> {
+        let sub_path = normalize_volume_path(mount.sub_path()).map_err(|error| {
+            SharedVolumeError::SubPath {
+                volume: mount.volume.clone(),
+                error,
+            }
         })?;
         Ok(Self {
             volume: mount.volume.clone(),
@@ -79,7 +81,7 @@ impl SharedPart {
 }
 
 /// The shared volumes in an executor's description.
-fn described(executor: &mesos::ExecutorInfo) -> Option<&allot::SharedVolumes> {
+fn shared_volumes_spec(executor: &mesos::ExecutorInfo) -> Option<&allot::SharedVolumes> {
     executor.container.as_ref()?.shared_volumes.as_deref()
 }
 
@@ -87,12 +89,14 @@ fn described(executor: &mesos::ExecutorInfo) -> Option<&allot::SharedVolumes> {
 ///
 /// # Errors
 /// The invalid request. The message follows "asks for".
-pub(super) fn join(
+pub(super) fn add_shared_volumes(
     launch: &mut ContainerLaunch,
     executor: Option<&mesos::ExecutorInfo>,
     work_dir: &str,
 ) -> Result<(), SharedVolumeError> {
-    let read = match executor.and_then(|executor| Some((executor, described(executor)?))) {
+    let parsed = match executor
+        .and_then(|executor| Some((executor, shared_volumes_spec(executor)?)))
+    {
         Some((executor, requested)) => Some(SharedVolumeSet::read(requested, executor, work_dir)?),
         None => None,
     };
@@ -102,7 +106,9 @@ pub(super) fn join(
             continue;
         };
         let name = &part.volume;
-        let Some((shared, read_only)) = read.as_ref().filter(|(s, _)| s.volumes.contains_key(name))
+        let Some((shared, read_only)) = parsed
+            .as_ref()
+            .filter(|(s, _)| s.volumes.contains_key(name))
         else {
             return Err(SharedVolumeError::Unknown { name: name.clone() });
         };
@@ -117,7 +123,7 @@ pub(super) fn join(
             });
         }
     }
-    let Some((shared, _)) = read else {
+    let Some((shared, _)) = parsed else {
         return Ok(());
     };
     let image = launch.image.as_deref_mut();
@@ -193,9 +199,10 @@ impl SharedVolumeSet {
                     SharedVolumeContents::Files(files)
                 }
                 Some(shared_volume::Source::Persistent(path)) => {
-                    let is_it =
-                        |one: &&volumes::PersistentMount| Path::new(&one.path) == Path::new(path);
-                    let found = persistent.iter().find(is_it).ok_or_else(|| {
+                    let has_path = |mount: &&volumes::PersistentMount| {
+                        Path::new(&mount.path) == Path::new(path)
+                    };
+                    let found = persistent.iter().find(has_path).ok_or_else(|| {
                         invalid(SharedVolumeSpecError::NoPersistentVolume { path: path.clone() })
                     })?;
                     read_only.extend(found.read_only.then(|| name.clone()));
@@ -219,7 +226,7 @@ impl SharedVolumeSet {
 }
 
 /// A path inside a volume, without `.` in it. It is empty for the volume itself.
-fn relative(path: &str) -> Result<PathBuf, VolumePathError> {
+fn normalize_volume_path(path: &str) -> Result<PathBuf, VolumePathError> {
     if path.len() > PATH_LEN_MAX {
         return Err(VolumePathError::TooLong { len: path.len() });
     }

@@ -39,13 +39,13 @@ pub(super) fn names_standalone(message: &Message) -> bool {
     framework.is_some_and(|id| id.value == STANDALONE)
 }
 
-fn key(name: &str) -> Result<AgentTaskKey, allotment_types::IdError> {
+fn standalone_key(name: &str) -> Result<AgentTaskKey, allotment_types::IdError> {
     Ok((FrameworkId::parse(STANDALONE)?, TaskId::parse(name)?))
 }
 
-fn unknown(name: &str) -> ExecError {
-    let what = format!("container {name}");
-    ExecError::Unknown { what }
+fn unknown_container(name: &str) -> ExecError {
+    let subject = format!("container {name}");
+    ExecError::Unknown { subject }
 }
 
 impl AgentCore {
@@ -59,18 +59,18 @@ impl AgentCore {
     }
 
     pub(super) fn standalone(&self, name: &str) -> Option<&AgentTask> {
-        self.tasks.get(&key(name).ok()?)
+        self.tasks.get(&standalone_key(name).ok()?)
     }
 
     pub(super) fn standalone_view(&self, name: &str) -> Option<NestedView> {
         let task = self.standalone(name)?;
         let state = match task.terminal_update() {
-            Some(status) => NestedState::Ended(end_of(status)),
+            Some(status) => NestedState::Ended(exit_from_status(status)),
             None if task.is_starting() => NestedState::Starting,
             None => NestedState::Running,
         };
         Some(NestedView {
-            sandbox: sandbox_of(key(name).ok()?, task).directory(task.agent()),
+            sandbox: sandbox_of(standalone_key(name).ok()?, task).directory(task.agent()),
             nesting: Nesting {
                 parent: task.container().clone(),
                 path: Vec::new(),
@@ -86,12 +86,12 @@ impl AgentCore {
         info: mesos::TaskInfo,
         step: &mut AgentStep,
     ) -> Result<NestedCommandResult, ExecError> {
-        let refuse = |why: String| ExecError::NotLaunched {
+        let refuse = |reason: String| ExecError::NotLaunched {
             name: info.task_id.value.clone(),
-            why,
+            reason,
         };
-        let key = key(&info.task_id.value).map_err(|error| refuse(error.to_string()))?;
-        let limits = limits(&info.resources).map_err(refuse)?;
+        let key = standalone_key(&info.task_id.value).map_err(|error| refuse(error.to_string()))?;
+        let limits = parse_limits(&info.resources).map_err(refuse)?;
         let is_in_use =
             |id| self.containers.contains_key(&id) || self.executor_containers.contains_key(&id);
         if self.tasks.contains_key(&key)
@@ -102,10 +102,10 @@ impl AgentCore {
         let agent = self
             .agent
             .clone()
-            .filter(|_| self.stopping == ShutdownPhase::No);
+            .filter(|_| self.shutdown_phase == ShutdownPhase::Running);
         let agent = agent.ok_or(ExecError::Unavailable)?;
-        let all = self.tasks.values().filter(|task| task.is_standalone());
-        if all.filter(|task| !task.is_ended()).count() >= RUNNING_MAX {
+        let standalone_tasks = self.tasks.values().filter(|task| task.is_standalone());
+        if standalone_tasks.filter(|task| !task.is_ended()).count() >= RUNNING_MAX {
             return Err(refuse(format!(
                 "{RUNNING_MAX} standalone containers are running, which is the limit; kill some"
             )));
@@ -116,7 +116,7 @@ impl AgentCore {
         };
         let container = ContainerId::from_random(&mut self.random);
         let ids = (&key.0, &key.1, &container);
-        let launch = launch::plan(
+        let launch = launch::plan_launch(
             &self.settings,
             &agent,
             &framework,
@@ -125,7 +125,7 @@ impl AgentCore {
             &limits,
             None,
         );
-        let launch = launch.map_err(|refusal| refuse(refusal.message))?;
+        let launch = launch.map_err(|rejection| refuse(rejection.message))?;
         self.forget_oldest_exit(now, step);
         self.remember_framework(&key.0, &framework, step);
         self.containers.insert(container.clone(), key.clone());
@@ -137,8 +137,9 @@ impl AgentCore {
 
     /// Keeps the number of exits bounded. The sandbox stays until it is garbage collected.
     fn forget_oldest_exit(&mut self, now: Timestamp, step: &mut AgentStep) {
-        let all = self.tasks.iter().filter(|(_, task)| task.is_standalone());
-        let ended = all.filter_map(|(key, task)| Some((task.terminal_update()?.timestamp(), key)));
+        let standalone_tasks = self.tasks.iter().filter(|(_, task)| task.is_standalone());
+        let ended = standalone_tasks
+            .filter_map(|(key, task)| Some((task.terminal_update()?.timestamp(), key)));
         if ended.clone().count() >= ENDED_MAX
             && let Some((_, key)) = ended.min_by(|a, b| a.0.total_cmp(&b.0))
         {
@@ -150,7 +151,7 @@ impl AgentCore {
         if let Some(task) = self.tasks.get_mut(key) {
             task.forget(&mut step.then);
         }
-        self.settle(now, key, step);
+        self.advance_task(now, key, step);
     }
 
     pub(super) fn kill_standalone(
@@ -159,7 +160,9 @@ impl AgentCore {
         mode: NestedKillMode,
         step: &mut AgentStep,
     ) -> Result<NestedCommandResult, ExecError> {
-        let task = self.standalone(name).ok_or_else(|| unknown(name))?;
+        let task = self
+            .standalone(name)
+            .ok_or_else(|| unknown_container(name))?;
         if task.is_ended() {
             return Ok(NestedCommandResult::AlreadyDone);
         }
@@ -177,22 +180,27 @@ impl AgentCore {
         name: &str,
         step: &mut AgentStep,
     ) -> Result<NestedCommandResult, ExecError> {
-        let key = key(name).map_err(|_| unknown(name))?;
-        let task = self.tasks.get(&key).ok_or_else(|| unknown(name))?;
+        let key = standalone_key(name).map_err(|_| unknown_container(name))?;
+        let task = self
+            .tasks
+            .get(&key)
+            .ok_or_else(|| unknown_container(name))?;
         if !task.is_ended() {
             let name = name.to_owned();
             return Err(ExecError::StillRunning { name });
         }
         let (agent, sandbox) = (task.agent().clone(), sandbox_of(key.clone(), task));
-        (self.collect_at).retain(|(_, kept), _| kept.container != sandbox.container);
-        step.then.push(AgentEffect::Collect { agent, sandbox });
+        (self.sandbox_deletions)
+            .retain(|(_, scheduled), _| scheduled.container != sandbox.container);
+        step.then
+            .push(AgentEffect::DeleteSandbox { agent, sandbox });
         self.forget_standalone(now, &key, step);
         Ok(NestedCommandResult::Accepted)
     }
 }
 
 /// Reads a container's resources. Anything that the master hands out exclusively is rejected.
-fn limits(wire: &[mesos::Resource]) -> Result<Resources, String> {
+fn parse_limits(wire: &[mesos::Resource]) -> Result<Resources, String> {
     let resources = resources_from_wire(wire).map_err(|error| error.to_string())?;
     if resources.is_empty() {
         return Err("a container without a parent needs `resources`; set cpus and mem".to_owned());
@@ -215,7 +223,7 @@ fn sandbox_of((framework, name): AgentTaskKey, task: &AgentTask) -> SandboxId {
     }
 }
 
-fn end_of(status: &TaskStatus) -> NestedEnd {
+fn exit_from_status(status: &TaskStatus) -> NestedEnd {
     NestedEnd {
         status: status.exit.as_ref().and_then(status_of_exit),
         message: status.reason.and_then(|_| status.message.clone()),

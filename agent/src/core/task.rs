@@ -57,7 +57,7 @@ pub struct AgentTask {
     pending: VecDeque<TaskStatus>,
     in_flight: Option<InFlight>,
     /// Its TASK_RUNNING while that is held back, and until when. It is not persisted.
-    delayed: Option<Box<(Timestamp, TaskStatus)>>,
+    delayed_running_update: Option<Box<(Timestamp, TaskStatus)>>,
     /// Whether its framework is gone, so that no more updates are sent.
     forgotten: bool,
     lifecycle: Option<Box<supervised::LifecycleState>>,
@@ -69,13 +69,13 @@ pub struct AgentTask {
     /// Whether its container's state is known only from an earlier run's checkpoint.
     recovering: bool,
     /// Whether it was launched before the machine's last boot.
-    of_earlier_boot: bool,
+    is_from_earlier_boot: bool,
     /// How often this run has relaunched it.
     n_relaunches: u32,
     /// Its container's own address or the agent's; `None` until that is known.
     address: Option<IpAddr>,
     /// It was rejected, so it never had a container or a sandbox.
-    refused: bool,
+    rejected: bool,
     /// The latest status of each state, oldest first. Encoded, which takes a fifth of the memory.
     statuses: Vec<(TaskState, Box<[u8]>)>,
     /// Updates that the metrics do not include yet, and the reason of the last one.
@@ -100,7 +100,7 @@ enum AgentTaskPhase {
         pid: i32,
         /// When SIGKILL follows; `None` once it has.
         destroy_at: Option<Timestamp>,
-        why: TaskKillReason,
+        kill_reason: TaskKillReason,
     },
     /// It is assigned to a custom executor, or queued for one.
     Hosted,
@@ -158,25 +158,25 @@ impl AgentTask {
             agent: agent.clone(),
             framework: framework.clone(),
             // A task with invalid checks was rejected, and is not checked.
-            checks: check::checks(&info).unwrap_or_default(),
+            checks: check::parse_checks(&info).unwrap_or_default(),
             lifecycle: None,
             healthy: None,
             info,
             container,
             resources,
-            host: TaskHost::Alone,
+            host: TaskHost::CommandExecutor,
             phase: AgentTaskPhase::Starting { killed: None },
             state: TaskState::TaskStaging,
             pending: VecDeque::new(),
             in_flight: None,
-            delayed: None,
+            delayed_running_update: None,
             forgotten: false,
             changed: true,
             recovering: false,
-            of_earlier_boot: false,
+            is_from_earlier_boot: false,
             n_relaunches: 0,
             address: None,
-            refused: false,
+            rejected: false,
             statuses: Vec::new(),
             uncounted: (0, None),
             indexed_deadline: None,
@@ -184,21 +184,21 @@ impl AgentTask {
     }
 
     /// A rejected task, which exists only to send its terminal update.
-    pub(super) fn refused(
+    pub(super) fn rejected(
         now: Timestamp,
         (agent, framework): (&AgentId, &FrameworkId),
         info: mesos::TaskInfo,
         container: ContainerId,
-        refusal: &LaunchRejection,
+        rejection: &LaunchRejection,
         random: &mut AgentRandom,
     ) -> Self {
         let mut task = Self::starting(agent, framework, info, container, Resources::EMPTY);
         task.phase = AgentTaskPhase::Ended;
-        task.refused = true;
-        let mut status = task.status(now, refusal.state, random);
+        task.rejected = true;
+        let mut status = task.status(now, rejection.state, random);
         status.source = Some(Source::Agent.into());
-        status.reason = Some(refusal.reason.into());
-        status.message = Some(refusal.message.clone());
+        status.reason = Some(rejection.reason.into());
+        status.message = Some(rejection.message.clone());
         status.container_status = None;
         task.push(status);
         task
@@ -215,8 +215,8 @@ impl AgentTask {
             (AgentTaskPhase::Starting { killed: None }, _) => {
                 self.was_attempted() || self.has_reported()
             }
-            (AgentTaskPhase::Hosted, TaskHost::Executor(hosted)) => {
-                hosted.sent || hosted.kill.is_some()
+            (AgentTaskPhase::Hosted, TaskHost::CustomExecutor(hosted)) => {
+                hosted.sent || hosted.requested_kill.is_some()
             }
             _ => true,
         };
@@ -245,7 +245,7 @@ impl AgentTask {
         matches!(self.phase, AgentTaskPhase::Starting { killed: None })
             && !self.has_lifecycle()
             && !self.forgotten
-            && !self.of_earlier_boot
+            && !self.is_from_earlier_boot
             && self.n_relaunches < RELAUNCHES_MAX
     }
 
@@ -350,7 +350,7 @@ impl AgentTask {
         matches!(self.phase, AgentTaskPhase::Ended) && self.pending.is_empty()
     }
 
-    pub(super) fn own_grace(&self) -> Option<Duration> {
+    pub(super) fn kill_policy_grace(&self) -> Option<Duration> {
         grace(self.info.kill_policy.as_ref())
     }
 
@@ -363,7 +363,7 @@ impl AgentTask {
                 ..Default::default()
             })
         });
-        let labels = info.labels.iter().flat_map(|all| &all.labels);
+        let labels = info.labels.iter().flat_map(|label_set| &label_set.labels);
         let labels: Vec<_> = labels
             .filter(|label| allotment_proto::policy::is_policy_label(label))
             .cloned()
@@ -388,17 +388,17 @@ impl AgentTask {
     pub(super) fn kill(
         &mut self,
         now: Timestamp,
-        order: &TaskKillRequest,
+        request: &TaskKillRequest,
         random: &mut AgentRandom,
         effects: &mut Vec<AgentEffect>,
     ) {
         if self.has_lifecycle() {
-            return self.kill_supervised(now, order, effects);
+            return self.kill_supervised(now, request, effects);
         }
         match &mut self.phase {
             AgentTaskPhase::Starting { killed } => {
                 if killed.is_none() {
-                    *killed = Some(order.reason);
+                    *killed = Some(request.reason);
                     self.changed = true;
                     effects.push(AgentEffect::Destroy(self.container.clone()));
                 }
@@ -406,21 +406,21 @@ impl AgentTask {
             AgentTaskPhase::Running { pid, .. } => {
                 self.phase = AgentTaskPhase::Killing {
                     pid: *pid,
-                    destroy_at: Some(now + order.grace),
-                    why: order.reason,
+                    destroy_at: Some(now + request.grace),
+                    kill_reason: request.reason,
                 };
                 self.changed = true;
                 effects.push(AgentEffect::Terminate(self.container.clone()));
-                if order.reports_killing {
+                if request.reports_killing {
                     let status = self.status(now, TaskState::TaskKilling, random);
                     self.push(status);
                 }
             }
             AgentTaskPhase::Killing { destroy_at, .. } => {
                 if let Some(at) = destroy_at
-                    && now + order.grace < *at
+                    && now + request.grace < *at
                 {
-                    *at = now + order.grace;
+                    *at = now + request.grace;
                     self.changed = true;
                 }
             }
@@ -439,15 +439,17 @@ impl AgentTask {
                 self.phase = AgentTaskPhase::Killing {
                     pid: *pid,
                     destroy_at: None,
-                    why: TaskKillReason::AgentStops,
+                    kill_reason: TaskKillReason::AgentStops,
                 };
             }
             AgentTaskPhase::Killing {
-                destroy_at, why, ..
+                destroy_at,
+                kill_reason,
+                ..
             } => {
                 *destroy_at = None;
-                if *why == TaskKillReason::ProbeFailed {
-                    *why = TaskKillReason::AgentStops;
+                if *kill_reason == TaskKillReason::ProbeFailed {
+                    *kill_reason = TaskKillReason::AgentStops;
                 }
             }
             // It terminates with its executor.
@@ -483,7 +485,9 @@ impl AgentTask {
             }
             self.resume_probing(now);
             // The earlier run was delaying the TASK_RUNNING update.
-            if matches!(self.host, TaskHost::Alone) && self.state != TaskState::TaskRunning {
+            if matches!(self.host, TaskHost::CommandExecutor)
+                && self.state != TaskState::TaskRunning
+            {
                 self.report_running(now, random);
             }
         }
@@ -504,7 +508,7 @@ impl AgentTask {
             complete_by: limit.map(|limit| now + limit),
         };
         self.begin_run(now);
-        if matches!(self.host, TaskHost::Alone) {
+        if matches!(self.host, TaskHost::CommandExecutor) {
             self.report_running(now, random);
         }
     }
@@ -519,8 +523,8 @@ impl AgentTask {
         if self.has_lifecycle() {
             return self.note_waiting(message);
         }
-        let waits = matches!(self.phase, AgentTaskPhase::Starting { killed: None });
-        if !waits || !self.pending.is_empty() {
+        let is_waiting = matches!(self.phase, AgentTaskPhase::Starting { killed: None });
+        if !is_waiting || !self.pending.is_empty() {
             return;
         }
         self.report_starting(now, Some(message), random);
@@ -538,20 +542,20 @@ impl AgentTask {
         self.push(status);
     }
 
-    /// Handles a probe result. `order` is used to kill the task if it has failed too often.
+    /// Handles a probe result. `request` is used to kill the task if it has failed too often.
     pub(super) fn on_probed(
         &mut self,
         now: Timestamp,
-        which: CheckKind,
+        kind: CheckKind,
         probed: &CheckProbeResult,
-        order: &TaskKillRequest,
+        request: &TaskKillRequest,
         (random, effects): (&mut AgentRandom, &mut Vec<AgentEffect>),
     ) {
-        if !matches!(which, CheckKind::Check | CheckKind::Health) {
-            return self.on_lifecycle_probed(now, (which, probed), order.grace, effects);
+        if !matches!(kind, CheckKind::Check | CheckKind::Health) {
+            return self.on_lifecycle_probed(now, (kind, probed), request.grace, effects);
         }
         let running = self.is_running();
-        let checker = self.checks.iter_mut().find(|c| c.kind == which);
+        let checker = self.checks.iter_mut().find(|c| c.kind == kind);
         let Some(checker) = checker.filter(|_| running) else {
             return;
         };
@@ -562,7 +566,7 @@ impl AgentTask {
                 self.healthy = Some(true);
                 (Reason::TaskHealthCheckStatusUpdated, None, false)
             }
-            CheckOutcome::Unhealthy { why, kill } => {
+            CheckOutcome::Unhealthy { reason: why, kill } => {
                 self.healthy = Some(false);
                 (Reason::TaskHealthCheckStatusUpdated, Some(why), kill)
             }
@@ -581,33 +585,36 @@ impl AgentTask {
         }
         self.push(status);
         if kill {
-            self.kill(now, order, random, effects);
+            self.kill(now, request, random, effects);
         }
     }
 
-    /// Handles the termination of its container and returns its terminal state. `gone` is the state
-    /// for a lost task.
+    /// Handles the termination of its container and returns its terminal state. `lost_state` is the
+    /// state for a lost task.
     pub(super) fn on_ended(
         &mut self,
         now: Timestamp,
-        gone: TaskState,
+        lost_state: TaskState,
         (outcome, sandbox): (ContainerOutcome, allot::SandboxSummary),
         random: &mut AgentRandom,
     ) -> TaskState {
-        let why = match self.phase {
+        let reason = match self.phase {
             AgentTaskPhase::Starting { killed } => killed.map(TaskKillInProgress::before_start),
-            AgentTaskPhase::Killing { why, .. } => Some(TaskKillInProgress::after_start(why)),
+            AgentTaskPhase::Killing {
+                kill_reason: reason,
+                ..
+            } => Some(TaskKillInProgress::after_start(reason)),
             AgentTaskPhase::Running { .. } | AgentTaskPhase::Hosted | AgentTaskPhase::Ended => None,
         };
         self.recovering = false;
-        let outcome = if self.of_earlier_boot && outcome.may_be_shutdown() {
+        let outcome = if self.is_from_earlier_boot && outcome.may_be_shutdown() {
             ContainerOutcome::Restarted {
                 message: "The machine rebooted, and its tasks were lost".to_owned(),
             }
         } else {
             outcome
         };
-        let mut terminal = TaskVerdict::of("Command", why, &outcome, gone);
+        let mut terminal = TaskVerdict::from_outcome("Command", reason, &outcome, lost_state);
         self.end_lifecycle(&mut terminal);
         let mut status = self.status(now, terminal.state, random);
         terminal.apply_to(&mut status);
@@ -620,7 +627,7 @@ impl AgentTask {
         self.phase = AgentTaskPhase::Ended;
         let state = terminal.state;
         if state == TaskState::TaskFinished {
-            self.delayed = None;
+            self.delayed_running_update = None;
         }
         self.push(status);
         state
@@ -628,7 +635,7 @@ impl AgentTask {
 
     /// Performs the work that is due: the next update, SIGKILL after the grace period, or killing a
     /// task that exceeded its time limit.
-    pub(super) fn act_on_time(
+    pub(super) fn run_due_work(
         &mut self,
         now: Timestamp,
         online: Option<u64>,
@@ -643,12 +650,12 @@ impl AgentTask {
         } = self.phase
             && at <= now
         {
-            let order = TaskKillRequest {
-                grace: self.own_grace().unwrap_or(grace),
+            let request = TaskKillRequest {
+                grace: self.kill_policy_grace().unwrap_or(grace),
                 reason: TaskKillReason::MaxCompletionTime,
                 reports_killing,
             };
-            self.kill(now, &order, random, effects);
+            self.kill(now, &request, random, effects);
         }
         self.supervise_on_time(now, effects);
         if let AgentTaskPhase::Killing { destroy_at, .. } = &mut self.phase
@@ -678,8 +685,8 @@ impl AgentTask {
         }
     }
 
-    /// When [`Self::act_on_time`] next has something to do.
-    pub(super) fn next_deadline(&self, online: bool) -> Option<Timestamp> {
+    /// When [`Self::run_due_work`] next has something to do.
+    pub(super) fn next_deadline(&self, is_registered: bool) -> Option<Timestamp> {
         let phase = match self.phase {
             AgentTaskPhase::Running { complete_by, .. } => complete_by,
             AgentTaskPhase::Killing { destroy_at, .. } => destroy_at,
@@ -690,7 +697,7 @@ impl AgentTask {
         let retry = self
             .in_flight
             .as_ref()
-            .filter(|_| online)
+            .filter(|_| is_registered)
             .map(|flight| flight.retry_at);
         let checks = self.checks.iter().filter(|_| self.is_running());
         let checks = checks.filter_map(Checker::next_deadline);

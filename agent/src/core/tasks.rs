@@ -27,7 +27,7 @@ impl AgentCore {
     ) {
         // The master drops these tasks when the agent unregisters. Until then they keep their
         // resources, whereas rejection would have them offered and launched here again.
-        if self.stopping != super::ShutdownPhase::No {
+        if self.shutdown_phase != super::ShutdownPhase::Running {
             return;
         }
         let Some(agent) = self.agent.clone() else {
@@ -53,13 +53,13 @@ impl AgentCore {
                     continue;
                 }
             };
-            if let Some(held) = self.tasks.get(&(framework.clone(), id.clone())) {
+            if let Some(existing) = self.tasks.get(&(framework.clone(), id.clone())) {
                 // A task is started at most once. The framework receives the updates of the
                 // existing task.
                 step.then.push(AgentEffect::Warn(format!(
                     "framework {framework} launched task {id} again, which is {} on this agent; \
                      ids must not be reused before the terminal update is acknowledged",
-                    held.state().as_str_name()
+                    existing.state().as_str_name()
                 )));
                 continue;
             }
@@ -70,20 +70,25 @@ impl AgentCore {
             framework: framework.clone(),
             info: &launch.framework,
             has_mesos_semantics,
-            running: &launch.running_executors,
+            expected_executors: &launch.running_executors,
         };
         let executors = tasks
             .iter()
             .filter_map(|(_, task)| task.executor.as_deref());
         let new_executors: BTreeSet<ExecutorId> = executors
             .chain(launch.group_executor.as_deref())
-            .filter(|it| !launch.running_executors.contains(&it.executor_id))
-            .filter_map(|it| ExecutorId::try_from(&it.executor_id).ok())
+            .filter(|executor_info| {
+                !launch
+                    .running_executors
+                    .contains(&executor_info.executor_id)
+            })
+            .filter_map(|executor_info| ExecutorId::try_from(&executor_info.executor_id).ok())
             .collect();
-        if let Err(refusal) = self.check_writers(&context, launch.group_executor.as_deref(), &tasks)
+        if let Err(rejection) =
+            self.check_writers(&context, launch.group_executor.as_deref(), &tasks)
         {
             for task in std::mem::take(&mut tasks) {
-                self.reject_task(now, &context, task, &refusal, step);
+                self.reject_task(now, &context, task, &rejection, step);
             }
         }
         match launch.group_executor.as_deref() {
@@ -98,7 +103,7 @@ impl AgentCore {
             None => {
                 for (id, info) in tasks {
                     match info.executor.clone() {
-                        None => self.launch_alone(now, &context, (id, info), step),
+                        None => self.launch_command_task(now, &context, (id, info), step),
                         Some(executor) => {
                             let tasks = vec![(id, info)];
                             let grouping = ExecutorTaskGrouping::Individual;
@@ -119,14 +124,14 @@ impl AgentCore {
         if self
             .frameworks
             .get(&framework)
-            .is_some_and(|known| known.n_users == 0)
+            .is_some_and(|framework_state| framework_state.n_users == 0)
         {
             self.frameworks.remove(&framework);
         }
     }
 
     /// Starts a command task: one that names no executor and runs in its own container.
-    fn launch_alone(
+    fn launch_command_task(
         &mut self,
         now: Timestamp,
         context: &TaskLaunchContext<'_>,
@@ -135,7 +140,7 @@ impl AgentCore {
     ) {
         self.assign_gpus(std::iter::once(&mut info));
         let container = ContainerId::from_random(&mut self.random);
-        let planned = launch::plan(
+        let planned = launch::plan_launch(
             &self.settings,
             &context.agent,
             context.info,
@@ -146,7 +151,7 @@ impl AgentCore {
         );
         let launch = match planned {
             Ok(launch) => launch,
-            Err(refusal) => return self.reject_task(now, context, (id, info), &refusal, step),
+            Err(rejection) => return self.reject_task(now, context, (id, info), &rejection, step),
         };
         let key = (context.framework.clone(), id);
         // Shared volumes stay available to other tasks.
@@ -175,7 +180,7 @@ impl AgentCore {
         task: &mut AgentTask,
         step: &mut AgentStep,
     ) {
-        let warning = super::docker::warning(task.info().container.as_deref());
+        let warning = super::docker::ignored_parameters_warning(task.info().container.as_deref());
         if let Some(warning) = &warning {
             let (id, framework) = (&task.info().task_id.value, &context.framework);
             let text = format!("task {id} of framework {framework}: {warning}");
@@ -193,14 +198,14 @@ impl AgentCore {
         now: Timestamp,
         context: &TaskLaunchContext<'_>,
         (id, info): (TaskId, mesos::TaskInfo),
-        refusal: &launch::LaunchRejection,
+        rejection: &launch::LaunchRejection,
         step: &mut AgentStep,
     ) {
         self.counts.other += 1;
-        self.counts.error += u64::from(refusal.state == mesos::TaskState::TaskError);
+        self.counts.error += u64::from(rejection.state == mesos::TaskState::TaskError);
         let container = ContainerId::from_random(&mut self.random);
         let owner = (&context.agent, &context.framework);
-        let task = AgentTask::refused(now, owner, info, container, refusal, &mut self.random);
+        let task = AgentTask::rejected(now, owner, info, container, rejection, &mut self.random);
         self.add_task(now, (context.framework.clone(), id), task, step);
     }
 
@@ -217,7 +222,7 @@ impl AgentCore {
         self.tasks.insert(key.clone(), task);
         self.retain_framework(&key.0);
         self.meter_launched(now, &key);
-        self.settle(now, &key, step);
+        self.advance_task(now, &key, step);
     }
 
     /// Handles the start of a container's program: an executor's, a nested container's or a task's.
@@ -243,7 +248,7 @@ impl AgentCore {
                 self.on_group_task_started(now, &key, step);
             }
         }
-        self.settle(now, &key, step);
+        self.advance_task(now, &key, step);
     }
 
     /// Reports the preparation progress of a task that has not started.
@@ -260,7 +265,7 @@ impl AgentCore {
         if let Some(task) = self.tasks.get_mut(&key) {
             task.on_preparing(now, message, &mut self.random);
         }
-        self.settle(now, &key, step);
+        self.advance_task(now, &key, step);
     }
 
     /// Applies the result of a check, probe or hook, which may kill the task.
@@ -268,8 +273,8 @@ impl AgentCore {
         &mut self,
         now: Timestamp,
         container: &ContainerId,
-        which: CheckKind,
-        probed: &CheckProbeResult,
+        check_kind: CheckKind,
+        result: &CheckProbeResult,
         step: &mut AgentStep,
     ) {
         let Some(key) = self.containers.get(container).cloned() else {
@@ -282,18 +287,18 @@ impl AgentCore {
         };
         if let Some(task) = self.tasks.get_mut(&key) {
             let request = TaskKillRequest {
-                grace: task.own_grace().unwrap_or(request.grace),
+                grace: task.kill_policy_grace().unwrap_or(request.grace),
                 ..request
             };
             task.on_probed(
                 now,
-                which,
-                probed,
+                check_kind,
+                result,
                 &request,
                 (&mut self.random, &mut step.then),
             );
         }
-        self.settle(now, &key, step);
+        self.advance_task(now, &key, step);
     }
 
     /// Handles a kill from the master. The grace period is the kill's, or else the task's, or else
@@ -315,7 +320,7 @@ impl AgentCore {
             return;
         };
         let grace = task::grace(kill.kill_policy.as_ref())
-            .or_else(|| task.own_grace())
+            .or_else(|| task.kill_policy_grace())
             .unwrap_or(self.settings.kill_grace);
         let request = TaskKillRequest {
             grace,
@@ -325,7 +330,7 @@ impl AgentCore {
         task.kill(now, &request, &mut self.random, &mut step.then);
         let key = (framework, id);
         self.kill_hosted(now, &key, kill.kill_policy, step);
-        self.settle(now, &key, step);
+        self.advance_task(now, &key, step);
     }
 
     /// Whether the framework has the capability to receive `TASK_KILLING`.
@@ -333,7 +338,7 @@ impl AgentCore {
         use mesos::framework_info::capability::Type;
         self.frameworks
             .get(framework)
-            .is_some_and(|known| known.has_capability(Type::TaskKillingState))
+            .is_some_and(|framework_state| framework_state.has_capability(Type::TaskKillingState))
     }
 
     /// Handles the end of a container. Unless its task is restarted or relaunched, this frees the
@@ -367,20 +372,20 @@ impl AgentCore {
         };
         self.kill_nested_in(&container, step);
         step.then.push(AgentEffect::Release(container.clone()));
-        let gone = self.state_of_loss(&key.0, mesos::TaskState::TaskGone);
+        let lost_state = self.lost_task_state(&key.0, mesos::TaskState::TaskGone);
         let mut group_state = None;
-        let mut alone = true;
+        let mut is_command_task = true;
         if let Some(task) = self.tasks.get_mut(&key) {
             self.free.add(&task.resources().unshared());
-            let state = task.on_ended(now, gone, (outcome, summary), &mut self.random);
-            alone = matches!(task.host(), TaskHost::Alone);
+            let state = task.on_ended(now, lost_state, (outcome, summary), &mut self.random);
+            is_command_task = matches!(task.host(), TaskHost::CommandExecutor);
             if !task.is_standalone() {
                 self.counts.add(state);
-                self.counts.executors_terminated += u64::from(alone);
+                self.counts.executors_terminated += u64::from(is_command_task);
             }
-            group_state = (!alone).then_some(state);
+            group_state = (!is_command_task).then_some(state);
         }
-        if let Some(agent) = self.agent.clone().filter(|_| alone) {
+        if let Some(agent) = self.agent.clone().filter(|_| is_command_task) {
             let (framework, task) = key.clone();
             let sandbox = SandboxId {
                 framework,
@@ -388,12 +393,12 @@ impl AgentCore {
                 container,
             };
             let at = now + self.settings.gc_delay;
-            self.collect_at.insert((at, sandbox), agent);
+            self.sandbox_deletions.insert((at, sandbox), agent);
         }
         if let Some(state) = group_state {
             self.on_group_task_terminated(now, &key, state, step);
         }
-        self.settle(now, &key, step);
+        self.advance_task(now, &key, step);
     }
 
     /// Handles a framework's acknowledgement of a status update, so that the next one can be sent.
@@ -421,7 +426,7 @@ impl AgentCore {
                     uuid: acknowledge.uuid.clone(),
                 }));
         }
-        self.settle(now, &key, step);
+        self.advance_task(now, &key, step);
     }
 
     /// Kills a framework's tasks without sending further updates, and shuts down its custom
@@ -440,7 +445,7 @@ impl AgentCore {
             if let Some(task) = self.tasks.get_mut(key) {
                 task.forget(&mut step.then);
             }
-            self.settle(now, key, step);
+            self.advance_task(now, key, step);
         }
         let executors: Vec<AgentExecutorKey> = self.executors.keys().cloned().collect();
         for key in executors.iter().filter(|key| key.0 == *framework) {
@@ -448,27 +453,32 @@ impl AgentCore {
                 self.executors.get(key).map(|e| &e.kind),
                 Some(AgentExecutorKind::Custom(_))
             ) {
-                self.shut_down(now, key, None, step);
+                self.shut_down_executor(now, key, None, step);
             }
         }
     }
 
     /// Runs a changed task's due work and updates its deadline. Drops the task once it has
     /// terminated and has no pending updates.
-    pub(super) fn settle(&mut self, now: Timestamp, key: &AgentTaskKey, step: &mut AgentStep) {
-        let online = self.session.current_registered();
+    pub(super) fn advance_task(
+        &mut self,
+        now: Timestamp,
+        key: &AgentTaskKey,
+        step: &mut AgentStep,
+    ) {
+        let session = self.session.registered_session();
         let reports_killing = self.reports_killing(&key.0);
         let Some(task) = self.tasks.get_mut(key) else {
             return;
         };
         self.changed_groups.extend(task.supervised_group());
-        let online = online.filter(|_| !task.is_standalone());
+        let session = session.filter(|_| !task.is_standalone());
         if let Some(at) = task.indexed_deadline.take() {
             self.deadlines.remove(&(at, key.clone()));
         }
-        task.act_on_time(
+        task.run_due_work(
             now,
-            online,
+            session,
             &mut self.random,
             self.settings.kill_grace,
             reports_killing,
@@ -487,7 +497,7 @@ impl AgentCore {
                 task_id: (&key.1).into(),
             }));
             if let Some(task) = self.tasks.remove(key) {
-                self.complete_task(&task);
+                self.record_completed_task(&task);
             }
             self.release_framework(&key.0);
             return;
@@ -495,16 +505,16 @@ impl AgentCore {
         if changed {
             step.persist.push(Record::Progress(task.progress()));
         }
-        if let Some(at) = task.next_deadline(online.is_some()) {
+        if let Some(at) = task.next_deadline(session.is_some()) {
             task.indexed_deadline = Some(at);
             self.deadlines.insert((at, key.clone()));
         }
     }
 
-    pub(super) fn settle_all(&mut self, now: Timestamp, step: &mut AgentStep) {
+    pub(super) fn advance_all_tasks(&mut self, now: Timestamp, step: &mut AgentStep) {
         let keys: Vec<AgentTaskKey> = self.tasks.keys().cloned().collect();
         for key in keys {
-            self.settle(now, &key, step);
+            self.advance_task(now, &key, step);
         }
     }
 }

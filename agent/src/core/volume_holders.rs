@@ -37,17 +37,19 @@ pub(crate) struct VolumeHolders {
     pub(crate) by_volume: BTreeMap<VolumeKey, BTreeSet<String>>,
 }
 
-fn writer(task: &mesos::TaskInfo) -> Option<&str> {
+fn writer_label(task: &mesos::TaskInfo) -> Option<&str> {
     let mut labels = task.labels.iter().flat_map(|it| &it.labels);
     Some(labels.find(|label| label.key == WRITER_LABEL)?.value())
 }
 
-fn persistent(resources: &Resources) -> impl Iterator<Item = VolumeKey> {
+fn persistent_volume_keys(resources: &Resources) -> impl Iterator<Item = VolumeKey> {
     (resources.volumes()).map(|(lot, volume)| VolumeKey::Persistent(volume_directory(lot, volume)))
 }
 
 /// The named and external volumes of a launch. Unlike persistent volumes, they are not resources.
-fn unreserved(launch: Option<ContainerLaunch>) -> impl Iterator<Item = VolumeKey> {
+fn named_and_external_volume_keys(
+    launch: Option<ContainerLaunch>,
+) -> impl Iterator<Item = VolumeKey> {
     let volumes = launch.into_iter().flat_map(|it| it.confinement.volumes);
     volumes.filter_map(|volume| match volume.source? {
         MountSource::Named(name) => Some(VolumeKey::Named(name)),
@@ -64,36 +66,47 @@ impl AgentCore {
     }
 
     /// The persistent volumes of a task and of its group's executor.
-    fn held_by(&self, task: &AgentTask) -> Vec<VolumeKey> {
-        let executor = task.run().map(|it| (task.framework().clone(), it.executor));
+    fn volumes_held_by(&self, task: &AgentTask) -> Vec<VolumeKey> {
+        let executor = task
+            .group_run()
+            .map(|it| (task.framework().clone(), it.executor));
         let executor = executor.and_then(|key| self.executors.get(&key));
-        let of_executor = executor.iter().flat_map(|it| persistent(&it.resources));
-        persistent(task.resources()).chain(of_executor).collect()
+        let executor_volumes = executor
+            .iter()
+            .flat_map(|it| persistent_volume_keys(&it.resources));
+        persistent_volume_keys(task.resources())
+            .chain(executor_volumes)
+            .collect()
     }
 
     /// Enforces [`WRITER_LABEL`]. Resource accounting already keeps unshared volumes to one task.
     pub(super) fn check_writers(
         &self,
-        from: &TaskLaunchContext<'_>,
+        context: &TaskLaunchContext<'_>,
         executor: Option<&mesos::ExecutorInfo>,
         tasks: &[(TaskId, mesos::TaskInfo)],
     ) -> Result<(), LaunchRejection> {
         for (_, info) in tasks {
-            let Some(name) = writer(info) else {
+            let Some(name) = writer_label(info) else {
                 continue;
             };
             let parse = |wire| resources_from_wire(wire).unwrap_or_default();
-            let of_executor = executor.map(|it| parse(&it.resources)).unwrap_or_default();
-            let wanted: Vec<_> = persistent(&parse(&info.resources).plus(&of_executor)).collect();
+            let executor_resources = executor.map(|it| parse(&it.resources)).unwrap_or_default();
+            let requested_volumes: Vec<_> =
+                persistent_volume_keys(&parse(&info.resources).plus(&executor_resources)).collect();
             let predecessor = self.live_tasks().find(|(_, task)| {
                 let must_end = task.is_killing()
-                    || *task.framework() != from.framework
-                    || writer(task.info()) == Some(name);
-                must_end && self.held_by(task).iter().any(|it| wanted.contains(it))
+                    || *task.framework() != context.framework
+                    || writer_label(task.info()) == Some(name);
+                must_end
+                    && self
+                        .volumes_held_by(task)
+                        .iter()
+                        .any(|it| requested_volumes.contains(it))
             });
             if let Some(((_, holder), _)) = predecessor {
                 return Err(LaunchRejection {
-                    state: launch::dropped_state(from.info),
+                    state: launch::dropped_state(context.info),
                     reason: Reason::ResourcesUnknown,
                     message: format!(
                         "the earlier task {holder} still holds a volume of {name}; wait until it has exited"
@@ -109,39 +122,59 @@ impl AgentCore {
         let mut hold = |key, id: &str| by_volume.entry(key).or_default().insert(id.to_owned());
         // Named and external volumes are not resources, so only a container's plan shows them.
         for ((framework, id), task) in self.live_tasks() {
-            let known = self.frameworks.get(framework);
-            let planned = known
+            let framework_state = self.frameworks.get(framework);
+            let planned = framework_state
                 .filter(|_| task.info().container.is_some())
-                .and_then(|known| {
-                    let (ids, run) = ((framework, id, task.container()), task.run());
-                    let room = task.available_with_own(&self.free);
-                    launch::plan(
+                .and_then(|framework_state| {
+                    let (ids, run) = ((framework, id, task.container()), task.group_run());
+                    let available = task.available_with_own(&self.free);
+                    launch::plan_launch(
                         &self.settings,
                         task.agent(),
-                        &known.info,
+                        &framework_state.info,
                         ids,
                         task.info(),
-                        &room,
+                        &available,
                         run.as_ref(),
                     )
                     .ok()
                 });
-            for key in self.held_by(task).into_iter().chain(unreserved(planned)) {
+            for key in self
+                .volumes_held_by(task)
+                .into_iter()
+                .chain(named_and_external_volume_keys(planned))
+            {
                 hold(key, id.as_str());
             }
         }
-        for it in self.executors.values().filter(|it| it.kind.is_custom()) {
-            let planned = self.frameworks.get(&it.framework).and_then(|known| {
-                let (ids, asked) = (
-                    (&it.framework, &it.id, &it.container),
-                    (&it.info, &it.info.resources[..], ""),
-                );
-                let room = self.free.plus(&it.resources);
-                launch::plan_executor(&self.settings, &it.agent, &known.info, ids, asked, &room)
+        for executor in self
+            .executors
+            .values()
+            .filter(|executor| executor.kind.is_custom())
+        {
+            let planned = self
+                .frameworks
+                .get(&executor.framework)
+                .and_then(|framework_state| {
+                    let (ids, request) = (
+                        (&executor.framework, &executor.id, &executor.container),
+                        (&executor.info, &executor.info.resources[..], ""),
+                    );
+                    let available = self.free.plus(&executor.resources);
+                    launch::plan_executor(
+                        &self.settings,
+                        &executor.agent,
+                        &framework_state.info,
+                        ids,
+                        request,
+                        &available,
+                    )
                     .ok()
-            });
-            for key in persistent(&it.resources).chain(unreserved(planned)) {
-                hold(key, it.id.as_str());
+                });
+            for key in persistent_volume_keys(&executor.resources)
+                .chain(named_and_external_volume_keys(planned))
+            {
+                hold(key, executor.id.as_str());
             }
         }
         VolumeHolders {

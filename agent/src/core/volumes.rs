@@ -44,8 +44,8 @@ pub enum PersistentMountError {
 impl PersistentMount {
     /// The absolute path of its directory.
     pub(crate) fn host_path(&self, work_dir: &str) -> String {
-        let place = Path::new(work_dir).join(&self.directory);
-        place.to_string_lossy().into_owned()
+        let path = Path::new(work_dir).join(&self.directory);
+        path.to_string_lossy().into_owned()
     }
 }
 
@@ -58,10 +58,10 @@ pub(crate) fn is_mount_root(directory: &Path) -> bool {
 pub(crate) fn volume_directory(lot: &Lot, volume: &PersistentVolume) -> String {
     // Role names contain no spaces, so `eng/web` and `eng web` cannot be confused.
     let role = lot.reserved_for().map_or("*", |role| role.as_str());
-    let below = format!("volumes/roles/{}/{}", role.replace('/', " "), volume.id);
+    let relative = format!("volumes/roles/{}/{}", role.replace('/', " "), volume.id);
     match lot.disk_source() {
-        None => below,
-        Some(DiskSource::Path { root }) => format!("{}/{below}", root.trim_end_matches('/')),
+        None => relative,
+        Some(DiskSource::Path { root }) => format!("{}/{relative}", root.trim_end_matches('/')),
         Some(DiskSource::Mount { root }) => format!("{}/", root.trim_end_matches('/')),
     }
 }
@@ -96,10 +96,10 @@ fn volume_at<'a>(
     persistent: &'a [PersistentMount],
 ) -> Result<Option<&'a PersistentMount>, PersistentMountError> {
     let path = normalize(path);
-    let around = persistent
+    let enclosing = persistent
         .iter()
         .find(|p| path.starts_with(normalize(&p.path)));
-    match around {
+    match enclosing {
         Some(volume) if path != normalize(&volume.path) => {
             Err(PersistentMountError::InsideVolume {
                 path,
@@ -129,29 +129,29 @@ pub(super) fn resolve_persistent(
     (persistent, has_image): (&[PersistentMount], bool),
     work_dir: &str,
 ) -> Result<(), PersistentMountError> {
-    let source = |of: &PersistentMount| Some(MountSource::Persistent(of.host_path(work_dir)));
-    let mut below = Vec::new();
+    let source = |mount: &PersistentMount| Some(MountSource::Persistent(mount.host_path(work_dir)));
+    let mut nested_volumes = Vec::new();
     for volume in volumes.iter_mut() {
         if let Some(MountSource::Named(name)) = &volume.source
-            && let Some(found) = volume_at(name, persistent)?
+            && let Some(matching) = volume_at(name, persistent)?
         {
-            volume.source = source(found);
-            volume.read_only |= found.read_only;
+            volume.source = source(matching);
+            volume.read_only |= matching.read_only;
         }
         let Some(MountSource::Sandbox(path)) = &volume.source else {
             continue;
         };
         let path = path.clone();
-        if let Some(found) = volume_at(&path, persistent)? {
-            volume.source = source(found);
-            volume.read_only |= found.read_only;
+        if let Some(matching) = volume_at(&path, persistent)? {
+            volume.source = source(matching);
+            volume.read_only |= matching.read_only;
             continue;
         }
         for inner in persistent.iter().filter(|_| has_image) {
             if let Ok(rest) = normalize(&inner.path).strip_prefix(normalize(&path)) {
-                let place = Path::new(&volume.container_path).join(rest);
-                below.push(ContainerVolume {
-                    container_path: place.to_string_lossy().into_owned(),
+                let nested_path = Path::new(&volume.container_path).join(rest);
+                nested_volumes.push(ContainerVolume {
+                    container_path: nested_path.to_string_lossy().into_owned(),
                     read_only: volume.read_only || inner.read_only,
                     populate: false,
                     source: source(inner),
@@ -159,7 +159,7 @@ pub(super) fn resolve_persistent(
             }
         }
     }
-    volumes.append(&mut below);
+    volumes.append(&mut nested_volumes);
     Ok(())
 }
 
@@ -170,23 +170,23 @@ pub(super) fn resolve_persistent(
 /// A volume's source is a directory inside a persistent volume.
 pub(super) fn add_executor_volumes(
     launch: &mut ContainerLaunch,
-    executors: &[PersistentMount],
+    executor_volumes: &[PersistentMount],
     work_dir: &str,
 ) -> Result<(), PersistentMountError> {
-    let mut kept = Vec::new();
+    let mut retained = Vec::new();
     for mut volume in std::mem::take(&mut launch.confinement.volumes) {
-        let wanted = match &volume.source {
+        let parent_path = match &volume.source {
             Some(MountSource::Parent(path)) => path.trim_end_matches('/'),
             _ => "",
         };
-        let Some(shared) = volume_at(wanted, executors)? else {
-            kept.push(volume);
+        let Some(shared) = volume_at(parent_path, executor_volumes)? else {
+            retained.push(volume);
             continue;
         };
         volume.read_only |= shared.read_only;
         if volume.read_only || launch.image.is_some() || volume.container_path.starts_with('/') {
             volume.source = Some(MountSource::Persistent(shared.host_path(work_dir)));
-            kept.push(volume);
+            retained.push(volume);
         } else {
             launch.volumes.push(PersistentMount {
                 path: volume.container_path,
@@ -194,7 +194,7 @@ pub(super) fn add_executor_volumes(
             });
         }
     }
-    launch.confinement.volumes = kept;
+    launch.confinement.volumes = retained;
     Ok(())
 }
 
@@ -202,8 +202,8 @@ impl ContainerLaunch {
     /// Whether the volume in this directory is one that other tasks may use at the same time.
     pub(crate) fn shares(&self, directory: &Path, work_dir: &Path) -> bool {
         let mut volumes = self.resources.volumes();
-        volumes.any(|(lot, own)| {
-            lot.is_shared() && work_dir.join(volume_directory(lot, own)) == directory
+        volumes.any(|(lot, persistence)| {
+            lot.is_shared() && work_dir.join(volume_directory(lot, persistence)) == directory
         })
     }
 
@@ -215,9 +215,9 @@ impl ContainerLaunch {
         let linked = std::mem::take(&mut self.volumes);
         resolve_persistent(&mut self.confinement.volumes, (&linked, true), work_dir)?;
         linked.iter().try_for_each(|volume| {
-            let place = volume.host_path(work_dir);
+            let host_path = volume.host_path(work_dir);
             self.confinement
-                .add_persistent(&volume.path, volume.read_only, place)
+                .add_persistent(&volume.path, volume.read_only, host_path)
         })
     }
 }
@@ -230,12 +230,12 @@ impl AgentCore {
         apply: &allot::ApplyResources,
         step: &mut AgentStep,
     ) {
-        let held = &self.settings.resources;
+        let current = &self.settings.resources;
         let total = match resources_from_wire(&apply.total) {
-            Ok(total) if total.declared() == held.declared() => total,
+            Ok(total) if total.declared() == current.declared() => total,
             Ok(total) => {
                 step.then.push(AgentEffect::Warn(format!(
-                    "the master lists this agent with {total}, but it has {held}; this is \
+                    "the master lists this agent with {total}, but it has {current}; this is \
                      reconciled when the agent re-registers"
                 )));
                 return;
@@ -247,8 +247,8 @@ impl AgentCore {
                 return;
             }
         };
-        let (gone, fresh) = (held.minus(&total), total.minus(held));
-        if gone.is_empty() && fresh.is_empty() {
+        let (removed, added) = (current.minus(&total), total.minus(current));
+        if removed.is_empty() && added.is_empty() {
             return;
         }
         // A volume that is in both has only changed its size, and keeps its data.
@@ -260,9 +260,9 @@ impl AgentCore {
                 .collect()
         };
         let (removed_directories, added_directories) =
-            (only_in(held, &total), only_in(&total, held));
-        self.free.subtract(&gone);
-        self.free.add(&fresh);
+            (only_in(current, &total), only_in(&total, current));
+        self.free.subtract(&removed);
+        self.free.add(&added);
         self.settings.resources = total;
         step.persist.push(self.agent_record());
         for directory in removed_directories {

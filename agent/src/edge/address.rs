@@ -12,7 +12,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first of: the advertised `host` if it is an address, the address that the agent listens on,
 /// the address of `host`, and that of the first interface. The last two are never a loopback address,
 /// which Debian gives to the machine's own name.
-pub(super) async fn of_host(host: &str, listen: IpAddr) -> Option<IpAddr> {
+pub(super) async fn host_address(host: &str, listen: IpAddr) -> Option<IpAddr> {
     let literal = host.trim_matches(['[', ']']).parse().ok();
     if let Some(address) = literal.or_else(|| Some(listen).filter(|ip| !ip.is_unspecified())) {
         return Some(address);
@@ -26,10 +26,10 @@ pub(super) async fn of_host(host: &str, listen: IpAddr) -> Option<IpAddr> {
     let usable = resolved.filter(|ip| !ip.is_loopback());
     usable
         .min_by_key(IpAddr::is_ipv6)
-        .or_else(of_first_interface)
+        .or_else(first_interface_address)
 }
 
-fn of_first_interface() -> Option<IpAddr> {
+fn first_interface_address() -> Option<IpAddr> {
     let interfaces = getifaddrs().ok()?;
     let up = interfaces.filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP));
     up.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
@@ -44,7 +44,10 @@ mod tests {
     #[tokio::test]
     async fn an_advertised_address_wins_over_the_listening_one() {
         let listen = IpAddr::from([127, 0, 0, 2]);
-        assert_eq!(of_host("[fd00::7]", listen).await, "fd00::7".parse().ok());
-        assert_eq!(of_host("node7", listen).await, Some(listen));
+        assert_eq!(
+            host_address("[fd00::7]", listen).await,
+            "fd00::7".parse().ok()
+        );
+        assert_eq!(host_address("node7", listen).await, Some(listen));
     }
 }

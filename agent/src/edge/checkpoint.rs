@@ -60,13 +60,13 @@ pub(super) struct RecoveredCheckpoint {
 /// Reads the checkpoint that an earlier agent process left in the work directory.
 pub(super) fn read(work_dir: &Path) -> io::Result<RecoveredCheckpoint> {
     let directory = work_dir.join(DIRECTORY);
-    let mut found = RecoveredCheckpoint::default();
+    let mut recovered = RecoveredCheckpoint::default();
     match fs::read_dir(&directory) {
         Ok(entries) => {
             for entry in entries {
                 let name = entry?.file_name();
                 let number = name.to_str().and_then(|name| name.strip_suffix(".log"));
-                found
+                recovered
                     .numbers
                     .extend(number.and_then(|n| n.parse::<u64>().ok()));
             }
@@ -74,46 +74,46 @@ pub(super) fn read(work_dir: &Path) -> io::Result<RecoveredCheckpoint> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    found.numbers.sort_unstable();
+    recovered.numbers.sort_unstable();
     // There is usually one file. A crash between renaming a new file and removing the old one
     // leaves two; the older is used if nothing in the newer can be read.
-    for number in found.numbers.iter().rev() {
+    for number in recovered.numbers.iter().rev() {
         let file = path(&directory, *number);
         let (records, damage) = match fs::read(&file) {
             Ok(bytes) => decode(&bytes),
             Err(error) => (Vec::new(), vec![format!("it cannot be read: {error}")]),
         };
         let name = file.display();
-        let damage = damage.iter().map(|what| format!("{name}: {what}"));
-        found.damage.extend(damage);
+        let damage = damage.iter().map(|problem| format!("{name}: {problem}"));
+        recovered.damage.extend(damage);
         if records.is_empty() {
             continue;
         }
         for record in records {
-            if let Err(what) = found.checkpoint.apply(record) {
-                found.damage.push(format!("{name}: {what}"));
+            if let Err(problem) = recovered.checkpoint.apply(record) {
+                recovered.damage.push(format!("{name}: {problem}"));
             }
         }
         break;
     }
-    Ok(found)
+    Ok(recovered)
 }
 
 impl CheckpointLog {
-    /// Creates a log that starts with a snapshot, and removes the files that were `found`. If they
-    /// were corrupt, they are moved to `meta/set-aside` instead.
+    /// Creates a log that starts with a snapshot, and removes the files that were `recovered`. If
+    /// they were corrupt, they are moved to `meta/set-aside` instead.
     pub(super) fn create(
         work_dir: &Path,
-        found: &RecoveredCheckpoint,
+        recovered: &RecoveredCheckpoint,
         snapshot: &[Record],
     ) -> io::Result<Self> {
         let directory = work_dir.join(DIRECTORY);
         fs::create_dir_all(&directory)?;
-        let number = found.numbers.last().map_or(0, |last| last + 1);
+        let number = recovered.numbers.last().map_or(0, |last| last + 1);
         let log = Self::write(directory, number, snapshot, Vec::new())?;
-        for number in &found.numbers {
+        for number in &recovered.numbers {
             let old = path(&log.directory, *number);
-            if found.damage.is_empty() {
+            if recovered.damage.is_empty() {
                 fs::remove_file(&old)?;
             } else {
                 let aside = work_dir.join(SET_ASIDE);
@@ -136,15 +136,15 @@ impl CheckpointLog {
             encode_record(record, &mut buffer);
         }
         let name = path(&directory, number);
-        let fresh = name.with_extension("new");
-        let mut file = File::create(&fresh)?;
+        let temporary = name.with_extension("new");
+        let mut file = File::create(&temporary)?;
         file.write_all(&buffer)?;
         let len = buffer.len() as u64;
         let reserved = i64::try_from(len + GROWTH_MAX.max(len)).unwrap_or(i64::MAX);
         // If the file system cannot preallocate, a full disk is detected later.
         let _ = fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, reserved);
         file.sync_all()?;
-        fs::rename(&fresh, &name)?;
+        fs::rename(&temporary, &name)?;
         File::open(&directory)?.sync_all()?;
         Ok(Self {
             directory,
@@ -185,8 +185,8 @@ impl CheckpointLog {
     /// Continues in a new file that starts with a snapshot.
     pub(super) fn compact(&mut self, snapshot: &[Record]) -> io::Result<()> {
         let buffer = std::mem::take(&mut self.buffer);
-        let fresh = Self::write(self.directory.clone(), self.number + 1, snapshot, buffer)?;
-        let old = std::mem::replace(self, fresh);
+        let next_log = Self::write(self.directory.clone(), self.number + 1, snapshot, buffer)?;
+        let old = std::mem::replace(self, next_log);
         fs::remove_file(path(&old.directory, old.number))
     }
 }
@@ -208,8 +208,8 @@ fn encode_record(record: &Record, out: &mut Vec<u8>) {
         .into_iter()
         .chain(len)
         .chain(sum.to_le_bytes());
-    for (place, byte) in out.iter_mut().skip(start).zip(frame) {
-        *place = byte;
+    for (slot, byte) in out.iter_mut().skip(start).zip(frame) {
+        *slot = byte;
     }
 }
 
@@ -223,19 +223,19 @@ fn checksum(len: &[u8], body: &[u8]) -> u32 {
 /// Returns the records of a file and descriptions of its corrupt parts.
 fn decode(bytes: &[u8]) -> (Vec<Record>, Vec<String>) {
     let mut damage = Vec::new();
-    let mut at = HEADER.len();
+    let mut position = HEADER.len();
     if !bytes.starts_with(HEADER) {
         damage.push("it has no valid checkpoint header".to_owned());
-        at = 0;
+        position = 0;
     }
     let mut records = Vec::new();
     let mut skipped: Option<(usize, usize)> = None;
-    while at < bytes.len() {
-        let rest = bytes.get(at..).unwrap_or_default();
-        let Some((body, whole)) = frame(rest) else {
-            let (_, n) = skipped.get_or_insert((at, 0));
+    while position < bytes.len() {
+        let rest = bytes.get(position..).unwrap_or_default();
+        let Some((body, frame_len)) = parse_frame(rest) else {
+            let (_, n) = skipped.get_or_insert((position, 0));
             *n += 1;
-            at += 1;
+            position += 1;
             continue;
         };
         damage.extend(skipped.take().map(|(from, n)| {
@@ -246,13 +246,13 @@ fn decode(bytes: &[u8]) -> (Vec<Record>, Vec<String>) {
                 record: Some(record),
             }) => records.push(record),
             Ok(CheckpointRecord { record: None }) => damage.push(format!(
-                "the record at offset {at} has a type that only a newer version supports"
+                "the record at offset {position} has a type that only a newer version supports"
             )),
             Err(error) => damage.push(format!(
-                "the record at offset {at} is complete but cannot be decoded: {error}"
+                "the record at offset {position} is complete but cannot be decoded: {error}"
             )),
         }
-        at += whole;
+        position += frame_len;
     }
     damage.extend(skipped.map(|(from, n)| {
         format!("its last {n} bytes, at offset {from}, are an incomplete record, which is ignored")
@@ -261,7 +261,7 @@ fn decode(bytes: &[u8]) -> (Vec<Record>, Vec<String>) {
 }
 
 /// The body of the record at the start of `bytes`, and the record's total length.
-fn frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
+fn parse_frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let (mark, rest) = bytes.split_first_chunk::<4>()?;
     if *mark != RECORD_MARKER {
         return None;

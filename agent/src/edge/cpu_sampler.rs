@@ -19,9 +19,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Without it, revocable tasks would compete with other tasks as equals. `SCHED_IDLE` is no
 /// substitute: every task is a session, and the kernel's autogroups weigh sessions equally.
 pub(super) fn require_cpu_isolator(
-    found: &[(Isolator, Result<String, String>)],
+    probes: &[(Isolator, Result<String, String>)],
 ) -> Result<(), AgentStartError> {
-    let reason = match found.iter().find(|(i, _)| *i == Isolator::CgroupsCpu) {
+    let reason = match probes.iter().find(|(i, _)| *i == Isolator::CgroupsCpu) {
         Some((_, Ok(_))) => return Ok(()),
         Some((_, Err(reason))) => reason.clone(),
         None => "--isolation does not include it".to_owned(),

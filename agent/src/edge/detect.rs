@@ -18,10 +18,10 @@ pub(super) fn resources(work_dir: &Path) -> Resources {
     let disk = statvfs(work_dir).map_or(0, |stat| {
         stat.blocks_available().saturating_mul(stat.fragment_size())
     });
-    let keep = |bytes: u64, kept_mib: u64| {
+    let offered_mib = |bytes: u64, reserved_mib: u64| {
         let mib = bytes / MIB;
-        let offered = if mib >= 2 * kept_mib {
-            mib - kept_mib
+        let offered = if mib >= 2 * reserved_mib {
+            mib - reserved_mib
         } else {
             mib / 2
         };
@@ -29,9 +29,9 @@ pub(super) fn resources(work_dir: &Path) -> Resources {
     };
     Resources::cpus_mem(
         Fixed::units(u64::try_from(cores).unwrap_or(1)),
-        keep(memory, 1024),
+        offered_mib(memory, 1024),
     )
-    .with_scalar(ResourceName::DISK, keep(disk, 5 * 1024))
+    .with_scalar(ResourceName::DISK, offered_mib(disk, 5 * 1024))
     .with_ranges(ResourceName::PORTS, Ranges::new([PORTS]))
 }
 
@@ -48,8 +48,8 @@ pub(super) fn disk_used_permille(directory: &Path) -> Option<u32> {
     let stat = statvfs(directory).ok()?;
     // As in `df`, blocks reserved for the system count as neither used nor available.
     let used = stat.blocks().checked_sub(stat.blocks_free())?;
-    let all = used.saturating_add(stat.blocks_available());
-    u32::try_from(used.saturating_mul(1000).checked_div(all)?).ok()
+    let usable = used.saturating_add(stat.blocks_available());
+    u32::try_from(used.saturating_mul(1000).checked_div(usable)?).ok()
 }
 
 /// The machine's hostname.

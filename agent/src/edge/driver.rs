@@ -132,29 +132,29 @@ impl AgentEventLoop {
         let removal = self
             .core
             .removal()
-            .map(|why| match self.core.is_ephemeral() {
+            .map(|cause| match self.core.is_ephemeral() {
                 true => AgentRunError::Retired("an operator removed it".to_owned()),
-                false => AgentRunError::Removed(why.to_owned()),
+                false => AgentRunError::Removed(cause.to_owned()),
             });
         ended.map(|()| removal.or_else(|| self.core.departure().map(AgentRunError::from)))
     }
 
     /// Processes a batch of inputs. Returns true when the core has stopped.
     async fn turn(&mut self, batch: &mut Vec<AgentInput>) -> Result<bool, EventLoopError> {
-        let mut all = Effects::none();
+        let mut effects = Effects::none();
         for input in batch.drain(..) {
             super::copy_marker::on_input(&self.work_dir, &input)?;
             if let (AgentInput::Stop, Some(link)) = (&input, &self.link) {
                 link.leave();
             }
-            all.append(self.core.step(clock::now(), input));
+            effects.append(self.core.step(clock::now(), input));
         }
         if let (Some(_), Some(link)) = (self.core.departure(), &self.link) {
             link.leave();
         }
-        self.persist(all.persist).await?;
+        self.persist(effects.persist).await?;
         let mut stopped = false;
-        for effect in all.then {
+        for effect in effects.then {
             if let Some(effect) = self.sync_barrier.admit(effect) {
                 stopped |= self.perform(effect).await;
             }
@@ -256,20 +256,20 @@ impl AgentEventLoop {
                 memory_bytes,
                 disk_limit_bytes,
             } => {
-                let order = ContainerizerCommand::Resize(ContainerResize {
+                let container_command = ContainerizerCommand::Resize(ContainerResize {
                     container,
                     cpus_milli: resources.cpus().thousandths(),
                     memory_bytes,
                     disk_limit_bytes,
                 });
-                self.containerizer.send(order).await;
+                self.containerizer.send(container_command).await;
             }
             AgentEffect::AnswerExecutor { number, answer } => self.executors.answer(number, answer),
             AgentEffect::ToExecutor { number, event } => self.executors.send(number, *event),
             AgentEffect::CloseExecutor { number } => self.executors.close(number),
             AgentEffect::AnswerNested { number, answer } => self.nested.answer(number, answer),
             AgentEffect::RemoveNestedSandbox { sandbox, nesting } => {
-                let nested = NestedSandbox::of(&self.work_dir, &sandbox, &nesting);
+                let nested = NestedSandbox::locate(&self.work_dir, &sandbox, &nesting);
                 // Awaited, because another container of the same name may start next.
                 if let Ok(Err(error)) = spawn_blocking(move || nested.remove()).await {
                     tracing::warn!(%sandbox, %error, "cannot remove the sandbox of a nested container");
@@ -290,14 +290,17 @@ impl AgentEventLoop {
                     CheckProbe::Request(request) => {
                         let (init, address) = self.core.probe_target(&container);
                         let target = ProbeTarget {
-                            reached: self.containerizer.address(&container, request.port),
+                            reached: self.containerizer.port_route(&container, request.port),
                             init,
                             address,
                         };
                         PreparedProbe::Request(request, target)
                     }
                     CheckProbe::Http { port, .. } | CheckProbe::Tcp { port, .. } => {
-                        PreparedProbe::Network(probe, self.containerizer.address(&container, port))
+                        PreparedProbe::Network(
+                            probe,
+                            self.containerizer.port_route(&container, port),
+                        )
                     }
                 };
                 tokio::spawn(async move {
@@ -313,11 +316,12 @@ impl AgentEventLoop {
             }
             AgentEffect::Shared {
                 run,
-                command: order,
+                command: container_command,
             } => {
-                self.provisioner.change_volumes(run, order, &self.inputs);
+                self.provisioner
+                    .change_volumes(run, container_command, &self.inputs);
             }
-            AgentEffect::Collect { agent, sandbox } => {
+            AgentEffect::DeleteSandbox { agent, sandbox } => {
                 let _ = self.garbage.send(sandbox.directory(&agent));
             }
             AgentEffect::MakeVolume { directory } => {
@@ -379,12 +383,12 @@ impl AgentEventLoop {
         verb: &'static str,
         operation: fn(&std::path::Path, &str) -> std::io::Result<()>,
     ) {
-        let (work_dir, shown) = (self.work_dir.clone(), directory.clone());
+        let (work_dir, logged_path) = (self.work_dir.clone(), directory.clone());
         let done = spawn_blocking(move || operation(&work_dir, &directory)).await;
         match done {
-            Ok(Ok(())) => tracing::debug!(volume = %shown, "volume {verb}"),
+            Ok(Ok(())) => tracing::debug!(volume = %logged_path, "volume {verb}"),
             Ok(Err(error)) => {
-                tracing::warn!(volume = %shown, %error, "a volume cannot be {verb}");
+                tracing::warn!(volume = %logged_path, %error, "a volume cannot be {verb}");
             }
             Err(error) => tracing::error!(%error, "a volume operation failed"),
         }
@@ -427,13 +431,15 @@ pub(super) async fn collect_sandboxes(
 ) {
     while let Some(directory) = garbage.recv().await {
         let work_dir = work_dir.clone();
-        let shown = directory.clone();
+        let logged_path = directory.clone();
         let removed = spawn_blocking(move || remove_sandbox(&work_dir, &directory)).await;
         let removed = removed.unwrap_or_else(|join_error| Err(std::io::Error::other(join_error)));
         removals.count(&removed);
         match removed {
-            Ok(()) => tracing::debug!(sandbox = %shown, "sandbox collected"),
-            Err(error) => tracing::warn!(sandbox = %shown, %error, "a sandbox cannot be deleted"),
+            Ok(()) => tracing::debug!(sandbox = %logged_path, "sandbox collected"),
+            Err(error) => {
+                tracing::warn!(sandbox = %logged_path, %error, "a sandbox cannot be deleted")
+            }
         }
     }
 }

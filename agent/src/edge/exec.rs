@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::attach::{AttachedTerminal, OutputStart};
-use super::files::{SandboxService, ids};
+use super::files::{SandboxService, parse_task_ids};
 use super::guard::{auth_context, may_run_as};
 use super::nested::NestedService;
 use super::query::{AgentQuery, ExecTarget};
@@ -57,7 +57,7 @@ impl ExecService {
         let stopping = || Status::unavailable("the agent is stopping");
         let (reply, answer) = oneshot::channel();
         let query = AgentQuery::Enter {
-            beside: target,
+            target,
             command,
             reply,
         };
@@ -78,15 +78,15 @@ impl ExecService {
         let entered = self.sessions.enter(launch, stdio).await;
         let mut session =
             entered.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        started(&mut session.output).await?;
+        wait_until_started(&mut session.output).await?;
         Ok(session)
     }
 }
 
-async fn started(output: &mut SessionOutput) -> Result<(), Status> {
+async fn wait_until_started(output: &mut SessionOutput) -> Result<(), Status> {
     match output.started().await {
         Ok(()) => Ok(()),
-        Err(SessionOutputEvent::Refused(why)) => Err(Status::failed_precondition(why)),
+        Err(SessionOutputEvent::Refused(reason)) => Err(Status::failed_precondition(reason)),
         Err(_) => Err(lost_status()),
     }
 }
@@ -129,14 +129,14 @@ impl Containers for ExecService {
                 "the first message must specify what to start: set `start`",
             ));
         };
-        let (framework, task) = ids(&start.framework_id, &start.task_id)?;
+        let (framework, task) = parse_task_ids(&start.framework_id, &start.task_id)?;
         let permit = auth
             .may(Right::Run, framework.as_str(), task.as_str())
             .await?;
         let stdio = stdio(&start)?;
         let idle_timeout = heartbeat_timeout(start.heartbeat_seconds)?;
         let target = ExecTarget::Task(framework, task);
-        let launch = self.plan_exec(target, command(start)?).await?;
+        let launch = self.plan_exec(target, parse_command(start)?).await?;
         may_enter(&auth, &launch).await?;
         let session = self.start(launch, stdio).await?;
         let (chunks, stream) = mpsc::channel(CHUNK_QUEUE_LEN);
@@ -159,12 +159,12 @@ impl Containers for ExecService {
                 "the first message must specify what to attach to: set `attach`",
             ));
         };
-        let (framework, task) = ids(&start.framework_id, &start.task_id)?;
+        let (framework, task) = parse_task_ids(&start.framework_id, &start.task_id)?;
         let permit = auth
             .may(Right::Run, framework.as_str(), task.as_str())
             .await?;
         let idle_timeout = heartbeat_timeout(start.heartbeat_seconds)?;
-        let size = start.terminal.as_ref().map(window).transpose()?;
+        let size = start.terminal.as_ref().map(parse_window_size).transpose()?;
         let since = if start.from_start() {
             OutputStart::Start
         } else {
@@ -176,7 +176,7 @@ impl Containers for ExecService {
             ..ExecStart::default()
         };
         let target = ExecTarget::Task(framework.clone(), task.clone());
-        may_enter(&auth, &self.plan_exec(target, command(shell)?).await?).await?;
+        may_enter(&auth, &self.plan_exec(target, parse_command(shell)?).await?).await?;
         let target = ExecTarget::Task(framework, task);
         let attached = self.attach_to(target, since).await?;
         if let Some(size) = size {
@@ -207,7 +207,7 @@ async fn serve_while_permitted(
     }
 }
 
-fn command(start: ExecStart) -> Result<ExecCommand, Status> {
+fn parse_command(start: ExecStart) -> Result<ExecCommand, Status> {
     let program = start.argv.first().cloned().unwrap_or_default();
     let variables = start.environment.into_iter();
     let info = allotment_proto::mesos::CommandInfo {
@@ -226,19 +226,20 @@ fn command(start: ExecStart) -> Result<ExecCommand, Status> {
         }),
         ..Default::default()
     };
-    ExecCommand::of(&info).map_err(|what| Status::invalid_argument(format!("the command {what}")))
+    ExecCommand::from_wire(&info)
+        .map_err(|problem| Status::invalid_argument(format!("the command {problem}")))
 }
 
 fn stdio(start: &ExecStart) -> Result<SessionStdio, Status> {
     Ok(match &start.terminal {
-        Some(size) => SessionStdio::Terminal(window(size)?),
+        Some(size) => SessionStdio::Terminal(parse_window_size(size)?),
         None => SessionStdio::Pipes {
             stdin: start.stdin(),
         },
     })
 }
 
-fn window(size: &WireSize) -> Result<WindowSize, Status> {
+fn parse_window_size(size: &WireSize) -> Result<WindowSize, Status> {
     let side = |n: u32| {
         u16::try_from(n).map_err(|_| {
             Status::invalid_argument(format!(
@@ -375,7 +376,7 @@ async fn forward_input(
                 // Input that the program no longer reads is discarded, as in a shell pipe.
                 Some(Input::Stdin(bytes)) => drop(input.write_all(&bytes).await),
                 Some(Input::CloseStdin(_)) => at_end.apply(&mut input).await,
-                Some(Input::Window(size)) => match window(&size) {
+                Some(Input::Window(size)) => match parse_window_size(&size) {
                     Ok(size) => input.resize(size),
                     Err(status) => return status,
                 },

@@ -79,7 +79,7 @@ impl ExecutorService {
     pub(super) async fn call(
         &self,
         token: Option<String>,
-        from: Option<ContainerId>,
+        caller_container: Option<ContainerId>,
         call: Call,
     ) -> Result<Option<ExecutorEventStream>, CallError> {
         let subscribes = call.r#type() == call::Type::Subscribe;
@@ -88,7 +88,7 @@ impl ExecutorService {
         let input = AgentInput::ExecutorCall {
             number,
             token,
-            from,
+            caller_container,
             call: Box::new(call),
         };
         let sent = self.inputs.send(input).await;

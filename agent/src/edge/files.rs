@@ -52,7 +52,7 @@ impl Sandbox for SandboxService {
             task_id,
             path,
         } = request.into_inner();
-        let (framework, task) = ids(&framework_id, &task_id)?;
+        let (framework, task) = parse_task_ids(&framework_id, &task_id)?;
         auth.may(Right::Run, &framework_id, &task_id).await?;
         let sandbox = self.sandbox_of(&framework, &task).await?;
         let entries = spawn_blocking(move || list(&sandbox, &path));
@@ -70,7 +70,7 @@ impl Sandbox for SandboxService {
     ) -> Result<Response<Self::ReadStream>, Status> {
         let auth = auth_context(&request)?;
         let request = request.into_inner();
-        let (framework, task) = ids(&request.framework_id, &request.task_id)?;
+        let (framework, task) = parse_task_ids(&request.framework_id, &request.task_id)?;
         let permit = auth
             .may(Right::Run, framework.as_str(), task.as_str())
             .await?;
@@ -109,10 +109,10 @@ impl SandboxService {
         framework: &FrameworkId,
         task: &TaskId,
     ) -> Result<PathBuf, Status> {
-        let shared = self.shared_with(framework, task).await;
+        let shared = self.sandbox_owner(framework, task).await;
         let (work_dir, framework, task) = (self.work_dir.clone(), framework.clone(), task.clone());
         let found = spawn_blocking(move || {
-            let found = find(&work_dir, &framework, shared.as_ref().unwrap_or(&task));
+            let found = find_task_sandbox(&work_dir, &framework, shared.as_ref().unwrap_or(&task));
             found.ok_or_else(|| no_sandbox(&task))
         });
         found
@@ -122,7 +122,7 @@ impl SandboxService {
 
     /// The directory name of the custom executor whose sandbox a task uses, as long as the agent
     /// still knows the task.
-    async fn shared_with(&self, framework: &FrameworkId, task: &TaskId) -> Option<TaskId> {
+    async fn sandbox_owner(&self, framework: &FrameworkId, task: &TaskId) -> Option<TaskId> {
         let (reply, answer) = oneshot::channel();
         let query = AgentQuery::Executor {
             framework: framework.clone(),
@@ -135,7 +135,7 @@ impl SandboxService {
     }
 }
 
-pub(super) fn ids(framework: &str, task: &str) -> Result<(FrameworkId, TaskId), Status> {
+pub(super) fn parse_task_ids(framework: &str, task: &str) -> Result<(FrameworkId, TaskId), Status> {
     // Otherwise a framework that chose this id would own every standalone container.
     if framework == STANDALONE {
         return Err(Status::invalid_argument(format!(
@@ -157,7 +157,7 @@ fn no_sandbox(task: &TaskId) -> Status {
 
 /// The sandbox of a task's latest run, under whichever id this agent had then. It is either the
 /// task's own or nested in the default executor's.
-fn find(work_dir: &Path, framework: &FrameworkId, task: &TaskId) -> Option<PathBuf> {
+fn find_task_sandbox(work_dir: &Path, framework: &FrameworkId, task: &TaskId) -> Option<PathBuf> {
     let agents = fs::read_dir(work_dir.join("slaves")).ok()?;
     let agents = agents.flatten();
     let agents = agents.filter_map(|entry| AgentId::parse(entry.file_name().to_str()?).ok());
@@ -166,7 +166,7 @@ fn find(work_dir: &Path, framework: &FrameworkId, task: &TaskId) -> Option<PathB
         let modified = fs::metadata(&sandbox).and_then(|metadata| metadata.modified());
         modified.ok().map(|modified| (modified, sandbox))
     };
-    let own = agents.iter().filter_map(|agent| {
+    let executor_runs = agents.iter().filter_map(|agent| {
         let directory = SandboxId::executor_directory(agent, framework, task.as_str());
         modified(work_dir.join(directory).join("runs/latest"))
     });
@@ -180,7 +180,10 @@ fn find(work_dir: &Path, framework: &FrameworkId, task: &TaskId) -> Option<PathB
             .filter_map(|executor| modified(nested_in(&executor.path().join("runs/latest"), task)?))
             .max()
     };
-    own.max().or_else(nested).map(|(_, sandbox)| sandbox)
+    executor_runs
+        .max()
+        .or_else(nested)
+        .map(|(_, sandbox)| sandbox)
 }
 
 /// The sandbox of a task within its executor's. It follows no link that anyone but this agent could
@@ -219,10 +222,12 @@ pub(super) fn open_beneath(sandbox: &Path, path: &str, flags: OFlag) -> Result<F
     })?;
     let path = if path.is_empty() { "." } else { path };
     // Non-blocking, so that a pipe in the sandbox cannot block the agent.
-    let how = OpenHow::new()
+    let open_how = OpenHow::new()
         .flags(flags | OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    openat2(&root, path, how).map(File::from).map_err(refuse)
+    openat2(&root, path, open_how)
+        .map(File::from)
+        .map_err(refuse)
 }
 
 pub(super) fn open_file(sandbox: &Path, path: &str) -> Result<File, Status> {
@@ -236,14 +241,16 @@ pub(super) fn open_file(sandbox: &Path, path: &str) -> Result<File, Status> {
     if kind.is_file() {
         return Ok(file);
     }
-    let what = if kind.is_dir() {
+    let description = if kind.is_dir() {
         "a directory; list it instead"
     } else if kind.is_fifo() || kind.is_socket() {
         "a pipe or socket, which only the task can read"
     } else {
         "not a regular file"
     };
-    Err(Status::invalid_argument(format!("{path:?} is {what}")))
+    Err(Status::invalid_argument(format!(
+        "{path:?} is {description}"
+    )))
 }
 
 fn list(sandbox: &Path, path: &str) -> Result<Vec<SandboxEntry>, Status> {

@@ -74,8 +74,8 @@ struct LocatedFile {
 /// Identifies a file by its inode and, because inodes are reused, by its creation time if the file
 /// system reports one.
 pub(super) fn file_number(metadata: &Metadata) -> u64 {
-    let made = metadata.created().ok();
-    let since = made.and_then(|made| made.duration_since(UNIX_EPOCH).ok());
+    let created_at = metadata.created().ok();
+    let since = created_at.and_then(|created_at| created_at.duration_since(UNIX_EPOCH).ok());
     let nanos = since.map_or(0, |since| since.as_nanos());
     #[expect(
         clippy::cast_possible_truncation,

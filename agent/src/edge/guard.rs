@@ -86,7 +86,7 @@ pub(super) fn auth_context<T>(request: &tonic::Request<T>) -> Result<AuthContext
 }
 
 /// The middleware that authorizes every request before it is routed.
-pub(super) async fn gate(
+pub(super) async fn authorize_request(
     State(guard): State<Guard>,
     ConnectInfo(PeerSocket { peer, .. }): ConnectInfo<PeerSocket>,
     mut request: Request,
@@ -113,7 +113,7 @@ pub(super) async fn gate(
             request.extensions_mut().insert(auth.clone());
             next.run(request).await
         }
-        Err(status) => refuse(status, &request),
+        Err(status) => rejection_response(status, &request),
     };
     let is_change = is_change(&call) || response.extensions().get::<Audited>().is_some();
     auth.finish(&call, is_change, response).await
@@ -145,10 +145,10 @@ pub(super) async fn may_run_as(auth: &AuthContext, user: &str) -> Result<(), Sta
     let name = tokio::task::spawn_blocking(named).await;
     let name = name.map_err(|join_error| Status::internal(join_error.to_string()))?;
     let may = caller.may_run_as(&name);
-    may.map_err(|why| Status::permission_denied(why.to_string()))
+    may.map_err(|reason| Status::permission_denied(reason.to_string()))
 }
 
-fn refuse(status: Status, request: &Request) -> Response {
+fn rejection_response(status: Status, request: &Request) -> Response {
     let kind = request.headers().get(header::CONTENT_TYPE);
     if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
         return status.into_http();

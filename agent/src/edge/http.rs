@@ -225,9 +225,9 @@ fn registry(overview: &AgentOverview, uptime: f64) -> Registry {
             "Amount of this resource allocated to tasks",
             used,
         );
-        let part = if total > 0.0 { used / total } else { 0.0 };
+        let fraction = if total > 0.0 { used / total } else { 0.0 };
         let help = "Fraction of this resource allocated to tasks, from 0 to 1";
-        gauge(&format!("slave_{name}_percent"), help, part);
+        gauge(&format!("slave_{name}_percent"), help, fraction);
     }
     let counts = overview.counts;
     for (name, help, value) in [

@@ -228,8 +228,8 @@ impl RunningAgent {
         self.end(AgentInput::Leave).await;
     }
 
-    async fn end(&mut self, how: AgentInput) {
-        let _ = self.inputs.send(how).await;
+    async fn end(&mut self, input: AgentInput) {
+        let _ = self.inputs.send(input).await;
         // `wait` may have taken the result, which cannot be awaited twice.
         if !self.driver.is_finished() {
             let _ = (&mut self.driver).await;

@@ -20,7 +20,7 @@ use crate::core::{
 /// The entry point for commands on nested containers; cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct NestedService {
-    orders: Arc<Mutex<PendingNestedCommands>>,
+    pending_commands: Arc<Mutex<PendingNestedCommands>>,
     queries: mpsc::Sender<AgentQuery>,
     inputs: mpsc::Sender<AgentInput>,
     work_dir: PathBuf,
@@ -44,7 +44,7 @@ impl NestedService {
         work_dir: PathBuf,
     ) -> Self {
         Self {
-            orders: Arc::default(),
+            pending_commands: Arc::default(),
             queries,
             inputs,
             work_dir,
@@ -52,7 +52,9 @@ impl NestedService {
     }
 
     fn pending(&self) -> MutexGuard<'_, PendingNestedCommands> {
-        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending_commands
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Delivers the core's answer to a command.
@@ -70,10 +72,10 @@ impl NestedService {
     ) -> Result<NestedCommandResult, Status> {
         let (reply, answer) = oneshot::channel();
         let number = {
-            let mut orders = self.pending();
-            orders.n_commands += 1;
-            let number = orders.n_commands;
-            orders.waiting.insert(number, reply);
+            let mut pending = self.pending();
+            pending.n_commands += 1;
+            let number = pending.n_commands;
+            pending.waiting.insert(number, reply);
             number
         };
         let id = id.clone();
@@ -99,11 +101,11 @@ impl NestedService {
     pub(super) async fn launch(
         &self,
         id: &NestedId,
-        order: NestedCommand,
+        command: NestedCommand,
     ) -> Result<NestedCommandResult, Status> {
-        let done = self.send_command(id, order).await?;
-        if done == NestedCommandResult::AlreadyDone {
-            return Ok(done);
+        let result = self.send_command(id, command).await?;
+        if result == NestedCommandResult::AlreadyDone {
+            return Ok(result);
         }
         match self.inspect(id, NestedWaitCondition::Started).await? {
             Some(NestedView {
@@ -114,7 +116,7 @@ impl NestedService {
                 let _ = self.send_command(id, NestedCommand::Remove).await;
                 Err(Status::failed_precondition(end.message.unwrap_or_default()))
             }
-            Some(_) => Ok(done),
+            Some(_) => Ok(result),
             None => Err(Status::unavailable(
                 "the agent lost its launcher before the container started; launch it again",
             )),
@@ -138,12 +140,12 @@ impl NestedService {
     }
 
     /// Stops a running nested container. One that has already ended is unchanged.
-    pub(super) async fn end(
+    pub(super) async fn kill(
         &self,
         id: &NestedId,
-        how: NestedKillMode,
+        kill_mode: NestedKillMode,
     ) -> Result<NestedCommandResult, Status> {
-        self.send_command(id, NestedCommand::Kill(how)).await
+        self.send_command(id, NestedCommand::Kill(kill_mode)).await
     }
 
     /// Removes a nested container that has ended, and its sandbox.
@@ -153,7 +155,7 @@ impl NestedService {
             && let Some(view) = self.inspect(id, NestedWaitCondition::Now).await?
             && let NestedState::Ended(_) = view.state
         {
-            let nested = NestedSandbox::of(&self.work_dir, &view.sandbox, &view.nesting);
+            let nested = NestedSandbox::locate(&self.work_dir, &view.sandbox, &view.nesting);
             let removed = spawn_blocking(move || nested.remove()).await;
             let removed = removed.map_err(|error| Status::internal(error.to_string()))?;
             removed.map_err(|error| {

@@ -51,16 +51,20 @@ pub(super) fn describe(path: &str, runs_images: bool) -> String {
     if arch == "x86_64" {
         facts.extend(cpu_flags().iter().flat_map(|flags| processor(flags)));
     }
-    facts.extend(find(path, "java").iter().flat_map(|program| java(program)));
+    facts.extend(
+        find_program(path, "java")
+            .iter()
+            .flat_map(|program| java(program)),
+    );
     let versions = (6..30)
         .map(|minor| format!("3.{minor}"))
         .chain(["3".to_owned()]);
     let pythons: Vec<_> = versions
-        .filter(|it| find(path, &format!("python{it}")).is_some())
+        .filter(|it| find_program(path, &format!("python{it}")).is_some())
         .collect();
     facts.push(("python", pythons.join(" ")));
-    facts.push(("node", find(path, "node").is_some().to_string()));
-    let formats = match (runs_images, find(path, UNSQUASHFS)) {
+    facts.push(("node", find_program(path, "node").is_some().to_string()));
+    let formats = match (runs_images, find_program(path, UNSQUASHFS)) {
         (false, _) => "",
         (true, None) => "dir",
         (true, Some(_)) => "dir sif",
@@ -131,7 +135,7 @@ fn java(program: &Path) -> Vec<(&'static str, String)> {
     facts
 }
 
-fn find(path: &str, program: &str) -> Option<PathBuf> {
+fn find_program(path: &str, program: &str) -> Option<PathBuf> {
     let mut files = path
         .split(':')
         .map(|directory| Path::new(directory).join(program));

@@ -84,14 +84,16 @@ pub(super) async fn execute(probing: PreparedProbe, timeout: Duration) -> CheckP
             Err(error) => CheckProbeResult::NotAttempted(error.to_string()),
         },
         PreparedProbe::Network(_, None) => CheckProbeResult::Failed(UNREACHABLE.to_owned()),
-        PreparedProbe::Network(probe, Some(at)) => within(timeout, network(probe, at)).await,
+        PreparedProbe::Network(probe, Some(route)) => {
+            with_timeout(timeout, network(probe, route)).await
+        }
         PreparedProbe::Request(request, target) => {
-            within(timeout, probe_request::send(*request, target)).await
+            with_timeout(timeout, probe_request::send(*request, target)).await
         }
     }
 }
 
-async fn within(
+async fn with_timeout(
     timeout: Duration,
     probe: impl Future<Output = CheckProbeResult>,
 ) -> CheckProbeResult {
@@ -99,12 +101,12 @@ async fn within(
     probed.unwrap_or_else(|_| CheckProbeResult::Failed(format!("no response within {timeout:?}")))
 }
 
-async fn network(probe: CheckProbe, at: PortRoute) -> CheckProbeResult {
+async fn network(probe: CheckProbe, route: PortRoute) -> CheckProbeResult {
     match probe {
         CheckProbe::Command(_) | CheckProbe::Request(_) => CheckProbeResult::NotAttempted(
             "only HTTP and TCP checks can run as a network probe".to_owned(),
         ),
-        CheckProbe::Tcp { ipv6, port } => match connect(at, ipv6, port).await {
+        CheckProbe::Tcp { ipv6, port } => match connect(route, ipv6, port).await {
             Ok(_) => CheckProbeResult::Connected,
             Err(probed) => probed,
         },
@@ -113,7 +115,7 @@ async fn network(probe: CheckProbe, at: PortRoute) -> CheckProbeResult {
             ipv6,
             port,
             path,
-        } => match connect(at, ipv6, port).await {
+        } => match connect(route, ipv6, port).await {
             Ok(stream) if tls => match handshake(stream).await {
                 Ok(stream) => get(stream, port, path)
                     .await
@@ -141,7 +143,7 @@ async fn run(
             Ok(session) => session,
             Err(error) => return CheckProbeResult::NotAttempted(error.to_string()),
         };
-        finish(&mut session.output, &mut tail).await
+        wait_for_exit(&mut session.output, &mut tail).await
     });
     match ran.await {
         Ok(probed) => probed,
@@ -151,7 +153,7 @@ async fn run(
     }
 }
 
-async fn finish(output: &mut SessionOutput, tail: &mut ProbeOutputTail) -> CheckProbeResult {
+async fn wait_for_exit(output: &mut SessionOutput, tail: &mut ProbeOutputTail) -> CheckProbeResult {
     loop {
         match output.next().await {
             SessionOutputEvent::Output(_, bytes) => tail.push(&bytes),
@@ -163,12 +165,12 @@ async fn finish(output: &mut SessionOutput, tail: &mut ProbeOutputTail) -> Check
                     },
                     (None, signal) => {
                         let signal = signal.unwrap_or_default();
-                        let what = format!("the command was killed by signal {signal}");
-                        CheckProbeResult::Failed(tail.appended_to(&what))
+                        let message = format!("the command was killed by signal {signal}");
+                        CheckProbeResult::Failed(tail.appended_to(&message))
                     }
                 };
             }
-            SessionOutputEvent::Refused(why) => return CheckProbeResult::Failed(why),
+            SessionOutputEvent::Refused(reason) => return CheckProbeResult::Failed(reason),
             SessionOutputEvent::Lost => {
                 return CheckProbeResult::NotAttempted(
                     "the agent lost track of the command".to_owned(),
@@ -193,28 +195,30 @@ impl ProbeOutputTail {
         String::from_utf8_lossy(&self.0).trim_end().to_owned()
     }
 
-    fn appended_to(&self, what: &str) -> String {
+    fn appended_to(&self, message: &str) -> String {
         match self.text() {
-            text if text.is_empty() => what.to_owned(),
-            text => format!("{what}: {text}"),
+            text if text.is_empty() => message.to_owned(),
+            text => format!("{message}: {text}"),
         }
     }
 }
 
 pub(super) async fn connect(
-    at: PortRoute,
+    route: PortRoute,
     ipv6: bool,
     port: u16,
 ) -> Result<TcpStream, CheckProbeResult> {
-    let here = if ipv6 {
+    let loopback = if ipv6 {
         IpAddr::V6(Ipv6Addr::LOCALHOST)
     } else {
         IpAddr::V4(Ipv4Addr::LOCALHOST)
     };
-    let (ip, port) = match at {
+    let (ip, port) = match route {
         PortRoute::At(address) => (address, port),
-        PortRoute::Loopback => (here, port),
-        PortRoute::Published(published) => (published.host_ip.unwrap_or(here), published.host_port),
+        PortRoute::Loopback => (loopback, port),
+        PortRoute::Published(published) => {
+            (published.host_ip.unwrap_or(loopback), published.host_port)
+        }
     };
     let connected = TcpStream::connect(SocketAddr::new(ip, port)).await;
     connected.map_err(connect_failed)

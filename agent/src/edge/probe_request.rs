@@ -46,7 +46,7 @@ pub(super) async fn send(request: ProbeRequest, target: ProbeTarget) -> CheckPro
     };
     let host = stream.peer_addr().map(|peer| peer.to_string());
     let host = host.unwrap_or_else(|_| "localhost".to_owned());
-    let answered = match request.exchange {
+    let answered = match request.protocol {
         ProbeProtocol::Tcp => Ok(CheckProbeResult::Connected),
         ProbeProtocol::Http { tls, path, headers } => {
             get(stream, tls, (&host, &path), headers).await
@@ -57,7 +57,7 @@ pub(super) async fn send(request: ProbeRequest, target: ProbeTarget) -> CheckPro
 }
 
 async fn open(request: &ProbeRequest, target: &ProbeTarget) -> Result<TcpStream, CheckProbeResult> {
-    let at = match (target.reached, request.on_loopback, target.init) {
+    let route = match (target.reached, request.on_loopback, target.init) {
         (None | Some(PortRoute::At(_)), true, Some(init)) => {
             let socket = socket_in_namespace_of(init).await.map_err(|error| {
                 CheckProbeResult::NotAttempted(format!("cannot enter the task's network: {error}"))
@@ -68,10 +68,10 @@ async fn open(request: &ProbeRequest, target: &ProbeTarget) -> Result<TcpStream,
         (Some(PortRoute::Loopback), false, _) => {
             target.address.map_or(PortRoute::Loopback, PortRoute::At)
         }
-        (Some(at), ..) => at,
+        (Some(route), ..) => route,
         (None, ..) => return Err(CheckProbeResult::Failed(UNREACHABLE.to_owned())),
     };
-    connect(at, false, request.port).await
+    connect(route, false, request.port).await
 }
 
 /// A socket in the network namespace of a process. The thread that enters it ends afterwards.

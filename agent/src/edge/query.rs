@@ -40,7 +40,7 @@ pub(super) enum AgentQuery {
     },
     /// Answers at once with the launch of a command in the task's container.
     Enter {
-        beside: ExecTarget,
+        target: ExecTarget,
         command: ExecCommand,
         reply: oneshot::Sender<Result<ContainerLaunch, ExecError>>,
     },
@@ -125,8 +125,10 @@ impl AgentEventLoop {
                 let mut holders = self.core.volume_holders();
                 // Creating a volume empties its directory, so nothing may be imported before that.
                 holders.disks = holders.disks.filter(|_, lot| {
-                    (lot.volume()).is_none_or(|it| {
-                        !self.sync_barrier.creates_volume(&volume_directory(lot, it))
+                    (lot.volume()).is_none_or(|volume| {
+                        !self
+                            .sync_barrier
+                            .creates_volume(&volume_directory(lot, volume))
                     })
                 });
                 let _ = reply.send(holders);
@@ -158,17 +160,17 @@ impl AgentEventLoop {
                 let _ = reply.send(self.core.init_of(&framework, &task));
             }
             AgentQuery::Enter {
-                beside: target,
+                target,
                 command,
                 reply,
             } => {
-                let entrance = match target {
+                let launch = match target {
                     ExecTarget::Task(framework, task) => {
                         self.core.plan_exec(&framework, &task, command)
                     }
                     ExecTarget::Container(ids) => self.core.plan_exec_by_ids(&ids, command),
                 };
-                let _ = reply.send(entrance);
+                let _ = reply.send(launch);
             }
             AgentQuery::Metered(reply) => {
                 let _ = reply.send(self.core.metered_containers());

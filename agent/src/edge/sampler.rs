@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::query::AgentQuery;
 use crate::clock;
-use crate::containerizer::usage_below;
+use crate::containerizer::process_tree_usage;
 use crate::core::{AgentInput, ContainerId, UsageReading};
 
 const PAUSE_MIN: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ pub(super) async fn run(queries: mpsc::Sender<AgentQuery>, inputs: mpsc::Sender<
 }
 
 fn read((container, init): (ContainerId, i32)) -> Option<(ContainerId, UsageReading)> {
-    let usage = usage_below(init);
+    let usage = process_tree_usage(init);
     let reading = UsageReading {
         cpu_seconds: usage.cpu_seconds,
         memory_bytes: usage.memory_kib * 1024,

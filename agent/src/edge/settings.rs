@@ -11,7 +11,7 @@ use crate::containerizer::supervisor::handle::Containerizer;
 use crate::core::{AgentCoreSettings, Checkpoint, ExecutorSettings, ExitPolicy, LogBound};
 
 /// The host in the agent's URL.
-pub(super) fn advertised(config: &AgentConfig, address: SocketAddr) -> String {
+pub(super) fn advertised_host(config: &AgentConfig, address: SocketAddr) -> String {
     match &config.advertise {
         Some(host) => address_v6(host).map_or_else(|| host.clone(), |ip| format!("[{ip}]")),
         None if address.ip().is_unspecified() => {
@@ -54,7 +54,7 @@ pub(super) fn settings(
     }
     AgentCoreSettings {
         hostname,
-        address: (advertised(config, address), address.port()),
+        address: (advertised_host(config, address), address.port()),
         ip: None,
         boot_id: detect::boot_id(),
         resources,
@@ -105,7 +105,7 @@ fn secret() -> [u8; 32] {
 }
 
 /// The declared resources, completed with the detected ones.
-pub(super) fn total(
+pub(super) fn total_resources(
     config: &AgentConfig,
     work_dir: &Path,
     limits: &allocation::AllocationLimits,
@@ -121,12 +121,12 @@ pub(super) fn total(
 }
 
 /// Converts a validated fraction to thousandths.
-fn permille(part: f64) -> u32 {
+fn permille(fraction: f64) -> u32 {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "between 0 and 1000"
     )]
-    let thousandths = (part * 1000.0).round() as u32;
+    let thousandths = (fraction * 1000.0).round() as u32;
     thousandths
 }

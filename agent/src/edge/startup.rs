@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::master::{cluster_membership, leader, relay};
 use super::query::AgentQuery;
-use super::settings::{advertised, settings, total};
+use super::settings::{advertised_host, settings, total_resources};
 use super::store::{self, WorkDirError, cgroup_name};
 use super::{
     AgentStartError, RunningAgent, address, allocation, checkpoint, copy_marker, cpu_sampler,
@@ -75,7 +75,7 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
     let work_dir = store.directory().to_owned();
     let batch_job = BatchJobContext::detect(&mut config, started).await;
     let mut found = read_checkpoint(&store)?;
-    let earlier = std::mem::take(&mut found.checkpoint);
+    let previous_checkpoint = std::mem::take(&mut found.checkpoint);
     let (listener, address) = bind(config.listen).await?;
     let (inputs, input_queue) = mpsc::channel(INPUT_QUEUE_LEN);
     let (queries, query_queue) = mpsc::channel(QUERY_QUEUE_LEN);
@@ -85,7 +85,7 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
         &work_dir,
     )
     .map_err(unusable(&work_dir))?;
-    let ip = address::of_host(&advertised(&config, address), address.ip()).await;
+    let ip = address::host_address(&advertised_host(&config, address), address.ip()).await;
     let startup = AgentStartup {
         config,
         work_dir,
@@ -96,12 +96,14 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
         queries,
     };
 
-    let (containerizer, provisioner) = startup.start_containerizer(&earlier, &fetcher).await?;
-    let settings = startup.core_settings(&containerizer, &earlier);
-    let flags = mesos::flags::of(&startup.config, &settings, &containerizer.isolation);
+    let (containerizer, provisioner) = startup
+        .start_containerizer(&previous_checkpoint, &fetcher)
+        .await?;
+    let settings = startup.core_settings(&containerizer, &previous_checkpoint);
+    let flags = mesos::flags::mesos_flags(&startup.config, &settings, &containerizer.isolation);
     let seed = uuid::Uuid::new_v4().as_u64_pair().0;
     let (mut core, recovery) =
-        match AgentCore::recover(settings.clone(), earlier, seed, clock::now()) {
+        match AgentCore::recover(settings.clone(), previous_checkpoint, seed, clock::now()) {
             Ok(recovered) => recovered,
             Err(shrunk) => {
                 containerizer.stop().await;
@@ -166,14 +168,14 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
     };
     let (found, networks) = (inputs.clone(), provisioner.clone());
     let driver = tokio::spawn(async move {
-        let looking = report_sandboxes(store, found);
+        let sandbox_scan = report_sandboxes(store, found);
         // The changes made by recovery are in the snapshot at the start of the log.
         let ended = driver.run(recovery.then, input_queue, query_queue).await;
         if let Ok(Some(_left)) = &ended {
             networks.shut_down().await;
         }
         // The lock on the work directory is released last.
-        drop(looking.await);
+        drop(sandbox_scan.await);
         ended
     });
     Ok(RunningAgent {
@@ -219,19 +221,20 @@ impl BatchJobContext {
     fn describe(&self) -> Vec<String> {
         let mut limits = self.limits.describe();
         limits.extend(
-            self.end
-                .iter()
-                .map(|(at, why)| format!("this agent leaves at {}, because of {why}", at.utc())),
+            self.end.iter().map(|(at, reason)| {
+                format!("this agent leaves at {}, because of {reason}", at.utc())
+            }),
         );
         limits
     }
 }
 
 impl AgentStartup {
-    /// Opens the image store and the networks, and recovers the containers in `earlier`.
+    /// Opens the image store and the networks, and recovers the containers in
+    /// `previous_checkpoint`.
     async fn start_containerizer(
         &self,
-        earlier: &Checkpoint,
+        previous_checkpoint: &Checkpoint,
         fetcher: &Fetcher,
     ) -> Result<(Containerizer, Provisioner), AgentStartError> {
         let Self {
@@ -242,11 +245,11 @@ impl AgentStartup {
             ..
         } = self;
         let earlier_containers = if config.tasks_outlive_agent {
-            earlier.containers()
+            previous_checkpoint.containers()
         } else {
             Vec::new()
         };
-        let mut held_networks = earlier.held_networks();
+        let mut held_networks = previous_checkpoint.held_networks();
         held_networks.retain(|_| config.tasks_outlive_agent);
         let provisioner = {
             let live = earlier_containers.iter();
@@ -261,7 +264,7 @@ impl AgentStartup {
             });
             let opened = opened
                 .await
-                .unwrap_or_else(|died| Err(io::Error::other(died)));
+                .unwrap_or_else(|join_error| Err(io::Error::other(join_error)));
             opened.map_err(unusable(work_dir))?
         };
         let container_settings = ContainerSettings {
@@ -299,7 +302,7 @@ impl AgentStartup {
     fn core_settings(
         &self,
         containerizer: &Containerizer,
-        earlier: &Checkpoint,
+        previous_checkpoint: &Checkpoint,
     ) -> AgentCoreSettings {
         let Self {
             config,
@@ -307,7 +310,7 @@ impl AgentStartup {
             batch_job,
             ..
         } = self;
-        let total = total(config, work_dir, &batch_job.limits, earlier);
+        let total = total_resources(config, work_dir, &batch_job.limits, previous_checkpoint);
         if config.lifecycle.follows_batch_job {
             allocation::warn_of_excess(&batch_job.limits, &total);
         }
@@ -373,10 +376,13 @@ impl AgentStartup {
                 streams::count,
             ));
         }
-        let asked = Guard::new(config.credentials.clone());
+        let guard = Guard::new(config.credentials.clone());
         // A layer on `routes` itself would run after routing, too late to normalize the path.
         let router = axum::Router::new().fallback_service(routes);
-        let router = router.layer(axum::middleware::from_fn_with_state(asked, guard::gate));
+        let router = router.layer(axum::middleware::from_fn_with_state(
+            guard,
+            guard::authorize_request,
+        ));
         let relay = relay::AgentRelay::new(
             config.relay_mode(),
             (settings.url(), instance),
@@ -445,7 +451,7 @@ async fn open_work_dir(config: &AgentConfig) -> Result<store::AgentWorkDir, Work
         .map_err(unusable(&config.work_dir))??;
     let work_dir = store.directory();
     copy_marker::check(work_dir)
-        .map_err(|why| unusable(work_dir)(io::Error::new(io::ErrorKind::InvalidData, why)))?;
+        .map_err(|reason| unusable(work_dir)(io::Error::new(io::ErrorKind::InvalidData, reason)))?;
     if !config.lifecycle.is_ephemeral {
         ephemeral::unmark(work_dir).map_err(unusable(work_dir))?;
     }
@@ -456,13 +462,13 @@ fn read_checkpoint(
     store: &store::AgentWorkDir,
 ) -> Result<checkpoint::RecoveredCheckpoint, WorkDirError> {
     let work_dir = store.directory();
-    let mut found = checkpoint::read(work_dir).map_err(unusable(work_dir))?;
+    let mut recovered = checkpoint::read(work_dir).map_err(unusable(work_dir))?;
     match store.agent_id() {
-        Ok(agent) => found.checkpoint.or_agent(agent),
-        Err(damage) => found.damage.push(damage.to_string()),
+        Ok(agent) => recovered.checkpoint.or_agent(agent),
+        Err(damage) => recovered.damage.push(damage.to_string()),
     }
-    log_recovery(&found, work_dir);
-    Ok(found)
+    log_recovery(&recovered, work_dir);
+    Ok(recovered)
 }
 
 /// Sends the sandboxes on disk to the core in the background. The result holds the store's lock.
@@ -515,11 +521,14 @@ async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Logs the parts of the previous checkpoint that are lost. The master sends terminal updates for
 /// any lost tasks, because they are missing from the registration.
-fn log_recovery(found: &checkpoint::RecoveredCheckpoint, work_dir: &Path) {
-    for what in &found.damage {
-        tracing::error!(%what, "part of this agent's checkpoint is lost");
+fn log_recovery(recovered: &checkpoint::RecoveredCheckpoint, work_dir: &Path) {
+    for damage in &recovered.damage {
+        tracing::error!(what = %damage, "part of this agent's checkpoint is lost");
     }
-    let (held, n) = (found.checkpoint.held(), found.checkpoint.containers().len());
+    let (held, n) = (
+        recovered.checkpoint.held(),
+        recovered.checkpoint.containers().len(),
+    );
     if n > 0 {
         tracing::info!(work_dir = %work_dir.display(), tasks = n, %held, "recovering");
     }

@@ -49,7 +49,7 @@ impl SyncBarrier {
         if !(waits && (self.has_volume_effects || is_externally_visible(&effect))) {
             return Some(effect);
         }
-        self.has_volume_effects |= is_of_volume(&effect);
+        self.has_volume_effects |= is_volume_effect(&effect);
         self.effects.push_back(effect);
         None
     }
@@ -92,12 +92,12 @@ impl SyncBarrier {
             _ => self.effects.len(),
         };
         let later = self.effects.split_off(n);
-        self.has_volume_effects = later.iter().any(is_of_volume);
+        self.has_volume_effects = later.iter().any(is_volume_effect);
         std::mem::replace(&mut self.effects, later)
     }
 }
 
-const fn is_of_volume(effect: &AgentEffect) -> bool {
+const fn is_volume_effect(effect: &AgentEffect) -> bool {
     matches!(
         effect,
         AgentEffect::MakeVolume { .. } | AgentEffect::DestroyVolume { .. }

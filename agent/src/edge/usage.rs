@@ -11,10 +11,10 @@ use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
-use super::files::ids;
+use super::files::parse_task_ids;
 use super::query::AgentQuery;
 use crate::clock;
-use crate::containerizer::usage_below;
+use crate::containerizer::process_tree_usage;
 
 pub(super) fn router(queries: mpsc::Sender<AgentQuery>) -> Router {
     let routes = Router::new()
@@ -38,10 +38,10 @@ async fn usage(
         })
         .await;
     let init = answer.await.ok().flatten().ok_or_else(|| {
-        let why = format!("task {task} is not running in its own container on this agent");
-        (StatusCode::NOT_FOUND, why)
+        let reason = format!("task {task} is not running in its own container on this agent");
+        (StatusCode::NOT_FOUND, reason)
     })?;
-    let usage = tokio::task::spawn_blocking(move || usage_below(init)).await;
+    let usage = tokio::task::spawn_blocking(move || process_tree_usage(init)).await;
     let usage =
         usage.map_err(|join_error| (StatusCode::INTERNAL_SERVER_ERROR, join_error.to_string()))?;
     Ok(Json(json!({
@@ -83,7 +83,8 @@ async fn authorize(
     task: &str,
 ) -> Result<(FrameworkId, TaskId), (StatusCode, String)> {
     let as_http = |code| move |status: tonic::Status| (code, status.message().to_owned());
-    let (framework, task) = ids(framework, task).map_err(as_http(StatusCode::BAD_REQUEST))?;
+    let (framework, task) =
+        parse_task_ids(framework, task).map_err(as_http(StatusCode::BAD_REQUEST))?;
     let may = auth.may(Right::View, framework.as_str(), task.as_str());
     may.await.map_err(|status| match status.code() {
         tonic::Code::Unauthenticated => as_http(StatusCode::UNAUTHORIZED)(status),

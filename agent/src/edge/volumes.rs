@@ -111,7 +111,7 @@ fn status_of(
     let mut key = VolumeKey::External(volume.external().to_owned());
     if let Some((local, directory)) = locate(work_dir, &volume) {
         key = local;
-        status.set_seal(volume_seal::read(work_dir, &directory)?);
+        status.set_seal(volume_seal::read_seal(work_dir, &directory)?);
         status.used_bytes = measure.then(|| used_bytes(&directory)).flatten();
         status.path = Some(directory.to_string_lossy().into_owned());
     }

@@ -87,7 +87,7 @@ fn is_tls(uri: &Uri) -> bool {
 
 /// An error of hyper, displayed with the causes that its own text omits.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", chain(error.as_ref()))]
+#[error("{}", error_chain(error.as_ref()))]
 struct HttpClientError {
     error: BoxError,
 }
@@ -98,7 +98,7 @@ fn with_causes(error: impl Into<BoxError>) -> WebTransportError {
 }
 
 /// An error with its causes.
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let causes: Vec<String> = causes.map(ToString::to_string).collect();
     causes.join(": ")
@@ -109,11 +109,11 @@ fn chain(error: &dyn std::error::Error) -> String {
 enum FetchConnectError {
     #[error(transparent)]
     ProxyAddress(#[from] ProxyAddressError),
-    #[error("{}", chain(error.as_ref()))]
+    #[error("{}", error_chain(error.as_ref()))]
     Direct { error: BoxError },
-    #[error("the proxy {proxy} cannot be reached: {}", chain(error.as_ref()))]
+    #[error("the proxy {proxy} cannot be reached: {}", error_chain(error.as_ref()))]
     Proxy { proxy: String, error: BoxError },
-    #[error("the proxy {proxy} did not connect to {target}: {}", chain(error.as_ref()))]
+    #[error("the proxy {proxy} did not connect to {target}: {}", error_chain(error.as_ref()))]
     Tunnel {
         proxy: String,
         target: String,

@@ -66,7 +66,7 @@ impl PartialFetchFile {
     /// Creates the file and its parent directories, all owned by the user.
     pub(super) fn create(path: &Path, user: Option<&FetchUser>) -> Result<Self, FetchFileError> {
         // As the user, whose other tasks and earlier archives can put links into the sandbox.
-        let made = as_user(user, || {
+        let created = as_user(user, || {
             if let Some(directory) = path.parent() {
                 fs::create_dir_all(directory)?;
             }
@@ -79,7 +79,7 @@ impl PartialFetchFile {
                 .open(path)
         });
         Ok(Self {
-            file: made.map_err(FetchWriteError)?,
+            file: created.map_err(FetchWriteError)?,
             path: path.to_owned(),
             user: user.cloned(),
             finished: false,

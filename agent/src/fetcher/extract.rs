@@ -50,7 +50,7 @@ const SUFFIXES: [(&str, ArchiveFormat); 11] = [
 impl ArchiveFormat {
     /// The format by file name suffix, or `None` if the file is not an archive. A `.jar` is not
     /// extracted.
-    pub(super) fn of(name: &str) -> Option<Self> {
+    pub(super) fn from_file_name(name: &str) -> Option<Self> {
         let name = name.to_ascii_lowercase();
         SUFFIXES
             .iter()
@@ -72,7 +72,7 @@ pub(super) struct ExtractionLimits {
 
 impl ExtractionLimits {
     /// Text compresses about 10:1, and hardly any real data 100:1 beyond the first GiB.
-    pub(super) const fn of(size_max: u64) -> Self {
+    pub(super) const fn with_size_max(size_max: u64) -> Self {
         Self {
             size_max,
             ratio_exempt_bytes: 1 << 30,
@@ -136,9 +136,9 @@ pub(super) fn extract(
 ) -> Result<(), FetchFileError> {
     let metadata = archive.metadata().map_err(FetchFileError::Read)?;
     let archive_len = metadata.len();
-    let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
-    let root =
-        openat2(AT_FDCWD, directory, how).map_err(|errno| FetchFileError::OpenSandbox { errno })?;
+    let open_how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
+    let root = openat2(AT_FDCWD, directory, open_how)
+        .map_err(|errno| FetchFileError::OpenSandbox { errno })?;
     let mut unpacker = ArchiveExtractor {
         root,
         sandbox: directory.to_owned(),
@@ -180,7 +180,7 @@ impl ArchiveExtractor {
             if entry.header().entry_type() == Type::XGlobalHeader {
                 continue;
             }
-            let path = checked(&entry.path().map_err(damaged)?, &self.sandbox)?;
+            let path = checked_entry_path(&entry.path().map_err(damaged)?, &self.sandbox)?;
             let header = entry.header();
             let mode = header.mode().unwrap_or(0o644);
             let link = entry
@@ -193,8 +193,12 @@ impl ArchiveExtractor {
                 (Type::Regular | Type::Continuous | Type::GNUSparse, Some(path), _) => {
                     self.file(&path, mode, &mut entry)?;
                 }
-                (Type::Symlink, Some(path), Some(to)) => self.symlink(&path, &to)?,
-                (Type::Link, Some(path), Some(to)) => self.hard_link(&path, &to)?,
+                (Type::Symlink, Some(path), Some(link_target)) => {
+                    self.symlink(&path, &link_target)?
+                }
+                (Type::Link, Some(path), Some(link_target)) => {
+                    self.hard_link(&path, &link_target)?
+                }
                 (kind, path, _) => {
                     let path = path.unwrap_or_default();
                     return Err(entry_error(
@@ -214,19 +218,19 @@ impl ArchiveExtractor {
             self.budget.entry()?;
             let mut entry = archive.by_index(i).map_err(damaged)?;
             let name = entry.name().map_err(damaged)?;
-            let Some(path) = checked(Path::new(name.as_ref()), &self.sandbox)? else {
+            let Some(path) = checked_entry_path(Path::new(name.as_ref()), &self.sandbox)? else {
                 continue;
             };
             let mode = entry.unix_mode().unwrap_or(0o644);
             if entry.is_dir() {
                 self.directory(&path, mode)?;
             } else if entry.is_symlink() {
-                let mut to = String::new();
+                let mut link_target = String::new();
                 (&mut entry)
                     .take(4096)
-                    .read_to_string(&mut to)
+                    .read_to_string(&mut link_target)
                     .map_err(|error| entry_error(&path, ArchiveEntryError::ReadLink(error)))?;
-                self.symlink(&path, Path::new(&to))?;
+                self.symlink(&path, Path::new(&link_target))?;
             } else {
                 self.file(&path, mode, &mut entry)?;
             }
@@ -242,11 +246,11 @@ impl ArchiveExtractor {
         links: SymlinkPolicy,
     ) -> Result<(OwnedFd, &'a Path), Errno> {
         let name = path.file_name().ok_or(Errno::EINVAL)?;
-        let mut at = self.open(Path::new("."), links)?;
+        let mut directory = self.open(Path::new("."), links)?;
         let mut so_far = PathBuf::new();
         for part in path.parent().into_iter().flat_map(Path::components) {
             match mkdirat(
-                &at,
+                &directory,
                 Path::new(part.as_os_str()),
                 Mode::from_bits_truncate(0o755),
             ) {
@@ -255,9 +259,9 @@ impl ArchiveExtractor {
             }
             so_far.push(part);
             // Resolve from the sandbox root again, so that links are checked by their targets.
-            at = self.open(&so_far, links)?;
+            directory = self.open(&so_far, links)?;
         }
-        Ok((at, Path::new(name)))
+        Ok((directory, Path::new(name)))
     }
 
     fn open(&self, path: &Path, links: SymlinkPolicy) -> Result<OwnedFd, Errno> {
@@ -275,7 +279,7 @@ impl ArchiveExtractor {
 
     fn directory(&self, path: &Path, mode: u32) -> Result<(), FetchFileError> {
         check_mode(path, mode)?;
-        let made = self
+        let created = self
             .parent(path, SymlinkPolicy::Inside)
             .and_then(|(parent, name)| {
                 let mode = Mode::from_bits_truncate(mode & 0o777 | 0o700);
@@ -284,22 +288,22 @@ impl ArchiveExtractor {
                     Err(errno) => Err(errno),
                 }
             });
-        made.map_err(|errno| failed(path, errno))
+        created.map_err(|errno| failed(path, errno))
     }
 
     fn file(&mut self, path: &Path, mode: u32, from: &mut dyn Read) -> Result<(), FetchFileError> {
         check_mode(path, mode)?;
-        let made = self
+        let created = self
             .parent(path, SymlinkPolicy::Inside)
             .and_then(|(parent, name)| {
-                replace(&parent, name)?;
+                remove_existing(&parent, name)?;
                 let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
-                let how = OpenHow::new()
+                let open_how = OpenHow::new()
                     .flags(flags | OFlag::O_NOFOLLOW)
                     .mode(Mode::from_bits_truncate(0o600));
-                openat2(&parent, name, how)
+                openat2(&parent, name, open_how)
             });
-        let mut file = File::from(made.map_err(|errno| failed(path, errno))?);
+        let mut file = File::from(created.map_err(|errno| failed(path, errno))?);
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let n = match from.read(&mut buffer) {
@@ -307,11 +311,11 @@ impl ArchiveExtractor {
                 Ok(n) => n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => {
-                    let why = ArchiveEntryError::Corrupt {
+                    let reason = ArchiveEntryError::Corrupt {
                         written: self.budget.written,
                         error,
                     };
-                    return Err(entry_error(path, why));
+                    return Err(entry_error(path, reason));
                 }
             };
             self.budget.spend(n as u64)?;
@@ -322,33 +326,35 @@ impl ArchiveExtractor {
             .map_err(|error| entry_error(path, FetchWriteError(error).into()))
     }
 
-    fn symlink(&self, path: &Path, to: &Path) -> Result<(), FetchFileError> {
-        if !stays_inside(path, to) {
-            let why = ArchiveEntryError::LinkOutside { to: to.to_owned() };
-            return Err(entry_error(path, why));
+    fn symlink(&self, path: &Path, link_target: &Path) -> Result<(), FetchFileError> {
+        if !stays_inside(path, link_target) {
+            let reason = ArchiveEntryError::LinkOutside {
+                to: link_target.to_owned(),
+            };
+            return Err(entry_error(path, reason));
         }
         // The target was checked relative to this path, so the path must not contain another link.
-        let made = self
+        let created = self
             .parent(path, SymlinkPolicy::Refused)
             .and_then(|(parent, name)| {
-                replace(&parent, name)?;
-                symlinkat(to, &parent, name)
+                remove_existing(&parent, name)?;
+                symlinkat(link_target, &parent, name)
             });
-        made.map_err(|errno| failed(path, errno))
+        created.map_err(|errno| failed(path, errno))
     }
 
-    fn hard_link(&self, path: &Path, to: &Path) -> Result<(), FetchFileError> {
-        let Some(to) = checked(to, &self.sandbox)? else {
+    fn hard_link(&self, path: &Path, link_target: &Path) -> Result<(), FetchFileError> {
+        let Some(link_target) = checked_entry_path(link_target, &self.sandbox)? else {
             return Err(entry_error(path, ArchiveEntryError::LinkToSandbox));
         };
-        let made = self
-            .parent(&to, SymlinkPolicy::Refused)
+        let created = self
+            .parent(&link_target, SymlinkPolicy::Refused)
             .and_then(|(from, old)| {
                 let (parent, name) = self.parent(path, SymlinkPolicy::Inside)?;
-                replace(&parent, name)?;
+                remove_existing(&parent, name)?;
                 linkat(from.as_fd(), old, parent.as_fd(), name, AtFlags::empty())
             });
-        made.map_err(|errno| failed(path, errno))
+        created.map_err(|errno| failed(path, errno))
     }
 }
 
@@ -361,7 +367,7 @@ enum SymlinkPolicy {
 }
 
 /// A later entry of the same name replaces the earlier, as with `tar`.
-fn replace(parent: &OwnedFd, name: &Path) -> Result<(), Errno> {
+fn remove_existing(parent: &OwnedFd, name: &Path) -> Result<(), Errno> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
         Err(errno) => Err(errno),
@@ -369,7 +375,7 @@ fn replace(parent: &OwnedFd, name: &Path) -> Result<(), Errno> {
 }
 
 /// The path of an entry, without `.`; `None` for the sandbox itself.
-fn checked(path: &Path, sandbox: &Path) -> Result<Option<PathBuf>, FetchFileError> {
+fn checked_entry_path(path: &Path, sandbox: &Path) -> Result<Option<PathBuf>, FetchFileError> {
     let plain: PathBuf = path
         .components()
         .filter(|part| *part != Component::CurDir)
@@ -387,9 +393,9 @@ fn checked(path: &Path, sandbox: &Path) -> Result<Option<PathBuf>, FetchFileErro
 }
 
 /// Whether a link at `path` stays in the sandbox: no component of its target climbs above the root.
-fn stays_inside(path: &Path, to: &Path) -> bool {
+fn stays_inside(path: &Path, link_target: &Path) -> bool {
     let mut depth = path.components().count() - 1;
-    for part in to.components() {
+    for part in link_target.components() {
         match part {
             Component::Normal(_) => depth += 1,
             Component::CurDir => {}
@@ -400,7 +406,7 @@ fn stays_inside(path: &Path, to: &Path) -> bool {
             Component::RootDir | Component::Prefix(_) => return false,
         }
     }
-    !to.as_os_str().is_empty()
+    !link_target.as_os_str().is_empty()
 }
 
 fn check_mode(path: &Path, mode: u32) -> Result<(), FetchFileError> {
@@ -448,7 +454,7 @@ mod tests {
         let archive = File::open(path).unwrap();
         let done = extract(
             archive,
-            ArchiveFormat::of("a.tar").unwrap(),
+            ArchiveFormat::from_file_name("a.tar").unwrap(),
             "a.tar",
             &sandbox,
             LIMITS,
@@ -589,13 +595,13 @@ mod tests {
         ] {
             let sandbox = tempfile::tempdir().unwrap();
             let archive = File::open(archives.join(name)).unwrap();
-            let kind = ArchiveFormat::of(name).unwrap();
+            let kind = ArchiveFormat::from_file_name(name).unwrap();
             extract(
                 archive,
                 kind,
                 name,
                 sandbox.path(),
-                ExtractionLimits::of(1 << 20),
+                ExtractionLimits::with_size_max(1 << 20),
             )
             .unwrap();
             let text = fs::read_to_string(sandbox.path().join("d/link")).unwrap();
@@ -614,7 +620,7 @@ mod tests {
         gz.write_all(&vec![0; 900_000]).unwrap();
         gz.finish().unwrap();
         let open = || File::open(&path).unwrap();
-        let kind = ArchiveFormat::of("bomb.gz").unwrap();
+        let kind = ArchiveFormat::from_file_name("bomb.gz").unwrap();
         let bomb = extract(open(), kind, "bomb.gz", directory.path(), LIMITS)
             .unwrap_err()
             .to_string();
@@ -634,7 +640,7 @@ mod tests {
             .unwrap()
             .set_len(len / 2)
             .unwrap();
-        let roomy = ExtractionLimits::of(1 << 30);
+        let roomy = ExtractionLimits::with_size_max(1 << 30);
         let cut = extract(open(), kind, "bomb.gz", directory.path(), roomy)
             .unwrap_err()
             .to_string();
@@ -644,18 +650,18 @@ mod tests {
     #[test]
     fn the_format_is_detected_from_the_name() {
         assert_eq!(
-            ArchiveFormat::of("A.TAR.GZ"),
+            ArchiveFormat::from_file_name("A.TAR.GZ"),
             Some(ArchiveFormat::Tar(ArchiveCompression::Gzip))
         );
         assert_eq!(
-            ArchiveFormat::of("a.gz"),
+            ArchiveFormat::from_file_name("a.gz"),
             Some(ArchiveFormat::SingleFile(ArchiveCompression::Gzip))
         );
         assert_eq!(
-            ArchiveFormat::of("a.tar.zst"),
+            ArchiveFormat::from_file_name("a.tar.zst"),
             Some(ArchiveFormat::Tar(ArchiveCompression::Zstd))
         );
-        assert_eq!(ArchiveFormat::of("app.jar"), None);
-        assert_eq!(ArchiveFormat::of("a.txt"), None);
+        assert_eq!(ArchiveFormat::from_file_name("app.jar"), None);
+        assert_eq!(ArchiveFormat::from_file_name("a.txt"), None);
     }
 }

@@ -36,10 +36,10 @@ pub(super) fn copy(
 /// into `/proc/self`, whatever its user, and from there to all files that the agent has open.
 fn open(source: &Path) -> Result<File, FetchFileError> {
     // Non-blocking, so that opening a pipe by mistake cannot hang the fetch.
-    let how = OpenHow::new()
+    let open_how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    match openat2(AT_FDCWD, source, how) {
+    match openat2(AT_FDCWD, source, open_how) {
         Ok(file)
             if fstatfs(&file).is_ok_and(|found| found.filesystem_type() == PROC_SUPER_MAGIC) =>
         {

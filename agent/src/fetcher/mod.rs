@@ -148,7 +148,7 @@ impl Fetcher {
         let target = sandbox.join(output_name(uri, sandbox)?);
         // An executable is never extracted (Mesos, `fetcher.md`).
         let kind = if uri.extract && !uri.executable {
-            ArchiveFormat::of(base_name(&uri.value))
+            ArchiveFormat::from_file_name(base_name(&uri.value))
         } else {
             None
         };
@@ -159,30 +159,32 @@ impl Fetcher {
                 None => Ok(()),
                 Some(kind) => {
                     // Non-blocking, because another task of the user may have put a pipe there.
-                    let mut how = File::options();
-                    how.read(true)
+                    let mut options = File::options();
+                    options
+                        .read(true)
                         .custom_flags(nix::libc::O_NONBLOCK | nix::libc::O_NOFOLLOW);
-                    let archive = as_user(user, || how.open(&target));
+                    let archive = as_user(user, || options.open(&target));
                     self.unpack(archive, kind, uri, sandbox, user).await
                 }
             };
         }
         let key = (user.map(|(uid, ..)| *uid), uri.value.clone());
-        let held = self.cache.pin(key);
+        let pinned = self.cache.pin(key);
         // The first task to get here fetches the file. If it is killed meanwhile, the next one
         // takes over.
-        held.size
+        pinned
+            .size
             .get_or_try_init(|| async {
-                let partial = PartialFetchFile::create(&held.path, None)?;
+                let partial = PartialFetchFile::create(&pinned.path, None)?;
                 self.fetch_to(uri, partial, false, user).await
             })
             .await?;
         match kind {
             Some(kind) => {
-                self.unpack(File::open(&held.path), kind, uri, sandbox, user)
+                self.unpack(File::open(&pinned.path), kind, uri, sandbox, user)
                     .await
             }
-            None => self.copy_cached(&held.path, &target, uri, user).await,
+            None => self.copy_cached(&pinned.path, &target, uri, user).await,
         }
     }
 
@@ -229,7 +231,7 @@ impl Fetcher {
         let archive = archive.map_err(FetchFileError::Read)?;
         let name = base_name(&uri.value).to_owned();
         let (sandbox, user) = (sandbox.to_owned(), user.cloned());
-        let limits = ExtractionLimits::of(self.settings.size_max);
+        let limits = ExtractionLimits::with_size_max(self.settings.size_max);
         on_dedicated_thread(move || {
             become_user(user.as_ref())?;
             extract::extract(archive, kind, &name, &sandbox, limits)

@@ -31,10 +31,10 @@ impl Proxies {
                 .map(|value| value.trim().to_owned())
                 .find(|value| !value.is_empty())
         };
-        let all = get("all_proxy");
+        let all_proxy = get("all_proxy");
         Self {
-            http: get("http_proxy").or_else(|| all.clone()),
-            https: get("https_proxy").or(all),
+            http: get("http_proxy").or_else(|| all_proxy.clone()),
+            https: get("https_proxy").or(all_proxy),
             no_proxy: get("no_proxy").unwrap_or_default(),
         }
     }
@@ -44,10 +44,10 @@ impl Proxies {
     /// # Errors
     /// The proxy's address is invalid.
     pub(super) fn for_uri(&self, uri: &Uri) -> Result<Option<Proxy>, ProxyAddressError> {
-        self.of(uri).map(Proxy::parse).transpose()
+        self.proxy_address(uri).map(Proxy::parse).transpose()
     }
 
-    fn of(&self, uri: &Uri) -> Option<&str> {
+    fn proxy_address(&self, uri: &Uri) -> Option<&str> {
         let proxy = match uri.scheme_str() {
             Some("https") => self.https.as_deref(),
             _ => self.http.as_deref(),
@@ -66,25 +66,25 @@ impl Proxies {
             .split([',', ' '])
             .filter(|name| !name.is_empty());
         names.any(|name| {
-            let (name, only) = match name.rsplit_once(':') {
+            let (name, required_port) = match name.rsplit_once(':') {
                 Some((name, port)) if !name.contains(':') => (name, port.parse().ok()),
                 _ => (name, None),
             };
-            if only.is_some() && only != port {
+            if required_port.is_some() && required_port != port {
                 return false;
             }
             let name = name.trim_matches(['[', ']']).to_ascii_lowercase();
             let domain = name.trim_start_matches('*').trim_start_matches('.');
             name == "*"
                 || host == domain
-                || ip.is_some_and(|ip| is_in(ip, &name))
+                || ip.is_some_and(|ip| is_in_network(ip, &name))
                 || (ip.is_none() && host.ends_with(&format!(".{domain}")))
         })
     }
 }
 
 /// Whether an address belongs to a network such as `10.0.0.0/8`.
-fn is_in(ip: IpAddr, network: &str) -> bool {
+fn is_in_network(ip: IpAddr, network: &str) -> bool {
     let Some((base, length)) = network.split_once('/') else {
         return false;
     };
@@ -174,7 +174,7 @@ mod tests {
             no_proxy: "example.com, .corp,*.lan, 10.0.0.0/8,fd00::/16, 192.168.1.7,odd:8080"
                 .to_owned(),
         };
-        let of = |uri: &str| proxies.of(&uri.parse().unwrap());
+        let of = |uri: &str| proxies.proxy_address(&uri.parse().unwrap());
         assert_eq!(of("http://elsewhere/x"), Some("one:3128"));
         assert_eq!(of("https://elsewhere/x"), Some("http://two"));
         for direct in [
@@ -204,7 +204,10 @@ mod tests {
             no_proxy: "*".to_owned(),
             ..proxies
         };
-        assert_eq!(all.of(&"http://elsewhere/x".parse().unwrap()), None);
+        assert_eq!(
+            all.proxy_address(&"http://elsewhere/x".parse().unwrap()),
+            None
+        );
     }
 
     #[test]

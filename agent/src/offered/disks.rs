@@ -63,12 +63,16 @@ fn check_root(
     work_dir: &Path,
     others: &[(&DiskSource, PathBuf)],
 ) -> Result<PathBuf, DiskRootError> {
-    let given = Path::new(disk.root());
-    if !given.is_absolute() || given.components().any(|part| part == Component::ParentDir) {
+    let configured_root = Path::new(disk.root());
+    if !configured_root.is_absolute()
+        || configured_root
+            .components()
+            .any(|part| part == Component::ParentDir)
+    {
         return Err(DiskRootError::NotAbsolute);
     }
     let unusable = |error| DiskRootError::Open { error };
-    let root = given.canonicalize().map_err(unusable)?;
+    let root = configured_root.canonicalize().map_err(unusable)?;
     if !root.is_dir() {
         return Err(DiskRootError::NotDirectory);
     }
@@ -79,8 +83,8 @@ fn check_root(
             root.join("volumes")
         }
     };
-    let own = area(disk, &root);
-    let overlaps = |other: &Path| own.starts_with(other) || other.starts_with(&own);
+    let disk_area = area(disk, &root);
+    let overlaps = |other: &Path| disk_area.starts_with(other) || other.starts_with(&disk_area);
     if overlaps(work_dir) {
         return Err(DiskRootError::OverlapsWorkDir {
             work_dir: work_dir.to_owned(),
@@ -93,7 +97,7 @@ fn check_root(
         });
     }
     if is_mount(disk) {
-        if has_foreign_files(work_dir, given).map_err(unusable)? {
+        if has_foreign_files(work_dir, configured_root).map_err(unusable)? {
             return Err(DiskRootError::ForeignFiles);
         }
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();

@@ -260,13 +260,13 @@ fn the_memory_limit_is_reported_even_after_a_clean_exit() {
                 code: Some(0),
                 ..Default::default()
             },
-            memory: Some(OutOfMemory {
-                of_machine: false,
+            out_of_memory: Some(OutOfMemory {
+                is_machine_wide: false,
                 limit_bytes: 64 << 20,
                 peak_bytes: NonZeroU64::new((64 << 20) + 1),
             }),
             disk_full: false,
-            disk: None,
+            disk_exceeded: None,
         },
     );
     let end = a.update("t", TaskState::TaskFailed);
@@ -290,13 +290,13 @@ fn a_host_oom_is_distinguished_from_a_task_over_its_limit() {
                     code: Some(code),
                     ..Default::default()
                 },
-                memory: Some(OutOfMemory {
-                    of_machine: true,
+                out_of_memory: Some(OutOfMemory {
+                    is_machine_wide: true,
                     limit_bytes: 64 << 20,
                     peak_bytes: NonZeroU64::new(3 << 20),
                 }),
                 disk_full: false,
-                disk: None,
+                disk_exceeded: None,
             },
         );
         let end = a.update("t", state);
@@ -367,7 +367,7 @@ fn a_sandbox_is_collected_after_its_delay() {
     a.nothing_else();
     a.wait(secs(60));
     match a.next() {
-        AgentEffect::Collect { agent: of, sandbox } => {
+        AgentEffect::DeleteSandbox { agent: of, sandbox } => {
             assert_eq!((of, sandbox.container), (agent, container));
         }
         other => panic!("{other:?}"),
@@ -382,7 +382,7 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
     a.exits(&container, 0);
     a.acknowledged_update("t", TaskState::TaskFinished);
     let collects = |a: &mut AgentCoreFixture| match a.next() {
-        AgentEffect::Collect { sandbox, .. } => sandbox.container,
+        AgentEffect::DeleteSandbox { sandbox, .. } => sandbox.container,
         other => panic!("{other:?}"),
     };
     // A tenth must stay free and half is used, so sandboxes are kept for four tenths of the hour.
@@ -526,7 +526,7 @@ impl AgentEffectObserver {
                 | AgentEffect::RemoveNestedSandbox { .. }
                 | AgentEffect::Shared { .. }
                 | AgentEffect::Probe { .. }
-                | AgentEffect::Collect { .. }
+                | AgentEffect::DeleteSandbox { .. }
                 | AgentEffect::MakeVolume { .. }
                 | AgentEffect::DestroyVolume { .. }
                 | AgentEffect::Warn(_)

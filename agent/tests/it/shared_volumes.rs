@@ -119,7 +119,7 @@ fn started(a: &mut AgentCoreFixture) -> (Box<ContainerLaunch>, ContainerId) {
     let AgentEffect::Start(launch) = a.next() else {
         panic!("{:?}", a.effects);
     };
-    let run = launch.sandbox.run().unwrap().clone();
+    let run = launch.sandbox.group_run().unwrap().clone();
     (launch, run)
 }
 

@@ -113,7 +113,7 @@ impl TableRow for AuthorityView {
         vec![
             self.id.as_str().into(),
             if self.signs { "yes" } else { "-" }.into(),
-            output::clock(self.made_at).into(),
+            output::format_unix_time(self.made_at).into(),
             self.fingerprint.as_str().into(),
         ]
     }

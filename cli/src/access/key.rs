@@ -119,7 +119,7 @@ impl TableRow for AccessKeyView {
         vec![
             self.id.as_str().into(),
             self.owner.as_str().into(),
-            output::clock(self.created_at).into(),
+            output::format_unix_time(self.created_at).into(),
             self.created_by.as_str().into(),
         ]
     }

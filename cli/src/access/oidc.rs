@@ -65,11 +65,11 @@ pub(super) struct TrustIssuerArgs {
 /// Runs `allot user trust`.
 pub(super) async fn trust(ctx: &CliContext, args: TrustIssuerArgs) -> anyhow::Result<ExitCode> {
     let read =
-        |what, file: Option<PathBuf>| file.map(|file| files::read_text(what, &file)).transpose();
+        |label, file: Option<PathBuf>| file.map(|file| files::read_text(label, &file)).transpose();
     let keys = read("the keys", args.keys)?;
     if keys.as_ref().is_some_and(|keys| keys.trim().is_empty()) {
-        let why = "the --keys file is empty; omit the flag to discover the keys";
-        return Err(CliError::Usage(why.to_owned()).into());
+        let reason = "the --keys file is empty; omit the flag to discover the keys";
+        return Err(CliError::Usage(reason.to_owned()).into());
     }
     let secret = read("the client secret", args.client_secret_file)?;
     let authorities = args.ca_file.map(|file| certificates(&file)).transpose();
@@ -106,9 +106,9 @@ pub(super) async fn trust(ctx: &CliContext, args: TrustIssuerArgs) -> anyhow::Re
 
 /// The CA fingerprint and the masters of the cluster that is named, or else of the last login.
 fn cluster(named: &str, file: &Path) -> Result<(String, Vec<String>), CliError> {
-    let wrong = |what: &str| {
+    let wrong = |problem: &str| {
         CliError::Usage(format!(
-            "{what}; pass --oidc FINGERPRINT@HOST:PORT, which an administrator can look up with \
+            "{problem}; pass --oidc FINGERPRINT@HOST:PORT, which an administrator can look up with \
              `allot user providers`"
         ))
     };

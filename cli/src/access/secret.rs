@@ -141,7 +141,7 @@ impl TableRow for SecretView {
         vec![
             self.path.as_str().into(),
             self.size_bytes.to_string().into(),
-            output::clock(self.changed_at).into(),
+            output::format_unix_time(self.changed_at).into(),
             self.changed_by.as_str().into(),
         ]
     }

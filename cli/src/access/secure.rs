@@ -70,7 +70,7 @@ impl TableRow for ClearView {
             self.address.as_str().into(),
             self.kind.as_str().into(),
             self.name.as_str().into(),
-            output::clock(self.last).into(),
+            output::format_unix_time(self.last).into(),
         ]
     }
 }

@@ -63,7 +63,7 @@ pub(crate) async fn run(ctx: &CliContext, args: TokenArgs) -> anyhow::Result<Exi
             kind,
             name,
             mut rights,
-            life,
+            life: lifetime,
             uses,
         } => {
             if kind == PrincipalKind::Program && rights.is_empty() {
@@ -79,7 +79,7 @@ pub(crate) async fn run(ctx: &CliContext, args: TokenArgs) -> anyhow::Result<Exi
                 kind: kind.to_string(),
                 name,
                 rights: rights.iter().map(ToString::to_string).collect(),
-                seconds: life.map(|life| life.as_secs()),
+                seconds: lifetime.map(|lifetime| lifetime.as_secs()),
                 uses,
             });
             let done = change(ctx, make).await?;
@@ -118,7 +118,7 @@ impl TableRow for TokenView {
             self.kind.as_str().into(),
             self.name.as_deref().unwrap_or("-").into(),
             uses.into(),
-            output::clock(self.ends_at).into(),
+            output::format_unix_time(self.ends_at).into(),
             self.made_by.as_str().into(),
         ]
     }

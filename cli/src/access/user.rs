@@ -162,7 +162,7 @@ impl TableRow for PrincipalView {
             self.name.as_str().into(),
             self.kind.as_str().into(),
             if self.password { "yes" } else { "-" }.into(),
-            output::clock(self.made_at).into(),
+            output::format_unix_time(self.made_at).into(),
             if rights.is_empty() {
                 "-".to_owned()
             } else {

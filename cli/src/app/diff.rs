@@ -85,9 +85,9 @@ fn lines(change: &Value) -> Vec<String> {
     }
     let stay = list("instances").filter(|instance| !ends(instance)).count();
     let starts = change.get("starts").and_then(Value::as_u64).unwrap_or(0);
-    for (n, what) in [(stay as u64, "stay unchanged"), (starts, "start")] {
+    for (n, action) in [(stay as u64, "stay unchanged"), (starts, "start")] {
         if n > 0 {
-            lines.push(format!("  instances that {what}: {n}"));
+            lines.push(format!("  instances that {action}: {n}"));
         }
     }
     lines

@@ -26,15 +26,15 @@ pub(super) fn read(file: &str, name: Option<&str>) -> anyhow::Result<Imported> {
         variables: variables.collect(),
         name,
     };
-    let imported = compose::import(&bytes, &around).map_err(|why| rejected(file, &why))?;
+    let imported = compose::import(&bytes, &around).map_err(|reason| rejected(file, &reason))?;
     for note in &imported.notes {
         output::note(note);
     }
     Ok(imported)
 }
 
-fn rejected(file: &str, why: &dyn std::fmt::Display) -> CliError {
-    CliError::Usage(format!("{file} cannot be imported: {why}"))
+fn rejected(file: &str, reason: &dyn std::fmt::Display) -> CliError {
+    CliError::Usage(format!("{file} cannot be imported: {reason}"))
 }
 
 /// Prints the group. This needs no cluster.
@@ -60,9 +60,9 @@ pub(super) async fn apply(
     change: AppChangeFlags,
 ) -> anyhow::Result<()> {
     let Imported { group, secrets, .. } = imported;
-    compose::check_len(&group).map_err(|why| rejected(file, &why))?;
+    compose::check_len(&group).map_err(|reason| rejected(file, &reason))?;
     let id = group["id"].as_str().unwrap_or_default().to_owned();
-    let (method, target, body, what) = match api.find(&group_path(&id, false)?).await? {
+    let (method, target, body, summary) = match api.find(&group_path(&id, false)?).await? {
         None => {
             let target = format!("/v2/groups?force={}", change.force);
             (Method::POST, target, group, "added")
@@ -86,8 +86,8 @@ pub(super) async fn apply(
         output::note(&format!("secret {path} set"));
     }
     let reply = api.request(method, &target, Some(body)).await?;
-    let what = format!("group {id} {what}");
-    report_deployment(ctx, api, &what, &reply, change.wait).await
+    let summary = format!("group {id} {summary}");
+    report_deployment(ctx, api, &summary, &reply, change.wait).await
 }
 
 /// The group's apps with absolute ids. Prints a note for each `present` app that is not in the

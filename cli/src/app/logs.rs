@@ -43,7 +43,7 @@ pub(super) async fn logs(
             last.id,
             last.hostname,
             last.state,
-            output::clock(last.since)
+            output::format_unix_time(last.since)
         ));
         print(last, file, follow, None).await?;
         return Ok(ExitCode::SUCCESS);
@@ -99,7 +99,7 @@ async fn last_ended(ctx: &CliContext, app: &str) -> anyhow::Result<Option<TaskVi
     });
     tasks.sort_by(|a, b| b.since.total_cmp(&a.since));
     // For a pod, prefer the container that failed over those that were killed with it.
-    let launch = |task: &TaskView| InstanceId::of_task(&task.id);
+    let launch = |task: &TaskView| InstanceId::parse_task_id(&task.id);
     let last = tasks.first();
     let failed = tasks
         .iter()

@@ -48,10 +48,10 @@ pub(super) async fn set_closed(
     let reply = api
         .request(Method::PATCH, &target, Some(json!({ "closed": closed })))
         .await?;
-    let what = format!(
+    let summary = format!(
         "group {} {}",
         path(group),
         if closed { "closed" } else { "opened" }
     );
-    report_deployment(ctx, api, &what, &reply, change.wait).await
+    report_deployment(ctx, api, &summary, &reply, change.wait).await
 }

@@ -107,7 +107,7 @@ fn as_app(status: &Value, deployments: &[Value]) -> Value {
     let checks: Vec<&Value> = each(spec, "containers")
         .filter_map(|c| c.get("healthCheck"))
         .collect();
-    let own = deployments
+    let pod_deployments = deployments
         .iter()
         .filter(|d| each(d, "affectedPods").any(|id| *id == spec["id"]));
     let tasks = each(status, "instances").flat_map(|instance| {
@@ -134,7 +134,7 @@ fn as_app(status: &Value, deployments: &[Value]) -> Value {
         "tasksRunning": count("STABLE") + count("DEGRADED"),
         "tasksHealthy": count("STABLE"),
         "tasksUnhealthy": count("DEGRADED"),
-        "deployments": own.map(|d| json!({ "id": d["id"] })).collect::<Value>(),
+        "deployments": pod_deployments.map(|d| json!({ "id": d["id"] })).collect::<Value>(),
         "tasks": tasks.collect::<Value>(),
     });
     let n_suspect = each(status, "instances")

@@ -215,17 +215,17 @@ pub(super) async fn run(
 }
 
 /// Fails if the master rejects the app's tasks, or if they keep failing. `failed` has their ids.
-fn check_failures(id: &str, shown: &Value, failed: &mut BTreeSet<String>) -> anyhow::Result<()> {
+fn check_failures(id: &str, app_json: &Value, failed: &mut BTreeSet<String>) -> anyhow::Result<()> {
     // A task that exits with 0 or is killed as unhealthy is no `lastTaskFailure`.
-    let tasks = shown["app"]["tasks"].as_array().into_iter().flatten();
-    let mut tasks = tasks.filter_map(|task| InstanceId::of_task(task["id"].as_str()?));
+    let tasks = app_json["app"]["tasks"].as_array().into_iter().flatten();
+    let mut tasks = tasks.filter_map(|task| InstanceId::parse_task_id(task["id"].as_str()?));
     if tasks.any(|(.., incarnation)| incarnation as usize > FAILURES_MAX) {
         return Err(does_not_start(
             id,
             &format!("an instance exited or was unhealthy {FAILURES_MAX} times"),
         ));
     }
-    let failure = &shown["app"]["lastTaskFailure"];
+    let failure = &app_json["app"]["lastTaskFailure"];
     let text = |key: &str| failure[key].as_str().unwrap_or_default();
     if failure.is_null() || !failed.insert(text("taskId").to_owned()) {
         return Ok(());

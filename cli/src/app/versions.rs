@@ -82,12 +82,12 @@ pub(super) async fn rollback(
             .get(&pod_path(app, &format!("::versions/{version}"), false)?)
             .await?;
         let reply = api.put_pod(app, definition, change.force).await?;
-        let what = format!("pod {} rolled back to {version}", path(app));
-        return report_deployment(ctx, api, &what, &reply, change.wait).await;
+        let summary = format!("pod {} rolled back to {version}", path(app));
+        return report_deployment(ctx, api, &summary, &reply, change.wait).await;
     }
     let request = AppsRequest::put(checked_id(app)?).force_if(change.force);
     let body = json!({ "version": version });
     let reply = api.send(request, Some(body)).await?;
-    let what = format!("app {} rolled back to {version}", path(app));
-    report_deployment(ctx, api, &what, &reply, change.wait).await
+    let summary = format!("app {} rolled back to {version}", path(app));
+    report_deployment(ctx, api, &summary, &reply, change.wait).await
 }

@@ -87,7 +87,7 @@ impl TableRow for AppDetails {
             self.state(),
             format!("{}/{}", self.tasks_running, self.instances).into(),
             self.health().into(),
-            output::short(self.cpus).into(),
+            output::format_decimal(self.cpus).into(),
             output::mib(self.mem).into(),
             self.command().into(),
         ]
@@ -138,7 +138,7 @@ pub(super) async fn show(
         ("healthy", app.health().into()),
         ("command", app.command().into()),
         ("image", app.image().unwrap_or("-").into()),
-        ("cpus", output::short(app.cpus).into()),
+        ("cpus", output::format_decimal(app.cpus).into()),
         ("mem", output::mib(app.mem).into()),
         ("ports", number("ports").into()),
     ];

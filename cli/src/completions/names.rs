@@ -259,7 +259,7 @@ fn candidates(entries: &[CompletionEntry], prefix: &str) -> Vec<(String, String)
     for name in entries.iter().filter_map(|entry| entry.name.as_deref()) {
         *count.entry(name).or_default() += 1;
     }
-    let shown = entries.iter().filter_map(|entry| {
+    let listed = entries.iter().filter_map(|entry| {
         let name = entry.name.as_deref();
         let name = name.filter(|name| name.starts_with(prefix) && count.get(name) == Some(&1));
         let by_id = || Some(entry.id.as_str()).filter(|id| id.starts_with(prefix));
@@ -268,10 +268,10 @@ fn candidates(entries: &[CompletionEntry], prefix: &str) -> Vec<(String, String)
     });
     // The shell inserts the text unescaped, and would interpret other characters.
     let plain = |c: char| c.is_alphanumeric() || "/-_.:@,+=%".contains(c);
-    let mut shown: Vec<_> = shown.filter(|(text, _)| text.chars().all(plain)).collect();
-    shown.sort();
-    shown.dedup();
-    shown
+    let mut listed: Vec<_> = listed.filter(|(text, _)| text.chars().all(plain)).collect();
+    listed.sort();
+    listed.dedup();
+    listed
 }
 
 #[cfg(test)]

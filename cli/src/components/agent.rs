@@ -314,13 +314,13 @@ fn size(text: &str) -> Result<u64, String> {
 
 /// A fraction: `0.1` or `10%`.
 fn part(text: &str) -> Result<f64, String> {
-    let (number, whole) = match text.trim().strip_suffix('%') {
+    let (number, scale) = match text.trim().strip_suffix('%') {
         Some(number) => (number, 100.0),
         None => (text, 1.0),
     };
     let number: Result<f64, _> = number.trim().parse();
     number
-        .map(|number| number / whole)
+        .map(|number| number / scale)
         .map_err(|_| "use a fraction, such as 0.1 or 10%".to_owned())
 }
 

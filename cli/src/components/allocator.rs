@@ -100,9 +100,9 @@ fn add(config: &mut Option<Value>, flag: &str, name: &str, value: Value) -> anyh
 
 /// Parses one minimum allocatable bundle, such as `cpus:1;mem:32`.
 fn bundle(text: &str) -> anyhow::Result<Value> {
-    let refuse = |why: String| {
+    let refuse = |reason: String| {
         usage(format!(
-            "--min-allocatable-resources: {:?}: {why}; use bundles such as cpus:0.01|mem:32",
+            "--min-allocatable-resources: {:?}: {reason}; use bundles such as cpus:0.01|mem:32",
             text.chars().take(80).collect::<String>()
         ))
     };
@@ -122,19 +122,19 @@ fn bundle(text: &str) -> anyhow::Result<Value> {
 impl AllocatorChoice {
     /// Returns the factory for the chosen module.
     pub(crate) fn make(&self) -> anyhow::Result<ModuleConstructor> {
-        let made = Modules::default().make(&self.name, &self.config);
-        made.map_err(|error| {
+        let created = Modules::default().make(&self.name, &self.config);
+        created.map_err(|error| {
             let error = anyhow::Error::from(error);
             usage(format!("{error:#}"))
         })
     }
 }
 
-fn read(given: &str) -> anyhow::Result<Value> {
-    let text = if given.trim_start().starts_with('{') {
-        given.to_owned()
+fn read(argument: &str) -> anyhow::Result<Value> {
+    let text = if argument.trim_start().starts_with('{') {
+        argument.to_owned()
     } else {
-        files::read_text("--allocator-config", Path::new(given))
+        files::read_text("--allocator-config", Path::new(argument))
             .map_err(|error| usage(format!("{error}; pass a file, or JSON in {{}}")))?
     };
     serde_json::from_str(&text)

@@ -71,9 +71,9 @@ fn limit(text: &str) -> Result<(String, u64), String> {
     Ok((name, amount))
 }
 
-fn user_maps(given: &[String]) -> Result<UserMaps, CliError> {
+fn user_maps(arguments: &[String]) -> Result<UserMaps, CliError> {
     let mut maps = UserMaps::default();
-    for entry in given {
+    for entry in arguments {
         let (name, file) = entry
             .split_once('=')
             .ok_or_else(|| CliError::Usage(format!("--user-map takes NAME=FILE, not {entry:?}")))?;
@@ -91,8 +91,8 @@ async fn run(
 ) -> anyhow::Result<ExitCode> {
     let args = BatchArgs::from_arg_matches(matches)?;
     if args.multi_user && !nix::unistd::geteuid().is_root() {
-        let why = "--multi-user needs root, to access files as their owners; run it as root";
-        return Err(CliError::Usage(why.to_owned()).into());
+        let reason = "--multi-user needs root, to access files as their owners; run it as root";
+        return Err(CliError::Usage(reason.to_owned()).into());
     }
     let data_dir = args.data.map_or_else(|| state_directory("batch"), Ok)?;
     let as_owners = flags.user.is_none();

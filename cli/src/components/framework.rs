@@ -38,9 +38,9 @@ pub(crate) struct FrameworkFlags {
 }
 
 /// The role, and the role for a new installation, given the flag that sets it.
-pub(crate) fn roles(descriptor: &Descriptor, given: Option<Role>) -> (Role, Option<Role>) {
-    let if_new = descriptor.name.parse().ok().filter(|_| given.is_none());
-    (given.unwrap_or_else(Role::star), if_new)
+pub(crate) fn roles(descriptor: &Descriptor, requested: Option<Role>) -> (Role, Option<Role>) {
+    let if_new = descriptor.name.parse().ok().filter(|_| requested.is_none());
+    (requested.unwrap_or_else(Role::star), if_new)
 }
 
 impl FrameworkFlags {

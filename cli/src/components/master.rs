@@ -174,11 +174,11 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     }
 }
 
-fn rate_limits(given: &str) -> anyhow::Result<RateLimits> {
-    let json = if given.trim_start().starts_with('{') {
-        given.to_owned()
+fn rate_limits(argument: &str) -> anyhow::Result<RateLimits> {
+    let json = if argument.trim_start().starts_with('{') {
+        argument.to_owned()
     } else {
-        let path = given.strip_prefix("file://").unwrap_or(given);
+        let path = argument.strip_prefix("file://").unwrap_or(argument);
         files::read_text("the rate limits file", Path::new(path))?
     };
     json.parse::<RateLimits>().map_err(usage)
@@ -227,8 +227,8 @@ async fn serve_master(ctx: &CliContext, args: MasterServeFlags) -> anyhow::Resul
     set(&mut config.agent_ping_interval, args.agent_ping_interval);
     set(&mut config.offer_timeout, args.offer_timeout);
     set(&mut config.heartbeat_interval, args.heartbeat_interval);
-    if let Some(given) = &args.rate_limits {
-        config.rate_limits = rate_limits(given)?;
+    if let Some(argument) = &args.rate_limits {
+        config.rate_limits = rate_limits(argument)?;
     }
     config.validate().map_err(usage)?;
     let allocator = args.allocator.choice_in(args.domain.as_ref())?;

@@ -158,8 +158,8 @@ pub(crate) async fn serve<C: fmt::Debug, E: Into<anyhow::Error>>(
     if let Some(certificate) = common.tls_cert.clone() {
         let key = common.tls_key.clone();
         let key = key.unwrap_or_else(|| certificate.clone());
-        let shown = SiteCertificate { certificate, key }.show().await;
-        shown.map_err(usage)?;
+        let result = SiteCertificate { certificate, key }.show().await;
+        result.map_err(usage)?;
     }
     // Before the start, so that a signal during it is not lost.
     let mut ended = std::pin::pin!(signals::shutdown_requested()?);

@@ -175,8 +175,9 @@ impl FrameworkPortArgs {
 impl FromArgMatches for FrameworkPortArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let flags = names().zip(PORT_FLAGS.iter());
-        let given = flags.filter_map(|(name, flag)| Some((name, *matches.get_one::<u16>(flag)?)));
-        Ok(Self(given.collect()))
+        let flag_ports =
+            flags.filter_map(|(name, flag)| Some((name, *matches.get_one::<u16>(flag)?)));
+        Ok(Self(flag_ports.collect()))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

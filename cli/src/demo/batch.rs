@@ -9,27 +9,27 @@ use super::story::{DemoNotification, DemoRun};
 use crate::rpc::{self, PeerComponent};
 
 /// Submits the counting jobs, then the merging one, and checks the merged count.
-pub(crate) async fn demonstrate(story: &mut DemoRun) {
-    story.screen.begin_act(
+pub(crate) async fn demonstrate(demo: &mut DemoRun) {
+    demo.screen.begin_act(
         "Batch",
         "examples/wordcount.sub, one job for each part of a text",
     );
-    story.shows_task_events = false;
-    let result = count(story).await;
-    story.shows_task_events = true;
-    story.screen.end_act(result);
+    demo.shows_task_events = false;
+    let result = count(demo).await;
+    demo.shows_task_events = true;
+    demo.screen.end_act(result);
 }
 
-async fn count(story: &mut DemoRun) -> anyhow::Result<String> {
-    let jobs = submit(story, "wordcount.sub", "counting jobs finished").await?;
-    story.screen.check(Ok(format!(
+async fn count(demo: &mut DemoRun) -> anyhow::Result<String> {
+    let jobs = submit(demo, "wordcount.sub", "counting jobs finished").await?;
+    demo.screen.check(Ok(format!(
         "{jobs} jobs each counted their part exactly once"
     )));
-    submit(story, "wordcount-merge.sub", "merge job finished").await?;
-    let merged = files::merged_count(story.directory())?;
+    submit(demo, "wordcount-merge.sub", "merge job finished").await?;
+    let merged = files::merged_count(demo.directory())?;
     let direct = files::direct_count();
     let words: u64 = direct.values().sum();
-    story.screen.check(if merged == direct {
+    demo.screen.check(if merged == direct {
         let top = files::most_frequent(&direct, 3);
         Ok(format!(
             "the merged count matches a direct count: {words} words, {} distinct, most frequent: \
@@ -62,46 +62,45 @@ async fn count(story: &mut DemoRun) -> anyhow::Result<String> {
 }
 
 /// Submits a file and waits until all its jobs have succeeded. Returns their number.
-async fn submit(story: &mut DemoRun, file: &str, what: &'static str) -> anyhow::Result<u64> {
-    let printed = story.command(&["job", "submit", file]).await?;
+async fn submit(demo: &mut DemoRun, file: &str, label: &'static str) -> anyhow::Result<u64> {
+    let printed = demo.command(&["job", "submit", file]).await?;
     let cluster = cluster_of(&printed)
         .with_context(|| format!("no cluster number in the output {printed:?}"))?;
-    let url = story.ctx.batch_url().await?;
-    let sender = story.sender();
-    story
-        .wait_for("the jobs to finish", async move {
-            let channel = rpc::connect(PeerComponent::Batch, &url).await?;
-            let request = WaitJobsRequest {
-                selection: JobSelection {
-                    clusters: vec![cluster],
-                    ..Default::default()
-                },
-            };
-            let mut events = BatchClient::new(channel)
-                .wait_jobs(request)
-                .await?
-                .into_inner();
-            let (mut done, mut failed, mut total) = (0_u64, 0_u64, 0_u64);
-            while let Some(event) = events.message().await? {
-                total += u64::from(event.total.unwrap_or(0));
-                done += u64::from(event.ended_before.unwrap_or(0));
-                failed += u64::from(event.failed_before.unwrap_or(0));
-                for job in &event.ended {
-                    done += 1;
-                    failed += u64::from(!job.success);
-                    sender
-                        .send(DemoNotification::Progress { what, done, total })
-                        .await?;
-                }
+    let url = demo.ctx.batch_url().await?;
+    let sender = demo.sender();
+    demo.wait_for("the jobs to finish", async move {
+        let channel = rpc::connect(PeerComponent::Batch, &url).await?;
+        let request = WaitJobsRequest {
+            selection: JobSelection {
+                clusters: vec![cluster],
+                ..Default::default()
+            },
+        };
+        let mut events = BatchClient::new(channel)
+            .wait_jobs(request)
+            .await?
+            .into_inner();
+        let (mut done, mut failed, mut total) = (0_u64, 0_u64, 0_u64);
+        while let Some(event) = events.message().await? {
+            total += u64::from(event.total.unwrap_or(0));
+            done += u64::from(event.ended_before.unwrap_or(0));
+            failed += u64::from(event.failed_before.unwrap_or(0));
+            for job in &event.ended {
+                done += 1;
+                failed += u64::from(!job.success);
+                sender
+                    .send(DemoNotification::Progress { label, done, total })
+                    .await?;
             }
-            ensure!(failed == 0, "{failed} of {total} jobs of {file} failed");
-            ensure!(
-                done == total,
-                "only {done} of {total} jobs of {file} were reported as finished"
-            );
-            Ok(done)
-        })
-        .await
+        }
+        ensure!(failed == 0, "{failed} of {total} jobs of {file} failed");
+        ensure!(
+            done == total,
+            "only {done} of {total} jobs of {file} were reported as finished"
+        );
+        Ok(done)
+    })
+    .await
 }
 
 /// The number after "cluster" in `50 job(s) submitted to cluster 1.`

@@ -17,29 +17,29 @@ const SERVICE_CPUS: f64 = 1.0;
 const JOBS_EACH: usize = 400;
 
 /// Fills the cluster, starts the service, checks the queue and removes the jobs.
-pub(crate) async fn demonstrate(story: &mut DemoRun) {
-    story.screen.begin_act(
+pub(crate) async fn demonstrate(demo: &mut DemoRun) {
+    demo.screen.begin_act(
         "Full cluster",
         "a service arrives behind a long queue of jobs",
     );
-    story.shows_task_events = false;
-    let result = run(story).await;
-    story.screen.end_act(result);
-    story.shows_task_events = true;
+    demo.shows_task_events = false;
+    let result = run(demo).await;
+    demo.screen.end_act(result);
+    demo.shows_task_events = true;
 }
 
-async fn run(story: &mut DemoRun) -> anyhow::Result<String> {
-    write_files(story)?;
-    let printed = story.command(&["job", "submit", "backlog.sub"]).await?;
+async fn run(demo: &mut DemoRun) -> anyhow::Result<String> {
+    write_files(demo)?;
+    let printed = demo.command(&["job", "submit", "backlog.sub"]).await?;
     let cluster = cluster_of(&printed)
         .with_context(|| format!("no cluster number in the output {printed:?}"))?;
-    let outcome = start_service(story).await;
-    story.command(&["job", "rm", &cluster.to_string()]).await?;
+    let outcome = start_service(demo).await;
+    demo.command(&["job", "rm", &cluster.to_string()]).await?;
     outcome
 }
 
-async fn start_service(story: &mut DemoRun) -> anyhow::Result<String> {
-    let mut operator = story.ctx.operator().await?;
+async fn start_service(demo: &mut DemoRun) -> anyhow::Result<String> {
+    let mut operator = demo.ctx.operator().await?;
     let filling = async {
         loop {
             let listed = operator.list_agents(ListAgentsRequest {}).await?;
@@ -49,18 +49,16 @@ async fn start_service(story: &mut DemoRun) -> anyhow::Result<String> {
             pause().await;
         }
     };
-    story
-        .wait_for("the jobs to fill the cluster", filling)
+    demo.wait_for("the jobs to fill the cluster", filling)
         .await?;
-    let waiting = count_waiting(story).await?;
-    story.screen.check(Ok(format!(
+    let waiting = count_waiting(demo).await?;
+    demo.screen.check(Ok(format!(
         "no agent has room for another job, and {waiting} jobs are waiting"
     )));
-    service::deploy_and_check(story, "api", 1).await?;
-    let waiting = count_waiting(story).await?;
+    service::deploy_and_check(demo, "api", 1).await?;
+    let waiting = count_waiting(demo).await?;
     ensure!(waiting > 0, "the service started only after the last job");
-    story
-        .screen
+    demo.screen
         .check(Ok(format!("{waiting} jobs are still waiting")));
     Ok(format!(
         "a service started ahead of {waiting} waiting jobs, without preemption"
@@ -71,16 +69,16 @@ fn is_full(agent: &AgentView) -> bool {
     view::scalar(&agent.total, "cpus") - view::scalar(&agent.allocated, "cpus") < JOB_CPUS
 }
 
-async fn count_waiting(story: &DemoRun) -> anyhow::Result<usize> {
+async fn count_waiting(demo: &DemoRun) -> anyhow::Result<usize> {
     let request = ListJobsRequest {
         states: vec!["idle".to_owned()],
         ..Default::default()
     };
-    let mut batch = crate::queue::connect(&story.ctx).await?;
+    let mut batch = crate::queue::connect(&demo.ctx).await?;
     Ok(batch.client.list_jobs(request).await?.get_ref().jobs.len())
 }
 
-fn write_files(story: &DemoRun) -> anyhow::Result<()> {
+fn write_files(demo: &DemoRun) -> anyhow::Result<()> {
     let jobs = format!(
         "executable = /bin/sleep\n\
          transfer_executable = false\n\
@@ -99,7 +97,7 @@ fn write_files(story: &DemoRun) -> anyhow::Result<()> {
         "portDefinitions": [{"port": 0, "name": "http"}],
     });
     for (name, text) in [("backlog.sub", jobs), ("api.json", format!("{app:#}"))] {
-        let path = story.directory().join(name);
+        let path = demo.directory().join(name);
         std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())

@@ -20,27 +20,26 @@ const PAGE: &str = "hello from a container image\n";
 
 /// Builds the image, serves it and runs an app from it. If this machine cannot run images, prints
 /// the reason.
-pub(crate) async fn demonstrate(story: &mut DemoRun) {
-    story.screen.begin_act(
+pub(crate) async fn demonstrate(demo: &mut DemoRun) {
+    demo.screen.begin_act(
         "Container",
         "the service in an image built from this executable",
     );
-    let result = match can_isolate(story).await {
-        Ok(Ok(())) => run(story).await,
-        Ok(Err(why)) => return story.screen.skip_act(&why),
+    let result = match can_isolate(demo).await {
+        Ok(Ok(())) => run(demo).await,
+        Ok(Err(reason)) => return demo.screen.skip_act(&reason),
         Err(error) => Err(error),
     };
-    story.screen.end_act(result);
+    demo.screen.end_act(result);
 }
 
-async fn run(story: &mut DemoRun) -> anyhow::Result<String> {
-    let made = tokio::task::spawn_blocking(build_image).await?;
-    let image = made.context("cannot build an image from this executable")?;
+async fn run(demo: &mut DemoRun) -> anyhow::Result<String> {
+    let built = tokio::task::spawn_blocking(build_image).await?;
+    let image = built.context("cannot build an image from this executable")?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let name = format!("{}/allotment/web:1", listener.local_addr()?);
     tokio::spawn(image.serve(listener));
-    story
-        .screen
+    demo.screen
         .detail(&format!("a local registry serves {name}"));
     let app = serde_json::json!({
         "id": "/image",
@@ -50,19 +49,19 @@ async fn run(story: &mut DemoRun) -> anyhow::Result<String> {
         "mem": 32,
         "portDefinitions": [{"port": 0, "name": "http"}],
     });
-    let file = story.directory().join("image.json");
+    let file = demo.directory().join("image.json");
     std::fs::write(&file, serde_json::to_vec_pretty(&app)?)?;
-    service::deploy_and_check(story, "image", 1).await?;
+    service::deploy_and_check(demo, "image", 1).await?;
     Ok("a service runs from an image in a local registry".to_owned())
 }
 
-async fn can_isolate(story: &DemoRun) -> anyhow::Result<Result<(), String>> {
+async fn can_isolate(demo: &DemoRun) -> anyhow::Result<Result<(), String>> {
     if !nix::unistd::geteuid().is_root() {
         let ask = || LauncherCommand::default().check_image_support();
         let ready = tokio::task::spawn_blocking(ask).await?;
         return Ok(ready.map_err(|error| error.to_string()));
     }
-    let mut operator = story.ctx.operator().await?;
+    let mut operator = demo.ctx.operator().await?;
     let agents = operator.list_agents(ListAgentsRequest {}).await?;
     let agents = agents.into_inner().agents;
     let mut attributes = agents.iter().flat_map(|agent| &agent.attributes);

@@ -155,15 +155,15 @@ async fn show(
 ) -> anyhow::Result<ExitCode> {
     let files = directory.join("examples");
     files::write(&files)?;
-    let mut story = DemoRun::start(ctx, screen, &files).await?;
-    let agents = wait_for_agents(&mut story).await?;
-    offer::demonstrate(&mut story, &agents).await;
-    story.screen.section("Workloads");
-    service::demonstrate(&mut story).await;
-    image::demonstrate(&mut story).await;
-    batch::demonstrate(&mut story).await;
-    full_cluster::demonstrate(&mut story).await;
-    let passed = print_summary(&mut story);
+    let mut demo = DemoRun::start(ctx, screen, &files).await?;
+    let agents = wait_for_agents(&mut demo).await?;
+    offer::demonstrate(&mut demo, &agents).await;
+    demo.screen.section("Workloads");
+    service::demonstrate(&mut demo).await;
+    image::demonstrate(&mut demo).await;
+    batch::demonstrate(&mut demo).await;
+    full_cluster::demonstrate(&mut demo).await;
+    let passed = print_summary(&mut demo);
     if exit {
         return Ok(if passed {
             ExitCode::SUCCESS
@@ -171,13 +171,13 @@ async fn show(
             ExitCode::FAILURE
         });
     }
-    print_next_steps(&story, ctx).await;
+    print_next_steps(&demo, ctx).await;
     std::future::pending().await
 }
 
-async fn wait_for_agents(story: &mut DemoRun) -> anyhow::Result<Vec<AgentView>> {
-    let mut operator = story.ctx.operator().await?;
-    let agents = story
+async fn wait_for_agents(demo: &mut DemoRun) -> anyhow::Result<Vec<AgentView>> {
+    let mut operator = demo.ctx.operator().await?;
+    let agents = demo
         .wait_for("three agents to register", async {
             loop {
                 let listed = operator.list_agents(ListAgentsRequest {}).await?;
@@ -192,45 +192,42 @@ async fn wait_for_agents(story: &mut DemoRun) -> anyhow::Result<Vec<AgentView>> 
     for agent in &agents {
         let attributes = agent.attributes.join(", ");
         let resources = crate::view::resources(&agent.total);
-        story
-            .screen
+        demo.screen
             .detail(&format!("{}  {resources}  [{attributes}]", agent.url));
     }
-    story
-        .screen
+    demo.screen
         .check(Ok(format!("{} agents are registered", agents.len())));
     Ok(agents)
 }
 
 /// Prints the summary of the checks, and returns whether all passed.
-fn print_summary(story: &mut DemoRun) -> bool {
-    let elapsed = story.screen.elapsed();
-    let (passed, failed) = story.screen.results();
+fn print_summary(demo: &mut DemoRun) -> bool {
+    let elapsed = demo.screen.elapsed();
+    let (passed, failed) = demo.screen.results();
     let (passed, failed) = (passed, failed.to_vec());
     if failed.is_empty() {
-        story
-            .screen
+        demo.screen
             .section(&format!("All {passed} checks passed in {elapsed}"));
     } else {
-        story.screen.section(&format!(
+        demo.screen.section(&format!(
             "{} of {} checks failed in {elapsed}",
             failed.len(),
             passed + failed.len()
         ));
         for failure in &failed {
-            story.screen.print(&format!("✗ {failure}"));
+            demo.screen.print(&format!("✗ {failure}"));
         }
     }
     failed.is_empty()
 }
 
-async fn print_next_steps(story: &DemoRun, ctx: &CliContext) {
-    let screen = &story.screen;
+async fn print_next_steps(demo: &DemoRun, ctx: &CliContext) {
+    let screen = &demo.screen;
     screen.print(&format!("web UI {}/ui/", ctx.master));
     if let Ok(services) = ctx.services_url().await {
         screen.print(&format!("apps   {services}/v2/apps"));
     }
-    for url in &story.instances {
+    for url in &demo.instances {
         screen.print(&format!("web    {url}"));
     }
     screen.print("The cluster stays up until Ctrl-C. In another terminal:");

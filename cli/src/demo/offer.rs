@@ -15,12 +15,12 @@ const FRAMEWORK: &str = "demo";
 const COMMAND: &str = "echo hello";
 
 /// Runs one task on one offer, and prints the steps.
-pub(crate) async fn demonstrate(story: &mut DemoRun, agents: &[AgentView]) {
-    story.screen.begin_act("Offer", "a framework runs one task");
+pub(crate) async fn demonstrate(demo: &mut DemoRun, agents: &[AgentView]) {
+    demo.screen.begin_act("Offer", "a framework runs one task");
     let config = Config {
         // A number also works on a machine without a user database.
         user: nix::unistd::geteuid().to_string(),
-        ..Config::new(&story.ctx.master, FRAMEWORK)
+        ..Config::new(&demo.ctx.master, FRAMEWORK)
     };
     let following = async {
         let mut scheduler = Scheduler::connect(config)?;
@@ -28,15 +28,15 @@ pub(crate) async fn demonstrate(story: &mut DemoRun, agents: &[AgentView]) {
         scheduler.teardown().await;
         steps
     };
-    match story.wait_for("a task to finish", following).await {
+    match demo.wait_for("a task to finish", following).await {
         Ok(steps) => {
-            story.screen.check(Ok("the task finished".to_owned()));
-            story.screen.section("One resource offer");
+            demo.screen.check(Ok("the task finished".to_owned()));
+            demo.screen.section("One resource offer");
             for (number, step) in (1..).zip(steps) {
-                story.screen.print(&format!("{number}. {step}"));
+                demo.screen.print(&format!("{number}. {step}"));
             }
         }
-        Err(error) => story.screen.end_act(Err(error)),
+        Err(error) => demo.screen.end_act(Err(error)),
     }
 }
 

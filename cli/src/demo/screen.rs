@@ -148,7 +148,7 @@ impl DemoScreen {
     }
 
     /// Shows the progress of a count. In a pipe, prints a line at each tenth.
-    pub(crate) fn progress(&mut self, what: &str, done: u64, total: u64) {
+    pub(crate) fn progress(&mut self, label: &str, done: u64, total: u64) {
         if !self.verbose {
             return;
         }
@@ -162,14 +162,14 @@ impl DemoScreen {
                 bar.enable_steady_tick(TICK);
                 bar
             });
-            bar.set_message(what.to_owned());
+            bar.set_message(label.to_owned());
             bar.set_position(done);
             if done >= total {
                 bar.finish_and_clear();
                 self.bar = None;
             }
         } else if done == total || done.is_multiple_of(total.div_ceil(10).max(1)) {
-            self.line(&format!("  {what}: {done}/{total}"));
+            self.line(&format!("  {label}: {done}/{total}"));
         }
     }
 

@@ -27,29 +27,29 @@ struct DemoAppTask {
 const INSTANCES: usize = 3;
 
 /// Submits the app, waits until it runs, and asks each instance for its page.
-pub(crate) async fn demonstrate(story: &mut DemoRun) {
-    story.screen.begin_act(
+pub(crate) async fn demonstrate(demo: &mut DemoRun) {
+    demo.screen.begin_act(
         "Service",
         "examples/web.json, three HTTP servers on offered ports",
     );
-    let served = deploy_and_check(story, "web", INSTANCES).await;
+    let served = deploy_and_check(demo, "web", INSTANCES).await;
     let summary = format!("{INSTANCES} instances of examples/web.json respond over HTTP");
-    story.screen.end_act(served.map(|()| summary));
+    demo.screen.end_act(served.map(|()| summary));
 }
 
 /// Submits `NAME.json`, waits until `n` instances of `/NAME` run, and asks each for its page.
 pub(super) async fn deploy_and_check(
-    story: &mut DemoRun,
+    demo: &mut DemoRun,
     name: &str,
     n: usize,
 ) -> anyhow::Result<()> {
     let file = format!("{name}.json");
-    story.command(&["app", "add", &file]).await?;
-    let services = story.ctx.services_url().await?;
+    demo.command(&["app", "add", &file]).await?;
+    let services = demo.ctx.services_url().await?;
     let request = AppsRequest::tasks(name);
     // The list is read again each time, because a slow machine may replace an instance that misses
     // its health checks.
-    let pages = story
+    let pages = demo
         .wait_for("every instance to run and respond", async {
             loop {
                 let reply = apps::send(&services, &request, None).await?;
@@ -66,8 +66,8 @@ pub(super) async fn deploy_and_check(
         .await?;
     for (url, size) in pages {
         let result = format!("{url} returns 200 with {size} bytes");
-        story.screen.check(Ok(result));
-        story.instances.push(url);
+        demo.screen.check(Ok(result));
+        demo.instances.push(url);
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ pub(crate) enum DemoNotification {
     Event(ClusterEvent),
     /// A count advanced.
     Progress {
-        what: &'static str,
+        label: &'static str,
         done: u64,
         total: u64,
     },
@@ -95,10 +95,10 @@ impl DemoRun {
     /// Awaits a step, and prints the notifications that arrive meanwhile.
     ///
     /// # Errors
-    /// The step's own errors, or a timeout that names `what`.
+    /// The step's own errors, or a timeout that names `description`.
     pub(crate) async fn wait_for<T>(
         &mut self,
-        what: &str,
+        description: &str,
         step: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
         let mut step = std::pin::pin!(tokio::time::timeout(STEP_TIMEOUT, step));
@@ -115,7 +115,7 @@ impl DemoRun {
         match outcome {
             Ok(outcome) => outcome,
             Err(_) => bail!(
-                "timed out after {} s waiting for {what}",
+                "timed out after {} s waiting for {description}",
                 STEP_TIMEOUT.as_secs()
             ),
         }
@@ -155,8 +155,8 @@ impl DemoRun {
                 self.screen.event(&event.kind, tone, &event.message);
             }
             DemoNotification::Event(_) => {}
-            DemoNotification::Progress { what, done, total } => {
-                self.screen.progress(what, done, total)
+            DemoNotification::Progress { label, done, total } => {
+                self.screen.progress(label, done, total)
             }
         }
     }

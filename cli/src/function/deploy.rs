@@ -76,8 +76,8 @@ fn directory(text: &str) -> Result<Trigger, String> {
 }
 
 fn bucket(text: &str) -> Result<Trigger, String> {
-    let (place, suffix) = around_star(text.trim_start_matches("s3://"))?;
-    let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+    let (location, suffix) = around_star(text.trim_start_matches("s3://"))?;
+    let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
     Ok(Trigger::S3 {
         bucket: bucket.to_owned(),
         prefix: prefix.to_owned(),
@@ -125,8 +125,9 @@ impl FunctionDeployArgs {
             }
             (path, _) => (text, path),
         };
-        check_name(&name)
-            .map_err(|why| usage(format!("{why}, as in `allot function deploy NAME PATH`")))?;
+        check_name(&name).map_err(|reason| {
+            usage(format!("{reason}, as in `allot function deploy NAME PATH`"))
+        })?;
         Ok((name, path.map(PathBuf::as_path)))
     }
 }

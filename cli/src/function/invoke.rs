@@ -69,9 +69,9 @@ pub(super) async fn run(api: &FunctionsApi, args: FunctionInvokeArgs) -> anyhow:
         None => Ok(args.event),
     };
     let source = args.file.unwrap_or_else(|| "stdin".into());
-    let event = event.map_err(|why| {
+    let event = event.map_err(|reason| {
         usage(format!(
-            "cannot read the event from {}: {why}",
+            "cannot read the event from {}: {reason}",
             source.display()
         ))
     })?;

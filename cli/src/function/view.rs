@@ -54,7 +54,7 @@ impl TableRow for FailedEvent {
     fn cells(&self) -> Vec<TableCell> {
         vec![
             self.request_id.as_str().into(),
-            output::clock(self.accepted).into(),
+            output::format_unix_time(self.accepted).into(),
             self.attempts.to_string().into(),
             TableCell::new(&self.error, CellTone::Bad),
             console::truncate_str(&self.payload, 200, "…").into(),
@@ -81,7 +81,7 @@ pub(super) fn show(format: OutputFormat, view: &FunctionView) -> anyhow::Result<
         ("name", view.name.as_str().into()),
         ("role", list(&definition.role)),
         ("code", code(definition).into()),
-        ("modified", output::clock(view.modified).into()),
+        ("modified", output::format_unix_time(view.modified).into()),
         ("worker size", size.into()),
         ("timeout", format!("{} s", definition.timeout_secs).into()),
         ("retries", retries.into()),

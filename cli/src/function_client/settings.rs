@@ -46,8 +46,10 @@ pub(crate) struct FunctionSettingsArgs {
 }
 
 fn mib(text: &str) -> Result<u32, String> {
-    let whole = amount::size(text)?.ceil().to_string();
-    whole.parse().map_err(|_| "use 32 MiB to 4 TiB".to_owned())
+    let rounded_up = amount::size(text)?.ceil().to_string();
+    rounded_up
+        .parse()
+        .map_err(|_| "use 32 MiB to 4 TiB".to_owned())
 }
 
 /// Parses whole seconds, as a number or a duration.
@@ -84,7 +86,8 @@ impl FunctionSettingsArgs {
 
     /// Makes `path` the code, and returns its archive. An earlier handler stays if the code has it.
     pub(crate) fn pack(&self, path: &Path, definition: &mut Definition) -> anyhow::Result<Vec<u8>> {
-        let unusable = |why: String| usage(format!("cannot use {} as code: {why}", path.display()));
+        let unusable =
+            |reason: String| usage(format!("cannot use {} as code: {reason}", path.display()));
         let archive = archive::pack(path).map_err(|error| usage(format!("{error:#}")))?;
         let files = archive::check(&archive)
             .map_err(|error| unusable(format!("{error:#}; create the archive again")))?;

@@ -129,7 +129,7 @@ impl AgentVolumeClient {
         }
         let (model, host) = (model.resources(), &self.agent.hostname);
         let disks = resources_from_wire(&self.list(false).await?.disks)?;
-        let placed = place(&model, &disks).with_context(|| {
+        let placed = place_volume(&model, &disks).with_context(|| {
             format!("node {host} has no free disk for {model}; choose another node")
         })?;
         let volume = VolumeRef::of_persistent(&placed);
@@ -231,19 +231,19 @@ fn is_dynamic(lot: &Lot) -> bool {
 
 /// Places the volume on the smallest of `disks` that has its type and size, and is available to its
 /// role.
-fn place(volume: &Resources, disks: &Resources) -> Option<Resources> {
+fn place_volume(volume: &Resources, disks: &Resources) -> Option<Resources> {
     let (old, persistence) = volume.volumes().next()?;
     let role = old.reserved_for()?;
     let kind = |lot: &Lot| lot.disk_source().map(DiskSource::kind);
     let sizes = disks
         .iter()
         .map(|(_, lot, _)| (disks.filter(|_, it| it == lot).disk(), lot));
-    let (whole, lot) = sizes
+    let (disk_size, lot) = sizes
         .filter(|(size, lot)| *size >= volume.disk() && kind(lot) == kind(old))
         .filter(|(_, lot)| !is_dynamic(lot) && lot.reserved_for().is_none_or(|it| it == role))
         .min()?;
     let size = if lot.is_unchoppable() {
-        whole
+        disk_size
     } else {
         volume.disk()
     };

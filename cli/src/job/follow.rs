@@ -50,12 +50,15 @@ pub(super) async fn until_ended(
             ended += 1;
             if !job.success {
                 failed += 1;
-                let how = match (job.exit_code, job.exit_signal) {
+                let exit_description = match (job.exit_code, job.exit_signal) {
                     (_, Some(signal)) => format!("signal {signal}"),
                     (Some(code), None) => format!("exit {code}"),
                     (None, None) => job.state.clone(),
                 };
-                output::line(&format!("job {}.{}: {how}", job.cluster, job.proc))?;
+                output::line(&format!(
+                    "job {}.{}: {exit_description}",
+                    job.cluster, job.proc
+                ))?;
             }
         }
     }

@@ -107,10 +107,10 @@ pub(super) async fn show(ctx: &CliContext, job: &str) -> anyhow::Result<ExitCode
     let answer = batch.client.show_job(request).await;
     let job = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let or_dash = |text: &str| TableCell::from(if text.is_empty() { "-" } else { text });
-    let clock = |at: Option<f64>| at.map_or_else(|| "-".to_owned(), output::clock);
+    let clock = |at: Option<f64>| at.map_or_else(|| "-".to_owned(), output::format_unix_time);
     let mut requests = format!(
         "{} cpus, {}",
-        output::short(job.cpus),
+        output::format_decimal(job.cpus),
         output::mib(mib(job.memory_mib))
     );
     if let Some(disk) = job.disk_kib {
@@ -124,7 +124,7 @@ pub(super) async fn show(ctx: &CliContext, job: &str) -> anyhow::Result<ExitCode
             ("name", or_dash(&job.batch_name)),
             ("owner", job.owner.as_str().into()),
             ("state", state(&job)),
-            ("since", output::clock(job.since).into()),
+            ("since", output::format_unix_time(job.since).into()),
             ("reason", or_dash(job.reason.as_deref().unwrap_or(""))),
             (
                 "exit status",
@@ -139,7 +139,10 @@ pub(super) async fn show(ctx: &CliContext, job: &str) -> anyhow::Result<ExitCode
             ("output", or_dash(&job.output)),
             ("error", or_dash(&job.error)),
             ("log", or_dash(&job.log)),
-            ("submitted", output::clock(job.submitted_at).into()),
+            (
+                "submitted",
+                output::format_unix_time(job.submitted_at).into(),
+            ),
             ("started", clock(job.started_at).into()),
             ("ended", clock(job.ended_at).into()),
             ("starts", job.starts.to_string().into()),
@@ -250,7 +253,9 @@ impl TableRow for JobHistoryRow {
 
     fn cells(&self) -> Vec<TableCell> {
         let job = &self.0;
-        let ended = job.ended_at.map_or_else(|| "-".to_owned(), output::clock);
+        let ended = job
+            .ended_at
+            .map_or_else(|| "-".to_owned(), output::format_unix_time);
         vec![
             id(job).into(),
             job.owner.as_str().into(),

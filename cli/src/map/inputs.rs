@@ -66,8 +66,10 @@ pub(super) fn outside(path: &Path) -> String {
 }
 
 fn has_extension(path: &Path, extensions: &[&str]) -> bool {
-    let own = path.extension().unwrap_or_default();
-    extensions.iter().any(|it| own.eq_ignore_ascii_case(it))
+    let extension = path.extension().unwrap_or_default();
+    extensions
+        .iter()
+        .any(|it| extension.eq_ignore_ascii_case(it))
 }
 
 impl MapMode {
@@ -79,31 +81,31 @@ impl MapMode {
         self == Self::Function || self == Self::Command && path.is_relative()
     }
 
-    fn check_len(self, what: impl fmt::Display, len: u64) -> anyhow::Result<()> {
+    fn check_len(self, subject: impl fmt::Display, len: u64) -> anyhow::Result<()> {
         let fix = match self {
             Self::Function => "split it, or pass its location instead",
             _ => "split it, or use --shared on a shared file system",
         };
         ensure!(
             len <= PAYLOAD_LEN_MAX as u64,
-            "the input {what} takes more than {PAYLOAD_LEN_MAX} bytes; {fix}"
+            "the input {subject} takes more than {PAYLOAD_LEN_MAX} bytes; {fix}"
         );
         Ok(())
     }
 
     fn check(self, path: &Path) -> anyhow::Result<()> {
-        let shown = path.display();
-        let metadata = fs::metadata(path).with_context(|| format!("cannot read {shown}"))?;
+        let display_path = path.display();
+        let metadata = fs::metadata(path).with_context(|| format!("cannot read {display_path}"))?;
         if self.sends(path) && !self.splits(path) {
             ensure!(
                 metadata.is_file(),
-                "the input {shown} is not a file; use a pattern such as 'parts/*.txt'"
+                "the input {display_path} is not a file; use a pattern such as 'parts/*.txt'"
             );
             ensure!(
                 self == Self::Function || enclosed(path).is_some(),
                 outside(path)
             );
-            self.check_len(shown, metadata.len())?;
+            self.check_len(display_path, metadata.len())?;
         }
         Ok(())
     }

@@ -90,7 +90,7 @@ pub(super) fn progress(agent: &AgentView) -> String {
         _ => return "-".to_owned(),
     };
     match agent.drain_deadline {
-        Some(deadline) => format!("{left}, deadline {}", output::clock(deadline)),
+        Some(deadline) => format!("{left}, deadline {}", output::format_unix_time(deadline)),
         None => left,
     }
 }

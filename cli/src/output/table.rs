@@ -95,13 +95,14 @@ pub(super) fn table(
         .collect();
     let mut text = String::new();
     for row in std::iter::once(&header).chain(rows) {
-        let shown = columns.iter().zip(&widths).zip(row);
-        let mut shown = shown.filter_map(|((column, width), cell)| Some((column, (*width)?, cell)));
+        let visible = columns.iter().zip(&widths).zip(row);
+        let mut visible =
+            visible.filter_map(|((column, width), cell)| Some((column, (*width)?, cell)));
         if is_apart {
-            write_row(&mut text, 0, shown.by_ref().take(1), colours);
-            write_row(&mut text, INDENT, shown, colours);
+            write_row(&mut text, 0, visible.by_ref().take(1), colours);
+            write_row(&mut text, INDENT, visible, colours);
         } else {
-            write_row(&mut text, 0, shown, colours);
+            write_row(&mut text, 0, visible, colours);
         }
     }
     let gone = columns.iter().zip(&widths).filter(|(_, w)| w.is_none());
@@ -188,20 +189,20 @@ impl<'a> TableColumnLayout<'a> {
     }
 
     fn drop_rank(&self) -> Option<usize> {
-        let place = OPTIONAL_COLUMNS
+        let rank = OPTIONAL_COLUMNS
             .iter()
             .position(|(title, _)| *title == self.title);
-        place.filter(|_| !self.is_identifier)
+        rank.filter(|_| !self.is_identifier)
     }
 
     /// The column's minimum useful width.
     fn min_width(&self) -> usize {
-        let least = match self.drop_rank().map(|i| OPTIONAL_COLUMNS[i].1) {
+        let minimum = match self.drop_rank().map(|i| OPTIONAL_COLUMNS[i].1) {
             _ if self.title == WRAPPING_COLUMN => WRAPPING_WIDTH_MIN,
             Some(0) | None => return self.width,
-            Some(least) => least,
+            Some(minimum) => minimum,
         };
-        least.max(measure_text_width(self.title)).min(self.width)
+        minimum.max(measure_text_width(self.title)).min(self.width)
     }
 }
 
@@ -216,14 +217,14 @@ fn fit(columns: &[TableColumnLayout<'_>], max_width: usize) -> Vec<Option<usize>
         .collect();
     drop_order.sort_by_key(|i| (!columns[*i].is_uninformative, columns[*i].drop_rank()));
     let mut drop_order = drop_order.into_iter();
-    let least = |widths: &[Option<usize>]| {
-        let shown = columns.iter().zip(widths);
-        let least: Vec<_> = shown
+    let minimum = |widths: &[Option<usize>]| {
+        let visible = columns.iter().zip(widths);
+        let minimum: Vec<_> = visible
             .map(|(column, width)| width.map(|_| column.min_width()))
             .collect();
-        total(&least)
+        total(&minimum)
     };
-    while least(&widths) > max_width
+    while minimum(&widths) > max_width
         && let Some(next) = drop_order.next()
     {
         widths[next] = None;
@@ -242,8 +243,8 @@ fn fit(columns: &[TableColumnLayout<'_>], max_width: usize) -> Vec<Option<usize>
 }
 
 fn total(widths: &[Option<usize>]) -> usize {
-    let shown = widths.iter().flatten();
-    shown.clone().sum::<usize>() + GAP * shown.count().saturating_sub(1)
+    let visible = widths.iter().flatten();
+    visible.clone().sum::<usize>() + GAP * visible.count().saturating_sub(1)
 }
 
 /// Wraps `text` at word boundaries to at most `width`. Longer words are not split, because they are

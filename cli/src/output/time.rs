@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_operator::view::local;
+use allotment_operator::view::format_local_time;
 
 /// The master writes times in messages as seconds since the epoch with three decimals, as in
 /// `until 1797558025.510s`. Ten digits cover the years 2001 to 2286, and eleven mean "never".
@@ -44,7 +44,7 @@ fn epoch(number: &str) -> Option<String> {
     let is_instant = EPOCH_DIGITS.contains(&seconds.len()) && millis.len() == MILLIS_DIGITS;
     let seconds = is_instant.then(|| seconds.parse().ok())??;
     let then = jiff::Timestamp::from_second(seconds).ok()?;
-    Some(local(then, "%Y-%m-%d %H:%M:%S"))
+    Some(format_local_time(then, "%Y-%m-%d %H:%M:%S"))
 }
 
 /// Formats a duration with at most two units: `3s`, `4m 20s`, `2h 5m`, `3d 4h`.

@@ -78,8 +78,8 @@ pub(super) struct PoolAddArgs {
 
 fn seconds(text: &str) -> Result<u64, String> {
     let time: Duration = duration(text)?;
-    let whole = (time.subsec_nanos() == 0).then_some(time.as_secs());
-    whole.ok_or_else(|| "use whole seconds, such as 1s or 90s".to_owned())
+    let whole_seconds = (time.subsec_nanos() == 0).then_some(time.as_secs());
+    whole_seconds.ok_or_else(|| "use whole seconds, such as 1s or 90s".to_owned())
 }
 
 impl PoolAddArgs {

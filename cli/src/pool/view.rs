@@ -78,7 +78,10 @@ impl TableRow for PoolEvent {
     const COLUMNS: &'static [&'static str] = &["TIME", "ACTION"];
 
     fn cells(&self) -> Vec<TableCell> {
-        vec![output::clock(self.time).into(), self.text.as_str().into()]
+        vec![
+            output::format_unix_time(self.time).into(),
+            self.text.as_str().into(),
+        ]
     }
 }
 
@@ -93,7 +96,9 @@ pub(super) fn show(format: OutputFormat, pool: &PoolView) -> anyhow::Result<()> 
         ("status", pool.summary.clone()),
         (
             "next attempt",
-            pool.retry_at.map(output::clock).unwrap_or_default(),
+            pool.retry_at
+                .map(output::format_unix_time)
+                .unwrap_or_default(),
         ),
         ("provider", spec.provider.clone()),
         ("options", options.collect::<Vec<_>>().join(" ")),
@@ -118,8 +123,8 @@ pub(super) fn show(format: OutputFormat, pool: &PoolView) -> anyhow::Result<()> 
         ("agent flags", spec.agent_flags.join(" ")),
     ];
     let mut fields = vec![("name", pool.name.as_str().into()), ("state", state(pool))];
-    let given = texts.into_iter().filter(|(_, text)| !text.is_empty());
-    fields.extend(given.map(|(name, text)| (name, text.into())));
+    let non_empty = texts.into_iter().filter(|(_, text)| !text.is_empty());
+    fields.extend(non_empty.map(|(name, text)| (name, text.into())));
     output::one(format, pool, &fields)?;
     if format == OutputFormat::Table {
         section(&pool.machines)?;

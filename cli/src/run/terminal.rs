@@ -18,8 +18,8 @@ const HUNG_UP: u8 = 128 + 1;
 pub(super) enum TerminalAttachment {
     /// Not attached: it was not requested, or the terminal no longer exists.
     Disabled,
-    /// Attach as soon as the command runs. `again` marks a reattachment.
-    Wanted { again: bool },
+    /// Attach as soon as the command runs. `is_reattach` marks a reattachment.
+    Wanted { is_reattach: bool },
     /// Attached.
     Attached(
         Pin<Box<dyn Future<Output = anyhow::Result<Option<AttachEndReason>>>>>,
@@ -32,7 +32,7 @@ pub(super) enum TerminalAttachment {
 impl TerminalAttachment {
     pub(super) const fn new(interactive: bool) -> Self {
         if interactive {
-            Self::Wanted { again: false }
+            Self::Wanted { is_reattach: false }
         } else {
             Self::Disabled
         }
@@ -45,27 +45,27 @@ impl TerminalAttachment {
 
     /// Whether the connection to the terminal broke and is about to be retried.
     pub(super) const fn is_retrying(&self) -> bool {
-        matches!(self, Self::Wanted { again: true })
+        matches!(self, Self::Wanted { is_reattach: true })
     }
 
     /// Attaches to the running command's terminal, unless it is already attached or no attachment
     /// is wanted.
     pub(super) fn attach(&mut self, agent_url: &str, start: AttachStart) {
-        let Self::Wanted { again } = *self else {
+        let Self::Wanted { is_reattach } = *self else {
             return;
         };
         let agent_url = agent_url.to_owned();
         let start = AttachStart {
-            from_start: Some(!again),
+            from_start: Some(!is_reattach),
             ..start
         };
         let session = async move {
-            if again {
+            if is_reattach {
                 tokio::time::sleep(REATTACH_DELAY).await;
             }
             attach_terminal(&agent_url, start).await
         };
-        *self = Self::Attached(Box::pin(session), again);
+        *self = Self::Attached(Box::pin(session), is_reattach);
     }
 
     /// Waits until the attachment ends. Returns an exit code if the local terminal was closed.
@@ -73,17 +73,17 @@ impl TerminalAttachment {
     /// # Errors
     /// Fails if the reader of this process's output has closed the pipe.
     pub(super) async fn wait_detached(&mut self) -> anyhow::Result<Option<u8>> {
-        let Self::Attached(session, again) = self else {
+        let Self::Attached(session, is_reattach) = self else {
             return std::future::pending().await;
         };
-        let again = *again;
+        let is_reattach = *is_reattach;
         let left = session.await;
         *self = match &left {
             // The command no longer has a terminal, and its output is in its files.
-            Ok(None) if !again => Self::Disabled,
+            Ok(None) if !is_reattach => Self::Disabled,
             Ok(_) => Self::Finished,
             Err(error) if exit::is_closed_pipe(error) => Self::Finished,
-            Err(_) => Self::Wanted { again: true },
+            Err(_) => Self::Wanted { is_reattach: true },
         };
         match left {
             Ok(Some(AttachEndReason::Signal(HUNG_UP))) => Ok(Some(HUNG_UP)),

@@ -25,9 +25,9 @@ pub(super) fn run(
     svg: Option<&Path>,
 ) -> anyhow::Result<ExitCode> {
     let text = files::read_text("the scenario", file)?;
-    let beside = file.parent().unwrap_or_else(|| Path::new("."));
+    let base_directory = file.parent().unwrap_or_else(|| Path::new("."));
     let scenario = LabScenario::parse(&text, |path| {
-        let path = beside.join(path);
+        let path = base_directory.join(path);
         files::read_text("the file", &path).map_err(|error| error.to_string())
     })
     .map_err(|error| CliError::Usage(format!("cannot run scenario {}: {error}", file.display())))?;

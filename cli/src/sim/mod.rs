@@ -154,13 +154,13 @@ fn search(
     }
     if !broken.is_empty() {
         broken.sort_unstable();
-        let shown: Vec<_> = broken.iter().take(10).map(u64::to_string).collect();
+        let listed_seeds: Vec<_> = broken.iter().take(10).map(u64::to_string).collect();
         bail!(
             "{} of {} seeds violated an invariant: {}{}; replay them with allot {VERSION}",
             broken.len(),
             rows.len(),
-            shown.join(", "),
-            if broken.len() > shown.len() {
+            listed_seeds.join(", "),
+            if broken.len() > listed_seeds.len() {
                 ", …"
             } else {
                 ""

@@ -215,14 +215,19 @@ fn rewrite(file: &Path, generated: &str) -> anyhow::Result<()> {
 }
 
 fn merged(generated: &str, before: &str) -> String {
-    let own = before.split_once(MARK).map_or(before, |(_, own)| own);
-    let own = own.trim_start().lines().map(|line| {
+    let user_settings = before
+        .split_once(MARK)
+        .map_or(before, |(_, user_settings)| user_settings);
+    let user_settings = user_settings.trim_start().lines().map(|line| {
         // A file copied from another cluster would otherwise still point at that cluster.
         let is_master =
             line.trim_start().split([' ', '\t', '=', ':']).next() == Some("spark.master");
         format!("{}{line}\n", if is_master { "# " } else { "" })
     });
-    format!("{HEAD}\n{generated}\n{MARK}\n{}", own.collect::<String>())
+    format!(
+        "{HEAD}\n{generated}\n{MARK}\n{}",
+        user_settings.collect::<String>()
+    )
 }
 
 /// Writes the file atomically, as a driver may be starting. A new file is accessible only to its

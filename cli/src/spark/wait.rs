@@ -54,7 +54,7 @@ pub(super) async fn run(ctx: &CliContext, args: &SparkWaitArgs) -> anyhow::Resul
         app.exit_code
             .map(|code| ("exit code", code.to_string().into())),
     );
-    fields.extend(app.lines.first().map(|why| ("why", why.into())));
+    fields.extend(app.lines.first().map(|reason| ("why", reason.into())));
     output::one(ctx.output, &app, &fields)?;
     if app.mode == "client" && status == 0 {
         output::note(

@@ -38,12 +38,12 @@ async fn locked(
     work: impl AsyncFnOnce(&StackLease) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut interrupted = std::pin::pin!(crate::signals::shutdown_requested()?);
-    let who = identity
+    let holder = identity
         .caller
         .name()
         .map_or_else(allotment_operator::host::user, str::to_owned);
     let lease = tokio::select! {
-        lease = StackLease::acquire(ctx, name, &who) => lease?,
+        lease = StackLease::acquire(ctx, name, &holder) => lease?,
         () = &mut interrupted => return Err(anyhow!("interrupted; nothing was changed")),
     };
     let ended = tokio::select! {

@@ -71,17 +71,17 @@ impl TemplateFindings {
     /// Adds the plan's blockers, at the lines of their resources.
     pub(super) fn add(&mut self, plan: &StackPlan) {
         self.findings
-            .extend(plan.blockers.iter().map(|(id, why)| TemplateFinding {
+            .extend(plan.blockers.iter().map(|(id, reason)| TemplateFinding {
                 line: self.lines.get(id).copied().unwrap_or(0),
                 subject: id.clone(),
                 severity: Severity::Blocked,
-                text: why.clone(),
+                text: reason.clone(),
             }));
         self.findings.sort();
     }
 
     /// Fails with all findings that are at least this severe.
-    pub(super) fn check(&self, severity: Severity, what: &str) -> Result<(), CliError> {
+    pub(super) fn check(&self, severity: Severity, heading: &str) -> Result<(), CliError> {
         let found: Vec<_> = self
             .findings
             .iter()
@@ -90,17 +90,17 @@ impl TemplateFindings {
         if found.is_empty() {
             Ok(())
         } else {
-            Err(listed(what, found))
+            Err(listed(heading, found))
         }
     }
 }
 
-fn listed<'a>(what: &str, findings: impl IntoIterator<Item = &'a TemplateFinding>) -> CliError {
+fn listed<'a>(heading: &str, findings: impl IntoIterator<Item = &'a TemplateFinding>) -> CliError {
     let lines: String = findings
         .into_iter()
         .map(|it| format!("\n  {}", crate::output::sanitize(&it.to_string())))
         .collect();
-    CliError::Usage(format!("{what}:{lines}"))
+    CliError::Usage(format!("{heading}:{lines}"))
 }
 
 /// Splits `NAME=VALUE`. The value may be a secret, so the error omits it.
@@ -152,7 +152,7 @@ impl StackTemplateArgs {
                 .map_err(|error| CliError::Usage(error.to_string()))?;
             inputs
                 .read(&text)
-                .map_err(|why| CliError::Usage(format!("{}, {why}", file.display())))?;
+                .map_err(|reason| CliError::Usage(format!("{}, {reason}", file.display())))?;
         }
         for text in &self.input {
             let (name, value) = pair("--input", text)?;
@@ -231,8 +231,8 @@ impl StackTemplateArgs {
         StackCallerIdentity::find(ctx).await.or_else(|error| {
             self.load(text, &self.name(), true, BTreeMap::new())?;
             Err(match error.downcast() {
-                Ok(CliError::Unreachable(why)) => CliError::Unreachable(format!(
-                    "{why}\n`allot stack plan --offline` needs no cluster"
+                Ok(CliError::Unreachable(reason)) => CliError::Unreachable(format!(
+                    "{reason}\n`allot stack plan --offline` needs no cluster"
                 ))
                 .into(),
                 Ok(other) => other.into(),

@@ -135,7 +135,7 @@ pub(super) fn plan_text(
     text(lines)
 }
 
-fn shown(
+fn display_outputs(
     outputs: &BTreeMap<String, String>,
     values: &PlaceholderValues,
 ) -> BTreeMap<String, String> {
@@ -162,19 +162,19 @@ pub(super) fn plan(
     findings: &[TemplateFinding],
     values: &PlaceholderValues,
 ) -> anyhow::Result<()> {
-    let outputs = shown(&goal.stack.outputs, values);
+    let outputs = display_outputs(&goal.stack.outputs, values);
     if format == OutputFormat::Table {
         return output::text(&(plan_text(name, plan, findings) + &outputs_text(&outputs)));
     }
     let resources = goal.stack.resources.iter().map(|it| {
         json!({"id": it.id, "kind": it.kind, "name": it.name, "level": it.level, "definition": values.show_all(&it.spec)})
     });
-    let whole = json!({
+    let document = json!({
         "stack": name.to_string(),
         "can_apply": findings.iter().all(|it| it.severity > Severity::Blocked),
         "steps": plan.steps, "findings": findings, "outputs": outputs, "resources": resources.collect::<Value>(),
     });
-    output::one(format, &whole, &[])
+    output::one(format, &document, &[])
 }
 
 pub(super) fn result(
@@ -185,12 +185,12 @@ pub(super) fn result(
 ) -> anyhow::Result<()> {
     let (name, revision) = (&state.name, state.current());
     let outputs = revision
-        .map(|it| shown(&it.outputs, values))
+        .map(|it| display_outputs(&it.outputs, values))
         .unwrap_or_default();
     let number = revision.map(|it| it.number);
     if format != OutputFormat::Table {
-        let whole = json!({"stack": name.to_string(), "revision": number, "changed": !is_unchanged, "outputs": outputs});
-        return output::one(format, &whole, &[]);
+        let document = json!({"stack": name.to_string(), "revision": number, "changed": !is_unchanged, "outputs": outputs});
+        return output::one(format, &document, &[]);
     }
     let sentence = match number {
         None if state.head.is_none() => "is removed".to_owned(),
@@ -221,7 +221,7 @@ impl TableRow for StackListRow {
     fn cells(&self) -> Vec<TableCell> {
         let known = [
             self.revision.map(|it| it.to_string()),
-            self.applied_at.map(output::clock),
+            self.applied_at.map(output::format_unix_time),
             self.applied_by.clone(),
         ];
         let known = known
@@ -291,8 +291,8 @@ impl TableRow for StackResourceRow {
             }
             (StackResourceHealth::Ready, StackResourcePhase::Done) => "ready".to_owned(),
             (StackResourceHealth::Ready, phase) => word(phase),
-            (StackResourceHealth::Waiting(why) | StackResourceHealth::Failed(why), _) => {
-                why.clone()
+            (StackResourceHealth::Waiting(reason) | StackResourceHealth::Failed(reason), _) => {
+                reason.clone()
             }
         };
         let state = if self.drift {
@@ -366,19 +366,19 @@ pub(super) async fn show(ctx: &CliContext, name: &StackName) -> anyhow::Result<(
         let health = match (live.resources.get(key), live.unavailable.get(&key.0)) {
             (
                 Some(Observed {
-                    health: StackResourceHealth::Waiting(why),
+                    health: StackResourceHealth::Waiting(reason),
                     ..
                 }),
                 _,
             )
-            | (_, Some(why)) => StackResourceHealth::Waiting(run.values.scrub(why)),
+            | (_, Some(reason)) => StackResourceHealth::Waiting(run.values.scrub(reason)),
             (
                 Some(Observed {
-                    health: StackResourceHealth::Failed(why),
+                    health: StackResourceHealth::Failed(reason),
                     ..
                 }),
                 _,
-            ) => StackResourceHealth::Failed(run.values.scrub(why)),
+            ) => StackResourceHealth::Failed(run.values.scrub(reason)),
             (None, _) if !matches!(key.0, StackResourceKind::Job | StackResourceKind::Bucket) => {
                 StackResourceHealth::Failed("it does not exist".to_owned())
             }
@@ -393,13 +393,16 @@ pub(super) async fn show(ctx: &CliContext, name: &StackName) -> anyhow::Result<(
             drift: drifted.contains_key(key),
         }
     });
-    let (rows, outputs): (Vec<_>, _) = (rows.collect(), shown(&revision.outputs, &run.values));
+    let (rows, outputs): (Vec<_>, _) = (
+        rows.collect(),
+        display_outputs(&revision.outputs, &run.values),
+    );
     let revisions: Vec<Value> = head
         .revisions
         .iter()
         .map(|it| json!({"number": it.number, "by": it.by, "at": it.at, "restores": it.restores}))
         .collect();
-    let whole = json!({
+    let document = json!({
         "stack": name.to_string(), "status": head.status, "error": head.error, "locked_by": locked_by, "revision": revision.number,
         "description": revision.description, "resources": rows, "drift": drifted.values().collect::<Vec<_>>(), "outputs": outputs, "revisions": revisions,
     });
@@ -427,7 +430,7 @@ pub(super) async fn show(ctx: &CliContext, name: &StackName) -> anyhow::Result<(
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?.into())))
         .collect();
-    output::one(ctx.output, &whole, &fields)?;
+    output::one(ctx.output, &document, &fields)?;
     if ctx.output != OutputFormat::Table {
         return Ok(());
     }
@@ -446,7 +449,7 @@ pub(super) async fn show(ctx: &CliContext, name: &StackName) -> anyhow::Result<(
         format!(
             "{}  {} by {}{restores}",
             it.number,
-            output::clock(it.at),
+            output::format_unix_time(it.at),
             it.by
         )
     });

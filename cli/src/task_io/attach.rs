@@ -271,11 +271,11 @@ impl AttachedSandbox {
 
     fn failed(&self, error: SandboxError) -> anyhow::Error {
         match error {
-            SandboxError::Unavailable(why) => {
-                PeerComponent::Agent.unreachable(&self.url, &why).into()
+            SandboxError::Unavailable(reason) => {
+                PeerComponent::Agent.unreachable(&self.url, &reason).into()
             }
-            SandboxError::NotFound(why) => CliError::NotFound(why).into(),
-            SandboxError::Refused(why) => anyhow::anyhow!(why),
+            SandboxError::NotFound(reason) => CliError::NotFound(reason).into(),
+            SandboxError::Refused(reason) => anyhow::anyhow!(reason),
         }
     }
 

@@ -45,8 +45,8 @@ fn is_hung_up() -> bool {
 }
 
 fn translate(pressed: KeyEvent) -> Vec<TopKey> {
-    let has = |modifier| pressed.modifiers.contains(modifier);
-    let key = match (pressed.code, has(KeyModifiers::CONTROL)) {
+    let has_modifier = |modifier| pressed.modifiers.contains(modifier);
+    let key = match (pressed.code, has_modifier(KeyModifiers::CONTROL)) {
         (KeyCode::Up, _) => return vec![TopKey::Up],
         (KeyCode::Down, _) => return vec![TopKey::Down],
         (KeyCode::Esc, _) => return vec![TopKey::Escape],
@@ -57,7 +57,7 @@ fn translate(pressed: KeyEvent) -> Vec<TopKey> {
         _ => return Vec::new(),
     };
     // Esc and a key that arrive together look like Alt with that key.
-    let escape = has(KeyModifiers::ALT).then_some(TopKey::Escape);
+    let escape = has_modifier(KeyModifiers::ALT).then_some(TopKey::Escape);
     escape.into_iter().chain([key]).collect()
 }
 

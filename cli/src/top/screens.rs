@@ -6,7 +6,7 @@ use ratatui::layout::Alignment;
 use serde_json::{Value, json};
 
 use super::navigation::{TopNavigation, TopScreen};
-use crate::output::{self, CellTone, age, mib, sanitize, short};
+use crate::output::{self, CellTone, age, format_decimal, mib, sanitize};
 use crate::view::percent;
 
 const BAR: u32 = 20;
@@ -147,7 +147,7 @@ fn state(of: &Value) -> StyledText {
 }
 
 fn allocation_cells(of: &Value) -> [String; 2] {
-    [short(number(&of["cpus"])), mib(number(&of["mem"]))]
+    [format_decimal(number(&of["cpus"])), mib(number(&of["mem"]))]
 }
 
 fn resource(of: &Value) -> String {
@@ -161,7 +161,7 @@ fn resource(of: &Value) -> String {
     let format_amount = if of["name"] == "mem" || of["name"] == "disk" {
         mib
     } else {
-        short
+        format_decimal
     };
     let [allocated, offered, free] =
         [allocated, offered, total - allocated - offered].map(format_amount);
@@ -222,15 +222,19 @@ fn task(data: &TopData) -> Vec<Vec<StyledText>> {
     let view = &task["view"];
     let [id, framework, host] = ["id", "framework_name", "hostname"].map(|name| text(&view[name]));
     let step = |step: &Value| format!("{} {} ago", text(&step[1]), age(number(&step[0])));
-    let asked = each(&view["resources"]["scalars"], |a| {
-        format!("{} {}", text(&a["name"]), short(number(&a["value"])))
+    let allocated = each(&view["resources"]["scalars"], |a| {
+        format!(
+            "{} {}",
+            text(&a["name"]),
+            format_decimal(number(&a["value"]))
+        )
     });
-    let mut takes = format!("allocated {}", asked.join(", "));
+    let mut takes = format!("allocated {}", allocated.join(", "));
     if usage.is_object() {
         let memory = mib(number(&usage["memory_bytes"]) / f64::from(1 << 20));
         takes += &format!(
             "; using {memory}, {} s of CPU time so far",
-            short(number(&usage["cpu_seconds"]))
+            format_decimal(number(&usage["cpu_seconds"]))
         );
     }
     vec![
@@ -285,7 +289,7 @@ pub(super) fn body(navigation: &TopNavigation, data: &TopData) -> TopTable {
                 row(
                     agent,
                     [
-                        of("cpus", short),
+                        of("cpus", format_decimal),
                         of("mem", mib),
                         tasks,
                         name(&agent["host"]),

@@ -120,15 +120,15 @@ async fn restore(
     let is_lost = |it: &&super::ListedVolume| {
         it.state == ListedVolumeState::Missing || it.agent_id == node.agent.id
     };
-    if let Some(kept) = all
+    if let Some(surviving) = all
         .with_siblings(volume)
         .into_iter()
         .find(|it| !is_lost(it))
     {
-        kept.files()?;
+        surviving.files()?;
         return Err(CliError::Usage(format!(
             "{} exists on node {}; leave out --to, or run `allot volume move`",
-            kept.id, kept.node
+            surviving.id, surviving.node
         ))
         .into());
     }

@@ -85,10 +85,10 @@ impl ClusterClient {
 
 /// Normalizes an address: `host:port`, `http://host:port/` and `http://host:port` are equivalent.
 /// So is `https://`, because a client with credentials always uses TLS.
-pub fn base_url(given: &str) -> String {
-    let trimmed = given.trim_end_matches('/');
-    if let Some(place) = trimmed.strip_prefix("https://") {
-        format!("http://{place}")
+pub fn base_url(address: &str) -> String {
+    let trimmed = address.trim_end_matches('/');
+    if let Some(authority) = trimmed.strip_prefix("https://") {
+        format!("http://{authority}")
     } else if trimmed.contains("://") {
         trimmed.to_owned()
     } else {

@@ -75,10 +75,10 @@ async fn find(
 ) -> Result<String, CliError> {
     let start = clock::now();
     loop {
-        let known = query_address(operator, name).await;
-        let known =
-            known.map_err(|cause| PeerComponent::Master.unreachable(&ctx.master, &cause))?;
-        let (address, cause) = match known {
+        let registration = query_address(operator, name).await;
+        let registration =
+            registration.map_err(|cause| PeerComponent::Master.unreachable(&ctx.master, &cause))?;
+        let (address, cause) = match registration {
             FrameworkAddress::Connected(url) => return Ok(url),
             FrameworkAddress::Previous(url) if is_listening(&url).await => return Ok(url),
             FrameworkAddress::Previous(url) => (
@@ -103,13 +103,13 @@ async fn query_address(
 ) -> Result<FrameworkAddress, String> {
     let listed = operator.list_frameworks(ListFrameworksRequest {});
     match tokio::time::timeout(RETRY_TIMEOUT, listed).await {
-        Ok(Ok(listed)) => Ok(address_of(&listed.into_inner().frameworks, name)),
+        Ok(Ok(listed)) => Ok(framework_address(&listed.into_inner().frameworks, name)),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err(format!("no response within {} s", RETRY_TIMEOUT.as_secs())),
     }
 }
 
-fn address_of(frameworks: &[FrameworkView], name: &str) -> FrameworkAddress {
+fn framework_address(frameworks: &[FrameworkView], name: &str) -> FrameworkAddress {
     let named = frameworks.iter().filter(|f| f.name == name);
     let serving = named.filter_map(|f| Some((f, f.webui_url.as_deref().map(base_url)?)));
     // Prefer the connected one, and otherwise the most recently connected.
@@ -132,8 +132,8 @@ fn address_of(frameworks: &[FrameworkView], name: &str) -> FrameworkAddress {
 async fn is_listening(url: &str) -> bool {
     let address = url.split_once("://").map_or(url, |(_, address)| address);
     let address = address.split('/').next().unwrap_or(address);
-    let tried = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
-    matches!(tried, Ok(Ok(_)))
+    let result = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+    matches!(result, Ok(Ok(_)))
 }
 
 #[cfg(test)]
@@ -158,15 +158,15 @@ mod tests {
         let other = framework("services", "connected", 4.0, Some("http://a:4"));
         let here = framework("batch", "connected", 0.5, Some("http://a:3"));
         let mut all = vec![other];
-        assert_eq!(address_of(&all, "batch"), FrameworkAddress::Unknown);
+        assert_eq!(framework_address(&all, "batch"), FrameworkAddress::Unknown);
         all.extend([newer, old, silent]);
         assert_eq!(
-            address_of(&all, "batch"),
+            framework_address(&all, "batch"),
             FrameworkAddress::Previous("http://a:2".to_owned())
         );
         all.push(here);
         assert_eq!(
-            address_of(&all, "batch"),
+            framework_address(&all, "batch"),
             FrameworkAddress::Connected("http://a:3".to_owned())
         );
     }

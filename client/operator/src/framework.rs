@@ -5,10 +5,10 @@ use allotment_proto::allot::{FrameworkView, ListFrameworksRequest};
 use crate::ClusterClient;
 use crate::view::pick;
 
-/// The one framework that `asked` names.
-pub async fn find(ctx: &ClusterClient, asked: &str) -> anyhow::Result<FrameworkView> {
+/// The one framework that `query` names.
+pub async fn find(ctx: &ClusterClient, query: &str) -> anyhow::Result<FrameworkView> {
     let frameworks = frameworks(ctx).await?;
-    let found = pick("framework", asked, &frameworks, |f| (&f.id, &f.name))?;
+    let found = pick("framework", query, &frameworks, |f| (&f.id, &f.name))?;
     Ok(found.clone())
 }
 

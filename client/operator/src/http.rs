@@ -44,7 +44,9 @@ pub struct HttpStatusError {
 
 /// Whether a request that failed with this error may succeed when it is repeated.
 pub fn is_temporary(error: &anyhow::Error) -> bool {
-    let status = error.downcast_ref().map(|it: &HttpStatusError| it.status);
+    let status = error
+        .downcast_ref()
+        .map(|status_error: &HttpStatusError| status_error.status);
     status == Some(StatusCode::SERVICE_UNAVAILABLE)
         || matches!(error.downcast_ref(), Some(CliError::Unreachable(_)))
 }
@@ -161,12 +163,13 @@ pub async fn send(
     body: Option<Bytes>,
     timeout: Duration,
 ) -> anyhow::Result<Response<Incoming>> {
-    let wrong = |why: &str| CliError::Usage(format!("{url:?} {why}; use http://host:port"));
-    let uri: hyper::Uri = url.parse().map_err(|_| wrong("is not a valid URL"))?;
+    let invalid_url =
+        |reason: &str| CliError::Usage(format!("{url:?} {reason}; use http://host:port"));
+    let uri: hyper::Uri = url.parse().map_err(|_| invalid_url("is not a valid URL"))?;
     if uri.scheme_str() != Some("http") {
-        return Err(wrong("is not plain HTTP").into());
+        return Err(invalid_url("is not plain HTTP").into());
     }
-    let host = uri.host().ok_or_else(|| wrong("has no host"))?;
+    let host = uri.host().ok_or_else(|| invalid_url("has no host"))?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let base = format!("http://{}", uri.authority().map_or("", |a| a.as_str()));
     let credentials = Credentials::of_process();

@@ -49,8 +49,9 @@ impl LeaderChannel {
     /// # Errors
     /// No master leads, or the masters belong to different clusters.
     pub async fn find(masters: &[String], note: fn(&str)) -> Result<Self, CliError> {
-        let (found, agreed) = tokio::join!(rpc::find_leader(masters), check_same_cluster(masters));
-        agreed?;
+        let (found, cluster_check) =
+            tokio::join!(rpc::find_leader(masters), check_same_cluster(masters));
+        cluster_check?;
         let found = found?;
         let credentials = Credentials::of_process();
         let credentials = credentials.map_err(|error| CliError::Usage(error.to_string()))?;
@@ -81,8 +82,8 @@ impl LeaderChannel {
             let interrupted = match &outcome {
                 Ok(response) => Status::from_header_map(response.headers())
                     .as_ref()
-                    .and_then(of_status),
-                Err(error) => of_transport(error),
+                    .and_then(classify_status),
+                Err(error) => classify_transport_error(error),
             };
             match interrupted {
                 None => return Ok(outcome?),
@@ -119,7 +120,7 @@ async fn attempt(
         .await
 }
 
-fn of_status(status: &Status) -> Option<Interrupted> {
+fn classify_status(status: &Status) -> Option<Interrupted> {
     let starts_with = |words| status.message().starts_with(words);
     match status.code() {
         Code::FailedPrecondition if starts_with(NOT_LEADING) => Some(Interrupted::NotApplied),
@@ -133,7 +134,7 @@ fn of_status(status: &Status) -> Option<Interrupted> {
     }
 }
 
-fn of_transport(error: &(dyn Error + 'static)) -> Option<Interrupted> {
+fn classify_transport_error(error: &(dyn Error + 'static)) -> Option<Interrupted> {
     for cause in std::iter::successors(Some(error), |cause| (*cause).source()) {
         if cause.is::<tonic::TimeoutExpired>() {
             return None;
@@ -149,7 +150,7 @@ fn of_transport(error: &(dyn Error + 'static)) -> Option<Interrupted> {
 /// Whether a method is idempotent: it only reads, or sets a value regardless of the previous one.
 fn is_idempotent(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
-    let sets = [
+    let setters = [
         "SetWeight",
         "SetQuota",
         "SetPreemption",
@@ -159,7 +160,7 @@ fn is_idempotent(path: &str) -> bool {
     method.starts_with("Get")
         || method.starts_with("List")
         || ["Why", "WhoAmI", "Events", "Backup", "Put"].contains(&method)
-        || sets.contains(&method)
+        || setters.contains(&method)
 }
 
 impl Service<Request<Body>> for LeaderChannel {
@@ -192,11 +193,11 @@ mod tests {
         }
         assert!(is_idempotent("/allot.v1.Operator/SetWeight"));
         let rejected = Status::failed_precondition(format!("{NOT_LEADING}; the leader is b:1"));
-        assert_eq!(of_status(&rejected), Some(Interrupted::NotApplied));
+        assert_eq!(classify_status(&rejected), Some(Interrupted::NotApplied));
         let older = Status::unavailable("the master is stopping; connect again");
-        assert_eq!(of_status(&older), Some(Interrupted::MaybeApplied));
+        assert_eq!(classify_status(&older), Some(Interrupted::MaybeApplied));
         assert_eq!(
-            of_status(&Status::failed_precondition("the quota is too low")),
+            classify_status(&Status::failed_precondition("the quota is too low")),
             None
         );
     }

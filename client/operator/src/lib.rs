@@ -3,10 +3,10 @@
 //! - [`ClusterClient`]: the cluster's addresses. [`discover`]: the address of a framework.
 //! - [`rpc`], [`http`]: requests and their errors. [`leader`]: retries across a change of leader.
 //! - [`failure`]: the errors that have their own exit code. [`message`]: peers' message texts.
-//! - [`access`], [`apps`], [`framework`], [`master`], [`network`], [`node`], [`role`], [`secret`], [`task`]:
-//!   the calls that several commands share. [`view`]: helpers for their results.
+//! - [`access`], [`apps`], [`framework`], [`master`], [`network`], [`node`], [`role`], [`secret`],
+//!   [`task`]: the calls that several commands share. [`view`]: helpers for their results.
 //! - [`why`]: explanations of apps and jobs. [`doctor`]: checks of the host and the cluster.
-//! - [`host`], [`clock`]: the local machine.
+//! - [`host`], [`format_unix_time`]: the local machine.
 //!
 //! This crate parses no arguments and prints nothing. Its API is internal to the workspace.
 

@@ -37,7 +37,7 @@ pub enum MasterStatusError {
 }
 
 pub async fn status_of(url: &str) -> Result<MasterStatus, MasterStatusError> {
-    let asked = async {
+    let request = async {
         let channel = rpc::connect(PeerComponent::Master, url).await?;
         let mut client = MastersClient::new(channel);
         let answer = client.get_status(GetMasterStatusRequest {}).await;
@@ -45,8 +45,8 @@ pub async fn status_of(url: &str) -> Result<MasterStatus, MasterStatusError> {
             .map(tonic::Response::into_inner)
             .map_err(|status| MasterStatusError::Rejected(status.message().to_owned()))
     };
-    let asked = tokio::time::timeout(STATUS_TIMEOUT, asked).await;
-    asked.unwrap_or(Err(MasterStatusError::Timeout))
+    let request = tokio::time::timeout(STATUS_TIMEOUT, request).await;
+    request.unwrap_or(Err(MasterStatusError::Timeout))
 }
 
 /// Each member of a cluster, with its status or the error from querying it.
@@ -60,27 +60,29 @@ pub async fn statuses(
     ctx: &ClusterClient,
 ) -> Result<(MasterStatus, MasterStatusResults), CliError> {
     check_same_cluster(&ctx.masters).await?;
-    let mut found = Err(CliError::Usage("no master is specified".to_owned()));
+    let mut first_status = Err(CliError::Usage("no master is specified".to_owned()));
     for master in &ctx.masters {
-        found = status_of(master)
+        first_status = status_of(master)
             .await
             .map_err(|error| CliError::Unreachable(error.to_string()));
-        if found.is_ok() {
+        if first_status.is_ok() {
             break;
         }
     }
-    if found.is_err()
-        && let Some(known) = ctx.masters.iter().find_map(|m| members::of(m))
+    if first_status.is_err()
+        && let Some(known_masters) = ctx.masters.iter().find_map(|m| members::of(m))
     {
-        for master in known.masters() {
+        for master in known_masters.masters() {
             let status = status_of(&base_url(master)).await.ok();
-            if let Some(status) = status.filter(|status| known.is_cluster(&status.cluster_id)) {
-                found = Ok(status);
+            if let Some(status) =
+                status.filter(|status| known_masters.is_cluster(&status.cluster_id))
+            {
+                first_status = Ok(status);
                 break;
             }
         }
     }
-    let first = found?;
+    let first = first_status?;
     let mut answers = Vec::new();
     for master in &first.masters {
         answers.push((master.clone(), status_of(&base_url(&master.address)).await));

@@ -117,9 +117,9 @@ pub async fn connect_with_timeout(
     url: &str,
     limit: Duration,
 ) -> Result<Channel, CliError> {
-    let invalid_address = |why: &str| {
+    let invalid_address = |reason: &str| {
         CliError::Usage(format!(
-            "{url:?} is not a valid address ({why}); use http://host:port"
+            "{url:?} is not a valid address ({reason}); use http://host:port"
         ))
     };
     let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEP_ALIVE)
@@ -152,8 +152,8 @@ impl Seeker for CliLeaderSeeker {
         connect(PeerComponent::Master, url).await
     }
 
-    fn unanswered(&self, url: &str, why: NoAnswer) -> CliError {
-        match why {
+    fn unanswered(&self, url: &str, reason: NoAnswer) -> CliError {
+        match reason {
             NoAnswer::Refused(status) => PeerComponent::Master.unreachable(url, status.message()),
             NoAnswer::Late => PeerComponent::Master.unreachable(url, TIMED_OUT),
         }
@@ -193,11 +193,11 @@ pub async fn find_leader(masters: &[String]) -> Result<FoundLeader, CliError> {
 /// Combines the errors of several masters, with the advice only once.
 fn combine_failures(mut failures: Vec<CliError>) -> CliError {
     // An invalid address must be fixed first.
-    if let Some(wrong) = failures
+    if let Some(usage_error) = failures
         .extract_if(.., |f| matches!(f, CliError::Usage(_)))
         .next()
     {
-        return wrong;
+        return usage_error;
     }
     let advice = format!("; {}", PeerComponent::Master.name_and_advice().1);
     let Some(last) = failures.pop() else {

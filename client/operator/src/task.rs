@@ -23,11 +23,11 @@ pub async fn list(
         .tasks)
 }
 
-/// The one live or recently ended task that `asked` names. Of several runs with one id, the latest
+/// The one live or recently ended task that `query` names. Of several runs with one id, the latest
 /// is used, which the master lists first.
-pub async fn find(ctx: &ClusterClient, asked: &str) -> anyhow::Result<TaskView> {
-    let mut tasks = list(ctx, Some(asked), true).await?;
+pub async fn find(ctx: &ClusterClient, query: &str) -> anyhow::Result<TaskView> {
+    let mut tasks = list(ctx, Some(query), true).await?;
     let mut seen = std::collections::BTreeSet::new();
     tasks.retain(|task| seen.insert((task.framework_id.clone(), task.id.clone())));
-    Ok(pick("task", asked, &tasks, |t| (&t.id, &t.id))?.clone())
+    Ok(pick("task", query, &tasks, |t| (&t.id, &t.id))?.clone())
 }

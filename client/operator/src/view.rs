@@ -10,7 +10,7 @@ use crate::failure::CliError;
 pub fn scalar(view: &ResourcesView, name: &str) -> f64 {
     let named = view.scalars.iter().filter(|scalar| scalar.name == name);
     // Not `sum`, which returns -0 for an empty iterator.
-    named.fold(0.0, |all, scalar| all + scalar.value)
+    named.fold(0.0, |sum, scalar| sum + scalar.value)
 }
 
 /// Finds an object by its exact id or name, or else by a unique id prefix.
@@ -19,42 +19,42 @@ pub fn scalar(view: &ResourcesView, name: &str) -> f64 {
 /// [`CliError::NotFound`] if nothing matches, [`CliError::Usage`] if several do.
 pub fn pick<'a, T>(
     kind: &str,
-    asked: &str,
-    things: &'a [T],
+    query: &str,
+    items: &'a [T],
     names: impl Fn(&T) -> (&str, &str),
 ) -> Result<&'a T, CliError> {
-    let exact: Vec<&T> = things
+    let exact: Vec<&T> = items
         .iter()
-        .filter(|thing| {
-            let (id, name) = names(thing);
-            id == asked || name == asked
+        .filter(|item| {
+            let (id, name) = names(item);
+            id == query || name == query
         })
         .collect();
-    let found = if exact.is_empty() {
-        things
+    let candidates = if exact.is_empty() {
+        items
             .iter()
-            .filter(|thing| names(thing).0.starts_with(asked))
+            .filter(|item| names(item).0.starts_with(query))
             .collect()
     } else {
         exact
     };
-    match found.as_slice() {
+    match candidates.as_slice() {
         [one] => Ok(one),
         [] => {
-            let known: BTreeSet<&str> = things.iter().map(|thing| names(thing).1).collect();
-            let known = match known.len() {
+            let known_names: BTreeSet<&str> = items.iter().map(|item| names(item).1).collect();
+            let known_names = match known_names.len() {
                 // With many candidates, the list command is more useful.
                 0 | 6.. => String::new(),
-                _ => format!(" among {}", Vec::from_iter(known).join(", ")),
+                _ => format!(" among {}", Vec::from_iter(known_names).join(", ")),
             };
             Err(CliError::NotFound(format!(
-                "{kind} {asked:?} not found{known}; see `allot {kind} list`"
+                "{kind} {query:?} not found{known_names}; see `allot {kind} list`"
             )))
         }
         several => {
-            let ids: Vec<_> = several.iter().take(5).map(|thing| names(thing).0).collect();
+            let ids: Vec<_> = several.iter().take(5).map(|item| names(item).0).collect();
             Err(CliError::Usage(format!(
-                "{asked:?} matches {} {kind}s ({}{}); use a longer id prefix",
+                "{query:?} matches {} {kind}s ({}{}); use a longer id prefix",
                 several.len(),
                 ids.join(", "),
                 if several.len() > 5 { ", …" } else { "" }
@@ -66,35 +66,35 @@ pub fn pick<'a, T>(
 /// Formats a size in MiB for humans: `512 MiB`, `1.5 GiB`.
 pub fn mib(mib: f64) -> String {
     match mib {
-        m if m >= 1024.0 * 1024.0 => format!("{} TiB", short(m / 1024.0 / 1024.0)),
-        m if m >= 1024.0 => format!("{} GiB", short(m / 1024.0)),
-        m => format!("{} MiB", short(m)),
+        m if m >= 1024.0 * 1024.0 => format!("{} TiB", format_decimal(m / 1024.0 / 1024.0)),
+        m if m >= 1024.0 => format!("{} GiB", format_decimal(m / 1024.0)),
+        m => format!("{} MiB", format_decimal(m)),
     }
 }
 
 /// A number with at most two decimals and no trailing zeros.
-pub fn short(number: f64) -> String {
+pub fn format_decimal(number: f64) -> String {
     let text = format!("{number:.2}");
     let text = text.trim_end_matches('0').trim_end_matches('.');
     // Drop the sign of a negative number that rounds to zero.
     if text == "-0" { "0" } else { text }.to_owned()
 }
 
-pub fn local(then: jiff::Timestamp, format: &str) -> String {
-    let local = then.to_zoned(jiff::tz::TimeZone::system());
+pub fn format_local_time(timestamp: jiff::Timestamp, format: &str) -> String {
+    let local = timestamp.to_zoned(jiff::tz::TimeZone::system());
     local.strftime(format).to_string()
 }
 
 /// Local date and time of a Unix time in seconds.
-pub fn clock(unix_seconds: f64) -> String {
+pub fn format_unix_time(unix_seconds: f64) -> String {
     #[expect(
         clippy::cast_possible_truncation,
         reason = "times of this era in milliseconds fit; others saturate and are refused below"
     )]
-    let then = jiff::Timestamp::from_millisecond((unix_seconds * 1000.0) as i64);
-    then.map_or_else(
+    let timestamp = jiff::Timestamp::from_millisecond((unix_seconds * 1000.0) as i64);
+    timestamp.map_or_else(
         |_| "-".to_owned(),
-        |then| local(then, "%Y-%m-%d %H:%M:%S%.3f"),
+        |timestamp| format_local_time(timestamp, "%Y-%m-%d %H:%M:%S%.3f"),
     )
 }
 

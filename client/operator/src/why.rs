@@ -49,10 +49,10 @@ pub async fn why_job(
                 .proc
         }
     };
-    let asked = JobId { cluster, proc };
-    let request = ShowJobRequest { job: asked };
+    let job_id = JobId { cluster, proc };
+    let request = ShowJobRequest { job: job_id };
     let answer = batch.why_job(request).await.map_err(refused)?;
-    Ok((asked, answer.into_inner()))
+    Ok((job_id, answer.into_inner()))
 }
 
 /// The first job of the cluster that is not running, else the first that is.

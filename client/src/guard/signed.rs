@@ -26,7 +26,7 @@ pub struct SignedRequest<'a> {
     updates: watch::Receiver<IdentityUpdate>,
     /// The cache entry that this request created. It stays only if the signature is valid:
     /// otherwise a key's id alone could fill the cache with invented regions.
-    unproven: Option<Vec<u8>>,
+    unverified_cache_key: Option<Vec<u8>>,
 }
 
 impl AuthContext {
@@ -59,7 +59,7 @@ impl AuthContext {
             region: signature.scope.region.to_owned(),
             service: signature.scope.service.to_owned(),
         };
-        let (updates, unproven) = self.guard.identify(IdentifyRequest {
+        let (updates, unverified_cache_key) = self.guard.identify(IdentifyRequest {
             signing: Some(scope.clone()),
             ..IdentifyRequest::default()
         });
@@ -69,7 +69,7 @@ impl AuthContext {
             signature,
             scope,
             updates,
-            unproven,
+            unverified_cache_key,
         };
         first_response(&mut request.updates).await?;
         request.signing_key()?;
@@ -77,13 +77,13 @@ impl AuthContext {
     }
 }
 
-fn denied(why: impl std::fmt::Display) -> Status {
-    Status::permission_denied(why.to_string())
+fn denied(reason: impl std::fmt::Display) -> Status {
+    Status::permission_denied(reason.to_string())
 }
 
 impl SignedRequest<'_> {
     fn signing_key(&self) -> Result<Bytes, Status> {
-        let why = match &*self.updates.borrow() {
+        let reason = match &*self.updates.borrow() {
             Some(Ok(identified)) => match (&identified.signing_key, identified.caller.name()) {
                 (Some(key), _) => return Ok(key.clone()),
                 (None, Some(_)) => format!(
@@ -95,13 +95,13 @@ impl SignedRequest<'_> {
                     format!("{UNKNOWN_KEY}: the masters do not support access keys; upgrade them")
                 }
             },
-            Some(Err(why @ IdentifyError::NoMaster(_))) => {
-                return Err(Status::unavailable(why.to_string()));
+            Some(Err(reason @ IdentifyError::NoMaster(_))) => {
+                return Err(Status::unavailable(reason.to_string()));
             }
-            Some(Err(IdentifyError::Denied(why))) => why.clone(),
+            Some(Err(IdentifyError::Denied(reason))) => reason.clone(),
             None => return Err(Status::unavailable(NO_MASTER)),
         };
-        Err(denied(why))
+        Err(denied(reason))
     }
 
     /// Returns the auth context of the key's owner. `uri` is the URI as the client sent it.
@@ -112,7 +112,7 @@ impl SignedRequest<'_> {
         let key = self.signing_key()?;
         let verified = self.signature.verify(&key, self.method, uri, body);
         verified.map_err(denied)?;
-        self.unproven = None;
+        self.unverified_cache_key = None;
         self.auth.record_caller(&self.updates);
         Ok(AuthContext {
             signer: Some(Arc::new(std::mem::take(&mut self.scope))),
@@ -123,7 +123,7 @@ impl SignedRequest<'_> {
 
 impl Drop for SignedRequest<'_> {
     fn drop(&mut self) {
-        if let Some(key) = &self.unproven {
+        if let Some(key) = &self.unverified_cache_key {
             self.auth.guard.cache().remove(key);
         }
     }

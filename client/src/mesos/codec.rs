@@ -34,8 +34,8 @@ impl Codec {
     /// The codec of a media type. Parameters such as `; charset=utf-8` are ignored.
     pub fn of(media_type: &str) -> Option<Self> {
         let bare = media_type.split(';').next().unwrap_or_default().trim();
-        let mut all = [Self::Json, Self::Protobuf].into_iter();
-        all.find(|codec| bare.eq_ignore_ascii_case(codec.media_type()))
+        let mut codecs = [Self::Json, Self::Protobuf].into_iter();
+        codecs.find(|codec| bare.eq_ignore_ascii_case(codec.media_type()))
     }
 
     /// The value for `Content-Type`.
@@ -71,8 +71,8 @@ impl Codec {
         let values = headers.get_all(header::ACCEPT).iter();
         let values = values.map(|value| String::from_utf8_lossy(value.as_bytes()));
         let accept = values.collect::<Vec<_>>().join(",");
-        let mut all = [Self::Json, Self::Protobuf].into_iter();
-        let found = all.find(|codec| accept.is_empty() || allows(&accept, codec.media_type()));
+        let mut codecs = [Self::Json, Self::Protobuf].into_iter();
+        let found = codecs.find(|codec| accept.is_empty() || allows(&accept, codec.media_type()));
         found.ok_or_else(|| {
             let message =
                 format!("`Accept: {accept:.100}` allows neither {JSON} nor {PROTOBUF}; add one");
@@ -156,12 +156,12 @@ impl Codec {
 
 /// Whether an `Accept` header allows a media type. The most specific range decides.
 fn allows(accept: &str, media_type: &str) -> bool {
-    let verdict = |wanted: &str| {
+    let verdict = |media_range: &str| {
         accept.split(',').find_map(|range| {
             let mut parts = range.split(';').map(str::trim);
             parts
                 .next()
-                .filter(|name| name.eq_ignore_ascii_case(wanted))?;
+                .filter(|name| name.eq_ignore_ascii_case(media_range))?;
             let quality = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f64>().ok());
             Some(quality.is_none_or(|quality| quality > 0.0))
         })

@@ -157,7 +157,7 @@ pub fn set_logging_level(level: u32, duration: mesos::DurationInfo) -> Result<()
     let nanos = u64::try_from(duration.nanoseconds).map_err(|_| {
         Failure::bad_request("field `set_logging_level.duration` must not be negative")
     })?;
-    raise(level, Duration::from_nanos(nanos));
+    set_level_for(level, Duration::from_nanos(nanos));
     Ok(())
 }
 
@@ -179,12 +179,12 @@ pub fn toggle_logging(query: &Parameters) -> Result<Response, Failure> {
                 "parameter `duration` must be like 30secs or 5mins, but is \"{text:.80}\""
             ))
         })?;
-        raise(level, duration);
+        set_level_for(level, duration);
     }
     Ok(format!("{}\n", logging_level()).into_response())
 }
 
-fn raise(level: u32, duration: Duration) {
+fn set_level_for(level: u32, duration: Duration) {
     let change = apply(level, None);
     tokio::spawn(async move {
         tokio::time::sleep(duration).await;
@@ -192,10 +192,11 @@ fn raise(level: u32, duration: Duration) {
     });
 }
 
-/// Sets the level, unless there was a change after the change `latest`. Returns the number of changes.
-fn apply(level: u32, latest: Option<u64>) -> u64 {
+/// Sets the level, unless there was a change after the change `expected_n_changes`. Returns the
+/// number of changes.
+fn apply(level: u32, expected_n_changes: Option<u64>) -> u64 {
     let mut state = LEVEL.lock().unwrap_or_else(PoisonError::into_inner);
-    if latest.is_none_or(|latest| latest == state.n_changes) {
+    if expected_n_changes.is_none_or(|expected_n_changes| expected_n_changes == state.n_changes) {
         state.level = level;
         state.n_changes += 1;
         if let Some(apply) = APPLY_LEVEL.get() {

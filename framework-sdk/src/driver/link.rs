@@ -73,10 +73,10 @@ impl SchedulerLink {
 pub(super) async fn open(
     master: &str,
     masters: &[String],
-    home: &ClusterBinding,
+    binding: &ClusterBinding,
     calls: mpsc::Receiver<scheduler::Call>,
 ) -> LinkOpenResult {
-    let found = leader::connect_in_cluster(master, masters, home).await;
+    let found = leader::connect_in_cluster(master, masters, binding).await;
     let (leader, term) = found.map_err(|error| LinkOpenError {
         reason: error.to_string(),
         is_denied: false,

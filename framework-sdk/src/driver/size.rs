@@ -16,7 +16,7 @@ pub(super) fn shrink(call: &mut Call) -> Vec<Event> {
     }
     let len = call.encoded_len();
     let mut excess = len.saturating_sub(CALL_LEN_MAX);
-    let mut refused = Vec::new();
+    let mut rejections = Vec::new();
     let operations = call.accept.iter_mut().flat_map(|a| &mut a.operations);
     for operation in operations.rev() {
         if excess == 0 {
@@ -27,19 +27,19 @@ pub(super) fn shrink(call: &mut Call) -> Vec<Event> {
                 let tasks = operation.launch.take().unwrap_or_default().task_infos;
                 // Tasks that no master accepts are removed first, because the others may fit
                 // without them.
-                let (mut kept, huge): (Vec<_>, Vec<_>) = tasks
+                let (mut kept, oversized): (Vec<_>, Vec<_>) = tasks
                     .into_iter()
                     .partition(|task| task.encoded_len() <= TASK_LEN_MAX);
                 let mut leave_out = |task: TaskInfo| {
                     excess = excess.saturating_sub(task.encoded_len());
-                    refused.push(refusal(task, len));
+                    rejections.push(rejection_update(task, len));
                     excess
                 };
-                let mut left = huge.into_iter().map(&mut leave_out).last();
-                while left.unwrap_or(1) > 0
+                let mut remaining_excess = oversized.into_iter().map(&mut leave_out).last();
+                while remaining_excess.unwrap_or(1) > 0
                     && let Some(task) = kept.pop()
                 {
-                    left = Some(leave_out(task));
+                    remaining_excess = Some(leave_out(task));
                 }
                 operation.launch = Some(operation::Launch { task_infos: kept });
             }
@@ -48,24 +48,29 @@ pub(super) fn shrink(call: &mut Call) -> Vec<Event> {
                 excess = excess.saturating_sub(operation.encoded_len());
                 let group = operation.launch_group.take();
                 let tasks = group.map(|group| group.task_group.tasks);
-                refused.extend(tasks.into_iter().flatten().map(|task| refusal(task, len)));
+                rejections.extend(
+                    tasks
+                        .into_iter()
+                        .flatten()
+                        .map(|task| rejection_update(task, len)),
+                );
                 operation.set_type(operation::Type::Launch);
                 operation.launch = Some(operation::Launch::default());
             }
             _ => {}
         }
     }
-    refused
+    rejections
 }
 
-fn refusal(task: TaskInfo, len: usize) -> Event {
-    let own = task.encoded_len();
-    let (state, reason, message) = if own > TASK_LEN_MAX {
+fn rejection_update(task: TaskInfo, len: usize) -> Event {
+    let task_len = task.encoded_len();
+    let (state, reason, message) = if task_len > TASK_LEN_MAX {
         (
             TaskState::TaskError,
             Reason::TaskInvalid,
             format!(
-                "the task description is {own} bytes and the limit is {TASK_LEN_MAX}; have the \
+                "the task description is {task_len} bytes and the limit is {TASK_LEN_MAX}; have the \
                  task fetch large data, for example with `uris`"
             ),
         )

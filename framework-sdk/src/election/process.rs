@@ -11,7 +11,7 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
 /// The candidate record of this process, which serves at `url`.
-pub(super) fn own(url: String) -> allot::Candidate {
+pub(super) fn local_candidate(url: String) -> allot::Candidate {
     let pid = std::process::id();
     allot::Candidate {
         process: uuid::Uuid::new_v4().to_string(),
@@ -24,20 +24,20 @@ pub(super) fn own(url: String) -> allot::Candidate {
 }
 
 /// Whether `other` ran in the same boot and pid namespace, so that its pid is meaningful here.
-pub(super) fn shares_pid_space(own: &allot::Candidate, other: &allot::Candidate) -> bool {
-    let known = own.boot_id.is_some() && own.pid_namespace.is_some();
-    known && own.boot_id == other.boot_id && own.pid_namespace == other.pid_namespace
+pub(super) fn shares_pid_space(local: &allot::Candidate, other: &allot::Candidate) -> bool {
+    let is_identified = local.boot_id.is_some() && local.pid_namespace.is_some();
+    is_identified && local.boot_id == other.boot_id && local.pid_namespace == other.pid_namespace
 }
 
 /// Whether `other` is certainly dead. Returns false if in doubt.
-pub(super) fn is_dead(own: &allot::Candidate, other: &allot::Candidate) -> bool {
+pub(super) fn is_dead(local: &allot::Candidate, other: &allot::Candidate) -> bool {
     let (Some(pid), Some(started)) = (other.pid, other.started) else {
         return false;
     };
     let Some(number) = i32::try_from(pid).ok().filter(|pid| *pid > 0) else {
         return false;
     };
-    if !shares_pid_space(own, other) {
+    if !shares_pid_space(local, other) {
         return false;
     }
     // Sends no signal, and only tests whether the pid exists. `/proc` may hide other users'
@@ -81,14 +81,14 @@ mod tests {
 
     #[test]
     fn a_living_process_is_not_dead() {
-        let me = own("http://a:1".to_owned());
+        let me = local_candidate("http://a:1".to_owned());
         assert!(shares_pid_space(&me, &me));
         assert!(!is_dead(&me, &me));
     }
 
     #[test]
     fn a_process_that_was_killed_is_dead_even_before_it_is_reaped() {
-        let me = own("http://a:1".to_owned());
+        let me = local_candidate("http://a:1".to_owned());
         let mut child = std::process::Command::new("sleep")
             .arg("60")
             .spawn()
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_reused_pid_means_that_the_first_process_is_dead() {
-        let me = own("http://a:1".to_owned());
+        let me = local_candidate("http://a:1".to_owned());
         let other = allot::Candidate {
             started: me.started.map(|ticks| ticks + 1),
             ..me.clone()
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn nothing_is_known_of_processes_elsewhere() {
-        let me = own("http://a:1".to_owned());
+        let me = local_candidate("http://a:1".to_owned());
         let gone = allot::Candidate {
             started: me.started.map(|ticks| ticks + 1),
             ..me.clone()

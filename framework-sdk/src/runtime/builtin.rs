@@ -19,7 +19,7 @@ use crate::security::Caller;
 
 /// Adds `/health` and `/v1/why`, and `/metrics` unless the framework has its own.
 pub(super) fn add<S: Service>(mut routes: Routes<S>) -> Routes<S> {
-    if !routes.has("/metrics") {
+    if !routes.contains("/metrics") {
         let rule = (Access::PerObject, S::METRICS, RuntimeRouteKind::Route);
         routes = routes.add("/metrics", rule, get(metrics::<S>));
     }

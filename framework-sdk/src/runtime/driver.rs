@@ -60,7 +60,7 @@ type CommitCompletion<S> = (
 struct CommitInFlight<S: Service> {
     write: BoxFuture<'static, CommitCompletion<S>>,
     marks: Vec<BatchMark>,
-    then: Vec<Deferred<S::Framework>>,
+    after_commit: Vec<Deferred<S::Framework>>,
 }
 
 pub(super) struct RuntimeDriver<S: Service> {
@@ -90,8 +90,8 @@ fn subscribe<S: Service>(
         webui_url: Some(process.url.clone()),
         ..process.config.subscription.clone()
     };
-    if let Some(own) = config.roles.first_mut() {
-        own.clone_from(process.role());
+    if let Some(first_role) = config.roles.first_mut() {
+        first_role.clone_from(process.role());
     }
     // Subscribe only in the cluster that stores the framework's state.
     Ok(Scheduler::with_labels(
@@ -178,7 +178,7 @@ impl<S: Service> RuntimeDriver<S> {
             let maintain_at = self.maintain_at.filter(|_| self.commit.is_none());
             let wake_at = deadline.into_iter().chain(maintain_at).min();
             let has_room = self.pending.deferred.len() + self.context.unsent.len() < BACKLOG_MAX;
-            let calls = self.context.scheduler.handle();
+            let scheduler_handle = self.context.scheduler.handle();
             let mut written = None;
             tokio::select! {
                 biased;
@@ -189,11 +189,11 @@ impl<S: Service> RuntimeDriver<S> {
                     return Err(error.into());
                 },
                 _ = self.messages.recv_many(&mut messages, MESSAGES_MAX), if has_room => {}
-                Ok(()) = calls.wait_for_capacity(), if !self.context.unsent.is_empty() => {}
+                Ok(()) = scheduler_handle.wait_for_capacity(), if !self.context.unsent.is_empty() => {}
                 () = std::future::ready(()), if !self.context.inputs.is_empty() => {}
                 () = sleep_until(wake_at) => {}
             }
-            drop(calls);
+            drop(scheduler_handle);
             self.context.send_calls();
             if let Some(written) = written
                 && let Some(end) = self.on_committed(written).await?
@@ -221,7 +221,7 @@ impl<S: Service> RuntimeDriver<S> {
             let suspects = self.context.scheduler.suspect_agents();
             if !Arc::ptr_eq(&suspects, &self.suspects) {
                 self.suspects = Arc::clone(&suspects);
-                self.push(Input::Suspects(suspects));
+                self.queue_input(Input::Suspects(suspects));
             }
             let mut abdication = None;
             for message in messages.drain(..) {
@@ -246,7 +246,7 @@ impl<S: Service> RuntimeDriver<S> {
     }
 
     fn on_event(&mut self, now: Timestamp, event: Event) -> Result<(), StorageError> {
-        log(&event);
+        log_event(&event);
         match (&event, event.ending()) {
             (Event::Error(_), Some(SubscriptionEnd::FailedOver)) => {
                 let reason = "another process subscribed as this framework";
@@ -258,7 +258,7 @@ impl<S: Service> RuntimeDriver<S> {
                     reason,
                     "the framework was removed; subscribing as a new one"
                 );
-                self.push(Input::Removed(reason.clone()));
+                self.queue_input(Input::Removed(reason.clone()));
                 self.context.unsent.clear();
                 self.context.scheduler = subscribe(&self.process, None)?;
                 return Ok(());
@@ -283,9 +283,9 @@ impl<S: Service> RuntimeDriver<S> {
             _ => {}
         }
         if matches!(event, Event::Subscribed { .. } | Event::Offers(_)) {
-            self.push(Input::Plan(self.context.scheduler.plan()));
+            self.queue_input(Input::Plan(self.context.scheduler.plan()));
         }
-        self.push(Input::Event(event));
+        self.queue_input(Input::Event(event));
         Ok(())
     }
 
@@ -303,11 +303,11 @@ impl<S: Service> RuntimeDriver<S> {
                 stream,
             } => {
                 let id = self.context.expect_response(now, reply, stream);
-                self.push(Input::Request(id, request));
+                self.queue_input(Input::Request(id, request));
             }
-            RuntimeMessage::Notices(notices) => {
-                notices.into_iter().for_each(|it| self.context.notify(it))
-            }
+            RuntimeMessage::Notices(notices) => notices
+                .into_iter()
+                .for_each(|notice| self.context.notify(notice)),
             RuntimeMessage::Read(read) => {
                 self.step(now);
                 let release = read(&mut self.context.core);
@@ -316,17 +316,17 @@ impl<S: Service> RuntimeDriver<S> {
             RuntimeMessage::Update(change) => {
                 self.step(now);
                 let release = change(&mut self.context.core);
-                self.push(Input::Tick);
+                self.queue_input(Input::Tick);
                 let inputs = std::mem::take(&mut self.context.inputs);
                 self.step_batch(now, inputs, BatchOrigin::Update);
                 self.pending.deferred.extend(release.map(Deferred::Release));
             }
-            RuntimeMessage::Abdicate(asked) => return Some(asked),
+            RuntimeMessage::Abdicate(abdication) => return Some(abdication),
         }
         None
     }
 
-    fn push(&mut self, input: InputOf<S::Framework>) {
+    fn queue_input(&mut self, input: InputOf<S::Framework>) {
         let notices = S::annotate(&input, &self.context.scheduler);
         let inputs = &mut self.context.inputs;
         inputs.extend(notices.into_iter().map(Input::Notice));
@@ -375,10 +375,10 @@ impl<S: Service> RuntimeDriver<S> {
         let PendingCommit {
             batches,
             marks,
-            deferred: mut then,
+            deferred: mut after_commit,
         } = std::mem::take(&mut self.pending);
         if batches.is_empty() {
-            self.perform(std::mem::take(&mut then)).await;
+            self.perform(std::mem::take(&mut after_commit)).await;
             if !is_due {
                 self.storage = Some(storage);
                 return;
@@ -401,7 +401,11 @@ impl<S: Service> RuntimeDriver<S> {
             }
             (storage, result)
         });
-        self.commit = Some(CommitInFlight { write, marks, then });
+        self.commit = Some(CommitInFlight {
+            write,
+            marks,
+            after_commit,
+        });
     }
 
     /// Performs the effects that waited for a commit. Returns the reason to end the term if the
@@ -410,14 +414,17 @@ impl<S: Service> RuntimeDriver<S> {
         &mut self,
         (storage, result): CommitCompletion<S>,
     ) -> Result<Option<LeaderTermEnd>, StorageError> {
-        let commit = self.commit.take().map(|commit| (commit.marks, commit.then));
-        let (marks, then) = commit.unwrap_or_default();
+        let commit = self
+            .commit
+            .take()
+            .map(|commit| (commit.marks, commit.after_commit));
+        let (marks, after_commit) = commit.unwrap_or_default();
         if let Some((index, error)) = result? {
             let mark = marks.get(index).copied().ok_or_else(|| {
                 anyhow::anyhow!("the storage rejected batch {index} of {}", marks.len())
             })?;
             // The storage is dropped, so nothing that was stepped since can be committed.
-            return Ok(Some(self.on_rejected(error, mark, then).await));
+            return Ok(Some(self.on_rejected(error, mark, after_commit).await));
         }
         if self.maintain_at.is_none() {
             self.maintain_at = storage
@@ -425,7 +432,7 @@ impl<S: Service> RuntimeDriver<S> {
                 .map(|delay| wall_clock() + delay);
         }
         self.storage = Some(storage);
-        self.perform(then).await;
+        self.perform(after_commit).await;
         Ok(None)
     }
 
@@ -455,8 +462,9 @@ impl<S: Service> RuntimeDriver<S> {
             self.on_committed(written).await?;
             self.persist().await;
         }
-        let calls = self.context.scheduler.handle();
-        while !self.context.unsent.is_empty() && calls.wait_for_capacity().await.is_ok() {
+        let scheduler_handle = self.context.scheduler.handle();
+        while !self.context.unsent.is_empty() && scheduler_handle.wait_for_capacity().await.is_ok()
+        {
             self.context.send_calls();
         }
         Ok(())
@@ -479,7 +487,7 @@ async fn sleep_until(deadline: Option<Timestamp>) {
     }
 }
 
-fn log(event: &Event) {
+fn log_event(event: &Event) {
     match event {
         Event::Subscribed { framework } => info!(%framework, "subscribed with the master"),
         Event::Disconnected { reason } => warn!(reason, "disconnected from the master"),
@@ -487,7 +495,9 @@ fn log(event: &Event) {
             warn!(call, reason = message, "the master rejected a call")
         }
         Event::AgentLost(agent) => tracing::info!(%agent, "agent left or was lost"),
-        Event::InverseOffers(asked) => info!(n_agents = asked.len(), "maintenance is scheduled"),
+        Event::InverseOffers(inverse_offers) => {
+            info!(n_agents = inverse_offers.len(), "maintenance is scheduled")
+        }
         Event::Offers(offers) => debug!(n_offers = offers.len(), "offers"),
         Event::Update(update) => debug!(
             task = %update.task,

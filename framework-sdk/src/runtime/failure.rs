@@ -27,8 +27,8 @@ impl Failure {
     }
 
     /// A 400 Bad Request error.
-    pub fn invalid(why: impl std::fmt::Display) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, why.to_string())
+    pub fn invalid(reason: impl std::fmt::Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, reason.to_string())
     }
 
     /// A 503 Service Unavailable error.
@@ -37,10 +37,10 @@ impl Failure {
     }
 
     /// 403, or 401 for an anonymous caller, whose client then asks for credentials.
-    pub fn denied(caller: &Caller, why: &Denied) -> Self {
+    pub fn denied(caller: &Caller, reason: &Denied) -> Self {
         match caller.name() {
-            Some(_) => Self::new(StatusCode::FORBIDDEN, why.to_string()),
-            None => Self::new(StatusCode::UNAUTHORIZED, why.to_string()),
+            Some(_) => Self::new(StatusCode::FORBIDDEN, reason.to_string()),
+            None => Self::new(StatusCode::UNAUTHORIZED, reason.to_string()),
         }
     }
 }

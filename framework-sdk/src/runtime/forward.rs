@@ -49,8 +49,8 @@ pub fn host_and_port(url: &str) -> &str {
 /// 413 as soon as it is known to be larger, and 400 if it is incomplete.
 pub async fn read_body(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, Failure> {
     let too_large = || {
-        let why = format!("the body is larger than {limit} bytes; send less at once");
-        Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why)
+        let reason = format!("the body is larger than {limit} bytes; send less at once");
+        Failure::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
     };
     let announced = headers.get(header::CONTENT_LENGTH);
     let announced = announced.and_then(|len| len.to_str().ok()?.parse::<u64>().ok());
@@ -61,8 +61,8 @@ pub async fn read_body(headers: &HeaderMap, body: Body, limit: usize) -> Result<
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
         Err(error) => {
-            let why = format!("the body is incomplete: {error}");
-            Err(Failure::new(StatusCode::BAD_REQUEST, why))
+            let reason = format!("the body is incomplete: {error}");
+            Err(Failure::new(StatusCode::BAD_REQUEST, reason))
         }
     }
 }
@@ -78,7 +78,7 @@ pub(super) enum ForwardError {
 pub(super) struct Forwarder {
     http: Pool,
     grpc: Pool,
-    here: String,
+    own_address: String,
     via: HeaderName,
     timeout: Option<Duration>,
 }
@@ -100,7 +100,7 @@ impl Forwarder {
         Self {
             http: Pool::new(dial.clone()),
             grpc: Pool::with(&http2, dial),
-            here: host_and_port(url).to_owned(),
+            own_address: host_and_port(url).to_owned(),
             via: HeaderName::from_static(via),
             timeout: config.response_timeout.map(|limit| limit + MARGIN),
         }
@@ -116,27 +116,27 @@ impl Forwarder {
     ) -> BoxFuture<'a, Result<Response, ForwardError>> {
         Box::pin(async move {
             let address = host_and_port(leader);
-            let via = HeaderValue::try_from(format!("1.1 {}", self.here)).ok();
+            let via = HeaderValue::try_from(format!("1.1 {}", self.own_address)).ok();
             let mut earlier = head.headers.get_all(&self.via).iter();
             if earlier.any(|earlier| Some(earlier) == via.as_ref()) {
                 return Err(ForwardError::Failed(bad_gateway(format!(
                     "Detected proxying loop: this request already came through {}, which forwards to \
                      {address}; check the --advertise URLs",
-                    self.here
+                    self.own_address
                 ))));
             }
             let mut request = Request::new(Body::from(body));
             let path = target.path_and_query().map_or("/", |path| path.as_str());
             *request.uri_mut() = format!("{leader}{path}").parse().map_err(|error| {
-                let why = format!(
+                let reason = format!(
                     "the leader's URL {leader:?} is invalid ({error}); check its --advertise"
                 );
-                ForwardError::Failed(bad_gateway(why))
+                ForwardError::Failed(bad_gateway(reason))
             })?;
             request.method_mut().clone_from(&head.method);
             let headers = request.headers_mut();
             headers.clone_from(&head.headers);
-            self.relay(headers, via.clone());
+            self.rewrite_hop_headers(headers, via.clone());
             // The signature covers the host that the client addressed.
             if sigv4::is_signed(head) {
                 let authority = || HeaderValue::try_from(target.authority()?.as_str()).ok();
@@ -160,7 +160,7 @@ impl Forwarder {
                     return Err(ForwardError::NotReached(bad_gateway(format!(
                         "the leader at {address} cannot be reached from the standby at {}; try again \
                          when its lease has expired and another process has taken over",
-                        self.here
+                        self.own_address
                     ))));
                 }
                 Ok(Err(_)) => {
@@ -170,21 +170,21 @@ impl Forwarder {
                     ))));
                 }
                 Err(_) => {
-                    let why = format!(
+                    let reason = format!(
                         "the leader at {address} did not respond within {} s: the request may still be \
                          applied, so check before retrying",
                         limit.as_secs()
                     );
-                    let failure = Failure::new(StatusCode::GATEWAY_TIMEOUT, why);
+                    let failure = Failure::new(StatusCode::GATEWAY_TIMEOUT, reason);
                     return Err(ForwardError::Failed(failure));
                 }
             };
-            self.relay(response.headers_mut(), via);
+            self.rewrite_hop_headers(response.headers_mut(), via);
             Ok(response.map(Body::new))
         })
     }
 
-    fn relay(&self, headers: &mut HeaderMap, via: Option<HeaderValue>) {
+    fn rewrite_hop_headers(&self, headers: &mut HeaderMap, via: Option<HeaderValue>) {
         for name in HOP_BY_HOP {
             headers.remove(name);
         }

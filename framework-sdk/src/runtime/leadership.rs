@@ -173,7 +173,7 @@ async fn learn_role<S: Service>(process: &Process<S>) {
 }
 
 /// Waits until this process must step down, and returns the reason.
-async fn deposed(election: &mut Election, is_locked: bool) -> String {
+async fn wait_until_deposed(election: &mut Election, is_locked: bool) -> String {
     if is_locked {
         format!(
             "the process at {} was elected",
@@ -198,7 +198,7 @@ async fn lead<S: Service>(
     }
     let mut interrupted = std::pin::pin!(async {
         tokio::select! {
-            reason = deposed(election, is_locked) => LeaderTermEnd::Lost(reason),
+            reason = wait_until_deposed(election, is_locked) => LeaderTermEnd::Lost(reason),
             () = stop_requested(stop.clone()) => LeaderTermEnd::Stopped,
         }
     });

@@ -153,15 +153,15 @@ impl<S: Service> Process<S> {
     /// The framework's metrics and the runtime's.
     pub async fn metrics(&self) -> Metrics {
         let service = Arc::clone(&self.service);
-        let of_core = match self.leading() {
+        let core_metrics = match self.leading() {
             Some(leader) => {
                 let read = leader.handle.peek(move |core| service.metrics(Some(core)));
                 read.await.ok()
             }
             None => None,
         };
-        let leads = of_core.is_some();
-        let mut values = of_core.unwrap_or_else(|| self.service.metrics(None));
+        let leads = core_metrics.is_some();
+        let mut values = core_metrics.unwrap_or_else(|| self.service.metrics(None));
         values.extend(self.counters.values(leads));
         let prefix = S::NAME;
         Metrics { prefix, values }
@@ -218,8 +218,8 @@ impl<S: Service, T: Sync> FromRequestParts<T> for Leader<S> {
 
     async fn from_request_parts(parts: &mut Parts, _: &T) -> Result<Self, Failure> {
         parts.extensions.get().cloned().ok_or_else(|| {
-            let why = "this route needs the leader: declare it with `route`, not `local`";
-            Failure::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+            let reason = "this route needs the leader: declare it with `route`, not `local`";
+            Failure::new(StatusCode::INTERNAL_SERVER_ERROR, reason)
         })
     }
 }

@@ -89,7 +89,7 @@ struct RouteRule<S: Service> {
 pub struct OriginalTarget(pub Uri);
 
 impl OriginalTarget {
-    pub(super) fn of(head: &Parts) -> &Uri {
+    pub(super) fn from_parts(head: &Parts) -> &Uri {
         head.extensions.get().map_or(&head.uri, |Self(uri)| uri)
     }
 }
@@ -152,7 +152,7 @@ impl<S: Service> Routes<S> {
         self
     }
 
-    pub(super) fn has(&self, path: &str) -> bool {
+    pub(super) fn contains(&self, path: &str) -> bool {
         self.paths.iter().any(|known| known == path)
     }
 
@@ -185,7 +185,7 @@ impl<S: Service> Routes<S> {
     }
 
     /// Builds the router for the port.
-    pub(super) fn finish(self) -> Router {
+    pub(super) fn into_router(self) -> Router {
         let counters = self.process.counters.clone();
         let router: Router = self.router.with_state(self.process);
         let serve = move |request: Request| {
@@ -242,8 +242,8 @@ async fn guard<S: Service>(
     let process = &rule.process;
     if rule.access == Access::Token && process.config.credentials.are_there() && !peer.is_encrypted
     {
-        let why = "this request contains a secret, so it needs TLS: use https";
-        return render(Failure::new(StatusCode::UPGRADE_REQUIRED, why));
+        let reason = "this request contains a secret, so it needs TLS: use https";
+        return render(Failure::new(StatusCode::UPGRADE_REQUIRED, reason));
     }
     let mut auth = process.guard.of_headers(Some(&peer), &head.headers);
     if S::SIGV4
@@ -255,13 +255,13 @@ async fn guard<S: Service>(
     let mut leader = None;
     if rule.scope == Scope::Leader {
         match forward(process, &auth, &head, &mut body).await {
-            Ok(ForwardOutcome::No(here)) => leader = Some(here),
+            Ok(ForwardOutcome::Local(local_leader)) => leader = Some(local_leader),
             // The leader has audited it.
-            Ok(ForwardOutcome::Yes(response)) => return response,
+            Ok(ForwardOutcome::Forwarded(response)) => return response,
             Err(failure) => return render(failure),
         }
     }
-    let (call, is_change) = rule.audited(&head, is_rpc);
+    let (call, is_change) = rule.audit_rule(&head, is_rpc);
     let response = match rule
         .authorize(leader, &mut auth, &mut head, &mut body)
         .await
@@ -273,8 +273,8 @@ async fn guard<S: Service>(
 }
 
 enum ForwardOutcome<S: Service> {
-    Yes(Response),
-    No(Leader<S>),
+    Forwarded(Response),
+    Local(Leader<S>),
 }
 
 /// Forwards a request unless this process leads. If the leader has just died, its successor gets
@@ -285,15 +285,15 @@ async fn forward<S: Service>(
     head: &Parts,
     body: &mut Body,
 ) -> Result<ForwardOutcome<S>, Failure> {
-    let target = OriginalTarget::of(head);
+    let target = OriginalTarget::from_parts(head);
     let mut unreached = Vec::new();
     loop {
         let url = match process.locate().await? {
-            Location::Here(leader) => return Ok(ForwardOutcome::No(leader)),
+            Location::Here(leader) => return Ok(ForwardOutcome::Local(leader)),
             Location::There(url) => url,
         };
-        if let Some(at) = unreached.iter().position(|(dead, _)| *dead == url) {
-            let (_, failure) = unreached.swap_remove(at);
+        if let Some(index) = unreached.iter().position(|(dead, _)| *dead == url) {
+            let (_, failure) = unreached.swap_remove(index);
             return Err(failure);
         }
         let bytes = read_body(&head.headers, std::mem::take(body), S::BODY_LEN_MAX).await?;
@@ -303,7 +303,7 @@ async fn forward<S: Service>(
             .send(&url, auth, (head, target), bytes)
             .await
         {
-            Ok(response) => return Ok(ForwardOutcome::Yes(response)),
+            Ok(response) => return Ok(ForwardOutcome::Forwarded(response)),
             Err(ForwardError::Failed(failure)) => return Err(failure),
             Err(ForwardError::NotReached(failure)) => {
                 let dead = Status::Standby(url.clone());
@@ -316,7 +316,7 @@ async fn forward<S: Service>(
 
 impl<S: Service> RouteRule<S> {
     /// The call's name in the audit log, and whether it is recorded even if it is allowed.
-    fn audited(&self, head: &Parts, is_rpc: bool) -> (String, bool) {
+    fn audit_rule(&self, head: &Parts, is_rpc: bool) -> (String, bool) {
         let path = match self.access {
             Access::Token => &self.path,
             _ => head.uri.path(),
@@ -360,7 +360,7 @@ impl<S: Service> RouteRule<S> {
         };
         let caller = auth.caller().await?;
         let allowed = caller.may(right, object);
-        allowed.map_err(|why| Failure::denied(&caller, &why))?;
+        allowed.map_err(|reason| Failure::denied(&caller, &reason))?;
         head.extensions.insert(caller);
         Ok(())
     }

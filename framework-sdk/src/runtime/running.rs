@@ -64,7 +64,7 @@ pub async fn serve<S: Service>(
             }
         });
     }
-    let router = builtin::add(S::routes(Routes::new(Arc::clone(&process)))).finish();
+    let router = builtin::add(S::routes(Routes::new(Arc::clone(&process)))).into_router();
     let served = incoming.serve(router, Box::pin(stop_requested(stopped.clone())));
     let server = tokio::spawn(async move {
         if let Err(error) = served.await {

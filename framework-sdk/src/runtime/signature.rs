@@ -33,7 +33,7 @@ impl<S: Service> Process<S> {
             return Ok(auth);
         }
         let signed = auth.signed(head, wall_clock()).await?;
-        Ok(signed.verify(OriginalTarget::of(head), body)?)
+        Ok(signed.verify(OriginalTarget::from_parts(head), body)?)
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn verify(
 ) -> Result<AuthContext, Failure> {
     let signed = auth.signed(head, wall_clock()).await?;
     let bytes = read_body(&head.headers, std::mem::take(body), limit).await?;
-    let owner = signed.verify(OriginalTarget::of(head), &bytes)?;
+    let owner = signed.verify(OriginalTarget::from_parts(head), &bytes)?;
     *body = Body::from(bytes);
     Ok(owner)
 }

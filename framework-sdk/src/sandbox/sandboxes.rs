@@ -69,7 +69,7 @@ impl From<SandboxError> for SandboxesError {
 pub struct Sandboxes {
     cluster: Cluster,
     /// The last known address of each agent, with a connection to it.
-    found: Arc<Mutex<BTreeMap<AgentId, Sandbox>>>,
+    connections: Arc<Mutex<BTreeMap<AgentId, Sandbox>>>,
 }
 
 impl Sandboxes {
@@ -81,7 +81,7 @@ impl Sandboxes {
     pub fn new(masters: &[String]) -> Result<Self, ConfigError> {
         Ok(Self {
             cluster: Cluster::new(masters)?,
-            found: Arc::default(),
+            connections: Arc::default(),
         })
     }
 
@@ -162,7 +162,7 @@ impl Sandboxes {
             length: Some(len_max),
             ..Window::default()
         };
-        super::text(self.read(agent, framework, task, path, window).await?).await
+        super::collect_text(self.read(agent, framework, task, path, window).await?).await
     }
 
     /// A client for running commands in the agent's containers.
@@ -193,13 +193,13 @@ impl Sandboxes {
     where
         F: Future<Output = Result<T, SandboxError>>,
     {
-        let known = self.found().get(agent).cloned();
-        if let Some(sandbox) = known {
+        let cached = self.connections().get(agent).cloned();
+        if let Some(sandbox) = cached {
             // An error may come from another agent that now has this address.
             if let Ok(answer) = request(sandbox).await {
                 return Ok(answer);
             }
-            self.found().remove(agent);
+            self.connections().remove(agent);
         }
         let location = match self.cluster.locate_agent(agent).await {
             Ok(Some(location)) => location,
@@ -222,16 +222,18 @@ impl Sandboxes {
         };
         match attempt.await {
             Ok((sandbox, answer)) => {
-                self.found().insert(agent.clone(), sandbox);
+                self.connections().insert(agent.clone(), sandbox);
                 Ok(answer)
             }
             Err(error) => Err(classify_error(agent, &location, error)),
         }
     }
 
-    fn found(&self) -> std::sync::MutexGuard<'_, BTreeMap<AgentId, Sandbox>> {
+    fn connections(&self) -> std::sync::MutexGuard<'_, BTreeMap<AgentId, Sandbox>> {
         // Each change is atomic, so the map is valid even after a panic.
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -52,9 +52,12 @@ struct VacateWindow {
 }
 
 impl VacateWindow {
-    fn ends(&self) -> Option<Timestamp> {
-        let back = self.window.duration.map(|lasts| self.window.start + lasts);
-        back.into_iter().chain(self.forget_at).min()
+    fn ends_at(&self) -> Option<Timestamp> {
+        let window_end = self
+            .window
+            .duration
+            .map(|length| self.window.start + length);
+        window_end.into_iter().chain(self.forget_at).min()
     }
 }
 
@@ -76,7 +79,7 @@ pub(super) fn ask_again(now: Timestamp, due_at: Timestamp) -> Duration {
 
 impl OpenVacateRequests {
     /// Keeps a request open. `offer` is absent for one that an earlier process had.
-    pub(super) fn keep(
+    pub(super) fn keep_open(
         &mut self,
         request: VacateRequest,
         offer: Option<OfferId>,
@@ -94,12 +97,14 @@ impl OpenVacateRequests {
 
     /// Drops an agent's request. Returns whether the agent was being vacated.
     pub(super) fn forget(&mut self, agent: &AgentId) -> bool {
-        self.windows.remove(agent).is_some_and(|it| it.is_due)
+        self.windows
+            .remove(agent)
+            .is_some_and(|window| window.is_due)
     }
 
     pub(super) fn agent_of(&self, offer: &OfferId) -> Option<AgentId> {
         let mut windows = self.windows.iter();
-        let found = windows.find(|(_, it)| it.offer.as_ref() == Some(offer));
+        let found = windows.find(|(_, window)| window.offer.as_ref() == Some(offer));
         found.map(|(agent, _)| agent.clone())
     }
 
@@ -113,7 +118,7 @@ impl OpenVacateRequests {
     pub(super) fn advance(&mut self, now: Timestamp) -> Vec<AgentId> {
         let mut changed = Vec::new();
         self.windows.retain(|agent, window| {
-            let is_over = window.ends().is_some_and(|at| at <= now);
+            let is_over = window.ends_at().is_some_and(|at| at <= now);
             let begins = !window.is_due && window.due_at <= now;
             window.is_due |= begins;
             changed.extend((is_over || begins).then(|| agent.clone()));
@@ -124,13 +129,17 @@ impl OpenVacateRequests {
 
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let windows = self.windows.values();
-        let times = windows.flat_map(|it| [(!it.is_due).then_some(it.due_at), it.ends()]);
+        let times = windows
+            .flat_map(|window| [(!window.is_due).then_some(window.due_at), window.ends_at()]);
         times.flatten().min()
     }
 
     /// The window of an agent that is being vacated.
-    pub(super) fn due(&self, agent: &AgentId) -> Option<Unavailability> {
-        let window = self.windows.get(agent).filter(|it| it.is_due)?;
+    pub(super) fn due_window(&self, agent: &AgentId) -> Option<Unavailability> {
+        let window = self
+            .windows
+            .get(agent)
+            .filter(|open_request| open_request.is_due)?;
         Some(window.window)
     }
 

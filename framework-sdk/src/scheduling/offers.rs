@@ -104,7 +104,7 @@ impl OpenOffer {
             RunTime::Finite => true,
             RunTime::Unknown | RunTime::Unlimited => !self.is_leaving,
             RunTime::AtMost(time) => {
-                !(self.unavailability).is_some_and(|away| overlaps(away, self.now, time))
+                !(self.unavailability).is_some_and(|window| overlaps(window, self.now, time))
             }
         }
     }
@@ -131,7 +131,8 @@ impl OpenOffer {
         };
         self.allows(&entry.key)
             && self.stays_for(entry.run_time)
-            && (entry.tasks.first()).is_some_and(|it| self.has_room(it) && is_eligible(it))
+            && (entry.tasks.first())
+                .is_some_and(|first_shape| self.has_room(first_shape) && is_eligible(first_shape))
     }
 
     /// Whether it has launches or other operations.
@@ -225,8 +226,11 @@ impl OpenOffer {
     /// The refusal filter for the unused resources. It is zero for a full offer and after a
     /// reservation or volume operation, whose resources are wanted again at once, and for an
     /// earmarked offer, after which the master backs off by itself.
-    pub(super) fn filter(&self, default: Duration) -> Duration {
-        let is_changed = self.operations.iter().any(|it| tasks_of(it).is_empty());
+    pub(super) fn refusal_filter(&self, default: Duration) -> Duration {
+        let is_changed = self
+            .operations
+            .iter()
+            .any(|operation| tasks_of(operation).is_empty());
         let is_wanted = self.is_full() || is_changed || self.earmark.is_some();
         (self.refuse_for).unwrap_or(if is_wanted { Duration::ZERO } else { default })
     }
@@ -285,7 +289,10 @@ impl OfferSet {
         mut fits: impl FnMut(&OpenOffer) -> bool,
         mut rank: impl FnMut(&OpenOffer) -> Rank,
     ) -> Option<&mut OpenOffer> {
-        let fitting = self.0.iter_mut().filter(|it| !it.is_full() && fits(it));
+        let fitting = self
+            .0
+            .iter_mut()
+            .filter(|candidate| !candidate.is_full() && fits(candidate));
         fitting.min_by_key(|offer| (offer.earmark.is_none(), rank(offer)))
     }
 
@@ -316,11 +323,11 @@ impl OfferSet {
     pub fn merge(&mut self, ids: &[OfferId]) -> Option<&mut OpenOffer> {
         let (first, others) = ids.split_first()?;
         let target = self.find(first)?.offer();
-        let is_part = |it: &mut OpenOffer| {
-            others.contains(&it.id)
-                && !it.is_used()
-                && (&it.agent, &it.role) == (&target.agent, &target.role)
-                && it.id != target.id
+        let is_part = |candidate: &mut OpenOffer| {
+            others.contains(&candidate.id)
+                && !candidate.is_used()
+                && (&candidate.agent, &candidate.role) == (&target.agent, &target.role)
+                && candidate.id != target.id
         };
         let parts: Vec<OpenOffer> = self.0.extract_if(.., is_part).collect();
         let pool = self.find(first)?;
@@ -334,7 +341,7 @@ impl OfferSet {
 
 /// Whether the window covers part of the next `time`.
 pub(super) fn overlaps(window: crate::Unavailability, now: Timestamp, time: Duration) -> bool {
-    window.start < now + time && (window.duration).is_none_or(|lasts| now < window.start + lasts)
+    window.start < now + time && (window.duration).is_none_or(|length| now < window.start + length)
 }
 
 fn is_plain(resources: &Resources) -> bool {
@@ -356,7 +363,7 @@ fn task_len(task: &Task) -> usize {
     let pairs = task.env.iter().chain(&task.labels);
     let pairs: usize = pairs.map(|(key, value)| key.len() + value.len() + 8).sum();
     let uris: usize = task.uris.iter().map(|uri| uri.value.len() + 64).sum();
-    let discovery = task.discovery.as_ref().map_or(0, |it| it.encoded_len());
+    let discovery = task.discovery.as_ref().map_or(0, |info| info.encoded_len());
     512 + pairs + uris + discovery + command_len(&task.command)
 }
 
@@ -370,7 +377,10 @@ fn command_len(command: &Command) -> usize {
             command_len(command) + container.encoded_len()
         }
         Command::InExecutor { executor, data } => {
-            let env = executor.env.iter().map(|(key, it)| key.len() + it.len());
+            let env = executor
+                .env
+                .iter()
+                .map(|(key, value)| key.len() + value.len());
             data.len() + env.sum::<usize>() + executor.command.as_ref().map_or(0, command_len)
         }
     }

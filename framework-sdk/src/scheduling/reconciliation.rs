@@ -58,7 +58,7 @@ pub(super) struct Reconciler {
     kill_at: Option<Timestamp>,
 }
 
-fn earlier(deadline: &mut Option<Timestamp>, at: Timestamp) {
+fn lower_deadline(deadline: &mut Option<Timestamp>, at: Timestamp) {
     *deadline = Some(deadline.map_or(at, |known| known.min(at)));
 }
 
@@ -69,7 +69,7 @@ fn push_reconcile_calls(tasks: &[(TaskId, AgentId)], calls: &mut Vec<SchedulingC
 
 impl Reconciler {
     /// Reconciles a task at this time, unless an update arrives first.
-    pub(super) fn expect(&mut self, task: TaskId, agent: AgentId, reconcile_at: Timestamp) {
+    pub(super) fn expect_update(&mut self, task: TaskId, agent: AgentId, reconcile_at: Timestamp) {
         self.unconfirmed.insert(
             task,
             Unconfirmed {
@@ -77,14 +77,14 @@ impl Reconciler {
                 reconcile_at,
             },
         );
-        earlier(&mut self.retry_at, reconcile_at);
+        lower_deadline(&mut self.retry_at, reconcile_at);
     }
 
     /// Expects an update for a launched task. Drops any pending kill, because a framework may reuse
     /// the id of a task that it has killed.
     pub(super) fn on_launch(&mut self, task: &TaskId, agent: &AgentId, ask_at: Timestamp) {
         self.kills.remove(task);
-        self.expect(task.clone(), agent.clone(), ask_at);
+        self.expect_update(task.clone(), agent.clone(), ask_at);
     }
 
     /// The time of the next reconciliation of a task that got no conclusive response.
@@ -102,7 +102,7 @@ impl Reconciler {
 
     /// Reconciles all tasks at this time at the latest.
     pub(super) fn reconcile_by(&mut self, at: Timestamp) {
-        earlier(&mut self.full_at, at);
+        lower_deadline(&mut self.full_at, at);
     }
 
     pub(super) fn on_subscribed(&mut self, now: Timestamp) {
@@ -133,7 +133,10 @@ impl Reconciler {
         let is_stricter = |before: Option<Duration>| {
             grace.is_some_and(|grace| before.is_none_or(|before| grace < before))
         };
-        let is_new = self.kills.get(task).is_none_or(|it| is_stricter(it.grace));
+        let is_new = self
+            .kills
+            .get(task)
+            .is_none_or(|pending| is_stricter(pending.grace));
         if is_new {
             let kill = UnconfirmedKill {
                 agent,
@@ -164,12 +167,12 @@ impl Reconciler {
         (self.retry_at, self.pause) = (None, PAUSE_MIN);
         self.unconfirmed.clear();
         for (task, agent) in tasks {
-            self.expect(task, agent, now + PAUSE_MIN);
+            self.expect_update(task, agent, now + PAUSE_MIN);
         }
     }
 
     /// Retries the reconciliations and kills that are overdue.
-    pub(super) fn repeat(&mut self, now: Timestamp, calls: &mut Vec<SchedulingCall>) {
+    pub(super) fn retry_overdue(&mut self, now: Timestamp, calls: &mut Vec<SchedulingCall>) {
         if self.retry_at.is_some_and(|at| at <= now) {
             self.pause = ExponentialBackoff::new(PAUSE_MIN, PAUSE_MAX).after(self.pause);
             let mut overdue = Vec::new();

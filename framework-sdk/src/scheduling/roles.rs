@@ -17,7 +17,7 @@ const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct SubscribedRoles {
-    own: Role,
+    default_role: Role,
     current: BTreeSet<Role>,
     /// Whether the session may have other roles than `current`.
     is_in_doubt: bool,
@@ -26,27 +26,27 @@ pub(super) struct SubscribedRoles {
     added: BTreeSet<Role>,
     n_changes: usize,
     /// Further rejections that belong to changes which are already undone.
-    n_expected: usize,
+    n_expected_rejections: usize,
     answered_at: Timestamp,
     /// The groups of roles that wait to be retried.
-    suspects: Vec<Vec<Role>>,
+    retry_groups: Vec<Vec<Role>>,
     /// Nothing is added before `answered_at`, so that rejections are not confused.
     is_paused: bool,
     refused: BTreeMap<Role, String>,
 }
 
 impl SubscribedRoles {
-    pub(super) fn new(own: Role) -> Self {
+    pub(super) fn new(default_role: Role) -> Self {
         Self {
-            current: BTreeSet::from([own.clone()]),
-            own,
+            current: BTreeSet::from([default_role.clone()]),
+            default_role,
             is_in_doubt: false,
             was_ever_changed: false,
             added: BTreeSet::new(),
             n_changes: 0,
-            n_expected: 0,
+            n_expected_rejections: 0,
             answered_at: Timestamp::ZERO,
-            suspects: Vec::new(),
+            retry_groups: Vec::new(),
             is_paused: false,
             refused: BTreeMap::new(),
         }
@@ -57,7 +57,7 @@ impl SubscribedRoles {
         *self = Self {
             is_in_doubt: self.was_ever_changed,
             was_ever_changed: self.was_ever_changed,
-            ..Self::new(self.own.clone())
+            ..Self::new(self.default_role.clone())
         };
     }
 
@@ -84,29 +84,34 @@ impl SubscribedRoles {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
-        (self.is_paused || !self.suspects.is_empty()).then_some(self.answered_at)
+        (self.is_paused || !self.retry_groups.is_empty()).then_some(self.answered_at)
     }
 
     /// Handles a rejected change. Returns the role if it is clear which one was refused.
     pub(super) fn on_rejected(&mut self, now: Timestamp, message: String) -> Option<Role> {
-        if self.added.is_empty() && self.n_expected > 0 {
-            self.n_expected -= 1;
+        if self.added.is_empty() && self.n_expected_rejections > 0 {
+            self.n_expected_rejections -= 1;
             return None;
         }
         let mut group = std::mem::take(&mut self.added);
         if group.is_empty() && self.current.len() > 1 {
             // The permission for an older role was revoked, so earlier verdicts may be wrong.
             group.extend(std::mem::take(&mut self.refused).into_keys());
-            group.extend(self.current.iter().filter(|it| **it != self.own).cloned());
+            group.extend(
+                self.current
+                    .iter()
+                    .filter(|subscribed_role| **subscribed_role != self.default_role)
+                    .cloned(),
+            );
         }
         self.current.retain(|role| !group.contains(role));
-        self.n_expected = std::mem::take(&mut self.n_changes).saturating_sub(1);
+        self.n_expected_rejections = std::mem::take(&mut self.n_changes).saturating_sub(1);
         (self.answered_at, self.is_paused) = (now + REJECTION_TIMEOUT, true);
         self.is_in_doubt = !group.is_empty();
         let mut group = Vec::from_iter(group);
         if group.len() > 1 {
-            self.suspects.push(group.split_off(group.len() / 2));
-            self.suspects.push(group);
+            self.retry_groups.push(group.split_off(group.len() / 2));
+            self.retry_groups.push(group);
             return None;
         }
         let role = group.pop()?;
@@ -123,14 +128,14 @@ impl SubscribedRoles {
     ) -> Option<Vec<Role>> {
         let is_answered = self.answered_at <= now;
         if is_answered {
-            (self.is_paused, self.n_expected) = (false, 0);
-            self.suspects.pop();
+            (self.is_paused, self.n_expected_rejections) = (false, 0);
+            self.retry_groups.pop();
         }
         let waits = |role: &Role| {
             self.is_paused && !self.current.contains(role)
-                || self.suspects.iter().any(|group| group.contains(role))
+                || self.retry_groups.iter().any(|group| group.contains(role))
         };
-        let mut roles = BTreeSet::from([self.own.clone()]);
+        let mut roles = BTreeSet::from([self.default_role.clone()]);
         for role in wanted.filter(|role| !self.refused.contains_key(role) && !waits(role)) {
             if roles.len() < ROLES_MAX {
                 roles.insert(role);

@@ -83,7 +83,7 @@ pub struct OfferScheduler {
     /// A refusal filter was set since the last revive.
     pub(super) is_filtered: bool,
     /// Filtered resources may have become useful, so the filters should be cleared with a revive.
-    pub(super) is_woken: bool,
+    pub(super) should_clear_filters: bool,
     pub(super) offers: OfferSet,
     /// When the offers must be placed next.
     pub(super) place_at: Option<Timestamp>,
@@ -111,7 +111,7 @@ impl OfferScheduler {
             statements,
             offer_flow: OfferFlow::Unknown,
             is_filtered: false,
-            is_woken: false,
+            should_clear_filters: false,
             offers: OfferSet::default(),
             place_at: None,
             declined: BTreeMap::new(),
@@ -143,14 +143,19 @@ impl OfferScheduler {
 
     /// When [`Workload::finish_turn`](super::Workload::finish_turn) must be called next.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let online = [
+        let connected_deadlines = [
             self.place_at,
             self.roles.next_deadline(),
             self.statements.next_deadline(),
             self.reconciler.next_deadline(),
         ];
-        let online = online.into_iter().flatten().filter(|_| self.is_connected);
-        online.chain(self.maintenance.next_deadline()).min()
+        let connected_deadlines = connected_deadlines
+            .into_iter()
+            .flatten()
+            .filter(|_| self.is_connected);
+        connected_deadlines
+            .chain(self.maintenance.next_deadline())
+            .min()
     }
 
     /// Takes the calls so far, without finishing the turn.
@@ -188,7 +193,7 @@ impl OfferScheduler {
 
     /// Asks for refused resources again at the end of the turn.
     pub const fn wake(&mut self) {
-        self.is_woken = true;
+        self.should_clear_filters = true;
     }
 
     /// How many entries of a role [`Workload::waiting`](super::Workload::waiting) must return at
@@ -240,7 +245,7 @@ impl OfferScheduler {
                 self.offers.0.push(offer);
                 continue;
             }
-            let refuse_for = offer.filter(self.options.refuse_for);
+            let refuse_for = offer.refusal_filter(self.options.refuse_for);
             self.is_filtered |= !refuse_for.is_zero();
             if !offer.is_used() {
                 let declined = self.declined.entry(refuse_for).or_default();
@@ -277,11 +282,12 @@ impl OfferScheduler {
     }
 
     /// Sends the declines, and revives or suppresses offers.
-    pub(super) fn regulate_offers(&mut self) {
+    pub(super) fn update_offer_flow(&mut self) {
         for (refuse_for, offers) in std::mem::take(&mut self.declined) {
             (self.calls).push(SchedulingCall::Decline { offers, refuse_for });
         }
-        let is_woken = std::mem::take(&mut self.is_woken) && self.is_filtered;
+        let should_clear_filters =
+            std::mem::take(&mut self.should_clear_filters) && self.is_filtered;
         let is_wanted = !self.statements.active.is_empty();
         let previous = self.offer_flow;
         self.offer_flow = if is_wanted {
@@ -289,7 +295,7 @@ impl OfferScheduler {
         } else {
             OfferFlow::Suppressed
         };
-        if is_wanted && (previous != OfferFlow::Revived || is_woken) {
+        if is_wanted && (previous != OfferFlow::Revived || should_clear_filters) {
             self.is_filtered = false;
             let was_suppressed = previous != OfferFlow::Revived;
             self.calls.push(SchedulingCall::Revive { was_suppressed });
@@ -328,7 +334,8 @@ impl OfferScheduler {
     /// Reconciles a task again soon, because its latest update was inconclusive.
     pub fn ask_again(&mut self, task: &TaskId, agent: &AgentId) {
         let ask_at = self.reconciler.next_retry(self.now);
-        self.reconciler.expect(task.clone(), agent.clone(), ask_at);
+        self.reconciler
+            .expect_update(task.clone(), agent.clone(), ask_at);
     }
 
     /// Reconciles all tasks at the end of the turn. Each subscription does that by itself.
@@ -343,7 +350,7 @@ impl OfferScheduler {
     pub fn is_leaving(&self, now: Timestamp, agent: &Offer) -> bool {
         let is_near = |window: Unavailability| {
             self.due_at(&agent.agent, window) <= now
-                && (window.duration).is_none_or(|lasts| now < window.start + lasts)
+                && (window.duration).is_none_or(|length| now < window.start + length)
         };
         agent.unavailability.is_some_and(is_near) || self.vacating(&agent.agent).is_some()
     }
@@ -351,7 +358,7 @@ impl OfferScheduler {
     /// The window of an agent whose request is due and was answered with
     /// [`VacateReply::Later`](super::VacateReply::Later).
     pub fn vacating(&self, agent: &AgentId) -> Option<Unavailability> {
-        self.maintenance.due(agent)
+        self.maintenance.due_window(agent)
     }
 
     /// Whether [`Self::vacating`] holds for any agent.
@@ -367,7 +374,7 @@ impl OfferScheduler {
             window,
             is_due: true,
         };
-        self.maintenance.keep(request, None, Timestamp::ZERO);
+        self.maintenance.keep_open(request, None, Timestamp::ZERO);
     }
 
     /// Whether the master waits for [`Self::confirm_vacated`].

@@ -75,7 +75,7 @@ impl Statements {
     }
 
     /// The call that states a role's entries, unless the master knows them.
-    pub(super) fn state(
+    pub(super) fn statement_call(
         &mut self,
         now: Timestamp,
         plan: &Plan,
@@ -92,7 +92,7 @@ impl Statements {
         entries.retain(|entry| !entry.tasks.iter().any(is_empty));
         self.demands.keep_offers = needs_offers || entries.len() < n_entries;
         if entries.len() > ENTRIES_MAX {
-            self.select(now, plan, role, &mut entries);
+            self.select_entries(now, plan, role, &mut entries);
         } else {
             self.blocked.remove(role);
         }
@@ -101,9 +101,19 @@ impl Statements {
     }
 
     /// Keeps the entries that are not blocked, and then the blocked ones that are due for a check.
-    fn select(&mut self, now: Timestamp, plan: &Plan, role: &Role, entries: &mut Vec<Waiting>) {
+    fn select_entries(
+        &mut self,
+        now: Timestamp,
+        plan: &Plan,
+        role: &Role,
+        entries: &mut Vec<Waiting>,
+    ) {
         let blocked = self.blocked.entry(role.clone()).or_default();
-        for reason in plan.reasons.iter().filter(|it| it.role == role.as_str()) {
+        for reason in plan
+            .reasons
+            .iter()
+            .filter(|item| item.role == role.as_str())
+        {
             if BLOCKED.contains(&reason.kind.as_str()) {
                 let entry = BlockedEntry {
                     reason: reason.clone(),
@@ -123,15 +133,15 @@ impl Statements {
         let mut order: Vec<usize> = (0..entries.len()).collect();
         order.sort_by_cached_key(|index| {
             let entry = blocked.get(&entries[*index].key);
-            entry.map(|it| now.since(it.reported) < RECHECK_AFTER)
+            entry.map(|item| now.since(item.reported) < RECHECK_AFTER)
         });
         let chosen: BTreeSet<usize> = order.into_iter().take(ENTRIES_MAX).collect();
         let mut indexes = 0..;
         entries.retain(|entry| {
             let is_chosen = indexes.next().is_some_and(|index| chosen.contains(&index));
-            if let Some(it) = blocked.get_mut(&entry.key) {
-                let is_unreported = is_chosen && it.reported < now;
-                it.unreported_since = is_unreported.then(|| it.unreported_since.unwrap_or(now));
+            if let Some(item) = blocked.get_mut(&entry.key) {
+                let is_unreported = is_chosen && item.reported < now;
+                item.unreported_since = is_unreported.then(|| item.unreported_since.unwrap_or(now));
             }
             is_chosen
         });

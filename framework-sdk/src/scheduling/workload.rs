@@ -142,20 +142,24 @@ fn receive_plan(workload: &mut dyn Workload, plan: Plan) {
     let scheduler = workload.scheduler();
     let previous = std::mem::replace(&mut scheduler.plan, plan);
     let plan = &scheduler.plan;
-    let has_agents = !Arc::ptr_eq(&previous.agents, &plan.agents);
-    let has_reasons = !Arc::ptr_eq(&previous.reasons, &plan.reasons);
-    let is_changed = has_agents
-        || has_reasons
+    let have_agents_changed = !Arc::ptr_eq(&previous.agents, &plan.agents);
+    let have_reasons_changed = !Arc::ptr_eq(&previous.reasons, &plan.reasons);
+    let is_changed = have_agents_changed
+        || have_reasons_changed
         || !Arc::ptr_eq(&previous.configured_roles, &plan.configured_roles)
         || !Arc::ptr_eq(&previous.service_problems, &plan.service_problems);
     // The plan before a subscription lists no agents, which does not mean that they were withdrawn.
     let mut withdrawn = BTreeSet::new();
-    if has_agents && scheduler.is_connected {
+    if have_agents_changed && scheduler.is_connected {
         let agents = previous.agents.keys();
-        withdrawn.extend(agents.filter(|it| !plan.agents.contains_key(*it)).cloned());
+        withdrawn.extend(
+            agents
+                .filter(|agent| !plan.agents.contains_key(*agent))
+                .cloned(),
+        );
         scheduler.all_demand_changed();
     }
-    if has_reasons {
+    if have_reasons_changed {
         scheduler.statements.on_reasons();
     }
     if is_changed {
@@ -194,7 +198,8 @@ fn receive(workload: &mut dyn Workload, now: Timestamp, event: Event) {
             return drop_offers(workload, |id| *id == offer);
         }
         Event::InverseOffers(requests) => {
-            return (requests.into_iter()).for_each(|it| on_inverse_offer(workload, it));
+            return (requests.into_iter())
+                .for_each(|inverse_offer| on_inverse_offer(workload, inverse_offer));
         }
         Event::InverseRescinded(offer) => {
             let agent = scheduler.maintenance.agent_of(&offer);
@@ -239,8 +244,11 @@ fn drop_offers(workload: &mut dyn Workload, is_void: impl Fn(&OfferId) -> bool) 
         offers.retain(|id| !is_void(id));
         !offers.is_empty()
     });
-    let void = scheduler.offers.0.extract_if(.., |it| is_void(&it.id));
-    for offer in void.collect::<Vec<_>>() {
+    let dropped = scheduler
+        .offers
+        .0
+        .extract_if(.., |open_offer| is_void(&open_offer.id));
+    for offer in dropped.collect::<Vec<_>>() {
         workload.on_event(SchedulingEvent::OfferLost(offer.id.clone()));
     }
 }
@@ -262,7 +270,7 @@ fn on_inverse_offer(workload: &mut dyn Workload, offer: InverseOffer) {
     let reply = workload.vacate(&request);
     let scheduler = workload.scheduler();
     if reply == VacateReply::Later {
-        scheduler.maintenance.keep(request, Some(id), due_at);
+        scheduler.maintenance.keep_open(request, Some(id), due_at);
     } else {
         scheduler.maintenance.forget(&agent);
         scheduler.answer_vacate(id, reply == VacateReply::Accept, due_at);
@@ -304,7 +312,7 @@ fn finish_turn(workload: &mut dyn Workload, now: Timestamp) -> Vec<SchedulingCal
     }
     if workload.scheduler().is_connected {
         state_demand(workload, now);
-        workload.scheduler().regulate_offers();
+        workload.scheduler().update_offer_flow();
         reconcile(workload, now);
     }
     workload.scheduler().take_calls()
@@ -365,7 +373,7 @@ fn state_demand(workload: &mut dyn Workload, now: Timestamp) {
     let scheduler = workload.scheduler();
     for (role, waiting) in demand {
         if scheduler.roles.current().contains(&role) {
-            let call = (scheduler.statements).state(now, &scheduler.plan, &role, waiting);
+            let call = (scheduler.statements).statement_call(now, &scheduler.plan, &role, waiting);
             scheduler.calls.extend(call);
         }
     }
@@ -380,9 +388,14 @@ fn update_roles(workload: &mut dyn Workload, now: Timestamp) -> bool {
     if !is_needed {
         return false;
     }
-    let kept = workload.roles();
+    let workload_roles = workload.roles();
     let scheduler = workload.scheduler();
-    let wanted = scheduler.statements.active.iter().cloned().chain(kept);
+    let wanted = scheduler
+        .statements
+        .active
+        .iter()
+        .cloned()
+        .chain(workload_roles);
     let Some(roles) = scheduler.roles.update(now, wanted) else {
         return false;
     };
@@ -398,5 +411,7 @@ fn reconcile(workload: &mut dyn Workload, now: Timestamp) {
         (scheduler.reconciler).reconcile(now, tasks, interval, &mut scheduler.calls);
     }
     let scheduler = workload.scheduler();
-    scheduler.reconciler.repeat(now, &mut scheduler.calls);
+    scheduler
+        .reconciler
+        .retry_overdue(now, &mut scheduler.calls);
 }

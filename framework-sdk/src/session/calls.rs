@@ -81,12 +81,12 @@ impl Session {
         let subscribed = self.is_subscribed();
         match &call {
             Call::Accept { offers, .. } | Call::Operate { offers, .. } => {
-                let mut known = false;
+                let mut has_outstanding_offer = false;
                 for offer in offers {
-                    known |= self.offers.remove(offer);
+                    has_outstanding_offer |= self.offers.remove(offer);
                     self.plan.lock().forget(offer);
                 }
-                if !subscribed || !known {
+                if !subscribed || !has_outstanding_offer {
                     let problem = if subscribed {
                         "none of its offers is outstanding; they were rescinded, used or \
                          invalidated by a reconnection"

@@ -145,15 +145,15 @@ impl Session {
             out.push(Effect::Refused("received SUBSCRIBED twice".to_owned()));
             return;
         }
-        let given = subscribed
+        let assigned_id = subscribed
             .as_ref()
             .map(|s| FrameworkId::try_from(&s.framework_id).map_err(|e| e.to_string()))
             .unwrap_or_else(|| Err("SUBSCRIBED has no body".to_owned()));
-        let framework = match (given, &self.framework) {
-            (Ok(given), Some(ours)) if given != *ours => Err(format!(
-                "it returned framework ID {given}, but this framework is {ours}"
+        let framework = match (assigned_id, &self.framework) {
+            (Ok(assigned_id), Some(known_id)) if assigned_id != *known_id => Err(format!(
+                "it returned framework ID {assigned_id}, but this framework is {known_id}"
             )),
-            (Ok(given), _) => Ok(given),
+            (Ok(assigned_id), _) => Ok(assigned_id),
             (Err(problem), _) => Err(problem),
         };
         let framework = match framework {

@@ -1,10 +1,10 @@
 //! Fenced writes to the store: among the processes of one framework, only the one that took over
 //! last can write.
 //!
-//! Every commit rewrites the key `epoch` and expects the version that the process itself wrote
-//! last. A replaced process finds out at its next commit. An election on the key `leader` decides
-//! which process takes over, and this fence makes that safe. Records must not use these two keys,
-//! unless they go through [`crate::runtime::Replicated`].
+//! Every commit rewrites the key `epoch_value` and expects the version that the process itself
+//! wrote last. A replaced process finds out at its next commit. An election on the key `leader`
+//! decides which process takes over, and this fence makes that safe. Records must not use these two
+//! keys, unless they go through [`crate::runtime::Replicated`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -105,7 +105,7 @@ impl Fence {
         &mut self,
         groups: Vec<Vec<(String, Option<Vec<u8>>)>>,
     ) -> Result<(), FenceError> {
-        for ops in pack(groups) {
+        for ops in pack_commits(groups) {
             self.commit(ops).await?;
         }
         Ok(())
@@ -113,9 +113,9 @@ impl Fence {
 
     async fn commit(&mut self, ops: Vec<StoreOp>) -> Result<(), FenceError> {
         self.count += 1;
-        let mine = epoch(&self.process, self.count);
+        let own_epoch = epoch_value(&self.process, self.count);
         let mut ops = ops;
-        ops.push(StoreOp::put(EPOCH, mine.clone()));
+        ops.push(StoreOp::put(EPOCH, own_epoch.clone()));
         let mut pause = RETRY.first;
         loop {
             if let Some(last) = ops.last_mut() {
@@ -131,13 +131,13 @@ impl Fence {
                     // the fence.
                     match self.store.list(EPOCH).await {
                         Ok(entries) => {
-                            let found = entries.into_iter().find(|e| e.key == EPOCH);
-                            let found = found.filter(|e| self.wrote(e));
-                            let Some(found) = found else {
+                            let epoch_entry = entries.into_iter().find(|e| e.key == EPOCH);
+                            let epoch_entry = epoch_entry.filter(|e| self.is_own_epoch(e));
+                            let Some(epoch_entry) = epoch_entry else {
                                 return Err(FenceError::Replaced);
                             };
-                            self.version = found.version;
-                            if found.value == mine {
+                            self.version = epoch_entry.version;
+                            if epoch_entry.value == own_epoch {
                                 return Ok(());
                             }
                         }
@@ -155,13 +155,13 @@ impl Fence {
         }
     }
 
-    fn wrote(&self, entry: &StoreKeyEntry) -> bool {
+    fn is_own_epoch(&self, entry: &StoreKeyEntry) -> bool {
         entry.value.starts_with(self.process.as_bytes())
     }
 }
 
 /// The operations of each commit. Within one, the last record of a key counts.
-fn pack(groups: Vec<Vec<(String, Option<Vec<u8>>)>>) -> Vec<Vec<StoreOp>> {
+fn pack_commits(groups: Vec<Vec<(String, Option<Vec<u8>>)>>) -> Vec<Vec<StoreOp>> {
     let mut commits: Vec<BTreeMap<String, Option<Vec<u8>>>> = Vec::new();
     let mut len = 0;
     for group in groups.into_iter().filter(|group| !group.is_empty()) {
@@ -194,7 +194,7 @@ pub fn reload_ops(entries: &[StoreKeyEntry]) -> Vec<StoreOp> {
     if entries.iter().all(|entry| entry.key != EPOCH) {
         return Vec::new();
     }
-    let fence = StoreOp::put(EPOCH, epoch("outside", 0));
+    let fence = StoreOp::put(EPOCH, epoch_value("outside", 0));
     vec![fence, StoreOp::delete(LEADER)]
 }
 
@@ -205,7 +205,7 @@ pub fn len_of(records: &[(String, Option<Vec<u8>>)]) -> usize {
     records.iter().map(len).sum()
 }
 
-fn epoch(process: &str, count: u64) -> String {
+fn epoch_value(process: &str, count: u64) -> String {
     format!("{process} {count}")
 }
 
@@ -216,7 +216,7 @@ async fn take_over(
     let entries = store.list("").await?;
     let fence = entries.iter().find(|entry| entry.key == EPOCH);
     let expected = fence.map_or(Expected::Absent, |entry| Expected::Version(entry.version));
-    let op = StoreOp::put(EPOCH, epoch(process, 0)).expecting(expected);
+    let op = StoreOp::put(EPOCH, epoch_value(process, 0)).expecting(expected);
     let version = store.commit(&[op]).await?;
     let entries = entries
         .into_iter()
@@ -239,7 +239,7 @@ mod tests {
             vec![put("b", 3), put("a", 3)],
             vec![put("c", 1)],
         ];
-        let commits = pack(groups);
+        let commits = pack_commits(groups);
         let keys = |ops: &Vec<StoreOp>| ops.iter().map(|op| op.key.clone()).collect::<String>();
         assert_eq!(commits.iter().map(keys).collect::<Vec<_>>(), ["yz", "abc"]);
         assert_eq!(commits[0][1], StoreOp::delete("z"));

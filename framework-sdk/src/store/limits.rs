@@ -172,7 +172,9 @@ fn check_group(group: &[KeyValue]) -> Result<(), LimitError> {
     }
     // Only the last record of a key is sent.
     let last: BTreeMap<_, _> = group.iter().map(|record| (&record.0, record)).collect();
-    let lens = last.values().map(|it| wire_len(std::slice::from_ref(*it)));
+    let lens = last
+        .values()
+        .map(|last_record| wire_len(std::slice::from_ref(*last_record)));
     match (lens.sum(), group.first()) {
         (len, Some((key, _))) if len > GROUP_LEN_MAX => Err(LimitError::GroupTooLarge {
             key: key.clone(),

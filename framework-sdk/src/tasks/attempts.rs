@@ -26,12 +26,12 @@ enum AttemptEnd {
     Stopped(StopReason),
 }
 
-/// Counts an attempt that lasted `ran`, and returns the task's next phase.
+/// Counts an attempt that lasted `run_time`, and returns the task's next phase.
 fn next_phase(
     policy: &RetryPolicy,
     progress: &mut TaskProgress,
     end: AttemptEnd,
-    ran: Duration,
+    run_time: Duration,
     now: Timestamp,
 ) -> TaskPhase {
     let exhausts = |count: &mut u32, limit: Option<u32>| {
@@ -47,7 +47,7 @@ fn next_phase(
         AttemptEnd::Failed(_) | AttemptEnd::Invalid => {
             let is_fatal = match end {
                 AttemptEnd::Failed(code) => {
-                    code.is_some_and(|it| policy.fatal_exit_codes.contains(&it))
+                    code.is_some_and(|exit_code| policy.fatal_exit_codes.contains(&exit_code))
                 }
                 _ => policy.max_failures.is_some(),
             };
@@ -62,13 +62,14 @@ fn next_phase(
     if let Some(result) = result {
         return TaskPhase::Ended(result);
     }
-    let earlier = if ran > policy.max_delay {
+    let previous_streak = if run_time > policy.max_delay {
         0
     } else {
         progress.streak
     };
-    progress.streak = earlier.saturating_add(1);
-    let is_blameless = matches!(end, AttemptEnd::Lost | AttemptEnd::Dropped) && earlier == 0;
+    progress.streak = previous_streak.saturating_add(1);
+    let is_blameless =
+        matches!(end, AttemptEnd::Lost | AttemptEnd::Dropped) && previous_streak == 0;
     TaskPhase::Waiting(now + policy.delay(progress.streak) * u32::from(!is_blameless))
 }
 
@@ -104,13 +105,13 @@ impl TaskTable {
     fn on_state(&mut self, key: &str, state: TaskState) {
         let now = self.now;
         // A master that has lost its registry may still get the agent back.
-        let is_away = matches!(state, TaskState::TaskUnreachable | TaskState::TaskUnknown);
-        self.change_in_memory(key, |progress| {
+        let is_unreachable = matches!(state, TaskState::TaskUnreachable | TaskState::TaskUnknown);
+        self.update_progress_in_memory(key, |progress| {
             if let TaskPhase::Launched(attempt) = &mut progress.phase {
                 attempt.is_starting =
                     matches!(state, TaskState::TaskStaging | TaskState::TaskStarting);
                 attempt.unreachable_since =
-                    is_away.then(|| attempt.unreachable_since.unwrap_or(now));
+                    is_unreachable.then(|| attempt.unreachable_since.unwrap_or(now));
             }
         });
     }
@@ -124,7 +125,8 @@ impl TaskTable {
         signal: Option<i32>,
         message: &str,
     ) {
-        let Some((row, attempt)) = (self.rows.get(key)).and_then(|it| Some((it, it.attempt()?)))
+        let Some((row, attempt)) =
+            (self.rows.get(key)).and_then(|task_row| Some((task_row, task_row.attempt()?)))
         else {
             return;
         };
@@ -135,7 +137,7 @@ impl TaskTable {
             Some(reason) => AttemptEnd::Stopped(reason),
             None => end,
         };
-        let ran = now.since(attempt.launched);
+        let run_time = now.since(attempt.launched);
         let mut ends = message.char_indices().map(|(at, _)| at);
         let cut = ends.find(|at| *at >= MESSAGE_LEN_MAX);
         let report = AttemptReport {
@@ -150,8 +152,8 @@ impl TaskTable {
         let has_failed = matches!(end, AttemptEnd::Failed(_) | AttemptEnd::Invalid);
         self.counts.failures += u64::from(has_failed);
         self.counts.losses += u64::from(end == AttemptEnd::Lost);
-        self.change(key, |progress| {
-            progress.phase = next_phase(&policy, progress, end, ran, now);
+        self.update_progress(key, |progress| {
+            progress.phase = next_phase(&policy, progress, end, run_time, now);
             progress.last_attempt = Some(report);
         });
     }
@@ -160,21 +162,21 @@ impl TaskTable {
     pub(super) fn run_timers(&mut self) {
         while let Some((_, key)) = self.timers.first().filter(|it| it.0 <= self.now).cloned() {
             if self.rows.get(&key).is_some_and(|it| it.attempt().is_some()) {
-                self.lose(&key, "its agent is unreachable");
+                self.mark_lost(&key, "its agent is unreachable");
             } else {
-                self.change_in_memory(&key, |_| {});
+                self.update_progress_in_memory(&key, |_| {});
             }
         }
     }
 
-    pub(super) fn lose(&mut self, key: &String, message: &str) {
+    pub(super) fn mark_lost(&mut self, key: &String, message: &str) {
         self.end_attempt(key, AttemptEnd::Lost, None, None, message);
     }
 
     /// Kills a task's attempt, or ends a waiting task that is cancelled.
     pub(super) fn stop(&mut self, key: &String, reason: StopReason) {
         let is_cancelled = reason == StopReason::Cancelled;
-        self.change(key, |progress| match &mut progress.phase {
+        self.update_progress(key, |progress| match &mut progress.phase {
             TaskPhase::Launched(attempt) if is_cancelled || attempt.stop.is_none() => {
                 attempt.stop = Some(reason);
             }
@@ -188,8 +190,8 @@ impl TaskTable {
     /// Tasks that never end move when the request is due. The others may finish where they are.
     pub(super) fn on_vacate(&mut self, request: &VacateRequest) -> VacateReply {
         let mut reply = VacateReply::Accept;
-        let there = self.by_agent.get(&request.agent).cloned();
-        for key in there.into_iter().flatten() {
+        let on_agent = self.by_agent.get(&request.agent).cloned();
+        for key in on_agent.into_iter().flatten() {
             let row = &self.rows[&key];
             let launched = row.attempt().map_or(self.now, |attempt| attempt.launched);
             match row.definition.task.waiting("", 1).run_time {

@@ -38,8 +38,8 @@ pub(super) struct AgentFilter(Vec<CompiledAgentConstraint>);
 fn compile(pattern: &str) -> Result<ValueTest, InvalidPattern> {
     let build = |text: &str| RegexBuilder::new(text).size_limit(PATTERN_SIZE_MAX).build();
     // Alone first, because the parentheses around it would make `a)(b` valid.
-    let whole = build(pattern).and_then(|_| build(&format!("^(?:{pattern})$")));
-    whole.map(ValueTest::Matches).map_err(|source| {
+    let anchored = build(pattern).and_then(|_| build(&format!("^(?:{pattern})$")));
+    anchored.map(ValueTest::Matches).map_err(|source| {
         let pattern = format!("{pattern:.80}");
         InvalidPattern { pattern, source }
     })

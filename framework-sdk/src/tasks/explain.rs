@@ -76,7 +76,7 @@ impl TaskTable {
         let (role, restricted_until) = (self.role_of(row), row.restricted_until(ready));
         let reason = (row.class.as_ref()).and_then(|class| self.scheduler.wait_reason(class));
         if now < ready {
-            let (number, delay) = (row.progress.attempts + 1, seconds(now, ready));
+            let (number, delay) = (row.progress.attempts + 1, seconds_until(now, ready));
             let logs = row.progress.last_attempt.as_ref();
             let next = logs.map(|last| format!("run `allot task logs {}`", last.task));
             let cause = format!("attempt {number} starts in {delay} s, after its backoff");
@@ -91,7 +91,7 @@ impl TaskTable {
             let agents = row.definition.preferred.iter().take(5).cloned();
             let cause = format!(
                 "it waits up to {} s more for a preferred agent ({})",
-                seconds(now, restricted_until),
+                seconds_until(now, restricted_until),
                 agents.collect::<Vec<_>>().join(", ")
             );
             waiting(cause, "it then runs on any agent")
@@ -108,9 +108,10 @@ fn diagnose_attempt(now: Timestamp, row: &KeyedTaskRow, attempt: &TaskAttempt) -
     let (task, host) = (&attempt.task, &attempt.hostname);
     let (state, cause) = match (attempt.unreachable_since, attempt.stop) {
         (Some(since), _) => {
-            let left = seconds(now, since + row.definition.retry.unreachable_timeout);
-            let cause =
-                format!("agent {host} is unreachable; task {task} counts as lost in {left} s");
+            let seconds_left = seconds_until(now, since + row.definition.retry.unreachable_timeout);
+            let cause = format!(
+                "agent {host} is unreachable; task {task} counts as lost in {seconds_left} s"
+            );
             return ("unreachable", cause, format!("run `allot why {host}`"));
         }
         (None, Some(StopReason::Cancelled)) => ("stopping", "it was cancelled"),
@@ -146,6 +147,6 @@ pub(super) fn explain_outcome(kind: &str, outcome: &TaskOutcome) -> Explanation 
     }
 }
 
-fn seconds(now: Timestamp, until: Timestamp) -> u128 {
+fn seconds_until(now: Timestamp, until: Timestamp) -> u128 {
     until.since(now).as_millis().div_ceil(1000)
 }

@@ -77,7 +77,7 @@ impl KeyedTasks {
                 table.framework = None;
                 table.records.extend([FRAMEWORK.delete()]);
                 for key in table.by_task.values().cloned().collect::<Vec<_>>() {
-                    table.lose(&key, &reason);
+                    table.mark_lost(&key, &reason);
                 }
             }
             input => other = Some(input),

@@ -27,19 +27,19 @@ impl Workload for TaskTable {
 
     fn waiting(&mut self, stale: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
         let mut waiting: BTreeMap<Role, Vec<Waiting>> = BTreeMap::new();
-        let (limit, mut open) = (self.scheduler.entries_needed(), stale.clone());
+        let (limit, mut unfilled_roles) = (self.scheduler.entries_needed(), stale.clone());
         let mut cursor = None;
         while let Some(position) = self
             .queue
             .next(cursor.as_ref())
-            .filter(|_| !open.is_empty())
+            .filter(|_| !unfilled_roles.is_empty())
         {
             let class = self.queue.classes.get_mut(&position.class);
-            if let Some(class) = class.filter(|class| open.contains(&class.role)) {
+            if let Some(class) = class.filter(|class| unfilled_roles.contains(&class.role)) {
                 let entries = waiting.entry(class.role.clone()).or_default();
                 entries.push(class.waiting(self.scheduler.plan()));
                 if entries.len() == limit {
-                    open.remove(&class.role);
+                    unfilled_roles.remove(&class.role);
                 }
             }
             cursor = Some(position);
@@ -49,12 +49,12 @@ impl Workload for TaskTable {
 
     fn place(&mut self, offers: &mut OfferSet) {
         let limit = self.counts.launches + LAUNCHES_MAX;
-        let (mut cursor, mut level, mut checked_at) = (None, None, None);
+        let (mut cursor, mut current_priority, mut checked_at) = (None, None, None);
         while let Some(position) = self.queue.next(cursor.as_ref()) {
             if self.counts.launches >= limit {
                 return (offers.iter_mut()).for_each(|offer| offer.refuse_for(Duration::ZERO));
             }
-            if level.replace(position.priority) != Some(position.priority) {
+            if current_priority.replace(position.priority) != Some(position.priority) {
                 for offer in offers.iter_mut() {
                     self.place_preferring(&position, offer, limit);
                 }
@@ -72,7 +72,7 @@ impl Workload for TaskTable {
     fn tasks(&self) -> Vec<(TaskId, AgentId)> {
         let rows = self.by_task.values().filter_map(|key| self.rows.get(key));
         let attempts = rows.filter_map(KeyedTaskRow::attempt);
-        (attempts.map(|it| (it.task.clone(), it.agent.clone()))).collect()
+        (attempts.map(|attempt| (attempt.task.clone(), attempt.agent.clone()))).collect()
     }
 
     fn on_event(&mut self, event: SchedulingEvent) {
@@ -102,7 +102,7 @@ impl Workload for TaskTable {
 }
 
 impl TaskTable {
-    fn first_of(&self, class: &str) -> Option<(&TaskClass, &KeyedTaskRow)> {
+    fn first_in_class(&self, class: &str) -> Option<(&TaskClass, &KeyedTaskRow)> {
         let class = self.queue.classes.get(class)?;
         Some((class, self.rows.get(class.tasks.values().next()?)?))
     }
@@ -115,7 +115,7 @@ impl TaskTable {
             && position.priority == first.priority
             && self.queue.has_use_for(offer)
         {
-            match self.first_of(&position.class) {
+            match self.first_in_class(&position.class) {
                 Some((class, row))
                     if class.fits(offer) && row.avoided_agent() != Some(&offer.agent) =>
                 {
@@ -129,7 +129,7 @@ impl TaskTable {
 
     /// Launches the first task of a class on the best offer. Returns whether one fits.
     fn place_first(&mut self, class: &str, offers: &mut OfferSet) -> bool {
-        let Some((class, row)) = self.first_of(class) else {
+        let Some((class, row)) = self.first_in_class(class) else {
             return false;
         };
         let rank = |offer: &OpenOffer| {
@@ -169,7 +169,7 @@ impl TaskTable {
             unreachable_since: None,
         };
         self.counts.launches += 1;
-        self.change(key, |progress| {
+        self.update_progress(key, |progress| {
             (progress.attempts, progress.phase) = (number, TaskPhase::Launched(attempt));
         });
         true

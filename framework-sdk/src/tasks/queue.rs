@@ -46,7 +46,10 @@ impl TaskClass {
 
     fn accepts(&self, agent: &Offer) -> bool {
         (!self.is_restricted || self.prefers(agent))
-            && self.account.iter().all(|it| agent.accepts_user(it))
+            && self
+                .account
+                .iter()
+                .all(|host_user| agent.accepts_user(host_user))
             && self.filter.accepts(agent)
     }
 
@@ -57,11 +60,11 @@ impl TaskClass {
     pub(super) fn waiting(&mut self, plan: &Plan) -> Waiting {
         let eligible = self.eligible.take().unwrap_or_else(|| {
             let agents = || plan.agents.values();
-            let is_choosy = self.is_restricted
+            let has_restrictions = self.is_restricted
                 || !self.filter.is_empty()
                 || !agents().all(|agent| self.accepts(agent));
             let accepted = agents().filter(|agent| self.accepts(agent));
-            is_choosy.then(|| AgentGroup::only(accepted.map(|agent| agent.agent.clone())))
+            has_restrictions.then(|| AgentGroup::only(accepted.map(|agent| agent.agent.clone())))
         });
         let mut entry = self.entry.clone();
         entry.count = u32::try_from(self.tasks.len()).unwrap_or(u32::MAX);
@@ -105,9 +108,9 @@ impl TaskQueue {
         let mut entry = task.task.waiting("", 0);
         let (shape, account) = (&entry.tasks[0], task.task.host_account());
         let needs = (&shape.resources, shape.any_ports, entry.priority);
-        let place = (&task.constraints, &task.preferred, is_restricted);
+        let placement = (&task.constraints, &task.preferred, is_restricted);
         let rest = (role, account, task.ranking, entry.run_time.text());
-        let key: Arc<str> = format!("tasks#{}", digest(&(needs, place, rest))).into();
+        let key: Arc<str> = format!("tasks#{}", digest(&(needs, placement, rest))).into();
         if !self.classes.contains_key(&key) {
             (entry.key, entry.spread) = (key.to_string(), task.ranking == Ranking::Spread);
             let class = TaskClass {
@@ -169,7 +172,9 @@ impl TaskQueue {
     }
 
     pub(super) fn on_agents_changed(&mut self) {
-        self.classes.values_mut().for_each(|it| it.eligible = None);
+        self.classes
+            .values_mut()
+            .for_each(|class| class.eligible = None);
     }
 
     /// The first class after `cursor`.
@@ -185,7 +190,9 @@ impl TaskQueue {
         start: Bound<&QueuePosition>,
     ) -> Option<QueuePosition> {
         let names = [agent.hostname.as_str(), agent.agent.as_str()];
-        let indexes = names.iter().filter_map(|it| self.by_preference.get(*it));
+        let indexes = names
+            .iter()
+            .filter_map(|name| self.by_preference.get(*name));
         let firsts = indexes.filter_map(|index| index.range((start, Bound::Unbounded)).next());
         firsts.min().cloned()
     }

@@ -100,7 +100,7 @@ impl KeyedTaskRow {
 
     pub(super) fn is_cancelled(&self) -> bool {
         matches!(self.progress.phase, TaskPhase::Ended(TaskResult::Cancelled))
-            || (self.attempt()).is_some_and(|it| it.stop == Some(StopReason::Cancelled))
+            || (self.attempt()).is_some_and(|attempt| attempt.stop == Some(StopReason::Cancelled))
     }
 
     /// The agent of its last attempt, if that is where it keeps failing.
@@ -209,17 +209,17 @@ impl TaskTable {
         if len > DEFINITION_LEN_MAX {
             return Err(SubmitError::TooLarge { key, len });
         }
-        let (len, before) = (record_len(&record), self.rows.get(&key));
-        let freed = before.map_or(0, |row| row.stored_len);
+        let (len, existing) = (record_len(&record), self.rows.get(&key));
+        let freed = existing.map_or(0, |row| row.stored_len);
         if len > freed && self.stored_len + len - freed > STORED_LEN_MAX {
             let n_tasks = self.rows.len();
             return Err(SubmitError::Full { key, n_tasks });
         }
-        let attempt = before.and_then(KeyedTaskRow::attempt).cloned();
+        let attempt = existing.and_then(KeyedTaskRow::attempt).cloned();
         self.remove(&key);
         self.add(definition, len, None);
         self.records.extend([record]);
-        self.change(&key, |progress| {
+        self.update_progress(&key, |progress| {
             if let Some(attempt) = attempt {
                 let stop = Some(StopReason::Replaced);
                 progress.phase = TaskPhase::Launched(TaskAttempt { stop, ..attempt });
@@ -262,14 +262,18 @@ impl TaskTable {
     }
 
     /// Changes a task's progress, and persists it.
-    pub(super) fn change(&mut self, key: &String, change: impl FnOnce(&mut TaskProgress)) {
-        self.change_in_memory(key, change);
+    pub(super) fn update_progress(&mut self, key: &String, change: impl FnOnce(&mut TaskProgress)) {
+        self.update_progress_in_memory(key, change);
         let row = self.rows.get(key);
         (self.records).extend(row.and_then(|row| PROGRESS.put(key, &row.progress).ok()));
     }
 
     /// Changes a task's progress, and keeps the queue, the indexes and its timer in step.
-    pub(super) fn change_in_memory(&mut self, key: &str, change: impl FnOnce(&mut TaskProgress)) {
+    pub(super) fn update_progress_in_memory(
+        &mut self,
+        key: &str,
+        change: impl FnOnce(&mut TaskProgress),
+    ) {
         self.unindex(key);
         if let Some(row) = self.rows.get_mut(key) {
             change(&mut row.progress);
@@ -290,7 +294,8 @@ impl TaskTable {
             TaskPhase::Waiting(ready) => {
                 let role = (row.definition.role.as_ref()).unwrap_or_else(|| self.scheduler.role());
                 let role = role.clone();
-                row.timer = Some(row.restricted_until(*ready)).filter(|at| self.now < *at);
+                row.timer =
+                    Some(row.restricted_until(*ready)).filter(|deadline| self.now < *deadline);
                 let task = (&row.definition, row.progress.sequence);
                 let class = self.queue.insert(task, &role, row.timer.is_some());
                 self.scheduler.demand_changed(&role);
@@ -303,23 +308,24 @@ impl TaskTable {
                 let timeout = row.definition.retry.unreachable_timeout;
                 row.timer = attempt.unreachable_since.map(|since| since + timeout);
                 self.by_task.insert(attempt.task.clone(), key.to_owned());
-                let there = self.by_agent.entry(attempt.agent.clone()).or_default();
-                there.insert(key.to_owned());
+                let on_agent = self.by_agent.entry(attempt.agent.clone()).or_default();
+                on_agent.insert(key.to_owned());
                 if attempt.stop.is_some() && attempt.unreachable_since.is_none() {
                     (self.scheduler).kill(&attempt.task, Some(&attempt.agent), None);
                 }
             }
             TaskPhase::Ended(_) => self.ended.push_back(key.to_owned()),
         }
-        self.timers.extend(row.timer.map(|at| (at, key.to_owned())));
+        self.timers
+            .extend(row.timer.map(|deadline| (deadline, key.to_owned())));
     }
 
     fn unindex(&mut self, key: &str) {
         let Some(row) = self.rows.get_mut(key) else {
             return;
         };
-        if let Some(at) = row.timer.take() {
-            self.timers.remove(&(at, key.to_owned()));
+        if let Some(deadline) = row.timer.take() {
+            self.timers.remove(&(deadline, key.to_owned()));
         }
         if let Some(class) = row.class.take() {
             (self.scheduler).demand_changed(&self.queue.classes[&class].role);
@@ -327,9 +333,9 @@ impl TaskTable {
         }
         if let Some(attempt) = row.attempt() {
             self.by_task.remove(&attempt.task);
-            if let Some(there) = self.by_agent.get_mut(&attempt.agent)
-                && there.remove(key)
-                && there.is_empty()
+            if let Some(on_agent) = self.by_agent.get_mut(&attempt.agent)
+                && on_agent.remove(key)
+                && on_agent.is_empty()
             {
                 self.by_agent.remove(&attempt.agent);
             }

@@ -55,13 +55,12 @@ impl HarnessExecutors {
     /// Removes a task that has ended. Returns its executor's resources if the executor exited with
     /// it.
     pub(super) fn remove_task(&mut self, agent: &AgentId, task: &TaskId) -> Option<Resources> {
-        let (key, running) = self
-            .0
-            .iter_mut()
-            .find(|((at, _), running)| at == agent && running.tasks.contains(task))?;
+        let (key, running) = self.0.iter_mut().find(|((executor_agent, _), running)| {
+            executor_agent == agent && running.tasks.contains(task)
+        })?;
         running.tasks.remove(task);
         let key = key.clone();
-        self.exit(&key)
+        self.exit_if_idle(&key)
     }
 
     /// Shuts down an executor. Returns its resources if it exits immediately.
@@ -72,14 +71,15 @@ impl HarnessExecutors {
     ) -> Option<Resources> {
         let key = (agent.clone(), executor.clone());
         self.0.get_mut(&key)?.exits_when_idle = true;
-        self.exit(&key)
+        self.exit_if_idle(&key)
     }
 
     pub(super) fn forget_agent(&mut self, agent: &AgentId) {
-        self.0.retain(|(at, _), _| at != agent);
+        self.0
+            .retain(|(executor_agent, _), _| executor_agent != agent);
     }
 
-    fn exit(&mut self, key: &(AgentId, ExecutorId)) -> Option<Resources> {
+    fn exit_if_idle(&mut self, key: &(AgentId, ExecutorId)) -> Option<Resources> {
         let running = self.0.get(key)?;
         if !running.exits_when_idle || !running.tasks.is_empty() {
             return None;

@@ -33,7 +33,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                 HarnessLaunchMode::Group(executor) => Some(executor),
                 HarnessLaunchMode::Carved | HarnessLaunchMode::Exact => None,
             };
-            if let Some(reason) = rules::refusal(&task, group) {
+            if let Some(reason) = rules::rejection_reason(&task, group) {
                 panic!("task {id} cannot be launched: {reason}");
             }
             assert!(
@@ -41,17 +41,17 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                 "task id {id} belongs to a task whose last update is not acknowledged yet; \
                  acknowledge it first or choose another id"
             );
-            let own = match &task.command {
+            let task_executor = match &task.command {
                 Command::InExecutor { executor, .. } => Some(&**executor),
                 _ => group,
             };
-            if let Some(executor) = own {
+            if let Some(executor) = task_executor {
                 self.executors.add_task(agent, executor, &id, pool);
             }
             if matches!(launch, HarnessLaunchMode::Carved)
-                && let Some(taken) = carve(&mut pool.clone(), &task.resources)
+                && let Some(carved) = carve(&mut pool.clone(), &task.resources)
             {
-                task.resources = taken;
+                task.resources = carved;
             }
             assert!(
                 pool.contains(&task.resources),

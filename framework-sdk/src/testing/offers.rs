@@ -28,7 +28,7 @@ impl HarnessOffers {
     }
 
     pub(super) fn forget_agent(&mut self, agent: &AgentId) {
-        self.0.retain(|_, (at, _)| at != agent);
+        self.0.retain(|_, (offer_agent, _)| offer_agent != agent);
     }
 
     pub(super) fn len(&self) -> usize {

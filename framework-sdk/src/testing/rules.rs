@@ -7,7 +7,7 @@ const NAME_MAX: usize = 4096;
 
 /// The reason why a master would reject this task. `group` is the executor of its task group, if
 /// any.
-pub(super) fn refusal(task: &Task, group: Option<&Executor>) -> Option<&'static str> {
+pub(super) fn rejection_reason(task: &Task, group: Option<&Executor>) -> Option<&'static str> {
     if task.name.len() > NAME_MAX {
         return Some("its name is longer than 4096 bytes");
     }
@@ -15,8 +15,8 @@ pub(super) fn refusal(task: &Task, group: Option<&Executor>) -> Option<&'static 
         (Command::InExecutor { executor, .. }, _) => Some(&**executor),
         (_, group) => group,
     };
-    let is_free = task.resources.is_empty();
-    if is_free && (group.is_some() || executor.is_none_or(|e| e.resources.is_empty())) {
+    let requests_nothing = task.resources.is_empty();
+    if requests_nothing && (group.is_some() || executor.is_none_or(|e| e.resources.is_empty())) {
         return Some("it requests no resources; request cpus or mem");
     }
     match (&task.command, group) {

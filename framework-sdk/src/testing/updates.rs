@@ -26,7 +26,7 @@ struct HarnessPendingUpdate {
 pub(super) struct HarnessUpdates {
     waiting: BTreeMap<Bytes, HarnessPendingUpdate>,
     /// Updates that were acknowledged after several deliveries. Each delivery may be acknowledged.
-    settled: BTreeSet<Bytes>,
+    acknowledged_repeats: BTreeSet<Bytes>,
 }
 
 impl HarnessUpdates {
@@ -42,17 +42,17 @@ impl HarnessUpdates {
 
     pub(super) fn acknowledge(&mut self, uuid: &Bytes, task: &TaskId) {
         match self.waiting.remove(uuid) {
-            Some(known) => {
+            Some(pending) => {
                 assert_eq!(
-                    known.update.task, *task,
+                    pending.update.task, *task,
                     "this update belongs to another task"
                 );
-                if known.is_repeated {
-                    self.settled.insert(uuid.clone());
+                if pending.is_repeated {
+                    self.acknowledged_repeats.insert(uuid.clone());
                 }
             }
             None => assert!(
-                self.settled.contains(uuid),
+                self.acknowledged_repeats.contains(uuid),
                 "task {task}: this update must not be acknowledged"
             ),
         }
@@ -63,14 +63,14 @@ impl HarnessUpdates {
         self.waiting.values().map(|waiting| &waiting.update.task)
     }
 
-    /// The updates that agents retry now: the oldest of each task. With `all`, those that are not
-    /// due yet are included.
-    pub(super) fn retries(&mut self, now: Timestamp, all: bool) -> Vec<Update> {
+    /// The updates that agents retry now: the oldest of each task. With `include_not_due`, those
+    /// that are not due yet are included.
+    pub(super) fn retries(&mut self, now: Timestamp, include_not_due: bool) -> Vec<Update> {
         let mut seen = BTreeSet::new();
         let mut retried = Vec::new();
         for waiting in self.waiting.values_mut() {
             let is_first = seen.insert(waiting.update.task.clone());
-            if is_first && (all || waiting.retry_at <= now) {
+            if is_first && (include_not_due || waiting.retry_at <= now) {
                 waiting.pause = RESEND.after(waiting.pause);
                 waiting.retry_at = now + waiting.pause;
                 waiting.is_repeated = true;

@@ -72,33 +72,35 @@ pub(crate) fn command(
 /// Converts a task's container settings to their wire message.
 pub(crate) fn container(task: &Task) -> Option<mesos::ContainerInfo> {
     use mesos::volume::source::{self, SandboxPath, sandbox_path};
-    let described = match &task.command {
+    let task_container = match &task.command {
         Command::InContainer { container, .. } => Some(&**container),
         _ => None,
     };
     if task.shared_folders.is_empty() && task.terminal.is_none() {
-        return described.cloned();
+        return task_container.cloned();
     }
     let volumes = task
         .shared_folders
         .iter()
-        .map(|(here, there)| mesos::Volume {
+        .map(|(mount_path, parent_path)| mesos::Volume {
             mode: mesos::volume::Mode::Rw.into(),
-            container_path: here.clone(),
+            container_path: mount_path.clone(),
             source: Some(mesos::volume::Source {
                 r#type: Some(source::Type::SandboxPath.into()),
                 sandbox_path: Some(SandboxPath {
                     r#type: Some(sandbox_path::Type::Parent.into()),
-                    path: there.clone(),
+                    path: parent_path.clone(),
                 }),
                 ..Default::default()
             }),
             ..Default::default()
         });
-    let mut container = described.cloned().unwrap_or_else(|| mesos::ContainerInfo {
-        r#type: mesos::container_info::Type::Mesos.into(),
-        ..Default::default()
-    });
+    let mut container = task_container
+        .cloned()
+        .unwrap_or_else(|| mesos::ContainerInfo {
+            r#type: mesos::container_info::Type::Mesos.into(),
+            ..Default::default()
+        });
     container.volumes.extend(volumes);
     if let Some(size) = task.terminal {
         container.tty_info = Some(mesos::TtyInfo {
@@ -147,11 +149,11 @@ pub(crate) fn failure(wire: &scheduler::event::Failure) -> Result<Event, Malform
 fn executor_event(
     agent: &mesos::AgentId,
     executor: &mesos::ExecutorId,
-    news: ExecutorEvent,
+    event: ExecutorEvent,
 ) -> Result<Event, MalformedEvent> {
     Ok(Event::Executor {
         agent: AgentId::try_from(agent).map_err(MalformedEvent::id)?,
         executor: ExecutorId::try_from(executor).map_err(MalformedEvent::id)?,
-        news,
+        news: event,
     })
 }

@@ -15,8 +15,8 @@ use crate::wants::{
 use crate::wire::MalformedEvent;
 
 /// Converts the offer constraints. `None` if there are none.
-pub(crate) fn constraints(wants: &OfferRequirements) -> Option<scheduler::OfferConstraints> {
-    if wants.constraints.is_empty() {
+pub(crate) fn constraints(requirements: &OfferRequirements) -> Option<scheduler::OfferConstraints> {
+    if requirements.constraints.is_empty() {
         return None;
     }
     let role = |(role, constraints): (&Role, &Constraints)| {
@@ -27,7 +27,7 @@ pub(crate) fn constraints(wants: &OfferRequirements) -> Option<scheduler::OfferC
         (role.as_str().to_owned(), RoleConstraints { groups })
     };
     Some(scheduler::OfferConstraints {
-        role_constraints: wants.constraints.iter().map(role).collect(),
+        role_constraints: requirements.constraints.iter().map(role).collect(),
     })
 }
 
@@ -67,7 +67,9 @@ fn constraint(constraint: &Constraint) -> scheduler::AttributeConstraint {
 }
 
 /// Converts the minimum offer sizes.
-pub(crate) fn offer_filters(wants: &OfferRequirements) -> BTreeMap<String, mesos::OfferFilters> {
+pub(crate) fn offer_filters(
+    requirements: &OfferRequirements,
+) -> BTreeMap<String, mesos::OfferFilters> {
     use mesos::offer_filters::{MinAllocatableResources, ResourceQuantities};
     let quantities = |amounts: &BTreeMap<ResourceName, Fixed>| ResourceQuantities {
         quantities: amounts
@@ -83,7 +85,7 @@ pub(crate) fn offer_filters(wants: &OfferRequirements) -> BTreeMap<String, mesos
             quantities: bundles.iter().map(quantities).collect(),
         }),
     };
-    wants
+    requirements
         .min_allocatable
         .iter()
         .map(|(role, bundles)| (role.as_str().to_owned(), filters(bundles)))

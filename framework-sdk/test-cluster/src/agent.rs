@@ -183,13 +183,13 @@ impl VirtualAgent {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
-        let own = paced(self.core.as_ref()?.next_deadline(), self.last_tick);
+        let core_deadline = paced(self.core.as_ref()?.next_deadline(), self.last_tick);
         let result = self.results.front().map(|_| Timestamp::ZERO);
         let containers = self
             .containers
             .values()
             .map(VirtualContainer::next_deadline);
-        containers.chain([own, result]).flatten().min()
+        containers.chain([core_deadline, result]).flatten().min()
     }
 
     pub(crate) fn on_tick(&mut self, network: &mut VirtualNetwork, tasks: &mut LaunchedTaskLog) {
@@ -226,7 +226,10 @@ impl VirtualAgent {
         network: &mut VirtualNetwork,
         tasks: &mut LaunchedTaskLog,
     ) {
-        let Some((_, session)) = self.connection.filter(|(own, _)| *own == connection) else {
+        let Some((_, session)) = self
+            .connection
+            .filter(|(current, _)| *current == connection)
+        else {
             return;
         };
         let input = match packet {
@@ -327,7 +330,8 @@ impl VirtualAgent {
     }
 
     fn is_current(&self, session: u64) -> bool {
-        self.connection.is_some_and(|(_, own)| own == session)
+        self.connection
+            .is_some_and(|(_, current)| current == session)
     }
 
     fn disconnect(&mut self, network: &mut VirtualNetwork) {
@@ -378,7 +382,12 @@ impl VirtualAgent {
         };
         let at = now + EXIT_DELAY;
         let is_ignored = signal == SIGTERM && container.behavior.ignores_sigterm;
-        if !is_ignored && container.ends.as_ref().is_none_or(|(own, _)| at < *own) {
+        if !is_ignored
+            && container
+                .ends
+                .as_ref()
+                .is_none_or(|(ends_at, _)| at < *ends_at)
+        {
             container.ends = Some((at, exited(None, Some(signal))));
         }
     }

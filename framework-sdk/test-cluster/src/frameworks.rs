@@ -195,8 +195,8 @@ impl TestCluster {
         framework: FrameworkHandle<E>,
     ) -> Vec<&LaunchedTask> {
         let id = self.framework_id(framework);
-        let own = self.running_tasks().filter(|it| Some(&it.framework) == id);
-        own.collect()
+        let framework_tasks = self.running_tasks().filter(|it| Some(&it.framework) == id);
+        framework_tasks.collect()
     }
 
     /// Whether the framework's session is connected, as far as it knows.

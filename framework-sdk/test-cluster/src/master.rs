@@ -57,26 +57,26 @@ impl VirtualMaster {
             return;
         }
         self.n_starts += 1;
-        let given = &self.config;
+        let settings = &self.config;
         let config = CoreConfig {
             info: mesos::MasterInfo {
                 id: format!("m{}", self.n_starts),
-                domain: given.domain.as_ref().map(convert::domain_to_wire),
+                domain: settings.domain.as_ref().map(convert::domain_to_wire),
                 ..Default::default()
             },
-            heartbeat_interval: given.heartbeat_interval,
-            agent_ping_interval: given.agent_ping_interval,
-            agent_ping_misses: given.agent_ping_misses,
-            agent_timeout: given.agent_timeout,
+            heartbeat_interval: settings.heartbeat_interval,
+            agent_ping_interval: settings.agent_ping_interval,
+            agent_ping_misses: settings.agent_ping_misses,
+            agent_timeout: settings.agent_timeout,
             detection: DetectionConfig {
                 announces: true,
-                is_fast: given.failure_detection == FailureDetection::Fast,
+                is_fast: settings.failure_detection == FailureDetection::Fast,
             },
-            offer_timeout: given.offer_timeout,
-            allocation_coalesce: given.allocation_coalesce,
-            allocation_interval: given.allocation_interval,
-            preempt_after: given.preempt_after,
-            network: given.network.clone(),
+            offer_timeout: settings.offer_timeout,
+            allocation_coalesce: settings.allocation_coalesce,
+            allocation_interval: settings.allocation_interval,
+            preempt_after: settings.preempt_after,
+            network: settings.network.clone(),
         };
         let allocator = Box::new(Drf::default());
         self.core = Some(MasterCore::new(

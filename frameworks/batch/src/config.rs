@@ -128,10 +128,10 @@ pub enum BatchConfigError {
     #[error("default_memory_mib is 0; jobs without a memory request need at least 1 MiB")]
     NoMemory,
     /// `queue_max` is out of range.
-    #[error("queue_max is {given} but must be between 1 and {max}")]
+    #[error("queue_max is {value} but must be between 1 and {max}")]
     QueueMaxOutOfRange {
         /// The configured value.
-        given: u64,
+        value: u64,
         /// The largest accepted value.
         max: u64,
     },
@@ -153,7 +153,7 @@ impl BatchConfig {
         check_lease(self.leader_lease)?;
         if self.queue_max == 0 || self.queue_max > QUEUE_LIMIT {
             return Err(BatchConfigError::QueueMaxOutOfRange {
-                given: self.queue_max,
+                value: self.queue_max,
                 max: QUEUE_LIMIT,
             });
         }

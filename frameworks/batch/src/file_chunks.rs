@@ -56,23 +56,23 @@ impl FileChunks {
             let Some((path, name, depth)) = self.pending.pop() else {
                 return Ok(None);
             };
-            let found = match fs::metadata(&path) {
+            let metadata = match fs::metadata(&path) {
                 // Skip dangling symlinks.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && depth > 0 => continue,
-                found => found?,
+                metadata => metadata?,
             };
             let piece = FilePiece {
                 path: name,
-                mode: found.permissions().mode() & 0o777,
+                mode: metadata.permissions().mode() & 0o777,
                 ..FilePiece::default()
             };
-            if found.is_file() {
+            if metadata.is_file() {
                 self.file = Some((File::open(&path)?, piece));
             } else if depth > DEPTH_MAX {
                 return Err(io::Error::other(
                     "nested too deeply; check for a symlink loop",
                 ));
-            } else if found.is_dir() {
+            } else if metadata.is_dir() {
                 for entry in fs::read_dir(&path)? {
                     let entry = entry?;
                     let name = format!("{}/{}", piece.path, entry.file_name().to_string_lossy());

@@ -67,20 +67,20 @@ pub enum QueueStoreError {
     #[error("{} is in use by another process; stop it or choose another directory", .0.display())]
     InUse(PathBuf),
     /// A file system operation failed.
-    #[error("{what} {}: {source}", path.display())]
+    #[error("{action} {}: {source}", path.display())]
     Io {
         /// The failed operation, such as "cannot open".
-        what: &'static str,
+        action: &'static str,
         /// The affected path.
         path: PathBuf,
         /// The underlying error.
         source: std::io::Error,
     },
     /// A database operation failed.
-    #[error("{what}: {source}")]
+    #[error("{action}: {source}")]
     Database {
         /// The failed operation.
-        what: &'static str,
+        action: &'static str,
         /// The underlying error.
         source: Box<redb::Error>,
     },
@@ -116,9 +116,9 @@ impl QueueStoreError {
     }
 }
 
-fn database_error<E: Into<redb::Error>>(what: &'static str) -> impl FnOnce(E) -> QueueStoreError {
+fn database_error<E: Into<redb::Error>>(action: &'static str) -> impl FnOnce(E) -> QueueStoreError {
     move |error| QueueStoreError::Database {
-        what,
+        action,
         source: Box::new(error.into()),
     }
 }
@@ -151,9 +151,13 @@ impl QueueStore {
     /// # Errors
     /// [`QueueStoreError::Io`].
     pub fn name(directory: &Path) -> Result<String, QueueStoreError> {
-        let io = |what, path: &Path| {
+        let io = |action, path: &Path| {
             let path = path.to_owned();
-            move |source| QueueStoreError::Io { what, path, source }
+            move |source| QueueStoreError::Io {
+                action,
+                path,
+                source,
+            }
         };
         std::fs::create_dir_all(directory).map_err(io("cannot create", directory))?;
         let path = directory.join("name");
@@ -197,7 +201,7 @@ impl QueueStore {
         let written = std::fs::write(&fresh, cluster);
         let written = written.and_then(|()| std::fs::rename(&fresh, &file));
         written.map_err(|source| QueueStoreError::Io {
-            what: "cannot write",
+            action: "cannot write",
             path: file,
             source,
         })
@@ -211,9 +215,13 @@ impl QueueStore {
         directory: &Path,
         history_max: u64,
     ) -> Result<(Self, StoredQueue), QueueStoreError> {
-        let io = |what, path: &Path| {
+        let io = |action, path: &Path| {
             let path = path.to_owned();
-            move |source| QueueStoreError::Io { what, path, source }
+            move |source| QueueStoreError::Io {
+                action,
+                path,
+                source,
+            }
         };
         std::fs::create_dir_all(directory).map_err(io("cannot create", directory))?;
         let path = directory.join("lock");
@@ -290,7 +298,9 @@ impl QueueStore {
             let mut order = txn.open_table(ORDER)?;
             let format = records.iter().map(load::format_of).max();
             let format = format.unwrap_or(FORMAT_PLAIN).to_be_bytes();
-            if (meta.get(FORMAT_KEY)?).is_none_or(|has| *has.value() < format[..]) {
+            if (meta.get(FORMAT_KEY)?)
+                .is_none_or(|stored_format| *stored_format.value() < format[..])
+            {
                 meta.insert(FORMAT_KEY, format.as_slice())?;
             }
             for record in records {
@@ -530,7 +540,7 @@ impl QueueStore {
     }
 
     fn create_tables(&mut self) -> Result<(), QueueStoreError> {
-        let made: Result<u64, redb::Error> = (|| {
+        let created: Result<u64, redb::Error> = (|| {
             let txn = self.db.begin_write()?;
             let mut meta = txn.open_table(META)?;
             if meta.get(FORMAT_KEY)?.is_none() {
@@ -547,7 +557,7 @@ impl QueueStore {
             txn.commit()?;
             Ok(history)
         })();
-        self.history_len = made.map_err(database_error(WRITE))?;
+        self.history_len = created.map_err(database_error(WRITE))?;
         Ok(())
     }
 

@@ -71,19 +71,19 @@ impl Packer {
             if !entry.file_type().is_file() {
                 continue;
             }
-            let shown = entry.path().display();
+            let display_path = entry.path().display();
             let metadata = entry.metadata()?;
             ensure!(
                 self.len + metadata.len() <= UNPACKED_LEN_MAX && self.files.len() < ENTRIES_MAX,
-                "the code exceeds {UNPACKED_LEN_MAX} bytes or {ENTRIES_MAX} files at {shown}; \
+                "the code exceeds {UNPACKED_LEN_MAX} bytes or {ENTRIES_MAX} files at {display_path}; \
                  remove files, or use an image"
             );
             let inner = Path::new(name).join(entry.path().strip_prefix(path)?);
             let inner = inner
                 .to_str()
-                .with_context(|| format!("{shown} is not a UTF-8 name"))?;
+                .with_context(|| format!("{display_path} is not a UTF-8 name"))?;
             let mut contents =
-                fs::read(entry.path()).with_context(|| format!("cannot read {shown}"))?;
+                fs::read(entry.path()).with_context(|| format!("cannot read {display_path}"))?;
             let is_bytecode = entry
                 .path()
                 .parent()
@@ -256,9 +256,9 @@ fn read(
             enclosed(Path::new(&name)).filter(|_| name.len() <= 1024 && !name.contains('\0'));
         let path = path.with_context(|| format!("the entry {name:?} leaves its directory"))?;
         let is_directory = name.ends_with('/') || path.as_os_str().is_empty();
-        for (depth, place) in path.ancestors().enumerate() {
+        for (depth, ancestor) in path.ancestors().enumerate() {
             let wanted = depth > 0 || is_directory;
-            match known.insert(place.to_owned(), wanted) {
+            match known.insert(ancestor.to_owned(), wanted) {
                 Some(true) if wanted => break,
                 Some(_) => bail!("the entry {name:?} conflicts with another one"),
                 None => ensure!(

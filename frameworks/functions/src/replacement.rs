@@ -29,8 +29,8 @@ fn directory(path: &[u8]) -> &[u8] {
             .rposition(|byte| *byte != b'/')
             .map_or(0, |at| at + 1)]
     }
-    let whole = trimmed(path);
-    match trimmed(&whole[..whole.len() - base_name(whole).len()]) {
+    let trimmed_path = trimmed(path);
+    match trimmed(&trimmed_path[..trimmed_path.len() - base_name(trimmed_path).len()]) {
         [] if path.starts_with(b"/") => b"/",
         [] => b".",
         parent => parent,

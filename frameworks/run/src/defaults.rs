@@ -30,10 +30,10 @@ pub async fn role_and_account(ctx: &ClusterClient) -> (Role, String) {
     };
     let first = caller.roles().next().and_then(|role| role.parse().ok());
     let role = first.filter(|_| !caller.can(Right::Run, Object::Cluster));
-    let own = caller.name().filter(|_| caller.may_run_as(&local).is_err());
+    let caller_account = caller.name().filter(|_| caller.may_run_as(&local).is_err());
     (
         role.unwrap_or_else(Role::star),
-        own.map_or(local, ToOwned::to_owned),
+        caller_account.map_or(local, ToOwned::to_owned),
     )
 }
 

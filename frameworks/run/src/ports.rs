@@ -95,24 +95,24 @@ pub fn fit(task: &Task, wanted: &[PublishedRunPort], offer: &Offer) -> Option<(T
     ranges.sort_by_key(|(first, last)| Reverse(last - first));
     let free = ranges.into_iter().flat_map(|(first, last)| first..=last);
     let mut free = free.filter_map(|port| u16::try_from(port).ok());
-    let mut taken = Vec::new();
+    let mut assigned = Vec::new();
     for port in wanted {
         let host = match port.host {
             Some(host) => host,
             None => free.find(|port| *port > 0)?,
         };
-        taken.push((host, *port));
+        assigned.push((host, *port));
     }
     if let Command::InContainer { container, .. } = &mut task.command {
-        add_port_mappings(container, &taken);
+        add_port_mappings(container, &assigned);
     }
-    let held = taken
+    let held = assigned
         .iter()
         .map(|(host, _)| (u64::from(*host), u64::from(*host)));
     task.resources = task
         .resources
         .with_ranges(ResourceName::PORTS, Ranges::new(held));
-    let messages = taken.iter().map(|(host, published)| {
+    let messages = assigned.iter().map(|(host, published)| {
         let protocol = if published.udp { "/udp" } else { "" };
         let port = published.port;
         let at = format!("{}:{host}", offer.hostname);
@@ -131,19 +131,21 @@ fn fixed(wanted: &[PublishedRunPort]) -> Ranges {
 }
 
 /// Adds the port mappings to the container.
-fn add_port_mappings(container: &mut ContainerInfo, taken: &[(u16, PublishedRunPort)]) {
+fn add_port_mappings(container: &mut ContainerInfo, assigned: &[(u16, PublishedRunPort)]) {
     let protocol = |port: &PublishedRunPort| port.udp.then(|| "udp".to_owned());
     if let Some(docker) = &mut container.docker {
-        let mappings = taken.iter().map(|(host, port)| docker_info::PortMapping {
-            host_port: (*host).into(),
-            container_port: port.port.into(),
-            protocol: protocol(port),
-        });
+        let mappings = assigned
+            .iter()
+            .map(|(host, port)| docker_info::PortMapping {
+                host_port: (*host).into(),
+                container_port: port.port.into(),
+                protocol: protocol(port),
+            });
         docker.port_mappings = mappings.collect();
         // A mapping has no field for the address.
         docker
             .parameters
-            .extend(taken.iter().filter_map(|(host, port)| {
+            .extend(assigned.iter().filter_map(|(host, port)| {
                 let socket = SocketAddr::new(port.address?, *host);
                 let protocol = if port.udp { "udp" } else { "tcp" };
                 Some(Parameter {
@@ -152,11 +154,13 @@ fn add_port_mappings(container: &mut ContainerInfo, taken: &[(u16, PublishedRunP
                 })
             }));
     } else if let Some(network) = container.network_infos.first_mut() {
-        let mappings = taken.iter().map(|(host, port)| network_info::PortMapping {
-            host_port: (*host).into(),
-            container_port: port.port.into(),
-            protocol: protocol(port),
-        });
+        let mappings = assigned
+            .iter()
+            .map(|(host, port)| network_info::PortMapping {
+                host_port: (*host).into(),
+                container_port: port.port.into(),
+                protocol: protocol(port),
+            });
         network.port_mappings = mappings.collect();
     }
 }
@@ -170,12 +174,15 @@ pub fn explain_missing_ports<'a>(
     let fixed = fixed(wanted);
     let open = u64::try_from(wanted.iter().filter(|port| port.host.is_none()).count());
     let needed = open.unwrap_or(u64::MAX).saturating_add(fixed.count());
-    let has = |ports: &Ranges| ports.contains(&fixed) && ports.count() >= needed;
+    let has_ports = |ports: &Ranges| ports.contains(&fixed) && ports.count() >= needed;
     let free = |agent: &AgentView| ports_of(&agent.free).union(&ports_of(&agent.offered));
-    if wanted.is_empty() || agents.clone().any(|agent| has(&free(agent))) {
+    if wanted.is_empty() || agents.clone().any(|agent| has_ports(&free(agent))) {
         return None;
     }
-    if agents.clone().any(|agent| has(&ports_of(&agent.total))) {
+    if agents
+        .clone()
+        .any(|agent| has_ports(&ports_of(&agent.total)))
+    {
         return Some(format!(
             "other tasks are using the requested ports ({})",
             numbers(&fixed, needed)

@@ -32,33 +32,33 @@ pub async fn reasons(
             reason.advice
         ));
     }
-    let asked = async {
+    let query = async {
         let mut operator = ctx.operator().await?;
         let agents = operator.list_agents(ListAgentsRequest {}).await;
         let agents = agents.map_err(|s| ctx.refused(&s))?.into_inner().agents;
-        let asked = &once.task().resources;
-        if let Some(text) = waiting::outlasts(asked, once.run_time(), &agents) {
+        let query = &once.task().resources;
+        if let Some(text) = waiting::outlasts(query, once.run_time(), &agents) {
             return Ok(text);
         }
-        let mut text = waiting::explain(asked, once.ports(), &agents);
+        let mut text = waiting::explain(query, once.ports(), &agents);
         // If there are free resources, only the allocator knows why they go to other frameworks.
         if let Some(framework) = scheduler.framework()
-            && waiting::has_room(asked, &agents)
-            && let Ok(why) = operator
+            && waiting::has_room(query, &agents)
+            && let Ok(explanation) = operator
                 .why(WhyRequest {
                     subject: framework.to_string(),
                     kind: None,
                 })
                 .await
         {
-            for line in &why.into_inner().lines {
+            for line in &explanation.into_inner().lines {
                 text.push_str("\n  ");
                 text.push_str(line);
             }
         }
         Ok(text)
     };
-    tokio::time::timeout(EXPLAIN_TIMEOUT, asked)
+    tokio::time::timeout(EXPLAIN_TIMEOUT, query)
         .await
         .unwrap_or_else(|_| anyhow::bail!("the master does not respond"))
 }
@@ -66,10 +66,10 @@ pub async fn reasons(
 /// The agent's current URL. That of a relayed agent changes with the leader.
 pub async fn locate(ctx: &ClusterClient, agent: Option<&AgentId>) -> Option<String> {
     let agent_id = agent?.to_string();
-    let asked = async {
+    let query = async {
         let mut operator = ctx.operator().await.ok()?;
         operator.get_agent(GetAgentRequest { agent_id }).await.ok()
     };
-    let view = tokio::time::timeout(LOCATE_TIMEOUT, asked).await.ok()??;
+    let view = tokio::time::timeout(LOCATE_TIMEOUT, query).await.ok()??;
     Some(view.into_inner().url)
 }

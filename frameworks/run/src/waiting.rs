@@ -15,12 +15,12 @@ pub(crate) fn explain(
     wanted: &[PublishedRunPort],
     agents: &[AgentView],
 ) -> String {
-    let asks = format!("waiting for an offer of {}", amounts(requested));
+    let headline = format!("waiting for an offer of {}", amounts(requested));
     let offered = agents.iter().filter(|agent| is_offered(agent));
     if offered.clone().next().is_some()
-        && let Some(lack) = ports::explain_missing_ports(wanted, offered)
+        && let Some(port_deficit) = ports::explain_missing_ports(wanted, offered)
     {
-        return format!("{asks}: {lack}");
+        return format!("{headline}: {port_deficit}");
     }
     let ranked = agents
         .iter()
@@ -31,7 +31,7 @@ pub(crate) fn explain(
         });
     let Some(nearest) = ranked else {
         return match agents.len() {
-            0 => format!("{asks}: the cluster has no agents; start one with `allot agent`"),
+            0 => format!("{headline}: the cluster has no agents; start one with `allot agent`"),
             n => {
                 let has_room = |agent: &&AgentView| deficits(requested, agent).is_empty();
                 let registered = agents.iter().filter(|agent| agent.state == REGISTERED);
@@ -41,28 +41,28 @@ pub(crate) fn explain(
                         reason: Some(reason),
                         ..
                     }) => {
-                        format!("{asks}: agent {hostname} is not offered: {reason}")
+                        format!("{headline}: agent {hostname} is not offered: {reason}")
                     }
                     Some(agent) => format!(
-                        "{asks}: agent {} has room but is {}; `allot node activate {}` resumes \
+                        "{headline}: agent {} has room but is {}; `allot node activate {}` resumes \
                          its offers",
                         agent.hostname,
                         agent.activity(),
                         agent.id
                     ),
                     None => format!(
-                        "{asks}: none of the {n} agents is connected and active; see `allot node \
+                        "{headline}: none of the {n} agents is connected and active; see `allot node \
                          list`"
                     ),
                 }
             }
         };
     };
-    let place = format!("{} ({})", nearest.hostname, nearest.id);
+    let agent_label = format!("{} ({})", nearest.hostname, nearest.id);
     let lacking = deficits(requested, nearest);
     if lacking.is_empty() {
         return format!(
-            "{asks}: agent {place} has room, so an offer should arrive shortly, unless another \
+            "{headline}: agent {agent_label} has room, so an offer should arrive shortly, unless another \
              framework holds it or has priority"
         );
     }
@@ -71,25 +71,30 @@ pub(crate) fn explain(
             .scalars()
             .all(|(name, amount)| view::scalar(&agent.total, name.as_str()) >= amount.as_f64())
     };
-    let what: Vec<_> = lacking
+    let descriptions: Vec<_> = lacking
         .iter()
-        .map(|lack| {
+        .map(|port_deficit| {
             format!(
                 "{} (free {} of {})",
-                amount(&lack.name, lack.missing),
-                amount(&lack.name, lack.free),
-                amount(&lack.name, view::scalar(&nearest.total, lack.name.as_str()))
+                amount(&port_deficit.name, port_deficit.missing),
+                amount(&port_deficit.name, port_deficit.free),
+                amount(
+                    &port_deficit.name,
+                    view::scalar(&nearest.total, port_deficit.name.as_str())
+                )
             )
         })
         .collect();
-    let lack = format!(
-        "the closest match, agent {place}, lacks {}",
-        what.join(" and ")
+    let port_deficit = format!(
+        "the closest match, agent {agent_label}, lacks {}",
+        descriptions.join(" and ")
     );
     if agents.iter().any(fits_empty) {
-        format!("{asks}: {lack}")
+        format!("{headline}: {port_deficit}")
     } else {
-        format!("{asks}: no agent is that large, so it will never fit; {lack}; request less")
+        format!(
+            "{headline}: no agent is that large, so it will never fit; {port_deficit}; request less"
+        )
     }
 }
 
@@ -164,8 +169,8 @@ fn deficits(requested: &Resources, agent: &AgentView) -> Vec<ResourceDeficit> {
         .collect()
 }
 
-fn score(lacks: &[ResourceDeficit]) -> f64 {
-    lacks.iter().map(|lack| lack.fraction).sum()
+fn score(deficits: &[ResourceDeficit]) -> f64 {
+    deficits.iter().map(|deficit| deficit.fraction).sum()
 }
 
 pub(crate) fn amounts(resources: &Resources) -> String {
@@ -180,7 +185,7 @@ pub(crate) fn amounts(resources: &Resources) -> String {
 fn amount(name: &ResourceName, value: f64) -> String {
     let value = match name.as_str() {
         "mem" | "disk" => view::mib(value),
-        _ => view::short(value),
+        _ => view::format_decimal(value),
     };
     format!("{name} {value}")
 }

@@ -131,12 +131,12 @@ pub enum ServicesConfigError {
     },
     /// The advertised address is not a URL.
     #[error(
-        "advertised_url {given:?} is invalid; use the http://host:port at which others reach \
+        "advertised_url {url:?} is invalid; use the http://host:port at which others reach \
          this process"
     )]
     Advertised {
         /// The given value.
-        given: String,
+        url: String,
     },
     /// The leader lease is invalid.
     #[error(transparent)]
@@ -159,16 +159,16 @@ pub enum ServicesConfigError {
     )]
     Name,
     /// The shutdown delay is longer than an hour.
-    #[error("shutdown_delay is {} s; the limit is {} s", given.as_secs(), SHUTDOWN_DELAY_MAX.as_secs())]
+    #[error("shutdown_delay is {} s; the limit is {} s", delay.as_secs(), SHUTDOWN_DELAY_MAX.as_secs())]
     ShutdownDelay {
         /// The given value.
-        given: Duration,
+        delay: Duration,
     },
     /// An interval is zero, which would cause a busy loop.
-    #[error("{what} is 0 s; the minimum is 1 ms")]
+    #[error("{setting} is 0 s; the minimum is 1 ms")]
     Zero {
         /// The setting's name.
-        what: &'static str,
+        setting: &'static str,
     },
 }
 
@@ -183,11 +183,11 @@ impl ServicesConfig {
                 master: self.master.clone(),
             });
         }
-        if let Some(given) = &self.advertised_url
-            && (!given.starts_with("http://") || given.len() <= "http://".len())
+        if let Some(url) = &self.advertised_url
+            && (!url.starts_with("http://") || url.len() <= "http://".len())
         {
-            let given = given.clone();
-            return Err(ServicesConfigError::Advertised { given });
+            let url = url.clone();
+            return Err(ServicesConfigError::Advertised { url });
         }
         check_lease(self.leader_lease)?;
         if self.service_port_min == 0 || self.service_port_min > self.service_port_max {
@@ -200,16 +200,16 @@ impl ServicesConfig {
             return Err(ServicesConfigError::Name);
         }
         if self.shutdown_delay > SHUTDOWN_DELAY_MAX {
-            let given = self.shutdown_delay;
-            return Err(ServicesConfigError::ShutdownDelay { given });
+            let url = self.shutdown_delay;
+            return Err(ServicesConfigError::ShutdownDelay { delay: url });
         }
-        for (what, value) in [
+        for (setting, value) in [
             ("launch_timeout", self.launch_timeout),
             ("kill_retry", self.kill_retry),
             ("reconcile_interval", self.reconcile_interval),
         ] {
             if value < Duration::from_millis(1) {
-                return Err(ServicesConfigError::Zero { what });
+                return Err(ServicesConfigError::Zero { setting });
             }
         }
         Ok(())

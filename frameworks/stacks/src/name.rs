@@ -106,6 +106,6 @@ fn shortened(name: String, len_max: usize) -> String {
     if name.len() <= len_max {
         return name;
     }
-    let (hash, kept) = (archive::hash(name.as_bytes()), len_max - HASH_LEN - 1);
-    format!("{name:.kept$}-{hash:.HASH_LEN$}")
+    let (hash, prefix_len) = (archive::hash(name.as_bytes()), len_max - HASH_LEN - 1);
+    format!("{name:.prefix_len$}-{hash:.HASH_LEN$}")
 }

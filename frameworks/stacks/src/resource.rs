@@ -236,9 +236,9 @@ impl Resource {
                 let quota: StackQuota = self.typed();
                 let amounts = [("limit", quota.limit), ("guarantee", quota.guarantee)];
                 let amounts = amounts.into_iter().filter(|(_, all)| !all.is_empty());
-                let amounts = amounts.map(|(what, all)| {
+                let amounts = amounts.map(|(label, all)| {
                     let all: Vec<_> = all.iter().map(|(name, n)| format!("{name}={n}")).collect();
-                    format!("{what} {}", all.join(","))
+                    format!("{label} {}", all.join(","))
                 });
                 amounts
                     .chain([format!("weight {}", quota.weight)])
@@ -263,32 +263,32 @@ impl Resource {
                 .collect(),
             StackResourceKind::App => {
                 let image = spec["container"]["docker"]["image"].as_str();
-                let what = image
+                let label = image
                     .or_else(|| spec["cmd"].as_str())
                     .or_else(|| spec["args"][0].as_str());
                 let instances = spec["instances"].as_u64().unwrap_or(1);
                 let published = spec["labels"]["ALLOT_PUBLISH"].as_str();
                 let published = published.map(|ports| format!("publishes {ports}"));
-                let runs = format!("{instances} × {}", first_line(what.unwrap_or_default()));
+                let runs = format!("{instances} × {}", first_line(label.unwrap_or_default()));
                 [runs].into_iter().chain(published).collect()
             }
             StackResourceKind::Function => {
                 let function: Definition = self.typed();
-                let what = match function.code {
+                let label = match function.code {
                     Code::Image { name, .. } => name,
                     Code::Zip(_) => function.runtime,
                 };
-                [what]
+                [label]
                     .into_iter()
                     .chain(function.triggers.iter().map(ToString::to_string))
                     .collect()
             }
             StackResourceKind::Job => {
                 let job: StackJob = self.typed();
-                let what = job
+                let label = job
                     .submit
                     .map_or_else(|| job.command.join(" "), |_| "submit file".into());
-                job.image.into_iter().chain([first_line(&what)]).collect()
+                job.image.into_iter().chain([first_line(&label)]).collect()
             }
         };
         parts.join(", ")

@@ -93,12 +93,12 @@ impl RegistryToken {
             access_token: Option<String>,
             expires_in: Option<u64>,
         }
-        let given: TokenResponse =
+        let response: TokenResponse =
             serde_json::from_slice(text).map_err(TokenResponseError::InvalidJson)?;
-        let value = given.token.or(given.access_token);
+        let value = response.token.or(response.access_token);
         Ok(Self {
             value: value.ok_or(TokenResponseError::NoToken)?,
-            lifetime: given.expires_in.map(Duration::from_secs),
+            lifetime: response.expires_in.map(Duration::from_secs),
         })
     }
 }

@@ -46,7 +46,7 @@ impl PublishOption {
     /// Whether it applies to the mapping of this host port and container port.
     pub fn applies_to(&self, (host, container): (u16, u16), is_udp: bool) -> bool {
         (self.container_port, self.is_udp) == (container, is_udp)
-            && self.host_port.is_none_or(|own| own == host)
+            && self.host_port.is_none_or(|host_port| host_port == host)
     }
 
     /// The error for one that applies to no mapping.

@@ -68,7 +68,7 @@ impl AllocationPolicy for BestFitPolicy {
         other: SlabSlot,
         _: &TaskSizeInfo,
     ) -> bool {
-        !state.has_accumulation(client) && age(state, client) < age(state, other)
+        !state.has_accumulation(client) && seniority(state, client) < seniority(state, other)
     }
 
     fn compare_beneficiaries(
@@ -77,7 +77,7 @@ impl AllocationPolicy for BestFitPolicy {
         left: SlabSlot,
         right: SlabSlot,
     ) -> Ordering {
-        age(state, left).cmp(&age(state, right))
+        seniority(state, left).cmp(&seniority(state, right))
     }
 
     fn priority_demands(&self, state: &AllocatorState) -> Vec<SlabSlot> {
@@ -90,23 +90,23 @@ impl AllocationPolicy for BestFitPolicy {
 impl BestFitPolicy {
     /// Updates the cached order. After a single grant only its recipient moves, to the end.
     fn refresh_queue(&mut self, state: &AllocatorState) {
-        let now = (state.call_number(), state.n_grants());
-        if self.as_of == Some(now) {
+        let version = (state.call_number(), state.n_grants());
+        if self.as_of == Some(version) {
             return;
         }
-        let one_more = self.as_of == Some((now.0, now.1.wrapping_sub(1)));
-        self.as_of = Some(now);
+        let is_one_grant_later = self.as_of == Some((version.0, version.1.wrapping_sub(1)));
+        self.as_of = Some(version);
         let served = self
             .queue
             .iter()
-            .position(|client| state.last_grant(*client) == now.1);
-        if one_more && let Some(at) = served {
-            let client = self.queue.remove(at);
+            .position(|client| state.last_grant(*client) == version.1);
+        if is_one_grant_later && let Some(index) = served {
+            let client = self.queue.remove(index);
             if state.is_active_client(client) {
-                let at = self.queue.partition_point(|other| {
+                let index = self.queue.partition_point(|other| {
                     compare_last_served(state, *other, client) == Ordering::Less
                 });
-                self.queue.insert(at, client);
+                self.queue.insert(index, client);
             }
             return;
         }
@@ -117,7 +117,7 @@ impl BestFitPolicy {
 }
 
 /// The sort key: oldest demand first, then least recently served.
-fn age(state: &AllocatorState, client: SlabSlot) -> (u64, u64) {
+fn seniority(state: &AllocatorState, client: SlabSlot) -> (u64, u64) {
     let demand_sequence = state.demand_number(client);
     (
         demand_sequence.unwrap_or(u64::MAX),
@@ -127,6 +127,6 @@ fn age(state: &AllocatorState, client: SlabSlot) -> (u64, u64) {
 
 /// Orders the least recently served client first.
 fn compare_last_served(state: &AllocatorState, left: SlabSlot, right: SlabSlot) -> Ordering {
-    let key = |client| (state.last_grant(client), state.names(client));
+    let key = |client| (state.last_grant(client), state.client_names(client));
     key(left).cmp(&key(right))
 }

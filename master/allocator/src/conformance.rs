@@ -92,7 +92,7 @@ pub fn check(make: impl Fn() -> Box<dyn Allocator>) {
 pub fn find_violation(make: impl Fn() -> Box<dyn Allocator>, effort: Effort) -> Option<Violation> {
     for seed in effort.seed..effort.seed.saturating_add(effort.histories) {
         let steps = Step::history(seed, effort.steps);
-        let broken = |steps: &[Step]| calmly(|| play(&make, steps));
+        let broken = |steps: &[Step]| calmly(|| replay(&make, steps));
         if broken(&steps).is_some() {
             let (history, law) = shrink::shortest(steps, broken);
             return Some(Violation { seed, history, law });
@@ -107,7 +107,7 @@ pub fn find_violation(make: impl Fn() -> Box<dyn Allocator>, effort: Effort) -> 
 }
 
 /// Replays the steps against two instances of the module, which must make identical decisions.
-fn play(make: &impl Fn() -> Box<dyn Allocator>, steps: &[Step]) -> Result<(), String> {
+fn replay(make: &impl Fn() -> Box<dyn Allocator>, steps: &[Step]) -> Result<(), String> {
     let (mut module, mut twin) = (make(), make());
     let mut world = ConformanceWorld::default();
     for step in steps {

@@ -40,7 +40,7 @@ impl AllocationPolicy for DrfPolicy {
         agent: SlabSlot,
         mut visit: impl FnMut(SlabSlot, SlabSlot) -> WalkControl,
     ) {
-        state.walk(ChildFilter::for_phase(state, phase, agent), &mut visit);
+        state.walk_clients(ChildFilter::for_phase(state, phase, agent), &mut visit);
     }
 
     fn first(

@@ -176,30 +176,30 @@ pub fn settings(config: &Value) -> Result<AllocatorSettings, ModuleError> {
     Ok(settings)
 }
 
-fn secs(given: Option<u64>, default: Duration) -> Duration {
-    given.map_or(default, Duration::from_secs)
+fn secs(configured: Option<u64>, default: Duration) -> Duration {
+    configured.map_or(default, Duration::from_secs)
 }
 
-fn names(given: Vec<String>) -> BTreeSet<ResourceName> {
-    given
+fn names(configured: Vec<String>) -> BTreeSet<ResourceName> {
+    configured
         .iter()
         .map(|name| ResourceName::from(name.as_str()))
         .collect()
 }
 
-fn amounts(given: &BTreeMap<String, f64>) -> Result<Amounts, ModuleError> {
+fn amounts(configured: &BTreeMap<String, f64>) -> Result<Amounts, ModuleError> {
     let amount = |(name, amount): (&String, &f64)| {
         let amount = Fixed::from_f64(*amount).map_err(|e| {
             ModuleError::Invalid(format!("min_allocatable of {name} is {amount}: {e}"))
         })?;
         Ok((ResourceName::from(name.as_str()), amount))
     };
-    given.iter().map(amount).collect()
+    configured.iter().map(amount).collect()
 }
 
 fn domain(text: &str) -> Result<FaultDomain, ModuleError> {
-    let read: Result<FaultDomain, _> = text.parse();
-    read.map_err(|e| ModuleError::Invalid(format!("domain: {e}")))
+    let parsed: Result<FaultDomain, _> = text.parse();
+    parsed.map_err(|e| ModuleError::Invalid(format!("domain: {e}")))
 }
 
 fn placement(name: &str) -> Result<Placement, ModuleError> {

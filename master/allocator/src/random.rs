@@ -87,16 +87,16 @@ fn visit_subtree(
 struct WeightedSampler(Random);
 
 impl WeightedSampler {
-    fn new(books: &AllocatorState, phase: AllocationPhase, agent: SlabSlot) -> Self {
+    fn new(allocator_state: &AllocatorState, phase: AllocationPhase, agent: SlabSlot) -> Self {
         let phase = match phase {
             AllocationPhase::Guarantees => 1,
             AllocationPhase::FairShare => 2,
         };
         let seeds = [
-            books.seed(),
-            books.round_number(),
-            books.registration(agent),
-            books.n_grants(),
+            allocator_state.seed(),
+            allocator_state.round_number(),
+            allocator_state.registration(agent),
+            allocator_state.n_grants(),
             phase,
         ];
         let seeds = seeds.into_iter();

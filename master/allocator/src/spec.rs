@@ -239,7 +239,7 @@ pub use self::RoundPhase as Part;
 
 impl fmt::Display for RoundProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (part, what) = match self.part {
+        let (phase, noun) = match self.part {
             RoundPhase::Guarantees => ("guarantees", "agents"),
             RoundPhase::Demands => ("demands", "frameworks"),
             RoundPhase::FairShare => ("fair share", "agents"),
@@ -248,7 +248,7 @@ impl fmt::Display for RoundProgress {
         let calls = if self.calls == 1 { "call" } else { "calls" };
         write!(
             f,
-            "an allocation round is in progress (phase: {part}): {} of {} {what} processed in {} \
+            "an allocation round is in progress (phase: {phase}): {} of {} {noun} processed in {} \
              {calls} limited to {} evaluations each; the rest is not decided yet",
             self.done, self.of, self.calls, self.looks_per_call
         )

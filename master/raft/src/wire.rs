@@ -115,12 +115,12 @@ pub(crate) fn snapshot_from_wire(snapshot: allot::RaftSnapshot) -> Result<Snapsh
         ..SnapshotMetadata::default()
     };
     meta.set_conf_state(membership_from_wire(snapshot.membership));
-    let mut made = Snapshot {
+    let mut converted = Snapshot {
         data: snapshot.data.unwrap_or_default(),
         ..Snapshot::default()
     };
-    made.set_metadata(meta);
-    Ok(made)
+    converted.set_metadata(meta);
+    Ok(converted)
 }
 
 pub(crate) fn message_to_wire(message: &Message) -> allot::RaftMessage {
@@ -184,7 +184,7 @@ pub(crate) fn message_from_wire(message: allot::RaftMessage) -> Result<Message, 
     if snapshot.is_none() && kind == MessageType::MsgSnapshot {
         return Err(RaftWireError::Snapshot);
     }
-    let mut made = Message {
+    let mut converted = Message {
         msg_type: kind,
         to: message.to,
         from: message.from,
@@ -199,11 +199,11 @@ pub(crate) fn message_from_wire(message: allot::RaftMessage) -> Result<Message, 
         context: message.context.unwrap_or_default(),
         ..Message::default()
     };
-    made.set_entries(entries.into());
+    converted.set_entries(entries.into());
     if let Some(snapshot) = snapshot {
-        made.set_snapshot(snapshot);
+        converted.set_snapshot(snapshot);
     }
-    Ok(made)
+    Ok(converted)
 }
 
 #[cfg(test)]

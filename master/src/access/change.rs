@@ -59,8 +59,9 @@ impl AccessChangeOutcome {
 }
 
 fn normalize_permissions(rights: &[String]) -> Result<Vec<String>, AccessChangeError> {
-    let read = rights.iter().map(|right| right.parse::<Grant>());
-    read.map(|grant| grant.map(|grant| grant.to_string()))
+    let parsed = rights.iter().map(|right| right.parse::<Grant>());
+    parsed
+        .map(|grant| grant.map(|grant| grant.to_string()))
         .collect::<Result<_, _>>()
         .map_err(|reason| AccessChangeError::InvalidPermission { reason })
 }
@@ -173,11 +174,13 @@ impl AccessControl {
     }
 
     fn principal_mut(&mut self, name: &str) -> Result<&mut PrincipalRecord, AccessChangeError> {
-        let mut all = self.table.principals.iter_mut();
-        all.find(|principal| principal.name == name).ok_or_else(|| {
-            let shown: String = name.chars().take(100).collect();
-            AccessChangeError::PrincipalNotFound { name: shown }
-        })
+        let mut principals = self.table.principals.iter_mut();
+        principals
+            .find(|principal| principal.name == name)
+            .ok_or_else(|| {
+                let truncated: String = name.chars().take(100).collect();
+                AccessChangeError::PrincipalNotFound { name: truncated }
+            })
     }
 
     fn require_authentication(
@@ -233,7 +236,7 @@ impl AccessControl {
         }
         let (id, secret) = inputs.token;
         // A person redeems a token once; a machine token is shared by many machines.
-        let single =
+        let is_single_use =
             matches!(kind, PrincipalKind::User | PrincipalKind::Program) || make.name.is_some();
         self.table.tokens.push(TokenRecord {
             id,
@@ -241,7 +244,7 @@ impl AccessControl {
             kind: kind.to_string(),
             name: make.name.clone(),
             ends_at: (now + lifetime).as_millis() / 1000,
-            uses_left: make.uses.or_else(|| single.then_some(1)),
+            uses_left: make.uses.or_else(|| is_single_use.then_some(1)),
             made_by: by.to_owned(),
         });
         let holder = make.name.as_deref().unwrap_or("its holder");
@@ -296,16 +299,16 @@ impl AccessControl {
         if name == ANONYMOUS {
             return Err(AccessChangeError::AnonymousReserved);
         }
-        if let Ok(known) = self.principal_mut(name) {
-            if known.kind != kind.as_str() {
+        if let Ok(existing) = self.principal_mut(name) {
+            if existing.kind != kind.as_str() {
                 return Err(AccessChangeError::NameTaken {
                     name: name.to_owned(),
-                    kind: known.kind.clone(),
+                    kind: existing.kind.clone(),
                 });
             }
-            known.rights.extend(rights);
-            known.rights.sort_unstable();
-            known.rights.dedup();
+            existing.rights.extend(rights);
+            existing.rights.sort_unstable();
+            existing.rights.dedup();
             return Ok(());
         }
         self.table.principals.push(PrincipalRecord {
@@ -376,7 +379,11 @@ impl AccessControl {
             return Err(AccessChangeError::RemoveAnonymous);
         }
         let is_group = group_of(&name).is_some();
-        let has_session = self.table.sessions.iter().any(|open| open.name == name);
+        let has_session = self
+            .table
+            .sessions
+            .iter()
+            .any(|session| session.name == name);
         if !is_group && !has_session {
             check_name(&name).map_err(|reason| AccessChangeError::InvalidName { reason })?;
         }
@@ -394,7 +401,7 @@ impl AccessControl {
             return Err(AccessChangeError::GroupNotFound { name });
         }
         if !is_group {
-            self.table.sessions.retain(|open| open.name != name);
+            self.table.sessions.retain(|session| session.name != name);
             let revoked = self.table.revocations.entry(name.clone()).or_default();
             (revoked.generation, revoked.at) = (revoked.generation.saturating_add(1), seconds);
         }
@@ -412,16 +419,16 @@ impl AccessControl {
 
     /// Checks that an administrator remains, so that the last change can be undone.
     fn check_administrator_remains(&self) -> Result<(), AccessChangeError> {
-        let all = Grant::Do(
+        let administer = Grant::Do(
             allotment_security::Right::Administer,
             allotment_security::rights::Scope::Cluster,
         );
-        let all = all.to_string();
+        let administer = administer.to_string();
         if self
             .table
             .principals
             .iter()
-            .any(|p| p.rights.contains(&all))
+            .any(|p| p.rights.contains(&administer))
         {
             return Ok(());
         }

@@ -61,8 +61,8 @@ pub enum OidcTokenError {
     Other(String),
 }
 
-fn invalid(what: impl Into<String>) -> OidcTokenError {
-    OidcTokenError::Other(what.into())
+fn invalid(reason: impl Into<String>) -> OidcTokenError {
+    OidcTokenError::Other(reason.into())
 }
 
 /// A provider's options, with defaults for those that older versions stored none of.

@@ -46,8 +46,8 @@ impl AccessControl {
             });
         }
         let keys = &mut self.table.access_keys;
-        let own = keys.iter().filter(|known| known.view.owner == *owner);
-        if own.count() >= KEYS_PER_OWNER_MAX {
+        let owner_keys = keys.iter().filter(|known| known.view.owner == *owner);
+        if owner_keys.count() >= KEYS_PER_OWNER_MAX {
             return Err(AddAccessKeyError::OwnerLimit {
                 owner: owner.clone(),
             });
@@ -68,8 +68,8 @@ impl AccessControl {
     /// Removes a key. `None` if it does not exist or `caller` may not manage it.
     pub fn remove_access_key(&mut self, caller: &Caller, id: &str) -> Option<AccessKeyView> {
         let keys = &mut self.table.access_keys;
-        let is_it = |key: &AccessKeyRecord| key.view.id == id && manages(caller, &key.view);
-        let at = keys.iter().position(is_it)?;
+        let is_match = |key: &AccessKeyRecord| key.view.id == id && manages(caller, &key.view);
+        let at = keys.iter().position(is_match)?;
         Some(keys.remove(at).view)
     }
 

@@ -23,7 +23,7 @@ impl AccessControl {
         seconds: u64,
         by: &str,
         now: Timestamp,
-        fresh: AccessChangeInputs,
+        inputs: AccessChangeInputs,
     ) -> Result<(), AccessChangeError> {
         let name = format!("{CERTIFICATE_PREFIX}{machine}");
         self.table.machines.retain(|listed| listed != machine);
@@ -33,9 +33,9 @@ impl AccessControl {
             });
         }
         self.table.tokens.retain(|token| {
-            let of = token.name.as_deref().unwrap_or_default();
-            let is_spent = token.uses_left == Some(0) && of.starts_with(CERTIFICATE_PREFIX);
-            of != name && !is_spent && token.ends_at > now.as_millis() / 1000
+            let token_name = token.name.as_deref().unwrap_or_default();
+            let is_spent = token.uses_left == Some(0) && token_name.starts_with(CERTIFICATE_PREFIX);
+            token_name != name && !is_spent && token.ends_at > now.as_millis() / 1000
         });
         let token = MakeToken {
             kind: PrincipalKind::Agent.to_string(),
@@ -44,7 +44,7 @@ impl AccessControl {
             seconds: Some(seconds),
             uses: Some(1),
         };
-        self.make_token(token, by, now, fresh)?;
+        self.make_token(token, by, now, inputs)?;
         self.table.machines.push(machine.to_owned());
         Ok(())
     }

@@ -89,7 +89,7 @@ impl AccessControl {
     /// with `allow_anonymous` so do unauthenticated callers.
     pub fn with_first_ca(authority: AuthorityRecord, allow_anonymous: bool) -> Self {
         let made_at = authority.made_at;
-        let all: Vec<String> = all_permissions().iter().map(ToString::to_string).collect();
+        let permissions: Vec<String> = all_permissions().iter().map(ToString::to_string).collect();
         let principal = |name: &str, kind: &str, rights| PrincipalRecord {
             name: name.to_owned(),
             kind: kind.to_owned(),
@@ -98,13 +98,13 @@ impl AccessControl {
             ..PrincipalRecord::default()
         };
         let anonymous = if allow_anonymous {
-            all.clone()
+            permissions.clone()
         } else {
             Vec::new()
         };
         let principals = vec![
             principal(ANONYMOUS, ANONYMOUS, anonymous),
-            principal(ADMIN, PrincipalKind::User.as_str(), all),
+            principal(ADMIN, PrincipalKind::User.as_str(), permissions),
         ];
         Self {
             table: AccessTable {
@@ -155,8 +155,8 @@ impl AccessControl {
     }
 
     fn principal(&self, name: &str) -> Option<&PrincipalRecord> {
-        let mut all = self.table.principals.iter();
-        all.find(|principal| principal.name == name)
+        let mut principals = self.table.principals.iter();
+        principals.find(|principal| principal.name == name)
     }
 
     /// The caller identified by a valid certificate.
@@ -210,8 +210,8 @@ impl AccessControl {
     /// The caller identified by a bearer token. When the token is used as a password, `name` must
     /// match too.
     pub fn by_token(&self, name: Option<&str>, token: &str) -> Option<Caller> {
-        let mut all = self.table.principals.iter();
-        let found = all.find(|principal| {
+        let mut principals = self.table.principals.iter();
+        let found = principals.find(|principal| {
             let hashed = principal.token.as_deref().unwrap_or_default();
             name.is_none_or(|name| name == principal.name) && sealed::is_of(token, hashed)
         })?;

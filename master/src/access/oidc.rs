@@ -96,7 +96,9 @@ impl AccessControl {
                 issuer: issuer.to_owned(),
             });
         }
-        self.table.sessions.retain(|open| open.issuer != issuer);
+        self.table
+            .sessions
+            .retain(|session| session.issuer != issuer);
         Ok(AccessChangeOutcome::new(format!(
             "{issuer} is no longer trusted, and its sessions have ended"
         )))
@@ -129,15 +131,16 @@ impl AccessControl {
 
     fn provider_user(&self, name: &str, groups: &[String]) -> Result<Caller, Denied> {
         let groups: Vec<_> = groups.iter().filter_map(|name| self.group(name)).collect();
-        let known = self.principal(name);
-        let is_user = known.is_none_or(|known| known.kind == PrincipalKind::User.as_str());
-        if !is_user || known.is_none() && groups.is_empty() {
+        let principal = self.principal(name);
+        let is_user =
+            principal.is_none_or(|principal| principal.kind == PrincipalKind::User.as_str());
+        if !is_user || principal.is_none() && groups.is_empty() {
             return Err(Denied::because(format!(
                 "user {name:?} has no permissions here; an administrator can run `allot user add \
                  NAME`, or `allot user grant {GROUP}:NAME` for one of the user's groups"
             )));
         }
-        let rights = known.into_iter().chain(groups).flat_map(|p| &p.rights);
+        let rights = principal.into_iter().chain(groups).flat_map(|p| &p.rights);
         let mut rights: Vec<String> = rights.cloned().collect();
         rights.sort_unstable();
         rights.dedup();
@@ -170,10 +173,10 @@ impl AccessControl {
             secret: cookie.map(|cookie| sealed::hash(cookie).into()),
         };
         let sessions = &mut self.table.sessions;
-        let own = (0..sessions.len()).filter(|at| sessions[*at].name == claims.name);
-        let own: Vec<usize> = own.collect();
-        if own.len() >= SESSIONS_PER_USER_MAX {
-            sessions.remove(own[0]);
+        let user_sessions = (0..sessions.len()).filter(|at| sessions[*at].name == claims.name);
+        let user_sessions: Vec<usize> = user_sessions.collect();
+        if user_sessions.len() >= SESSIONS_PER_USER_MAX {
+            sessions.remove(user_sessions[0]);
         } else if sessions.len() >= SESSIONS_MAX {
             sessions.remove(0);
         }

@@ -183,7 +183,12 @@ impl AccessControl {
             return Ok(());
         }
         let mut holders = self.holders(census);
-        holders.retain(|holder| holder.authority.as_deref().is_none_or(|of| of == id));
+        holders.retain(|holder| {
+            holder
+                .authority
+                .as_deref()
+                .is_none_or(|authority| authority == id)
+        });
         if !holders.is_empty() && !force {
             return Err(still_in_use(id, &holders));
         }
@@ -202,12 +207,12 @@ impl AccessControl {
     pub fn readmit(&mut self, issued: &IssuedCertificate) -> bool {
         let before = self.table.locked_out.len();
         self.table.locked_out.retain(|holder| {
-            let here = issued.kind == PrincipalKind::Agent
+            let is_same_machine = issued.kind == PrincipalKind::Agent
                 || holder
                     .machine
                     .as_ref()
                     .is_none_or(|machine| *machine == issued.machine);
-            !(holder.name == split_generation(&issued.name).0 && here)
+            !(holder.name == split_generation(&issued.name).0 && is_same_machine)
         });
         self.table.locked_out.len() < before
     }
@@ -217,8 +222,8 @@ impl AccessControl {
         let before = self.table.locked_out.len();
         self.table.locked_out.retain(|holder| holder.name != name);
         if self.table.locked_out.len() == before {
-            let shown: String = name.chars().take(100).collect();
-            return Err(AccessChangeError::NotLockedOut { name: shown });
+            let truncated: String = name.chars().take(100).collect();
+            return Err(AccessChangeError::NotLockedOut { name: truncated });
         }
         Ok(format!("{name} is no longer reported as locked out"))
     }

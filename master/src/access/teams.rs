@@ -50,10 +50,10 @@ impl AccessControl {
 
     pub(super) fn add_team(
         &mut self,
-        asked: TeamMembers,
+        requested: TeamMembers,
         now: Timestamp,
     ) -> Result<AccessChangeOutcome, AccessChangeError> {
-        let TeamMembers { team, members } = asked;
+        let TeamMembers { team, members } = requested;
         check_name(&team)?;
         if let Err(at) = self.table.teams.binary_search(&team) {
             if self.table.teams.len() >= TEAMS_MAX {
@@ -82,9 +82,9 @@ impl AccessControl {
 
     pub(super) fn remove_team(
         &mut self,
-        asked: &TeamMembers,
+        requested: &TeamMembers,
     ) -> Result<AccessChangeOutcome, AccessChangeError> {
-        let TeamMembers { team, members } = asked;
+        let TeamMembers { team, members } = requested;
         if !self.table.teams.contains(team) {
             return Err(AccessChangeError::TeamNotFound { team: team.clone() });
         }

@@ -47,12 +47,12 @@ impl MasterCore {
             let mut allocated = Resources::EMPTY;
             let mut offered = Resources::EMPTY;
             // Any number of holders may have a copy of a shared volume, so it is not subtracted.
-            let mut take = |what: String, held: &Resources| {
+            let mut take = |holder: String, held: &Resources| {
                 if !rest.contains(held) {
                     return Err(CoreInvariantError::Overcommitted {
                         id: id.clone(),
                         total: Box::new(agent.total.clone()),
-                        holder: what,
+                        holder,
                         held: Box::new(held.clone()),
                         rest: Box::new(rest.clone()),
                     });
@@ -180,9 +180,13 @@ impl MasterCore {
             if !framework.offers.is_empty() && framework.conn().is_none() {
                 return Err(CoreInvariantError::OffersWhileDisconnected { id: id.clone() });
             }
-            let roles: BTreeSet<_> = held.keys().copied().chain(framework.held.keys()).collect();
+            let roles: BTreeSet<_> = held
+                .keys()
+                .copied()
+                .chain(framework.role_allocations.keys())
+                .collect();
             for role in roles {
-                let recorded = framework.held.get(role);
+                let recorded = framework.role_allocations.get(role);
                 let recorded =
                     recorded.map(|h| (h.allocated.to_resources(), h.offered.to_resources()));
                 let derived = held.get(role);
@@ -269,7 +273,7 @@ impl MasterCore {
                 let key = (grant.framework.clone(), grant.role.clone());
                 expected.entry(key).or_default().add(&grant.resources);
             }
-            for (key, unbacked) in &agent.unbacked {
+            for (key, unbacked) in &agent.extra_shared_copies {
                 let held = expected.entry(key.clone()).or_default();
                 if !held.contains(unbacked) || *unbacked != unbacked.shared() {
                     return Err(CoreInvariantError::UnbackedResources {
@@ -312,17 +316,17 @@ impl MasterCore {
     fn check_limits(&self) -> Result<(), CoreInvariantError> {
         for (role, quota) in &self.shares.quotas {
             let consumed = self.allocator.consumed(role);
-            let over = |name: &ResourceName| {
+            let exceeds_limit = |name: &ResourceName| {
                 let used = consumed.get(name).copied().unwrap_or_default();
                 quota.limits.get(name).is_some_and(|limit| used > *limit)
             };
-            for (number, offer) in self.offers.fresh() {
+            for (number, offer) in self.offers.made_in_step() {
                 let granted = &offer.grant;
                 if granted.role != *role && !role.is_ancestor_of(&granted.role) {
                     continue;
                 }
                 let counted = granted.resources.filter(|name, lot| {
-                    lot.reservations().is_empty() && !lot.is_revocable() && over(name)
+                    lot.reservations().is_empty() && !lot.is_revocable() && exceeds_limit(name)
                 });
                 if let Some((name, _)) = counted.scalars().next() {
                     return Err(CoreInvariantError::LimitExceeded {

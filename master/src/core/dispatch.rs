@@ -46,9 +46,9 @@ impl MasterCore {
         &mut self,
         conn: ConnId,
         agent: &AgentId,
-        said: Said,
+        agent_message: Said,
     ) {
-        match said {
+        match agent_message {
             // tasks/updates.rs
             Said::Update(update) => self.on_status_update(conn, agent, update),
             // routing/accounting.rs
@@ -135,7 +135,7 @@ impl MasterCore {
                 }
                 // routing/demand.rs
                 if let Some(statement) = call.statement {
-                    self.on_statement(id, *statement)?;
+                    self.on_demand_statement(id, *statement)?;
                 }
             }
             Type::Kill => self.on_kill(id, *call.kill.ok_or_else(missing)?)?,
@@ -200,8 +200,8 @@ impl MasterCore {
             MasterRequest::ListRoles => Ok(MasterReply::Roles(self.role_views())),
             MasterRequest::Why(request) => self.why(&request).map(MasterReply::Why),
             MasterRequest::Metrics => Ok(MasterReply::Metrics(Box::new(self.metrics()))),
-            MasterRequest::Survey(survey) => {
-                self.handle_ui_query(&survey).map(MasterReply::Surveyed)
+            MasterRequest::UiQuery(survey) => {
+                self.handle_ui_query(&survey).map(MasterReply::UiQuery)
             }
             // state/
             MasterRequest::State(query) => Ok(MasterReply::State(Box::new(self.state_page(query)))),
@@ -288,7 +288,7 @@ impl MasterCore {
         }
         self.expire_offers();
         self.expire_leases();
-        self.on_network_time();
+        self.run_due_network_work();
         if self.next_round().is_some_and(|at| at <= self.out.now) {
             self.allocate();
         }
@@ -315,7 +315,7 @@ impl MasterCore {
             // offers/events.rs
             MasterTimer::OfferSummary(id) => self.on_offer_events_due(&id),
             // frameworks/feedback.rs
-            MasterTimer::ResendOperationStatuses => self.on_repeat_operations(),
+            MasterTimer::ResendOperationStatuses => self.on_operation_resend_due(),
             // agents/gone.rs
             MasterTimer::Drained(id) => self.on_drained(&id),
             // routing/network.rs

@@ -172,7 +172,7 @@ pub enum MasterRequest {
     /// Numbers for `/metrics`.
     Metrics,
     /// A query of the web UI.
-    Survey(super::rows::UiQuery),
+    UiQuery(super::rows::UiQuery),
     /// One page of the cluster's state.
     State(StateQuery),
     /// Like `State`, and adds an observer. [`MasterEffect::Changed`] is emitted while there are
@@ -236,8 +236,8 @@ pub enum MasterReply {
     },
     /// To [`MasterRequest::Metrics`].
     Metrics(Box<super::MasterMetrics>),
-    /// To [`MasterRequest::Survey`].
-    Surveyed(super::rows::UiQueryReply),
+    /// To [`MasterRequest::UiQuery`].
+    UiQuery(super::rows::UiQueryReply),
     /// To [`MasterRequest::State`] and [`MasterRequest::Observe`].
     State(Box<MasterStatePage>),
     /// To [`MasterRequest::GetFramework`].

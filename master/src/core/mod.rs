@@ -348,7 +348,7 @@ impl MasterCore {
         self.out.now = self.out.now.max(now);
         self.offers.begin_step();
         self.on_input(input);
-        self.settle_network();
+        self.apply_network_changes();
         if self.can_offer() {
             self.offers.end_step(self.out.now);
         }

@@ -98,13 +98,13 @@ impl StepOutput {
 
     /// Sends the final ERROR. The caller closes the stream.
     pub(super) fn send_error(&mut self, conn: ConnId, message: String) {
-        let mut event = event_of(scheduler::event::Type::Error);
+        let mut event = empty_event(scheduler::event::Type::Error);
         event.error = Some(scheduler::event::Error { message });
         self.send_framework(conn, event);
     }
 
     pub(super) fn send_update(&mut self, conn: ConnId, status: mesos::TaskStatus) {
-        let mut event = event_of(scheduler::event::Type::Update);
+        let mut event = empty_event(scheduler::event::Type::Update);
         event.update = Some(scheduler::event::Update { status });
         self.counters.updates_sent += 1;
         self.send_framework(conn, event);
@@ -117,7 +117,7 @@ impl StepOutput {
         message: String,
     ) {
         self.counters.calls_rejected += 1;
-        let mut event = event_of(scheduler::event::Type::CallRejected);
+        let mut event = empty_event(scheduler::event::Type::CallRejected);
         event.call_rejected = Some(Box::new(scheduler::event::CallRejected {
             call: call.into(),
             message,
@@ -203,24 +203,24 @@ impl StepOutput {
     }
 
     /// The retained events of one task.
-    pub(super) fn events_of(&self, task: &allot::TaskView) -> Vec<Arc<allot::ClusterEvent>> {
+    pub(super) fn task_events(&self, task: &allot::TaskView) -> Vec<Arc<allot::ClusterEvent>> {
         let first = self.events.partition_point(|e| e.time < task.launched_at);
-        let own = self.events.range(first..).filter(|event| {
+        let matching = self.events.range(first..).filter(|event| {
             event.task_id.as_ref() == Some(&task.id)
                 && event.framework_id.as_ref() == Some(&task.framework_id)
         });
-        own.cloned().collect()
+        matching.cloned().collect()
     }
 
     pub(super) fn recent_events(&self) -> Vec<Arc<allot::ClusterEvent>> {
-        let mut all: Vec<_> = self
+        let mut events: Vec<_> = self
             .events
             .iter()
             .chain(&self.offer_events)
             .cloned()
             .collect();
-        all.sort_unstable_by_key(|event| event.sequence);
-        all
+        events.sort_unstable_by_key(|event| event.sequence);
+        events
     }
 }
 
@@ -236,7 +236,7 @@ fn push_bounded(
 }
 
 /// An empty event of this type.
-pub(super) fn event_of(kind: scheduler::event::Type) -> scheduler::Event {
+pub(super) fn empty_event(kind: scheduler::event::Type) -> scheduler::Event {
     scheduler::Event {
         r#type: Some(kind.into()),
         ..Default::default()

@@ -13,19 +13,19 @@ pub(super) fn truncated(text: &str) -> String {
 
 /// At most `max` characters, control characters escaped.
 pub(super) fn shortened(text: &str, max: usize) -> String {
-    let mut shown = String::with_capacity(text.len().min(max * 4));
+    let mut output = String::with_capacity(text.len().min(max * 4));
     for (i, c) in text.chars().enumerate() {
         if i >= max {
-            shown.push('…');
+            output.push('…');
             break;
         }
         if c.is_control() {
-            shown.extend(c.escape_debug());
+            output.extend(c.escape_debug());
         } else {
-            shown.push(c);
+            output.push(c);
         }
     }
-    shown
+    output
 }
 
 /// Formats resources for a sentence. Long lists, such as the port ranges left free by a thousand
@@ -55,10 +55,10 @@ pub(super) fn format_resources_brief(resources: &Resources) -> String {
 }
 
 /// `1 task holds`, `2 tasks hold`.
-pub(super) fn format_holders(n: usize, what: &str) -> String {
+pub(super) fn format_holders(n: usize, noun: &str) -> String {
     match n {
-        1 => format!("1 {what} holds"),
-        n => format!("{n} {what}s hold"),
+        1 => format!("1 {noun} holds"),
+        n => format!("{n} {noun}s hold"),
     }
 }
 

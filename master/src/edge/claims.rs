@@ -68,12 +68,12 @@ impl MembershipClaimChecker {
         {
             return;
         }
-        let (to, transport) = (metadata_hex(metadata, TO), local.transport.clone());
+        let (member_id, transport) = (metadata_hex(metadata, TO), local.transport.clone());
         let local = local.cluster_id.clone();
         let is_checking = Arc::clone(&self.is_checking);
         tokio::spawn(async move {
             if let Some(status) = status_of(SocketAddr::new(caller.ip(), port), &transport).await
-                && let Some(claim) = claim(&status, to, &local)
+                && let Some(claim) = claim(&status, member_id, &local)
             {
                 // The send fails only when the master is stopping.
                 let _ = replica.send(ToReplica::Claimed(claim)).await;
@@ -84,27 +84,33 @@ impl MembershipClaimChecker {
     }
 }
 
-async fn status_of(at: SocketAddr, transport: &MasterTransport) -> Option<MasterStatus> {
+async fn status_of(address: SocketAddr, transport: &MasterTransport) -> Option<MasterStatus> {
     let request = async {
-        let mut client = connect(&at.to_string(), transport).await.ok()?;
+        let mut client = connect(&address.to_string(), transport).await.ok()?;
         let response = client.get_status(GetMasterStatusRequest {}).await;
         Some(response.ok()?.into_inner())
     };
     tokio::time::timeout(STATUS_TIMEOUT, request).await.ok()?
 }
 
-/// Builds a claim from another cluster's status, where `to` is the member id under which that
-/// cluster addresses this master.
+/// Builds a claim from another cluster's status, where `member_id` is the member id under which
+/// that cluster addresses this master.
 ///
 /// Returns `None` while that cluster has no leader, because it then does nothing that this cluster
 /// could interfere with.
-fn claim(status: &MasterStatus, to: u64, local_cluster: &str) -> Option<MembershipClaim> {
-    let member = status.masters.iter().find(|master| master.id == to)?;
+fn claim(status: &MasterStatus, member_id: u64, local_cluster: &str) -> Option<MembershipClaim> {
+    let member = status
+        .masters
+        .iter()
+        .find(|master| master.id == member_id)?;
     let leader = status.masters.iter().find(|master| master.leader)?;
-    if status.cluster_id == local_cluster || leader.id == to {
+    if status.cluster_id == local_cluster || leader.id == member_id {
         return None;
     }
-    let others = status.masters.iter().filter(|master| master.id != to);
+    let others = status
+        .masters
+        .iter()
+        .filter(|master| master.id != member_id);
     let others: Vec<&str> = others.map(|master| master.address.as_str()).collect();
     Some(MembershipClaim {
         cluster: status.cluster_id.clone(),

@@ -144,7 +144,9 @@ impl MemberIdentity {
         Self {
             cluster_id: cluster_id.to_owned(),
             id: format!("{id:x}"),
-            members: members.map(|(id, at)| (format!("{id:x}"), at)).collect(),
+            members: members
+                .map(|(id, address)| (format!("{id:x}"), address))
+                .collect(),
             succeeds: Vec::new(),
         }
     }
@@ -161,11 +163,11 @@ impl MemberIdentity {
 
     /// The other members' addresses, by id.
     pub(super) fn others(&self) -> BTreeMap<u64, String> {
-        let all = self.members.iter().filter_map(|(id, address)| {
+        let members = self.members.iter().filter_map(|(id, address)| {
             let id = u64::from_str_radix(id, 16).ok()?;
             (id != self.id()).then(|| (id, address.clone()))
         });
-        all.collect()
+        members.collect()
     }
 }
 
@@ -184,9 +186,9 @@ fn make_private(directory: &Path) -> std::io::Result<()> {
         .into_iter()
         .flatten();
     let log = log.flatten().map(|entry| entry.path());
-    let own =
+    let registry_paths =
         [LOG_DIRECTORY, "registry.redb", "registry.redb.imported"].map(|name| directory.join(name));
-    log.chain(own)
+    log.chain(registry_paths)
         .try_for_each(|path| allotment_security::private::restrict(&path))
 }
 
@@ -258,9 +260,9 @@ impl MasterDataDir {
 
     fn identity(&self) -> Result<MemberIdentity, RegistryError> {
         let file = self.path.join(IDENTITY_FILE);
-        let damaged = |what: String| RegistryError::Identity {
+        let damaged = |reason: String| RegistryError::Identity {
             file: file.clone(),
-            what,
+            what: reason,
         };
         let text = std::fs::read_to_string(&file).map_err(|e| damaged(e.to_string()))?;
         let identity: MemberIdentity =
@@ -275,16 +277,16 @@ impl MasterDataDir {
     }
 
     /// Bootstraps a single-member cluster from the legacy registry if there is one, and otherwise
-    /// from `first`.
+    /// from `initial_registry`.
     pub(super) fn bootstrap(
         &self,
         address: &str,
-        first: MasterRegistry,
+        initial_registry: MasterRegistry,
     ) -> Result<MemberDiskState, RegistryError> {
         let old = legacy_registry::find(&self.path)?;
         let registry = match &old {
             Some(file) => legacy_registry::read(file)?,
-            None => first,
+            None => initial_registry,
         };
         let state = entry::encode_registry(registry, allotment_types::Timestamp::ZERO);
         let member_state = self.bootstrap_from(address, state, Vec::new())?;
@@ -323,12 +325,13 @@ impl MasterDataDir {
     fn init_member(
         &self,
         identity: MemberIdentity,
-        first: Option<InitialRaftState>,
+        initial_state: Option<InitialRaftState>,
     ) -> Result<MemberDiskState, RegistryError> {
         // Write the identity first: a log without an identity would be unusable.
         self.write_identity(&identity)?;
         let log = self.open_log()?;
-        let (store, recovered) = RaftStore::create(log, first).map_err(self.map_store_error())?;
+        let (store, recovered) =
+            RaftStore::create(log, initial_state).map_err(self.map_store_error())?;
         Ok(MemberDiskState {
             identity,
             store,
@@ -357,12 +360,12 @@ impl MasterDataDir {
     /// Resets the directory, because its cluster was bootstrapped by mistake and is empty. The most
     /// recent such log is preserved.
     pub(super) fn discard_bootstrap(&self) -> Result<(), RegistryError> {
-        let aside = self.path.join(DISCARDED_LOG_DIRECTORY);
-        let moved = match std::fs::remove_dir_all(&aside) {
+        let archive_path = self.path.join(DISCARDED_LOG_DIRECTORY);
+        let moved = match std::fs::remove_dir_all(&archive_path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-            _ => std::fs::rename(self.log_directory(), &aside),
+            _ => std::fs::rename(self.log_directory(), &archive_path),
         };
-        let directory = aside;
+        let directory = archive_path;
         moved.map_err(|source| RegistryError::Folder {
             folder: directory,
             source,
@@ -371,19 +374,21 @@ impl MasterDataDir {
 
     /// Renames the log of a removed member, so that the directory can be initialized again.
     pub(super) fn archive_log(&self, member_state: MemberDiskState) -> Result<(), RegistryError> {
-        let aside = self.path.join(format!(
+        let archive_path = self.path.join(format!(
             "{LOG_DIRECTORY}.removed-{}",
             member_state.identity.id
         ));
         drop(member_state);
-        std::fs::rename(self.log_directory(), &aside).map_err(|source| RegistryError::Folder {
-            folder: aside.clone(),
-            source,
+        std::fs::rename(self.log_directory(), &archive_path).map_err(|source| {
+            RegistryError::Folder {
+                folder: archive_path.clone(),
+                source,
+            }
         })
     }
 
     /// Returns the given secret, or else the stored one.
-    pub(super) fn secret(&self, given: Option<&str>) -> Result<Option<String>, RegistryError> {
+    pub(super) fn secret(&self, configured: Option<&str>) -> Result<Option<String>, RegistryError> {
         let file = self.path.join(SECRET_FILE);
         let stored = match std::fs::read_to_string(&file) {
             Ok(text) => Some(text),
@@ -396,7 +401,7 @@ impl MasterDataDir {
                 });
             }
         };
-        let Some(secret) = given.map(ToOwned::to_owned).or_else(|| stored.clone()) else {
+        let Some(secret) = configured.map(ToOwned::to_owned).or_else(|| stored.clone()) else {
             return Ok(None);
         };
         let secret = secret.trim().to_owned();
@@ -411,8 +416,8 @@ impl MasterDataDir {
     }
 
     /// Returns the secret, generating one if there is none, so that other masters can join.
-    pub(super) fn ensure_secret(&self, given: Option<&str>) -> Result<String, RegistryError> {
-        if let Some(secret) = self.secret(given)? {
+    pub(super) fn ensure_secret(&self, configured: Option<&str>) -> Result<String, RegistryError> {
+        if let Some(secret) = self.secret(configured)? {
             return Ok(secret);
         }
         create_secret(&self.path)
@@ -476,9 +481,9 @@ pub fn restore(data_dir: &Path, backup: Vec<u8>, address: &str) -> Result<(), Re
     if directory.open()?.is_some() || legacy_registry::find(data_dir)?.is_some() {
         return Err(occupied());
     }
-    let damaged = |what| RegistryError::Earlier {
+    let damaged = |reason| RegistryError::Earlier {
         file: PathBuf::from("the backup"),
-        what,
+        what: reason,
     };
     let (state, clusters) =
         InitialRaftState::decode_backup(backup).map_err(|error| damaged(error.to_string()))?;

@@ -331,21 +331,21 @@ impl CoreLoop {
         self.leadership = None;
         self.proposals = ProposalBatcher::default();
         self.internal_inputs.clear();
-        let why = || {
+        let not_leader = || {
             Status::unavailable("this master is no longer the leader; connect to the new leader")
         };
         for outbox in std::mem::take(&mut self.frameworks).into_values() {
-            outbox.abort(why());
+            outbox.abort(not_leader());
         }
         for outbox in std::mem::take(&mut self.agents).into_values() {
-            outbox.abort(why());
+            outbox.abort(not_leader());
         }
         for outbox in std::mem::take(&mut self.watchers) {
-            outbox.abort(why());
+            outbox.abort(not_leader());
         }
-        self.store_watchers.abort_all(why);
+        self.store_watchers.abort_all(not_leader);
         for outbox in std::mem::take(&mut self.observers) {
-            outbox.abort(why());
+            outbox.abort(not_leader());
         }
         // Dropping the reply channels signals to callers that the outcome is unknown.
         self.pending_replies.clear();

@@ -96,20 +96,20 @@ impl CoreService {
     /// Checks leadership, but first holds an agent that lost its leader until the election is
     /// decided. If this master wins, all agents and their task reports are already here.
     pub(super) async fn wait_for_leadership(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        let lost = metadata_text(metadata, LOST);
-        if lost.is_empty() {
+        let lost_leader = metadata_text(metadata, LOST);
+        if lost_leader.is_empty() {
             return self.ensure_leader();
         }
         let cluster = metadata_text(metadata, OF_CLUSTER);
         if cluster != &*self.cluster {
-            let shown: String = cluster.chars().take(100).collect();
+            let truncated: String = cluster.chars().take(100).collect();
             return Err(Status::failed_precondition(format!(
-                "the agent belongs to cluster {shown:?}, but this master belongs to {}; check \
+                "the agent belongs to cluster {truncated:?}, but this master belongs to {}; check \
                  the agent's --master",
                 self.cluster
             )));
         }
-        let view = wait_for_leader(&self.view, &self.address, lost, LEADER_WAIT_MAX).await;
+        let view = wait_for_leader(&self.view, &self.address, lost_leader, LEADER_WAIT_MAX).await;
         if !view.leading {
             tokio::time::sleep_until(self.redirect_pacer.next()).await;
         }
@@ -277,12 +277,12 @@ impl Agent for CoreService {
         let (outbox, outgoing, dropped) = outbox(OutboxLimits::PEER);
         let opened = CoreLoopEvent::Agent(conn, outbox);
         self.events.send(opened).await.map_err(|_| stopping())?;
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let certificate = call.caller.name().map(ToOwned::to_owned);
         // An agent without a certificate stays for as long as anonymous callers may run tasks.
-        let is_admitted = |now: &Caller| match now.kind() {
+        let is_admitted = |caller: &Caller| match caller.kind() {
             Some(PrincipalKind::Agent) => Ok(()),
-            _ => now.may(Right::Run, Object::Something),
+            _ => caller.may(Right::Run, Object::Something),
         };
         let revoked = async move { call.until_revoked(is_admitted).await };
         let to_input = move |mut message: allot::AgentMessage| {

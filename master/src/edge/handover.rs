@@ -33,7 +33,7 @@ impl LeaderHandover {
         *self.phase.borrow() != HandoverPhase::Serving
     }
 
-    pub(super) async fn begun(&self) {
+    pub(super) async fn wait_for_start(&self) {
         // The sender is in `self`, so the wait cannot fail.
         let _ = self
             .phase

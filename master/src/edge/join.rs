@@ -59,7 +59,7 @@ pub enum JoinError {
 /// Joins the cluster as a new member, or resumes as the member recorded in the data directory.
 pub(super) async fn join(
     directory: &MasterDataDir,
-    known: Option<MemberDiskState>,
+    disk_state: Option<MemberDiskState>,
     masters: &[String],
     address: &str,
     secret: Option<String>,
@@ -68,7 +68,9 @@ pub(super) async fn join(
     if secret.is_none() {
         return Err(JoinError::NoSecret);
     }
-    let identity = known.as_ref().map(|member_state| &member_state.identity);
+    let identity = disk_state
+        .as_ref()
+        .map(|member_state| &member_state.identity);
     let mut credentials = MasterCredentials {
         cluster_id: identity.map_or_else(String::new, |i| i.cluster_id.clone()),
         secret,
@@ -78,7 +80,7 @@ pub(super) async fn join(
         transport,
     };
     let result = request_join(&credentials, masters).await;
-    match (known, result) {
+    match (disk_state, result) {
         (Some(member_state), Ok(response)) if response.removed => {
             info!("this master was removed; moving its log aside and joining as a new member");
             directory.archive_log(member_state)?;
@@ -154,15 +156,15 @@ async fn request_join_from(
     credentials: &MasterCredentials,
     master: &str,
 ) -> Result<allot::JoinResponse, JoinError> {
-    let mut at = master.to_owned();
+    let mut address = master.to_owned();
     for _ in 0..REDIRECTS_MAX {
-        if at == credentials.address {
+        if address == credentials.address {
             // This is stale information from before this master lost its data directory. The others
             // will detect that shortly.
             let reason = "the other masters report this master as the leader".to_owned();
             return Err(JoinError::Unreachable { reason });
         }
-        let mut client = connect(&at, &credentials.transport)
+        let mut client = connect(&address, &credentials.transport)
             .await
             .map_err(|error| JoinError::Unreachable {
                 reason: error.to_string(),
@@ -173,12 +175,12 @@ async fn request_join_from(
             address: credentials.address.clone(),
             cluster_id,
         });
-        credentials.sign(&mut request, None);
+        credentials.add_headers(&mut request, None);
         let status = match tokio::time::timeout(RESPONSE_TIMEOUT, client.join(request)).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => status,
             Err(_) => {
-                let reason = format!("master {at} did not respond");
+                let reason = format!("master {address} did not respond");
                 return Err(JoinError::Unreachable { reason });
             }
         };
@@ -188,15 +190,12 @@ async fn request_join_from(
                 let leader = status.metadata().get(LEADER);
                 let leader = leader.and_then(|url| url.to_str().ok()?.strip_prefix("http://"));
                 match leader {
-                    Some(leader) => at = leader.to_owned(),
+                    Some(leader) => address = leader.to_owned(),
                     None => return Err(JoinError::Unreachable { reason }),
                 }
             }
             Code::PermissionDenied | Code::InvalidArgument => {
-                return Err(JoinError::Refused {
-                    address: at,
-                    reason,
-                });
+                return Err(JoinError::Refused { address, reason });
             }
             _ => return Err(JoinError::Unreachable { reason }),
         }

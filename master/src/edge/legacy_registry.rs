@@ -35,24 +35,24 @@ pub(super) fn read(file: &Path) -> Result<MasterRegistry, RegistryError> {
     // redb may panic on pages that were corrupted externally.
     let read = std::panic::catch_unwind(AssertUnwindSafe(|| read_all(file)));
     let read = read.unwrap_or_else(|_| Err("its pages are inconsistent".to_owned()));
-    read.map_err(|what| RegistryError::Earlier {
+    read.map_err(|reason| RegistryError::Earlier {
         file: file.to_owned(),
         what: format!(
-            "{what}; restore it from a backup, or move it aside to start with an empty cluster"
+            "{reason}; restore it from a backup, or move it aside to start with an empty cluster"
         ),
     })
 }
 
 /// Renames the file, so that it is preserved but never read again.
 pub(super) fn mark_imported(file: &Path) -> Result<(), RegistryError> {
-    let aside = file.with_extension("redb.imported");
-    std::fs::rename(file, aside).map_err(|source| RegistryError::Folder {
+    let imported_path = file.with_extension("redb.imported");
+    std::fs::rename(file, imported_path).map_err(|source| RegistryError::Folder {
         folder: file.to_owned(),
         source,
     })
 }
 
-fn text(error: impl Into<redb::Error>) -> String {
+fn error_text(error: impl Into<redb::Error>) -> String {
     error.into().to_string()
 }
 
@@ -60,40 +60,40 @@ fn read_all(file: &Path) -> Result<MasterRegistry, String> {
     let database = Database::builder()
         .set_check_integrity_on_open(true)
         .open(file)
-        .map_err(text)?;
-    let transaction = database.begin_read().map_err(text)?;
+        .map_err(error_text)?;
+    let transaction = database.begin_read().map_err(error_text)?;
     let mut registry = MasterRegistry::default();
-    let meta = transaction.open_table(META).map_err(text)?;
-    let number = |key| {
-        let value = meta.get(key).map_err(text)?;
+    let meta = transaction.open_table(META).map_err(error_text)?;
+    let read_meta = |key| {
+        let value = meta.get(key).map_err(error_text)?;
         Ok::<_, String>(value.map_or(0, |value| value.value()))
     };
-    let found = number("format")?;
-    if found > FORMAT {
+    let stored_format = read_meta("format")?;
+    if stored_format > FORMAT {
         return Err(format!(
-            "it has format {found}, but this master supports only formats up to {FORMAT}"
+            "it has format {stored_format}, but this master supports only formats up to {FORMAT}"
         ));
     }
-    registry.store_version = number("store_version")?;
-    let table = transaction.open_table(AGENTS).map_err(text)?;
-    for row in table.iter().map_err(text)? {
-        let (key, value) = row.map_err(text)?;
+    registry.store_version = read_meta("store_version")?;
+    let table = transaction.open_table(AGENTS).map_err(error_text)?;
+    for row in table.iter().map_err(error_text)? {
+        let (key, value) = row.map_err(error_text)?;
         let id = AgentId::parse(key.value()).map_err(|e| e.to_string())?;
         let record = AgentRecord::decode(value.value())
             .map_err(|e| format!("the record of agent {id} is unreadable: {e}"))?;
         registry.agents.insert(id, record);
     }
-    let table = transaction.open_table(FRAMEWORKS).map_err(text)?;
-    for row in table.iter().map_err(text)? {
-        let (key, value) = row.map_err(text)?;
+    let table = transaction.open_table(FRAMEWORKS).map_err(error_text)?;
+    for row in table.iter().map_err(error_text)? {
+        let (key, value) = row.map_err(error_text)?;
         let id = FrameworkId::parse(key.value()).map_err(|e| e.to_string())?;
         let record = FrameworkRecord::decode(value.value())
             .map_err(|e| format!("the record of framework {id} is unreadable: {e}"))?;
         registry.frameworks.insert(id, record);
     }
-    let table = transaction.open_table(STORE).map_err(text)?;
-    for row in table.iter().map_err(text)? {
-        let (key, value) = row.map_err(text)?;
+    let table = transaction.open_table(STORE).map_err(error_text)?;
+    for row in table.iter().map_err(error_text)? {
+        let (key, value) = row.map_err(error_text)?;
         let (namespace, key) = key.value();
         let entry = StoredEntry::decode(value.value())
             .map_err(|e| format!("the value of {namespace}/{key} is unreadable: {e}"))?;

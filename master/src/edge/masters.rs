@@ -36,9 +36,9 @@ use super::replica::{
 };
 
 /// The longest that a leader lookup may wait here.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The longest that a client may wait here for the masters or the CAs to change.
-const HOLD_MAX: Duration = Duration::from_secs(60);
+const REVISION_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a membership change may take before the caller gets a timeout. The change may still be
 /// committed later.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,26 +68,28 @@ pub(super) struct MastersService {
     data_dir: Arc<Path>,
 }
 
-/// Waits until this master is the leader, or a leader other than `unlike` is known. Returns the
-/// current view, even after a timeout.
+/// Waits until this master is the leader, or a leader other than `excluded_leader` is known.
+/// Returns the current view, even after a timeout.
 ///
-/// `me` is this master's `host:port`. `unlike` is a leader that the caller could not reach, as
-/// `host:port` with or without `http://`.
+/// `own_address` is this master's `host:port`. `excluded_leader` is a leader that the caller could
+/// not reach, as `host:port` with or without `http://`.
 pub(super) async fn wait_for_leader(
     view: &watch::Receiver<LeadershipView>,
-    me: &str,
-    unlike: &str,
+    own_address: &str,
+    excluded_leader: &str,
     wait: Duration,
 ) -> LeadershipView {
-    let unlike = unlike.strip_prefix("http://").unwrap_or(unlike);
-    let other = |view: &LeadershipView| {
+    let excluded_leader = excluded_leader
+        .strip_prefix("http://")
+        .unwrap_or(excluded_leader);
+    let has_other_leader = |view: &LeadershipView| {
         let leader = view.leader.as_deref();
-        leader.is_some_and(|leader| leader != me && leader != unlike)
+        leader.is_some_and(|leader| leader != own_address && leader != excluded_leader)
     };
     let mut receiver = view.clone();
-    let found = receiver.wait_for(|view| view.leading || other(view));
+    let leader_known = receiver.wait_for(|view| view.leading || has_other_leader(view));
     // An error means that the master is stopping and the view will not change again.
-    let _ = tokio::time::timeout(wait, found).await;
+    let _ = tokio::time::timeout(wait, leader_known).await;
     view.borrow().clone()
 }
 
@@ -110,10 +112,10 @@ pub(super) fn not_leading(leader: Option<&str>) -> Status {
 }
 
 /// Compares two secrets in a time that does not depend on where they differ.
-fn same_secret(given: &[u8], expected: &[u8]) -> bool {
-    let mut differs = u8::from(given.len() != expected.len());
-    for (at, byte) in expected.iter().enumerate() {
-        differs |= byte ^ given.get(at).copied().unwrap_or_default();
+fn same_secret(presented: &[u8], expected: &[u8]) -> bool {
+    let mut differs = u8::from(presented.len() != expected.len());
+    for (index, byte) in expected.iter().enumerate() {
+        differs |= byte ^ presented.get(index).copied().unwrap_or_default();
     }
     std::hint::black_box(differs) == 0
 }
@@ -163,19 +165,19 @@ impl MastersService {
         }
     }
 
-    /// Returns when the revision differs from `known`, or this master loses leadership.
-    async fn wait_for_revision_change(&self, known: &str) {
+    /// Returns when the revision differs from `known_revision`, or this master loses leadership.
+    async fn wait_for_revision_change(&self, known_revision: &str) {
         let (mut view, mut table) = (self.handle.view.clone(), self.handle.table.clone());
         loop {
             table.mark_unchanged();
             let leads = view.borrow_and_update().leading;
-            if !leads || self.membership().revision != known {
+            if !leads || self.membership().revision != known_revision {
                 return;
             }
             let changed = tokio::select! {
                 changed = view.changed() => changed,
                 changed = table.changed() => changed,
-                () = self.handover.begun() => return,
+                () = self.handover.wait_for_start() => return,
             };
             if changed.is_err() {
                 return;
@@ -192,7 +194,7 @@ impl MastersService {
     }
 
     /// Admits only masters that present the secret.
-    fn admit(&self, metadata: &MetadataMap) -> Result<(), Status> {
+    fn check_secret(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let Some(secret) = &self.credentials.secret else {
             return Err(Status::permission_denied(
                 "this master is standalone; start it with --bootstrap to let others join",
@@ -210,14 +212,15 @@ impl MastersService {
         Ok(())
     }
 
-    async fn send(&self, message: ToReplica) -> Result<(), Status> {
+    async fn send_to_replica(&self, message: ToReplica) -> Result<(), Status> {
         let sent = self.handle.inbox.send(message).await;
         sent.map_err(|_| stopping())
     }
 
     async fn overview(&self) -> Result<ReplicaOverview, Status> {
         let (reply_sender, reply_receiver) = oneshot::channel();
-        self.send(ToReplica::Inspect(reply_sender)).await?;
+        self.send_to_replica(ToReplica::Inspect(reply_sender))
+            .await?;
         reply_receiver.await.map_err(|_| stopping())
     }
 
@@ -238,7 +241,8 @@ impl MastersService {
     /// Submits a membership change and waits until it is committed.
     async fn change(&self, change: MembershipChange) -> Result<(), Status> {
         let (reply_sender, reply_receiver) = oneshot::channel();
-        self.send(ToReplica::Change(change, reply_sender)).await?;
+        self.send_to_replica(ToReplica::Change(change, reply_sender))
+            .await?;
         let outcome = tokio::time::timeout(CHANGE_TIMEOUT, reply_receiver).await;
         let outcome = outcome
             .map_err(|_| {
@@ -255,17 +259,18 @@ impl MastersService {
     async fn find_member(&self, name: &str) -> Result<(u64, String), Status> {
         let overview = self.overview().await?;
         let number = u64::from_str_radix(name, 16).ok();
-        let mut all = overview.addresses.into_iter();
-        all.find(|(id, address)| number == Some(*id) || address == name)
+        let mut members = overview.addresses.into_iter();
+        members
+            .find(|(id, address)| number == Some(*id) || address == name)
             .ok_or_else(|| {
-                let shown: String = name.chars().take(100).collect();
+                let truncated: String = name.chars().take(100).collect();
                 Status::not_found(format!(
-                    "master {shown:?} not found; see `allot master list`"
+                    "master {truncated:?} not found; see `allot master list`"
                 ))
             })
     }
 
-    async fn add(&self, add: allot::AddMaster) -> Result<String, Status> {
+    async fn add_learner(&self, add: allot::AddMaster) -> Result<String, Status> {
         let address = checked_address(&add.address)?;
         let overview = self.overview().await?;
         if overview.addresses.values().any(|known| *known == address) {
@@ -284,42 +289,43 @@ impl MastersService {
         ))
     }
 
-    /// Forwards the Raft messages of a stream until it ends. Call it only after [`Self::admit`].
+    /// Forwards the Raft messages of a stream until it ends. Call it only after
+    /// [`Self::check_secret`].
     async fn receive_raft_frames(
         &self,
         mut frames: Streaming<allot::RaftFrame>,
         from: u64,
     ) -> Result<(), Status> {
-        let mut pieces = FrameAssembler::default();
+        let mut assembler = FrameAssembler::default();
         while let Some(frame) = frames.message().await? {
-            let Some(message) = pieces.add(frame)? else {
+            let Some(message) = assembler.add(frame)? else {
                 continue;
             };
             if message.from != from {
                 let text = "the sender of a Raft message does not match its stream";
                 return Err(Status::invalid_argument(text));
             }
-            self.send(ToReplica::Raft(RaftMemberInput::Message(Box::new(message))))
+            self.send_to_replica(ToReplica::Raft(RaftMemberInput::Message(Box::new(message))))
                 .await?;
         }
         Ok(())
     }
 }
 
-fn checked_address(given: &str) -> Result<String, Status> {
-    let address = given.strip_prefix("http://").unwrap_or(given);
+fn checked_address(text: &str) -> Result<String, Status> {
+    let address = text.strip_prefix("http://").unwrap_or(text);
     let address = address.trim_end_matches('/');
-    let ok = address.rsplit_once(':').is_some_and(|(host, port)| {
+    let is_valid = address.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty()
             && host.len() <= 255
             && port.parse::<u16>().is_ok_and(|port| port > 0)
             && !host.contains(|c: char| c.is_whitespace() || c.is_control() || "/@?#,".contains(c))
     });
-    if ok {
+    if is_valid {
         return Ok(address.to_owned());
     }
-    let shown: String = given.chars().take(100).collect();
-    let message = format!("{shown:?} is not a valid master address; use host:port");
+    let truncated: String = text.chars().take(100).collect();
+    let message = format!("{truncated:?} is not a valid master address; use host:port");
     Err(Status::invalid_argument(message))
 }
 
@@ -332,11 +338,14 @@ impl Masters for MastersService {
         let request = request.into_inner();
         let wait = Duration::from_millis(request.wait_ms.unwrap_or_default().into());
         let unlike = request.unlike.as_deref().unwrap_or_default();
-        let me = self.credentials.address.as_str();
+        let own_address = self.credentials.address.as_str();
         let mut view = if let Some(known) = &request.revision {
             // Without a change, the response is the same as before.
-            let _ = tokio::time::timeout(wait.min(HOLD_MAX), self.wait_for_revision_change(known))
-                .await;
+            let _ = tokio::time::timeout(
+                wait.min(REVISION_WAIT_MAX),
+                self.wait_for_revision_change(known),
+            )
+            .await;
             self.handle.view.borrow().clone()
         } else {
             if self.handover.has_begun() {
@@ -346,7 +355,7 @@ impl Masters for MastersService {
             }
             tokio::select! {
                 biased;
-                view = wait_for_leader(&self.handle.view, me, unlike, wait.min(WAIT_MAX)) => view,
+                view = wait_for_leader(&self.handle.view, own_address, unlike, wait.min(LEADER_WAIT_MAX)) => view,
                 () = self.handover.ended() => return Err(stopping()),
             }
         };
@@ -357,7 +366,7 @@ impl Masters for MastersService {
             return Err(stopping());
         }
         view.leading &= !is_resigning;
-        let leader = view.leader_seen_from(me);
+        let leader = view.leader_seen_from(own_address);
         let AdvertisedMembership {
             masters,
             authorities,
@@ -380,7 +389,7 @@ impl Masters for MastersService {
         &self,
         request: Request<allot::GetMasterStatusRequest>,
     ) -> Result<Response<allot::MasterStatus>, Status> {
-        let may_view = AuthenticatedCall::of(&request)
+        let may_view = AuthenticatedCall::from_request(&request)
             .caller
             .can(Right::View, Object::Something);
         let host = if may_view {
@@ -390,7 +399,7 @@ impl Masters for MastersService {
         };
         let locked_out = self.handle.table.borrow().access.locked_out().len();
         let ReplicaOverview { status, addresses } = self.overview().await?;
-        let me = self.credentials.id;
+        let own_id = self.credentials.id;
         let address_of = |id: u64| addresses.get(&id).cloned().unwrap_or_default();
         let masters = status.peers.iter().map(|peer| allot::MasterView {
             id: peer.id,
@@ -408,8 +417,8 @@ impl Masters for MastersService {
         };
         Ok(Response::new(allot::MasterStatus {
             cluster_id: self.credentials.cluster_id.clone(),
-            id: me,
-            address: address_of(me),
+            id: own_id,
+            address: address_of(own_id),
             role: role.to_owned(),
             term: status.term,
             leader: status.leader.map(address_of).filter(|a| !a.is_empty()),
@@ -427,7 +436,7 @@ impl Masters for MastersService {
         &self,
         request: Request<allot::JoinRequest>,
     ) -> Result<Response<allot::JoinResponse>, Status> {
-        self.admit(request.metadata())?;
+        self.check_secret(request.metadata())?;
         let join = request.into_inner();
         if let Some(joiner_cluster) = &join.cluster_id
             && *joiner_cluster != self.credentials.cluster_id
@@ -446,7 +455,7 @@ impl Masters for MastersService {
         }
         let address = checked_address(&join.address)?;
         let (reply_sender, reply_receiver) = oneshot::channel();
-        self.send(ToReplica::Join {
+        self.send_to_replica(ToReplica::Join {
             id: join.id,
             address,
             answer: reply_sender,
@@ -482,7 +491,7 @@ impl Masters for MastersService {
             }
         }
         let message = match request.into_inner().change {
-            Some(Asked::Add(add)) => self.add(add).await?,
+            Some(Asked::Add(add)) => self.add_learner(add).await?,
             Some(Asked::Remove(name)) => {
                 let (id, address) = self.find_member(&name).await?;
                 if id == self.credentials.id {
@@ -518,7 +527,7 @@ impl Masters for MastersService {
         self.claims
             .check_caller(&request, &self.credentials, replica);
         let metadata = request.metadata();
-        self.admit(metadata)?;
+        self.check_secret(metadata)?;
         let (from, to) = (metadata_hex(metadata, FROM), metadata_hex(metadata, TO));
         if metadata_text(metadata, CLUSTER) != self.credentials.cluster_id
             || to != self.credentials.id
@@ -532,19 +541,21 @@ impl Masters for MastersService {
                 "that master was removed from the cluster; start it with --join to rejoin",
             ));
         }
-        let (answers, stream) = mpsc::channel(RAFT_RESPONSES_MAX);
-        self.send(ToReplica::PeerConnected {
+        let (response_sender, stream) = mpsc::channel(RAFT_RESPONSES_MAX);
+        self.send_to_replica(ToReplica::PeerConnected {
             from,
             // An older version does not send its address, so the address in the log is used.
             address: checked_address(metadata_text(metadata, ADDRESS)).ok(),
-            answers: metadata.contains_key(ANSWERS).then(|| answers.downgrade()),
+            answers: metadata
+                .contains_key(ANSWERS)
+                .then(|| response_sender.downgrade()),
         })
         .await?;
         let (masters, frames) = (self.clone(), request.into_inner());
         tokio::spawn(async move {
-            let listened = masters.receive_raft_frames(frames, from).await;
+            let outcome = masters.receive_raft_frames(frames, from).await;
             // The sender may have disconnected.
-            let _ = answers.send(listened.map(|()| frames::end())).await;
+            let _ = response_sender.send(outcome.map(|()| frames::end())).await;
         });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -562,7 +573,8 @@ impl Masters for MastersService {
             }
         }
         let (reply_sender, reply_receiver) = oneshot::channel();
-        self.send(ToReplica::Backup(reply_sender)).await?;
+        self.send_to_replica(ToReplica::Backup(reply_sender))
+            .await?;
         let mut bytes = Bytes::from(reply_receiver.await.map_err(|_| stopping())?);
         let (chunks, stream) = mpsc::channel(4);
         tokio::spawn(async move {

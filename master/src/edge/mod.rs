@@ -142,18 +142,18 @@ pub enum MasterRunError {
     /// This master lost its data directory and bootstrapped a new cluster, while its previous
     /// cluster is still running.
     #[error(
-        "this master bootstrapped cluster {ours}, but cluster {theirs} (leader {leader}) lists \
-         {here} as a member: the data directory was lost or replaced; to rejoin, start it with \
+        "this master bootstrapped cluster {local_cluster}, but cluster {remote_cluster} (leader {leader}) lists \
+         {local_address} as a member: the data directory was lost or replaced; to rejoin, start it with \
          --join {masters} --secret-file FILE, where FILE is a copy of `secret` from the data \
          directory of one of those masters"
     )]
     Claimed {
         /// The id of the cluster that this master bootstrapped.
-        ours: String,
+        local_cluster: String,
         /// This master's address in the other cluster, as `host:port`.
-        here: String,
+        local_address: String,
         /// The id of the cluster that this master belongs to.
-        theirs: String,
+        remote_cluster: String,
         /// That cluster's leader, as `host:port`.
         leader: String,
         /// That cluster's masters, separated by commas.
@@ -198,16 +198,16 @@ pub async fn start(config: MasterConfig) -> Result<RunningMaster, MasterStartErr
     start_with(config, || Box::new(Drf::default())).await
 }
 
-/// Starts a master with a custom allocation module. `make` creates a new instance each time this
-/// master becomes the leader.
+/// Starts a master with a custom allocation module. `make_allocator` creates a new instance each
+/// time this master becomes the leader.
 ///
 /// # Errors
 /// See [`start`].
 pub async fn start_with(
     config: MasterConfig,
-    make: impl Fn() -> Box<dyn Allocator> + Send + Sync + 'static,
+    make_allocator: impl Fn() -> Box<dyn Allocator> + Send + Sync + 'static,
 ) -> Result<RunningMaster, MasterStartError> {
-    start_with_page(config, Box::new(make), |_| Router::new()).await
+    start_with_page(config, Box::new(make_allocator), |_| Router::new()).await
 }
 
 /// Starts a master that also serves the web UI on its port. `page` builds the routes `/` and
@@ -217,10 +217,10 @@ pub async fn start_with(
 /// See [`start`].
 pub async fn start_with_page(
     config: MasterConfig,
-    make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
+    make_allocator: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
     page: impl FnOnce(WebUiMount) -> Router,
 ) -> Result<RunningMaster, MasterStartError> {
-    let (mount, serve) = prepare_boxed(config, make).await?;
+    let (mount, serve) = prepare_boxed(config, make_allocator).await?;
     serve(page(mount)).await
 }
 
@@ -231,16 +231,16 @@ type StartServerFn =
 /// Neither generic nor `async`, so that the server is compiled here and not in each caller's crate.
 fn prepare_boxed(
     config: MasterConfig,
-    make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
+    make_allocator: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
 ) -> BoxFuture<'static, Result<(WebUiMount, StartServerFn), MasterStartError>> {
-    Box::pin(prepare(config, make))
+    Box::pin(prepare(config, make_allocator))
 }
 
 /// Opens the data directory, joins or bootstraps a cluster, and starts the replica loop and the
 /// core's loop. The returned function starts the server.
 async fn prepare(
     config: MasterConfig,
-    make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
+    make_allocator: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
 ) -> Result<(WebUiMount, StartServerFn), MasterStartError> {
     config.validate().map_err(MasterStartError::Config)?;
     let mut config = config;
@@ -268,12 +268,12 @@ async fn prepare(
     if member_state.is_none() && certificates.are_there() {
         // The data directory was lost. The addresses of the cluster's masters are stored with the
         // certificate.
-        let known = certificates.material().map(|held| held.masters);
-        let known = known
+        let known_masters = certificates.material().map(|material| material.masters);
+        let known_masters = known_masters
             .into_iter()
             .flatten()
             .filter(|master| *master != address);
-        config.join.extend(known);
+        config.join.extend(known_masters);
     }
     let transport = MasterTransport {
         allows_plaintext: Arc::new(AtomicBool::new(!certificates.are_there())),
@@ -283,8 +283,8 @@ async fn prepare(
         || (config.bootstrap || config.secure)
             && member_state.is_none()
             && !join::cluster_exists(&config.join, &address, &transport).await;
-    let mut home = match member_state {
-        Some(home) if config.join.is_empty() => home,
+    let mut member = match member_state {
+        Some(member) if config.join.is_empty() => member,
         None if should_bootstrap => {
             directory.bootstrap(&address, defaults::initial_registry(&config))?
         }
@@ -302,7 +302,7 @@ async fn prepare(
         }
     };
     if let Some(cluster) = &config.succeeds {
-        directory.add_predecessor(&mut home.identity, cluster)?;
+        directory.add_predecessor(&mut member.identity, cluster)?;
     }
     let secret = if config.bootstrap || config.secure {
         Some(directory.ensure_secret(config.secret.as_deref())?)
@@ -315,30 +315,30 @@ async fn prepare(
     }
     let clock = MasterClock::start();
     let credentials = Membership {
-        cluster_id: home.identity.cluster_id.clone(),
+        cluster_id: member.identity.cluster_id.clone(),
         secret: secret.clone(),
-        id: home.identity.id(),
+        id: member.identity.id(),
         address: address.clone(),
-        predecessor_clusters: home.identity.succeeds.clone(),
+        predecessor_clusters: member.identity.succeeds.clone(),
         transport: transport.clone(),
     };
     let parts = ReplicaLoopParts {
         clock,
         directory,
-        home,
+        disk_state: member,
         credentials: credentials.clone(),
         election_timeout: config.election_timeout,
         may_have_other_cluster: config.bootstrap || !bound.ip().is_loopback(),
     };
     let raft = RaftThread::start().map_err(|source| RegistryError::Thread { source })?;
     let (replica, handle, replica_events) = raft.within(|| replica::prepare(parts))?;
-    let alone = handle.view.borrow().is_sole_voter;
+    let is_sole_voter = handle.view.borrow().is_sole_voter;
     let replica = raft.spawn(replica.run());
     let (events, queue) = mpsc::channel(driver::QUEUE_MAX);
     let driver = CoreLoop::new(
         clock,
         (core_config(&config, &host, bound), config.failure_detection),
-        make,
+        make_allocator,
         handle.lease.clone(),
         handle.inbox.clone(),
     );
@@ -422,7 +422,7 @@ async fn prepare(
             certificate_renewer: tokio::spawn(renewer.run()),
             _raft: raft,
         };
-        if alone && let Err(error) = running.wait_for_leadership().await {
+        if is_sole_voter && let Err(error) = running.wait_for_leadership().await {
             running.close_port().await;
             return Err(error);
         }
@@ -443,12 +443,12 @@ struct OpenedDataDir {
 }
 
 async fn open(config: &MasterConfig) -> Result<OpenedDataDir, MasterStartError> {
-    let (data_dir, given) = (config.data_dir.clone(), config.secret.clone());
+    let (data_dir, configured_secret) = (config.data_dir.clone(), config.secret.clone());
     let file = config.credentials.clone();
     let file = file.unwrap_or_else(|| data_dir.join(CERTIFICATE_FILE));
     let opened = tokio::task::spawn_blocking(move || {
         let directory = MasterDataDir::lock(&data_dir)?;
-        let secret = directory.secret(given.as_deref())?;
+        let secret = directory.secret(configured_secret.as_deref())?;
         let member_state = directory.open()?;
         let certificates = match Credentials::read(&file) {
             Ok(certificates) => certificates,
@@ -490,7 +490,7 @@ async fn enroll(
     certificates: &Credentials,
     hosts: &[String],
 ) -> Result<Option<String>, MasterStartError> {
-    let refused = |why: String| MasterStartError::Join(JoinError::Token(why));
+    let refused = |reason: String| MasterStartError::Join(JoinError::Token(reason));
     let request = EnrollmentRequest {
         hosts: hosts.to_vec(),
         name: None,
@@ -654,30 +654,32 @@ impl RunningMaster {
         }
         // Clients that wait here are redirected to the successor. Without a successor, this master
         // remains the leader until it stops.
-        let me = self.url.trim_start_matches("http://");
-        let succeeded = view.wait_for(|view| !view.leading && view.leader_seen_from(me).is_some());
+        let own_address = self.url.trim_start_matches("http://");
+        let succeeded =
+            view.wait_for(|view| !view.leading && view.leader_seen_from(own_address).is_some());
         let _ = tokio::time::timeout(RESIGN_GRACE, succeeded).await;
     }
 
     /// Waits until the master stops on its own, and returns the reason.
     pub async fn wait(&mut self) -> MasterRunError {
-        let why = |ended: Result<Result<(), MasterRunError>, tokio::task::JoinError>| match ended {
-            Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(error),
-            Err(join) => Some(MasterRunError::Died(join.to_string())),
-        };
+        let to_error =
+            |ended: Result<Result<(), MasterRunError>, tokio::task::JoinError>| match ended {
+                Ok(Ok(())) => None,
+                Ok(Err(error)) => Some(error),
+                Err(join) => Some(MasterRunError::Died(join.to_string())),
+            };
         tokio::select! {
             // Prefer the replica's error: the core's loop exits whenever the replica does.
             biased;
             ended = &mut self.replica => {
-                why(ended).unwrap_or_else(|| MasterRunError::Died("its replica stopped".to_owned()))
+                to_error(ended).unwrap_or_else(|| MasterRunError::Died("its replica stopped".to_owned()))
             }
-            ended = &mut self.core => match why(ended) {
+            ended = &mut self.core => match to_error(ended) {
                 Some(error) => error,
                 // The core exited because the replica is exiting, and the replica will report the
                 // reason.
                 None => match tokio::time::timeout(STOP_GRACE, &mut self.replica).await {
-                    Ok(ended) => why(ended)
+                    Ok(ended) => to_error(ended)
                         .unwrap_or_else(|| MasterRunError::Died("its replica stopped".to_owned())),
                     Err(_) => MasterRunError::Died("its event loop stopped".to_owned()),
                 },

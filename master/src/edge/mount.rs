@@ -72,7 +72,7 @@ impl HttpVisitor {
 
     /// Builds a request for [`WebUiMount::operator`] on the visitor's behalf. It is authorized and
     /// audited as the visitor's own request.
-    pub fn asks<T>(&self, message: T) -> tonic::Request<T> {
+    pub fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         if let Some(peer) = &self.peer {
             request.extensions_mut().insert(peer.clone());
@@ -91,8 +91,8 @@ impl WebUiMount {
     /// # Errors
     /// This master is not the leader, or the task does not exist.
     pub async fn survey(&self, query: UiQuery) -> Result<UiQueryReply, Status> {
-        match self.core.request(MasterRequest::Survey(query)).await? {
-            MasterReply::Surveyed(reply) => Ok(reply),
+        match self.core.request(MasterRequest::UiQuery(query)).await? {
+            MasterReply::UiQuery(reply) => Ok(reply),
             _ => Err(reply_mismatch()),
         }
     }
@@ -153,7 +153,7 @@ impl WebUiMount {
         };
         trust.key.clear();
         trust.chain.clear();
-        let trust = Credentials::new(trust).map_err(|why| Status::internal(why.to_string()))?;
+        let trust = Credentials::new(trust).map_err(|error| Status::internal(error.to_string()))?;
         let peer = visitor.peer.as_ref();
         let mut proof = allot::IdentifyRequest::default();
         if let Some(PeerCertificate::Somebody(identity)) = peer.map(|peer| &peer.certified) {

@@ -108,22 +108,23 @@ impl CoreService {
     async fn may_view_explanation(
         &self,
         call: &AuthenticatedCall,
-        why: &allot::WhyResponse,
+        explanation: &allot::WhyResponse,
     ) -> Result<(), Status> {
-        if call.caller.can(Right::View, Object::Cluster) || why.kind == "agent" {
+        if call.caller.can(Right::View, Object::Cluster) || explanation.kind == "agent" {
             return Ok(());
         }
         let query = allot::ListTasksRequest {
-            task_id: Some(why.id.clone()),
+            task_id: Some(explanation.id.clone()),
             ended: true,
             ..allot::ListTasksRequest::default()
         };
-        let is_visible = match why.kind.as_str() {
-            "role" => can_view_any_role(call, std::iter::once(&why.id)),
+        let is_visible = match explanation.kind.as_str() {
+            "role" => can_view_any_role(call, std::iter::once(&explanation.id)),
             "framework" => {
-                let all = self.frameworks().await?;
-                all.iter()
-                    .any(|f| f.id == why.id && can_view_any_role(call, f.roles.iter()))
+                let frameworks = self.frameworks().await?;
+                frameworks
+                    .iter()
+                    .any(|f| f.id == explanation.id && can_view_any_role(call, f.roles.iter()))
             }
             "task" => {
                 let tasks = self.tasks(query).await?;
@@ -185,7 +186,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::ListTasksRequest>,
     ) -> Result<Response<allot::ListTasksResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let mut tasks = self.tasks(request.into_inner()).await?;
         tasks.retain(|task| can_view_task(&call, task));
         Ok(Response::new(allot::ListTasksResponse { tasks }))
@@ -195,7 +196,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::GetUsageRequest>,
     ) -> Result<Response<allot::UsageView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         if let Some(role) = &request.role {
             call.may(Right::View, Object::Role(role))?;
@@ -214,7 +215,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::ListRolesRequest>,
     ) -> Result<Response<allot::ListRolesResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         match self.request(MasterRequest::ListRoles).await? {
             MasterReply::Roles(mut roles) => {
                 roles.retain(|role| can_view_any_role(&call, std::iter::once(&role.name)));
@@ -228,7 +229,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::KillTaskRequest>,
     ) -> Result<Response<allot::KillTaskResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         self.may_kill(&call, &request).await?;
         self.request(MasterRequest::KillTask(request)).await?;
@@ -239,7 +240,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::RemoveFrameworkRequest>,
     ) -> Result<Response<allot::RemoveFrameworkResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         let id = &request.framework_id;
         call.set_audit_object(format!("framework {id}"));
@@ -273,7 +274,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::RemoveAgentRequest>,
     ) -> Result<Response<allot::RemoveAgentResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         call.set_audit_object(format!("agent {}", request.agent));
         self.request(MasterRequest::RemoveAgent(request)).await?;
@@ -284,7 +285,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::SetWeightRequest>,
     ) -> Result<Response<allot::RoleView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         call.set_audit_object(format!("role {}", request.role));
         call.may(Right::Operate, parent_scope(&request.role))?;
@@ -298,7 +299,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::GetDemandRequest>,
     ) -> Result<Response<allot::DemandView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let MasterReply::Demand(mut view) = self.request(MasterRequest::GetDemand).await? else {
             return Err(reply_mismatch());
         };
@@ -324,7 +325,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::SetQuotaRequest>,
     ) -> Result<Response<allot::SetQuotaResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         call.set_audit_object(format!("role {}", request.role));
         call.may(Right::Operate, parent_scope(&request.role))?;
@@ -338,7 +339,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::SetAgentRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         call.set_audit_object(format!("agent {}", request.agent));
         self.change_agent(MasterRequest::SetAgent(request)).await
@@ -348,7 +349,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::SetMaintenanceRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         call.set_audit_object(format!("agent {}", request.agent));
         self.change_agent(MasterRequest::SetMaintenance(request))
@@ -359,7 +360,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::ReserveRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         for resource in &request.resources {
             call.may(Right::Operate, parent_scope(reserved_for(resource)))?;
@@ -371,7 +372,7 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::ReserveRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         for resource in &request.resources {
             call.may(Right::Operate, parent_scope(reserved_for(resource)))?;
@@ -383,14 +384,14 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::WhyRequest>,
     ) -> Result<Response<allot::WhyResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         match self
             .request(MasterRequest::Why(request.into_inner()))
             .await?
         {
-            MasterReply::Why(why) => {
-                self.may_view_explanation(&call, &why).await?;
-                Ok(Response::new(why))
+            MasterReply::Why(explanation) => {
+                self.may_view_explanation(&call, &explanation).await?;
+                Ok(Response::new(explanation))
             }
             _ => Err(reply_mismatch()),
         }
@@ -400,25 +401,25 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::GetNetworkRequest>,
     ) -> Result<Response<allot::NetworkView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let MasterReply::Network(mut view) = self
             .request(MasterRequest::GetNetwork(request.into_inner()))
             .await?
         else {
             return Err(reply_mismatch());
         };
-        let sees = |task: &str, role: &str, owner: Option<&str>| {
+        let can_view = |task: &str, role: &str, owner: Option<&str>| {
             call.caller.can_access_task(Right::View, task, role, owner)
         };
         view.services
-            .retain(|service| sees(&service.task_id, &service.role, None));
+            .retain(|service| can_view(&service.task_id, &service.role, None));
         for service in &mut view.services {
             service
                 .endpoints
-                .retain(|e| sees(&e.task_id, &e.role, e.owner.as_deref()));
+                .retain(|e| can_view(&e.task_id, &e.role, e.owner.as_deref()));
         }
         view.problems
-            .retain(|p| p.role.is_none() || sees(p.task_id(), p.role(), None));
+            .retain(|p| p.role.is_none() || can_view(p.task_id(), p.role(), None));
         Ok(Response::new(*view))
     }
 
@@ -429,7 +430,7 @@ impl Operator for CoreService {
         request: Wire<allot::EventsRequest>,
     ) -> Result<Response<Self::EventsStream>, Status> {
         self.ensure_leader()?;
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         call.may(Right::View, Object::Cluster)?;
         let (outbox, outgoing, _) = outbox(OutboxLimits::WATCHER);
         let watch = CoreLoopEvent::Watch(request.into_inner(), outbox);

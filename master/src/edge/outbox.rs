@@ -41,7 +41,7 @@ struct OutboxState<T> {
     end: Option<Result<(), Status>>,
     waker: Option<Waker>,
     /// Whether the peer's half was dropped.
-    gone: bool,
+    is_receiver_dropped: bool,
 }
 
 type SharedOutboxState<T> = Arc<Mutex<OutboxState<T>>>;
@@ -55,7 +55,7 @@ fn lock<T>(shared: &SharedOutboxState<T>) -> MutexGuard<'_, OutboxState<T>> {
 #[derive(Debug)]
 pub(super) struct PeerOutbox<T> {
     shared: SharedOutboxState<T>,
-    bound: OutboxLimits,
+    limits: OutboxLimits,
 }
 
 /// The receiving half: the stream that tonic sends to the peer.
@@ -72,21 +72,21 @@ pub(super) struct OutboxOverflow;
 
 /// Creates a queue. The returned oneshot receiver resolves when the peer's half is dropped.
 pub(super) fn outbox<T>(
-    bound: OutboxLimits,
+    limits: OutboxLimits,
 ) -> (PeerOutbox<T>, OutboxStream<T>, oneshot::Receiver<()>) {
     let shared = Arc::new(Mutex::new(OutboxState {
         queue: VecDeque::new(),
         bytes: 0,
         end: None,
         waker: None,
-        gone: false,
+        is_receiver_dropped: false,
     }));
-    let (alive, dead) = oneshot::channel();
+    let (alive, dropped) = oneshot::channel();
     let outgoing = OutboxStream {
         shared: Arc::clone(&shared),
         _alive: alive,
     };
-    (PeerOutbox { shared, bound }, outgoing, dead)
+    (PeerOutbox { shared, limits }, outgoing, dropped)
 }
 
 impl<T> PeerOutbox<T> {
@@ -94,17 +94,17 @@ impl<T> PeerOutbox<T> {
     /// RESOURCE_EXHAUSTED.
     pub(super) fn push(&self, item: T, bytes: usize) -> Result<(), OutboxOverflow> {
         let mut state = lock(&self.shared);
-        if state.gone || state.end.is_some() {
+        if state.is_receiver_dropped || state.end.is_some() {
             return Ok(());
         }
-        if state.queue.len() >= self.bound.items || state.bytes + bytes > self.bound.bytes {
+        if state.queue.len() >= self.limits.items || state.bytes + bytes > self.limits.bytes {
             let message = format!(
                 "{} messages ({} bytes) were waiting to be read, and the limit is {} messages or \
                  {} bytes; read faster and reconnect",
                 state.queue.len(),
                 state.bytes,
-                self.bound.items,
-                self.bound.bytes
+                self.limits.items,
+                self.limits.bytes
             );
             state.queue = VecDeque::new();
             state.bytes = 0;
@@ -119,26 +119,26 @@ impl<T> PeerOutbox<T> {
     }
 
     /// Ends the stream after the queued items.
-    pub(super) fn end(&self, how: Result<(), Status>) {
+    pub(super) fn end(&self, outcome: Result<(), Status>) {
         let mut state = lock(&self.shared);
         if state.end.is_none() {
-            state.end = Some(how);
+            state.end = Some(outcome);
             wake(&mut state);
         }
     }
 
     /// Ends the stream immediately and discards the queued items.
-    pub(super) fn abort(&self, why: Status) {
+    pub(super) fn abort(&self, status: Status) {
         let mut state = lock(&self.shared);
         state.queue = VecDeque::new();
         state.bytes = 0;
-        state.end = Some(Err(why));
+        state.end = Some(Err(status));
         wake(&mut state);
     }
 
     /// Whether the peer's half was dropped.
     pub(super) fn is_gone(&self) -> bool {
-        lock(&self.shared).gone
+        lock(&self.shared).is_receiver_dropped
     }
 }
 
@@ -163,7 +163,7 @@ pub(super) struct OutboxProbe<T>(SharedOutboxState<T>);
 impl<T> OutboxProbe<T> {
     pub(super) fn is_open(&self) -> bool {
         let state = lock(&self.0);
-        state.end.is_none() && !state.gone
+        state.end.is_none() && !state.is_receiver_dropped
     }
 }
 
@@ -197,8 +197,8 @@ impl<T> Stream for OutboxStream<T> {
         }
         match &mut state.end {
             Some(end) => {
-                let how = std::mem::replace(end, Ok(()));
-                Poll::Ready(how.err().map(Err))
+                let outcome = std::mem::replace(end, Ok(()));
+                Poll::Ready(outcome.err().map(Err))
             }
             None => {
                 state.waker = Some(cx.waker().clone());
@@ -211,7 +211,7 @@ impl<T> Stream for OutboxStream<T> {
 impl<T> Drop for OutboxStream<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.shared);
-        state.gone = true;
+        state.is_receiver_dropped = true;
         state.queue = VecDeque::new();
         state.bytes = 0;
     }

@@ -22,10 +22,10 @@ pub(super) fn register(registry: &mut Registry, roles: &[RoleView]) {
         shares.get_or_create(&labels).set(role.dominant_share);
     }
     registry.register("allocator_role_share", "Dominant share, 0 to 1", shares);
-    let mut by_resource = |name: &str, help: &str, of: fn(&RoleView) -> &[ScalarView]| {
+    let mut by_resource = |name: &str, help: &str, amounts_of: fn(&RoleView) -> &[ScalarView]| {
         let family = Labelled::default();
         for role in roles {
-            for amount in of(role) {
+            for amount in amounts_of(role) {
                 let labels = vec![label("role", &role.name), label("resource", &amount.name)];
                 family.get_or_create(&labels).inc_by(amount.value);
             }

@@ -37,7 +37,7 @@ impl SchedulerConnection {
     /// Returns when the subscriber's credentials or permissions no longer suffice.
     pub(super) async fn revoked(self: Arc<Self>) -> Status {
         self.opener
-            .until_revoked(|now| self.subscription.allows(now))
+            .until_revoked(|caller| self.subscription.allows(caller))
             .await
     }
 }
@@ -87,12 +87,12 @@ impl Schedulers {
     /// Waits until the rate limit allows another call. As in Mesos, SUBSCRIBE is exempt.
     pub(super) async fn wait_for_turn(
         &self,
-        from: &SchedulerConnection,
+        connection: &SchedulerConnection,
     ) -> Result<(), CapacityExceeded> {
         let Some((clock, throttle)) = self.throttle.as_deref() else {
             return Ok(());
         };
-        let wait = from.subscription.with_info(|info| {
+        let wait = connection.subscription.with_info(|info| {
             let mut throttle = throttle.lock().unwrap_or_else(PoisonError::into_inner);
             throttle.reserve(clock.now(), info.principal.as_deref())
         });
@@ -105,13 +105,13 @@ impl Schedulers {
     /// Authorizes a call and prepares it for the core. `request` is the request that carried it.
     pub(super) async fn prepare(
         &self,
-        from: &SchedulerConnection,
+        connection: &SchedulerConnection,
         request: &AuthenticatedCall,
         call: scheduler::Call,
     ) -> scheduler::Call {
-        let has_mesos_semantics = from.subscription.has_mesos_semantics();
+        let has_mesos_semantics = connection.subscription.has_mesos_semantics();
         let mut call = admit(request, call, has_mesos_semantics);
-        from.subscription.record(&call);
+        connection.subscription.record(&call);
         // Shared frameworks may read every secret, so their users' input must not be able to
         // trigger such a read.
         if has_mesos_semantics && call.accept.is_some() {
@@ -131,7 +131,8 @@ impl Scheduler for Schedulers {
     ) -> Result<Response<Self::ConnectStream>, Status> {
         self.core().ensure_leader()?;
         self.core().check_term(request.metadata())?;
-        let (connection, outgoing, dropped) = self.open(AuthenticatedCall::of(&request)).await?;
+        let (connection, outgoing, dropped) =
+            self.open(AuthenticatedCall::from_request(&request)).await?;
         let conn = connection.conn;
         let revoked = Arc::clone(&connection).revoked();
         let shared = Arc::new((self.clone(), connection));

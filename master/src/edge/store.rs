@@ -71,8 +71,8 @@ impl StoreKeyWatcher {
     }
 
     /// Ends the watch with an error.
-    pub(super) fn end(&self, why: Status) {
-        self.outbox.end(Err(why));
+    pub(super) fn end(&self, status: Status) {
+        self.outbox.end(Err(status));
     }
 
     fn is_affected_by(&self, change: &StoreRecord) -> bool {
@@ -120,9 +120,9 @@ impl StoreKeyWatchers {
     }
 
     /// Aborts all watches.
-    pub(super) fn abort_all(&mut self, why: impl Fn() -> Status) {
+    pub(super) fn abort_all(&mut self, status: impl Fn() -> Status) {
         for watcher in self.0.drain(..) {
-            watcher.outbox.abort(why());
+            watcher.outbox.abort(status());
         }
     }
 }
@@ -143,8 +143,8 @@ fn watch_events(update: StoreWatchUpdate) -> BoxStream<allot::StoreWatchEvent> {
             let mark = Told::Mark(allot::StoreMark { version });
             let entries = entries.into_iter();
             let present = entries.map(|(key, stored)| Told::Entry(entry(key.to_string(), stored)));
-            let all = present.chain(std::iter::once(mark)).map(message);
-            Box::pin(futures_util::stream::iter(all))
+            let messages = present.chain(std::iter::once(mark)).map(message);
+            Box::pin(futures_util::stream::iter(messages))
         }
         StoreWatchUpdate::Changed(record, prefix) => {
             let version = record.version;
@@ -182,7 +182,7 @@ const MASTERS_NAMESPACES: [&str; 4] = [
 ];
 
 /// The audit log's object for a user's commit: the namespace, and the first keys that it deletes.
-fn describe(request: &allot::StoreCommitRequest) -> String {
+fn commit_audit_object(request: &allot::StoreCommitRequest) -> String {
     const KEYS_MAX: usize = 8;
     const KEY_CHARS_MAX: usize = 100;
     let mut object = format!("namespace {}", request.namespace);
@@ -222,7 +222,7 @@ impl CoreService {
         call: &AuthenticatedCall,
         namespace: &str,
         keys: &[&str],
-        writes: bool,
+        is_write: bool,
     ) -> Result<(), Status> {
         // A listing of the empty namespace returns the names of all namespaces.
         if namespace.is_empty() {
@@ -245,18 +245,18 @@ impl CoreService {
                 .owns_namespace(&call.caller, namespace)
                 .map_err(denied)
         };
-        let only_reads = !writes && call.caller.can(Right::Run, Object::Cluster);
+        let only_reads = !is_write && call.caller.can(Right::Run, Object::Cluster);
         if access(&self.table.borrow().access)? || only_reads {
             return Ok(());
         }
-        let own = |table: &mut AccessControl| {
+        let check_owner = |table: &mut AccessControl| {
             let is_owner = access(table)?;
             if !is_owner {
                 table.claim_namespace(&call.caller, namespace);
             }
             Ok(((), !is_owner))
         };
-        self.update(own).await
+        self.update(check_owner).await
     }
 }
 
@@ -266,7 +266,7 @@ impl Store for CoreService {
         &self,
         request: Wire<allot::StoreCommitRequest>,
     ) -> Result<Response<allot::StoreCommitResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         // Service accounts renew their leases all the time, and so does `allot stack`.
         let is_renewal = request.namespace == STACKS_NAMESPACE
@@ -274,7 +274,7 @@ impl Store for CoreService {
         if call.caller.kind() == Some(PrincipalKind::User) && !is_renewal {
             call.audit();
             if request.namespace != STACKS_NAMESPACE {
-                call.set_audit_object(describe(&request));
+                call.set_audit_object(commit_audit_object(&request));
             }
         }
         let keys: Vec<&str> = request.operations.iter().map(|op| &*op.key).collect();
@@ -294,7 +294,7 @@ impl Store for CoreService {
         &self,
         request: Wire<allot::StoreListRequest>,
     ) -> Result<Response<Self::ListStream>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         // A framework's values can be confidential, so a user's read is audited. The values of
         // stacks contain only placeholders.
@@ -324,7 +324,7 @@ impl Store for CoreService {
         request: Wire<allot::StoreWatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         self.ensure_leader()?;
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         self.check_namespace_owner(&call, &request.namespace, &[&request.prefix], false)
             .await?;

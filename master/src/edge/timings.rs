@@ -36,7 +36,8 @@ impl DurationSamples {
 
     /// The latest sample as `name`, and `name/count` and the percentiles, in milliseconds.
     pub(super) fn metrics(&self, name: &str) -> Vec<(String, f64)> {
-        let millis = |took: Option<&Duration>| took.map_or(0.0, |it| it.as_secs_f64() * 1e3);
+        let millis =
+            |took: Option<&Duration>| took.map_or(0.0, |duration| duration.as_secs_f64() * 1e3);
         let mut sorted = Vec::from(self.0.clone());
         sorted.sort_unstable();
         let count = super::http::number(sorted.len() as u64);
@@ -45,8 +46,8 @@ impl DurationSamples {
             (format!("{name}/count"), count),
         ];
         metrics.extend(PERCENTILES.map(|(suffix, rank)| {
-            let at = (sorted.len() * rank).div_ceil(10_000).saturating_sub(1);
-            (format!("{name}/{suffix}"), millis(sorted.get(at)))
+            let index = (sorted.len() * rank).div_ceil(10_000).saturating_sub(1);
+            (format!("{name}/{suffix}"), millis(sorted.get(index)))
         }));
         metrics
     }

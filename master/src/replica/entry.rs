@@ -72,7 +72,7 @@ fn wrap_record(record: RegistryRecord) -> RecordEnvelope {
 }
 
 fn unwrap_records(records: Vec<RecordEnvelope>) -> Result<Vec<RegistryRecord>, EntryError> {
-    let records = records.into_iter().map(|boxed| boxed.record);
+    let records = records.into_iter().map(|envelope| envelope.record);
     records
         .collect::<Option<_>>()
         .ok_or(EntryError::UnknownRecord)

@@ -134,15 +134,15 @@ fn split_into_batches(records: Vec<RegistryRecord>) -> Vec<(Vec<RegistryRecord>,
     let mut batch = Vec::new();
     let mut bytes = 0;
     for record in records {
-        let boxed = RecordEnvelope {
+        let envelope = RecordEnvelope {
             record: Some(record),
         };
-        let len = boxed.encoded_len();
+        let len = envelope.encoded_len();
         if bytes + len > PROPOSAL_BYTES && !batch.is_empty() {
             batches.push((std::mem::take(&mut batch), std::mem::take(&mut bytes)));
         }
         bytes += len;
-        batch.extend(boxed.record);
+        batch.extend(envelope.record);
     }
     if !batch.is_empty() {
         batches.push((batch, bytes));

@@ -232,8 +232,8 @@ impl RegistryReplica {
         let (epoch, sequence, time, records) = match entry::decode(data) {
             Ok(entry) => entry,
             Err(error) => {
-                let what = error.to_string();
-                return self.fail(MemberError::Entry { index, what }, out);
+                let reason = error.to_string();
+                return self.fail(MemberError::Entry { index, reason }, out);
             }
         };
         self.member.on_logged_time(now, time);
@@ -254,8 +254,8 @@ impl RegistryReplica {
                 self.member.on_logged_time(now, time);
             }
             Err(error) => {
-                let what = error.to_string();
-                self.fail(MemberError::Entry { index, what }, out);
+                let reason = error.to_string();
+                self.fail(MemberError::Entry { index, reason }, out);
             }
         }
     }

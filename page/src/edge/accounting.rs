@@ -30,7 +30,7 @@ async fn fetch(
     WebUiRequest { page, visitor }: WebUiRequest,
     params: UsageQueryParams,
 ) -> Result<UsageView, WebUiError> {
-    let request = visitor.asks(GetUsageRequest {
+    let request = visitor.request(GetUsageRequest {
         since: params.since,
         until: params.until,
         by: params.by.split_terminator(',').map(str::to_owned).collect(),

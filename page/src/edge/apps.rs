@@ -76,18 +76,22 @@ fn pod_row(pod: &Value) -> Value {
 async fn rows(visit: &WebUiRequest) -> Result<Vec<Value>, WebUiError> {
     let services = visit.framework("services").await?;
     let list = AppsRequest::list();
-    let (apps, pods, why) = tokio::join!(
+    let (apps, pods, explanations) = tokio::join!(
         services.get(list.target()),
         services.get("/v2/pods/::status"),
         services.get("/v2/why"),
     );
     // An older version supports only apps.
-    let (apps, pods, why) = (apps?, pods.unwrap_or_default(), why.unwrap_or_default());
+    let (apps, pods, explanations) = (
+        apps?,
+        pods.unwrap_or_default(),
+        explanations.unwrap_or_default(),
+    );
     let apps = items(&apps["apps"]).iter().map(app_row);
     let all = apps.chain(items(&pods).iter().map(pod_row));
     let mut rows: BTreeMap<String, Value> =
         all.map(|row| (text(&row["id"]).to_owned(), row)).collect();
-    for concern in items(&why["attention"]) {
+    for concern in items(&explanations["attention"]) {
         if let Some(row) = rows.get_mut(text(&concern["id"])) {
             row["state"] = concern["state"].clone();
             row["headline"] = concern["headline"].clone();
@@ -97,8 +101,8 @@ async fn rows(visit: &WebUiRequest) -> Result<Vec<Value>, WebUiError> {
 }
 
 pub(super) async fn list(visit: WebUiRequest, Query(filter): Query<ListFilter>) -> WebUiResult {
-    let own = visit.page.caches.for_caller(&visit.visitor.caller);
-    let rows = own.apps.get(rows(&visit)).await?;
+    let caller_caches = visit.page.caches.for_caller(&visit.visitor.caller);
+    let rows = caller_caches.apps.get(rows(&visit)).await?;
     let matched = rows.iter().filter(|row| {
         let fields = ["id", "state", "labels"].map(|field| text(&row[field]));
         passes(&filter.state, text(&row["state"])) && filter.text.are_in(&fields)

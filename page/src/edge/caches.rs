@@ -67,7 +67,9 @@ impl WebUiCaches {
         self.live.expire();
         self.ended.expire();
         self.events.expire();
-        lock(&self.per_caller).retain(|_, own| !(own.attention.expire() & own.apps.expire()));
+        lock(&self.per_caller).retain(|_, caller_caches| {
+            !(caller_caches.attention.expire() & caller_caches.apps.expire())
+        });
     }
 }
 

@@ -48,14 +48,14 @@ pub(super) async fn agent(
             grace_seconds: None,
             deadline_seconds,
         };
-        operator.set_agent(visitor.asks(request)).await?
+        operator.set_agent(visitor.request(request)).await?
     } else {
         let request = SetMaintenanceRequest {
             agent,
             start,
             duration_seconds,
         };
-        operator.set_maintenance(visitor.asks(request)).await?
+        operator.set_maintenance(visitor.request(request)).await?
     };
     Ok(Json(json!(view.into_inner())))
 }
@@ -70,7 +70,7 @@ pub(super) async fn kill(
     };
     page.master
         .operator()
-        .kill_task(visitor.asks(request))
+        .kill_task(visitor.request(request))
         .await?;
     Ok(Json(json!({})))
 }
@@ -98,7 +98,7 @@ pub(super) async fn role(
     let warnings = match change {
         RoleChangeRequest::Weight { role, weight } => {
             operator
-                .set_weight(visitor.asks(SetWeightRequest { role, weight }))
+                .set_weight(visitor.request(SetWeightRequest { role, weight }))
                 .await?;
             Vec::new()
         }
@@ -115,7 +115,7 @@ pub(super) async fn role(
                 force: None,
             };
             operator
-                .set_quota(visitor.asks(request))
+                .set_quota(visitor.request(request))
                 .await?
                 .into_inner()
                 .warnings

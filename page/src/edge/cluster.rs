@@ -22,12 +22,12 @@ use crate::model::replay::{RecentActivity, ReplayProposal, compare};
 use crate::model::{self, attention};
 
 pub(super) async fn overview(WebUiRequest { page, visitor }: WebUiRequest) -> WebUiResult {
-    let mut shown = model::overview::overview(&*page.summary().await?, &visitor.caller);
-    shown["masters"] = json!(page.master.masters());
-    shown["has_session"] = json!(visitor.has_session());
-    shown["allocator"] = json!(page.settings.allocator);
-    shown["allocators"] = Modules::default().names().collect();
-    Ok(Json(shown))
+    let mut view = model::overview::overview(&*page.summary().await?, &visitor.caller);
+    view["masters"] = json!(page.master.masters());
+    view["has_session"] = json!(visitor.has_session());
+    view["allocator"] = json!(page.settings.allocator);
+    view["allocators"] = Modules::default().names().collect();
+    Ok(Json(view))
 }
 
 #[derive(Debug, Deserialize)]
@@ -66,7 +66,7 @@ pub(super) async fn agent(
     WebUiRequest { page, visitor }: WebUiRequest,
     Query(named): Query<SubjectQuery>,
 ) -> WebUiResult {
-    let request = visitor.asks(GetAgentRequest { agent_id: named.id });
+    let request = visitor.request(GetAgentRequest { agent_id: named.id });
     let view = page
         .master
         .operator()
@@ -84,12 +84,12 @@ pub(super) async fn why(
     WebUiRequest { page, visitor }: WebUiRequest,
     Query(named): Query<SubjectQuery>,
 ) -> WebUiResult {
-    let request = visitor.asks(WhyRequest {
+    let request = visitor.request(WhyRequest {
         subject: named.id,
         kind: named.kind,
     });
-    let why = page.master.operator().why(request).await?;
-    Ok(Json(json!(why.into_inner())))
+    let explanation = page.master.operator().why(request).await?;
+    Ok(Json(json!(explanation.into_inner())))
 }
 
 pub(super) async fn tasks(
@@ -110,11 +110,11 @@ pub(super) async fn tasks(
 
 pub(super) async fn task(visit: WebUiRequest, Query(named): Query<WebTaskQuery>) -> WebUiResult {
     let task = visit.task(&named).await?;
-    let mut shown = model::tasks::detail(&task);
+    let mut rendered = model::tasks::detail(&task);
     let (view, caller) = (&task.view, &visit.visitor.caller);
     let may_run = caller.can_access_task(Right::Run, &view.id, &view.role, view.owner.as_deref());
-    shown["may_run"] = json!(may_run);
-    Ok(Json(shown))
+    rendered["may_run"] = json!(may_run);
+    Ok(Json(rendered))
 }
 
 /// Lists events, newest first. Offer events are included only if `state` requests them.
@@ -141,14 +141,14 @@ pub(super) async fn replay(
 ) -> WebUiResult {
     visitor.caller.may(Right::View, Object::Cluster)?;
     let simulate = page.simulator.ok_or_else(|| {
-        let why = "this master has no simulator; build it with `router_with_simulator`";
-        WebUiError::new(StatusCode::NOT_IMPLEMENTED, why)
+        let reason = "this master has no simulator; build it with `router_with_simulator`";
+        WebUiError::new(StatusCode::NOT_IMPLEMENTED, reason)
     })?;
     let permit = Arc::clone(&page.replay_permits)
         .try_acquire_owned()
         .map_err(|_| {
-            let why = "another replay is running; try again in a moment";
-            WebUiError::new(StatusCode::TOO_MANY_REQUESTS, why)
+            let reason = "another replay is running; try again in a moment";
+            WebUiError::new(StatusCode::TOO_MANY_REQUESTS, reason)
         })?;
     let (agents, live) = (page.agents().await?, page.live().await?);
     let (ended, summary) = (page.runs().await?, page.summary().await?);

@@ -40,8 +40,8 @@ enum FrameworkWhyResponse {
 }
 
 pub(super) async fn all(visit: WebUiRequest) -> WebUiResult {
-    let own = visit.page.caches.for_caller(&visit.visitor.caller);
-    let gathered = own.attention.get(gather(&visit)).await?;
+    let caller_caches = visit.page.caches.for_caller(&visit.visitor.caller);
+    let gathered = caller_caches.attention.get(gather(&visit)).await?;
     Ok(Json(Value::clone(&gathered)))
 }
 
@@ -72,8 +72,8 @@ async fn gather(visit: &WebUiRequest) -> Result<Value, WebUiError> {
                 reported.extend(concerns);
             }
             FrameworkWhyResponse::Unsupported => {}
-            FrameworkWhyResponse::Unresponsive(why) => reported.push(AttentionItem {
-                headline: sentence(&format!("cannot get the status of its workloads: {why}")),
+            FrameworkWhyResponse::Unresponsive(reason) => reported.push(AttentionItem {
+                headline: sentence(&format!("cannot get the status of its workloads: {reason}")),
                 next: "Check that it is running and that the master can reach its address."
                     .to_owned(),
                 ..attention::about(framework, "silent")
@@ -81,8 +81,8 @@ async fn gather(visit: &WebUiRequest) -> Result<Value, WebUiError> {
         }
     }
     let caller = &visit.visitor.caller;
-    let own = attention::of_cluster((&summary, &explaining), &agents, &ended, caller);
-    Ok(attention::folded([own, reported].concat()))
+    let cluster_items = attention::of_cluster((&summary, &explaining), &agents, &ended, caller);
+    Ok(attention::folded([cluster_items, reported].concat()))
 }
 
 async fn query_framework(visit: &WebUiRequest, framework: &UiFrameworkRow) -> FrameworkWhyResponse {

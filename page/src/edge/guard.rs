@@ -73,12 +73,12 @@ fn reject_foreign_origin(
         && let Some(here) = origin::addressed(request)
         && !origin::is_own_host(here.host(), hosts)
     {
-        let why = format!(
+        let reason = format!(
             "{} is not a known host name of this master, and is rejected to prevent DNS \
              rebinding; use the master's IP address, or start it with --page-host NAME\n",
             here.host()
         );
-        return Some((StatusCode::MISDIRECTED_REQUEST, why).into_response());
+        return Some((StatusCode::MISDIRECTED_REQUEST, reason).into_response());
     }
     origin::is_foreign(request, hosts).then(origin::refusal)
 }

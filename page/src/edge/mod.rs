@@ -110,10 +110,10 @@ fn routes(master: WebUiMount, settings: WebUiSettings, simulator: Option<Simulat
         replay_permits: Arc::new(Semaphore::new(1)),
     });
     tokio::spawn(Arc::clone(&page).record_history());
-    let home = get(async || Redirect::temporary("/ui/"));
+    let redirect_to_ui = get(async || Redirect::temporary("/ui/"));
     Router::new()
-        .route("/", home.clone())
-        .route("/ui", home)
+        .route("/", redirect_to_ui.clone())
+        .route("/ui", redirect_to_ui)
         .route("/ui/", get(assets::file))
         .route("/ui/{*file}", get(assets::file))
         .route("/ui/api/cluster", get(cluster::overview))

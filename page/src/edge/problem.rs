@@ -22,13 +22,13 @@ impl WebUiError {
         Self { status, message }
     }
 
-    pub(super) fn invalid(why: impl ToString) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, why)
+    pub(super) fn invalid(reason: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, reason)
     }
 
-    pub(super) fn bug(why: impl ToString) -> Self {
-        let why = format!("{}; this is a bug", why.to_string());
-        Self::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+    pub(super) fn bug(reason: impl ToString) -> Self {
+        let reason = format!("{}; this is a bug", reason.to_string());
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, reason)
     }
 }
 
@@ -47,8 +47,8 @@ impl From<Status> for WebUiError {
 }
 
 impl From<Denied> for WebUiError {
-    fn from(why: Denied) -> Self {
-        Self::new(StatusCode::FORBIDDEN, why)
+    fn from(reason: Denied) -> Self {
+        Self::new(StatusCode::FORBIDDEN, reason)
     }
 }
 

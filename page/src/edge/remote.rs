@@ -53,9 +53,9 @@ impl WebUiRequest {
     pub(super) async fn framework(&self, name: &str) -> Result<RemoteComponent, WebUiError> {
         let summary = self.page.summary().await?;
         let found = serving(&summary, name).ok_or_else(|| {
-            let why =
+            let reason =
                 format!("no framework named {name} is registered; start it with `allot {name}`");
-            WebUiError::new(StatusCode::NOT_FOUND, why)
+            WebUiError::new(StatusCode::NOT_FOUND, reason)
         })?;
         self.remote(found)
     }
@@ -92,22 +92,22 @@ impl WebUiRequest {
 
 impl RemoteComponent {
     fn unreachable_error(&self, cause: &(dyn std::error::Error + 'static)) -> WebUiError {
-        let why = format!(
+        let reason = format!(
             "{} does not respond at {}: {}",
             self.name,
             self.url,
             innermost(cause)
         );
-        WebUiError::new(StatusCode::BAD_GATEWAY, why)
+        WebUiError::new(StatusCode::BAD_GATEWAY, reason)
     }
 
     pub(super) async fn channel(&self) -> Result<Channel, WebUiError> {
         let endpoint = endpoint(&self.url, CONNECT_TIMEOUT, RESPONSE_TIMEOUT);
         let endpoint = endpoint
-            .map_err(|why| self.unreachable_error(&why))?
+            .map_err(|error| self.unreachable_error(&error))?
             .timeout(RESPONSE_TIMEOUT);
         let connected = self.credentials.connect(&endpoint, self.kind).await;
-        connected.map_err(|why| self.unreachable_error(&why))
+        connected.map_err(|error| self.unreachable_error(&error))
     }
 
     /// Builds a request for a call over [`Self::channel`].
@@ -151,8 +151,8 @@ impl RemoteComponent {
         };
         let answer = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
         answer
-            .map_err(|why| self.unreachable_error(&why))?
-            .map_err(|why| self.unreachable_error(&*why))
+            .map_err(|error| self.unreachable_error(&error))?
+            .map_err(|error| self.unreachable_error(&*error))
     }
 
     pub(super) async fn get(&self, target: &str) -> Result<Value, WebUiError> {
@@ -164,7 +164,7 @@ impl RemoteComponent {
         let (status, body) = self.send(method, target, Bytes::new()).await?;
         let read = serde_json::from_slice::<Value>(&body);
         if status.is_success() {
-            return read.map_err(|why| self.unreachable_error(&why));
+            return read.map_err(|error| self.unreachable_error(&error));
         }
         let (read, text) = (read.unwrap_or_default(), String::from_utf8_lossy(&body));
         Err(WebUiError::new(

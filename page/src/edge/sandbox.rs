@@ -99,11 +99,11 @@ impl RemoteSandbox {
             .iter()
             .find(|entry| entry.name == name)
             .ok_or_else(|| {
-                let why = format!(
+                let reason = format!(
                     "file {:?} not found in the task's sandbox; it may not exist yet",
                     position.path
                 );
-                WebUiError::new(StatusCode::NOT_FOUND, why)
+                WebUiError::new(StatusCode::NOT_FOUND, reason)
             })?;
         let is_continuation =
             position.file == Some(entry.file()) && position.offset <= entry.size_bytes;

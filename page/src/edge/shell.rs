@@ -24,7 +24,7 @@ use tonic::Streaming;
 use super::WebUiRequest;
 use super::caches::{WebTaskQuery, lock};
 use super::problem::{WebUiError, WebUiResult};
-use crate::model::terminal::shown;
+use crate::model::terminal::screen_to_json;
 
 /// The limit across all visitors. Each shell uses up to 8 MiB for its scrollback.
 const SHELLS_MAX: usize = 32;
@@ -69,9 +69,9 @@ struct WebShellTerminal {
     end: Option<String>,
 }
 
-fn change(terminal: &watch::Sender<WebShellTerminal>, how: impl FnOnce(&mut WebShellTerminal)) {
+fn change(terminal: &watch::Sender<WebShellTerminal>, modify: impl FnOnce(&mut WebShellTerminal)) {
     terminal.send_modify(|terminal| {
-        how(terminal);
+        modify(terminal);
         terminal.version += 1;
     });
 }
@@ -88,10 +88,10 @@ impl WebUiRequest {
         id: &str,
     ) -> Result<(mpsc::Sender<ExecInput>, watch::Sender<WebShellTerminal>), WebUiError> {
         let mut shells = lock(&self.page.shells.0);
-        let own = shells
+        let owned_shell = shells
             .get_mut(id)
             .filter(|shell| shell.owner == self.visitor.caller);
-        let shell = own.ok_or_else(ended)?;
+        let shell = owned_shell.ok_or_else(ended)?;
         shell.last_access_at = Instant::now();
         Ok((shell.keys.clone(), shell.terminal.clone()))
     }
@@ -114,10 +114,10 @@ pub(super) async fn open(
 ) -> WebUiResult {
     let ShellWindowSize { rows, columns } = window;
     if rows.max(columns).get() > SIDE_MAX {
-        let why = format!(
+        let reason = format!(
             "a window of {rows} by {columns} is too large; the limit is {SIDE_MAX} for each side"
         );
-        return Err(WebUiError::invalid(why));
+        return Err(WebUiError::invalid(reason));
     }
     let task = visit.task(&named).await?;
     let agent = visit.agent_of(&task)?;
@@ -160,11 +160,11 @@ pub(super) async fn open(
     };
     let mut shells = lock(&visit.page.shells.0);
     if shells.len() >= SHELLS_MAX {
-        let why = format!(
+        let reason = format!(
             "the limit of {SHELLS_MAX} open shells is reached; close one, or use `allot task \
                  exec`"
         );
-        return Err(WebUiError::new(StatusCode::TOO_MANY_REQUESTS, why));
+        return Err(WebUiError::new(StatusCode::TOO_MANY_REQUESTS, reason));
     }
     let id = uuid::Uuid::new_v4().to_string();
     shells.insert(id.clone(), shell);
@@ -203,7 +203,7 @@ pub(super) async fn screen(
     let changed = terminal.wait_for(|terminal| terminal.version > seen.version);
     drop(tokio::time::timeout(POLL_TIMEOUT, changed).await);
     let terminal = terminal.borrow();
-    let mut screen = shown(terminal.parser.screen());
+    let mut screen = screen_to_json(terminal.parser.screen());
     screen["version"] = json!(terminal.version);
     screen["end"] = json!(terminal.end);
     Ok(Json(screen))

@@ -146,7 +146,7 @@ fn of_framework(
         a.total.cpus.saturating_sub(a.allocated.cpus) >= requested.cpus
             && a.total.mem.saturating_sub(a.allocated.mem) >= requested.mem
     };
-    let (why, next) = match (large.clone().count(), large.filter(has_room).count()) {
+    let (reason, next) = match (large.clone().count(), large.filter(has_room).count()) {
         (0, _) => (
             "no agent is that large".to_owned(),
             "Request less, or add a larger agent.",
@@ -167,7 +167,7 @@ fn of_framework(
         ),
     };
     Some(AttentionItem {
-        headline: format!("Requests {}; {why}.", size(requested)),
+        headline: format!("Requests {}; {reason}.", size(requested)),
         next: next.to_owned(),
         since: Some(since.as_secs_f64()),
         ..about(framework, "waiting")

@@ -53,13 +53,13 @@ impl ShareClaim {
     }
 }
 
-/// The share for a weight of 1 at which the claims use up `whole`.
-fn level(claims: &[ShareClaim], whole: f64) -> f64 {
+/// The share for a weight of 1 at which the claims use up `capacity`.
+fn level(claims: &[ShareClaim], capacity: f64) -> f64 {
     // No weight is below a thousandth.
     let (mut low, mut high) = (0.0, 1000.0);
     for _ in 0..60 {
         let middle = f64::midpoint(low, high);
-        if claims.iter().map(|claim| claim.at(middle)).sum::<f64>() < whole {
+        if claims.iter().map(|claim| claim.at(middle)).sum::<f64>() < capacity {
             low = middle;
         } else {
             high = middle;
@@ -90,18 +90,18 @@ impl<'a> FairShares<'a> {
         let mut shares = Self::default();
         // A role sorts before its descendants.
         for (role, children) in below {
-            let own = ShareClaim {
+            let own_claim = ShareClaim {
                 weight: claim(role).weight,
                 ..ShareClaim::PLAIN
             };
             let mut claims: Vec<ShareClaim> = children.iter().map(|child| claim(child)).collect();
-            claims.extend(n_members.contains_key(role).then_some(own));
+            claims.extend(n_members.contains_key(role).then_some(own_claim));
             let level = level(&claims, shares.roles.get(role).copied().unwrap_or(1.0));
             for child in children {
                 shares.roles.insert(child, claim(child).at(level));
             }
             if let Some(n) = n_members.get(role) {
-                shares.members.insert(role, own.at(level) / n);
+                shares.members.insert(role, own_claim.at(level) / n);
             }
         }
         shares

@@ -16,10 +16,10 @@ pub(crate) enum QuotaTextError {
 }
 
 /// `1 task`, `2 tasks`.
-pub(crate) fn counted(n: impl Display, what: &str) -> String {
+pub(crate) fn counted(n: impl Display, noun: &str) -> String {
     match n.to_string().as_str() {
-        "1" => format!("1 {what}"),
-        n => format!("{n} {what}s"),
+        "1" => format!("1 {noun}"),
+        n => format!("{n} {noun}s"),
     }
 }
 

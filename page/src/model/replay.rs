@@ -213,7 +213,7 @@ impl ReplayRecording {
         Ok(file)
     }
 
-    fn shown(&self, report: &ReplayReport) -> Value {
+    fn to_json(&self, report: &ReplayReport) -> Value {
         let curve = |of: &dyn Fn(&ReplaySample) -> f64| -> Vec<f64> {
             let rounded = |moment| (of(moment) * 1000.0).round() / 1000.0;
             report.moments.iter().map(rounded).collect()
@@ -259,7 +259,7 @@ pub(crate) fn compare(
     let play = |roles: &[RoleRule], allocator: &str| {
         let scenario = recording.scenario(roles, allocator)?;
         simulate(&scenario, &recording.traces, config)
-            .and_then(|report| Ok(recording.shown(&serde_json::from_value(report)?)))
+            .and_then(|report| Ok(recording.to_json(&serde_json::from_value(report)?)))
             .map_err(|error| ReplayComparisonError::Simulator {
                 message: error.to_string(),
             })

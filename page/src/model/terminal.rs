@@ -10,12 +10,12 @@ fn classes(cell: &Cell, is_cursor: bool) -> String {
         Color::Idx(_) | Color::Rgb(..) | Color::Default => String::new(),
     };
     let mut classes = colour("fg", cell.fgcolor()) + &colour("bg", cell.bgcolor());
-    for (class, has) in [
+    for (class, is_set) in [
         (" bold", cell.bold()),
         (" underline", cell.underline()),
         (" inverse", cell.inverse() != is_cursor),
     ] {
-        if has {
+        if is_set {
             classes += class;
         }
     }
@@ -23,7 +23,7 @@ fn classes(cell: &Cell, is_cursor: bool) -> String {
 }
 
 /// Each row as pairs of classes and text, and the modes that change what keys send.
-pub(crate) fn shown(screen: &Screen) -> Value {
+pub(crate) fn screen_to_json(screen: &Screen) -> Value {
     let (rows, columns) = screen.size();
     let has_cursor = !screen.hide_cursor() && screen.scrollback() == 0;
     let cursor = has_cursor.then(|| screen.cursor_position());

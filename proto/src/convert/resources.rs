@@ -125,9 +125,9 @@ pub fn amounts_from_wire(
     let resources = resources_from_wire(wire)?;
     let mut amounts = BTreeMap::new();
     for (name, lot, value) in resources.iter() {
-        let not_an_amount = |what| ResourceError::NoAmount {
+        let not_an_amount = |kind| ResourceError::NoAmount {
             name: name.as_str().to_owned(),
-            what,
+            what: kind,
         };
         if !lot.is_plain() {
             return Err(not_an_amount("reserved, a volume, revocable or shared"));

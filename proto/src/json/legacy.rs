@@ -41,8 +41,8 @@ pub fn reserved(object: &mut Object<'_>, resources: &Resources) {
 /// Writes one member for each role that has reservations, with their `Resource` messages.
 pub fn reserved_full(object: &mut Object<'_>, resources: &Resources) {
     for role in reserving_roles(resources) {
-        let own = resources.filter(|_, lot| lot.reserved_for() == Some(role));
-        object.messages(role.as_str(), &in_both_forms(&own, None));
+        let role_resources = resources.filter(|_, lot| lot.reserved_for() == Some(role));
+        object.messages(role.as_str(), &in_both_forms(&role_resources, None));
     }
 }
 

@@ -39,8 +39,11 @@ pub(super) fn to_protobuf(
     match read.and_then(|()| input.end()) {
         Ok(()) => Ok(output.bytes),
         Err(syntax) => Err(output.error.unwrap_or_else(|| {
-            let place = output.path.text();
-            BodyError::Syntax(format!("{:.200}, in field `{place}`", syntax.to_string()))
+            let field_path = output.path.text();
+            BodyError::Syntax(format!(
+                "{:.200}, in field `{field_path}`",
+                syntax.to_string()
+            ))
         })),
     }
 }

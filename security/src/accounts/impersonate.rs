@@ -15,10 +15,10 @@ struct RootCredentialsGuard(Gid, Vec<Gid>);
 
 impl Drop for RootCredentialsGuard {
     fn drop(&mut self) {
-        let back = set_thread_res_uid(None, Uid::ROOT, None)
+        let restored = set_thread_res_uid(None, Uid::ROOT, None)
             .and_then(|()| set_thread_res_gid(None, self.0, None))
             .and_then(|()| set_thread_groups(&self.1));
-        if let Err(error) = back {
+        if let Err(error) = restored {
             // Otherwise the thread would do other work with this user's permissions.
             tracing::error!(%error, "a thread cannot become root again");
             std::process::abort();
@@ -42,9 +42,10 @@ pub fn act_as<T>(account: Option<&Account>, work: impl FnOnce() -> io::Result<T>
             account.name
         )));
     }
-    let own = getgroups()?.into_iter();
-    let own = own.map(|gid| Gid::from_raw(gid.as_raw()));
-    let _before = RootCredentialsGuard(Gid::from_raw(getegid().as_raw()), own.collect());
+    let current_groups = getgroups()?.into_iter();
+    let current_groups = current_groups.map(|gid| Gid::from_raw(gid.as_raw()));
+    let _restore_guard =
+        RootCredentialsGuard(Gid::from_raw(getegid().as_raw()), current_groups.collect());
     let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
     set_thread_groups(&groups)?;
     set_thread_res_gid(None, Gid::from_raw(account.gid), None)?;

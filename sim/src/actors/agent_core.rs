@@ -161,12 +161,12 @@ impl RealAgent {
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         let containers = self.containers.values();
         let events = containers.filter_map(|c| c.next.as_ref().map(|(at, _)| *at));
-        let own = match self.restarts_at {
+        let actor_deadline = match self.restarts_at {
             Some(at) => Some(at),
             None => self.core.next_deadline(),
         };
         let probe = self.probes.keys().next().map(|(at, _)| *at);
-        events.chain(own).chain(probe).min()
+        events.chain(actor_deadline).chain(probe).min()
     }
 
     /// Crashes the process and restarts it after `down`. With `torn`, the crash occurs at the next
@@ -450,7 +450,7 @@ impl RealAgent {
                     ..
                 } => self.probe(now, container, kind, timeout),
                 AgentEffect::Release(_)
-                | AgentEffect::Collect { .. }
+                | AgentEffect::DeleteSandbox { .. }
                 | AgentEffect::MakeVolume { .. }
                 | AgentEffect::DestroyVolume { .. }
                 // No simulated framework has executors.
@@ -539,8 +539,8 @@ impl RealAgent {
         };
         let (takes, probed) = match self.containers.get(&container) {
             _ if timeout < takes => {
-                let why = format!("no response within {timeout:?}");
-                (timeout, CheckProbeResult::Failed(why))
+                let reason = format!("no response within {timeout:?}");
+                (timeout, CheckProbeResult::Failed(reason))
             }
             Some(found) => {
                 let cold = i32::from(now < found.warm_at);
@@ -573,7 +573,7 @@ impl RealAgent {
         if container
             .next
             .as_ref()
-            .is_some_and(|(next, what)| matches!(what, ContainerEvent::Ends(_)) && *next <= at)
+            .is_some_and(|(next, event)| matches!(event, ContainerEvent::Ends(_)) && *next <= at)
         {
             return;
         }
@@ -609,8 +609,8 @@ fn recovered(
 fn exited(exit: TaskExit) -> ContainerOutcome {
     ContainerOutcome::Exited {
         exit,
-        memory: None,
+        out_of_memory: None,
         disk_full: false,
-        disk: None,
+        disk_exceeded: None,
     }
 }

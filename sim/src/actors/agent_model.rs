@@ -145,12 +145,12 @@ impl AgentModel {
         let Some(task) = self.tasks.get_mut(key) else {
             return;
         };
-        if let Some((at, how)) = task.ends
+        if let Some((at, outcome)) = task.ends
             && at <= now
         {
             task.ends = None;
             actions.push(AgentAction::Ended { key: key.clone() });
-            self.update(now, key, how, actions);
+            self.update(now, key, outcome, actions);
             return;
         }
         let due = task.updates.front().is_some_and(|u| u.retry_at <= now);

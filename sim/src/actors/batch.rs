@@ -186,8 +186,8 @@ impl BatchActor {
         gone: bool,
     ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         let outcome = if gone {
-            let why = "its machine was reinstalled".to_owned();
-            Err(OutputTransferError::Gone(why))
+            let reason = "its machine was reinstalled".to_owned();
+            Err(OutputTransferError::Gone(reason))
         } else {
             Ok(())
         };

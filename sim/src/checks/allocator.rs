@@ -228,12 +228,15 @@ impl Allocator for InstrumentedAllocator {
         let mut module = self.module();
         let mut round = module.allocate(now);
         if self.checked {
-            let agents = round.allocations.iter().map(|given| given.agent.clone());
+            let agents = round
+                .allocations
+                .iter()
+                .map(|allocation| allocation.agent.clone());
             module.0.touched.extend(agents);
         }
         if self.bug == InjectedBug::OfferedTwice {
-            let again = round.allocations.first().cloned();
-            round.allocations.extend(again);
+            let duplicate = round.allocations.first().cloned();
+            round.allocations.extend(duplicate);
         }
         round
     }

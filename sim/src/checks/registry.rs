@@ -151,7 +151,7 @@ impl RegistryChecks {
 /// Briefly describes a difference between two registries.
 fn difference(expected: &MasterRegistry, found: &MasterRegistry) -> String {
     fn of<K: Ord + std::fmt::Debug, V: PartialEq>(
-        what: &str,
+        label: &str,
         expected: &BTreeMap<K, V>,
         found: &BTreeMap<K, V>,
     ) -> Option<String> {
@@ -160,9 +160,9 @@ fn difference(expected: &MasterRegistry, found: &MasterRegistry) -> String {
         let other = found
             .iter()
             .find(|(key, value)| expected.get(key).is_some_and(|v| v != *value));
-        let text = missing.map(|(key, _)| format!("{what} {key:?} is missing"));
-        let text = text.or_else(|| beyond.map(|(key, _)| format!("{what} {key:?} is unexpected")));
-        text.or_else(|| other.map(|(key, _)| format!("{what} {key:?} differs")))
+        let text = missing.map(|(key, _)| format!("{label} {key:?} is missing"));
+        let text = text.or_else(|| beyond.map(|(key, _)| format!("{label} {key:?} is unexpected")));
+        text.or_else(|| other.map(|(key, _)| format!("{label} {key:?} differs")))
     }
     of("agent", &expected.agents, &found.agents)
         .or_else(|| of("framework", &expected.frameworks, &found.frameworks))

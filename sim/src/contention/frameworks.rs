@@ -144,7 +144,9 @@ impl ContentionFrameworks {
                     Event::Rescinded(offer) => batch::QueueInput::Rescinded(offer),
                     Event::Update(update) => batch::QueueInput::Update(update),
                     Event::AgentLost(agent) => batch::QueueInput::AgentLost(agent),
-                    Event::InverseOffers(asked) => batch::QueueInput::InverseOffers(asked),
+                    Event::InverseOffers(inverse_offers) => {
+                        batch::QueueInput::InverseOffers(inverse_offers)
+                    }
                     Event::InverseRescinded(_) => return,
                     other => panic!("batch: {other:?}"),
                 });

@@ -156,7 +156,8 @@ impl ContentionCluster {
     }
 
     fn rest(&mut self, method: &str, path: &str, query: &str, body: &str) -> Value {
-        let request = services::request::read(method, path, query, body.as_bytes()).unwrap();
+        let request =
+            services::request::parse_request(method, path, query, body.as_bytes()).unwrap();
         self.frameworks
             .step_services(services::ServicesInput::Request { id: 0, request })
     }

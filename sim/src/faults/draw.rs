@@ -131,9 +131,9 @@ fn rolling_upgrade(seed: u64, scenario: &Scenario) -> Vec<(Timestamp, SimFault)>
     let frameworks =
         (0..cluster_setup::FRAMEWORKS).map(|i| UpgradeTarget::Peer(SimPeer::Framework(i)));
     let nodes: Vec<UpgradeTarget> = masters.chain(agents).chain(frameworks).collect();
-    let begun = rng::between(&mut rng, Duration::ZERO, scenario.busy / 2);
-    let each = (scenario.busy - begun) / u32::try_from(nodes.len()).unwrap_or(u32::MAX).max(1);
-    let mut at = Timestamp::ZERO + begun;
+    let start = rng::between(&mut rng, Duration::ZERO, scenario.busy / 2);
+    let each = (scenario.busy - start) / u32::try_from(nodes.len()).unwrap_or(u32::MAX).max(1);
+    let mut at = Timestamp::ZERO + start;
     let upgrade = |node| {
         at = at + rng::between(&mut rng, each / 8, each);
         (at, SimFault::Upgrade(node))
@@ -238,10 +238,10 @@ fn master_fault(rng: &mut Rng, scenario: &Scenario) -> SimFault {
             lasts: seconds(rng, 1, 40),
         },
         12..=14 => {
-            let (is_heard, hears) = blocked_directions(rng);
+            let (is_heard, receives) = blocked_directions(rng);
             SimFault::MasterCut {
                 master,
-                can_receive: !hears,
+                can_receive: !receives,
                 can_send: !is_heard,
                 peers: rng.bool(),
                 lasts: seconds(rng, 1, 60),

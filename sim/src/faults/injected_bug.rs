@@ -416,7 +416,7 @@ impl BugInjector {
         self.bug == InjectedBug::StartedTwice && is_selected(task.as_bytes(), 8)
     }
 
-    pub(crate) fn is(&self, bug: InjectedBug) -> bool {
+    pub(crate) fn is_active(&self, bug: InjectedBug) -> bool {
         self.bug == bug
     }
 }

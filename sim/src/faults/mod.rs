@@ -236,15 +236,15 @@ impl fmt::Display for SimFault {
                 from_master,
                 lasts,
             } => {
-                let what = match (to_master, from_master) {
+                let effect = match (to_master, from_master) {
                     (true, true) => "is cut off from",
                     (true, false) => "cannot reach",
                     (false, true) => "cannot be reached by",
                     (false, false) => "is not cut off from",
                 };
                 match from {
-                    Some(master) => write!(f, "{peer} {what} {master} for {lasts:.1?}"),
-                    None => write!(f, "{peer} {what} the masters for {lasts:.1?}"),
+                    Some(master) => write!(f, "{peer} {effect} {master} for {lasts:.1?}"),
+                    None => write!(f, "{peer} {effect} the masters for {lasts:.1?}"),
                 }
             }
             Self::HalfOpen { peer, lasts } => write!(
@@ -289,17 +289,17 @@ impl fmt::Display for SimFault {
                 lasts,
             } => {
                 let others = if *peers { "all peers" } else { "other masters" };
-                let what = match (can_receive, can_send) {
+                let effect = match (can_receive, can_send) {
                     (false, false) => "cannot send to or receive from",
                     (true, false) => "can receive from but not send to",
                     (false, true) => "can send to but not receive from",
                     (true, true) => "is not cut off from",
                 };
-                write!(f, "{master} {what} {others} for {lasts:.1?}")
+                write!(f, "{master} {effect} {others} for {lasts:.1?}")
             }
             Self::MasterReplaced { master, running } => {
-                let how = if *running { "replaced" } else { "lost" };
-                write!(f, "the disk of {master} is {how}")
+                let outcome = if *running { "replaced" } else { "lost" };
+                write!(f, "the disk of {master} is {outcome}")
             }
             Self::Resign => f.write_str("the leader is asked to step down"),
             Self::SlowDisk { master, lasts } => {

@@ -189,18 +189,18 @@ fn relevant_lines(invariant: &str, trace: &str) -> Vec<String> {
         .collect();
     let lines: Vec<&str> = trace.lines().collect();
     let last = lines.len().saturating_sub(LAST_LINES);
-    let mut shown: Vec<usize> = lines
+    let mut selected: Vec<usize> = lines
         .iter()
         .enumerate()
         .filter(|(_, line)| subjects.iter().any(|subject| line.contains(subject)))
         .map(|(i, _)| i)
         .filter(|i| *i < last)
         .collect();
-    shown.drain(..shown.len().saturating_sub(SUBJECT_LINES));
-    shown.extend(last..lines.len());
+    selected.drain(..selected.len().saturating_sub(SUBJECT_LINES));
+    selected.extend(last..lines.len());
     let mut text = Vec::new();
     let mut next = 0;
-    for i in shown {
+    for i in selected {
         if i > next && next > 0 {
             text.push("…".to_owned());
         }

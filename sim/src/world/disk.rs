@@ -83,7 +83,9 @@ impl SimWorld {
         }
         let run = node.runs;
         let mut at = now + node.disk.duration(now);
-        let cached = self.bug_injector.is(InjectedBug::AcknowledgedUnwritten);
+        let cached = self
+            .bug_injector
+            .is_active(InjectedBug::AcknowledgedUnwritten);
         if cached {
             at = at + CACHED;
         }
@@ -112,7 +114,10 @@ impl SimWorld {
             self.crash_master(master, Some(down));
             return Ok(());
         }
-        if !self.bug_injector.is(InjectedBug::AcknowledgedUnwritten) {
+        if !self
+            .bug_injector
+            .is_active(InjectedBug::AcknowledgedUnwritten)
+        {
             self.report_written(master)?;
         }
         if let Some(process) = self.process(master) {

@@ -133,7 +133,7 @@ impl SimWorld {
             }
             SimFault::Resign => {
                 if let Some(leader) = self.acting_leader() {
-                    if self.bug_injector.is(InjectedBug::LedTwice) {
+                    if self.bug_injector.is_active(InjectedBug::LedTwice) {
                         return self.lead_twice(leader);
                     }
                     let input = allotment_raft::RaftMemberInput::Resign;
@@ -353,7 +353,7 @@ impl SimWorld {
         let Some((since, held)) = node.paused.take() else {
             return Ok(());
         };
-        if self.bug_injector.is(InjectedBug::LeaseFrozen)
+        if self.bug_injector.is_active(InjectedBug::LeaseFrozen)
             && let Some(process) = &mut node.process
         {
             process.lease.1 = process.lease.1 + now.since(since);
@@ -403,7 +403,7 @@ impl SimWorld {
         if !running {
             self.crash_master(master, None);
         }
-        if self.bug_injector.is(InjectedBug::DiskEmptied) {
+        if self.bug_injector.is_active(InjectedBug::DiskEmptied) {
             return self.renew_as(master, old);
         }
         self.add_goal(MembershipGoal::Leave(old));

@@ -46,7 +46,7 @@ impl SimWorld {
                 .push_back((ledger_input, !then.is_empty()));
         }
         persist.retain(|record| self.bug_injector.writes(record));
-        let early = self.bug_injector.is(InjectedBug::ToldBeforeWritten);
+        let early = self.bug_injector.is_active(InjectedBug::ToldBeforeWritten);
         let (early_effects, then) = if early {
             (then, Vec::new())
         } else {

@@ -140,7 +140,7 @@ impl SimWorld {
             return false;
         };
         let ignores_lease =
-            self.bug_injector.is(InjectedBug::LeaseIgnored) && process.leadership.is_some();
+            self.bug_injector.is_active(InjectedBug::LeaseIgnored) && process.leadership.is_some();
         ignores_lease || process.may_act(node.clock.local(self.now()))
     }
 
@@ -187,9 +187,9 @@ impl SimWorld {
             compact_bytes: COMPACT_BYTES,
             keep_bytes: KEEP_BYTES,
         };
-        let made = RegistryReplica::new(config, node.clock.local(now), recovered);
+        let created = RegistryReplica::new(config, node.clock.local(now), recovered);
         let (replica, effects) =
-            made.map_err(|error| broken!("a master keeps running: master {master}: {error}"))?;
+            created.map_err(|error| broken!("a master keeps running: master {master}: {error}"))?;
         node.process = Some(SimMasterProcess {
             replica,
             store,
@@ -291,7 +291,7 @@ impl SimWorld {
                     self.start_write(master)?;
                 }
                 ReplicaEffect::Encode(mut registry, time) => {
-                    if self.bug_injector.is(InjectedBug::SnapshotIncomplete) {
+                    if self.bug_injector.is_active(InjectedBug::SnapshotIncomplete) {
                         registry.agents.pop_last();
                     }
                     let state = entry::encode_registry(*registry, time);
@@ -404,13 +404,13 @@ impl SimWorld {
         let Some(leadership) = &process.leadership else {
             return Ok(());
         };
-        let again = ReplicaEffect::Lead {
+        let duplicate = ReplicaEffect::Lead {
             epoch: leadership.epoch,
             term: leadership.term,
             registry: Box::new(process.replica.registry().clone()),
             time: leadership.time_at(local),
         };
-        self.perform_replica(master, vec![ReplicaEffect::Follow, again])
+        self.perform_replica(master, vec![ReplicaEffect::Follow, duplicate])
     }
 
     /// Drops the core and all of its pending inputs and effects.
@@ -489,7 +489,8 @@ impl SimWorld {
 
     /// Whether the injected bug has stopped the master's timers.
     pub(super) fn are_timers_broken(&self) -> bool {
-        self.bug_injector.is(InjectedBug::TimersForgotten) && self.now() > Timestamp::from_secs(200)
+        self.bug_injector.is_active(InjectedBug::TimersForgotten)
+            && self.now() > Timestamp::from_secs(200)
     }
 
     /// The master's next deadline.

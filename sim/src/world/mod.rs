@@ -462,8 +462,8 @@ impl SimWorld {
             WorldEvent::Seek(stream, tries) => self.on_seek(stream, tries),
             WorldEvent::Written { master, run } => self.on_written(master, run),
             WorldEvent::Encoded { master, run, state } => {
-                let made = allotment_raft::RaftMemberInput::SnapshotMade(state);
-                self.on_raft_feedback(master, run, made)
+                let snapshot_input = allotment_raft::RaftMemberInput::SnapshotMade(state);
+                self.on_raft_feedback(master, run, snapshot_input)
             }
             WorldEvent::Raft { from, message } => self.on_raft(from, message),
             WorldEvent::RaftFeedback { master, run, input } => {

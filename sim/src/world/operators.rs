@@ -106,8 +106,8 @@ impl SimWorld {
         let order = self.operator_requests.pop_front();
         let now = self.now();
         self.trace.note(now, || {
-            let how = if done { "applied" } else { "rejected" };
-            format!("operator command {how}: {order:?}")
+            let outcome = if done { "applied" } else { "rejected" };
+            format!("operator command {outcome}: {order:?}")
         });
         if let Some(SimOperatorRequest::Limit(framework, cpus)) = order
             && done

@@ -53,8 +53,8 @@ impl SimWorld {
         let Some(node) = node.filter(|node| node.process == fetch.process && !node.gone) else {
             return Ok(());
         };
-        let moved =
-            self.bug_injector.is(InjectedBug::AddressKept) && found != Some(fetch.address.clone());
+        let moved = self.bug_injector.is_active(InjectedBug::AddressKept)
+            && found != Some(fetch.address.clone());
         let gone = found.is_none();
         if !gone && (moved || found.flatten().is_none()) {
             self.queue

@@ -52,7 +52,8 @@ impl SimWorld {
             cluster_id: "another".to_owned(),
             ..GetLeaderResponse::default()
         };
-        let follows = answer.serves("ours") || self.bug_injector.is(InjectedBug::StrangerFollowed);
+        let follows =
+            answer.serves("ours") || self.bug_injector.is_active(InjectedBug::StrangerFollowed);
         if belongs && follows {
             return Err(broken!(
                 "no peer follows a master of another cluster: {peer} connected to master {master}"

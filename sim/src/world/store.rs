@@ -101,8 +101,8 @@ impl SimWorld {
     ) -> InvariantResult {
         let now = self.now();
         self.trace.note(now, || {
-            let what = if done { "is durable" } else { "failed" };
-            format!("framework {framework}'s commit {what}")
+            let outcome = if done { "is durable" } else { "failed" };
+            format!("framework {framework}'s commit {outcome}")
         });
         let node = self.frameworks.get_mut(framework);
         let Some(node) = node.filter(|node| node.process == process && node.commit.is_some())

@@ -38,7 +38,7 @@ impl SimWorld {
         match node {
             UpgradeTarget::Master(i) => self.on_master_crash(i, SimCrashPoint::Idle, DOWNTIME, 0),
             UpgradeTarget::Peer(SimPeer::Agent(i)) => {
-                if self.bug_injector.is(InjectedBug::UpgradeForgets)
+                if self.bug_injector.is_active(InjectedBug::UpgradeForgets)
                     && let Some(node) = self.machines.get_mut(i)
                 {
                     node.actor.forget_records();

@@ -7,26 +7,29 @@ use super::{Fixed, Lot, Ranges, ResourceName, ResourceValue, Resources};
 ///
 /// Resources reserved for a role are useless to other roles, so they are used before those that
 /// others could use. Volumes, PATH and MOUNT disks, and revocable resources are taken only if
-/// `asked` names them.
+/// `requested` names them.
 ///
 /// Returns `None` and leaves `pool` unchanged if it holds too little.
-pub fn carve(pool: &mut Resources, asked: &Resources) -> Option<Resources> {
+pub fn carve(pool: &mut Resources, requested: &Resources) -> Option<Resources> {
     let mut rest = pool.clone();
-    let mut taken = asked.filter(|_, lot| !lot.is_plain());
-    if !rest.contains(&taken) {
+    let mut carved = requested.filter(|_, lot| !lot.is_plain());
+    if !rest.contains(&carved) {
         return None;
     }
-    rest.subtract(&taken);
-    for (name, _, value) in asked.plain().iter() {
+    rest.subtract(&carved);
+    for (name, _, value) in requested.plain().iter() {
         let mut missing = value.clone();
         for lot in substitute_lots(&rest, name) {
-            let Some(part) = rest.get(name, &lot).and_then(|held| part(held, &missing)) else {
+            let Some(part) = rest
+                .get(name, &lot)
+                .and_then(|available| overlap(available, &missing))
+            else {
                 continue;
             };
-            missing = less(&missing, &part);
+            missing = subtract(&missing, &part);
             let part = Resources::EMPTY.with(name.clone(), lot, part);
             rest.subtract(&part);
-            taken.add(&part);
+            carved.add(&part);
         }
         if !Resources::EMPTY
             .with(name.clone(), Lot::PLAIN, missing)
@@ -36,7 +39,7 @@ pub fn carve(pool: &mut Resources, asked: &Resources) -> Option<Resources> {
         }
     }
     *pool = rest;
-    Some(taken)
+    Some(carved)
 }
 
 /// The lots of `name` that can substitute for plain resources, the most specifically reserved
@@ -52,17 +55,17 @@ fn substitute_lots(pool: &Resources, name: &ResourceName) -> Vec<Lot> {
     lots
 }
 
-/// The part of `held` that satisfies `wanted`, or `None` if that is empty.
-fn part(held: &ResourceValue, wanted: &ResourceValue) -> Option<ResourceValue> {
-    let part = match (held, wanted) {
-        (ResourceValue::Scalar(held), ResourceValue::Scalar(wanted)) => {
-            ResourceValue::Scalar(*held.min(wanted))
+/// The part of `available` that satisfies `requested`, or `None` if that is empty.
+fn overlap(available: &ResourceValue, requested: &ResourceValue) -> Option<ResourceValue> {
+    let common = match (available, requested) {
+        (ResourceValue::Scalar(available), ResourceValue::Scalar(requested)) => {
+            ResourceValue::Scalar(*available.min(requested))
         }
-        (ResourceValue::Ranges(held), ResourceValue::Ranges(wanted)) => {
-            ResourceValue::Ranges(held.difference(&held.difference(wanted)))
+        (ResourceValue::Ranges(available), ResourceValue::Ranges(requested)) => {
+            ResourceValue::Ranges(available.difference(&available.difference(requested)))
         }
-        (ResourceValue::Set(held), ResourceValue::Set(wanted)) => {
-            ResourceValue::Set(held.intersection(wanted).cloned().collect())
+        (ResourceValue::Set(available), ResourceValue::Set(requested)) => {
+            ResourceValue::Set(available.intersection(requested).cloned().collect())
         }
         _ => return None,
     };
@@ -71,19 +74,21 @@ fn part(held: &ResourceValue, wanted: &ResourceValue) -> Option<ResourceValue> {
         ResourceValue::Ranges(Ranges::EMPTY),
         ResourceValue::Set(std::collections::BTreeSet::new()),
     ];
-    (!empty.contains(&part)).then_some(part)
+    (!empty.contains(&common)).then_some(common)
 }
 
-/// `value` minus `part`. A `part` of another type is ignored.
-fn less(value: &ResourceValue, part: &ResourceValue) -> ResourceValue {
-    match (value, part) {
-        (ResourceValue::Scalar(value), ResourceValue::Scalar(part)) => {
-            ResourceValue::Scalar(value.saturating_sub(*part))
+/// `value` minus `amount`. A `amount` of another type is ignored.
+fn subtract(value: &ResourceValue, amount: &ResourceValue) -> ResourceValue {
+    match (value, amount) {
+        (ResourceValue::Scalar(value), ResourceValue::Scalar(amount)) => {
+            ResourceValue::Scalar(value.saturating_sub(*amount))
         }
-        (ResourceValue::Ranges(value), ResourceValue::Ranges(part)) => {
-            ResourceValue::Ranges(value.difference(part))
+        (ResourceValue::Ranges(value), ResourceValue::Ranges(amount)) => {
+            ResourceValue::Ranges(value.difference(amount))
         }
-        (ResourceValue::Set(value), ResourceValue::Set(part)) => ResourceValue::Set(value - part),
+        (ResourceValue::Set(value), ResourceValue::Set(amount)) => {
+            ResourceValue::Set(value - amount)
+        }
         _ => value.clone(),
     }
 }

@@ -48,11 +48,11 @@ impl Ranges {
 
     /// Whether `other` is a subset of this set.
     pub fn contains(&self, other: &Self) -> bool {
-        let mut mine = self.0.iter();
-        let mut current = mine.next();
+        let mut ranges = self.0.iter();
+        let mut current = ranges.next();
         other.0.iter().all(|(b, e)| {
             while current.is_some_and(|(_, end)| end < b) {
-                current = mine.next();
+                current = ranges.next();
             }
             current.is_some_and(|(begin, end)| begin <= b && e <= end)
         })
@@ -67,10 +67,10 @@ impl Ranges {
     /// The numbers that are in this set and not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
-        let mut kept = Vec::with_capacity(self.0.len() + other.0.len());
+        let mut remaining = Vec::with_capacity(self.0.len() + other.0.len());
         let mut cuts = other.0.iter().copied().peekable();
         for (mut begin, end) in self.iter() {
-            let mut open = true;
+            let mut has_remainder = true;
             while let Some(&(cut_begin, cut_end)) = cuts.peek() {
                 if cut_end < begin {
                     cuts.next();
@@ -80,20 +80,20 @@ impl Ranges {
                     break;
                 }
                 if cut_begin > begin {
-                    kept.push((begin, cut_begin - 1));
+                    remaining.push((begin, cut_begin - 1));
                 }
                 if cut_end >= end {
-                    open = false;
+                    has_remainder = false;
                     break;
                 }
                 begin = cut_end + 1;
                 cuts.next();
             }
-            if open {
-                kept.push((begin, end));
+            if has_remainder {
+                remaining.push((begin, end));
             }
         }
-        Self(kept)
+        Self(remaining)
     }
 
     /// Whether the two share a number.

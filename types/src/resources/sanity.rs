@@ -31,13 +31,13 @@ impl Resources {
 
 /// Checks one resource.
 pub(super) fn check(name: &ResourceName, value: &ResourceValue) -> Result<(), String> {
-    let known = name.as_str();
-    if let Some(meant) = intended_name(known) {
+    let name_text = name.as_str();
+    if let Some(intended) = intended_name(name_text) {
         return Err(format!(
-            "{known:?} is not a standard resource name; use `{meant}`"
+            "{name_text:?} is not a standard resource name; use `{intended}`"
         ));
     }
-    match (known, value) {
+    match (name_text, value) {
         ("ports", ResourceValue::Ranges(ranges)) => {
             let impossible = |(begin, end): &(u64, u64)| *begin == 0 || *end > PORT_MAX;
             match ranges.iter().find(impossible) {
@@ -54,7 +54,7 @@ pub(super) fn check(name: &ResourceName, value: &ResourceValue) -> Result<(), St
             format!("{amount} is not a valid GPU count; give a whole number"),
         ),
         ("cpus" | "mem" | "disk" | "gpus", ResourceValue::Ranges(_) | ResourceValue::Set(_)) => {
-            Err(format!("{known} is a scalar; give a number"))
+            Err(format!("{name_text} is a scalar; give a number"))
         }
         _ => Ok(()),
     }
@@ -64,30 +64,30 @@ pub(super) fn check(name: &ResourceName, value: &ResourceValue) -> Result<(), St
 /// themselves and for custom names.
 fn intended_name(name: &str) -> Option<&'static str> {
     let lower = name.trim().to_ascii_lowercase();
-    let known = ALIASES.iter().find(|(known, aliases)| {
-        lower == *known || aliases.contains(&lower.as_str()) || is_typo(&lower, known)
+    let standard = ALIASES.iter().find(|(standard, aliases)| {
+        lower == *standard || aliases.contains(&lower.as_str()) || is_typo(&lower, standard)
     });
-    known
-        .map(|(known, _)| *known)
-        .filter(|known| *known != name)
+    standard
+        .map(|(standard, _)| *standard)
+        .filter(|standard| *standard != name)
 }
 
-/// Whether `typed` is `meant` with two adjacent letters swapped or one letter doubled.
-fn is_typo(typed: &str, meant: &str) -> bool {
-    let letters: Vec<char> = meant.chars().collect();
-    (0..letters.len()).any(|at| {
+/// Whether `typed` is `intended` with two adjacent letters swapped or one letter doubled.
+fn is_typo(typed: &str, intended: &str) -> bool {
+    let letters: Vec<char> = intended.chars().collect();
+    (0..letters.len()).any(|index| {
         let mut swapped = letters.clone();
-        if at + 1 < letters.len() {
-            swapped.swap(at, at + 1);
+        if index + 1 < letters.len() {
+            swapped.swap(index, index + 1);
         }
         let mut doubled = letters.clone();
-        doubled.extend(letters.get(at));
+        doubled.extend(letters.get(index));
         doubled
-            .get_mut(at..)
+            .get_mut(index..)
             .into_iter()
             .for_each(|rest| rest.rotate_right(1));
-        let is = |typo: &[char]| typo.iter().copied().eq(typed.chars());
-        is(&swapped) || is(&doubled)
+        let equals_typed = |typo: &[char]| typo.iter().copied().eq(typed.chars());
+        equals_typed(&swapped) || equals_typed(&doubled)
     })
 }
 

@@ -29,30 +29,30 @@ impl ResourceValue {
     }
 
     /// Adds a value of the same type. A value of another type is ignored.
-    pub(super) fn add(&mut self, more: &Self) {
-        match (self, more) {
-            (Self::Scalar(mine), Self::Scalar(more)) => *mine = mine.saturating_add(*more),
-            (Self::Ranges(mine), Self::Ranges(more)) => *mine = mine.union(more),
-            (Self::Set(mine), Self::Set(more)) => mine.extend(more.iter().cloned()),
+    pub(super) fn add(&mut self, other: &Self) {
+        match (self, other) {
+            (Self::Scalar(value), Self::Scalar(other)) => *value = value.saturating_add(*other),
+            (Self::Ranges(value), Self::Ranges(other)) => *value = value.union(other),
+            (Self::Set(value), Self::Set(other)) => value.extend(other.iter().cloned()),
             _ => {}
         }
     }
 
     /// Subtracts a value of the same type. A value of another type is ignored.
-    pub(super) fn subtract(&mut self, less: &Self) {
-        match (self, less) {
-            (Self::Scalar(mine), Self::Scalar(less)) => *mine = mine.saturating_sub(*less),
-            (Self::Ranges(mine), Self::Ranges(less)) => *mine = mine.difference(less),
-            (Self::Set(mine), Self::Set(less)) => mine.retain(|i| !less.contains(i)),
+    pub(super) fn subtract(&mut self, other: &Self) {
+        match (self, other) {
+            (Self::Scalar(value), Self::Scalar(other)) => *value = value.saturating_sub(*other),
+            (Self::Ranges(value), Self::Ranges(other)) => *value = value.difference(other),
+            (Self::Set(value), Self::Set(other)) => value.retain(|i| !other.contains(i)),
             _ => {}
         }
     }
 
     pub(super) fn contains(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Scalar(mine), Self::Scalar(required)) => mine >= required,
-            (Self::Ranges(mine), Self::Ranges(required)) => mine.contains(required),
-            (Self::Set(mine), Self::Set(required)) => mine.is_superset(required),
+            (Self::Scalar(value), Self::Scalar(required)) => value >= required,
+            (Self::Ranges(value), Self::Ranges(required)) => value.contains(required),
+            (Self::Set(value), Self::Set(required)) => value.is_superset(required),
             _ => false,
         }
     }

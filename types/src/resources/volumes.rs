@@ -112,8 +112,10 @@ impl Resources {
             return self.clone();
         }
         self.relotted(|lot| {
-            let known = reference.volumes().map(|(known, _)| known);
-            let same = known.into_iter().find(|known| is_same_volume(lot, known));
+            let reference_lot = reference.volumes().map(|(reference_lot, _)| reference_lot);
+            let same = reference_lot
+                .into_iter()
+                .find(|reference_lot| is_same_volume(lot, reference_lot));
             same.unwrap_or(lot).clone()
         })
     }

@@ -95,13 +95,14 @@ impl ClusterNetworkState {
             return;
         }
         host.listeners.update(table, touched.frontends.iter());
-        if let Some(own) = host.subnet {
+        if let Some(local_subnet) = host.subnet {
             if touched.has_peers {
-                let place = (&agent.names, agent.store.directory());
-                host.routing.update(place, table, own, self.address());
+                let names_and_directory = (&agent.names, agent.store.directory());
+                host.routing
+                    .update(names_and_directory, table, local_subnet, self.address());
             }
-            self.start_dns(agent, host, own);
-            let balanced = balance(agent, host, table, own, touched);
+            self.start_dns(agent, host, local_subnet);
+            let balanced = balance(agent, host, table, local_subnet, touched);
             let closed = close(agent, host, table, touched);
             let rules = balanced.and(closed).err().map(|error| {
                 format!(
@@ -111,20 +112,26 @@ impl ClusterNetworkState {
                 )
             });
             host.set_problem(ClusterNetworkComponent::Rules, rules);
-            forget_connections(host, own, touched);
+            forget_connections(host, local_subnet, touched);
             self.keep_standby(host);
         }
         self.report(host);
     }
 
-    fn start_dns(&self, agent: &Arc<NetworkManager>, host: &mut InstalledHostNetwork, own: Subnet) {
+    fn start_dns(
+        &self,
+        agent: &Arc<NetworkManager>,
+        host: &mut InstalledHostNetwork,
+        local_subnet: Subnet,
+    ) {
         if host.dns.is_some() {
             return;
         }
         let source = Arc::new(Arc::downgrade(agent));
-        let started = ClusterDnsServer::start(own.at(1), source, agent.store.directory());
+        let started = ClusterDnsServer::start(local_subnet.at(1), source, agent.store.directory());
         let problem = started.as_ref().err();
-        let problem = problem.map(|error| format!("cannot serve DNS on {}: {error}", own.at(1)));
+        let problem =
+            problem.map(|error| format!("cannot serve DNS on {}: {error}", local_subnet.at(1)));
         host.set_problem(ClusterNetworkComponent::Dns, problem);
         host.dns = started.ok();
         host.note_firewall();
@@ -147,7 +154,10 @@ impl ClusterNetworkState {
                 .problems
                 .contains_key(&ClusterNetworkComponent::Firewall);
         *lock(&self.offer) = super::ContainerNetworkDefaults {
-            resolver: host.subnet.filter(|_| is_usable).map(|own| own.at(1)),
+            resolver: host
+                .subnet
+                .filter(|_| is_usable)
+                .map(|local_subnet| local_subnet.at(1)),
             mtu: host.routing.tunnel.map(|(_, mtu)| mtu),
         };
         let problems = (host.problems.values().chain(&host.routing.problems))
@@ -200,11 +210,11 @@ fn balance(
     agent: &NetworkManager,
     host: &mut InstalledHostNetwork,
     table: &LocalEndpointTable,
-    own: Subnet,
+    local_subnet: Subnet,
     touched: &EndpointTableChanges,
 ) -> nix::Result<()> {
     let frame = BalancerTableLayout {
-        subnet: own,
+        subnet: local_subnet,
         vip_ranges: vip_ranges(table),
         tunnel_port: host.routing.tunnel.map(|(tunnel, _)| tunnel.port),
         dns: host.dns.iter().flat_map(|dns| dns.ports.clone()).collect(),
@@ -217,7 +227,7 @@ fn balance(
         host.trusted = now;
     }
     if host.frame.as_ref() == Some(&frame) {
-        let mut changes = changes(host, table, own, &touched.frontends);
+        let mut changes = changes(host, table, local_subnet, &touched.frontends);
         changes.members.extend(peers);
         let balancer = &mut host.balancer;
         // This fails after a firewall flush, and the table is then replaced.
@@ -230,7 +240,7 @@ fn balance(
         }
     }
     host.frame = None;
-    let mut all = changes(host, table, own, &table.all_frontends());
+    let mut all = changes(host, table, local_subnet, &table.all_frontends());
     let peers = host
         .trusted
         .iter()
@@ -243,9 +253,9 @@ fn balance(
 }
 
 /// Containers' packets cannot be sent to loopback, so the gateway's address replaces it.
-fn for_kernel(socket: SocketAddrV4, own: Subnet) -> SocketAddrV4 {
+fn for_kernel(socket: SocketAddrV4, local_subnet: Subnet) -> SocketAddrV4 {
     match socket.ip().is_loopback() {
-        true => SocketAddrV4::new(own.at(1), socket.port()),
+        true => SocketAddrV4::new(local_subnet.at(1), socket.port()),
         false => socket,
     }
 }
@@ -253,7 +263,7 @@ fn for_kernel(socket: SocketAddrV4, own: Subnet) -> SocketAddrV4 {
 fn changes(
     host: &InstalledHostNetwork,
     table: &LocalEndpointTable,
-    own: Subnet,
+    local_subnet: Subnet,
     all: &BTreeSet<BalancerFrontend>,
 ) -> Changes {
     let mut changes = Changes::default();
@@ -281,7 +291,7 @@ fn changes(
         changes.members.extend(vip);
         let backends = is_served.then(|| table.backends(frontend));
         let backends = backends.into_iter().flatten();
-        let backends = backends.map(|backend| for_kernel(backend, own));
+        let backends = backends.map(|backend| for_kernel(backend, local_subnet));
         changes.frontends.push((frontend, backends.collect()));
     }
     changes
@@ -300,7 +310,7 @@ pub(super) fn close(
     };
     if host.closed.as_ref() == Some(&closed) {
         let members = touched.members.iter();
-        let members = members.map(|one| (one.0.as_str(), one.1, table.by_member.has(one)));
+        let members = members.map(|one| (one.0.as_str(), one.1, table.by_member.contains(one)));
         let members: Vec<_> = members.collect();
         if (host.netfilter.admit(&agent.names, &closed, &members)).is_ok() {
             return Ok(());
@@ -316,12 +326,12 @@ pub(super) fn close(
 /// Moves UDP clients off withdrawn backends. TCP connections end only with their container.
 fn forget_connections(
     host: &mut InstalledHostNetwork,
-    own: Subnet,
+    local_subnet: Subnet,
     touched: &EndpointTableChanges,
 ) {
     // If these fail, the entries expire by themselves.
     for &backend in &touched.withdrawn {
-        let backend = for_kernel(backend, own);
+        let backend = for_kernel(backend, local_subnet);
         if !touched.exited.contains(backend.ip()) {
             let port = Some(backend.port()).filter(|port| *port != 0);
             let _ = host.netfilter.forget_flows(*backend.ip(), port);

@@ -80,12 +80,12 @@ impl ClusterNetworkState {
             .collect();
         routed.sort();
         routed.dedup();
-        let is_free = |own: &Subnet| settings.is_root && own.is_free(pool, &routed);
+        let is_free = |candidate: &Subnet| settings.is_root && candidate.is_free(pool, &routed);
         let recorded = store.subnet().filter(is_free);
         let report = NetworkReport {
             address: settings
                 .address
-                .filter(|own| !own.is_loopback())
+                .filter(|candidate| !candidate.is_loopback())
                 .map(u32::from),
             machine: kernel::instance().unwrap_or_default(),
             pool: settings.is_root.then(|| range(pool)),
@@ -113,7 +113,9 @@ impl ClusterNetworkState {
 
     /// The agent's tunnel endpoint address.
     fn address(&self) -> Option<Ipv4Addr> {
-        self.settings.address.filter(|own| !own.is_loopback())
+        self.settings
+            .address
+            .filter(|configured| !configured.is_loopback())
     }
 
     pub(crate) fn container_defaults(&self) -> ContainerNetworkDefaults {
@@ -129,7 +131,7 @@ impl ClusterNetworkState {
     fn wanted(&self) -> Option<Subnet> {
         let assigned = *self.assigned.borrow();
         self.recorded
-            .filter(|own| assigned.is_none_or(|assigned| assigned == Some(*own)))
+            .filter(|local_subnet| assigned.is_none_or(|assigned| assigned == Some(*local_subnet)))
     }
 
     /// Waits for the master's assignment, up to a timeout, if subnets must differ between hosts.
@@ -182,9 +184,9 @@ impl ClusterNetworkState {
     }
 
     /// Installs the whole table, with rules and routes if the agent has a gateway. Blocks.
-    pub(crate) fn activate(&self, agent: &Arc<NetworkManager>, own: Option<Subnet>) {
+    pub(crate) fn activate(&self, agent: &Arc<NetworkManager>, local_subnet: Option<Subnet>) {
         let (host, table) = (&mut *lock(&self.installed), self.table());
-        host.subnet = own;
+        host.subnet = local_subnet;
         host.set_problem(ClusterNetworkComponent::Subnet, None);
         let touched = EndpointTableChanges {
             frontends: table.all_frontends(),
@@ -253,7 +255,11 @@ fn assigned(table: &LocalEndpointTable) -> Option<Option<Subnet>> {
 
 impl dns::DnsDataSource for Weak<NetworkManager> {
     fn with_table(&self, read: &mut dyn FnMut(&LocalEndpointTable)) {
-        if let Some(cluster) = self.upgrade().as_ref().and_then(|own| own.cluster.as_ref()) {
+        if let Some(cluster) = self
+            .upgrade()
+            .as_ref()
+            .and_then(|manager| manager.cluster.as_ref())
+        {
             read(&cluster.table());
         }
     }
@@ -272,7 +278,12 @@ impl NetworkManager {
     ) -> Option<T> {
         self.cluster.as_ref()?;
         let agent = self.clone();
-        let work = move || Ok(agent.cluster.as_ref().map(|own| work(own, &agent)));
+        let work = move || {
+            Ok(agent
+                .cluster
+                .as_ref()
+                .map(|cluster_state| work(cluster_state, &agent)))
+        };
         blocking(work).await.ok().flatten()
     }
 
@@ -285,7 +296,9 @@ impl NetworkManager {
 
     /// Creates the gateway if the agent needs one even without containers.
     pub(crate) async fn join(self: &Arc<Self>) {
-        let is_due = |own: &ClusterNetworkState| own.is_eager() && own.assigned().is_some();
+        let is_due = |cluster_state: &ClusterNetworkState| {
+            cluster_state.is_eager() && cluster_state.assigned().is_some()
+        };
         if self.range.initialized() || !self.cluster.as_ref().is_some_and(is_due) {
             return;
         }

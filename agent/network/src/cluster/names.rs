@@ -9,7 +9,7 @@ const BUILT_IN: [&str; 3] = [DOMAIN, "mesos", "thisdcos.directory"];
 
 pub(super) fn is_below(name: &str, zone: &str) -> bool {
     name.strip_suffix(zone)
-        .is_some_and(|own| own.ends_with('.'))
+        .is_some_and(|prefix| prefix.ends_with('.'))
 }
 
 pub(super) fn is_built_in(name: &str) -> bool {
@@ -39,7 +39,7 @@ impl Parents {
         }
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(super) fn contains(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
 }

@@ -47,8 +47,8 @@ impl TunnelProber {
         due.extend(in_turn(self.failing.keys().copied().collect(), self.turn));
         due.sort();
         due.dedup();
-        let own = tunnel.subnet.at(1);
-        let results = join_all(due.iter().map(|peer| probe(own, peer.at(1), mtu))).await;
+        let local_address = tunnel.subnet.at(1);
+        let results = join_all(due.iter().map(|peer| probe(local_address, peer.at(1), mtu))).await;
         for (peer, failure) in due.into_iter().zip(results) {
             let before = self.failing.remove(&peer).map_or(0, |(_, n)| n);
             let now = failure.map(|failure| (peer, (failure, before.saturating_add(1))));
@@ -80,11 +80,11 @@ fn in_turn(mut all: Vec<Subnet>, turn: usize) -> Vec<Subnet> {
     all
 }
 
-async fn probe(own: Ipv4Addr, peer: Ipv4Addr, mtu: u32) -> Option<TunnelProbeFailure> {
+async fn probe(local_address: Ipv4Addr, peer: Ipv4Addr, mtu: u32) -> Option<TunnelProbeFailure> {
     let full = (mtu as usize).min(usize::from(u16::MAX) - 100);
     let (small, large) = tokio::join!(
-        is_answered(own, peer, 0),
-        is_answered(own, peer, full.saturating_sub(HEADERS))
+        is_answered(local_address, peer, 0),
+        is_answered(local_address, peer, full.saturating_sub(HEADERS))
     );
     match (small, large) {
         (_, Some(())) => None,
@@ -94,13 +94,13 @@ async fn probe(own: Ipv4Addr, peer: Ipv4Addr, mtu: u32) -> Option<TunnelProbeFai
 }
 
 /// Sends a query that is padded to `length`.
-async fn is_answered(own: Ipv4Addr, peer: Ipv4Addr, length: usize) -> Option<()> {
+async fn is_answered(local_address: Ipv4Addr, peer: Ipv4Addr, length: usize) -> Option<()> {
     let name = Name::from_labels(["probe", allotment_proto::network::DOMAIN]).ok()?;
     let mut query = Message::new(0, MessageType::Query, OpCode::Query);
     query.add_query(Query::query(name, RecordType::A));
     let mut bytes = query.to_vec().ok()?;
     bytes.resize(bytes.len().max(length), 0);
-    let socket = UdpSocket::bind((own, 0)).await.ok()?;
+    let socket = UdpSocket::bind((local_address, 0)).await.ok()?;
     socket.connect((peer, 53)).await.ok()?;
     socket.send(&bytes).await.ok()?;
     let answered = tokio::time::timeout(PROBE_TIMEOUT, socket.recv(&mut bytes)).await;

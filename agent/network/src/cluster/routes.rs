@@ -27,12 +27,12 @@ pub(super) struct Routing {
 }
 
 impl Routing {
-    /// `own` is the agent's subnet, and `address` its host's.
+    /// `local_subnet` is the agent's subnet, and `address` its host's.
     pub(super) fn update(
         &mut self,
         (names, directory): (&AgentNetworkNames, &Path),
         table: &LocalEndpointTable,
-        own: Subnet,
+        local_subnet: Subnet,
         address: Option<Ipv4Addr>,
     ) {
         self.problems.clear();
@@ -41,14 +41,14 @@ impl Routing {
         };
         let port = u16::try_from(settings.tunnel_port).ok();
         let wanted = address.zip(port).map(|(address, port)| Tunnel {
-            subnet: own,
+            subnet: local_subnet,
             address,
             port,
         });
         self.open(names, directory, wanted);
         let routed = HostRoutes::read(names).and_then(|routes| {
             let ranges = settings.vip_ranges.iter().map(subnet);
-            self.route_vips(names, own, ranges, &routes)?;
+            self.route_vips(names, local_subnet, ranges, &routes)?;
             self.route_peers(names, table, &routes)
         });
         if let Err(error) = routed {
@@ -101,7 +101,7 @@ impl Routing {
     fn route_vips(
         &mut self,
         names: &AgentNetworkNames,
-        own: Subnet,
+        local_subnet: Subnet,
         ranges: impl Iterator<Item = Subnet>,
         routes: &HostRoutes,
     ) -> Result<(), Errno> {
@@ -116,7 +116,7 @@ impl Routing {
             }
         }
         for &range in self.vip_ranges.symmetric_difference(&wanted) {
-            kernel::route_vips(names, own, range, wanted.contains(&range))?;
+            kernel::route_vips(names, local_subnet, range, wanted.contains(&range))?;
         }
         self.vip_ranges = wanted;
         Ok(())
@@ -148,7 +148,10 @@ impl Routing {
                 None => drop(wanted.insert(range, address)),
             }
         }
-        let gone = routes.tunnel.iter().filter(|own| !wanted.contains_key(own));
+        let gone = routes
+            .tunnel
+            .iter()
+            .filter(|routed_subnet| !wanted.contains_key(routed_subnet));
         let new = wanted.iter().filter(|(range, address)| {
             self.peers.get(range) != Some(address) || !routes.tunnel.contains(range)
         });

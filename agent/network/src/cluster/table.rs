@@ -102,7 +102,7 @@ impl<K: Ord> EndpointTableIndex<K> {
         self.0.get(value).into_iter().flatten()
     }
 
-    pub(super) fn has(&self, value: &K) -> bool {
+    pub(super) fn contains(&self, value: &K) -> bool {
         self.0.contains_key(value)
     }
 
@@ -268,7 +268,7 @@ impl LocalEndpointTable {
         if !old.backends.is_empty() {
             self.former_backends.insert(address);
         }
-        if !self.by_address.has(&address) && self.former_backends.remove(&address) {
+        if !self.by_address.contains(&address) && self.former_backends.remove(&address) {
             to.exited.insert(address.into());
         }
     }
@@ -313,7 +313,11 @@ impl LocalEndpointTable {
             return;
         }
         touched.has_peers = true;
-        if self.settings.as_ref().is_some_and(|own| own.agent_id == id) {
+        if self
+            .settings
+            .as_ref()
+            .is_some_and(|settings| settings.agent_id == id)
+        {
             touched.frontends.extend(self.by_frontend.values());
         } else {
             let endpoints = self.by_agent.keys(&id);
@@ -356,15 +360,16 @@ impl LocalEndpointTable {
     }
 
     /// The row of this agent.
-    pub(super) fn own(&self) -> Option<&NetworkPeer> {
+    pub(super) fn local_peer(&self) -> Option<&NetworkPeer> {
         self.peers.get(&self.settings.as_ref()?.agent_id)
     }
 
     pub(super) fn is_on_this_host(&self, peer: &NetworkPeer) -> bool {
-        let is_own = |own: &NetworkPeer| {
-            own.agent_id == peer.agent_id || own.machine.is_some() && own.machine == peer.machine
+        let is_own = |local_peer: &NetworkPeer| {
+            local_peer.agent_id == peer.agent_id
+                || local_peer.machine.is_some() && local_peer.machine == peer.machine
         };
-        self.own().is_some_and(is_own)
+        self.local_peer().is_some_and(is_own)
     }
 
     /// The address of an endpoint's container, if this host routes it.
@@ -373,11 +378,11 @@ impl LocalEndpointTable {
         let peer = self.peers.get(&endpoint.agent_id)?;
         let is_tunnelled = peer.has_tunnel()
             && self
-                .own()
-                .is_some_and(|own| own.has_tunnel() && own.subnet.is_some())
+                .local_peer()
+                .is_some_and(|local_peer| local_peer.has_tunnel() && local_peer.subnet.is_some())
             && peer
                 .subnet
-                .is_some_and(|own| subnet(&own).contains(address));
+                .is_some_and(|local_peer| subnet(&local_peer).contains(address));
         (is_tunnelled || self.is_on_this_host(peer)).then_some(address)
     }
 
@@ -398,13 +403,13 @@ impl LocalEndpointTable {
         port: Option<u32>,
         host_port: Option<u32>,
     ) -> Option<SocketAddrV4> {
-        let own = endpoint.address.map(Ipv4Addr::from);
+        let container_address = endpoint.address.map(Ipv4Addr::from);
         let (address, port) = match (self.routed_address(endpoint), port, host_port) {
             (Some(address), Some(port), _) => (address, port),
             (_, _, Some(port)) => (self.agent_address(endpoint)?, port),
             // A CNI network may route it.
             _ => (
-                own.or_else(|| self.agent_address(endpoint))?,
+                container_address.or_else(|| self.agent_address(endpoint))?,
                 port.unwrap_or(0),
             ),
         };
@@ -418,9 +423,9 @@ impl LocalEndpointTable {
         let mut found = BTreeSet::new();
         for endpoint in endpoints.filter(|endpoint| endpoint.ready()) {
             let backends = endpoint.backends.iter();
-            let own =
+            let matching =
                 backends.filter(|one| BalancerFrontend::read(&one.frontend) == Some(frontend));
-            found.extend(own.filter_map(|one| self.socket(endpoint, one.port, one.host_port)));
+            found.extend(matching.filter_map(|one| self.socket(endpoint, one.port, one.host_port)));
         }
         found.into_iter().collect()
     }
@@ -434,8 +439,8 @@ impl LocalEndpointTable {
         };
         let ports = frontend(Protocol::Tcp, 0)..=frontend(Protocol::Udp, !0);
         self.services_by_frontend
-            .has(&BalancerFrontend::AllPorts(vip))
-            || self.by_frontend.has(&BalancerFrontend::AllPorts(vip))
+            .contains(&BalancerFrontend::AllPorts(vip))
+            || self.by_frontend.contains(&BalancerFrontend::AllPorts(vip))
             || self.by_frontend.0.range(ports).next().is_some()
     }
 

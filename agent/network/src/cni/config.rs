@@ -19,11 +19,11 @@ pub(crate) struct CniNetworkConfig {
 
 impl CniNetworkConfig {
     pub(crate) fn has_capability(&self, capability: &str) -> bool {
-        let has = |plugin: &Map<String, Value>| {
+        let declares_capability = |plugin: &Map<String, Value>| {
             let capabilities = plugin.get("capabilities");
             capabilities.is_some_and(|all| all[capability] == Value::Bool(true))
         };
-        self.plugins.iter().any(has)
+        self.plugins.iter().any(declares_capability)
     }
 }
 
@@ -32,15 +32,20 @@ impl FromStr for CniNetworkConfig {
 
     /// Parses a plugin list, or a single plugin in the older format.
     fn from_str(text: &str) -> Result<Self, CniParseError> {
-        let whole: Map<String, Value> =
+        let document: Map<String, Value> =
             serde_json::from_str(text).map_err(CniParseError::NotAnObject)?;
-        let word = |name: &str| whole.get(name).and_then(Value::as_str).map(str::to_owned);
+        let word = |name: &str| {
+            document
+                .get(name)
+                .and_then(Value::as_str)
+                .map(str::to_owned)
+        };
         let name = word("name").filter(|name| !name.is_empty());
         let name = name.ok_or(CniParseError::NoName)?;
         // Configurations without a version predate the `cniVersion` field.
         let version = word("cniVersion").unwrap_or_else(|| "0.1.0".to_owned());
-        let plugins = match whole.get("plugins") {
-            None => vec![whole],
+        let plugins = match document.get("plugins") {
+            None => vec![document],
             Some(Value::Array(plugins)) => {
                 let plugins = plugins.iter().map(|plugin| plugin.as_object().cloned());
                 plugins.collect::<Option<_>>().unwrap_or_default()
@@ -71,8 +76,9 @@ pub(crate) struct CniConfigDirectory {
 impl CniConfigDirectory {
     /// The names of the available networks, with the built-in ones first.
     pub(crate) fn names(&self) -> Vec<String> {
-        let own = ["bridge", "none", "host"].map(str::to_owned);
-        own.into_iter()
+        let builtin = ["bridge", "none", "host"].map(str::to_owned);
+        builtin
+            .into_iter()
             .chain(self.networks.keys().cloned())
             .collect()
     }

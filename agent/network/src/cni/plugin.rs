@@ -125,9 +125,9 @@ pub(super) fn name(plugin: &Map<String, Value>) -> &str {
 pub(super) fn find(name: &str, plugin_dirs: &[PathBuf]) -> Result<PathBuf, CniError> {
     // Paths are rejected: plugins come only from the operator's directories.
     let is_name = !name.is_empty() && !name.contains('/');
-    let mut places = plugin_dirs.iter().map(|directory| directory.join(name));
-    places
-        .find(|place| is_name && place.is_file())
+    let mut candidates = plugin_dirs.iter().map(|directory| directory.join(name));
+    candidates
+        .find(|path| is_name && path.is_file())
         .ok_or_else(|| CniError::NotInstalled {
             plugin: name.to_owned(),
             directories: plugin_dirs.to_vec(),

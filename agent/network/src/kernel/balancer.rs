@@ -91,7 +91,7 @@ pub(crate) struct NftBalancerState {
 
 impl NftBalancerState {
     /// Replaces the table.
-    pub(super) fn whole(
+    pub(super) fn replace_table(
         &mut self,
         names: &AgentNetworkNames,
         frame: &BalancerTableLayout,
@@ -278,8 +278,10 @@ fn fixed_part(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<Net
         ),
     ]);
     messages.extend(FrontendKind::ALL.map(|kind| plain_chain(name, kind.name())));
-    let containers = (2..=254).map(|place| frame.subnet.at(place).octets());
-    let pairs: Vec<Element> = containers.map(|own| (vec![own, own], None)).collect();
+    let containers = (2..=254).map(|host_number| frame.subnet.at(host_number).octets());
+    let pairs: Vec<Element> = containers
+        .map(|container_address| (vec![container_address, container_address], None))
+        .collect();
     messages.extend(element_lists(
         NftOperation::NewElements,
         name,
@@ -313,7 +315,7 @@ pub(super) fn table_query(names: &AgentNetworkNames) -> NetlinkRequest {
 
 type NftRuleSteps = Vec<NftExpression>;
 
-fn is(field: PacketField, bytes: impl Into<Vec<u8>>) -> NftRuleSteps {
+fn field_matches(field: PacketField, bytes: impl Into<Vec<u8>>) -> NftRuleSteps {
     vec![Load(field, First), StartsWith(bytes.into())]
 }
 
@@ -326,10 +328,10 @@ fn exactly(link: &str) -> Vec<u8> {
 }
 
 fn to_port(protocol: Protocol, number: u16) -> NftRuleSteps {
-    let protocol = is(PacketField::TransportProtocol, [protocol.number()]);
+    let protocol = field_matches(PacketField::TransportProtocol, [protocol.number()]);
     [
         protocol,
-        is(PacketField::DestinationPort, number.to_be_bytes()),
+        field_matches(PacketField::DestinationPort, number.to_be_bytes()),
     ]
     .concat()
 }
@@ -359,9 +361,9 @@ pub(super) fn came_through_port(vip_ranges: &[Subnet]) -> NftRuleSteps {
 /// Closed groups and the tunnel trust source addresses, so a container may use only its own.
 fn drop_spoofed(names: &AgentNetworkNames) -> NftRuleSteps {
     [
-        is(PacketField::LinkIn, names.links()),
+        field_matches(PacketField::LinkIn, names.links()),
         is_not(PacketField::LinkIn, exactly(&names.tunnel())),
-        is(PacketField::LinkOfSource, [0; 4]),
+        field_matches(PacketField::LinkOfSource, [0; 4]),
         vec![Drop],
     ]
     .concat()
@@ -373,11 +375,11 @@ fn redirect(links: Option<&AgentNetworkNames>, frame: &BalancerTableLayout) -> V
     let gateway = frame.subnet.at(1);
     let dns = |&(protocol, number): &(Protocol, u16)| {
         let to = RedirectTo(SocketAddrV4::new(gateway, number));
-        let asked = is(PacketField::Destination(4), gateway.octets());
-        [asked, to_port(protocol, 53), vec![to]].concat()
+        let to_gateway = field_matches(PacketField::Destination(4), gateway.octets());
+        [to_gateway, to_port(protocol, 53), vec![to]].concat()
     };
-    let own = links.map(|names| is(PacketField::LinkIn, names.links()));
-    let to_service = [own.unwrap_or_default(), to_vip()].concat();
+    let from_agent_links = links.map(|names| field_matches(PacketField::LinkIn, names.links()));
+    let to_service = [from_agent_links.unwrap_or_default(), to_vip()].concat();
     let balance = |kind: FrontendKind| [&to_service[..], &[Jump(kind.name())]].concat();
     let mut rules: Vec<NftRuleSteps> = frame.dns.iter().map(dns).collect();
     rules.extend([
@@ -387,7 +389,7 @@ fn redirect(links: Option<&AgentNetworkNames>, frame: &BalancerTableLayout) -> V
             to_published_port(PacketField::DestinationPort),
             // Packets of 127.0.0.0/8 cannot leave the host, so the agent's proxy serves them.
             is_not(PacketField::Destination(1), [127]),
-            is(PacketField::DestinationKind, THIS_MACHINE.to_ne_bytes()),
+            field_matches(PacketField::DestinationKind, THIS_MACHINE.to_ne_bytes()),
             vec![Jump(FrontendKind::Published.name())],
         ]
         .concat(),
@@ -398,7 +400,7 @@ fn redirect(links: Option<&AgentNetworkNames>, frame: &BalancerTableLayout) -> V
 /// Replies must return through this host. Containers keep their address on the way to a virtual IP.
 fn masquerade(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
     let as_gateway = || vec![SourceNat(frame.subnet.at(1))];
-    let into_tunnel = || is(PacketField::LinkOut, exactly(&names.tunnel()));
+    let into_tunnel = || field_matches(PacketField::LinkOut, exactly(&names.tunnel()));
     let to_itself = vec![
         Load(PacketField::Source(4), First),
         Load(PacketField::Destination(4), Second),
@@ -427,7 +429,7 @@ fn masquerade(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<Nft
 
 /// Without this, the clients of a service without backends would wait for a timeout.
 fn refuse(condition: &[NftExpression]) -> Vec<NftRuleSteps> {
-    let tcp = is(PacketField::TransportProtocol, [Protocol::Tcp.number()]);
+    let tcp = field_matches(PacketField::TransportProtocol, [Protocol::Tcp.number()]);
     vec![
         [condition, &tcp, &[ResetConnection]].concat(),
         [condition, &[RejectPort]].concat(),
@@ -438,7 +440,7 @@ fn filter_input(frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
     let mut rules = Vec::new();
     if let Some(number) = frame.tunnel_port {
         // Other programs may use the same port with other network identifiers.
-        let own = is(
+        let matches_tunnel_id = field_matches(
             PacketField::TunnelId,
             &tunnel::id(frame.subnet).to_be_bytes()[1..],
         );
@@ -447,12 +449,12 @@ fn filter_input(frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
             IsNotIn(PEERS.into()),
             Drop,
         ];
-        rules.push([to_port(Protocol::Udp, number), own, stranger].concat());
+        rules.push([to_port(Protocol::Udp, number), matches_tunnel_id, stranger].concat());
     }
     rules.push([NftExpression::is_established(), vec![Return]].concat());
     for &(protocol, number) in &frame.dns {
         let steps = [
-            is(PacketField::Destination(4), frame.subnet.at(1).octets()),
+            field_matches(PacketField::Destination(4), frame.subnet.at(1).octets()),
             to_port(protocol, number),
             is_not(PacketField::LinkIn, LINK_PREFIX),
             is_not(PacketField::LinkIn, exactly("lo")),
@@ -472,7 +474,7 @@ fn filter_forward(frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
     // A container leaves the host with the agent's address, which peers trust.
     let forged = frame.tunnel_port.map(|number| {
         let to_peer = vec![Load(PacketField::Destination(4), First), IsIn(PEERS), Drop];
-        let from_container = is(PacketField::LinkIn, LINK_PREFIX);
+        let from_container = field_matches(PacketField::LinkIn, LINK_PREFIX);
         [to_port(Protocol::Udp, number), from_container, to_peer].concat()
     });
     forged.into_iter().chain(refuse(&to_vip())).collect()

@@ -37,9 +37,9 @@ pub(super) fn trust(names: &AgentNetworkNames) -> Result<(), FirewalldTrustError
 
 /// Undoes [`trust`]. Blocks.
 pub(super) fn distrust(names: &AgentNetworkNames) {
-    if let Err(why) = run(&format!("--remove-interface={}+", names.links())) {
+    if let Err(error) = run(&format!("--remove-interface={}+", names.links())) {
         tracing::warn!(
-            why = why.to_string(),
+            why = error.to_string(),
             "the agent's network interfaces stay in firewalld's zone `trusted` until it reloads"
         );
     }

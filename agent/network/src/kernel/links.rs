@@ -96,11 +96,11 @@ fn is_up(answers: &[Vec<u8>]) -> bool {
 fn pair(link: &ContainerLink, mtu: u32, machine: BorrowedFd<'_>) -> NetlinkRequest {
     let end = |name, address| {
         let mut end = named(name);
-        let own = [
+        let link_attributes = [
             LinkAttribute::Mtu(mtu),
             LinkAttribute::Address(mac_address(address)),
         ];
-        end.attributes.extend(own);
+        end.attributes.extend(link_attributes);
         end
     };
     let mut peer = end(&link.name, link.gateway);
@@ -157,13 +157,13 @@ pub(super) fn neighbour(address: Ipv4Addr, link: u32) -> NetlinkRequest {
 }
 
 /// Gives a link an address, and a route to `other` or to all of its range.
-fn address(own: Ipv4Addr, other: Ipv4Addr, length: u8, link: u32) -> NetlinkRequest {
+fn address(local_address: Ipv4Addr, other: Ipv4Addr, length: u8, link: u32) -> NetlinkRequest {
     let mut message = AddressMessage::default();
     message.header.family = AddressFamily::Inet;
     message.header.prefix_len = length;
     message.header.index = link;
     message.attributes = vec![
-        AddressAttribute::Local(IpAddr::V4(own)),
+        AddressAttribute::Local(IpAddr::V4(local_address)),
         AddressAttribute::Address(IpAddr::V4(other)),
     ];
     request(&Route::NewAddress(message), CREATE | REPLACE)
@@ -175,8 +175,9 @@ enum NextHop {
     Gateway(Ipv4Addr),
 }
 
-/// A route to one address, or the default route, with `own` as the preferred source address.
-fn route(to: Option<Ipv4Addr>, via: NextHop, own: Ipv4Addr) -> NetlinkRequest {
+/// A route to one address, or the default route, with `source_address` as the preferred source
+/// address.
+fn route(to: Option<Ipv4Addr>, via: NextHop, source_address: Ipv4Addr) -> NetlinkRequest {
     let inet = RouteAddress::Inet;
     let (scope, next) = match via {
         NextHop::Link(link) => (RouteScope::Link, RouteAttribute::Oif(link)),
@@ -192,7 +193,7 @@ fn route(to: Option<Ipv4Addr>, via: NextHop, own: Ipv4Addr) -> NetlinkRequest {
         kind: RouteType::Unicast,
         ..RouteHeader::default()
     };
-    message.attributes = vec![RouteAttribute::PrefSource(inet(own)), next];
+    message.attributes = vec![RouteAttribute::PrefSource(inet(source_address)), next];
     let destination = to.map(inet).map(RouteAttribute::Destination);
     message.attributes.extend(destination);
     request(&Route::NewRoute(message), CREATE | REPLACE)

@@ -49,8 +49,8 @@ use crate::subnet::Subnet;
 
 /// Creates a namespace with loopback and, optionally, a link to the host.
 pub(crate) async fn isolate(link: Option<ContainerLink>) -> Result<OwnedFd, KernelNetworkError> {
-    let made = on_dedicated_thread(move || namespace::enter(link.as_ref())).await;
-    made.unwrap_or(Err(KernelNetworkError::Spawn))
+    let result = on_dedicated_thread(move || namespace::enter(link.as_ref())).await;
+    result.unwrap_or(Err(KernelNetworkError::Spawn))
 }
 
 /// Prepares the calling process's new network namespace for use by programs.
@@ -183,7 +183,7 @@ pub(crate) fn remove_links(links: &[String]) -> Result<(), KernelNetworkError> {
 #[derive(Debug)]
 pub(crate) enum NftTableChange<'a> {
     /// Recreates the table.
-    Whole(Subnet, &'a [PublishedHostPort]),
+    Recreate(Subnet, &'a [PublishedHostPort]),
     Publish(&'a [PublishedHostPort]),
     Withdraw(&'a [PublishedHostPort]),
     /// Removes it, and the tables of the cluster network.
@@ -209,7 +209,9 @@ impl Netfilter {
         rules: &NftTableChange<'_>,
     ) -> Result<(), Errno> {
         let messages: Vec<NetlinkRequest> = match rules {
-            NftTableChange::Whole(subnet, published) => rules::whole(names, *subnet, published),
+            NftTableChange::Recreate(subnet, published) => {
+                rules::replace_table(names, *subnet, published)
+            }
             NftTableChange::Publish(published) => rules::publish(names, published),
             NftTableChange::Withdraw(published) => rules::withdraw(names, published),
             NftTableChange::None => {
@@ -242,7 +244,7 @@ impl Netfilter {
         changes: Changes,
     ) -> Result<(), Errno> {
         self.commit(&match frame {
-            Some(frame) => balancer.whole(names, frame, changes),
+            Some(frame) => balancer.replace_table(names, frame, changes),
             None => balancer.change(names, changes),
         })
     }
@@ -258,7 +260,7 @@ impl Netfilter {
         closed: &ClosedContainerTable,
         members: impl Fn(&str) -> Vec<Ipv4Addr>,
     ) -> Result<(), Errno> {
-        self.commit(&closed.whole(names, members))
+        self.commit(&closed.replace_table(names, members))
     }
 
     /// Grants (`true`) or revokes containers' access to the closed containers of their team.

@@ -11,7 +11,7 @@ use super::netlink::NetlinkSocket;
 use crate::error::KernelNetworkError;
 
 /// The network namespace of the thread that opens this path.
-const OWN: &str = "/proc/thread-self/ns/net";
+const THREAD_NAMESPACE_PATH: &str = "/proc/thread-self/ns/net";
 
 /// Sysctls that programs in a container expect, whatever their user. Both are per namespace, so
 /// they do not affect the host.
@@ -66,10 +66,10 @@ pub(super) fn has_no_sockets(namespace: BorrowedFd<'_>) -> bool {
 /// host-wide.
 fn has_no_socket(counts: &str) -> bool {
     let words: Vec<&str> = counts.split_whitespace().collect();
-    let own = words
+    let socket_counts = words
         .windows(2)
         .filter(|pair| matches!(pair[0], "inuse" | "tw"));
-    own.into_iter().all(|pair| pair[1] == "0")
+    socket_counts.into_iter().all(|pair| pair[1] == "0")
 }
 
 fn connect(
@@ -92,7 +92,10 @@ fn connect(
 
 fn open() -> Result<OwnedFd, KernelNetworkError> {
     let file =
-        File::open(OWN).map_err(|error| KernelNetworkError::OpenNamespace { path: OWN, error })?;
+        File::open(THREAD_NAMESPACE_PATH).map_err(|error| KernelNetworkError::OpenNamespace {
+            path: THREAD_NAMESPACE_PATH,
+            error,
+        })?;
     Ok(file.into())
 }
 

@@ -101,14 +101,14 @@ pub(super) struct NftChainHook {
 
 pub(super) fn chain(table: &str, name: &str, hook: NftChainHook) -> NetlinkRequest {
     const ACCEPT: u32 = 1;
-    let place = NetlinkAttributes::default()
+    let hook_attributes = NetlinkAttributes::default()
         .number(HOOK_HOOKNUM, hook.number)
         .bytes(HOOK_PRIORITY, &hook.priority.to_be_bytes());
     let chain = self::table(table)
         .text(CHAIN_NAME, name)
         .text(CHAIN_TYPE, hook.kind)
         .number(CHAIN_POLICY, ACCEPT)
-        .nest(CHAIN_HOOK, &place);
+        .nest(CHAIN_HOOK, &hook_attributes);
     message(NftOperation::NewChain, &chain)
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct ClosedContainerTable {
 
 impl ClosedContainerTable {
     /// Replaces the table. `members` gives the addresses of a team's containers on all agents.
-    pub(super) fn whole(
+    pub(super) fn replace_table(
         &self,
         names: &AgentNetworkNames,
         members: impl Fn(&str) -> Vec<Ipv4Addr>,
@@ -95,10 +95,13 @@ impl ClosedContainerTable {
     ) -> Vec<NetlinkRequest> {
         let mut messages = Vec::new();
         for (index, team) in self.containers.keys().enumerate() {
-            let own = members.iter().filter(|member| member.0 == team);
+            let team_members = members.iter().filter(|member| member.0 == team);
             // Adding all first makes it safe to delete one that is absent.
-            let all: Vec<Element> = own.clone().map(|member| element(member.1)).collect();
-            let gone = own.filter(|member| !member.2);
+            let all: Vec<Element> = team_members
+                .clone()
+                .map(|member| element(member.1))
+                .collect();
+            let gone = team_members.filter(|member| !member.2);
             let gone: Vec<Element> = gone.map(|member| element(member.1)).collect();
             for (verb, elements) in [
                 (NftOperation::NewElements, all),

@@ -118,8 +118,11 @@ impl Tunnel {
 fn link_with(address: Ipv4Addr) -> Option<String> {
     let mut all = nix::ifaddrs::getifaddrs().ok()?;
     let found = all.find(|link| {
-        let own = link.address.as_ref().and_then(|own| own.as_sockaddr_in());
-        own.is_some_and(|own| own.ip() == address)
+        let link_address = link
+            .address
+            .as_ref()
+            .and_then(|link_address| link_address.as_sockaddr_in());
+        link_address.is_some_and(|link_address| link_address.ip() == address)
     })?;
     // An address may have a label such as `eth0:1`.
     found.interface_name.split(':').next().map(str::to_owned)
@@ -139,8 +142,9 @@ fn forwarding_entry(subnet: Subnet, address: Ipv4Addr, link: u32) -> NeighbourMe
     entry
 }
 
-/// A route of the agent with the subnet `own`, whose metric keeps it apart from other agents'.
-fn route(to: Subnet, link: u32, own: Subnet) -> RouteMessage {
+/// A route of the agent with the subnet `local_subnet`, whose metric keeps it apart from other
+/// agents'.
+fn route(to: Subnet, link: u32, local_subnet: Subnet) -> RouteMessage {
     let mut route = RouteMessage::default();
     route.header = RouteHeader {
         address_family: AddressFamily::Inet,
@@ -153,9 +157,9 @@ fn route(to: Subnet, link: u32, own: Subnet) -> RouteMessage {
     };
     route.attributes = vec![
         RouteAttribute::Destination(RouteAddress::Inet(to.at(0))),
-        RouteAttribute::PrefSource(RouteAddress::Inet(own.at(1))),
+        RouteAttribute::PrefSource(RouteAddress::Inet(local_subnet.at(1))),
         RouteAttribute::Oif(link),
-        RouteAttribute::Priority(id(own)),
+        RouteAttribute::Priority(id(local_subnet)),
     ];
     route
 }
@@ -163,12 +167,12 @@ fn route(to: Subnet, link: u32, own: Subnet) -> RouteMessage {
 /// Lets a host without a default route send to these virtual IPs, or undoes that.
 pub(crate) fn route_vips(
     names: &AgentNetworkNames,
-    own: Subnet,
+    local_subnet: Subnet,
     range: Subnet,
     is_wanted: bool,
 ) -> Result<(), Errno> {
     let socket = &mut NetlinkSocket::route()?;
-    let route = route(range, socket.link_index(names.agent())?, own);
+    let route = route(range, socket.link_index(names.agent())?, local_subnet);
     socket.request(&[match is_wanted {
         true => request(&Route::NewRoute(route), CREATE | REPLACE),
         false => request(&Route::DelRoute(route), 0),

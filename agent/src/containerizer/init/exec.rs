@@ -23,7 +23,7 @@ use super::super::sys::{ChildStack, SpawnStage, TaskPlan, TaskStreams};
 use super::logs::{LogStreamSettings, TaskLogs};
 use super::process::{
     DESTROY, REPORT_FD, SignalPolicy, SignalScope, append, host_pid, last_report, launcher_is_gone,
-    record_init_start, watch,
+    record_init_start, supervise_main_process,
 };
 
 /// The parameters of one exec init.
@@ -137,7 +137,7 @@ impl ExecInit {
                     only_outside: in_pid_namespace,
                     stop_signal: None,
                 };
-                let ended = watch(main, scope, signal_policy, logs.as_mut());
+                let ended = supervise_main_process(main, scope, signal_policy, logs.as_mut());
                 report(last_report(ended, logs.as_mut()));
                 sys::exit_now(0)
             }
@@ -154,9 +154,10 @@ impl ExecInit {
     /// Starts the program. Only the program holds the streams afterwards, so their other ends see
     /// EOF once it and all its descendants have exited.
     fn start(self, stack: &mut ChildStack) -> Result<(Pid, Option<TaskLogs>), (SpawnStage, Errno)> {
-        let rest = self.namespaces - CloneFlags::CLONE_NEWPID;
-        if !rest.is_empty() {
-            setns(self.container.as_fd(), rest).map_err(|errno| (SpawnStage::Enter, errno))?;
+        let other_namespaces = self.namespaces - CloneFlags::CLONE_NEWPID;
+        if !other_namespaces.is_empty() {
+            setns(self.container.as_fd(), other_namespaces)
+                .map_err(|errno| (SpawnStage::Enter, errno))?;
         }
         let owner = self.task.owner();
         let mut logs = None;
@@ -183,7 +184,7 @@ impl ExecInit {
                 let _ = fchown(pipe, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
             }
         }
-        let given = if terminal {
+        let task_streams = if terminal {
             if let Some((uid, gid)) = owner {
                 // Lets the program open its terminal by name.
                 let _ = fchown(input, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
@@ -192,7 +193,7 @@ impl ExecInit {
         } else {
             TaskStreams::All([input.as_raw_fd(), output.as_raw_fd(), error.as_raw_fd()])
         };
-        Ok((sys::spawn_task(&self.task, given, stack)?, logs))
+        Ok((sys::spawn_task(&self.task, task_streams, stack)?, logs))
     }
 }
 

@@ -77,7 +77,7 @@ impl TaskLogs {
     pub(super) fn open_in(
         sandbox: &OwnedFd,
         owner: Option<(u32, u32)>,
-        bounds: [LogStreamSettings; 2],
+        stream_settings: [LogStreamSettings; 2],
     ) -> Result<(Self, PipeWriteEnds), Errno> {
         let owner = ids(owner);
         let open = |name, settings| {
@@ -92,7 +92,7 @@ impl TaskLogs {
                 end,
             ))
         };
-        let [stdout, stderr] = bounds;
+        let [stdout, stderr] = stream_settings;
         let names = if stdout.is_hidden { HIDDEN } else { PLAIN };
         let (out, out_end) = open(names[0], stdout)?;
         let (err, err_end) = open(names[1], stderr)?;
@@ -120,10 +120,10 @@ impl TaskLogs {
         let owner = ids(owner);
         let opened = sys::open_terminal(size)
             .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO)))?;
-        let (pipe, low) = opened;
+        let (pipe, original_task_side) = opened;
         // Move the task's side first: it may have the descriptor number that the init's side needs.
-        let task_side = sys::dup_above(low.as_fd(), 10)?;
-        drop(low);
+        let task_side = sys::dup_above(original_task_side.as_fd(), 10)?;
+        drop(original_task_side);
         sys::move_fd_to(pipe, master_fd)?;
         let pipe = sys::adopt_fd(master_fd)?;
         if let Some((uid, gid)) = owner {
@@ -144,8 +144,8 @@ impl TaskLogs {
 
     /// The pipes to poll.
     pub(in super::super) fn pipes(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let open = self.streams.iter().filter(|stream| !stream.ended);
-        open.map(|stream| stream.pipe.as_fd())
+        let open_streams = self.streams.iter().filter(|stream| !stream.ended);
+        open_streams.map(|stream| stream.pipe.as_fd())
     }
 
     /// Copies a bounded amount of pending output from each stream.
@@ -169,8 +169,10 @@ impl TaskLogs {
     /// The first write error of a stream without a size limit. Errors of rotated streams are
     /// ignored, because those drop output anyway.
     pub(super) fn write_error(&self) -> Option<Errno> {
-        let whole = self.streams.iter().filter(|s| s.settings.size_max == 0);
-        whole.filter_map(|stream| stream.write_error).next()
+        let unlimited_streams = self.streams.iter().filter(|s| s.settings.size_max == 0);
+        unlimited_streams
+            .filter_map(|stream| stream.write_error)
+            .next()
     }
 }
 
@@ -229,9 +231,9 @@ impl CapturedStream {
                 if self.len >= self.settings.size_max {
                     self.rotate();
                 }
-                let room = self.settings.size_max.saturating_sub(self.len).max(1);
-                let room = usize::try_from(room).unwrap_or(usize::MAX);
-                part = bytes.get(..room).unwrap_or(bytes);
+                let bytes_left = self.settings.size_max.saturating_sub(self.len).max(1);
+                let bytes_left = usize::try_from(bytes_left).unwrap_or(usize::MAX);
+                part = bytes.get(..bytes_left).unwrap_or(bytes);
             }
             match self.file.write(part) {
                 Ok(n) if n > 0 => {

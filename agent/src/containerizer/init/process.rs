@@ -99,7 +99,7 @@ pub(in super::super) fn reap_ended(mut on_ended: impl FnMut(&ReapedChild)) -> bo
 
 /// Reaps children until `main` has exited, then kills and reaps the remaining ones. Returns the
 /// wait status of `main` and the total resource usage.
-pub(super) fn watch(
+pub(super) fn supervise_main_process(
     main: Pid,
     scope: SignalScope,
     policy: SignalPolicy,
@@ -164,11 +164,11 @@ pub(super) fn last_report(
     (status, usage): (i32, ReapedUsage),
     logs: Option<&mut TaskLogs>,
 ) -> InitReport {
-    let lost = logs.and_then(|logs| {
+    let write_error = logs.and_then(|logs| {
         logs.drain();
         logs.write_error()
     });
-    match lost {
+    match write_error {
         Some(errno) if status == 0 => InitReport::Failed {
             stage: SpawnStage::Logs as i32,
             errno: errno as i32,
@@ -208,12 +208,12 @@ pub(super) fn record_init_start(
     pid: i32,
     pid_namespace: bool,
 ) -> Result<(), Errno> {
-    let born = InitReport::InitStarted(InitIdentity {
+    let report = InitReport::InitStarted(InitIdentity {
         pid,
         since_boot: sys::since_boot(),
         pid_namespace,
     });
-    append(JOURNAL_FD, &born.encode(container))
+    append(JOURNAL_FD, &report.encode(container))
 }
 
 /// Copies the task's output until one of the blocked `signals` is pending.

@@ -31,7 +31,7 @@ pub(in super::super) struct SealedInit {
 impl SealedInit {
     /// Whether containers with these mounts and privileges leave the mount namespace unchanged.
     pub(super) fn is_possible(mounts: &Mounts, hardening: &Hardening) -> bool {
-        hardening.denies_sys_admin() && !mounts.has_own()
+        hardening.denies_sys_admin() && !mounts.has_per_container_mounts()
     }
 
     /// Applies to this process the hardening that its tasks can inherit, and removes that from

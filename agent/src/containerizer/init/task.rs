@@ -21,7 +21,7 @@ use super::super::isolators::{Mounts, UserNamespace, clone_reopened};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages;
 use super::super::protocol::messages::LaunchRequest;
-use super::super::protocol::plan::{startup, task_plan};
+use super::super::protocol::plan::{startup_steps, task_plan};
 use super::super::protocol::report::InitReport;
 use super::super::sys;
 use super::super::sys::{ChildStack, SpawnStage, TaskPlan, TaskStreams, WindowSize};
@@ -31,7 +31,8 @@ use super::next;
 use super::next::ReceivedLaunch;
 use super::process::{
     BASE_MOUNTS_FD, CHANNEL_FD, DESTROY, REPORT_FD, SHARED_PID_FD, SignalPolicy, SignalScope,
-    TERMINAL_FD, append, host_pid, last_report, launcher_is_gone, record_init_start, watch,
+    TERMINAL_FD, append, host_pid, last_report, launcher_is_gone, record_init_start,
+    supervise_main_process,
 };
 use super::sealed::SealedInit;
 
@@ -63,7 +64,7 @@ pub(in super::super) struct ContainerInit {
     /// Set in a shared PID namespace, whose first process lives as long as this descriptor is open.
     pub(in super::super) shared_pid: Option<OwnedFd>,
     /// The launcher whose exit kills the container; `None`: the container survives the launcher.
-    pub(in super::super) bound_to: Option<Pid>,
+    pub(in super::super) exits_with_launcher: Option<Pid>,
     /// The soft and hard limits on open files for tasks.
     pub(in super::super) open_files: (u64, u64),
     /// The socket on which the next container arrives; `None`: this init is not reused.
@@ -78,19 +79,19 @@ pub(in super::super) struct ContainerInit {
 
 /// The stdout and stderr settings of a launch.
 pub(in super::super) fn log_settings(launch: &LaunchRequest) -> [LogStreamSettings; 2] {
-    let bound = |size_max, files_max| LogStreamSettings {
+    let stream_settings = |size_max, files_max| LogStreamSettings {
         size_max,
         files_max,
         to_stdout: false,
         is_hidden: launch.logs.as_ref().is_some_and(|logs| logs.are_hidden),
     };
-    let of = |logs: &messages::LaunchLogLimits| {
+    let from_limits = |logs: &messages::LaunchLogLimits| {
         [
-            bound(logs.stdout_size_max, logs.stdout_files_max),
-            bound(logs.stderr_size_max, logs.stderr_files_max),
+            stream_settings(logs.stdout_size_max, logs.stdout_files_max),
+            stream_settings(logs.stderr_size_max, logs.stderr_files_max),
         ]
     };
-    let [stdout, mut stderr] = launch.logs.as_ref().map(of).unwrap_or_default();
+    let [stdout, mut stderr] = launch.logs.as_ref().map(from_limits).unwrap_or_default();
     let confinement = launch.confinement.as_ref();
     stderr.to_stdout = confinement.is_some_and(|confinement| confinement.stderr_to_stdout);
     [stdout, stderr]
@@ -101,7 +102,7 @@ impl ContainerInit {
     pub(in super::super) fn run(mut self, stack: &mut ChildStack) -> ! {
         // This precedes closing the launcher's lock with its other descriptors, so the next holder
         // of the lock finds every init in the journal.
-        let recorded = self.enter_journal();
+        let recorded = self.record_in_journal();
         let may_seal = (self.mounts.as_ref())
             .is_some_and(|mounts| SealedInit::is_possible(mounts, self.task.hardening()));
         let entered = self.enter_user_namespace();
@@ -212,7 +213,7 @@ impl ContainerInit {
                     only_outside: self.is_in_pid_namespace(),
                     stop_signal: self.stop_signal,
                 };
-                let ended = watch(main, scope, signal_policy, Some(&mut logs));
+                let ended = supervise_main_process(main, scope, signal_policy, Some(&mut logs));
                 let report = last_report(ended, Some(&mut logs));
                 let is_tainted = self.sealed.as_ref().is_some_and(SealedInit::is_tainted);
                 if is_tainted {
@@ -268,9 +269,9 @@ impl ContainerInit {
             !self.pid_namespace,
             hardening,
         )
-        .and_then(|task| Ok(task.with_startup(startup(&launch)?)))
+        .and_then(|task| Ok(task.with_startup(startup_steps(&launch)?)))
         .map_err(|_| (SpawnStage::Exec, Errno::EINVAL))?;
-        self.enter_journal()
+        self.record_in_journal()
             .map_err(|errno| (SpawnStage::Journal, errno))?;
         drop(lock);
         let failed = |errno| (SpawnStage::Mount, errno);
@@ -291,7 +292,7 @@ impl ContainerInit {
 
     /// Records this init in the journal. An init that the next launcher could not find must not
     /// start anything.
-    fn enter_journal(&mut self) -> Result<(), Errno> {
+    fn record_in_journal(&mut self) -> Result<(), Errno> {
         let pid = match self.host_pid {
             Some(number) => number,
             None => host_pid(self.is_in_pid_namespace())?,
@@ -304,7 +305,7 @@ impl ContainerInit {
     /// its first container.
     fn start(&self, stack: &mut ChildStack) -> Result<(Pid, TaskLogs), (SpawnStage, Errno)> {
         let _ = prctl::set_name(c"allot-init");
-        if self.bound_to.is_some() {
+        if self.exits_with_launcher.is_some() {
             // Killing PID 1 of a namespace kills all its other processes.
             let signal = if self.pid_namespace {
                 Signal::SIGKILL
@@ -321,7 +322,7 @@ impl ContainerInit {
         if !self.pid_namespace {
             let _ = prctl::set_child_subreaper(true);
             if self
-                .bound_to
+                .exits_with_launcher
                 .is_some_and(|launcher| self.launcher_has_exited(launcher))
             {
                 sys::exit_now(1);

@@ -10,11 +10,11 @@ use nix::unistd::Pid;
 /// descendants.
 pub(in super::super) fn descendants(root: Pid, spared: &BTreeSet<i32>) -> BTreeSet<i32> {
     let mut found = BTreeSet::new();
-    let mut open = vec![root.as_raw()];
-    while let Some(parent) = open.pop() {
+    let mut to_visit = vec![root.as_raw()];
+    while let Some(parent) = to_visit.pop() {
         for child in children(parent) {
             if !spared.contains(&child) && found.insert(child) {
-                open.push(child);
+                to_visit.push(child);
             }
         }
     }
@@ -26,18 +26,18 @@ fn children(parent: i32) -> Vec<i32> {
     let Ok(threads) = fs::read_dir(format!("/proc/{parent}/task")) else {
         return Vec::new();
     };
-    let mut all = Vec::new();
+    let mut pids = Vec::new();
     for thread in threads.flatten() {
         match fs::read_to_string(thread.path().join("children")) {
-            Ok(list) => all.extend(
+            Ok(list) => pids.extend(
                 list.split_ascii_whitespace()
                     .filter_map(|pid| pid.parse::<i32>().ok()),
             ),
             // The thread has exited, or this kernel was built without that file.
-            Err(_) => all.extend(children_by_scan(parent)),
+            Err(_) => pids.extend(children_by_scan(parent)),
         }
     }
-    all
+    pids
 }
 
 /// Finds the children of a process by scanning all processes.

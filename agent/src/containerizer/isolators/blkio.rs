@@ -19,14 +19,14 @@ impl Isolate for Blkio {
     }
 
     fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
-        let (version, at) = host.cgroups.add(Controller::Blkio)?;
+        let (version, location) = host.cgroups.add(Controller::Blkio)?;
         let file = disk_weight(version);
         // Child cgroups have the file, but the root of a hierarchy may not.
         if !host.cgroups.has_file(Controller::Blkio, file) {
             host.cgroups.remove_controller(Controller::Blkio);
             return Err(IsolatorProbeError::NoDiskWeight { file });
         }
-        Ok(format!("I/O weight proportional to cpus ({at})"))
+        Ok(format!("I/O weight proportional to cpus ({location})"))
     }
 
     fn isolate(

@@ -26,13 +26,13 @@ pub(super) struct CapabilitiesIsolator {
     /// The initial capabilities of a root task that requests none.
     effective: u64,
     /// The launcher's effective capabilities.
-    own: u64,
+    launcher_effective: u64,
     /// The kernel's highest capability number.
-    last: u32,
+    last_capability: u32,
     /// The launcher's bounding set.
     inherited: u64,
     /// Images get `NET_RAW` by default, if `bounding` has it.
-    images_ping: bool,
+    images_get_net_raw: bool,
 }
 
 impl CapabilitiesIsolator {
@@ -40,10 +40,10 @@ impl CapabilitiesIsolator {
         Self {
             bounding: set_up.bounding_capabilities,
             effective: set_up.effective_capabilities,
-            own: 0,
-            last: 0,
+            launcher_effective: 0,
+            last_capability: 0,
             inherited: set_up.bounding_capabilities,
-            images_ping: set_up.allow_privilege_escalation,
+            images_get_net_raw: set_up.allow_privilege_escalation,
         }
     }
 
@@ -53,8 +53,8 @@ impl CapabilitiesIsolator {
     /// The reason for the failure.
     pub(super) fn in_user_namespace(set_up: &LauncherSetup) -> Result<Self, LastCapabilityError> {
         Ok(Self {
-            own: u64::MAX,
-            last: last_capability()?,
+            launcher_effective: u64::MAX,
+            last_capability: last_capability()?,
             inherited: u64::MAX,
             ..Self::new(set_up)
         })
@@ -64,11 +64,11 @@ impl CapabilitiesIsolator {
         let confinement = launch.confinement.as_ref();
         let requested = confinement.and_then(|c| c.effective_capabilities);
         let bounding = confinement.and_then(|c| c.bounding_capabilities);
-        let allowed = self.bounding & self.own;
+        let allowed = self.bounding & self.launcher_effective;
         // It has no effect in a user namespace. But the kernel refuses to execute a `ping` whose
         // file capability is not in the bounding set, even though it could use an ICMP socket.
         let harmless = launch.id_map.as_ref().map_or(0, |_| NET_RAW);
-        let ping = match self.images_ping && launch.is_in_image() {
+        let ping = match self.images_get_net_raw && launch.is_in_image() {
             true => NET_RAW & allowed,
             false => 0,
         };
@@ -100,8 +100,8 @@ impl CapabilitiesIsolator {
                 capabilities: ineffective,
             });
         }
-        let root = launch.user.as_ref().is_none_or(|user| user.uid == 0);
-        let ambient = if root {
+        let is_root = launch.user.as_ref().is_none_or(|user| user.uid == 0);
+        let ambient = if is_root {
             effective != bounding
         } else {
             requested.is_some_and(|requested| requested != 0)
@@ -110,7 +110,7 @@ impl CapabilitiesIsolator {
             bounding,
             effective,
             ambient,
-            last: self.last,
+            last: self.last_capability,
             // A user namespace starts with a full bounding set.
             inherited: if launch.id_map.is_some() {
                 u64::MAX
@@ -132,25 +132,26 @@ impl Isolate for CapabilitiesIsolator {
                 path: "/proc/self/status".into(),
                 error,
             })?;
-        let own = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-        self.own = own
+        let effective_hex = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+        self.launcher_effective = effective_hex
             .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
             .ok_or(IsolatorProbeError::OwnCapabilities)?;
-        if self.own & SETPCAP == 0 {
+        if self.launcher_effective & SETPCAP == 0 {
             return Err(IsolatorProbeError::CannotDropCapabilities);
         }
-        self.last = last_capability()?;
-        self.effective &= self.own & self.bounding;
+        self.last_capability = last_capability()?;
+        self.effective &= self.launcher_effective & self.bounding;
         // Set the bounding set once for all containers: it is inherited, and this process executes
         // no program. Otherwise each launch would need forty system calls.
-        let all = sys::TaskCapabilities {
+        let launcher_capabilities = sys::TaskCapabilities {
             bounding: self.bounding,
             effective: 0,
             ambient: false,
-            last: self.last,
+            last: self.last_capability,
             inherited: u64::MAX,
         };
-        all.apply_bounding_set()
+        launcher_capabilities
+            .apply_bounding_set()
             .map_err(|errno| IsolatorProbeError::BoundingSet { errno })?;
         Ok(format!(
             "root is limited to {}",
@@ -194,10 +195,10 @@ mod tests {
         CapabilitiesIsolator {
             bounding: 0b1111,
             effective: 0b0011,
-            own: !0,
-            last: 40,
+            launcher_effective: !0,
+            last_capability: 40,
             inherited: 0b1111,
-            images_ping: false,
+            images_get_net_raw: false,
         }
     }
 

@@ -126,8 +126,8 @@ pub(super) fn update(
         CgroupSetting::MemoryBytes(n) => memory(version, group).set_limit(signed(n)),
         CgroupSetting::SwapBytes(n) => memory(version, group).set_memswap_limit(signed(n)),
         CgroupSetting::MemoryRequestBytes(n) => memory(version, group).set_soft_limit(signed(n)),
-        CgroupSetting::Processes(most) => {
-            generic_controller(group).set_pid_max(MaxValue::Value(signed(most)))
+        CgroupSetting::Processes(limit) => {
+            generic_controller(group).set_pid_max(MaxValue::Value(signed(limit)))
         }
         CgroupSetting::Cores(cores) => cpuset().set_cpus(cores),
         CgroupSetting::MemoryNodes(nodes) => cpuset().set_mems(nodes),

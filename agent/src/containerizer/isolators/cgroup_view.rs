@@ -36,8 +36,8 @@ pub(super) struct DetachedCgroupView<'a> {
 
 impl CgroupView {
     /// The launcher's own groups, which a container inherits in hierarchies without an isolator.
-    pub(super) fn of_host() -> Self {
-        let own = get_cgroups_relative_paths().unwrap_or_default();
+    pub(super) fn from_host() -> Self {
+        let relative_paths = get_cgroups_relative_paths().unwrap_or_default();
         let v2 = hierarchy::unified().filter(|mount| mount == Path::new(TOP));
         let hierarchies = match v2 {
             Some(mount) => vec![(mount, vec![String::new()])],
@@ -45,10 +45,10 @@ impl CgroupView {
         };
         let group = |(mount, controllers): (PathBuf, Vec<String>)| {
             // The entry of v2 has an empty name.
-            let below = controllers.iter().find_map(|name| own.get(name));
-            let below = below.map_or("", |path| path.trim_start_matches('/'));
+            let relative_path = controllers.iter().find_map(|name| relative_paths.get(name));
+            let relative_path = relative_path.map_or("", |path| path.trim_start_matches('/'));
             // In a container, the mount may already be that of the group.
-            let group = Some(mount.join(below)).filter(|group| group.is_dir());
+            let group = Some(mount.join(relative_path)).filter(|group| group.is_dir());
             (mount.clone(), group.unwrap_or(mount))
         };
         let below_top = hierarchies
@@ -63,10 +63,12 @@ impl CgroupView {
     }
 
     /// The view of a container with these groups.
-    pub(super) fn with(&self, own: Option<&ContainerCgroups>) -> Self {
+    pub(super) fn for_container(&self, container_cgroups: Option<&ContainerCgroups>) -> Self {
         let mut view = self.clone();
         for (mount, group) in &mut view.groups {
-            let mut paths = own.iter().flat_map(|own| &own.paths);
+            let mut paths = container_cgroups
+                .iter()
+                .flat_map(|container_cgroups| &container_cgroups.paths);
             if let Some((_, path)) = paths.find(|(_, path)| path.starts_with(&*mount)) {
                 group.clone_from(path);
             }

@@ -20,7 +20,7 @@ use super::super::sys::CgroupJoinHandle;
 use super::cgroup_ops::{self, is_populated, kill_members};
 use super::controller::{CgroupSetting, Controller, write_existing};
 use super::error::CgroupSetupError;
-use super::hierarchy::{self, lists, unified};
+use super::hierarchy::{self, file_lists_word, unified};
 use super::spares;
 use super::spares::SpareCgroups;
 use super::spec::IsolationSpec;
@@ -84,7 +84,7 @@ pub(super) struct Cgroups {
     hierarchies: Vec<Hierarchy>,
     /// This agent's cgroups from an earlier run, including those in hierarchies that are no longer
     /// used. That run's containers may still be in them.
-    earlier: Vec<(CgroupVersion, PathBuf)>,
+    previous_roots: Vec<(CgroupVersion, PathBuf)>,
     /// This agent's group below [`REVOCABLE`], once a container has needed it.
     idle_root: Option<PathBuf>,
     spares: SpareCgroups,
@@ -126,7 +126,7 @@ impl Cgroups {
         Self {
             agent: String::new(),
             hierarchies: Vec::new(),
-            earlier: Vec::new(),
+            previous_roots: Vec::new(),
             idle_root: None,
             spares: SpareCgroups::default(),
         }
@@ -151,7 +151,7 @@ impl Cgroups {
         Self {
             agent: agent.to_owned(),
             hierarchies: Vec::new(),
-            earlier: earlier.collect(),
+            previous_roots: earlier.collect(),
             idle_root: None,
             spares: SpareCgroups::default(),
         }
@@ -160,13 +160,13 @@ impl Cgroups {
     /// The cgroups that an earlier run created for a container, if any.
     pub(super) fn adopt(&self, container: &str) -> Option<ContainerCgroups> {
         let mut group = ContainerCgroups {
-            paths: Vec::with_capacity(self.earlier.len()),
+            paths: Vec::with_capacity(self.previous_roots.len()),
             memory: None,
             limit_bytes: 0,
             settings: Vec::new(),
             is_reusable: false,
         };
-        for (version, root) in &self.earlier {
+        for (version, root) in &self.previous_roots {
             let path = root.join(container);
             if !path.is_dir() {
                 continue;
@@ -201,20 +201,23 @@ impl Cgroups {
             controllers: vec![controller],
         };
         hierarchy.prepare(controller)?;
-        let known = self
+        let existing = self
             .hierarchies
             .iter_mut()
-            .find(|known| known.root == hierarchy.root);
-        match known {
-            Some(known) => known.controllers.append(&mut hierarchy.controllers),
+            .find(|existing| existing.root == hierarchy.root);
+        match existing {
+            Some(existing) => existing.controllers.append(&mut hierarchy.controllers),
             None => self.hierarchies.push(hierarchy),
         }
         let version_name = match version {
             CgroupVersion::V1 => "v1",
             CgroupVersion::V2 => "v2",
         };
-        let below = top.parent().unwrap_or(&top).display();
-        Ok((version, format!("cgroup {version_name}, {below}")))
+        let parent_directory = top.parent().unwrap_or(&top).display();
+        Ok((
+            version,
+            format!("cgroup {version_name}, {parent_directory}"),
+        ))
     }
 
     /// Stops using a controller that was added.
@@ -330,10 +333,10 @@ impl Cgroups {
 
     /// This agent's cgroups, from this run and earlier ones.
     fn roots(&self) -> BTreeSet<&Path> {
-        let earlier = self.earlier.iter().map(|(_, root)| root.as_path());
-        let now = self.hierarchies.iter().map(|h| h.root.as_path());
+        let earlier = self.previous_roots.iter().map(|(_, root)| root.as_path());
+        let current = self.hierarchies.iter().map(|h| h.root.as_path());
         earlier
-            .chain(now)
+            .chain(current)
             .chain(self.idle_root.as_deref())
             .collect()
     }
@@ -391,8 +394,8 @@ impl Hierarchy {
 
     /// Creates this agent's cgroup so that `controller` can limit the containers in it.
     fn prepare(&self, controller: Controller) -> Result<(), CgroupSetupError> {
-        let made = cgroup_ops::create(controller, self.version, &self.root);
-        made.map_err(|error| CgroupSetupError::io("create", &self.root, error))?;
+        let created = cgroup_ops::create(controller, self.version, &self.root);
+        created.map_err(|error| CgroupSetupError::io("create", &self.root, error))?;
         let (CgroupVersion::V2, Some(name)) = (self.version, controller.v2()) else {
             return Ok(());
         };
@@ -409,9 +412,9 @@ impl Hierarchy {
         cgroup_ops::enable(name, top, &self.root);
         // Writing again yields the kernel's reason for a failure. It also covers a v2 hierarchy
         // beside those of v1, which the crate does not know.
-        let above: Vec<&Path> = self.root.ancestors().take(3).collect();
-        for group in above.into_iter().rev() {
-            if !lists(group, "cgroup.subtree_control", name) {
+        let ancestors: Vec<&Path> = self.root.ancestors().take(3).collect();
+        for group in ancestors.into_iter().rev() {
+            if !file_lists_word(group, "cgroup.subtree_control", name) {
                 let file = group.join("cgroup.subtree_control");
                 write_existing(&file, &format!("+{name}")).map_err(|error| {
                     CgroupSetupError::EnableController {
@@ -537,12 +540,13 @@ fn join_file((version, group): &(CgroupVersion, PathBuf)) -> PathBuf {
 /// attaches a controller to only one version.
 fn find(controller: Controller) -> Option<(CgroupVersion, PathBuf)> {
     let mut v1 = hierarchy::v1_mounts().into_iter();
-    let has_it = |all: &Vec<String>| all.iter().any(|one| one == controller.v1());
-    if let Some((mount, _)) = v1.find(|(_, controllers)| has_it(controllers)) {
+    let has_controller =
+        |names: &Vec<String>| names.iter().any(|mounted| mounted == controller.v1());
+    if let Some((mount, _)) = v1.find(|(_, controllers)| has_controller(controllers)) {
         return Some((CgroupVersion::V1, mount));
     }
     let mount = unified()?;
-    let offers = |name| lists(&mount, "cgroup.controllers", name);
+    let offers = |name| file_lists_word(&mount, "cgroup.controllers", name);
     let found = controller.v2().is_none_or(offers);
     found.then_some((CgroupVersion::V2, mount))
 }

@@ -108,8 +108,8 @@ impl CgroupSetting {
     /// Adds the file and the value to the kernel's error.
     pub(super) fn write_error(&self, version: CgroupVersion, error: &io::Error) -> io::Error {
         let (file, text) = self.file_and_value(version);
-        let what = format!("cannot write {text:?} to {file}: {error}");
-        io::Error::new(error.kind(), what)
+        let message = format!("cannot write {text:?} to {file}: {error}");
+        io::Error::new(error.kind(), message)
     }
 
     /// The file name and the value to write.
@@ -133,7 +133,7 @@ impl CgroupSetting {
                 (file, n.to_string())
             }
             Self::OomKillsGroup => ("memory.oom.group", "1".to_owned()),
-            Self::Processes(most) => ("pids.max", most.to_string()),
+            Self::Processes(limit) => ("pids.max", limit.to_string()),
             Self::Cores(cores) => ("cpuset.cpus", cores.clone()),
             Self::MemoryNodes(nodes) => ("cpuset.mems", nodes.clone()),
             Self::DiskWeight(weight) => (disk_weight(version), weight.to_string()),

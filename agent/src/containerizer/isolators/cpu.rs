@@ -52,14 +52,14 @@ impl Isolate for Cpu {
     }
 
     fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
-        let (version, at) = host.cgroups.add(Controller::Cpu)?;
+        let (version, location) = host.cgroups.add(Controller::Cpu)?;
         self.version = version;
         let quota = if self.quota_for_all {
             "CPU shares, and a quota equal to the request"
         } else {
             "CPU shares, and a quota for tasks that set a limit"
         };
-        Ok(format!("{quota} ({at})"))
+        Ok(format!("{quota} ({location})"))
     }
 
     fn isolate(

@@ -30,22 +30,22 @@ pub(super) struct Cpuset {
 #[derive(Debug, Default)]
 struct CorePool {
     free: Cores,
-    owned: BTreeMap<String, Cores>,
+    exclusive: BTreeMap<String, Cores>,
     sharing: BTreeSet<String>,
 }
 
 impl CorePool {
     /// Assigns cores to a new container.
     fn assign(&mut self, container: &str, cpus_milli: u64) -> Result<Cores, IsolateError> {
-        let whole = cpus_milli / 1000;
-        if whole == 0 || !cpus_milli.is_multiple_of(1000) {
+        let whole_cpus = cpus_milli / 1000;
+        if whole_cpus == 0 || !cpus_milli.is_multiple_of(1000) {
             if self.free.is_empty() {
                 return Err(IsolateError::NoSharedCore);
             }
             self.sharing.insert(container.to_owned());
             return Ok(self.free.clone());
         }
-        let wanted = usize::try_from(whole).unwrap_or(usize::MAX);
+        let wanted = usize::try_from(whole_cpus).unwrap_or(usize::MAX);
         // Containers that share cores need at least one to run on.
         let n_reserved = usize::from(!self.sharing.is_empty());
         if self.free.len() < wanted.saturating_add(n_reserved) {
@@ -57,14 +57,14 @@ impl CorePool {
         // Assign the highest cores first, because the kernel does its own work on core 0.
         let cores: Cores = self.free.iter().rev().take(wanted).copied().collect();
         self.free.retain(|core| !cores.contains(core));
-        self.owned.insert(container.to_owned(), cores.clone());
+        self.exclusive.insert(container.to_owned(), cores.clone());
         Ok(cores)
     }
 
     /// Releases a container's cores. Returns whether it had exclusive ones.
     fn release(&mut self, container: &str) -> bool {
         self.sharing.remove(container);
-        let Some(cores) = self.owned.remove(container) else {
+        let Some(cores) = self.exclusive.remove(container) else {
             return false;
         };
         self.free.extend(cores);
@@ -78,7 +78,7 @@ impl Isolate for Cpuset {
     }
 
     fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
-        let (version, at) = host.cgroups.add(Controller::Cpuset)?;
+        let (version, location) = host.cgroups.add(Controller::Cpuset)?;
         self.version = Some(version);
         self.root = host.cgroups.root_of(Controller::Cpuset).to_owned();
         // On v1 the configured values are the effective ones. On v2 they may not be available, so
@@ -88,8 +88,8 @@ impl Isolate for Cpuset {
         } else {
             ".effective"
         };
-        let read_cpuset = |what| {
-            let file = self.root.join(format!("cpuset.{what}{suffix}"));
+        let read_cpuset = |resource| {
+            let file = self.root.join(format!("cpuset.{resource}{suffix}"));
             fs::read_to_string(&file)
                 .map_err(|error| IsolatorProbeError::Read { path: file, error })
         };
@@ -102,7 +102,7 @@ impl Isolate for Cpuset {
             return Err(IsolatorProbeError::EmptyCpuset { cpus });
         }
         Ok(format!(
-            "exclusive cores from {} on request ({at})",
+            "exclusive cores from {} on request ({location})",
             cpus.trim()
         ))
     }
@@ -119,27 +119,28 @@ impl Isolate for Cpuset {
             self.cores.assign(&launch.name, launch.cpus_milli)?
         };
         if self.cores.free.len() != n_free_before {
-            self.move_sharing();
+            self.update_shared_cpusets();
         }
         if self.version == Some(CgroupVersion::V1) {
             spec.settings
                 .push(CgroupSetting::MemoryNodes(self.memory_nodes.clone()));
         }
-        spec.settings.push(CgroupSetting::Cores(print(&cores)));
+        spec.settings
+            .push(CgroupSetting::Cores(format_cores(&cores)));
         Ok(())
     }
 
     fn cleanup(&mut self, container: &str) {
         if self.cores.release(container) {
-            self.move_sharing();
+            self.update_shared_cpusets();
         }
     }
 }
 
 impl Cpuset {
     /// Moves the containers without exclusive cores to the cores that are free now.
-    fn move_sharing(&self) {
-        let cores = CgroupSetting::Cores(print(&self.cores.free));
+    fn update_shared_cpusets(&self) {
+        let cores = CgroupSetting::Cores(format_cores(&self.cores.free));
         for container in &self.cores.sharing {
             // A container that is exiting may no longer have a cgroup.
             let _ = cgroup_ops::update(&cores, CgroupVersion::V1, &self.root.join(container));
@@ -156,7 +157,7 @@ fn parse(list: &str) -> Cores {
     list.split(',').filter_map(range).flatten().collect()
 }
 
-fn print(cores: &Cores) -> String {
+fn format_cores(cores: &Cores) -> String {
     let numbers: Vec<String> = cores.iter().map(ToString::to_string).collect();
     numbers.join(",")
 }

@@ -59,9 +59,9 @@ impl Isolate for Devices {
         if !host.own_mounts {
             return Err(IsolatorProbeError::NeedsFilesystemIsolator);
         }
-        let made = OwnDev::default().replace_shared();
-        let made = made.and_then(|()| mount_terminals());
-        made.map_err(|errno| IsolatorProbeError::PrivateDev { errno })?;
+        let result = OwnDev::default().replace_shared();
+        let result = result.and_then(|()| mount_terminals());
+        result.map_err(|errno| IsolatorProbeError::PrivateDev { errno })?;
         let names = DEVICES.map(|(name, ..)| name).join(", ");
         Ok(format!(
             "only {names}, terminals and requested devices in /dev"
@@ -126,9 +126,9 @@ impl OwnDev {
             MsFlags::MS_NOSUID,
             options,
         )?;
-        let before = umask(Mode::empty());
+        let previous_umask = umask(Mode::empty());
         let filled = self.fill();
-        umask(before);
+        umask(previous_umask);
         if filled.is_err() {
             let _ = umount2("/dev", MntFlags::MNT_DETACH);
         }
@@ -137,14 +137,14 @@ impl OwnDev {
 
     /// Mounts it read-only over the current `/dev`, whose mounts it keeps.
     pub(super) fn replace_shared(&self) -> Result<(), Errno> {
-        let take = |path: &'static str| -> Result<(&str, OwnedFd), Errno> {
+        let clone_mount = |path: &'static str| -> Result<(&str, OwnedFd), Errno> {
             let directory = File::open(path).map_err(to_errno)?;
             Ok((path, sys::clone_tree(directory.as_fd())?))
         };
         let present = MOUNTS.into_iter().filter(|path| Path::new(path).is_dir());
-        let kept: Vec<_> = present.map(take).collect::<Result<_, _>>()?;
+        let preserved_mounts: Vec<_> = present.map(clone_mount).collect::<Result<_, _>>()?;
         self.mount()?;
-        for (path, tree) in kept {
+        for (path, tree) in preserved_mounts {
             sys::attach(
                 tree.as_fd(),
                 open_mount_point(Path::new(path), true)?.as_fd(),
@@ -171,8 +171,12 @@ impl OwnDev {
             (PathBuf::from(&device.path), kind, device.number)
         });
         for (path, kind, device) in requested.chain(standard) {
-            let above: Vec<&Path> = path.ancestors().skip(1).collect();
-            above.into_iter().rev().skip(2).try_for_each(directory)?;
+            let ancestors: Vec<&Path> = path.ancestors().skip(1).collect();
+            ancestors
+                .into_iter()
+                .rev()
+                .skip(2)
+                .try_for_each(directory)?;
             match mknod(&path, kind, mode(0o666), device) {
                 Err(Errno::EEXIST) => continue,
                 other => other?,

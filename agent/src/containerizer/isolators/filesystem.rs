@@ -117,7 +117,7 @@ impl Isolate for Filesystem {
                 .transpose()?;
             let user_namespace = spec.id_mapped.as_ref().map(AsFd::as_fd);
             let mut root = RootFs::open(launch, root, user_namespace)?;
-            root.init_is_first = has_pids;
+            root.init_is_pid_1 = has_pids;
             mounts.root = Some(root);
             // The image's root mounts its own `/proc` and `/sys`.
             mounts.own_proc = false;
@@ -183,7 +183,7 @@ fn protect_proc() -> Result<(), Errno> {
 fn own_tmp(launch: &LaunchRequest) -> Result<PrivateTmp, IsolateError> {
     let sandbox = sandbox_path(launch);
     let directory = sandbox.join(TMP);
-    let made = (|| -> io::Result<PrivateTmp> {
+    let created = (|| -> io::Result<PrivateTmp> {
         if let Err(error) = fs::create_dir(&directory)
             && error.kind() != io::ErrorKind::AlreadyExists
         {
@@ -198,16 +198,16 @@ fn own_tmp(launch: &LaunchRequest) -> Result<PrivateTmp, IsolateError> {
         opened.set_permissions(fs::Permissions::from_mode(0o1777))?;
         let tree =
             |path: &Path| -> io::Result<_> { Ok(sys::clone_tree(File::open(path)?.as_fd())?) };
-        let below = sandbox.strip_prefix("/tmp").ok();
+        let path_in_tmp = sandbox.strip_prefix("/tmp").ok();
         Ok(PrivateTmp {
             tree: sys::clone_tree(opened.as_fd())?,
-            sandbox: match below {
+            sandbox: match path_in_tmp {
                 Some(_) => Some((tree(sandbox)?, sandbox.to_owned())),
                 None => None,
             },
         })
     })();
-    made.map_err(|error| IsolateError::PrivateTmp { error })
+    created.map_err(|error| IsolateError::PrivateTmp { error })
 }
 
 /// The detached mounts for a container's private `/tmp`.
@@ -230,10 +230,10 @@ impl Mounts {
         group: Option<&ContainerCgroups>,
     ) {
         if let Some(root) = &mut self.root {
-            root.cgroups = Some(view.with(group));
+            root.cgroups = Some(view.for_container(group));
         }
-        let of_image = self.root.as_mut().and_then(|root| root.dev.as_mut());
-        if let Some(dev) = of_image.or(self.dev.as_mut()) {
+        let image_dev = self.root.as_mut().and_then(|root| root.dev.as_mut());
+        if let Some(dev) = image_dev.or(self.dev.as_mut()) {
             dev.guard_against(hardening);
         }
     }
@@ -248,17 +248,17 @@ impl Mounts {
             return Ok(());
         }
         for volume in &mut self.volumes {
-            let taken = if volume.is_secret {
+            let cloned = if volume.is_secret {
                 volume
                     .tree
                     .try_clone()
                     .map_err(to_errno)
-                    .and_then(secret::file_of)
+                    .and_then(secret::memfd_to_tmpfs)
             } else {
                 let tree = root::clone_reopened(&volume.tree);
                 tree.and_then(|tree| sys::restrict(tree.as_fd(), volume.restriction).map(|()| tree))
             };
-            volume.tree = taken.map_err(|errno| (SpawnStage::Volume, errno))?;
+            volume.tree = cloned.map_err(|errno| (SpawnStage::Volume, errno))?;
         }
         if let Some(root) = &mut self.root {
             root.clone_in_namespace()
@@ -273,18 +273,18 @@ impl Mounts {
     /// # Errors
     /// The failed stage and the errno.
     pub(in super::super) fn mount_base(&self) -> Result<(), (SpawnStage, Errno)> {
-        let at = |stage| move |errno| (stage, errno);
+        let stage_error = |stage| move |errno| (stage, errno);
         if let Some(root) = &self.root {
             root.enter()?;
         }
         if self.own_proc {
-            mount_proc().map_err(at(SpawnStage::Mount))?;
+            mount_proc().map_err(stage_error(SpawnStage::Mount))?;
         }
         if self.protect_proc {
-            protect_proc().map_err(at(SpawnStage::Mount))?;
+            protect_proc().map_err(stage_error(SpawnStage::Mount))?;
         }
         if let Some(directory) = &self.account_files {
-            mount_account_files(directory).map_err(at(SpawnStage::Mount))?;
+            mount_account_files(directory).map_err(stage_error(SpawnStage::Mount))?;
         }
         Ok(())
     }
@@ -294,25 +294,27 @@ impl Mounts {
     /// # Errors
     /// The failed stage and the errno.
     pub(in super::super) fn mount_per_container(&self) -> Result<(), (SpawnStage, Errno)> {
-        let at = |stage| move |errno| (stage, errno);
+        let stage_error = |stage| move |errno| (stage, errno);
         if let Some(dev) = &self.dev {
-            dev.replace_shared().map_err(at(SpawnStage::Devices))?;
+            dev.replace_shared()
+                .map_err(stage_error(SpawnStage::Devices))?;
         }
         if let Some(bytes) = self.shm_bytes {
             let owner = self.root.as_ref().and_then(RootFs::owner);
             let mounted = sys::with_file_owner(owner, || mount_shm(bytes));
             mounted
                 .and_then(|mounted| mounted)
-                .map_err(at(SpawnStage::Mount))?;
+                .map_err(stage_error(SpawnStage::Mount))?;
         }
         if let Some(tmp) = &self.tmp {
-            tmp.mount().map_err(at(SpawnStage::Mount))?;
+            tmp.mount().map_err(stage_error(SpawnStage::Mount))?;
         }
         // Before any volume hides a part of the image.
         for volume in &self.volumes {
             if let (Some(directory), MountTarget::Image(path)) = (&volume.populate, &volume.target)
             {
-                populate::if_empty(directory.as_fd(), path).map_err(at(SpawnStage::Populate))?;
+                populate::copy_if_empty(directory.as_fd(), path)
+                    .map_err(stage_error(SpawnStage::Populate))?;
             }
         }
         let own_devices = self
@@ -322,21 +324,23 @@ impl Mounts {
             .unwrap_or_default();
         let open_target = |target: &MountTarget, directory| match (target, &self.root) {
             (MountTarget::Image(path), Some(root)) => {
-                root.creating(path, &own_devices, || open_target(target, directory))
+                root.as_mount_point_owner(path, &own_devices, || open_target(target, directory))
             }
             _ => open_target(target, directory),
         };
         for volume in &self.volumes {
             if volume.is_secret {
                 let mount_point =
-                    open_target(&volume.target, false).map_err(at(SpawnStage::Volume))?;
-                secret::put(volume.tree.as_fd(), mount_point.as_fd())
-                    .map_err(at(SpawnStage::Volume))?;
+                    open_target(&volume.target, false).map_err(stage_error(SpawnStage::Volume))?;
+                secret::mount_file(volume.tree.as_fd(), mount_point.as_fd())
+                    .map_err(stage_error(SpawnStage::Volume))?;
                 continue;
             }
             let directory = super::volumes::is_directory(volume.tree.as_fd());
-            let target = open_target(&volume.target, directory).map_err(at(SpawnStage::Volume))?;
-            sys::attach(volume.tree.as_fd(), target.as_fd()).map_err(at(SpawnStage::Volume))?;
+            let target =
+                open_target(&volume.target, directory).map_err(stage_error(SpawnStage::Volume))?;
+            sys::attach(volume.tree.as_fd(), target.as_fd())
+                .map_err(stage_error(SpawnStage::Volume))?;
         }
         if let Some(root) = &self.root {
             root.finish()?;
@@ -345,7 +349,7 @@ impl Mounts {
     }
 
     /// Whether [`Self::mount_per_container`] mounts anything.
-    pub(in super::super) fn has_own(&self) -> bool {
+    pub(in super::super) fn has_per_container_mounts(&self) -> bool {
         self.layout()
             .is_none_or(|layout| layout.own_tmp || layout.shm_bytes.is_some())
     }
@@ -406,8 +410,8 @@ pub(in super::super) struct MountLayout {
 impl PrivateTmp {
     fn mount(&self) -> Result<(), Errno> {
         let open_path = |path: &Path| {
-            let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC);
-            openat2(AT_FDCWD, path, how)
+            let open_how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC);
+            openat2(AT_FDCWD, path, open_how)
         };
         sys::attach(self.tree.as_fd(), open_path(Path::new("/tmp"))?.as_fd())?;
         if let Some((tree, path)) = &self.sandbox {

@@ -94,18 +94,18 @@ pub(super) fn filter(actions: &BTreeMap<i64, SeccompAction>) -> Option<Vec<BpfIn
             if_false: JumpTarget::Next,
         });
     }
-    tree(&table, &mut steps);
+    push_search_tree(&table, &mut steps);
     assemble(steps)
 }
 
 /// Appends a binary search over `table`, which is sorted by call number.
-fn tree(table: &[(u32, SeccompAction)], steps: &mut Vec<BpfStep>) {
+fn push_search_tree(table: &[(u32, SeccompAction)], steps: &mut Vec<BpfStep>) {
     let (left, right) = table.split_at(table.len() / 2);
     match (right.first(), table.len()) {
         (Some((pivot, _)), 4..) => {
             let test = steps.len();
             steps.push(BpfStep::Jump(JumpTarget::Next));
-            tree(left, steps);
+            push_search_tree(left, steps);
             let right_at = JumpTarget::At(steps.len());
             steps[test] = BpfStep::Test {
                 comparison: libc::BPF_JGE,
@@ -113,7 +113,7 @@ fn tree(table: &[(u32, SeccompAction)], steps: &mut Vec<BpfStep>) {
                 if_true: right_at,
                 if_false: JumpTarget::Next,
             };
-            tree(right, steps);
+            push_search_tree(right, steps);
         }
         _ => {
             for (number, action) in table {
@@ -174,19 +174,19 @@ fn assemble(mut steps: Vec<BpfStep>) -> Option<Vec<BpfInstruction>> {
     let distance = |from: usize, target: JumpTarget| -> Option<usize> {
         let to = match target {
             JumpTarget::Next => from + 1,
-            JumpTarget::At(place) => place,
+            JumpTarget::At(index) => index,
             JumpTarget::Allow | JumpTarget::To(_) => ends.iter().find(|(end, _)| *end == target)?.1,
         };
         to.checked_sub(from + 1)
     };
-    let instructions = steps.iter().enumerate().map(|(at, step)| {
+    let instructions = steps.iter().enumerate().map(|(position, step)| {
         Some(match step {
             BpfStep::Load(from) => {
                 instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, *from)
             }
             BpfStep::Return(value) => instruction(libc::BPF_RET | libc::BPF_K, 0, 0, *value),
             BpfStep::Jump(target) => {
-                let distance = u32::try_from(distance(at, *target)?).ok()?;
+                let distance = u32::try_from(distance(position, *target)?).ok()?;
                 instruction(libc::BPF_JMP | libc::BPF_JA, 0, 0, distance)
             }
             BpfStep::Test {
@@ -195,7 +195,7 @@ fn assemble(mut steps: Vec<BpfStep>) -> Option<Vec<BpfInstruction>> {
                 if_true: yes,
                 if_false: no,
             } => {
-                let near = |target| u8::try_from(distance(at, target)?).ok();
+                let near = |target| u8::try_from(distance(position, target)?).ok();
                 let code = libc::BPF_JMP | *test | libc::BPF_K;
                 instruction(code, near(*yes)?, near(*no)?, *k)
             }

@@ -19,10 +19,14 @@ impl Isolate for Freezer {
     }
 
     fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
-        let (version, at) = host.cgroups.add(Controller::Freezer)?;
+        let (version, location) = host.cgroups.add(Controller::Freezer)?;
         Ok(match version {
-            CgroupVersion::V1 => format!("containers are frozen before they are killed ({at})"),
-            CgroupVersion::V2 => format!("all processes of a container are killed at once ({at})"),
+            CgroupVersion::V1 => {
+                format!("containers are frozen before they are killed ({location})")
+            }
+            CgroupVersion::V2 => {
+                format!("all processes of a container are killed at once ({location})")
+            }
         })
     }
 

@@ -35,7 +35,7 @@ pub(super) fn read(group: &Path, file: &str) -> Option<String> {
 }
 
 /// Whether a file of a group, such as `cgroup.controllers`, lists this word.
-pub(super) fn lists(group: &Path, file: &str, word: &str) -> bool {
+pub(super) fn file_lists_word(group: &Path, file: &str, word: &str) -> bool {
     read(group, file).is_some_and(|text| text.split_ascii_whitespace().any(|one| one == word))
 }
 
@@ -45,7 +45,7 @@ pub(super) fn read_number(group: &Path, file: &str) -> Option<u64> {
 }
 
 /// The number after a name in a file of lines such as `oom_kill 1`.
-pub(super) fn count(text: &str, name: &str) -> Option<u64> {
+pub(super) fn parse_counter(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let (found, number) = line.split_once(' ')?;
         (found == name).then(|| number.trim().parse().ok())?
@@ -60,9 +60,12 @@ mod tests {
     fn counters_are_found_by_their_whole_name() {
         let events = "low 0\noom 2\noom_kill 1\n";
         assert_eq!(
-            (count(events, "oom"), count(events, "oom_kill")),
+            (
+                parse_counter(events, "oom"),
+                parse_counter(events, "oom_kill")
+            ),
             (Some(2), Some(1))
         );
-        assert_eq!(count(events, "max"), None);
+        assert_eq!(parse_counter(events, "max"), None);
     }
 }

@@ -29,16 +29,16 @@ pub(super) struct HostMounts(OwnedFd);
 
 impl HostMounts {
     /// Keeps the current mounts, and moves this process to a copy of them.
-    pub(super) fn keep() -> Result<Self, Errno> {
-        let kept = current()?;
+    pub(super) fn save_and_unshare() -> Result<Self, Errno> {
+        let host_namespace = current_mount_namespace()?;
         unshare(CloneFlags::CLONE_NEWNS)?;
-        Ok(Self(kept))
+        Ok(Self(host_namespace))
     }
 
     /// Runs `hooks` for the container whose root this process is in. `bundle` is its directory on the
     /// host.
     pub(super) fn run(&self, hooks: &[OciHook], bundle: &Path) -> Result<(), Errno> {
-        let own = current()?;
+        let container_namespace = current_mount_namespace()?;
         let tree = sys::clone_tree(open_mount_point(Path::new("/"), true)?.as_fd())?;
         setns(&self.0, CloneFlags::CLONE_NEWNS)?;
         let root = bundle.join("root");
@@ -56,11 +56,11 @@ impl HostMounts {
         for hook in hooks {
             run(hook, &state.to_string()).map_err(to_errno)?;
         }
-        setns(own, CloneFlags::CLONE_NEWNS)
+        setns(container_namespace, CloneFlags::CLONE_NEWNS)
     }
 }
 
-fn current() -> Result<OwnedFd, Errno> {
+fn current_mount_namespace() -> Result<OwnedFd, Errno> {
     Ok(File::open("/proc/self/ns/mnt").map_err(to_errno)?.into())
 }
 

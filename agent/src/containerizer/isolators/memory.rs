@@ -10,7 +10,7 @@ use super::super::protocol::messages::LaunchRequest;
 use super::cgroups::{OomCause, subgroups};
 use super::controller::Controller;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::hierarchy::{count, read, read_number};
+use super::hierarchy::{parse_counter, read, read_number};
 use super::{CgroupSetting, CgroupVersion, Isolate, IsolationSpec, IsolatorHost, cgroup_ops};
 use crate::core::Confinement;
 use crate::isolation::Isolator;
@@ -31,11 +31,11 @@ impl Isolate for MemoryIsolator {
     }
 
     fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
-        let (version, at) = host.cgroups.add(Controller::Memory)?;
+        let (version, location) = host.cgroups.add(Controller::Memory)?;
         self.version = Some(version);
         self.root = host.cgroups.root_of(Controller::Memory).to_owned();
         Ok(format!(
-            "a hard limit; a task that exceeds it is killed ({at})"
+            "a hard limit; a task that exceeds it is killed ({location})"
         ))
     }
 
@@ -74,12 +74,17 @@ impl MemoryIsolator {
         let root = &self.root;
         let protected = self.protected.get_or_insert_with(|| {
             let groups = subgroups(root).into_iter();
-            let of = |group: PathBuf| Some((group.file_name()?.to_str()?.to_owned(), low(&group)));
-            groups.filter_map(of).collect()
+            let name_and_protection = |group: PathBuf| {
+                Some((
+                    group.file_name()?.to_str()?.to_owned(),
+                    read_protection(&group),
+                ))
+            };
+            groups.filter_map(name_and_protection).collect()
         });
-        let known = protected.entry(container.to_owned()).or_default();
+        let current = protected.entry(container.to_owned()).or_default();
         // An executor's limit never shrinks, and neither does its protection.
-        *known = bytes.max(*known);
+        *current = bytes.max(*current);
         self.protect_ancestors();
     }
 
@@ -98,14 +103,14 @@ impl MemoryIsolator {
         protect(&self.root, sum);
         if let Some(top) = self.root.parent() {
             let agents = subgroups(top);
-            let agents = agents.iter().map(|agent| low(agent));
+            let agents = agents.iter().map(|agent| read_protection(agent));
             protect(top, agents.fold(0, u64::saturating_add));
         }
     }
 }
 
 /// The protected memory of a v2 cgroup, in bytes.
-fn low(group: &Path) -> u64 {
+fn read_protection(group: &Path) -> u64 {
     read_number(group, "memory.low").unwrap_or(0)
 }
 
@@ -170,7 +175,7 @@ pub(super) fn oom_cause(version: CgroupVersion, group: &Path) -> Option<OomCause
         CgroupVersion::V2 => "memory.events",
     };
     let events = read(group, file)?;
-    classify_oom(count(&events, "oom_kill"), || match version {
+    classify_oom(parse_counter(&events, "oom_kill"), || match version {
         CgroupVersion::V1 => {
             // Whichever of the two limits is reached first counts. Their failure counters are
             // unusable: Linux 6.18 leaves them at zero if both limits are equal.
@@ -180,7 +185,7 @@ pub(super) fn oom_cause(version: CgroupVersion, group: &Path) -> Option<OomCause
             is_reached(limit(memory.limit_in_bytes), memory.max_usage_in_bytes)
                 || is_reached(limit(swap.limit_in_bytes), swap.max_usage_in_bytes)
         }
-        CgroupVersion::V2 => count(&events, "oom") != Some(0),
+        CgroupVersion::V2 => parse_counter(&events, "oom") != Some(0),
     })
 }
 

@@ -183,25 +183,25 @@ impl ActiveIsolators {
             own_mounts: false,
         };
         let mut active: Vec<Box<dyn Isolate>> = Vec::new();
-        let mut found = Vec::new();
+        let mut results = Vec::new();
         for isolator in Isolator::ALL {
             if !set_up.isolators.iter().any(|n| n == isolator.name()) {
                 continue;
             }
-            let mut isolating = IsolatorProbe {
+            let mut result = IsolatorProbe {
                 name: isolator.name().to_owned(),
                 ..Default::default()
             };
             // The other isolators run in the agent itself.
-            if let Some(mut made) = make(isolator, set_up) {
-                match made.probe(&mut host) {
+            if let Some(mut implementation) = create_isolator(isolator, set_up) {
+                match implementation.probe(&mut host) {
                     Ok(enforces) => {
-                        isolating.enforces = Some(enforces);
-                        active.push(made);
+                        result.enforces = Some(enforces);
+                        active.push(implementation);
                     }
-                    Err(reason) => isolating.missing = Some(reason.to_string()),
+                    Err(reason) => result.missing = Some(reason.to_string()),
                 }
-                found.push(isolating);
+                results.push(result);
             }
         }
         host.cgroups.remove_leftovers(spared);
@@ -214,10 +214,10 @@ impl ActiveIsolators {
             host,
             active,
             ancestor_ooms: AncestorOomEvents::default(),
-            cgroup_view: CgroupView::of_host(),
+            cgroup_view: CgroupView::from_host(),
             rootless,
         };
-        (isolators, found)
+        (isolators, results)
     }
 
     /// Builds a container's isolation spec, and creates and configures its cgroups.
@@ -229,7 +229,7 @@ impl ActiveIsolators {
         launch: &LaunchRequest,
         shared: Vec<OwnedFd>,
     ) -> Result<(IsolationSpec, Option<ContainerCgroups>), IsolateError> {
-        let mut spec = IsolationSpec::of(launch);
+        let mut spec = IsolationSpec::for_launch(launch);
         self.rootless(launch)?
             .map_or(Ok(()), |rootless| rootless.isolate(launch, &mut spec))?;
         for isolator in &mut self.active {
@@ -237,8 +237,8 @@ impl ActiveIsolators {
         }
         self.reject_unsupported_requests(launch)?;
         shared::add(launch, shared, &mut spec)?;
-        let is_out_of_reach = spares::are_protected(&spec);
-        let group = (self.host.cgroups).create(&launch.name, &spec, is_out_of_reach)?;
+        let is_protected = spares::protects_cgroups(&spec);
+        let group = (self.host.cgroups).create(&launch.name, &spec, is_protected)?;
         if let Some(mounts) = &mut spec.mounts {
             mounts.complete(&spec.hardening, &self.cgroup_view, group.as_ref());
         }
@@ -250,7 +250,7 @@ impl ActiveIsolators {
     /// # Errors
     /// The reason why the request cannot be met.
     pub(super) fn enter(&mut self, launch: &LaunchRequest) -> Result<Hardening, IsolateError> {
-        let mut spec = IsolationSpec::of(launch);
+        let mut spec = IsolationSpec::for_launch(launch);
         self.rootless(launch)?
             .map_or(Ok(()), |rootless| rootless.enter(launch, &mut spec))?;
         for isolator in &mut self.active {
@@ -296,7 +296,7 @@ impl ActiveIsolators {
 
     /// Whether containers have their own PID namespaces.
     pub(super) fn pid_namespaces(&self) -> bool {
-        self.has(Isolator::NamespacesPid)
+        self.contains(Isolator::NamespacesPid)
     }
 
     /// Drops the state of a terminated container.
@@ -311,15 +311,15 @@ impl ActiveIsolators {
         self.host.cgroups.tear_down();
     }
 
-    fn has(&self, wanted: Isolator) -> bool {
+    fn contains(&self, wanted: Isolator) -> bool {
         self.active.iter().any(|i| i.isolator() == wanted)
     }
 
     /// Fails the launch if it requests a feature whose isolator is inactive. Requested isolation is
     /// never silently omitted.
     fn reject_unsupported_requests(&self, launch: &LaunchRequest) -> Result<(), IsolateError> {
-        let own_name = launch.hostname.as_ref();
-        let own_name = own_name.map(|_| ("its own host name", Isolator::NamespacesUts));
+        let hostname = launch.hostname.as_ref();
+        let hostname = hostname.map(|_| ("its own host name", Isolator::NamespacesUts));
         let image = launch.root.as_ref();
         let image = image.map(|_| ("an image", Isolator::FilesystemLinux));
         let sysctls = launch.root.iter().flat_map(|root| &root.sysctls);
@@ -329,10 +329,10 @@ impl ActiveIsolators {
             .confinement
             .iter()
             .flat_map(|c| c.required_isolators());
-        for (feature, isolator) in confinement.chain(own_name).chain(image).chain(ipc) {
+        for (feature, isolator) in confinement.chain(hostname).chain(image).chain(ipc) {
             let provided_by_rootless =
                 launch.rootless.is_some() && RootlessIsolator::replaces(isolator);
-            if !self.has(isolator) && !provided_by_rootless {
+            if !self.contains(isolator) && !provided_by_rootless {
                 return Err(IsolateError::IsolatorMissing { isolator, feature });
             }
         }
@@ -340,7 +340,7 @@ impl ActiveIsolators {
     }
 }
 
-fn make(isolator: Isolator, set_up: &LauncherSetup) -> Option<Box<dyn Isolate>> {
+fn create_isolator(isolator: Isolator, set_up: &LauncherSetup) -> Option<Box<dyn Isolate>> {
     Some(match isolator {
         Isolator::CgroupsCpu => Box::new(cpu::Cpu::new(set_up.cfs_quota)),
         Isolator::CgroupsMem => Box::new(memory::MemoryIsolator::default()),

@@ -15,8 +15,8 @@ impl Isolate for Pids {
     }
 
     fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
-        let (_, at) = host.cgroups.add(Controller::Pids)?;
-        Ok(format!("a limit on processes and threads ({at})"))
+        let (_, location) = host.cgroups.add(Controller::Pids)?;
+        Ok(format!("a limit on processes and threads ({location})"))
     }
 
     fn isolate(

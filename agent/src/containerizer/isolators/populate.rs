@@ -22,19 +22,19 @@ const DIRECTORY: OFlags = READ.union(OFlags::DIRECTORY);
 
 /// Copies the image's directory `path` into `volume`, unless that has files. Call it in the
 /// container's root, before any volume is mounted.
-pub(super) fn if_empty(volume: BorrowedFd<'_>, path: &Path) -> Result<(), Errno> {
-    try_if_empty(volume, path).map_err(to_errno)
+pub(super) fn copy_if_empty(volume: BorrowedFd<'_>, path: &Path) -> Result<(), Errno> {
+    try_copy_if_empty(volume, path).map_err(to_errno)
 }
 
-fn try_if_empty(volume: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
+fn try_copy_if_empty(volume: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
     let in_image = ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
     let Ok(source) = fs::openat2(CWD, path, DIRECTORY, Mode::empty(), in_image) else {
         return Ok(());
     };
     // Containers that start together wait for the copy. Tasks may lock the volume itself.
-    let above = fs::openat(volume, c"..", DIRECTORY, Mode::empty());
-    let _lock =
-        above.and_then(|above| fs::flock(&above, FlockOperation::LockExclusive).map(|()| above));
+    let parent = fs::openat(volume, c"..", DIRECTORY, Mode::empty());
+    let _lock = parent
+        .and_then(|parent| fs::flock(&parent, FlockOperation::LockExclusive).map(|()| parent));
     let volume = match fs::openat(volume, c".", DIRECTORY, Mode::empty()) {
         // A network file system that squashes root.
         Err(rustix::io::Errno::ACCESS) => return Ok(()),
@@ -48,19 +48,19 @@ fn try_if_empty(volume: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
     // If root owns the image's directory, the volume keeps its owner, the container's main user.
     let mut top = fs::fstat(&source)?;
     if top.st_uid == fs::stat(c"/")?.st_uid {
-        let own = fs::fstat(&volume)?;
-        (top.st_uid, top.st_gid) = (own.st_uid, own.st_gid);
+        let volume_stat = fs::fstat(&volume)?;
+        (top.st_uid, top.st_gid) = (volume_stat.st_uid, volume_stat.st_gid);
     }
-    let mut open = vec![DirectoryCopy::new(source, volume, top)?];
-    while let Some(level) = open.last_mut() {
+    let mut stack = vec![DirectoryCopy::new(source, volume, top)?];
+    while let Some(level) = stack.last_mut() {
         let Some(entry) = level.entries.next().transpose()? else {
             set_metadata(level.to.as_fd(), &level.metadata)?;
-            open.pop();
+            stack.pop();
             continue;
         };
         if ![c".", c".."].contains(&entry.file_name()) {
-            let below = level.copy(entry.file_name())?;
-            open.extend(below);
+            let subdirectory = level.copy(entry.file_name())?;
+            stack.extend(subdirectory);
         }
     }
     Ok(())
@@ -100,15 +100,15 @@ impl DirectoryCopy {
         if !matches!(kind, FileType::Directory | FileType::RegularFile) {
             return Ok(None);
         }
-        let here = ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS;
-        let from = match fs::openat2(&self.from, name, READ, Mode::empty(), here) {
+        let resolve_flags = ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS;
+        let from = match fs::openat2(&self.from, name, READ, Mode::empty(), resolve_flags) {
             // A mount that the agent made, such as `/etc/hosts`.
             Err(rustix::io::Errno::XDEV) => return Ok(None),
             other => other?,
         };
         if kind == FileType::Directory {
             fs::mkdirat(&self.to, name, Mode::RWXU)?;
-            let to = fs::openat2(&self.to, name, DIRECTORY, Mode::empty(), here)?;
+            let to = fs::openat2(&self.to, name, DIRECTORY, Mode::empty(), resolve_flags)?;
             return Self::new(from, to, metadata).map(Some);
         }
         let create = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;

@@ -58,7 +58,7 @@ pub(super) struct RootFs {
     /// The container's view of `/sys/fs/cgroup` if the agent is root.
     pub(super) cgroups: Option<CgroupView>,
     /// Whether the container's init is PID 1 of its namespace.
-    pub(super) init_is_first: bool,
+    pub(super) init_is_pid_1: bool,
     /// The host's mount namespace, in which OCI hooks run. Set by `enter` if there are hooks.
     host_mounts: OnceCell<HostMounts>,
 }
@@ -92,21 +92,22 @@ impl RootFs {
         };
         let restriction = root.read_only.then_some(MountRestriction::ReadOnly);
         let accounts = ACCOUNT_FILES.into_iter().filter(|_| root.has_accounts);
-        let own = OWN_FILES.into_iter().chain(accounts);
-        let own = own.map(|file| (directory.join(file), format!("/{file}"), restriction));
+        let container_files = OWN_FILES.into_iter().chain(accounts);
+        let container_files =
+            container_files.map(|file| (directory.join(file), format!("/{file}"), restriction));
         let host_ipc = launch.confinement.as_ref().is_some_and(|c| c.host_ipc);
-        let of_ipc = [("/dev/shm", None)];
-        let of_ipc = of_ipc
+        let ipc_mounts = [("/dev/shm", None)];
+        let ipc_mounts = ipc_mounts
             .iter()
             .filter(|_| host_ipc && privileges == UnpackPrivileges::Root);
-        let kernel_mounts = kernel_mounts.iter().chain(of_ipc);
+        let kernel_mounts = kernel_mounts.iter().chain(ipc_mounts);
         let kernel_mounts = kernel_mounts.filter(|(path, _)| Path::new(path).is_dir());
-        let wanted = kernel_mounts
+        let sources = kernel_mounts
             .map(|(path, restriction)| (PathBuf::from(path), (*path).to_owned(), *restriction))
             .chain([(sandbox.to_owned(), SANDBOX.to_owned(), None)])
-            .chain(own);
+            .chain(container_files);
         let mut trees = Vec::new();
-        for (from, to, restriction) in wanted {
+        for (from, to, restriction) in sources {
             let opened = File::open(&from).map_err(|error| IsolateError::OpenForRoot {
                 path: from.clone(),
                 error,
@@ -135,7 +136,7 @@ impl RootFs {
             privileges,
             dev: None,
             cgroups: None,
-            init_is_first: false,
+            init_is_pid_1: false,
             host_mounts: OnceCell::new(),
         })
     }
@@ -164,13 +165,18 @@ impl RootFs {
     /// # Errors
     /// The failed stage and the errno.
     pub(super) fn enter(&self) -> Result<(), (SpawnStage, Errno)> {
-        let at = |errno| (SpawnStage::Root, errno);
+        let root_error = |errno| (SpawnStage::Root, errno);
         if !self.root.hooks.is_empty() {
-            let _ = self.host_mounts.set(HostMounts::keep().map_err(at)?);
+            let _ = self
+                .host_mounts
+                .set(HostMounts::save_and_unshare().map_err(root_error)?);
         }
         let cgroups = self.cgroups.as_ref();
         let cgroups = cgroups.filter(|_| self.privileges == UnpackPrivileges::Root);
-        let cgroups = cgroups.map(CgroupView::open).transpose().map_err(at)?;
+        let cgroups = cgroups
+            .map(CgroupView::open)
+            .transpose()
+            .map_err(root_error)?;
         let directory = self
             .open_directory()
             .map_err(|errno| (SpawnStage::ImageDirectory, errno))?;
@@ -178,7 +184,8 @@ impl RootFs {
             .as_ref()
             .map_or(SpawnStage::Root, |_| SpawnStage::ImageDirectory);
         self.pivot(directory).map_err(|errno| (stage, errno))?;
-        sys::with_file_owner(self.owner(), || self.populate(cgroups.as_ref())).map_err(at)??;
+        sys::with_file_owner(self.owner(), || self.populate(cgroups.as_ref()))
+            .map_err(root_error)??;
         for sysctl in &self.root.sysctls {
             let path = Path::new("/proc/sys").join(sysctl.name.replace('.', "/"));
             fs::write(path, &sysctl.value)
@@ -206,7 +213,7 @@ impl RootFs {
 
     /// Does `work`, which creates the mount point `path`: as the container's root on one of
     /// [`own_devices`](Self::own_devices), and as the host user in the sandbox or another volume.
-    pub(super) fn creating<T>(
+    pub(super) fn as_mount_point_owner<T>(
         &self,
         path: &Path,
         own_devices: &[u64],
@@ -228,7 +235,7 @@ impl RootFs {
         &self,
         cgroups: Option<&DetachedCgroupView<'_>>,
     ) -> Result<(), (SpawnStage, Errno)> {
-        let at = |errno| (SpawnStage::Root, errno);
+        let root_error = |errno| (SpawnStage::Root, errno);
         let restricted_flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         let nothing: Option<&str> = None;
         let sandbox = SANDBOX_PATH.iter().filter(|_| self.id_mapped.is_some());
@@ -239,9 +246,11 @@ impl RootFs {
         {
             // A later mount could change where a link leads.
             if mount_point.is_symlink() {
-                fs::remove_file(mount_point).map_err(to_errno).map_err(at)?;
+                fs::remove_file(mount_point)
+                    .map_err(to_errno)
+                    .map_err(root_error)?;
             }
-            make_dir(mount_point).map_err(at)?;
+            make_dir(mount_point).map_err(root_error)?;
         }
         if self.privileges == UnpackPrivileges::Root {
             mount(
@@ -251,25 +260,25 @@ impl RootFs {
                 restricted_flags,
                 nothing,
             )
-            .map_err(at)?;
+            .map_err(root_error)?;
             let read_only = restricted_flags | MsFlags::MS_RDONLY;
-            mount(Some("sysfs"), "/sys", Some("sysfs"), read_only, nothing).map_err(at)?;
+            mount(Some("sysfs"), "/sys", Some("sysfs"), read_only, nothing).map_err(root_error)?;
         }
         cgroups
             .map(DetachedCgroupView::mount)
             .transpose()
-            .map_err(at)?;
+            .map_err(root_error)?;
         if let Some(dev) = &self.dev {
             dev.mount().map_err(|errno| (SpawnStage::Devices, errno))?;
         }
         for (tree, mount_point, _) in &self.trees {
             let mount_point =
                 open_mount_point(mount_point, super::volumes::is_directory(tree.as_fd()))
-                    .map_err(at)?;
-            sys::attach(tree.as_fd(), mount_point.as_fd()).map_err(at)?;
+                    .map_err(root_error)?;
+            sys::attach(tree.as_fd(), mount_point.as_fd()).map_err(root_error)?;
         }
         if Path::new("/dev/pts").is_dir() {
-            devices::mount_terminals().map_err(at)?;
+            devices::mount_terminals().map_err(root_error)?;
         }
         let may_mount_queues = !self.host_ipc || self.privileges == UnpackPrivileges::Root;
         if may_mount_queues && Path::new("/dev/mqueue").is_dir() {
@@ -280,12 +289,12 @@ impl RootFs {
                 restricted_flags,
                 nothing,
             )
-            .map_err(at)?;
+            .map_err(root_error)?;
         }
-        masks::mask().map_err(at)?;
+        masks::mask().map_err(root_error)?;
         let id_map = self.id_mapped.as_ref().map(|(id_map, _)| id_map);
         for tmpfs in &self.root.tmpfs {
-            mount_tmpfs(tmpfs, id_map).map_err(at)?;
+            mount_tmpfs(tmpfs, id_map).map_err(root_error)?;
         }
         for directory in &self.root.directories {
             // The image may have a file there.
@@ -307,7 +316,7 @@ impl RootFs {
             let ran = host.run(&self.root.hooks, &layers_dir.join(&self.root.overlay_dir));
             ran.map_err(|errno| (SpawnStage::Hook, errno))?;
         }
-        if self.init_is_first {
+        if self.init_is_pid_1 {
             link_main_streams().map_err(|errno| (SpawnStage::Mount, errno))?;
         }
         if self.root.read_only {
@@ -326,11 +335,12 @@ impl RootFs {
             .trees
             .iter()
             .find(|(_, mount_point, _)| mount_point == Path::new(sandbox));
-        let (Some(Ok(tree)), Ok(there)) = (tree.map(|(tree, ..)| fstat(tree)), stat(sandbox))
+        let (Some(Ok(tree)), Ok(sandbox_stat)) =
+            (tree.map(|(tree, ..)| fstat(tree)), stat(sandbox))
         else {
             return false;
         };
-        (tree.st_dev, tree.st_ino) == (there.st_dev, there.st_ino)
+        (tree.st_dev, tree.st_ino) == (sandbox_stat.st_dev, sandbox_stat.st_ino)
             && [mnt, mesos].map(device) == [device("/"); 2]
     }
 
@@ -416,12 +426,15 @@ fn restricted(tree: OwnedFd, restriction: Option<MountRestriction>) -> Result<Ow
 /// The errno of the failed call.
 pub(in super::super) fn clone_reopened(opened: &OwnedFd) -> Result<OwnedFd, Errno> {
     let path = fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd())).map_err(to_errno)?;
-    let mut how = OpenOptions::new();
-    let mount_point = how.read(true).custom_flags(nix::libc::O_PATH).open(path);
+    let mut options = OpenOptions::new();
+    let mount_point = options
+        .read(true)
+        .custom_flags(nix::libc::O_PATH)
+        .open(path);
     let mount_point = mount_point.map_err(to_errno)?;
     // A running container may have replaced the path with a symlink.
-    let (before, now) = (fstat(opened)?, fstat(&mount_point)?);
-    if (before.st_dev, before.st_ino) != (now.st_dev, now.st_ino) {
+    let (opened_stat, reopened_stat) = (fstat(opened)?, fstat(&mount_point)?);
+    if (opened_stat.st_dev, opened_stat.st_ino) != (reopened_stat.st_dev, reopened_stat.st_ino) {
         return Err(Errno::ESTALE);
     }
     sys::clone_tree(mount_point.as_fd())
@@ -437,8 +450,9 @@ pub(super) fn make_dir(path: &Path) -> Result<(), Errno> {
         Err(error) => {
             let link = path.ancestors().find(|above| is_dangling(above));
             let target = link.and_then(|link| Some(link.parent()?.join(link.read_link().ok()?)));
-            let made = fs::create_dir_all(target.ok_or_else(|| to_errno(error))?);
-            made.and_then(|()| fs::create_dir_all(path))
+            let created = fs::create_dir_all(target.ok_or_else(|| to_errno(error))?);
+            created
+                .and_then(|()| fs::create_dir_all(path))
                 .map_err(to_errno)
         }
         Ok(()) => Ok(()),
@@ -464,9 +478,9 @@ pub(super) fn open_mount_point(path: &Path, directory: bool) -> Result<OwnedFd, 
         }
         File::create_new(path).map_err(to_errno)?;
     }
-    let mut how = OpenOptions::new();
-    how.read(true).custom_flags(nix::libc::O_PATH);
-    how.open(path).map(OwnedFd::from).map_err(to_errno)
+    let mut options = OpenOptions::new();
+    options.read(true).custom_flags(nix::libc::O_PATH);
+    options.open(path).map(OwnedFd::from).map_err(to_errno)
 }
 
 pub(super) fn to_errno(error: std::io::Error) -> Errno {

@@ -83,14 +83,14 @@ impl RootlessIsolator {
             return Ok(());
         };
         let host_ipc = launch.confinement.as_ref().is_some_and(|c| c.host_ipc);
-        let mut own = NAMESPACES;
-        own.set(CloneFlags::CLONE_NEWIPC, !host_ipc);
-        own.set(CloneFlags::CLONE_NEWNET, requested.network);
+        let mut new_namespaces = NAMESPACES;
+        new_namespaces.set(CloneFlags::CLONE_NEWIPC, !host_ipc);
+        new_namespaces.set(CloneFlags::CLONE_NEWNET, requested.network);
         let ports: Vec<HostPortMapping> = requested.ports.iter().filter_map(mapping).collect();
         spec.user_namespace = Some(UserNamespace {
             uid: requested.uid,
             gid: requested.gid,
-            namespaces: own,
+            namespaces: new_namespaces,
             proxies: PortProxies::bind(&ports)?,
             slirp_program: requested.way_out.clone(),
         });
@@ -226,8 +226,9 @@ impl UserNamespace {
             Ok(Fork::Child) => {
                 let _ = prctl::set_pdeathsig(Signal::SIGKILL);
                 let _ = prctl::set_name(c"allot-ports");
-                let kept: Vec<RawFd> = [0, 1, 2].into_iter().chain(proxies.descriptors()).collect();
-                sys::close_all_but(kept);
+                let inherited_fds: Vec<RawFd> =
+                    [0, 1, 2].into_iter().chain(proxies.descriptors()).collect();
+                sys::close_all_but(inherited_fds);
                 let _ = proxies.serve();
                 sys::exit_now(1)
             }

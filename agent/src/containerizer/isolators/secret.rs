@@ -27,8 +27,8 @@ const TEMPORARY_MOUNT_POINT: &str = "/proc";
 ///
 /// # Errors
 /// The file cannot be created or written.
-pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
-    let made = || -> Result<OwnedFd, Error> {
+pub(super) fn create_tmpfs(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
+    let create = || -> Result<OwnedFd, Error> {
         let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_set_string(context.as_fd(), "mode", "0755")?;
         fsconfig_create(context.as_fd())?;
@@ -46,7 +46,7 @@ pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
         written.map_err(|error| Error::from_io_error(&error).unwrap_or(Error::IO))?;
         Ok(mount)
     };
-    made().map_err(|errno| VolumeMountError::SecretFile {
+    create().map_err(|errno| VolumeMountError::SecretFile {
         error: errno.into(),
     })
 }
@@ -55,31 +55,31 @@ pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
 ///
 /// # Errors
 /// The file cannot be created or written.
-pub(super) fn text(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
-    let made = || -> std::io::Result<File> {
+pub(super) fn create_memfd(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
+    let create = || -> std::io::Result<File> {
         let mut file = File::from(memfd_create(NAME, MemfdFlags::CLOEXEC)?);
         file.write_all(secret)?;
         file.rewind()?;
         Ok(file)
     };
-    made()
+    create()
         .map(OwnedFd::from)
         .map_err(|error| VolumeMountError::SecretFile { error })
 }
 
-/// Converts the result of [`text`] into that of [`file`].
+/// Converts the result of [`memfd`] into that of [`create_tmpfs`].
 ///
 /// # Errors
 /// An errno for the failed step.
-pub(super) fn file_of(text: OwnedFd) -> Result<OwnedFd, Errno> {
+pub(super) fn memfd_to_tmpfs(memfd: OwnedFd) -> Result<OwnedFd, Errno> {
     let mut secret = Vec::new();
-    let read = File::from(text).read_to_end(&mut secret);
+    let read = File::from(memfd).read_to_end(&mut secret);
     read.map_err(|_| Errno::EIO)?;
-    file(&secret).map_err(|_| Errno::ENOMEM)
+    create_tmpfs(&secret).map_err(|_| Errno::ENOMEM)
 }
 
-/// Mounts the secret's file from such a file system at `place`, in this mount namespace.
-pub(super) fn put(tree: BorrowedFd<'_>, place: BorrowedFd<'_>) -> Result<(), Errno> {
+/// Mounts the secret's file from such a file system at `mount_point`, in this mount namespace.
+pub(super) fn mount_file(tree: BorrowedFd<'_>, mount_point: BorrowedFd<'_>) -> Result<(), Errno> {
     let errno = |error: Error| Errno::from_raw(error.raw_os_error());
     let path_flags = OFlags::PATH | OFlags::CLOEXEC;
     let temporary =
@@ -88,5 +88,5 @@ pub(super) fn put(tree: BorrowedFd<'_>, place: BorrowedFd<'_>) -> Result<(), Err
     let file = openat(tree, NAME, path_flags, Mode::empty()).map_err(errno);
     let file = file.and_then(|file| sys::clone_tree(file.as_fd()));
     umount2(TEMPORARY_MOUNT_POINT, MntFlags::MNT_DETACH)?;
-    sys::attach(file?.as_fd(), place)
+    sys::attach(file?.as_fd(), mount_point)
 }

@@ -11,27 +11,28 @@ use super::super::sys;
 use super::super::sys::MountRestriction;
 use super::error::VolumeMountError;
 use super::spec::{IsolationSpec, MountTarget, PreparedVolume};
-use super::volumes::{is_directory, mount_restriction, target_of};
+use super::volumes::{is_directory, mount_restriction, prepare_target};
 use crate::core::confinement::MountSource;
 
 const SHM: &str = "/dev/shm";
 
-/// Adds the task group's shared volumes and IPC namespace to `spec`. `passed` has a descriptor for
-/// each shared mount, optionally followed by those of the IPC namespace and of `/dev/shm`.
+/// Adds the task group's shared volumes and IPC namespace to `spec`. `attached_fds` has a
+/// descriptor for each shared mount, optionally followed by those of the IPC namespace and of
+/// `/dev/shm`.
 ///
 /// # Errors
 /// A descriptor is missing, or a mount or its mount point cannot be prepared.
 pub(super) fn add(
     launch: &LaunchRequest,
-    passed: Vec<OwnedFd>,
+    attached_fds: Vec<OwnedFd>,
     spec: &mut IsolationSpec,
 ) -> Result<(), VolumeMountError> {
     let (Some(confinement), Some(mounts)) = (&launch.confinement, &mut spec.mounts) else {
         return Ok(());
     };
-    let taken_inside = mounts.cloned_by_init;
+    let is_cloned_by_init = mounts.cloned_by_init;
     let mounted = |tree: OwnedFd, target, restriction| {
-        if !taken_inside {
+        if !is_cloned_by_init {
             sys::restrict(tree.as_fd(), restriction)
                 .map_err(|errno| VolumeMountError::MountShared { errno })?;
         }
@@ -43,18 +44,18 @@ pub(super) fn add(
             populate: None,
         })
     };
-    let mut passed = passed.into_iter();
+    let mut attached_fds = attached_fds.into_iter();
     for volume in &confinement.volumes {
         if matches!(volume.source, Some(MountSource::Shared(_))) {
-            let tree = passed.next();
+            let tree = attached_fds.next();
             let tree = tree.ok_or(VolumeMountError::SharedNotReceived)?;
-            let target = target_of(launch, volume, is_directory(tree.as_fd()))?;
+            let target = prepare_target(launch, volume, is_directory(tree.as_fd()))?;
             mounts
                 .volumes
                 .push(mounted(tree, target, mount_restriction(volume))?);
         }
     }
-    if let (Some(namespace), Some(shm)) = (passed.next(), passed.next()) {
+    if let (Some(namespace), Some(shm)) = (attached_fds.next(), attached_fds.next()) {
         spec.namespaces -= CloneFlags::CLONE_NEWIPC;
         spec.ipc = Some(namespace);
         let mut paths = confinement

@@ -68,21 +68,21 @@ impl SpareCgroups {
     /// Removes the spares that have been idle too long. Returns those that the kernel cannot
     /// remove.
     pub(super) fn trim(&mut self) -> Vec<ContainerCgroups> {
-        let mut left = Vec::new();
+        let mut not_removed = Vec::new();
         let waiting = std::mem::take(&mut self.waiting);
         for (mut group, n_retries) in waiting {
             if n_retries + 1 < IDLE_RETRIES_MAX {
                 self.waiting.push((group, n_retries + 1));
             } else if !group.remove() {
-                left.push(group);
+                not_removed.push(group);
             }
         }
-        left
+        not_removed
     }
 }
 
 /// Whether a container with this isolation can neither modify its cgroups nor create child cgroups.
-pub(super) fn are_protected(spec: &IsolationSpec) -> bool {
+pub(super) fn protects_cgroups(spec: &IsolationSpec) -> bool {
     let hardening = &spec.hardening;
     let as_root = hardening.sys_read_only && hardening.denies_sys_admin();
     let as_user = !hardening.sys_read_only && hardening.no_new_privs;
@@ -124,10 +124,10 @@ impl ContainerCgroups {
     /// Whether little memory is charged to the cgroup. Also resets its peak counters.
     fn has_low_charge(&self, path: &Path) -> bool {
         let charged = read_number(path, "memory.usage_in_bytes");
-        let left_max = RESIDUAL_BYTES_MAX.min(self.limit_bytes / RESIDUAL_LIMIT_DIVISOR);
+        let residual_max = RESIDUAL_BYTES_MAX.min(self.limit_bytes / RESIDUAL_LIMIT_DIVISOR);
         // Not every kernel counts swap.
         let _ = write_existing(&path.join("memory.memsw.max_usage_in_bytes"), "0");
-        charged.is_some_and(|bytes| bytes <= left_max)
+        charged.is_some_and(|bytes| bytes <= residual_max)
             && write_existing(&path.join("memory.max_usage_in_bytes"), "0").is_ok()
     }
 

@@ -39,7 +39,7 @@ pub(in super::super) struct IsolationSpec {
 
 impl IsolationSpec {
     /// The initial spec of a container, before any isolator adds to it.
-    pub(super) fn of(launch: &LaunchRequest) -> Self {
+    pub(super) fn for_launch(launch: &LaunchRequest) -> Self {
         let mut spec = Self::default();
         let confinement = launch.confinement.as_ref();
         spec.hardening.no_new_privs = confinement.is_some_and(|c| c.no_new_privileges);

@@ -33,7 +33,7 @@ pub(super) struct VolumeIsolator {
     isolator: Isolator,
     /// The host directories that tasks may mount from.
     host_paths: Vec<PathBuf>,
-    mounts: bool,
+    has_mount_namespace: bool,
 }
 
 impl VolumeIsolator {
@@ -41,7 +41,7 @@ impl VolumeIsolator {
         Self {
             isolator,
             host_paths: set_up.host_path_volumes.iter().map(PathBuf::from).collect(),
-            mounts: false,
+            has_mount_namespace: false,
         }
     }
 
@@ -67,7 +67,7 @@ impl VolumeIsolator {
         volume: &ContainerVolume,
         spec: &mut IsolationSpec,
     ) -> Result<(), VolumeMountError> {
-        let owner = MountPointOwner::of(launch);
+        let owner = MountPointOwner::for_launch(launch);
         let sandbox_path = bytes_to_path(&launch.directory);
         let sandbox = open_directory(&sandbox_path)
             .map_err(|errno| VolumeMountError::OpenSandbox { errno })?;
@@ -75,9 +75,9 @@ impl VolumeIsolator {
         let (source, path, is_secret) = match &volume.source {
             Some(MountSource::Secret(secret)) => {
                 let file = if cloned_by_init {
-                    secret::text(secret)
+                    secret::create_memfd(secret)
                 } else {
-                    secret::file(secret)
+                    secret::create_tmpfs(secret)
                 };
                 (file?, PathBuf::new(), true)
             }
@@ -88,9 +88,9 @@ impl VolumeIsolator {
             }
         };
         let Some(mounts) = &mut spec.mounts else {
-            return link(volume, sandbox.as_fd(), &path, owner);
+            return link_in_sandbox(volume, sandbox.as_fd(), &path, owner);
         };
-        let target = target_of(launch, volume, !is_secret && is_directory(source.as_fd()))?;
+        let target = prepare_target(launch, volume, !is_secret && is_directory(source.as_fd()))?;
         let restriction = mount_restriction(volume);
         let populate = volume.populate.then(|| source.try_clone()).transpose();
         let populate = populate.map_err(|error| VolumeMountError::DuplicateDescriptor {
@@ -123,7 +123,7 @@ impl VolumeIsolator {
         sandbox: BorrowedFd<'_>,
         sandbox_path: &Path,
     ) -> Result<(OwnedFd, PathBuf), VolumeMountError> {
-        let owner = MountPointOwner::of(launch);
+        let owner = MountPointOwner::for_launch(launch);
         match &volume.source {
             Some(MountSource::Host(path)) => {
                 let path = Path::new(path);
@@ -135,10 +135,10 @@ impl VolumeIsolator {
             Some(MountSource::Sandbox(path)) => open_in_sandbox(sandbox, sandbox_path, path, owner),
             Some(MountSource::Parent(path)) => {
                 // `<executor's sandbox>/containers/<container>`.
-                let executors = sandbox_path.ancestors().nth(2).unwrap_or(sandbox_path);
-                let parent = open_directory(executors)
+                let executor_sandbox = sandbox_path.ancestors().nth(2).unwrap_or(sandbox_path);
+                let parent = open_directory(executor_sandbox)
                     .map_err(|errno| VolumeMountError::OpenExecutorSandbox { errno })?;
-                open_in_sandbox(parent.as_fd(), executors, path, owner)
+                open_in_sandbox(parent.as_fd(), executor_sandbox, path, owner)
             }
             Some(MountSource::Persistent(path)) => {
                 let path = Path::new(path);
@@ -147,8 +147,8 @@ impl VolumeIsolator {
                 Ok((opened, path.to_owned()))
             }
             Some(MountSource::Driver(path)) => {
-                let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC);
-                let opened = openat2(AT_FDCWD, path.as_str(), how).map_err(|errno| {
+                let open_how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC);
+                let opened = openat2(AT_FDCWD, path.as_str(), open_how).map_err(|errno| {
                     VolumeMountError::OpenDriverFile {
                         path: path.clone(),
                         errno,
@@ -214,8 +214,8 @@ impl Isolate for VolumeIsolator {
     }
 
     fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
-        self.mounts = host.own_mounts;
-        match (self.isolator, self.mounts) {
+        self.has_mount_namespace = host.own_mounts;
+        match (self.isolator, self.has_mount_namespace) {
             (Isolator::VolumeHostPath, false) => Err(IsolatorProbeError::NeedsFilesystemIsolator),
             (Isolator::VolumeHostPath, true) if self.host_paths.is_empty() => {
                 Ok("no host directory is allowed for tasks".to_owned())
@@ -256,7 +256,7 @@ impl Isolate for VolumeIsolator {
 
 /// A volume's mount point. In the sandbox it is created, as a directory if `directory` is set and
 /// otherwise as a file.
-pub(super) fn target_of(
+pub(super) fn prepare_target(
     launch: &LaunchRequest,
     volume: &ContainerVolume,
     directory: bool,
@@ -270,15 +270,15 @@ pub(super) fn target_of(
         return Ok(MountTarget::Host(target.to_owned()));
     }
     let sandbox = bytes_to_path(&launch.directory);
-    let made = open_directory(&sandbox).and_then(|sandbox| {
+    let created = open_directory(&sandbox).and_then(|sandbox| {
         make_below(
             sandbox.as_fd(),
             target,
             directory,
-            MountPointOwner::of(launch),
+            MountPointOwner::for_launch(launch),
         )
     });
-    made.map_err(|errno| VolumeMountError::MountPoint {
+    created.map_err(|errno| VolumeMountError::MountPoint {
         path: target.to_owned(),
         errno,
     })?;
@@ -314,7 +314,7 @@ impl MountTarget {
 struct MountPointOwner(Option<(u32, u32)>);
 
 impl MountPointOwner {
-    fn of(launch: &LaunchRequest) -> Self {
+    fn for_launch(launch: &LaunchRequest) -> Self {
         Self(match &launch.id_map {
             Some(id_map) => Some((id_map.uids.host, id_map.gids.host)),
             None => launch.user.as_ref().map(|user| (user.uid, user.gid)),
@@ -386,39 +386,39 @@ fn make_below(
     owner: MountPointOwner,
 ) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
-    let open = |at: BorrowedFd<'_>, name: &Path| {
+    let open = |parent: BorrowedFd<'_>, name: &Path| {
         let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
-        openat2(at, name, OpenHow::new().flags(flags).resolve(resolve))
+        openat2(parent, name, OpenHow::new().flags(flags).resolve(resolve))
     };
-    let mut at = open(root, Path::new("."))?;
+    let mut parent = open(root, Path::new("."))?;
     let mut parts = path.components().peekable();
     while let Some(part) = parts.next() {
         let name = Path::new(part.as_os_str());
         if directory || parts.peek().is_some() {
-            match mkdirat(&at, name, Mode::from_bits_truncate(0o755)) {
+            match mkdirat(&parent, name, Mode::from_bits_truncate(0o755)) {
                 Err(Errno::EEXIST) => {}
                 other => {
                     other?;
-                    owner.chown(at.as_fd(), name)?;
+                    owner.chown(parent.as_fd(), name)?;
                 }
             }
         } else {
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
-            let how = OpenHow::new()
+            let open_how = OpenHow::new()
                 .flags(flags)
                 .mode(Mode::from_bits_truncate(0o644))
                 .resolve(resolve);
-            match openat2(&at, name, how) {
+            match openat2(&parent, name, open_how) {
                 Err(Errno::EEXIST) => {}
                 other => {
                     other?;
-                    owner.chown(at.as_fd(), name)?;
+                    owner.chown(parent.as_fd(), name)?;
                 }
             }
         }
-        at = open(at.as_fd(), name)?;
+        parent = open(parent.as_fd(), name)?;
     }
-    Ok(at)
+    Ok(parent)
 }
 
 pub(super) fn is_directory(fd: BorrowedFd<'_>) -> bool {
@@ -447,15 +447,15 @@ fn check_host_target(path: &Path) -> Result<(), VolumeMountError> {
         let path = path.to_owned();
         Err(VolumeMountError::HostTarget { path, cause })
     };
-    let how = OpenHow::new()
+    let open_how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
     if path == Path::new("/") || path.starts_with("/dev") {
         return refuse(HostTargetError::Reserved);
     }
-    match openat2(AT_FDCWD, path, how) {
+    match openat2(AT_FDCWD, path, open_how) {
         Err(errno) => refuse(HostTargetError::Open { errno }),
-        Ok(place) if is_kernel_fs(place.as_fd()) => refuse(HostTargetError::KernelFs),
+        Ok(mount_point) if is_kernel_fs(mount_point.as_fd()) => refuse(HostTargetError::KernelFs),
         Ok(_) => Ok(()),
     }
 }
@@ -477,7 +477,7 @@ fn open_in_sandbox(
 }
 
 /// Provides a volume as a symlink in the sandbox, for a container without a mount namespace.
-fn link(
+fn link_in_sandbox(
     volume: &ContainerVolume,
     sandbox: BorrowedFd<'_>,
     source: &Path,
@@ -519,7 +519,7 @@ mod tests {
         VolumeIsolator {
             isolator: Isolator::VolumeHostPath,
             host_paths: roots.iter().map(|root| (*root).to_owned()).collect(),
-            mounts: false,
+            has_mount_namespace: false,
         }
     }
 
@@ -579,10 +579,10 @@ mod tests {
             )
             .unwrap();
         fs::write(path.join("file"), "").unwrap();
-        link(&volume, root.as_fd(), &path, MountPointOwner(None)).unwrap();
+        link_in_sandbox(&volume, root.as_fd(), &path, MountPointOwner(None)).unwrap();
         assert!(sandbox.path().join("deep/data/file").exists());
         volume.read_only = true;
-        let refused = link(&volume, root.as_fd(), &path, MountPointOwner(None))
+        let refused = link_in_sandbox(&volume, root.as_fd(), &path, MountPointOwner(None))
             .unwrap_err()
             .to_string();
         assert!(refused.contains("filesystem/linux"), "{refused}");

@@ -31,23 +31,23 @@ impl LauncherProcess {
     fn new_terminal(&self, container: u64) -> Option<OwnedFd> {
         let container = self.containers.get(&container)?;
         let handle = container
-            .handle()
+            .pidfd()
             .ok()
             .filter(|_| container.can_be_entered())?;
         let root = File::open(format!("/proc/{}/root", container.init)).ok()?;
         // A volume may cover `/dev`, so no link may lead out of the container. A task can replace
         // `/dev/ptmx` in an image, but not this one.
-        let how = OpenHow::new()
+        let open_how = OpenHow::new()
             .flags(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-        let terminal = is_alive(&handle).then(|| openat2(&root, "dev/pts/ptmx", how))?;
+        let terminal = is_alive(&handle).then(|| openat2(&root, "dev/pts/ptmx", open_how))?;
         // The host's `/dev/pts/ptmx` is not accessible to ordinary users.
-        let terminal = terminal.or_else(|_| openat2(&root, "dev/ptmx", how));
+        let terminal = terminal.or_else(|_| openat2(&root, "dev/ptmx", open_how));
         terminal.ok().filter(|terminal| sys::is_terminal(terminal))
     }
 
     fn send_terminal(&mut self, terminal: Result<OwnedFd, TerminalLookupError>) {
-        let Some(socket) = self.sessions.received_fds() else {
+        let Some(socket) = self.sessions.take_fd() else {
             return;
         };
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
@@ -69,7 +69,7 @@ impl LauncherProcess {
     fn terminal_of(&self, container: u64) -> Result<OwnedFd, TerminalLookupError> {
         let container = self.containers.get(&container);
         let container = container.filter(|container| container.can_be_entered());
-        let process = container.ok_or(TerminalLookupError::Exiting)?.handle();
+        let process = container.ok_or(TerminalLookupError::Exiting)?.pidfd();
         let process = process.map_err(|_| TerminalLookupError::Exiting)?;
         let terminal = sys::pidfd_getfd(process.as_fd(), TERMINAL_FD);
         match terminal {

@@ -20,11 +20,11 @@ pub(crate) enum ContainerSpawnError {
     Plan(#[from] TaskPlanError),
     #[error("the launcher is not set up")]
     NotSetUp,
-    #[error("the {what} {name:?} is not a valid UUID")]
-    InvalidUuid { what: &'static str, name: String },
+    #[error("the {subject} {name:?} is not a valid UUID")]
+    InvalidUuid { subject: &'static str, name: String },
     /// A file descriptor that belongs to the order did not arrive with it.
-    #[error("the launcher did not receive {what}")]
-    NotReceived { what: &'static str },
+    #[error("the launcher did not receive {descriptor}")]
+    NotReceived { descriptor: &'static str },
     #[error("cannot record the container in the journal: {error}")]
     Journal { error: io::Error },
     #[error("{}", wrapper_failure(*errno))]

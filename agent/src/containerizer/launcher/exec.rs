@@ -55,7 +55,7 @@ const NAMESPACES: [(&str, CloneFlags); 6] = [
 #[derive(Debug, Default)]
 pub(in super::super) struct LauncherSessions {
     /// Received descriptors that belong to requests which are about to be read.
-    passed: VecDeque<OwnedFd>,
+    attached_fds: VecDeque<OwnedFd>,
     open: BTreeMap<u64, LauncherSession>,
     by_uuid: BTreeMap<u128, u64>,
     by_pid: BTreeMap<i32, u64>,
@@ -78,21 +78,21 @@ struct LauncherSession {
 impl LauncherSessions {
     /// Queues descriptors that were received over the socket.
     pub(in super::super) fn push_fds(&mut self, descriptors: impl IntoIterator<Item = OwnedFd>) {
-        self.passed.extend(descriptors);
+        self.attached_fds.extend(descriptors);
     }
 
     /// Takes the descriptor that came with the current request.
-    pub(in super::super) fn received_fds(&mut self) -> Option<OwnedFd> {
-        self.passed.pop_front()
+    pub(in super::super) fn take_fd(&mut self) -> Option<OwnedFd> {
+        self.attached_fds.pop_front()
     }
 
     /// Takes the three streams that came with a request to start a session.
     pub(super) fn take_streams(&mut self) -> Result<[OwnedFd; 3], ContainerSpawnError> {
-        let mut passed = self.passed.drain(..3.min(self.passed.len()));
+        let mut passed = self.attached_fds.drain(..3.min(self.attached_fds.len()));
         match (passed.next(), passed.next(), passed.next()) {
             (Some(input), Some(output), Some(error)) => Ok([input, output, error]),
             _ => Err(ContainerSpawnError::NotReceived {
-                what: "the session's file descriptors",
+                descriptor: "the session's file descriptors",
             }),
         }
     }
@@ -235,7 +235,7 @@ impl LauncherProcess {
         } = enter;
         let uuid = uuid::Uuid::try_parse(&name)
             .map_err(|_| ContainerSpawnError::InvalidUuid {
-                what: "session name",
+                subject: "session name",
                 name,
             })?
             .as_u128();
@@ -248,7 +248,7 @@ impl LauncherProcess {
             exec_init,
             uuid,
             container: launch.id,
-            program: ProgramDescription::of(&launch),
+            program: ProgramDescription::for_launch(&launch),
             started: false,
             failure: None,
             ended: None,
@@ -276,7 +276,7 @@ impl LauncherProcess {
         container.reuse_channel = None;
         let container_uuid = container.uuid;
         let handle = container
-            .handle()
+            .pidfd()
             .map_err(|_| ContainerSpawnError::Exiting)?;
         let namespaces = foreign_namespaces(container.init)
             .map_err(|error| ContainerSpawnError::InspectNamespaces { error })?;
@@ -316,7 +316,7 @@ impl LauncherProcess {
         if let Some(parent) = container.parent {
             return self.enclosing_user_namespace(parent);
         }
-        let handle = container.handle().ok()?;
+        let handle = container.pidfd().ok()?;
         let namespace = user_namespace_of(container.init).ok()?;
         is_alive(&handle).then_some(namespace)
     }
@@ -354,12 +354,12 @@ impl LauncherProcess {
         };
         let exec_init = self.exec_init(uuid, parent, launch, stdio, lifetime)?;
         let init = self.fork_exec_init(exec_init)?;
-        let beside = self.containers.get(&parent).map(|parent| parent.uuid);
+        let parent_uuid = self.containers.get(&parent).map(|parent| parent.uuid);
         Ok(SpawnedContainer {
             init,
             reuse_channel: None,
             group: None,
-            parent: beside,
+            parent: parent_uuid,
         })
     }
 
@@ -370,7 +370,7 @@ impl LauncherProcess {
                 continue;
             };
             container.destroying.get_or_insert(0);
-            if container.handle().is_ok_and(|handle| is_alive(&handle)) {
+            if container.pidfd().is_ok_and(|handle| is_alive(&handle)) {
                 tree::kill_tree(container.init, &BTreeSet::new());
             }
             let _ = container.signal(Signal::SIGKILL);
@@ -416,7 +416,7 @@ pub(super) fn fork_into_pid_namespace(
     namespaces: CloneFlags,
 ) -> Result<Fork, Errno> {
     let to_errno = |error: io::Error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO));
-    let own = File::open("/proc/self/ns/pid").map_err(to_errno)?;
+    let launcher_namespace = File::open("/proc/self/ns/pid").map_err(to_errno)?;
     // Root in the container can see the child before the child can protect itself, so this
     // program's file and memory must already be inaccessible (runc's CVE-2019-5736).
     let dumpable = prctl::get_dumpable().unwrap_or(true);
@@ -427,7 +427,7 @@ pub(super) fn fork_into_pid_namespace(
         return forked;
     }
     let _ = prctl::set_dumpable(dumpable);
-    if setns(own.as_fd(), CloneFlags::CLONE_NEWPID).is_err() {
+    if setns(launcher_namespace.as_fd(), CloneFlags::CLONE_NEWPID).is_err() {
         // Every later container would start inside this one. The agent starts another launcher,
         // which recovers the containers.
         sys::exit_now(1);
@@ -441,7 +441,7 @@ impl LaunchedContainer {
     }
 
     /// A pidfd for its init.
-    pub(in super::super) fn handle(&self) -> io::Result<OwnedFd> {
+    pub(in super::super) fn pidfd(&self) -> io::Result<OwnedFd> {
         match &self.origin {
             // A child keeps its PID until it is reaped.
             InitOrigin::Child => Ok(sys::pidfd_open(self.init.as_raw())?),
@@ -461,11 +461,11 @@ pub(super) fn is_alive(handle: &OwnedFd) -> bool {
 pub(super) fn foreign_namespaces(pid: Pid) -> io::Result<CloneFlags> {
     let mut foreign = CloneFlags::empty();
     for (name, flag) in NAMESPACES {
-        let of = |process: &str| {
+        let namespace_id = |process: &str| {
             let namespace = fs::metadata(format!("/proc/{process}/ns/{name}"))?;
             Ok::<_, io::Error>((namespace.dev(), namespace.ino()))
         };
-        if of(&pid.to_string())? != of("self")? {
+        if namespace_id(&pid.to_string())? != namespace_id("self")? {
             foreign |= flag;
         }
     }

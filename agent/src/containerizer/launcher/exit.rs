@@ -23,20 +23,20 @@ impl LauncherProcess {
     /// Reaps exited inits and reports their tasks' outcomes.
     pub(in super::super) fn reap(&mut self) {
         while let Ok(Some(_)) = self.children.read_signal() {}
-        let (mut ended, mut others) = (Vec::new(), Vec::new());
+        let (mut ended, mut other_pids) = (Vec::new(), Vec::new());
         reap_ended(|reaped| match self.by_pid.remove(&reaped.pid.as_raw()) {
             Some(id) => ended.push((id, reaped.usage)),
-            None => others.push(reaped.pid.as_raw()),
+            None => other_pids.push(reaped.pid.as_raw()),
         });
         // An init writes its report before it exits, so the report is in the pipe after reaping.
         self.read_reports();
-        for pid in others {
+        for pid in other_pids {
             self.idle_inits.forget(pid);
             self.on_exec_init_reaped(pid);
         }
         for (id, own_usage) in ended {
             if let Some(container) = self.containers.remove(&id) {
-                self.finish(id, container, &own_usage);
+                self.finish_container(id, container, &own_usage);
             }
         }
     }
@@ -98,13 +98,13 @@ impl LauncherProcess {
         self.idle_inits.add(init, channel);
         self.by_pid.remove(&init.as_raw());
         if let Some(container) = self.containers.remove(&id) {
-            self.finish(id, container, &ReapedUsage::default());
+            self.finish_container(id, container, &ReapedUsage::default());
         }
     }
 
     /// Reports a task's outcome and cleans up after its container. `own_usage` is the resource
     /// usage of the init.
-    pub(super) fn finish(
+    pub(super) fn finish_container(
         &mut self,
         id: u64,
         mut container: LaunchedContainer,
@@ -228,7 +228,7 @@ impl LauncherProcess {
                     if let Some(id) = self.by_pid.remove(&reaped.pid.as_raw())
                         && let Some(container) = self.containers.remove(&id)
                     {
-                        self.finish(id, container, &reaped.usage);
+                        self.finish_container(id, container, &reaped.usage);
                         return;
                     }
                 }

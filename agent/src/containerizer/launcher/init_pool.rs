@@ -49,13 +49,13 @@ impl InitCompatibilityKey {
         isolation: &IsolationSpec,
     ) -> Option<Self> {
         let terminal = launch.confinement.as_ref().and_then(|c| c.terminal);
-        let own = launch.network
+        let needs_dedicated_init = launch.network
             || launch.hostname.is_some()
             || launch.n_shared > 0
             || !launch.wrapper().is_empty()
             || launch.stop_signal > 0
             || launch.rootless.is_some();
-        if terminal.is_some() || launch.pod.is_some() || own {
+        if terminal.is_some() || launch.pod.is_some() || needs_dedicated_init {
             return None;
         }
         let mounts = match &isolation.mounts {
@@ -104,7 +104,7 @@ impl IdleInitPool {
         self.waiting.is_empty()
     }
 
-    pub(in super::super) fn has(&self, key: &InitCompatibilityKey) -> bool {
+    pub(in super::super) fn contains(&self, key: &InitCompatibilityKey) -> bool {
         self.waiting
             .iter()
             .any(|(_, channel, _)| channel.key == *key)

@@ -154,14 +154,14 @@ impl LauncherProcess {
         prctl::set_child_subreaper(true)?;
         SigSet::all().thread_block()?;
         sys::default_signals();
-        let given = sys::adopt_fd(socket_fd)?;
-        let socket = UnixStream::from(sys::dup_above(given.as_fd(), 10)?);
+        let inherited_fd = sys::adopt_fd(socket_fd)?;
+        let socket = UnixStream::from(sys::dup_above(inherited_fd.as_fd(), 10)?);
         // The agent hands the socket over as standard input, which tasks must not see.
         let null = File::open("/dev/null")?;
         if socket_fd == 0 {
-            let _ = given.into_raw_fd();
+            let _ = inherited_fd.into_raw_fd();
         } else {
-            drop(given);
+            drop(inherited_fd);
         }
         sys::move_fd_to(null.into(), 0)?;
         // Reserve this descriptor number for the journal.
@@ -322,8 +322,8 @@ impl LauncherProcess {
         if self.containers_outlive {
             return;
         }
-        let all: Vec<u64> = self.containers.keys().copied().collect();
-        for id in all {
+        let ids: Vec<u64> = self.containers.keys().copied().collect();
+        for id in ids {
             self.destroy(id);
         }
     }
@@ -331,14 +331,14 @@ impl LauncherProcess {
     /// Handles a batch of requests. Returns true if more may be pending.
     fn handle_requests(&mut self) -> io::Result<bool> {
         for _ in 0..REQUESTS_PER_TURN {
-            let order: Option<LauncherRequest> = self.inbox.next().map_err(io::Error::other)?;
-            let Some(order) = order else {
+            let request: Option<LauncherRequest> = self.inbox.next().map_err(io::Error::other)?;
+            let Some(request) = request else {
                 return Ok(false);
             };
             if self.agent_gone {
                 continue;
             }
-            match order.kind {
+            match request.kind {
                 Some(launcher_request::Kind::SetUp(set_up)) => self.set_up(&set_up),
                 Some(launcher_request::Kind::Launch(launch)) => {
                     let id = launch.id;
@@ -376,24 +376,25 @@ impl LauncherProcess {
     fn set_up(&mut self, set_up: &LauncherSetup) {
         let mut ready = LauncherReady::default();
         let directory = Path::new(OsStr::from_bytes(&set_up.journal));
-        let taken_over = match LockedJournal::acquire(directory) {
-            Ok(taken_over) => taken_over,
+        let locked_journal = match LockedJournal::acquire(directory) {
+            Ok(locked_journal) => locked_journal,
             Err(error) => {
                 ready.refused = Some(error.to_string());
                 return self.queue_event(launcher_event::Kind::Ready(ready));
             }
         };
         self.containers_outlive = set_up.outlive;
-        let (isolators, found) = ActiveIsolators::set_up(set_up, &recover::names(set_up));
+        let (isolators, probes) =
+            ActiveIsolators::set_up(set_up, &recover::wanted_container_names(set_up));
         self.isolators = isolators;
-        ready.isolators = found;
-        ready.n_damaged = taken_over.n_damaged();
-        let (lock, journal, past) = taken_over.into_parts();
+        ready.isolators = probes;
+        ready.n_damaged = locked_journal.n_damaged();
+        let (lock, journal, history) = locked_journal.into_parts();
         self.lock = Some(lock);
         self.journal = Some(journal);
         // The agent expects `Ready` before all other events.
         let queued = std::mem::take(&mut self.outbox);
-        ready.n_unknown = self.recover_all(&set_up.recover, past);
+        ready.n_unknown = self.recover_all(&set_up.recover, history);
         let recovered = std::mem::replace(&mut self.outbox, queued);
         self.queue_event(launcher_event::Kind::Ready(ready));
         self.outbox.extend(recovered);
@@ -429,8 +430,8 @@ impl LauncherProcess {
     /// Handles an OOM notification, caused by this container's limit or by an ancestor's.
     fn on_oom_event(&mut self, id: u64) {
         if let Some(container) = self.containers.get_mut(&id)
-            && let MemoryWatch::On(alarm) = &mut container.memory_watch
-            && self.isolators.hit_own_limit(alarm)
+            && let MemoryWatch::On(monitor) = &mut container.memory_watch
+            && self.isolators.hit_own_limit(monitor)
         {
             self.on_memory_limit(id);
         }

@@ -132,7 +132,7 @@ fn boot_id() -> io::Result<u128> {
 }
 
 /// The names of the containers that are to be kept.
-pub(in super::super) fn names(set_up: &LauncherSetup) -> BTreeSet<String> {
+pub(in super::super) fn wanted_container_names(set_up: &LauncherSetup) -> BTreeSet<String> {
     set_up
         .recover
         .iter()
@@ -146,11 +146,13 @@ impl ContainerJournalEntry {
         // Once its exit is recorded, nothing of the container is left, and its init may serve
         // another one.
         let has_terminated = self.ended.is_some() || self.failed.is_some();
-        let born = self.init.filter(|_| self.of_this_boot && !has_terminated)?;
-        let process = sys::pidfd_open(born.pid).ok()?;
+        let init_identity = self
+            .init
+            .filter(|_| self.is_from_this_boot && !has_terminated)?;
+        let process = sys::pidfd_open(init_identity.pid).ok()?;
         // Check this after opening the pidfd, which refers to whichever process has the PID at that
         // moment.
-        sys::started_by(born.pid, born.since_boot).then_some(process)
+        sys::started_by(init_identity.pid, init_identity.since_boot).then_some(process)
     }
 }
 
@@ -197,7 +199,7 @@ impl LauncherProcess {
             id,
             name,
             parent,
-            beside,
+            beside: parent_name,
         } = recover;
         let uuid = uuid::Uuid::try_parse(name).map_or(0, |id| id.as_u128());
         let Some(entry) = entry else {
@@ -228,30 +230,30 @@ impl LauncherProcess {
                     && !container.pid_namespace
                 {
                     container.shared_pid = uuid_of(parent);
-                    container.parent = uuid_of(beside);
+                    container.parent = uuid_of(parent_name);
                     self.nested
                         .extend(container.parent.map(|parent| (parent, *id)));
                 }
             }
             None => {
-                let container = self.recovered(name, uuid, &entry, None);
-                self.finish(*id, container, &sys::ReapedUsage::default());
+                let container = self.container_from_entry(name, uuid, &entry, None);
+                self.finish_container(*id, container, &sys::ReapedUsage::default());
             }
         }
     }
 
-    fn recovered(
+    fn container_from_entry(
         &self,
         name: &str,
         uuid: u128,
         entry: &ContainerJournalEntry,
         process: Option<OwnedFd>,
     ) -> LaunchedContainer {
-        let born = entry.init;
+        let init_identity = entry.init;
         LaunchedContainer {
-            init: Pid::from_raw(born.map_or(0, |born| born.pid)),
+            init: Pid::from_raw(init_identity.map_or(0, |init_identity| init_identity.pid)),
             uuid,
-            pid_namespace: born.is_some_and(|born| born.pid_namespace),
+            pid_namespace: init_identity.is_some_and(|init_identity| init_identity.pid_namespace),
             shared_pid: None,
             parent: None,
             reuse_channel: None,
@@ -279,7 +281,7 @@ impl LauncherProcess {
     ) {
         let event = EpollEvent::new(EpollFlags::EPOLLIN, id | TOKEN_RECOVERED);
         let watched = self.epoll.add(&process, event);
-        let mut container = self.recovered(name, uuid, entry, Some(process));
+        let mut container = self.container_from_entry(name, uuid, entry, Some(process));
         if let Some(group) = &container.group {
             container.memory_watch =
                 container::watch_memory(&self.epoll, &mut self.isolators, group, id);
@@ -299,7 +301,7 @@ impl LauncherProcess {
     pub(super) fn on_recovered_ended(&mut self, id: u64) {
         self.reread_journal(id);
         if let Some(container) = self.containers.remove(&id) {
-            self.finish(id, container, &sys::ReapedUsage::default());
+            self.finish_container(id, container, &sys::ReapedUsage::default());
         }
     }
 

@@ -37,7 +37,7 @@ pub(super) struct SharedPid {
     /// A process in it.
     process: OwnedFd,
     /// Its first process, if that is a child of this launcher.
-    first: Option<Pid>,
+    first_process: Option<Pid>,
     /// The write end of the pipe that keeps the first process alive.
     keepalive: OwnedFd,
 }
@@ -45,7 +45,10 @@ pub(super) struct SharedPid {
 impl SharedPids {
     /// The PIDs of the first processes that are children of this launcher.
     pub(in super::super) fn pids(&self) -> impl Iterator<Item = i32> {
-        let first = self.0.values().filter_map(|shared_pid| shared_pid.first);
+        let first = self
+            .0
+            .values()
+            .filter_map(|shared_pid| shared_pid.first_process);
         first.map(Pid::as_raw)
     }
 }
@@ -87,11 +90,11 @@ impl LauncherProcess {
             .values()
             .filter(|c| c.shared_pid == Some(name));
         members.into_iter().find_map(|member| {
-            let process = member.handle().ok()?;
+            let process = member.pidfd().ok()?;
             // Without PID isolation, other containers of the same executor are in the host's
             // namespace.
-            let own = foreign_namespaces(member.init).ok()?;
-            if !own.contains(CloneFlags::CLONE_NEWPID) {
+            let member_namespaces = foreign_namespaces(member.init).ok()?;
+            if !member_namespaces.contains(CloneFlags::CLONE_NEWPID) {
                 return None;
             }
             let keepalive = OpenOptions::new()
@@ -102,7 +105,7 @@ impl LauncherProcess {
             // If the process is still alive, its PID was not reused meanwhile.
             is_alive(&process).then(|| SharedPid {
                 process,
-                first: None,
+                first_process: None,
                 keepalive: keepalive.into(),
             })
         })
@@ -124,7 +127,7 @@ fn create_namespace() -> Result<SharedPid, Errno> {
         Fork::Child => run_shared_pid_init(read_end),
         Fork::Parent(pid) => Ok(SharedPid {
             process: sys::pidfd_open(pid.as_raw())?,
-            first: Some(pid),
+            first_process: Some(pid),
             keepalive: sys::dup_above(write_end.as_fd(), 10)?,
         }),
     }

@@ -11,7 +11,7 @@ use super::super::isolators::cgroups::ContainerCgroups;
 use super::super::isolators::{IsolationSpec, Mounts};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages::{InitReuseRequest, LaunchRequest};
-use super::super::protocol::plan::{ProgramDescription, startup, task_plan, wrap};
+use super::super::protocol::plan::{ProgramDescription, add_wrapper, startup_steps, task_plan};
 use super::super::sys;
 use super::super::sys::{CgroupJoinHandle, Fork, TaskWrapper};
 use super::LauncherProcess;
@@ -29,39 +29,40 @@ impl LauncherProcess {
         let id = launch.id;
         let uuid = uuid::Uuid::try_parse(&launch.name)
             .map_err(|_| ContainerSpawnError::InvalidUuid {
-                what: "container name",
+                subject: "container name",
                 name: launch.name.clone(),
             })?
             .as_u128();
-        let beside = match launch.beside {
+        let parent_container = match launch.beside {
             Some(number) => {
-                let directory = self.sessions.received_fds();
+                let directory = self.sessions.take_fd();
                 Some((
                     number,
                     directory.ok_or(ContainerSpawnError::NotReceived {
-                        what: "the container's file descriptor",
+                        descriptor: "the container's file descriptor",
                     })?,
                 ))
             }
             None => None,
         };
         // Take the descriptor before anything can fail, because it belongs to this request only.
-        let network =
-            match launch.network {
-                true => Some(self.sessions.received_fds().ok_or(
-                    ContainerSpawnError::NotReceived {
-                        what: "the container's network namespace",
-                    },
-                )?),
-                false => None,
-            };
-        let shared = (0..launch.n_shared).map(|_| self.sessions.received_fds());
+        let network = match launch.network {
+            true => Some(
+                self.sessions
+                    .take_fd()
+                    .ok_or(ContainerSpawnError::NotReceived {
+                        descriptor: "the container's network namespace",
+                    })?,
+            ),
+            false => None,
+        };
+        let shared = (0..launch.n_shared).map(|_| self.sessions.take_fd());
         let shared: Option<Vec<OwnedFd>> = shared.collect();
         let shared = shared.ok_or(ContainerSpawnError::NotReceived {
-            what: "the container's shared volumes",
+            descriptor: "the container's shared volumes",
         })?;
         // A nested container is in its parent's PID namespace only as long as the parent lives.
-        let shared_pid = match beside {
+        let shared_pid = match parent_container {
             Some(_) => None,
             None => launch.pod.as_deref().map(run_uuid).transpose()?,
         };
@@ -69,7 +70,7 @@ impl LauncherProcess {
         let journal_file = journal
             .reserve()
             .map_err(|error| ContainerSpawnError::Journal { error })?;
-        let spawned = match beside {
+        let spawned = match parent_container {
             Some((parent_id, directory)) => self.start_nested(&launch, uuid, parent_id, directory),
             None => self.start_isolated(&launch, uuid, network, shared),
         };
@@ -77,7 +78,7 @@ impl LauncherProcess {
             init,
             reuse_channel: channel,
             group,
-            parent: beside,
+            parent: parent_container,
         } = match spawned {
             Ok(spawned) => spawned,
             Err(error) => {
@@ -100,9 +101,9 @@ impl LauncherProcess {
             pid_namespace: self.isolators.pid_namespaces()
                 && !launch.has_host_pid()
                 && shared_pid.is_none()
-                && beside.is_none(),
+                && parent_container.is_none(),
             shared_pid,
-            parent: beside,
+            parent: parent_container,
             reuse_channel: channel,
             origin: InitOrigin::Child,
             journal_file,
@@ -113,7 +114,7 @@ impl LauncherProcess {
             },
             group,
             memory_exceeded: false,
-            program: ProgramDescription::of(&launch),
+            program: ProgramDescription::for_launch(&launch),
             started: false,
             failure: None,
             ended: None,
@@ -173,13 +174,14 @@ impl LauncherProcess {
         };
         let pid_namespace = isolation.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let (shared_process, shared_pid) = shared_pid.unzip();
-        let startup = startup(launch)?;
-        let reusable_key = key.as_ref().filter(|key| self.idle_inits.has(key));
+        let startup = startup_steps(launch)?;
+        let reusable_key = key.as_ref().filter(|key| self.idle_inits.contains(key));
         // Open the cgroup files in advance: under an image they are not at the same paths. They may
         // also be read-only for a reused init, and for the second attempt at startup steps.
-        let opens = launch.root.is_some() || reusable_key.is_some() || startup.is_some();
+        let opens_cgroup_files =
+            launch.root.is_some() || reusable_key.is_some() || startup.is_some();
         let cgroup_handles = match group {
-            Some(group) if opens => group.open_join_handles()?,
+            Some(group) if opens_cgroup_files => group.open_join_handles()?,
             Some(group) => group.join_handles(),
             None => Vec::new(),
         };
@@ -200,7 +202,7 @@ impl LauncherProcess {
             let wrapper = self
                 .wrapper(launch)
                 .map_err(|errno| ContainerSpawnError::Wrapper { errno })?;
-            task = wrap(task, launch, wrapper)?;
+            task = add_wrapper(task, launch, wrapper)?;
         }
         if let Some(key) = reusable_key
             && let Some(lock) = &self.lock
@@ -234,7 +236,7 @@ impl LauncherProcess {
             },
             pid_namespace,
             shared_pid,
-            bound_to: (!self.containers_outlive).then(getpid),
+            exits_with_launcher: (!self.containers_outlive).then(getpid),
             open_files: self.open_files,
             reuse_channel: init_end,
             recreated_namespaces: isolation.namespaces - CloneFlags::CLONE_NEWPID,
@@ -258,7 +260,7 @@ fn run_uuid(name: &str) -> Result<u128, ContainerSpawnError> {
     uuid::Uuid::try_parse(name)
         .map(|id| id.as_u128())
         .map_err(|_| ContainerSpawnError::InvalidUuid {
-            what: "executor's run id",
+            subject: "executor's run id",
             name: name.to_owned(),
         })
 }

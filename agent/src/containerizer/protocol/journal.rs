@@ -39,7 +39,7 @@ pub(in super::super) struct ContainerJournal {
     number: u64,
     n_reserved: usize,
     /// How many containers in each file are not released yet.
-    open: BTreeMap<u64, usize>,
+    unreleased_by_file: BTreeMap<u64, usize>,
 }
 
 /// The journal's records of one container.
@@ -48,7 +48,7 @@ pub(in super::super) struct ContainerJournalEntry {
     /// The number of the file that holds them.
     pub(in super::super) file: u64,
     /// Whether they were written since the machine's last boot.
-    pub(in super::super) of_this_boot: bool,
+    pub(in super::super) is_from_this_boot: bool,
     pub(in super::super) init: Option<InitIdentity>,
     pub(in super::super) started: bool,
     /// The `SpawnStage` and the errno of a failure.
@@ -67,18 +67,18 @@ pub(in super::super) struct JournalHistory {
 }
 
 impl ContainerJournal {
-    /// Starts a new file after those in `past`. Inits forked from now on inherit it.
+    /// Starts a new file after those in `history`. Inits forked from now on inherit it.
     pub(in super::super) fn create(
         directory: &Path,
         boot_id: u128,
-        past: &JournalHistory,
+        history: &JournalHistory,
     ) -> io::Result<Self> {
         let mut journal = Self {
             directory: directory.to_owned(),
             boot_id,
-            number: past.numbers.last().map_or(0, |last| last + 1),
+            number: history.numbers.last().map_or(0, |last| last + 1),
             n_reserved: 0,
-            open: BTreeMap::new(),
+            unreleased_by_file: BTreeMap::new(),
         };
         journal.open_file()?;
         Ok(journal)
@@ -117,7 +117,7 @@ impl ContainerJournal {
                 self.number = full;
                 return Err(error);
             }
-            if !self.open.contains_key(&full) {
+            if !self.unreleased_by_file.contains_key(&full) {
                 let _ = fs::remove_file(path(&self.directory, full));
             }
         }
@@ -128,18 +128,18 @@ impl ContainerJournal {
 
     /// Counts one more unreleased container in this file.
     pub(in super::super) fn hold(&mut self, file: u64) {
-        *self.open.entry(file).or_default() += 1;
+        *self.unreleased_by_file.entry(file).or_default() += 1;
     }
 
     /// Releases a container of this file, because its exit is persisted elsewhere or it never
     /// started.
     pub(in super::super) fn release(&mut self, file: u64) {
-        let Some(n) = self.open.get_mut(&file) else {
+        let Some(n) = self.unreleased_by_file.get_mut(&file) else {
             return;
         };
         *n = n.saturating_sub(1);
         if *n == 0 {
-            self.open.remove(&file);
+            self.unreleased_by_file.remove(&file);
             if file != self.number {
                 let _ = fs::remove_file(path(&self.directory, file));
             }
@@ -147,9 +147,9 @@ impl ContainerJournal {
     }
 
     /// Removes earlier launchers' files that have no unreleased containers.
-    pub(in super::super) fn remove_unused(&self, past: &JournalHistory) {
-        for number in &past.numbers {
-            if !self.open.contains_key(number) {
+    pub(in super::super) fn remove_unused(&self, history: &JournalHistory) {
+        for number in &history.numbers {
+            if !self.unreleased_by_file.contains_key(number) {
                 let _ = fs::remove_file(path(&self.directory, *number));
             }
         }
@@ -161,35 +161,35 @@ impl ContainerJournal {
         file: u64,
         container: u128,
     ) -> Option<ContainerJournalEntry> {
-        let mut past = JournalHistory::default();
-        read_file(&self.directory, file, self.boot_id, &mut past).ok()?;
-        past.containers.remove(&container)
+        let mut history = JournalHistory::default();
+        read_file(&self.directory, file, self.boot_id, &mut history).ok()?;
+        history.containers.remove(&container)
     }
 }
 
 /// Reads every journal file in the directory.
 pub(in super::super) fn read(directory: &Path, boot_id: u128) -> io::Result<JournalHistory> {
-    let mut past = JournalHistory::default();
+    let mut history = JournalHistory::default();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
         let number = name.to_str().and_then(|name| name.strip_suffix(".journal"));
         let number = number.and_then(|number| number.parse::<u64>().ok());
-        past.numbers.extend(number);
+        history.numbers.extend(number);
     }
-    past.numbers.sort_unstable();
-    for number in past.numbers.clone() {
-        if read_file(directory, number, boot_id, &mut past).is_err() {
-            past.n_damaged += 1;
+    history.numbers.sort_unstable();
+    for number in history.numbers.clone() {
+        if read_file(directory, number, boot_id, &mut history).is_err() {
+            history.n_damaged += 1;
         }
     }
-    Ok(past)
+    Ok(history)
 }
 
 fn read_file(
     directory: &Path,
     number: u64,
     boot_id: u128,
-    past: &mut JournalHistory,
+    history: &mut JournalHistory,
 ) -> io::Result<()> {
     let bytes = fs::read(path(directory, number))?;
     if bytes.is_empty() {
@@ -205,17 +205,17 @@ fn read_file(
     let boot = header
         .filter(|header| report::has_valid_checksum(header) && header.get(8..16) == Some(MAGIC))
         .and_then(|header| Some(u128::from_le_bytes(header.get(16..32)?.try_into().ok()?)));
-    past.n_damaged += u64::from(boot.is_none()) + u64::from(!rest.is_empty());
+    history.n_damaged += u64::from(boot.is_none()) + u64::from(!rest.is_empty());
     for record in records {
         let Some((container, report)) = InitReport::decode(record) else {
-            past.n_damaged += 1;
+            history.n_damaged += 1;
             continue;
         };
-        let entry = past.containers.entry(container).or_default();
+        let entry = history.containers.entry(container).or_default();
         entry.file = number;
-        entry.of_this_boot = boot == Some(boot_id);
+        entry.is_from_this_boot = boot == Some(boot_id);
         match report {
-            InitReport::InitStarted(born) => entry.init = Some(born),
+            InitReport::InitStarted(init_identity) => entry.init = Some(init_identity),
             InitReport::Started => entry.started = true,
             InitReport::Failed { stage, errno } => entry.failed = Some((stage, errno)),
             InitReport::Ended { status, usage } => entry.ended = Some((status, usage)),
@@ -236,8 +236,8 @@ mod tests {
     fn empty_file_is_not_damage_but_a_partial_header_is() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(path(directory.path(), 3), "").unwrap();
-        let past = read(directory.path(), 1).unwrap();
-        assert_eq!((past.n_damaged, &past.numbers[..]), (0, &[3][..]));
+        let history = read(directory.path(), 1).unwrap();
+        assert_eq!((history.n_damaged, &history.numbers[..]), (0, &[3][..]));
         fs::write(path(directory.path(), 3), "ALLOT").unwrap();
         assert_ne!(read(directory.path(), 1).unwrap().n_damaged, 0);
     }

@@ -544,8 +544,8 @@ impl MessageBuffer {
     pub(in super::super) fn next<M: Message + Default>(
         &mut self,
     ) -> Result<Option<M>, LauncherWireError> {
-        let open = self.bytes.get(self.read..).unwrap_or_default();
-        let Some((len, rest)) = open.split_first_chunk::<4>() else {
+        let unread = self.bytes.get(self.read..).unwrap_or_default();
+        let Some((len, rest)) = unread.split_first_chunk::<4>() else {
             self.compact();
             return Ok(None);
         };

@@ -17,8 +17,8 @@ use crate::core::image::SANDBOX;
 /// Why a launch cannot be converted into the arguments of its system calls.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TaskPlanError {
-    #[error("{what} contains a NUL byte; remove it")]
-    NulByte { what: &'static str },
+    #[error("{field} contains a NUL byte; remove it")]
+    NulByte { field: &'static str },
     #[error(transparent)]
     UnmappedUser(#[from] UnmappedUserError),
 }
@@ -75,22 +75,22 @@ pub(in super::super) fn task_plan(
         die_with_init,
         hardening,
     )
-    .with_stdin(input(launch)?))
+    .with_stdin(stdin_file_name(launch)?))
 }
 
-fn c_string(what: &'static str, bytes: &[u8]) -> Result<CString, TaskPlanError> {
-    CString::new(bytes).map_err(|_| TaskPlanError::NulByte { what })
+fn c_string(field: &'static str, bytes: &[u8]) -> Result<CString, TaskPlanError> {
+    CString::new(bytes).map_err(|_| TaskPlanError::NulByte { field })
 }
 
-fn c_strings(what: &'static str, list: &[String]) -> Result<Vec<CString>, TaskPlanError> {
+fn c_strings(field: &'static str, list: &[String]) -> Result<Vec<CString>, TaskPlanError> {
     list.iter()
-        .map(|item| c_string(what, item.as_bytes()))
+        .map(|item| c_string(field, item.as_bytes()))
         .collect()
 }
 
 /// Puts the wrapper in front of the container's main program. Additional programs in the container
 /// have none.
-pub(in super::super) fn wrap(
+pub(in super::super) fn add_wrapper(
     task: TaskPlan,
     launch: &LaunchRequest,
     wrapper: TaskWrapper,
@@ -113,7 +113,7 @@ pub(in super::super) fn wrapper_failure(errno: Errno) -> String {
 }
 
 /// The steps before the container's main program. Additional programs in the container have none.
-pub(in super::super) fn startup(
+pub(in super::super) fn startup_steps(
     launch: &LaunchRequest,
 ) -> Result<Option<Box<StartupSteps>>, TaskPlanError> {
     let confinement = launch.confinement.as_ref();
@@ -124,7 +124,7 @@ pub(in super::super) fn startup(
     });
     let startup = startup.transpose();
     startup.map_err(|_| TaskPlanError::NulByte {
-        what: "a path in its startup steps",
+        field: "a path in its startup steps",
     })
 }
 
@@ -146,11 +146,11 @@ fn credentials(launch: &LaunchRequest) -> Result<Option<TaskCredentials>, TaskPl
 }
 
 /// The sandbox file that the task reads as stdin.
-fn input(launch: &LaunchRequest) -> Result<Option<CString>, TaskPlanError> {
+fn stdin_file_name(launch: &LaunchRequest) -> Result<Option<CString>, TaskPlanError> {
     let name = launch.confinement.as_ref().and_then(|c| c.stdin.as_deref());
     let name = name.map(CString::new).transpose();
     name.map_err(|_| TaskPlanError::NulByte {
-        what: "the name of its standard input file",
+        field: "the name of its standard input file",
     })
 }
 
@@ -174,7 +174,7 @@ pub(in super::super) struct ProgramDescription {
 }
 
 impl ProgramDescription {
-    pub(in super::super) fn of(launch: &LaunchRequest) -> Self {
+    pub(in super::super) fn for_launch(launch: &LaunchRequest) -> Self {
         Self {
             name: launch.program.clone(),
             in_image: launch.root.is_some(),
@@ -204,7 +204,7 @@ pub(in super::super) fn failure_message(
         id_mapped,
     } = program;
     let errno = Errno::from_raw(errno);
-    let why = errno.desc();
+    let reason = errno.desc();
     match SpawnStage::from_number(stage) {
         Some(SpawnStage::Exec) => {
             let advice = match errno {
@@ -219,75 +219,75 @@ pub(in super::super) fn failure_message(
                 Errno::E2BIG => "; arguments and environment together are too long",
                 _ => "",
             };
-            format!("cannot run {program:?}: {why}{advice}")
+            format!("cannot run {program:?}: {reason}{advice}")
         }
         Some(SpawnStage::Output) if errno == Errno::EACCES => format!(
-            "cannot open the standard streams in the sandbox: {why}; give the task's host user \
+            "cannot open the standard streams in the sandbox: {reason}; give the task's host user \
              access to those files"
         ),
         Some(SpawnStage::Output) => format!(
-            "cannot open stdout and stderr in the sandbox: {why}; free space on the agent's disk"
+            "cannot open stdout and stderr in the sandbox: {reason}; free space on the agent's disk"
         ),
         Some(SpawnStage::Logs) => format!(
             "{program:?} exited with status 0, but part of its stdout or stderr could not be \
-             written: {why}; free space on the agent's disk and run the task again"
+             written: {reason}; free space on the agent's disk and run the task again"
         ),
-        Some(SpawnStage::Devices) => format!("cannot create the container's /dev: {why}"),
+        Some(SpawnStage::Devices) => format!("cannot create the container's /dev: {reason}"),
         Some(SpawnStage::Populate) => format!(
-            "cannot copy the image's files into an empty volume: {why}; free space on the \
+            "cannot copy the image's files into an empty volume: {reason}; free space on the \
              volume's disk, or mount it with the option nocopy"
         ),
         Some(SpawnStage::Sysctl) => format!(
-            "cannot set a sysctl of the container: {why}; check the name and value of each \
+            "cannot set a sysctl of the container: {reason}; check the name and value of each \
              `sysctl` parameter"
         ),
         Some(SpawnStage::Hook) => format!(
-            "a hook of the GPU's CDI specification failed: {why}; see the agent's log, and \
+            "a hook of the GPU's CDI specification failed: {reason}; see the agent's log, and \
              generate the specification again"
         ),
         Some(SpawnStage::Root) if *id_mapped => format!(
-            "cannot make the image the container's root: {why}; a host user other than root needs \
+            "cannot make the image the container's root: {reason}; a host user other than root needs \
              Linux 5.19 or later and a work directory on ext4, xfs or btrfs; upgrade the agent's \
              host, or set the task's host user to root"
         ),
         Some(SpawnStage::Root) => format!(
-            "cannot make the image the container's root: {why}; the agent's work directory must \
+            "cannot make the image the container's root: {reason}; the agent's work directory must \
              be on a file system that overlayfs can write to, such as ext4 or xfs"
         ),
         Some(SpawnStage::ImageDirectory) => format!(
-            "cannot mount the image directory: {why}; it must be readable by the task's host user, \
+            "cannot mount the image directory: {reason}; it must be readable by the task's host user, \
              on a file system that overlayfs supports, and must not contain the agent's work directory"
         ),
         Some(SpawnStage::Wrapper) => wrapper_failure(errno),
-        Some(SpawnStage::Network) => format!("cannot enter the container's network: {why}"),
+        Some(SpawnStage::Network) => format!("cannot enter the container's network: {reason}"),
         Some(SpawnStage::WorkingDir) => {
-            format!("cannot start {program:?} in its working directory: {why}")
+            format!("cannot start {program:?} in its working directory: {reason}")
         }
         Some(SpawnStage::UserNamespace) => {
-            format!("cannot create a user namespace for the container: {why}")
+            format!("cannot create a user namespace for the container: {reason}")
         }
         Some(SpawnStage::Sandbox) => {
             format!("a volume covers the sandbox at {SANDBOX}; mount it elsewhere")
         }
-        Some(SpawnStage::Directory) => format!("cannot enter the sandbox: {why}"),
-        Some(SpawnStage::Cgroup) => format!("cannot put {program:?} into its cgroups: {why}"),
-        Some(SpawnStage::Credentials) => format!("cannot switch to the task's user: {why}"),
+        Some(SpawnStage::Directory) => format!("cannot enter the sandbox: {reason}"),
+        Some(SpawnStage::Cgroup) => format!("cannot put {program:?} into its cgroups: {reason}"),
+        Some(SpawnStage::Credentials) => format!("cannot switch to the task's user: {reason}"),
         Some(SpawnStage::Mount) => {
-            format!("cannot mount the container's own /proc, /dev/shm or /tmp: {why}")
+            format!("cannot mount the container's own /proc, /dev/shm or /tmp: {reason}")
         }
         Some(SpawnStage::Journal) => format!(
-            "cannot record the container in the journal: {why}; free space on the agent's disk"
+            "cannot record the container in the journal: {reason}; free space on the agent's disk"
         ),
-        Some(SpawnStage::Enter) => format!("cannot enter the container: {why}"),
-        Some(SpawnStage::Volume) => format!("cannot mount a volume: {why}"),
-        Some(SpawnStage::Sys) => format!("cannot make /sys read-only: {why}"),
-        Some(SpawnStage::Capabilities) => format!("cannot set the task's capabilities: {why}"),
-        Some(SpawnStage::Seccomp) => format!("cannot filter the task's system calls: {why}"),
+        Some(SpawnStage::Enter) => format!("cannot enter the container: {reason}"),
+        Some(SpawnStage::Volume) => format!("cannot mount a volume: {reason}"),
+        Some(SpawnStage::Sys) => format!("cannot make /sys read-only: {reason}"),
+        Some(SpawnStage::Capabilities) => format!("cannot set the task's capabilities: {reason}"),
+        Some(SpawnStage::Seccomp) => format!("cannot filter the task's system calls: {reason}"),
         Some(SpawnStage::Limits) => {
-            format!("cannot set the task's rlimits: {why}; do not exceed the agent's own limits")
+            format!("cannot set the task's rlimits: {reason}; do not exceed the agent's own limits")
         }
         Some(SpawnStage::Session | SpawnStage::Clone) | None => {
-            format!("cannot start a process for {program:?}: {why}")
+            format!("cannot start a process for {program:?}: {reason}")
         }
     }
 }

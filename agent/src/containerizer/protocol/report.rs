@@ -44,17 +44,17 @@ impl InitReport {
     /// Encodes this report for the container with this uuid.
     pub(in super::super) fn encode(&self, container: u128) -> [u8; LEN] {
         let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        let none = ReapedUsage::default();
+        let no_usage = ReapedUsage::default();
         let (kind, flags, a, b, usage): (u8, u16, i32, i32, ReapedUsage) = match *self {
             Self::InitStarted(init) => {
                 let since = ReapedUsage {
                     user: init.since_boot,
-                    ..none
+                    ..no_usage
                 };
                 (4, init.pid_namespace.into(), init.pid, 0, since)
             }
-            Self::Started => (1, 0, 0, 0, none),
-            Self::Failed { stage, errno } => (2, 0, stage, errno, none),
+            Self::Started => (1, 0, 0, 0, no_usage),
+            Self::Failed { stage, errno } => (2, 0, stage, errno, no_usage),
             Self::Ended { status, usage } => (3, 0, status, 0, usage),
         };
         let mut record = [0; LEN];
@@ -82,29 +82,33 @@ impl InitReport {
         if !has_valid_checksum(record) || record.get(4) != Some(&VERSION) {
             return None;
         }
-        let word = |at: usize| -> Option<u64> {
-            Some(u64::from_le_bytes(record.get(at..at + 8)?.try_into().ok()?))
+        let read_u64 = |offset: usize| -> Option<u64> {
+            Some(u64::from_le_bytes(
+                record.get(offset..offset + 8)?.try_into().ok()?,
+            ))
         };
-        let half = |at: usize| -> Option<i32> {
-            Some(i32::from_le_bytes(record.get(at..at + 4)?.try_into().ok()?))
+        let read_i32 = |offset: usize| -> Option<i32> {
+            Some(i32::from_le_bytes(
+                record.get(offset..offset + 4)?.try_into().ok()?,
+            ))
         };
         let report = match record.get(5)? {
             1 => Self::Started,
             2 => Self::Failed {
-                stage: half(24)?,
-                errno: half(28)?,
+                stage: read_i32(24)?,
+                errno: read_i32(28)?,
             },
             3 => Self::Ended {
-                status: half(24)?,
+                status: read_i32(24)?,
                 usage: ReapedUsage {
-                    user: Duration::from_nanos(word(32)?),
-                    system: Duration::from_nanos(word(40)?),
-                    max_rss_bytes: word(48)?,
+                    user: Duration::from_nanos(read_u64(32)?),
+                    system: Duration::from_nanos(read_u64(40)?),
+                    max_rss_bytes: read_u64(48)?,
                 },
             },
             4 => Self::InitStarted(InitIdentity {
-                pid: half(24)?,
-                since_boot: Duration::from_nanos(word(32)?),
+                pid: read_i32(24)?,
+                since_boot: Duration::from_nanos(read_u64(32)?),
                 pid_namespace: record.get(6)? & 1 == 1,
             }),
             _ => return None,

@@ -36,38 +36,39 @@ impl SessionStarter {
         container: ContainerId,
     ) -> Result<SessionStdin, SessionOpenError> {
         let terminal = self
-            .terminal(|socket| ContainerizerCommand::Attach(container, socket))
+            .request_terminal(|socket| ContainerizerCommand::Attach(container, socket))
             .await?;
-        let terminal = PtyMaster::from_fd(terminal).map_err(failed)?;
+        let terminal = PtyMaster::from_fd(terminal).map_err(terminal_error)?;
         Ok(SessionStdin::Terminal(Arc::new(terminal)))
     }
 
-    /// Sends `order` to the launcher and returns the agent's side of the terminal in its reply.
-    pub(super) async fn terminal(
+    /// Sends `make_command` to the launcher and returns the agent's side of the terminal in its
+    /// reply.
+    pub(super) async fn request_terminal(
         &self,
-        order: impl FnOnce(OwnedFd) -> ContainerizerCommand,
+        make_command: impl FnOnce(OwnedFd) -> ContainerizerCommand,
     ) -> Result<OwnedFd, SessionOpenError> {
-        let (agent_end, launcher_end) = UnixStream::pair().map_err(failed)?;
-        agent_end.set_nonblocking(true).map_err(failed)?;
-        let agent_end = tokio::net::UnixStream::from_std(agent_end).map_err(failed)?;
+        let (agent_end, launcher_end) = UnixStream::pair().map_err(terminal_error)?;
+        agent_end.set_nonblocking(true).map_err(terminal_error)?;
+        let agent_end = tokio::net::UnixStream::from_std(agent_end).map_err(terminal_error)?;
         self.commands
-            .send(order(launcher_end.into()))
+            .send(make_command(launcher_end.into()))
             .await
             .map_err(|_| SessionOpenError::AgentStopping)?;
-        let reply = agent_end.async_io(Interest::READABLE, || receive(&agent_end));
+        let reply = agent_end.async_io(Interest::READABLE, || receive_terminal(&agent_end));
         let reply = tokio::time::timeout(REPLY_TIMEOUT, reply)
             .await
             .map_err(|_| SessionOpenError::LauncherTimeout {
                 timeout: REPLY_TIMEOUT,
             })?;
-        match reply.map_err(failed)? {
+        match reply.map_err(terminal_error)? {
             TerminalReply::Terminal(terminal) => Ok(terminal),
             TerminalReply::Refused(message) => Err(SessionOpenError::Refused { message }),
         }
     }
 }
 
-fn failed(error: io::Error) -> SessionOpenError {
+fn terminal_error(error: io::Error) -> SessionOpenError {
     SessionOpenError::Terminal { error }
 }
 
@@ -76,7 +77,7 @@ enum TerminalReply {
     Refused(String),
 }
 
-fn receive(socket: &tokio::net::UnixStream) -> io::Result<TerminalReply> {
+fn receive_terminal(socket: &tokio::net::UnixStream) -> io::Result<TerminalReply> {
     let mut buffer = [0; ERROR_LEN_MAX];
     let mut control = nix::cmsg_space!([RawFd; 1]);
     let mut parts = [IoSliceMut::new(&mut buffer)];

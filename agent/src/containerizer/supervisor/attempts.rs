@@ -51,10 +51,15 @@ pub(super) fn check_non_root(
     launch: &ContainerLaunch,
     user: &ContainerUser,
 ) -> Result<(), LaunchError> {
-    let switched = user.switch.as_ref().map(|(uid, ..)| *uid);
+    let switched = user.switch_to.as_ref().map(|(uid, ..)| *uid);
     let uid = switched.or_else(|| user.apparent_ids.map(|(uid, _)| uid));
     let uid = uid.unwrap_or_else(|| nix::unistd::geteuid().as_raw());
-    if uid == 0 && launch.attempt.as_ref().is_some_and(|own| own.non_root) {
+    if uid == 0
+        && launch
+            .attempt
+            .as_ref()
+            .is_some_and(|attempt| attempt.non_root)
+    {
         return Err(LaunchError::RunsAsRoot);
     }
     Ok(())

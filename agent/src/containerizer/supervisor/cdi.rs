@@ -73,18 +73,18 @@ pub(super) struct VendorGpus {
     /// The edits for a container with any of the GPUs.
     pub(super) common: CdiEdits,
     /// The edits for each GPU, in the order of their numbers.
-    pub(super) each: Vec<CdiEdits>,
+    pub(super) per_gpu: Vec<CdiEdits>,
 }
 
 /// The numbered devices of the kind `VENDOR/gpu`; `None` if no specification has any. Blocks.
 ///
 /// # Errors
 /// A specification cannot be read, or there are GPUs of several vendors.
-pub(super) fn gpus(directories: &[PathBuf]) -> Result<Option<VendorGpus>, DeviceGrantError> {
+pub(super) fn read_gpus(directories: &[PathBuf]) -> Result<Option<VendorGpus>, DeviceGrantError> {
     let mut by_kind = BTreeMap::new();
     for path in directories.iter().flat_map(|directory| files(directory)) {
         let specification =
-            read(&path).map_err(|cause| DeviceGrantError::ReadCdi { path, cause })?;
+            read_specification(&path).map_err(|cause| DeviceGrantError::ReadCdi { path, cause })?;
         let entries = specification.devices.into_iter();
         let numbered: BTreeMap<u32, CdiEdits> = entries
             .filter_map(|entry| Some((entry.name.parse().ok()?, entry.container_edits)))
@@ -92,7 +92,7 @@ pub(super) fn gpus(directories: &[PathBuf]) -> Result<Option<VendorGpus>, Device
         if specification.kind.ends_with("/gpu") && !numbered.is_empty() {
             let gpus = VendorGpus {
                 common: specification.container_edits,
-                each: numbered.into_values().collect(),
+                per_gpu: numbered.into_values().collect(),
             };
             by_kind.insert(specification.kind, gpus);
         }
@@ -106,13 +106,17 @@ pub(super) fn gpus(directories: &[PathBuf]) -> Result<Option<VendorGpus>, Device
 
 fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let is_one = |path: &PathBuf| path.extension().is_some_and(|e| e == "json" || e == "yaml");
-    let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_one).collect();
+    let is_specification =
+        |path: &PathBuf| path.extension().is_some_and(|e| e == "json" || e == "yaml");
+    let mut files: Vec<PathBuf> = entries
+        .map(|entry| entry.path())
+        .filter(is_specification)
+        .collect();
     files.sort();
     files
 }
 
-fn read(path: &Path) -> Result<CdiSpecification, CdiReadError> {
+fn read_specification(path: &Path) -> Result<CdiSpecification, CdiReadError> {
     let text = fs::read_to_string(path)?;
     let text = text.trim_start_matches('\u{feff}');
     if path

@@ -25,7 +25,7 @@ use super::provision::ProvisionedResources;
 use super::rootless::is_rootless;
 use super::sandbox::make_sandbox;
 use super::sessions::send_session_event;
-use super::staging::is_provisioned;
+use super::staging::needs_provisioning;
 use super::user::ContainerUser;
 use super::volume_owner::VolumeUse;
 use super::{LauncherSupervisor, devices, encode_request, named_volumes, nested, rootless};
@@ -38,7 +38,7 @@ const BATCH_LEN: usize = 64;
 
 enum PreparedCommand {
     Ready(Box<PreparedContainer>),
-    Fetch(Box<PreparedContainer>),
+    NeedsStaging(Box<PreparedContainer>),
     Failed(ContainerId, LaunchError),
     Other(ContainerizerCommand),
 }
@@ -64,11 +64,15 @@ impl LauncherSupervisor {
                     encode_request(launcher_request::Kind::Release(number), &mut out.bytes);
                 }
             }
-            for command in self.prepare(&mut batch).await {
+            for command in self.prepare_batch(&mut batch).await {
                 match command {
-                    PreparedCommand::Ready(prepared) => self.launch(*prepared, None, &mut out),
-                    PreparedCommand::Fetch(prepared) => self.fetch(prepared),
-                    PreparedCommand::Failed(container, error) => self.fail(&container, error),
+                    PreparedCommand::Ready(prepared) => {
+                        self.encode_launch(*prepared, None, &mut out)
+                    }
+                    PreparedCommand::NeedsStaging(prepared) => self.stage(prepared),
+                    PreparedCommand::Failed(container, error) => {
+                        self.fail_launch(&container, error)
+                    }
                     PreparedCommand::Other(ContainerizerCommand::Terminate(id)) => {
                         if let Some((number, container)) = self.lock().get(&id)
                             && container.launched
@@ -82,17 +86,17 @@ impl LauncherSupervisor {
                     PreparedCommand::Other(ContainerizerCommand::Destroy(id)) => {
                         self.destroy(&id, &mut out.bytes)
                     }
-                    PreparedCommand::Other(ContainerizerCommand::Fetched(
+                    PreparedCommand::Other(ContainerizerCommand::Staged(
                         prepared,
                         Ok(provided),
                     )) => {
-                        self.launch(*prepared, provided.map(|p| *p), &mut out);
+                        self.encode_launch(*prepared, provided.map(|p| *p), &mut out);
                     }
-                    PreparedCommand::Other(ContainerizerCommand::Fetched(prepared, Err(error))) => {
-                        self.fail(&prepared.launch.container, error);
+                    PreparedCommand::Other(ContainerizerCommand::Staged(prepared, Err(error))) => {
+                        self.fail_launch(&prepared.launch.container, error);
                     }
-                    PreparedCommand::Other(ContainerizerCommand::Enter(entering)) => {
-                        self.enter(*entering, &mut out)
+                    PreparedCommand::Other(ContainerizerCommand::Enter(session_request)) => {
+                        self.start_session(*session_request, &mut out)
                     }
                     PreparedCommand::Other(ContainerizerCommand::CloseSession(session)) => {
                         if self.open_sessions().contains(session) {
@@ -153,27 +157,34 @@ impl LauncherSupervisor {
             ContainerizerCommand::Start(launch) => {
                 let nested = launch.nested.as_ref();
                 // A nested container shares its parent's PID namespace.
-                let run = launch.sandbox.run().filter(|_| nested.is_none());
-                live.add(&launch.container, PathBuf::new(), false, (run, nested));
+                let group_run = launch.sandbox.group_run().filter(|_| nested.is_none());
+                live.add(
+                    &launch.container,
+                    PathBuf::new(),
+                    false,
+                    (group_run, nested),
+                );
             }
-            ContainerizerCommand::Terminate(id) => live.request(id, RequestedAction::Terminate),
-            ContainerizerCommand::Destroy(id) => live.request(id, RequestedAction::Destroy),
+            ContainerizerCommand::Terminate(id) => {
+                live.record_request(id, RequestedAction::Terminate)
+            }
+            ContainerizerCommand::Destroy(id) => live.record_request(id, RequestedAction::Destroy),
             ContainerizerCommand::Release(_)
             | ContainerizerCommand::Resize(_)
             | ContainerizerCommand::Enter(_)
             | ContainerizerCommand::CloseSession(_)
             | ContainerizerCommand::Attach(..)
             | ContainerizerCommand::OpenTerminal(..) => {}
-            ContainerizerCommand::Fetched(prepared, _) => {
+            ContainerizerCommand::Staged(prepared, _) => {
                 if let Some((_, container)) = live.get(&prepared.launch.container) {
-                    container.fetch = None;
+                    container.staging = None;
                 }
             }
         }
     }
 
     /// Creates the sandboxes of a batch on a blocking thread, preserving the order of the commands.
-    async fn prepare(&self, batch: &mut Vec<ContainerizerCommand>) -> Vec<PreparedCommand> {
+    async fn prepare_batch(&self, batch: &mut Vec<ContainerizerCommand>) -> Vec<PreparedCommand> {
         let batch = std::mem::take(batch);
         if !batch
             .iter()
@@ -193,7 +204,7 @@ impl LauncherSupervisor {
             let prepare = |command| match command {
                 ContainerizerCommand::Start(mut launch) => {
                     launch.network.resolves_names = launch.network.resolves_names
-                        && (serves_names || launch.network.own.is_some())
+                        && (serves_names || launch.network.kind.is_some())
                         && (launch.image.is_some() || can_mount && can_cover_resolv_conf(&launch));
                     let key = (
                         launch.user.clone(),
@@ -202,25 +213,27 @@ impl LauncherSupervisor {
                     );
                     let find = || host_user(&launch, switch_user, &work_dir).map_err(Arc::new);
                     let user = users.entry(key).or_insert_with(find).clone();
-                    let made = user.map_err(LaunchError::User).and_then(|user| {
+                    let result = user.map_err(LaunchError::User).and_then(|user| {
                         check_host_pid(&launch, isolators.allow_host_pid)?;
-                        let devices = devices::grant(&mut launch, &isolators, hides_devices)?;
+                        let devices =
+                            devices::grant_devices(&mut launch, &isolators, hides_devices)?;
                         named_volumes::resolve(&mut launch, &work_dir, &user);
-                        if can_mount && user.switch.is_some() && !launch.volumes.is_empty() {
+                        if can_mount && user.switch_to.is_some() && !launch.volumes.is_empty() {
                             // A symlink would need permission to traverse the directory of all
                             // volumes.
                             let mounted = launch.mount_volumes(&work_dir.to_string_lossy());
                             mounted.map_err(|cause| LaunchError::PersistentVolumes { cause })?;
                         }
                         let (sandbox, sandbox_fd) = if launch.nested.is_some() {
-                            let (sandbox, sandbox_fd) = nested::make(&work_dir, &launch, &user)?;
+                            let (sandbox, sandbox_fd) =
+                                nested::create_sandbox(&work_dir, &launch, &user)?;
                             (sandbox, Some(sandbox_fd))
                         } else {
                             (make_sandbox(&work_dir, &launch, &user)?, None)
                         };
                         Ok((user, sandbox, sandbox_fd, devices))
                     });
-                    match made {
+                    match result {
                         Ok((user, sandbox, sandbox_fd, devices)) => {
                             let prepared = Box::new(PreparedContainer {
                                 launch: *launch,
@@ -230,12 +243,12 @@ impl LauncherSupervisor {
                                 sandbox_fd,
                             });
                             let is_plain = prepared.launch.uris.is_empty()
-                                && !is_provisioned(&prepared.launch)
-                                && VolumeUse::all(&prepared.launch, &work_dir).is_empty();
+                                && !needs_provisioning(&prepared.launch)
+                                && VolumeUse::for_launch(&prepared.launch, &work_dir).is_empty();
                             if is_plain {
                                 PreparedCommand::Ready(prepared)
                             } else {
-                                PreparedCommand::Fetch(prepared)
+                                PreparedCommand::NeedsStaging(prepared)
                             }
                         }
                         Err(error) => PreparedCommand::Failed(launch.container, error),
@@ -249,7 +262,7 @@ impl LauncherSupervisor {
     }
 
     /// Encodes the launch request for the launcher.
-    fn launch(
+    fn encode_launch(
         &self,
         prepared: PreparedContainer,
         provided: Option<ProvisionedResources>,
@@ -270,7 +283,7 @@ impl LauncherSupervisor {
         let parent_number = match parent {
             Some(None) => {
                 drop(live);
-                return self.fail(&launch.container, LaunchError::ParentExiting);
+                return self.fail_launch(&launch.container, LaunchError::ParentExiting);
             }
             Some(Some((number, _))) => Some(number),
             None => None,
@@ -284,8 +297,8 @@ impl LauncherSupervisor {
         }
         container.provided = provided;
         let request = if parent_number.is_some() {
-            let top = live.get(launch.top_container());
-            let provided = top.and_then(|(_, container)| container.provided.as_ref());
+            let top_container = live.get(launch.top_container());
+            let provided = top_container.and_then(|(_, container)| container.provided.as_ref());
             self.to_wire_in_container(number, &launch, (&user, &sandbox), provided)
         } else {
             let provided = container.provided.as_ref();
@@ -296,7 +309,7 @@ impl LauncherSupervisor {
             Ok(request) => request,
             Err(error) => {
                 drop(live);
-                return self.fail(&launch.container, error);
+                return self.fail_launch(&launch.container, error);
             }
         };
         let Some((_, container)) = live.get(&launch.container) else {
@@ -317,25 +330,25 @@ impl LauncherSupervisor {
             root.hooks = devices.hooks;
         }
         if let Some(provided) = &mut container.provided {
-            let mut passed = Vec::from_iter(provided.namespace.take());
-            request.network = !passed.is_empty();
+            let mut attached_fds = Vec::from_iter(provided.namespace.take());
+            request.network = !attached_fds.is_empty();
             let shared = std::mem::take(&mut provided.volumes);
-            passed.extend(
+            attached_fds.extend(
                 shared
-                    .trees
+                    .mount_fds
                     .into_iter()
                     .chain(shared.ipc.into_iter().flatten()),
             );
-            request.n_shared = passed.len() as u64 - u64::from(request.network);
-            if !passed.is_empty() {
-                out.attach_fds(passed);
+            request.n_shared = attached_fds.len() as u64 - u64::from(request.network);
+            if !attached_fds.is_empty() {
+                out.attach_fds(attached_fds);
             }
         }
         if let Some(sandbox_fd) = sandbox_fd {
             out.attach_fds([sandbox_fd]);
         }
         encode_request(launcher_request::Kind::Launch(request), &mut out.bytes);
-        if let Some(resized) = container.resized.take() {
+        if let Some(resized) = container.pending_resize.take() {
             encode_request(launcher_request::Kind::Resize(resized), &mut out.bytes);
         }
     }
@@ -345,12 +358,15 @@ impl LauncherSupervisor {
     fn leaves_network_unchanged(&self, launch: &ContainerLaunch) -> bool {
         const NET_ADMIN: u64 = 1 << 12;
         let confinement = &launch.confinement;
-        let own = [
+        let requested = [
             confinement.effective_capabilities,
             confinement.bounding_capabilities,
         ];
-        let given = self.settings.isolators.effective_capabilities.bits();
-        let possible = own.iter().flatten().fold(given, |all, set| all | set);
+        let default_capabilities = self.settings.isolators.effective_capabilities.bits();
+        let possible = requested
+            .iter()
+            .flatten()
+            .fold(default_capabilities, |union, set| union | set);
         let needed = [
             Isolator::NamespacesPid,
             Isolator::FilesystemLinux,
@@ -377,7 +393,7 @@ impl LauncherSupervisor {
     ) -> Result<messages::LaunchRequest, LaunchError> {
         let image = provided.and_then(|provided| provided.image.as_ref());
         let variable = |(name, value)| format!("{name}={value}");
-        let are_hidden = launch.hides_output_files();
+        let hides_output = launch.hides_output_files();
         let mut env: Vec<String> = match image {
             Some(image) => {
                 let has_terminal = launch.confinement.terminal.is_some();
@@ -386,11 +402,11 @@ impl LauncherSupervisor {
             }
             None => host_env(launch, user, sandbox),
         };
-        env.retain(|it| !it.starts_with(output_files::HIDE_VARIABLE));
+        env.retain(|entry| !entry.starts_with(output_files::HIDE_VARIABLE));
         let requested = launch.image.as_deref();
-        let own_program =
+        let image_program =
             requested.and_then(|requested| Some((requested, requested.arguments.as_ref()?)));
-        let (program, argv) = match (image, own_program) {
+        let (program, argv) = match (image, image_program) {
             (Some(image), Some((requested, arguments))) => {
                 let argv = image.command(requested, arguments)?;
                 (argv.first().cloned().unwrap_or_default(), argv)
@@ -398,7 +414,9 @@ impl LauncherSupervisor {
             _ => (launch.program.clone(), launch.argv.clone()),
         };
         let (program, argv) = match image {
-            Some(image) => image.record.wrap((program, argv), &launch.environment),
+            Some(image) => image
+                .record
+                .wrap_in_shell((program, argv), &launch.environment),
             None => (program, argv),
         };
         Ok(messages::LaunchRequest {
@@ -409,7 +427,7 @@ impl LauncherSupervisor {
             env,
             directory: sandbox.as_os_str().as_encoded_bytes().to_vec(),
             user: user
-                .switch
+                .switch_to
                 .clone()
                 .map(|(uid, gid, groups)| messages::LaunchUser { uid, gid, groups }),
             cpus_milli: launch.resources.cpus().thousandths(),
@@ -417,16 +435,18 @@ impl LauncherSupervisor {
             pids_max: self.settings.pids_max,
             framework: launch.sandbox.framework.as_str().to_owned(),
             beside: None,
-            logs: (launch.logs.are_set() || are_hidden).then(|| messages::LaunchLogLimits {
-                are_hidden,
-                stdout_size_max: launch.logs.stdout.size_max.unwrap_or(0),
-                stdout_files_max: launch.logs.stdout.files_max,
-                stderr_size_max: launch.logs.stderr.size_max.unwrap_or(0),
-                stderr_files_max: launch.logs.stderr.files_max,
+            logs: (launch.logs.has_size_limit() || hides_output).then(|| {
+                messages::LaunchLogLimits {
+                    are_hidden: hides_output,
+                    stdout_size_max: launch.logs.stdout.size_max.unwrap_or(0),
+                    stdout_files_max: launch.logs.stdout.files_max,
+                    stderr_size_max: launch.logs.stderr.size_max.unwrap_or(0),
+                    stderr_files_max: launch.logs.stderr.files_max,
+                }
             }),
             pod: launch
                 .sandbox
-                .run()
+                .group_run()
                 .filter(|_| launch.confinement.share_pids)
                 .map(|run| run.as_str().to_owned()),
             confinement: Some(Box::new(launch.confinement.clone())),
@@ -497,7 +517,7 @@ impl LauncherSupervisor {
         if container.launched {
             encode_request(launcher_request::Kind::Resize(request), bytes);
         } else {
-            container.resized = Some(request);
+            container.pending_resize = Some(request);
         }
     }
 
@@ -512,11 +532,11 @@ impl LauncherSupervisor {
                 return;
             }
         }
-        self.fail(id, LaunchError::Stopped);
+        self.fail_launch(id, LaunchError::Stopped);
     }
 
     /// Sends the launcher a request to start an additional program in a running container.
-    fn enter(&self, start: SessionStartRequest, out: &mut LauncherOutbox) {
+    fn start_session(&self, start: SessionStartRequest, out: &mut LauncherOutbox) {
         let SessionStartRequest {
             launch,
             user,
@@ -531,11 +551,11 @@ impl LauncherSupervisor {
             .map(|(number, container)| (number, container.sandbox.clone()));
         let Some((number, sandbox)) = running else {
             drop(live);
-            let why = "the task has not started yet or has exited".to_owned();
-            return send_session_event(&events, SessionEvent::Refused(why));
+            let reason = "the task has not started yet or has exited".to_owned();
+            return send_session_event(&events, SessionEvent::Refused(reason));
         };
-        let top = live.get(launch.top_container());
-        let provided = top.and_then(|(_, container)| container.provided.as_ref());
+        let top_container = live.get(launch.top_container());
+        let provided = top_container.and_then(|(_, container)| container.provided.as_ref());
         let request = self.to_wire_in_container(number, &launch, (&user, &sandbox), provided);
         drop(live);
         let request = match request {
@@ -563,7 +583,7 @@ impl LauncherSupervisor {
     }
 
     /// Reports that a container failed before it was sent to the launcher.
-    pub(super) fn fail(&self, id: &ContainerId, error: impl Into<LaunchError>) {
+    pub(super) fn fail_launch(&self, id: &ContainerId, error: impl Into<LaunchError>) {
         self.end_before_launch(id, ContainerOutcome::from(error.into()));
     }
 }
@@ -608,7 +628,11 @@ fn host_env(launch: &ContainerLaunch, user: &ContainerUser, sandbox: &Path) -> V
         ("USER", user.name.as_str()),
         ("LOGNAME", user.name.as_str()),
     ] {
-        if !launch.environment.iter().any(|(set, _)| set == name) {
+        if !launch
+            .environment
+            .iter()
+            .any(|(existing_name, _)| existing_name == name)
+        {
             env.push(format!("{name}={value}"));
         }
     }

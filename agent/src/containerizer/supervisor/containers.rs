@@ -23,11 +23,11 @@ pub(in super::super) struct LiveContainer {
     pub(in super::super) id: ContainerId,
     pub(in super::super) sandbox: PathBuf,
     /// The run of the default executor that it belongs to.
-    run: Option<ContainerId>,
+    group_run: Option<ContainerId>,
     /// Its parent container, if it is nested.
     parent: Option<ContainerId>,
     /// Aborts its staging; set while that is in progress.
-    pub(super) fetch: Option<AbortHandle>,
+    pub(super) staging: Option<AbortHandle>,
     /// Whether it was sent to a launcher, in this run or an earlier one.
     pub(super) launched: bool,
     pub(in super::super) ended: bool,
@@ -40,7 +40,7 @@ pub(in super::super) struct LiveContainer {
     /// The strongest action requested so far, for resending to a new launcher.
     pub(in super::super) requested: RequestedAction,
     /// Its new resource limits, if they changed before it was launched.
-    pub(super) resized: Option<ResizeRequest>,
+    pub(super) pending_resize: Option<ResizeRequest>,
     /// Whether an image or a network was requested for it or has been provided.
     pub(super) is_provisioned: bool,
     /// The image and network that were provided.
@@ -62,7 +62,7 @@ impl LiveContainers {
         id: &ContainerId,
         sandbox: PathBuf,
         launched: bool,
-        (run, nested): (Option<&ContainerId>, Option<&Nesting>),
+        (group_run, nested): (Option<&ContainerId>, Option<&Nesting>),
     ) {
         let number = self.n_numbers;
         self.n_numbers += 1;
@@ -70,16 +70,16 @@ impl LiveContainers {
         let container = LiveContainer {
             id: id.clone(),
             sandbox,
-            run: run.cloned(),
+            group_run: group_run.cloned(),
             parent: nested.map(|nesting| nesting.parent.clone()),
-            fetch: None,
+            staging: None,
             launched,
             ended: false,
             disk_limit_bytes: None,
             disk_used_bytes: None,
             disk_exceeded: None,
             requested: RequestedAction::Run,
-            resized: None,
+            pending_resize: None,
             is_provisioned: false,
             provided: None,
         };
@@ -126,13 +126,14 @@ impl LiveContainers {
 
     /// The last measurement of each sandbox, in bytes.
     pub(super) fn disk_usage(&self) -> BTreeMap<ContainerId, u64> {
-        let all = self.containers.values();
-        all.filter_map(|c| Some((c.id.clone(), c.disk_used_bytes?)))
+        let containers = self.containers.values();
+        containers
+            .filter_map(|c| Some((c.id.clone(), c.disk_used_bytes?)))
             .collect()
     }
 
     /// Records the action requested for a container, before it is carried out.
-    pub(in super::super) fn request(&mut self, id: &ContainerId, action: RequestedAction) {
+    pub(in super::super) fn record_request(&mut self, id: &ContainerId, action: RequestedAction) {
         if let Some((_, container)) = self.get(id) {
             container.requested = container.requested.max(action);
         }
@@ -164,7 +165,10 @@ impl LiveContainers {
             .map(|(number, container)| RecoverRequest {
                 id: *number,
                 name: container.id.as_str().to_owned(),
-                parent: container.run.as_ref().map(|id| id.as_str().to_owned()),
+                parent: container
+                    .group_run
+                    .as_ref()
+                    .map(|id| id.as_str().to_owned()),
                 beside: container.parent.as_ref().map(|id| id.as_str().to_owned()),
             })
             .collect()
@@ -186,7 +190,7 @@ impl LiveContainers {
         let stranded = self
             .containers
             .values()
-            .filter(|c| !c.launched && !c.ended && c.fetch.is_none());
+            .filter(|c| !c.launched && !c.ended && c.staging.is_none());
         stranded.map(|container| container.id.clone()).collect()
     }
 }

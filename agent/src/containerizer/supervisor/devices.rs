@@ -11,7 +11,7 @@ use super::super::protocol::device::{Device, OciHook};
 use super::cdi::{self, CdiDeviceNode, CdiEdits, VendorGpus};
 use super::error::DeviceGrantError;
 use crate::core::ContainerLaunch;
-use crate::core::confinement::{ContainerVolume, MountSource, is_inside};
+use crate::core::confinement::{ContainerVolume, MountSource, stays_inside_base};
 use crate::core::gpus::{AssignedGpus, CUDA_DEVICES, VARIABLES};
 use crate::isolation::IsolatorSettings;
 
@@ -39,7 +39,7 @@ pub(crate) struct GrantedDevices {
 ///
 /// # Errors
 /// A device is missing or not allowed.
-pub(super) fn grant(
+pub(super) fn grant_devices(
     launch: &mut ContainerLaunch,
     settings: &IsolatorSettings,
     isolated: bool,
@@ -52,25 +52,25 @@ pub(super) fn grant(
         if !isolated && host != path {
             return Err(DeviceGrantError::NeedsDevicesIsolator);
         }
-        let host = allowed(host, &settings.allowed_devices)?;
-        granted.devices.push(device(&host, path)?);
+        let host = resolve_allowed_device(host, &settings.allowed_devices)?;
+        granted.devices.push(host_device(&host, path)?);
     }
     let Some(assigned) = launch.gpus() else {
         return Ok(granted);
     };
-    let described = cdi::gpus(&settings.cdi_spec_dirs)?;
-    let gpus = described.or_else(|| nvidia(Path::new("/dev")));
+    let from_cdi = cdi::read_gpus(&settings.cdi_spec_dirs)?;
+    let gpus = from_cdi.or_else(|| detect_nvidia_gpus(Path::new("/dev")));
     if !settings.job_gpus.is_empty() {
         // The job's names say nothing about device files, so only the variable selects.
         for edits in gpus
             .iter()
-            .flat_map(|gpus| gpus.each.iter().chain([&gpus.common]))
+            .flat_map(|gpus| gpus.per_gpu.iter().chain([&gpus.common]))
         {
             granted.apply(edits, launch)?;
         }
         let names = job_gpu_names(&assigned, &settings.job_gpus)?;
         for variable in VARIABLES {
-            set(launch, variable, &names);
+            set_variable(launch, variable, &names);
         }
         return Ok(granted);
     }
@@ -79,20 +79,23 @@ pub(super) fn grant(
     };
     let numbers = match assigned {
         AssignedGpus::Numbers(numbers) => numbers,
-        AssignedGpus::All => (0..gpus.each.len()).collect(),
+        AssignedGpus::All => (0..gpus.per_gpu.len()).collect(),
     };
     granted.apply(&gpus.common, launch)?;
     for number in &numbers {
-        let edits = gpus.each.get(*number).ok_or(DeviceGrantError::NoSuchGpu {
-            number: *number,
-            count: gpus.each.len(),
-        })?;
+        let edits = gpus
+            .per_gpu
+            .get(*number)
+            .ok_or(DeviceGrantError::NoSuchGpu {
+                number: *number,
+                count: gpus.per_gpu.len(),
+            })?;
         granted.apply(edits, launch)?;
     }
     if isolated {
         // CUDA counts only the devices that it can open.
         let positions: Vec<String> = (0..numbers.len()).map(|n| n.to_string()).collect();
-        set(launch, CUDA_DEVICES, &positions.join(","));
+        set_variable(launch, CUDA_DEVICES, &positions.join(","));
     }
     Ok(granted)
 }
@@ -116,13 +119,13 @@ impl GrantedDevices {
         launch: &mut ContainerLaunch,
     ) -> Result<(), DeviceGrantError> {
         for node in &edits.device_nodes {
-            self.devices.push(device_of(node)?);
+            self.devices.push(device_from_cdi(node)?);
         }
         if launch.image.is_none() {
             return Ok(());
         }
         for (name, value) in edits.env.iter().filter_map(|entry| entry.split_once('=')) {
-            set(launch, name, value);
+            set_variable(launch, name, value);
         }
         let mounts = edits.mounts.iter().map(|mount| ContainerVolume {
             container_path: mount.container_path.clone(),
@@ -148,13 +151,15 @@ impl GrantedDevices {
     }
 }
 
-fn set(launch: &mut ContainerLaunch, name: &str, value: &str) {
-    launch.environment.retain(|(known, _)| known != name);
+fn set_variable(launch: &mut ContainerLaunch, name: &str, value: &str) {
+    launch
+        .environment
+        .retain(|(existing_name, _)| existing_name != name);
     launch.environment.push((name.to_owned(), value.to_owned()));
 }
 
 /// The real path of a requested device file, if the operator allows it.
-fn allowed(host: &str, allowed: &[PathBuf]) -> Result<PathBuf, DeviceGrantError> {
+fn resolve_allowed_device(host: &str, allowed: &[PathBuf]) -> Result<PathBuf, DeviceGrantError> {
     let real = fs::canonicalize(host).ok();
     let mut roots = allowed
         .iter()
@@ -166,12 +171,12 @@ fn allowed(host: &str, allowed: &[PathBuf]) -> Result<PathBuf, DeviceGrantError>
 }
 
 /// The host's device file `host`, at `path` in the container.
-fn device(host: &Path, path: &str) -> Result<Device, DeviceGrantError> {
-    let found = fs::metadata(host).map_err(|error| DeviceGrantError::Inaccessible {
+fn host_device(host: &Path, path: &str) -> Result<Device, DeviceGrantError> {
+    let metadata = fs::metadata(host).map_err(|error| DeviceGrantError::Inaccessible {
         path: host.to_owned(),
         error,
     })?;
-    let kind = found.file_type();
+    let kind = metadata.file_type();
     if !kind.is_char_device() && !kind.is_block_device() {
         return Err(DeviceGrantError::NotADevice {
             path: host.to_owned(),
@@ -180,19 +185,23 @@ fn device(host: &Path, path: &str) -> Result<Device, DeviceGrantError> {
     Ok(Device {
         path: path.to_owned(),
         is_block: kind.is_block_device(),
-        number: found.rdev(),
+        number: metadata.rdev(),
     })
 }
 
-fn device_of(node: &CdiDeviceNode) -> Result<Device, DeviceGrantError> {
-    if !node.path.strip_prefix("/dev/").is_some_and(is_inside) {
+fn device_from_cdi(node: &CdiDeviceNode) -> Result<Device, DeviceGrantError> {
+    if !node
+        .path
+        .strip_prefix("/dev/")
+        .is_some_and(stays_inside_base)
+    {
         return Err(DeviceGrantError::CdiDeviceOutsideDev {
             path: node.path.clone(),
         });
     }
     if node.major == 0 {
         let host = node.host_path.as_ref().unwrap_or(&node.path);
-        return device(Path::new(host), &node.path);
+        return host_device(Path::new(host), &node.path);
     }
     Ok(Device {
         path: node.path.clone(),
@@ -202,7 +211,7 @@ fn device_of(node: &CdiDeviceNode) -> Result<Device, DeviceGrantError> {
 }
 
 /// The NVIDIA devices of a host without a CDI specification.
-fn nvidia(dev: &Path) -> Option<VendorGpus> {
+fn detect_nvidia_gpus(dev: &Path) -> Option<VendorGpus> {
     let edits = |names: Vec<String>| CdiEdits {
         device_nodes: (names.into_iter())
             .map(|name| CdiDeviceNode {
@@ -217,7 +226,7 @@ fn nvidia(dev: &Path) -> Option<VendorGpus> {
     let common = NVIDIA_COMMON.iter().filter(|name| dev.join(name).exists());
     (!numbers.is_empty()).then(|| VendorGpus {
         common: edits(common.map(|name| (*name).to_owned()).collect()),
-        each: (numbers.iter())
+        per_gpu: (numbers.iter())
             .map(|number| edits(vec![format!("nvidia{number}")]))
             .collect(),
     })
@@ -244,12 +253,12 @@ mod tests {
     #[test]
     fn without_a_specification_gpus_are_the_nvidia_devices_in_order() {
         let dev = tempfile::tempdir().unwrap();
-        assert!(nvidia(dev.path()).is_none());
+        assert!(detect_nvidia_gpus(dev.path()).is_none());
         for name in ["nvidia10", "nvidia2", "nvidiactl", "sda"] {
             fs::write(dev.path().join(name), "").unwrap();
         }
-        let gpus = nvidia(dev.path()).unwrap();
-        let all = std::iter::once(&gpus.common).chain(&gpus.each);
+        let gpus = detect_nvidia_gpus(dev.path()).unwrap();
+        let all = std::iter::once(&gpus.common).chain(&gpus.per_gpu);
         let paths: Vec<&str> = all
             .flat_map(|edits| &edits.device_nodes)
             .map(|node| node.path.as_str())

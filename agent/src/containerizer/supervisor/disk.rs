@@ -20,7 +20,7 @@ use super::handle::ContainerizerCommand;
 use super::provision::Provisioner;
 
 /// Periodically measures every sandbox that has a limit, one at a time.
-pub(in super::super) async fn watch(
+pub(in super::super) async fn enforce_disk_limits(
     live: Arc<Mutex<LiveContainers>>,
     commands: mpsc::Sender<ContainerizerCommand>,
     provisioner: Provisioner,
@@ -70,9 +70,9 @@ fn used_bytes(directory: &Path) -> u64 {
         return 0;
     };
     let mut seen = BTreeSet::new();
-    let mut open: Vec<PathBuf> = vec![directory.to_owned()];
+    let mut pending: Vec<PathBuf> = vec![directory.to_owned()];
     let mut used = 0_u64;
-    while let Some(directory) = open.pop() {
+    while let Some(directory) = pending.pop() {
         // A directory that is unreadable or was just deleted is not counted.
         let Ok(entries) = fs::read_dir(&directory) else {
             continue;
@@ -90,7 +90,7 @@ fn used_bytes(directory: &Path) -> u64 {
             }
             used = used.saturating_add(metadata.blocks().saturating_mul(512));
             if metadata.is_dir() {
-                open.push(entry.path());
+                pending.push(entry.path());
             }
         }
     }

@@ -210,7 +210,7 @@ pub(crate) enum PathImageError {
     Join(#[from] JoinError),
     #[error(transparent)]
     Import(#[from] ImageImportError),
-    #[error("{}", super::path_image::explain(*errno))]
+    #[error("{}", super::path_image::open_error_advice(*errno))]
     Open { errno: Errno },
     #[error("name a SIF file, or a directory by its absolute path")]
     UnsupportedFileType,

@@ -29,13 +29,13 @@ pub(super) struct EtcFiles {
 
 impl EtcFiles {
     /// `addresses` and `dns` are those of the container's own network, if it has one. Blocks.
-    pub(super) fn of(
+    pub(super) fn generate(
         hostname: Option<&str>,
         network: &ContainerNetworkSpec,
         (addresses, gateway): (Option<&[IpAddr]>, Option<IpAddr>),
         dns: Option<Dns>,
     ) -> Self {
-        let of_host = |path: &str| fs::read_to_string(path).unwrap_or_default();
+        let read_host_file = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let hostname = match hostname {
             Some(name) => name.to_owned(),
             None => (nix::unistd::gethostname()
@@ -44,8 +44,10 @@ impl EtcFiles {
             .into_owned(),
         };
         let mut hosts = match addresses {
-            None => of_host("/etc/hosts"),
-            Some(addresses) => own_hosts(&hostname, network.domainname.as_deref(), addresses),
+            None => read_host_file("/etc/hosts"),
+            Some(addresses) => {
+                container_hosts_file(&hostname, network.domainname.as_deref(), addresses)
+            }
         };
         if !hosts.ends_with('\n') {
             hosts.push('\n');
@@ -62,8 +64,8 @@ impl EtcFiles {
             hosts.push_str(&format!("{address}\t{name}\n"));
         }
         let resolv = match dns.filter(|dns| *dns != Dns::default()) {
-            None => of_host(RESOLV_CONF),
-            Some(dns) => resolv(&dns),
+            None => read_host_file(RESOLV_CONF),
+            Some(dns) => format_resolv_conf(&dns),
         };
         Self {
             texts: [
@@ -71,7 +73,7 @@ impl EtcFiles {
                 ("hostname", format!("{hostname}\n")),
                 (
                     "resolv.conf",
-                    overridden(&resolv, &requested_dns(network, &resolv)),
+                    override_resolv_conf(&resolv, &requested_dns(network, &resolv)),
                 ),
             ],
             hostname,
@@ -92,7 +94,7 @@ pub(super) fn resolv_conf_volume(dns: &Dns) -> ContainerVolume {
         container_path: RESOLV_CONF.to_owned(),
         read_only: true,
         populate: false,
-        source: Some(MountSource::Secret(resolv(dns).into_bytes())),
+        source: Some(MountSource::Secret(format_resolv_conf(dns).into_bytes())),
     }
 }
 
@@ -116,19 +118,19 @@ fn requested_dns(network: &ContainerNetworkSpec, resolv: &str) -> Dns {
     requested
 }
 
-fn own_hosts(hostname: &str, domain: Option<&str>, addresses: &[IpAddr]) -> String {
+fn container_hosts_file(hostname: &str, domain: Option<&str>, addresses: &[IpAddr]) -> String {
     let names = match (domain, hostname.split_once('.')) {
         (Some(domain), _) => format!("{hostname}.{domain} {hostname}"),
         (None, Some((short, _))) => format!("{hostname} {short}"),
         (None, None) => hostname.to_owned(),
     };
-    let own = addresses
+    let container_lines = addresses
         .iter()
         .map(|address| format!("{address}\t{names}\n"));
-    STANDARD_HOSTS.to_owned() + &own.collect::<String>()
+    STANDARD_HOSTS.to_owned() + &container_lines.collect::<String>()
 }
 
-fn resolv(dns: &Dns) -> String {
+fn format_resolv_conf(dns: &Dns) -> String {
     let servers = dns.servers.iter();
     let mut text: String = servers
         .map(|server| format!("nameserver {server}\n"))
@@ -145,15 +147,15 @@ fn resolv(dns: &Dns) -> String {
 }
 
 /// Servers, search domains and options each replace only their own lines of a `resolv.conf`.
-fn overridden(text: &str, requested: &Dns) -> String {
+fn override_resolv_conf(text: &str, requested: &Dns) -> String {
     let is_kept = |line: &&str| match line.split_whitespace().next() {
         Some("nameserver") => requested.servers.is_empty(),
         Some("search" | "domain") => requested.search.is_empty(),
         Some("options") => requested.options.is_empty(),
         _ => true,
     };
-    let kept = text.lines().filter(is_kept).map(|line| format!("{line}\n"));
-    kept.collect::<String>() + &resolv(requested)
+    let retained_lines = text.lines().filter(is_kept).map(|line| format!("{line}\n"));
+    retained_lines.collect::<String>() + &format_resolv_conf(requested)
 }
 
 #[cfg(test)]
@@ -169,10 +171,10 @@ mod tests {
         };
         let kept = "nameserver 192.0.2.1\noptions ndots:2\n";
         assert_eq!(
-            overridden(host, &search("new")),
+            override_resolv_conf(host, &search("new")),
             format!("{kept}search new\n")
         );
-        assert_eq!(overridden(host, &search(".")), kept);
+        assert_eq!(override_resolv_conf(host, &search(".")), kept);
     }
 
     #[test]

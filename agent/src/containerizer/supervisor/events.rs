@@ -17,7 +17,7 @@ use super::LauncherSupervisor;
 use super::containers::LiveContainers;
 use super::exec::{SessionEvent, code_or_signal};
 use super::launch_error::LaunchError;
-use super::sandbox::{disk_is_full, summary};
+use super::sandbox::{disk_is_full, summarize_sandbox};
 use crate::core::{AgentInput, ContainerId, ContainerOutcome, OutOfMemory};
 
 /// A terminated container with its outcome and sandbox.
@@ -97,7 +97,7 @@ impl LauncherSupervisor {
                 self.record_exit(&mut live, failed.id, error.into(), ended);
             }
             launcher_event::Kind::Ended(event) => {
-                self.record_exit(&mut live, event.id, outcome(&event), ended)
+                self.record_exit(&mut live, event.id, exit_outcome(&event), ended)
             }
             launcher_event::Kind::Gone(ContainerGone { id, never_begun }) => {
                 let outcome = if never_begun {
@@ -124,8 +124,8 @@ impl LauncherSupervisor {
     ) {
         if let Some(container) = live.running(number) {
             container.ended = true;
-            if let ContainerOutcome::Exited { disk, .. } = &mut outcome {
-                *disk = container.disk_exceeded;
+            if let ContainerOutcome::Exited { disk_exceeded, .. } = &mut outcome {
+                *disk_exceeded = container.disk_exceeded;
             }
             if container.is_provisioned {
                 let provided = container.provided.take();
@@ -153,7 +153,7 @@ impl LauncherSupervisor {
     }
 }
 
-fn outcome(ended: &messages::ContainerExited) -> ContainerOutcome {
+fn exit_outcome(ended: &messages::ContainerExited) -> ContainerOutcome {
     let (code, signal) = code_or_signal(ended.status);
     ContainerOutcome::Exited {
         exit: allot::TaskExit {
@@ -164,13 +164,13 @@ fn outcome(ended: &messages::ContainerExited) -> ContainerOutcome {
             // The cgroup counts the whole tree at once, rusage only its largest process.
             max_rss_bytes: ended.memory_peak_bytes.unwrap_or(ended.max_rss_bytes),
         },
-        memory: ended.memory_limit_bytes.map(|limit_bytes| OutOfMemory {
-            of_machine: ended.machine_was_short,
+        out_of_memory: ended.memory_limit_bytes.map(|limit_bytes| OutOfMemory {
+            is_machine_wide: ended.machine_was_short,
             limit_bytes,
             peak_bytes: ended.memory_peak_bytes.and_then(NonZeroU64::new),
         }),
         disk_full: false,
-        disk: None,
+        disk_exceeded: None,
     }
 }
 
@@ -187,7 +187,7 @@ async fn send_inputs(
     if ended.is_empty() {
         return;
     }
-    let summed = spawn_blocking(move || {
+    let exit_inputs = spawn_blocking(move || {
         ended
             .into_iter()
             .map(|(container, mut outcome, sandbox)| {
@@ -200,12 +200,12 @@ async fn send_inputs(
                 AgentInput::Ended {
                     container,
                     outcome,
-                    sandbox: summary(&sandbox),
+                    sandbox: summarize_sandbox(&sandbox),
                 }
             })
             .collect::<Vec<AgentInput>>()
     });
-    for input in summed.await.unwrap_or_default() {
+    for input in exit_inputs.await.unwrap_or_default() {
         let _ = inputs.send(input).await;
     }
 }

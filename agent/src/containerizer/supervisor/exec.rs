@@ -74,7 +74,7 @@ pub(crate) struct SessionOutput {
     outputs: SessionOutputStreams,
     events: mpsc::Receiver<SessionEvent>,
     /// Whether any output stream still has a writer.
-    open: bool,
+    has_writers: bool,
     exit_status: Option<i32>,
 }
 
@@ -151,13 +151,13 @@ impl SessionStarter {
         let terminal = match stdio {
             // If the container cannot supply one, a host terminal works too, without a name there.
             SessionStdio::Terminal(_) => {
-                let order =
+                let make_command =
                     |socket| ContainerizerCommand::OpenTerminal(launch.container.clone(), socket);
-                self.terminal(order).await.ok()
+                self.request_terminal(make_command).await.ok()
             }
             SessionStdio::Captured | SessionStdio::Pipes { .. } => None,
         };
-        let (input, outputs, streams) = open(stdio, terminal).map_err(failed)?;
+        let (input, outputs, streams) = open_streams(stdio, terminal).map_err(failed)?;
         let (events, event_receiver) = mpsc::channel(EVENTS_MAX);
         let request = SessionStartRequest {
             launch,
@@ -170,32 +170,32 @@ impl SessionStarter {
         let output = SessionOutput {
             outputs,
             events: event_receiver,
-            open: true,
+            has_writers: true,
             exit_status: None,
         };
         Ok(ExecSession { input, output })
     }
 
     async fn send_request(&self, request: SessionStartRequest) -> Result<(), SessionOpenError> {
-        let order = ContainerizerCommand::Enter(Box::new(request));
-        let sent = self.commands.send(order).await;
+        let command = ContainerizerCommand::Enter(Box::new(request));
+        let sent = self.commands.send(command).await;
         sent.map_err(|_| SessionOpenError::AgentStopping)
     }
 }
 
 /// Creates the agent's and the program's ends of the streams.
-fn open(
+fn open_streams(
     stdio: SessionStdio,
     terminal: Option<OwnedFd>,
 ) -> io::Result<(SessionStdin, SessionOutputStreams, [OwnedFd; 3])> {
     let null = || std::fs::File::open("/dev/null").map(OwnedFd::from);
-    let reading = || -> io::Result<_> {
+    let output_pipe = || -> io::Result<_> {
         let (agent_end, program_end) = pipe2(OFlag::O_CLOEXEC)?;
         Ok((pipe::Receiver::from_owned_fd(agent_end)?, program_end))
     };
     Ok(match stdio {
         SessionStdio::Captured => {
-            let (stdout, out) = reading()?;
+            let (stdout, out) = output_pipe()?;
             let err = out.try_clone()?;
             let output = SessionOutputStreams::Pipes {
                 stdout: Some(stdout),
@@ -204,7 +204,7 @@ fn open(
             (SessionStdin::None, output, [null()?, out, err])
         }
         SessionStdio::Pipes { stdin } => {
-            let ((stdout, out), (stderr, err)) = (reading()?, reading()?);
+            let ((stdout, out), (stderr, err)) = (output_pipe()?, output_pipe()?);
             let output = SessionOutputStreams::Pipes {
                 stdout: Some(stdout),
                 stderr: Some(stderr),
@@ -269,7 +269,7 @@ impl SessionOutput {
     pub(crate) async fn started(&mut self) -> Result<(), SessionOutputEvent> {
         match self.events.recv().await {
             Some(SessionEvent::Started) => Ok(()),
-            Some(SessionEvent::Refused(why)) => Err(SessionOutputEvent::Refused(why)),
+            Some(SessionEvent::Refused(reason)) => Err(SessionOutputEvent::Refused(reason)),
             Some(SessionEvent::Exited(_) | SessionEvent::Lost) | None => {
                 Err(SessionOutputEvent::Lost)
             }
@@ -293,9 +293,9 @@ impl SessionOutput {
                     Some(SessionEvent::Refused(why)) => return SessionOutputEvent::Refused(why),
                     Some(SessionEvent::Lost) | None => return SessionOutputEvent::Lost,
                 },
-                chunk = self.outputs.next(), if self.open => match chunk {
+                chunk = self.outputs.next(), if self.has_writers => match chunk {
                     Some((source, bytes)) => return SessionOutputEvent::Output(source, bytes),
-                    None => self.open = false,
+                    None => self.has_writers = false,
                 },
             }
         }
@@ -321,7 +321,7 @@ impl SessionOutputStreams {
             };
             match read {
                 Ok(bytes) if !bytes.is_empty() => return Some((source, bytes)),
-                Ok(_) | Err(_) => self.end(source),
+                Ok(_) | Err(_) => self.close_stream(source),
             }
         }
     }
@@ -343,7 +343,7 @@ impl SessionOutputStreams {
         None
     }
 
-    fn end(&mut self, source: OutputStreamKind) {
+    fn close_stream(&mut self, source: OutputStreamKind) {
         match (self, source) {
             (Self::Terminal(terminal), _) => *terminal = None,
             (Self::Pipes { stdout, .. }, OutputStreamKind::Stdout) => *stdout = None,

@@ -42,7 +42,7 @@ use storage::GroupVolumeStorage;
 #[derive(Debug)]
 pub(super) struct GroupVolumes {
     directory: PathBuf,
-    groups: Mutex<BTreeMap<String, Arc<ExecutorVolumes>>>,
+    by_run: Mutex<BTreeMap<String, Arc<ExecutorVolumes>>>,
     n_replacements: AtomicU64,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct ExecutorVolumes {
     state: Mutex<ExecutorVolumesState>,
     /// Held while files are written. It has the number of each volume's latest replacement, and is
     /// `None` once the volumes are removed.
-    replaced: Mutex<Option<BTreeMap<String, u64>>>,
+    last_replacements: Mutex<Option<BTreeMap<String, u64>>>,
 }
 
 #[derive(Debug, Default)]
@@ -70,20 +70,20 @@ impl GroupVolumes {
     pub(super) fn new(work_dir: &Path) -> Self {
         Self {
             directory: work_dir.join("groups"),
-            groups: Mutex::default(),
+            by_run: Mutex::default(),
             n_replacements: AtomicU64::new(0),
         }
     }
 
     /// The volumes of a run, registered on first use. Call it while the executor is live: a call
     /// after the removal would register the run again and let late work recreate them.
-    pub(super) fn group(&self, run: &str) -> Arc<ExecutorVolumes> {
+    pub(super) fn executor_volumes(&self, run: &str) -> Arc<ExecutorVolumes> {
         let new = || ExecutorVolumes {
             storage: GroupVolumeStorage::new(&self.directory, run),
             state: Mutex::default(),
-            replaced: Mutex::new(Some(BTreeMap::new())),
+            last_replacements: Mutex::new(Some(BTreeMap::new())),
         };
-        let mut groups = lock(&self.groups);
+        let mut groups = lock(&self.by_run);
         Arc::clone(
             groups
                 .entry(run.to_owned())
@@ -95,14 +95,16 @@ impl GroupVolumes {
     pub(super) fn replace(
         &self,
         run: &ContainerId,
-        new: FilesReplacement,
+        replacement: FilesReplacement,
     ) -> impl Future<Output = FilesReplaced> + use<> {
-        let group = self.group(run.as_str());
+        let executor_volumes = self.executor_volumes(run.as_str());
         let number = self.n_replacements.fetch_add(1, Ordering::Relaxed);
-        let (volume, id) = (new.volume.clone(), new.id);
-        let work = spawn_blocking(move || group.replace(number, new));
+        let (volume, id) = (replacement.volume.clone(), replacement.id);
+        let work = spawn_blocking(move || executor_volumes.replace(number, replacement));
         async move {
-            let done = work.await.unwrap_or_else(|died| Err(died.into()));
+            let done = work
+                .await
+                .unwrap_or_else(|join_error| Err(join_error.into()));
             let error = done.err().map(|error| error.to_string());
             FilesReplaced { volume, id, error }
         }
@@ -110,20 +112,20 @@ impl GroupVolumes {
 
     /// The blocking work that removes the volumes of a run.
     pub(super) fn removal_job(&self, run: &str) -> impl FnOnce() + use<> {
-        let (group, run) = (self.group(run), run.to_owned());
-        lock(&self.groups).remove(&run);
+        let (executor_volumes, run) = (self.executor_volumes(run), run.to_owned());
+        lock(&self.by_run).remove(&run);
         move || {
-            let mut state = lock(&group.state);
+            let mut state = lock(&executor_volumes.state);
             state.is_removed = true;
-            *lock(&group.replaced) = None;
-            if let Err(error) = group.storage.remove() {
+            *lock(&executor_volumes.last_replacements) = None;
+            if let Err(error) = executor_volumes.storage.remove() {
                 tracing::warn!(%run, %error, "cannot remove the shared volumes of an executor");
             }
         }
     }
 
     /// The runs whose volumes an earlier agent has left, except for these.
-    pub(super) fn left_behind(&self, live: &[ContainerId]) -> Vec<String> {
+    pub(super) fn orphaned_runs(&self, live: &[ContainerId]) -> Vec<String> {
         let live: BTreeSet<&str> = live.iter().map(ContainerId::as_str).collect();
         let entries = fs::read_dir(&self.directory).into_iter().flatten();
         let runs = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -134,19 +136,32 @@ impl GroupVolumes {
 impl ExecutorVolumes {
     /// Writes a volume's new files, unless a replacement with a higher `number` is already written.
     /// Blocks.
-    fn replace(&self, number: u64, new: FilesReplacement) -> Result<(), VolumeFilesReplaceError> {
-        let mut replaced = lock(&self.replaced);
+    fn replace(
+        &self,
+        number: u64,
+        replacement: FilesReplacement,
+    ) -> Result<(), VolumeFilesReplaceError> {
+        let mut replaced = lock(&self.last_replacements);
         let latest = replaced
             .as_mut()
             .ok_or(VolumeFilesReplaceError::ExecutorEnded)?;
-        if latest.get(&new.volume).is_some_and(|later| *later > number) {
+        if latest
+            .get(&replacement.volume)
+            .is_some_and(|later| *later > number)
+        {
             return Ok(());
         }
         let failed = |error| VolumeFilesReplaceError::Write { error };
-        let all = self.storage.files().map_err(failed)?;
-        projection::size_of_others(&all, &new.volume)?.plus(new.files.size())?;
-        projection::write(&all.join(&new.volume), &new.files, new.group_reads).map_err(failed)?;
-        latest.insert(new.volume, number);
+        let files_directory = self.storage.files().map_err(failed)?;
+        projection::size_of_others(&files_directory, &replacement.volume)?
+            .plus(replacement.files.size())?;
+        projection::write(
+            &files_directory.join(&replacement.volume),
+            &replacement.files,
+            replacement.group_reads,
+        )
+        .map_err(failed)?;
+        latest.insert(replacement.volume, number);
         Ok(())
     }
 }
@@ -166,7 +181,7 @@ struct VolumeFileOwner {
 
 impl VolumeFileOwner {
     /// The mode of a directory that every user can write to.
-    const fn open_mode(self) -> u32 {
+    const fn world_writable_mode(self) -> u32 {
         if self.is_fs_group { 0o2777 } else { 0o777 }
     }
 }

@@ -61,7 +61,7 @@ pub(crate) enum ContainerizerCommand {
     /// Change a container's resource limits.
     Resize(ContainerResize),
     /// Fetching and provisioning for a container have finished or failed.
-    Fetched(
+    Staged(
         Box<PreparedContainer>,
         Result<Option<Box<ProvisionedResources>>, LaunchError>,
     ),
@@ -126,18 +126,20 @@ impl Containerizer {
     /// sent to `inputs`.
     pub(crate) async fn start(
         settings: ContainerizerSettings,
-        earlier: Vec<RecoveredContainer>,
+        recovered_containers: Vec<RecoveredContainer>,
         inputs: mpsc::Sender<AgentInput>,
     ) -> Result<Self, LauncherError> {
-        let (work_dir, running) = (settings.work_dir.clone(), earlier.clone());
-        let _ = tokio::task::spawn_blocking(move || permissions::secure(&work_dir, &running)).await;
+        let (work_dir, running) = (settings.work_dir.clone(), recovered_containers.clone());
+        let _ =
+            tokio::task::spawn_blocking(move || permissions::secure_work_dir(&work_dir, &running))
+                .await;
         let mut live = LiveContainers::default();
-        for container in earlier {
+        for container in recovered_containers {
             let mut sandbox = settings.work_dir.join(&container.sandbox);
             if let Some(nesting) = &container.nested {
                 sandbox.push(nesting.directory());
             }
-            let within = (container.run.as_ref(), container.nested.as_ref());
+            let within = (container.group_run.as_ref(), container.nested.as_ref());
             live.add(&container.container, sandbox, true, within);
             let provided = settings.provisioner.recover(&container.container).await;
             if let Some((_, recovered)) = live.get(&container.container) {
@@ -201,15 +203,15 @@ impl Containerizer {
     }
 
     /// How to reach a container's port; `None` if it is unreachable.
-    pub(crate) fn address(&self, id: &ContainerId, port: u16) -> Option<PortRoute> {
+    pub(crate) fn port_route(&self, id: &ContainerId, port: u16) -> Option<PortRoute> {
         let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
         let provided = live.get(id).and_then(|(_, c)| c.provided.as_ref());
         match provided {
             Some(provided) if provided.is_unreachable => None,
             Some(ProvisionedResources {
-                rootless_network: Some(apart),
+                rootless_network: Some(rootless),
                 ..
-            }) => apart.published(port).map(PortRoute::Published),
+            }) => rootless.published(port).map(PortRoute::Published),
             Some(ProvisionedResources {
                 address: Some(address),
                 ..

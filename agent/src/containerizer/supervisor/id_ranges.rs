@@ -38,7 +38,7 @@ impl IdRanges {
     ///
     /// # Errors
     /// The file of assignments cannot be read or written, or all ranges are in use.
-    pub(super) fn base_of(&self, uid: u32) -> Result<u32, ImageProvisionError> {
+    pub(super) fn range_start(&self, uid: u32) -> Result<u32, ImageProvisionError> {
         self.assign(uid)
             .map_err(|error| ImageProvisionError::IdRange {
                 uid,
@@ -54,7 +54,7 @@ impl IdRanges {
         let base = match assigned.get(&uid) {
             Some(base) => *base,
             None => {
-                let base = choose(uid, &assigned)
+                let base = choose_range(uid, &assigned)
                     .ok_or_else(|| io::Error::other("all ranges are in use"))?;
                 assigned.insert(uid, base);
                 self.write(&assigned)?;
@@ -84,11 +84,11 @@ impl IdRanges {
 
 /// Finds a free range. The search starts at one derived from the uid, so that different agents
 /// normally choose the same.
-fn choose(uid: u32, assigned: &AssignedIdRanges) -> Option<u32> {
-    let taken: BTreeSet<u32> = assigned.values().copied().collect();
+fn choose_range(uid: u32, assigned: &AssignedIdRanges) -> Option<u32> {
+    let used_bases: BTreeSet<u32> = assigned.values().copied().collect();
     (0..N_RANGES)
         .map(|step| FIRST + (uid % N_RANGES + step) % N_RANGES * RANGE_LEN)
-        .find(|base| !taken.contains(base) && !(*base..base + RANGE_LEN).contains(&uid))
+        .find(|base| !used_bases.contains(base) && !(*base..base + RANGE_LEN).contains(&uid))
 }
 
 #[cfg(test)]
@@ -101,9 +101,9 @@ mod tests {
         fs::create_dir(work_dir.path().join("meta")).unwrap();
         let users = [N_RANGES - 1, 2 * N_RANGES - 1];
         let ranges = IdRanges::new(work_dir.path());
-        let bases = users.map(|uid| ranges.base_of(uid).unwrap());
+        let bases = users.map(|uid| ranges.range_start(uid).unwrap());
         assert_eq!(bases, [0xFFFE_0000, FIRST]);
         let restarted = IdRanges::new(work_dir.path());
-        assert_eq!(restarted.base_of(users[1]).unwrap(), FIRST);
+        assert_eq!(restarted.range_start(users[1]).unwrap(), FIRST);
     }
 }

@@ -24,7 +24,7 @@ use super::path_image::{self, ImageContents, InspectedImage};
 use super::rootless::is_rootless;
 use super::user::ContainerUser;
 use crate::core::confinement::ContainerVolume;
-use crate::core::docker::anonymous;
+use crate::core::docker::anonymous_volume_source;
 use crate::core::image::{ContainerImageSpec, ImageName, SANDBOX};
 use crate::core::{ContainerId, ContainerLaunch};
 
@@ -68,10 +68,10 @@ impl ContainerImageRecord {
     }
 
     /// The program and argv that start a command with the image's variables.
-    pub(super) fn wrap(
+    pub(super) fn wrap_in_shell(
         &self,
         (program, argv): (String, Vec<String>),
-        set: &[(String, String)],
+        task_variables: &[(String, String)],
     ) -> (String, Vec<String>) {
         let Some(shell) = &self.shell else {
             return (program, argv);
@@ -79,18 +79,18 @@ impl ContainerImageRecord {
         let arguments = argv.get(1..).unwrap_or_default();
         (
             shell.clone(),
-            apptainer::command(shell, set, &program, arguments),
+            apptainer::command(shell, task_variables, &program, arguments),
         )
     }
 
-    /// The environment of a program in this image, given the task's variables `set`.
+    /// The environment of a program in this image, given the task's variables `task_variables`.
     pub(super) fn environment(
         &self,
-        set: &[(String, String)],
+        task_variables: &[(String, String)],
         has_terminal: bool,
     ) -> BTreeMap<String, String> {
-        let set: BTreeMap<String, String> = set.iter().cloned().collect();
-        let mut env = self.process.environment(&self.home, &set);
+        let task_variables: BTreeMap<String, String> = task_variables.iter().cloned().collect();
+        let mut env = self.process.environment(&self.home, &task_variables);
         let defaults = [
             ("HOSTNAME", self.hostname.as_deref()),
             ("TERM", has_terminal.then_some("xterm")),
@@ -148,26 +148,28 @@ pub(super) fn provision_image(
         },
         None => {
             let user = requested.user.as_deref().unwrap_or(&process.user);
-            identity_in(&root, (user, &process.user), &requested.groups).map_err(|cause| {
-                ImageProvisionError::Identity {
+            resolve_image_user(&root, (user, &process.user), &requested.groups).map_err(
+                |cause| ImageProvisionError::Identity {
                     image: requested.name.to_string(),
                     cause,
-                }
-            })?
+                },
+            )?
         }
     };
     if let Some(entrypoint) = &requested.entrypoint {
         process.entrypoint.clone_from(entrypoint);
         process.cmd.clear();
     }
-    let of_image = (!process.working_dir.is_empty()).then_some(&process.working_dir);
-    let otherwise = if requested.in_sandbox { SANDBOX } else { "/" };
-    let working_dir = requested.working_dir.as_ref().or(of_image);
-    let working_dir = working_dir.map_or(otherwise, String::as_str).to_owned();
-    let id_map = match host_user.switch.clone() {
+    let image_working_dir = (!process.working_dir.is_empty()).then_some(&process.working_dir);
+    let default_working_dir = if requested.in_sandbox { SANDBOX } else { "/" };
+    let working_dir = requested.working_dir.as_ref().or(image_working_dir);
+    let working_dir = working_dir
+        .map_or(default_working_dir, String::as_str)
+        .to_owned();
+    let id_map = match host_user.switch_to.clone() {
         Some((host_uid, host_gid, host_groups)) => {
-            let base = id_ranges.base_of(host_uid)?;
-            let (uid, gid) = host_users_ids(requested, (uid, gid));
+            let base = id_ranges.range_start(host_uid)?;
+            let (uid, gid) = ids_mapped_to_host_user(requested, (uid, gid));
             Some(IdMap {
                 uids: IdMapping {
                     main: uid,
@@ -189,7 +191,9 @@ pub(super) fn provision_image(
         hostname: Some(files.hostname.clone()),
         image: image.map(|image| image.id.clone()).unwrap_or_default(),
         directory: image.is_none().then(|| requested.name.to_string()),
-        shell: inspected.as_ref().and_then(|found| found.shell.clone()),
+        shell: inspected
+            .as_ref()
+            .and_then(|inspection| inspection.shell.clone()),
         process,
         uid,
         gid,
@@ -204,7 +208,7 @@ pub(super) fn provision_image(
         for (name, text) in &files.texts {
             fs::write(directory.join("etc").join(name), text)?;
         }
-        for (name, text) in inspected.iter().flat_map(|found| &found.accounts) {
+        for (name, text) in inspected.iter().flat_map(|inspection| &inspection.accounts) {
             fs::write(directory.join("etc").join(name), text)?;
         }
         let set_owner = |path: &Path, (uid, gid)| {
@@ -234,7 +238,7 @@ pub(super) fn provision_image(
 
 /// The uid and gid in a container that map to its host user. An id outside the range cannot be
 /// mapped in any other way, so it is chosen even if the image `maps_root`.
-fn host_users_ids(requested: &ContainerImageSpec, (uid, gid): (u32, u32)) -> (u32, u32) {
+fn ids_mapped_to_host_user(requested: &ContainerImageSpec, (uid, gid): (u32, u32)) -> (u32, u32) {
     if !requested.maps_root {
         return (uid, gid);
     }
@@ -265,23 +269,23 @@ fn inspect(
 
 /// Resolves a user of the image, with additional `groups`. `:GROUP` is the image's `default` user
 /// with another group. Blocks.
-fn identity_in(
+fn resolve_image_user(
     root: &ImageRootLayers,
     (user, default): (&str, &str),
     groups: &[String],
 ) -> Result<ImageUser, ImageProcessError> {
-    let known = root.text("etc/group");
+    let group_file = root.text("etc/group");
     let default = default.split(':').next().filter(|_| user.starts_with(':'));
     let user = format!("{}{user}", default.unwrap_or_default());
-    let mut found = identity(&user, &root.text("etc/passwd"), &known)?;
+    let mut image_user = identity(&user, &root.text("etc/passwd"), &group_file)?;
     // Otherwise a set-group-id program could drop the primary group (CVE-2022-36109).
-    found.groups.push(found.gid);
+    image_user.groups.push(image_user.gid);
     for group in groups {
-        found.groups.push(group_id(group, &known)?);
+        image_user.groups.push(group_id(group, &group_file)?);
     }
-    found.groups.sort_unstable();
-    found.groups.dedup();
-    Ok(found)
+    image_user.groups.sort_unstable();
+    image_user.groups.dedup();
+    Ok(image_user)
 }
 
 impl ProvisionedImage {
@@ -326,7 +330,7 @@ impl ProvisionedImage {
             let mut mounted = mounted.chain(image.tmpfs.iter().map(|tmpfs| &tmpfs.path));
             if !mounted.any(|other| Path::new(other) == Path::new(&path)) {
                 volumes.push(ContainerVolume {
-                    source: Some(anonymous(&path)),
+                    source: Some(anonymous_volume_source(&path)),
                     container_path: path,
                     read_only: false,
                     populate: true,
@@ -350,7 +354,7 @@ impl ProvisionedImage {
         else {
             return Ok(self.record.user());
         };
-        let identity = identity_in(
+        let identity = resolve_image_user(
             &self.root,
             (user, &self.record.process.user),
             &requested.groups,

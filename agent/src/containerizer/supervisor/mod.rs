@@ -176,11 +176,11 @@ impl LauncherSupervisor {
                 let recover = self.lock().to_recover();
                 match LauncherConnection::start(&self.settings, &self.isolation, recover).await {
                     // The isolators promised at registration must be active, or nothing is started.
-                    Ok((restarted, found)) if found.iter().all(|(_, probe)| probe.is_ok()) => {
+                    Ok((restarted, probes)) if probes.iter().all(|(_, probe)| probe.is_ok()) => {
                         break restarted;
                     }
-                    Ok((restarted, found)) => {
-                        tracing::error!(?found, "the new launcher cannot isolate tasks");
+                    Ok((restarted, probes)) => {
+                        tracing::error!(found = ?probes, "the new launcher cannot isolate tasks");
                         restarted.shut_down().await;
                     }
                     Err(error) => tracing::error!(%error, "cannot start a new launcher"),
@@ -231,7 +231,7 @@ impl LauncherSupervisor {
         loop {
             let command = tokio::select! {
                 () = &mut wait => return,
-                order = commands.recv() => order,
+                received = commands.recv() => received,
             };
             match command {
                 None => return,
@@ -239,12 +239,12 @@ impl LauncherSupervisor {
                     let outcome = launch_error::LaunchError::NoLauncher.into();
                     self.report_ended(launch.container, outcome, PathBuf::new());
                 }
-                Some(ContainerizerCommand::Enter(entering)) => {
-                    send_session_event(&entering.events, SessionEvent::Lost)
+                Some(ContainerizerCommand::Enter(session_request)) => {
+                    send_session_event(&session_request.events, SessionEvent::Lost)
                 }
                 Some(command) => {
                     self.record_command(&command);
-                    if let ContainerizerCommand::Fetched(prepared, _) = command {
+                    if let ContainerizerCommand::Staged(prepared, _) = command {
                         self.end_before_launch(
                             &prepared.launch.container,
                             ContainerOutcome::NeverStarted,
@@ -258,7 +258,7 @@ impl LauncherSupervisor {
     fn lose_all(&self, status: &str) {
         let lost: Vec<LiveContainer> = self.lock().drain().collect();
         for container in lost {
-            if let Some(fetch) = container.fetch {
+            if let Some(fetch) = container.staging {
                 fetch.abort();
             }
             if container.ended {
@@ -284,7 +284,7 @@ impl LauncherSupervisor {
         }
         let interval = self.settings.isolators.disk_watch_interval;
         let provisioner = self.settings.provisioner.clone();
-        disk::watch(
+        disk::enforce_disk_limits(
             Arc::clone(&self.live),
             self.commands.clone(),
             provisioner,
@@ -312,7 +312,7 @@ impl LauncherSupervisor {
             if container.launched || std::mem::replace(&mut container.ended, true) {
                 return;
             }
-            if let Some(fetch) = container.fetch.take() {
+            if let Some(fetch) = container.staging.take() {
                 fetch.abort();
             }
             if container.is_provisioned {

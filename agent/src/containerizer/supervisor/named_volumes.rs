@@ -15,7 +15,7 @@ pub(super) const NAMED_VOLUMES: &str = "named-volumes";
 /// Replaces each name with the volume's directory, which is then treated like that of a persistent
 /// volume.
 pub(super) fn resolve(launch: &mut ContainerLaunch, work_dir: &Path, host_user: &ContainerUser) {
-    let uid = host_user.on_host().map(|(uid, ..)| uid);
+    let uid = host_user.host_credentials().map(|(uid, ..)| uid);
     let uid = uid.unwrap_or_else(|| geteuid().as_raw());
     for volume in &mut launch.confinement.volumes {
         if let Some(MountSource::Named(name)) = &volume.source {

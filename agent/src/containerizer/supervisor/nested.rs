@@ -33,7 +33,7 @@ pub(crate) struct NestedSandbox {
 ///
 /// # Errors
 /// The directory cannot be created, for example because its path contains a symlink.
-pub(in super::super) fn make(
+pub(in super::super) fn create_sandbox(
     work_dir: &Path,
     launch: &ContainerLaunch,
     user: &ContainerUser,
@@ -44,16 +44,16 @@ pub(in super::super) fn make(
         root,
         path: path.unwrap_or_default(),
     };
-    let made = nested.make(user).map_err(|errno| {
+    let created = nested.make(user).map_err(|errno| {
         let path = nested.sandbox();
         SandboxCreateError::Nested { path, errno }
     });
-    Ok((nested.sandbox(), made?))
+    Ok((nested.sandbox(), created?))
 }
 
 impl NestedSandbox {
     /// The location of a nested container whose top-level ancestor has this sandbox.
-    pub(crate) fn of(work_dir: &Path, sandbox: &str, nesting: &Nesting) -> Self {
+    pub(crate) fn locate(work_dir: &Path, sandbox: &str, nesting: &Nesting) -> Self {
         Self {
             root: work_dir.join(sandbox),
             path: nesting.path.clone(),
@@ -70,18 +70,18 @@ impl NestedSandbox {
 
     /// Opens the directory that contains its sandbox. Returns its name and that directory.
     fn open_parent(&self) -> Result<(&str, OwnedFd), Errno> {
-        let (name, above) = self.path.split_last().ok_or(Errno::EINVAL)?;
+        let (name, ancestors) = self.path.split_last().ok_or(Errno::EINVAL)?;
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let mut parent = openat2(AT_FDCWD, &self.root, OpenHow::new().flags(flags))?;
-        for name in above {
-            let containers = beneath(&parent, CONTAINERS, flags, Mode::empty())?;
-            parent = beneath(&containers, name, flags, Mode::empty())?;
+        for name in ancestors {
+            let containers = open_beneath(&parent, CONTAINERS, flags, Mode::empty())?;
+            parent = open_beneath(&containers, name, flags, Mode::empty())?;
         }
         match mkdirat(&parent, CONTAINERS, Mode::from_bits_truncate(0o755)) {
             Err(Errno::EEXIST) => {}
             other => other?,
         }
-        let containers = beneath(&parent, CONTAINERS, flags, Mode::empty())?;
+        let containers = open_beneath(&parent, CONTAINERS, flags, Mode::empty())?;
         Ok((name, containers))
     }
 
@@ -90,8 +90,8 @@ impl NestedSandbox {
         let (name, containers) = self.open_parent()?;
         mkdirat(&containers, name, Mode::from_bits_truncate(0o755))?;
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        let directory = beneath(&containers, name, flags, Mode::empty())?;
-        if let Some((uid, gid, _)) = &user.switch {
+        let directory = open_beneath(&containers, name, flags, Mode::empty())?;
+        if let Some((uid, gid, _)) = &user.switch_to {
             let (uid, gid) = (Uid::from_raw(*uid), Gid::from_raw(*gid));
             let flags = AtFlags::AT_EMPTY_PATH;
             fchownat(&directory, "", Some(uid), Some(gid), flags)?;
@@ -106,18 +106,23 @@ impl NestedSandbox {
             Err(Errno::ENOENT) => return Ok(()),
             other => other?,
         };
-        let own = format!("/proc/self/fd/{}", containers.as_raw_fd());
-        match fs::remove_dir_all(Path::new(&own).join(name)) {
+        let fd_path = format!("/proc/self/fd/{}", containers.as_raw_fd());
+        match fs::remove_dir_all(Path::new(&fd_path).join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
         }
     }
 }
 
-fn beneath(directory: &OwnedFd, name: &str, flags: OFlag, mode: Mode) -> Result<OwnedFd, Errno> {
+fn open_beneath(
+    directory: &OwnedFd,
+    name: &str,
+    flags: OFlag,
+    mode: Mode,
+) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
-    let how = OpenHow::new().flags(flags).mode(mode).resolve(resolve);
-    openat2(directory, name, how)
+    let open_how = OpenHow::new().flags(flags).mode(mode).resolve(resolve);
+    openat2(directory, name, open_how)
 }
 
 #[cfg(test)]

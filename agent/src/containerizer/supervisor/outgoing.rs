@@ -12,25 +12,26 @@ use tokio::net::unix::OwnedWriteHalf;
 pub(super) struct LauncherOutbox {
     pub(in super::super) bytes: Vec<u8>,
     /// Descriptors, each with the offset of the byte that carries it.
-    passed: Vec<(usize, Vec<OwnedFd>)>,
+    attached_fds: Vec<(usize, Vec<OwnedFd>)>,
 }
 
 impl LauncherOutbox {
     /// Attaches descriptors to the bytes that are appended next.
     pub(in super::super) fn attach_fds(&mut self, descriptors: impl Into<Vec<OwnedFd>>) {
-        self.passed.push((self.bytes.len(), descriptors.into()));
+        self.attached_fds
+            .push((self.bytes.len(), descriptors.into()));
     }
 
     /// Sends everything and closes this process's copies of the descriptors.
     pub(in super::super) async fn send(self, socket: &mut OwnedWriteHalf) -> io::Result<()> {
         let mut sent = 0;
-        for (at, descriptors) in self.passed {
+        for (offset, descriptors) in self.attached_fds {
             socket
-                .write_all(self.bytes.get(sent..at).unwrap_or_default())
+                .write_all(self.bytes.get(sent..offset).unwrap_or_default())
                 .await?;
-            let one = self.bytes.get(at..=at).unwrap_or_default();
-            send_with(socket, one, &descriptors).await?;
-            sent = at + 1;
+            let byte = self.bytes.get(offset..=offset).unwrap_or_default();
+            send_with_fds(socket, byte, &descriptors).await?;
+            sent = offset + 1;
         }
         socket
             .write_all(self.bytes.get(sent..).unwrap_or_default())
@@ -39,8 +40,12 @@ impl LauncherOutbox {
 }
 
 /// Sends one byte with descriptors.
-async fn send_with(socket: &OwnedWriteHalf, byte: &[u8], passed: &[OwnedFd]) -> io::Result<()> {
-    let fds: Vec<RawFd> = passed.iter().map(AsRawFd::as_raw_fd).collect();
+async fn send_with_fds(
+    socket: &OwnedWriteHalf,
+    byte: &[u8],
+    attached_fds: &[OwnedFd],
+) -> io::Result<()> {
+    let fds: Vec<RawFd> = attached_fds.iter().map(AsRawFd::as_raw_fd).collect();
     let control = [ControlMessage::ScmRights(&fds)];
     let socket = socket.as_ref();
     let send = || {

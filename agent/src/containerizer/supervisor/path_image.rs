@@ -70,7 +70,7 @@ pub(super) async fn open(
     }
 }
 
-pub(super) fn explain(errno: Errno) -> String {
+pub(super) fn open_error_advice(errno: Errno) -> String {
     let fix = match errno {
         Errno::ENOENT => "mount or copy it on this agent, or transfer it as a SIF file",
         Errno::EACCES => "give the task's host user permission to read it",
@@ -99,11 +99,11 @@ pub(super) fn inspect(
     user: &ContainerUser,
 ) -> Result<InspectedImage, ImageProvisionError> {
     let open = |path: &str, flags| {
-        let how = OpenHow::new()
+        let open_how = OpenHow::new()
             .flags(flags | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_XDEV);
         // A rename anywhere on the host interrupts a lookup with `..`.
-        let mut attempts = std::iter::repeat_with(|| openat2(root, path, how)).take(100);
+        let mut attempts = std::iter::repeat_with(|| openat2(root, path, open_how)).take(100);
         attempts
             .find(|opened| !matches!(opened, Err(Errno::EAGAIN)))?
             .ok()
@@ -116,7 +116,7 @@ pub(super) fn inspect(
         let _ = file.map(|file| file.take(ACCOUNTS_LEN_MAX).read_to_string(&mut text));
         text
     };
-    let (shell, passwd, group) = sys::with_fs_user(user.switch.as_ref(), || {
+    let (shell, passwd, group) = sys::with_fs_user(user.switch_to.as_ref(), || {
         let shell = SHELLS.into_iter().find(|shell| exists(shell));
         (
             shell.filter(|_| exists(ENVIRONMENT)),
@@ -125,11 +125,11 @@ pub(super) fn inspect(
         )
     })
     .map_err(|errno| ImageProvisionError::ActAsUser { errno })?;
-    let own = (geteuid().as_raw(), getegid().as_raw());
+    let agent_ids = (geteuid().as_raw(), getegid().as_raw());
     let (uid, gid) = user
-        .switch
+        .switch_to
         .as_ref()
-        .map_or(own, |(uid, gid, _)| (*uid, *gid));
+        .map_or(agent_ids, |(uid, gid, _)| (*uid, *gid));
     let name = accounts::user_name(uid).unwrap_or_else(|| user.name.clone());
     let has_group = group
         .lines()

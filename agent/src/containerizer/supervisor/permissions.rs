@@ -66,13 +66,13 @@ pub(super) fn make_private(directory: &Path) -> io::Result<bool> {
 }
 
 /// Lets a user traverse a private directory. Returns whether it could not before.
-pub(super) fn admit(directory: &Path, (uid, gid): (u32, u32)) -> io::Result<bool> {
+pub(super) fn allow_user_traversal(directory: &Path, (uid, gid): (u32, u32)) -> io::Result<bool> {
     static UPDATING: Mutex<()> = Mutex::new(());
     let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
     let mut buffer = [0; ACL_LEN_MAX];
     let len = match getxattr(directory, ACL, &mut buffer[..]) {
         Err(Errno::NODATA) => 0,
-        Err(Errno::NOTSUP) => return admit_group(directory, gid),
+        Err(Errno::NOTSUP) => return allow_group_traversal(directory, gid),
         other => other?,
     };
     let mut users = users_in(buffer.get(..len).unwrap_or_default());
@@ -80,14 +80,14 @@ pub(super) fn admit(directory: &Path, (uid, gid): (u32, u32)) -> io::Result<bool
         return Ok(false);
     }
     match setxattr(directory, ACL, &acl_for(&users), XattrFlags::empty()) {
-        Err(Errno::NOTSUP) => admit_group(directory, gid),
+        Err(Errno::NOTSUP) => allow_group_traversal(directory, gid),
         other => Ok(other.map(|()| true)?),
     }
 }
 
 /// Without ACLs, lets the user's group traverse the directory, and all users once a second group
 /// needs to.
-fn admit_group(directory: &Path, gid: u32) -> io::Result<bool> {
+fn allow_group_traversal(directory: &Path, gid: u32) -> io::Result<bool> {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
         tracing::warn!(
@@ -95,14 +95,14 @@ fn admit_group(directory: &Path, gid: u32) -> io::Result<bool> {
              group can reach each other's sandboxes; enable ACLs on it"
         );
     });
-    let found = fs::metadata(directory)?;
-    if found.mode() & 0o777 == 0o710 && found.gid() != gid {
+    let metadata = fs::metadata(directory)?;
+    if metadata.mode() & 0o777 == 0o710 && metadata.gid() != gid {
         set_mode(directory, TRAVERSABLE)?;
-    } else if found.mode() & 0o777 == PRIVATE {
+    } else if metadata.mode() & 0o777 == PRIVATE {
         std::os::unix::fs::chown(directory, None, Some(gid))?;
         set_mode(directory, 0o710)?;
     }
-    Ok(found.gid() != gid)
+    Ok(metadata.gid() != gid)
 }
 
 fn users_in(acl: &[u8]) -> BTreeSet<u32> {
@@ -153,7 +153,7 @@ pub(super) fn encode_acl(entries: impl IntoIterator<Item = AclEntry>) -> Vec<u8>
 
 /// Applies the permissions at startup, also to what older versions created. The `running`
 /// containers keep their access. Blocks.
-pub(super) fn secure(work_dir: &Path, running: &[RecoveredContainer]) {
+pub(super) fn secure_work_dir(work_dir: &Path, running: &[RecoveredContainer]) {
     for name in [
         "images",
         "roots",
@@ -166,19 +166,19 @@ pub(super) fn secure(work_dir: &Path, running: &[RecoveredContainer]) {
         // The existence of `network` shows that networks were used, so it is not created here. It
         // is private from its creation.
         if name == ACCOUNTS || path.exists() {
-            report(
+            log_failure(
                 &path,
                 make_private(&path).and_then(|_| set_mode(&path, PRIVATE)),
             );
         }
     }
     let lock = work_dir.join("agent.lock");
-    report(&lock, set_mode(&lock, 0o600));
+    log_failure(&lock, set_mode(&lock, 0o600));
     let volumes = work_dir.join("volumes");
-    report(&volumes, secure_volumes(work_dir, running));
+    log_failure(&volumes, secure_volumes(work_dir, running));
     let sandboxes = work_dir.join("slaves");
     let is_old = is_listable(&sandboxes);
-    let walk = move || report(&sandboxes, secure_sandboxes(&sandboxes, 0));
+    let walk = move || log_failure(&sandboxes, secure_sandboxes(&sandboxes, 0));
     if is_old {
         walk();
     } else {
@@ -193,8 +193,8 @@ pub(super) fn secure(work_dir: &Path, running: &[RecoveredContainer]) {
 fn secure_sandboxes(directory: &Path, depth: usize) -> io::Result<()> {
     const RUNS: usize = 6;
     if depth < RUNS {
-        for below in directories_in(directory) {
-            report(&below, secure_sandboxes(&below, depth + 1));
+        for subdirectory in directories_in(directory) {
+            log_failure(&subdirectory, secure_sandboxes(&subdirectory, depth + 1));
         }
         // Last, so that an interrupted walk is repeated.
         if is_listable(directory) {
@@ -205,13 +205,13 @@ fn secure_sandboxes(directory: &Path, depth: usize) -> io::Result<()> {
         for run in directories_in(directory) {
             let members = directories_in(&run.join(super::sandbox::CONTAINERS));
             // The sandbox of a default executor belongs to the agent and holds those of its tasks.
-            let own = other_owner(&run);
-            owners.extend(own);
+            let run_owner = non_root_owner(&run);
+            owners.extend(run_owner);
             owners.extend(
                 members
                     .iter()
-                    .filter(|_| own.is_none())
-                    .filter_map(|m| other_owner(m)),
+                    .filter(|_| run_owner.is_none())
+                    .filter_map(|m| non_root_owner(m)),
             );
         }
         restrict_to(directory, &owners)?;
@@ -230,7 +230,7 @@ fn secure_volumes(work_dir: &Path, running: &[RecoveredContainer]) -> io::Result
         .iter()
         .filter(|c| c.nested.is_none() && !has_image(c));
     let users: BTreeSet<u32> = plain
-        .filter_map(|container| Some(other_owner(&work_dir.join(&container.sandbox))?.0))
+        .filter_map(|container| Some(non_root_owner(&work_dir.join(&container.sandbox))?.0))
         .collect();
     let roles = work_dir.join("volumes/roles");
     for role in directories_in(&roles) {
@@ -238,7 +238,8 @@ fn secure_volumes(work_dir: &Path, running: &[RecoveredContainer]) -> io::Result
         for volume in directories_in(&role) {
             if let Some(linked) = volume_owner::shared::linked_users(work_dir, &volume) {
                 owners.extend(linked.into_iter().filter(|(uid, _)| users.contains(uid)));
-            } else if let Some(owner) = other_owner(&volume).filter(|(uid, _)| users.contains(uid))
+            } else if let Some(owner) =
+                non_root_owner(&volume).filter(|(uid, _)| users.contains(uid))
                 && volume_owner::may_be_linked(work_dir, &volume)
             {
                 set_mode(&volume, PRIVATE)?;
@@ -260,17 +261,17 @@ fn restrict_to(directory: &Path, owners: &BTreeSet<(u32, u32)>) -> io::Result<()
     }
     owners
         .iter()
-        .try_for_each(|(_, gid)| admit_group(directory, *gid).map(drop))
+        .try_for_each(|(_, gid)| allow_group_traversal(directory, *gid).map(drop))
 }
 
 fn is_listable(directory: &Path) -> bool {
-    fs::metadata(directory).is_ok_and(|found| found.mode() & 0o044 != 0)
+    fs::metadata(directory).is_ok_and(|metadata| metadata.mode() & 0o044 != 0)
 }
 
 /// The uid and gid of a directory that does not belong to root.
-fn other_owner(directory: &Path) -> Option<(u32, u32)> {
-    let found = fs::symlink_metadata(directory).ok()?;
-    (found.uid() != 0).then(|| (found.uid(), found.gid()))
+fn non_root_owner(directory: &Path) -> Option<(u32, u32)> {
+    let metadata = fs::symlink_metadata(directory).ok()?;
+    (metadata.uid() != 0).then(|| (metadata.uid(), metadata.gid()))
 }
 
 /// The subdirectories of a directory, excluding symlinks.
@@ -282,7 +283,7 @@ pub(super) fn directories_in(directory: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-fn report(path: &Path, result: io::Result<()>) {
+fn log_failure(path: &Path, result: io::Result<()>) {
     if let Err(error) = result
         && error.kind() != ErrorKind::NotFound
     {

@@ -21,7 +21,7 @@ pub(super) enum VolumePlugin {
     Managed {
         socket: PathBuf,
         /// `DOCKER_ROOT/plugins/ID`, which holds `rootfs` and `propagated-mount`.
-        home: PathBuf,
+        plugin_directory: PathBuf,
         /// Where the plugin sees `propagated-mount`.
         propagated: Option<PathBuf>,
     },
@@ -35,10 +35,10 @@ impl VolumePlugin {
             "volume plugins are disabled on this agent; start it with --volume-plugins-dir"
         );
         for dir in &paths.dirs {
-            if let Some(plugin) = legacy(dir, driver)? {
+            if let Some(plugin) = find_legacy_plugin(dir, driver)? {
                 return Ok(plugin);
             }
-            if let Some(plugin) = managed(dir, &paths.docker_root, driver)? {
+            if let Some(plugin) = find_managed_plugin(dir, &paths.docker_root, driver)? {
                 return Ok(plugin);
             }
         }
@@ -66,13 +66,15 @@ impl VolumePlugin {
     }
 
     /// The host's path of a mount point that the plugin returned.
-    pub(super) fn on_host(&self, mountpoint: &str) -> anyhow::Result<String> {
+    pub(super) fn host_path(&self, mountpoint: &str) -> anyhow::Result<String> {
         let path = Path::new(mountpoint);
         let Ok(relative) = path.strip_prefix("/") else {
             bail!("the plugin returned the mount point {mountpoint:?}, which is not absolute");
         };
         let Self::Managed {
-            home, propagated, ..
+            plugin_directory,
+            propagated,
+            ..
         } = self
         else {
             return Ok(mountpoint.to_owned());
@@ -82,15 +84,15 @@ impl VolumePlugin {
             "the plugin returned the mount point {mountpoint:?}, which contains `..`"
         );
         let path = match propagated.as_ref().map(|mount| path.strip_prefix(mount)) {
-            Some(Ok(below)) => home.join("propagated-mount").join(below),
-            _ => home.join("rootfs").join(relative),
+            Some(Ok(below)) => plugin_directory.join("propagated-mount").join(below),
+            _ => plugin_directory.join("rootfs").join(relative),
         };
         Ok(path.to_string_lossy().into_owned())
     }
 }
 
 /// `NAME.sock`, `NAME.spec` or `NAME.json`, in `dir` or in its subdirectory `NAME`.
-fn legacy(dir: &Path, driver: &str) -> anyhow::Result<Option<VolumePlugin>> {
+fn find_legacy_plugin(dir: &Path, driver: &str) -> anyhow::Result<Option<VolumePlugin>> {
     if !is_file_name(driver) {
         return Ok(None);
     }
@@ -107,7 +109,7 @@ fn legacy(dir: &Path, driver: &str) -> anyhow::Result<Option<VolumePlugin>> {
         let text = text.with_context(|| format!("cannot read {}", spec.display()))?;
         (spec, text.trim().to_owned())
     } else if let Some(file) = file("json") {
-        let spec = json(&file)?;
+        let spec = read_json(&file)?;
         ensure!(
             spec["TLSConfig"].is_null(),
             "{} has a TLSConfig, which is not supported; use a Unix socket",
@@ -129,13 +131,17 @@ fn legacy(dir: &Path, driver: &str) -> anyhow::Result<Option<VolumePlugin>> {
 
 /// The plugin in a subdirectory `ID` of `dir` whose name or alias is `driver`, or else the only one
 /// whose socket is `DRIVER.sock`.
-fn managed(dir: &Path, docker_root: &Path, driver: &str) -> anyhow::Result<Option<VolumePlugin>> {
+fn find_managed_plugin(
+    dir: &Path,
+    docker_root: &Path,
+    driver: &str,
+) -> anyhow::Result<Option<VolumePlugin>> {
     let own_socket = format!("{driver}.sock");
     let mut by_socket = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let home = docker_root.join("plugins").join(entry.file_name());
+        let plugin_directory = docker_root.join("plugins").join(entry.file_name());
         let has_own_socket = is_file_name(driver) && entry.path().join(&own_socket).exists();
-        let config = match json(&home.join("config.json")) {
+        let config = match read_json(&plugin_directory.join("config.json")) {
             Ok(config) => config,
             Err(error) if has_own_socket => {
                 return Err(error.context("set --docker-data-root to Docker's data root"));
@@ -147,7 +153,7 @@ fn managed(dir: &Path, docker_root: &Path, driver: &str) -> anyhow::Result<Optio
         let propagated = described["Config"]["PropagatedMount"].as_str();
         let plugin = VolumePlugin::Managed {
             socket: entry.path().join(socket.unwrap_or(&own_socket)),
-            home,
+            plugin_directory,
             propagated: propagated
                 .filter(|path| !path.is_empty())
                 .map(|path| Path::new("/").join(path)),
@@ -171,7 +177,7 @@ fn is_file_name(driver: &str) -> bool {
     !driver.contains('/')
 }
 
-fn json(file: &Path) -> anyhow::Result<Value> {
+fn read_json(file: &Path) -> anyhow::Result<Value> {
     let read = || anyhow::Ok(serde_json::from_slice(&fs::read(file)?)?);
     read().with_context(|| format!("cannot read {}", file.display()))
 }
@@ -218,7 +224,7 @@ mod tests {
         let on_host = |driver, path| {
             let path = host
                 .find(driver)?
-                .on_host(path)
+                .host_path(path)
                 .map_err(|error| error.to_string())?;
             Ok::<_, String>(path.replace(host.0.path().to_str().unwrap(), ""))
         };

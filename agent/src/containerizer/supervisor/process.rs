@@ -135,7 +135,7 @@ impl LauncherConnection {
                 .write_all(&bytes)
                 .await
                 .map_err(|error| error.to_string())?;
-            match launcher.next().await? {
+            match launcher.next_event().await? {
                 Some(launcher_event::Kind::Ready(ready)) => Ok(ready),
                 Some(_) | None => Err("it did not report that it is ready".to_owned()),
             }
@@ -144,9 +144,9 @@ impl LauncherConnection {
             .await
             .map_err(|_| not_ready(format!("it did not respond within {SET_UP_TIMEOUT:?}")))?
             .map_err(not_ready)?;
-        if let Some(clause) = ready.refused {
+        if let Some(refusal_reason) = ready.refused {
             launcher.shut_down().await;
-            return Err(not_ready(clause));
+            return Err(not_ready(refusal_reason));
         }
         if ready.n_unknown > 0 {
             tracing::warn!(
@@ -160,7 +160,7 @@ impl LauncherConnection {
                 "the container journal is corrupt; containers missing from it are treated as lost"
             );
         }
-        let found = ready.isolators.into_iter().filter_map(|probe| {
+        let probes = ready.isolators.into_iter().filter_map(|probe| {
             let isolator = Isolator::ALL
                 .into_iter()
                 .find(|isolator| isolator.name() == probe.name)?;
@@ -170,11 +170,11 @@ impl LauncherConnection {
             };
             Some((isolator, result))
         });
-        Ok((launcher, found.collect()))
+        Ok((launcher, probes.collect()))
     }
 
     /// Reads the next event.
-    async fn next(&mut self) -> Result<Option<launcher_event::Kind>, String> {
+    async fn next_event(&mut self) -> Result<Option<launcher_event::Kind>, String> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let event: Option<LauncherEvent> =

@@ -66,15 +66,15 @@ struct ProvisionerState {
     images_max: u64,
     networks: allotment_network::AgentNetworkSettings,
     /// Opened at the start for the cluster network, or else for the first container that needs it.
-    opened: OnceCell<Result<Networks, Arc<ContainerNetworkError>>>,
+    opened_networks: OnceCell<Result<Networks, Arc<ContainerNetworkError>>>,
     roots: PathBuf,
     root_removals: OutcomeCounters,
     id_ranges: IdRanges,
-    shared: SharedNetworks,
+    shared_networks: SharedNetworks,
     plugins: VolumePlugins,
     volumes: GroupVolumes,
     /// The containers that exited while no agent ran and still have external volumes.
-    left_mounted: Vec<String>,
+    orphaned_mounts: Vec<String>,
     /// The containers that were running when this agent started.
     live: BTreeSet<String>,
     /// The cleanups in progress.
@@ -116,15 +116,15 @@ impl Provisioner {
         for entry in fs::read_dir(&roots)? {
             let entry = entry?;
             if !live.contains(&*entry.file_name().to_string_lossy()) {
-                remove(&entry.path(), &root_removals);
+                remove_root_directory(&entry.path(), &root_removals);
             }
         }
         let store = Arc::new(ImageStore::open(&work_dir.join("images"))?);
         let limits = layer::LayerLimits::default();
         let bytes = limits.bytes.min(settings.images_max);
         let importer = Importer::new(Arc::clone(&store), layer::LayerLimits { bytes, ..limits });
-        let shared = SharedNetworks::recover(&roots, &live);
-        live.extend(shared.names());
+        let shared_networks = SharedNetworks::recover(&roots, &live);
+        live.extend(shared_networks.names());
         let plugins = VolumePlugins {
             paths: settings.volume_plugins.clone(),
             records: work_dir.join("external"),
@@ -135,9 +135,9 @@ impl Provisioner {
             importer,
             images_max: settings.images_max,
             networks: settings.networks(&work_dir.join("network"), cluster),
-            opened: OnceCell::new(),
-            shared,
-            left_mounted: plugins.left_behind(&live),
+            opened_networks: OnceCell::new(),
+            shared_networks,
+            orphaned_mounts: plugins.orphaned_containers(&live),
             plugins,
             roots,
             root_removals,
@@ -157,7 +157,11 @@ impl Provisioner {
     pub(super) async fn recover(&self, container: &ContainerId) -> Option<ProvisionedResources> {
         let name = container.as_str();
         let image = ProvisionedImage::recover(self.0.images.store(), &self.0.roots.join(name));
-        let shared = self.0.shared.of(name).map(|(network, _)| network);
+        let shared = self
+            .0
+            .shared_networks
+            .membership(name)
+            .map(|(network, _)| network);
         let had_networks = self.0.networks.directory.exists();
         let address = if had_networks {
             let networks = self.networks().await.ok();
@@ -166,8 +170,12 @@ impl Provisioner {
             None
         };
         let rootless_network = RootlessNetwork::read(&self.0.roots.join(name));
-        let has_more = shared.is_some() || self.0.plugins.records.join(name).exists();
-        if image.is_none() && address.is_none() && rootless_network.is_none() && !has_more {
+        let has_other_resources = shared.is_some() || self.0.plugins.records.join(name).exists();
+        if image.is_none()
+            && address.is_none()
+            && rootless_network.is_none()
+            && !has_other_resources
+        {
             return None;
         }
         Some(ProvisionedResources {
@@ -184,35 +192,35 @@ impl Provisioner {
 
     async fn networks(&self) -> Result<&Networks, NetworkProvisionError> {
         let open = || Networks::open(self.0.networks.clone(), &self.0.live).map_err(Arc::new);
-        let opened = self.0.opened.get_or_init(open).await;
+        let opened = self.0.opened_networks.get_or_init(open).await;
         opened.as_ref().map_err(|error| Arc::clone(error).into())
     }
 
     pub(crate) fn opened_networks(&self) -> Option<&Networks> {
-        self.0.opened.get()?.as_ref().ok()
+        self.0.opened_networks.get()?.as_ref().ok()
     }
 
     /// Registers a container that is about to be provisioned, so that its shared network stays
     /// until it has joined.
     pub(super) fn expect_container(&self, launch: &ContainerLaunch) {
-        if let Some(executor) = &launch.network.of_executor {
+        if let Some(executor) = &launch.network.executor_container {
             self.0
-                .shared
+                .shared_networks
                 .join(executor.as_str(), launch.container.as_str());
             // Without root, a network belongs to one container's processes.
             if launch.attempt.is_some() && !is_rootless() {
-                self.0.shared.hold(executor.as_str());
+                self.0.shared_networks.hold(executor.as_str());
             }
         }
     }
 
     pub(crate) fn shared_networks(&self) -> &SharedNetworks {
-        &self.0.shared
+        &self.0.shared_networks
     }
 
     /// Lets the network of a default executor's run end with its last container.
     pub(crate) fn release_network(&self, run: &ContainerId) {
-        let Some(unused_network) = self.0.shared.release(run.as_str()) else {
+        let Some(unused_network) = self.0.shared_networks.release(run.as_str()) else {
             return;
         };
         let this = self.clone();
@@ -235,13 +243,13 @@ impl Provisioner {
         inputs: &mpsc::Sender<AgentInput>,
     ) -> Result<ProvisionedResources, LaunchError> {
         let host_user = user.clone();
-        if launch.image.is_some() && host_user.switch.is_some() {
+        if launch.image.is_some() && host_user.switch_to.is_some() {
             check_host_ports(launch)?;
         }
         let container = launch.container.as_str();
         let image = match &launch.image {
             Some(image) => {
-                let contents = self.contents((&launch.container, image), (user, sandbox), inputs);
+                let contents = self.load_image((&launch.container, image), (user, sandbox), inputs);
                 Some((contents.await?, image))
             }
             None => None,
@@ -262,20 +270,20 @@ impl Provisioner {
             let _ = inputs.send(resolved).await;
         }
         let network = &launch.network;
-        let shared = self.0.shared.of(container);
+        let shared = self.0.shared_networks.membership(container);
         let owner = shared.as_ref().map_or(container, |(name, _)| name);
         let rootless_network = match is_rootless() {
             true if shared.as_ref().is_some_and(|(_, n_members)| *n_members > 1) => {
                 return Err(NetworkProvisionError::SharingNeedsRoot.into());
             }
-            true => RootlessNetwork::of(network)?,
+            true => RootlessNetwork::for_spec(network)?,
             false => None,
         };
-        let attached = match &network.own {
-            Some(own) if !is_rootless() => {
+        let attached = match &network.kind {
+            Some(network_kind) if !is_rootless() => {
                 let request = NetworkAttachRequest {
                     container: owner.to_owned(),
-                    network: own.clone(),
+                    network: network_kind.clone(),
                     ports: network.ports.clone(),
                     hostname: network.hostname.clone(),
                     labels: network.labels.clone(),
@@ -283,7 +291,12 @@ impl Provisioner {
                 };
                 let (networks, directory) = (self.networks().await?, self.0.roots.join(container));
                 Some(match shared {
-                    Some(_) => self.0.shared.attach(networks, request, &directory).await?,
+                    Some(_) => {
+                        self.0
+                            .shared_networks
+                            .attach(networks, request, &directory)
+                            .await?
+                    }
                     None => networks
                         .attach(request)
                         .await
@@ -295,11 +308,11 @@ impl Provisioner {
         let hostname = network.hostname.clone().or_else(|| {
             // The first 12 digits of the id, as in Docker.
             let short = || owner.chars().filter(|c| *c != '-').take(12).collect();
-            network.own.as_ref().map(|_| short())
+            network.kind.as_ref().map(|_| short())
         });
-        let is_served =
-            network.own == Some(Kind::Bridge) || network.own.is_none() && network.resolves_names;
-        let cluster_dns = match self.opened_networks().filter(|_| is_served) {
+        let uses_cluster_dns =
+            network.kind == Some(Kind::Bridge) || network.kind.is_none() && network.resolves_names;
+        let cluster_dns = match self.opened_networks().filter(|_| uses_cluster_dns) {
             Some(networks) => networks.cluster_dns(&network.scope).await,
             None => None,
         };
@@ -312,13 +325,14 @@ impl Provisioner {
                 let dns = attached.as_ref().map(|attached| attached.dns.clone());
                 let dns = dns.or(cluster_dns);
                 let dns = dns.or_else(|| rootless_network.as_ref().and_then(RootlessNetwork::dns));
-                let own = attached.as_ref().map(|attached| &attached.addresses[..]);
+                let network_kind = attached.as_ref().map(|attached| &attached.addresses[..]);
                 let gateway = attached.as_ref().and_then(|attached| attached.gateway);
-                let files = EtcFiles::of(hostname.as_deref(), network, (own, gateway), dns);
+                let files =
+                    EtcFiles::generate(hostname.as_deref(), network, (network_kind, gateway), dns);
                 let root = self.0.roots.join(container);
                 let this = self.clone();
                 let (requested, sandbox) = (requested.clone(), sandbox.to_owned());
-                let made = spawn_blocking(move || {
+                let provisioned = spawn_blocking(move || {
                     image_root::provision_image(
                         (this.0.images.store(), &this.0.id_ranges),
                         (&image, &requested),
@@ -327,7 +341,7 @@ impl Provisioner {
                         &files,
                     )
                 });
-                Some(made.await??)
+                Some(provisioned.await??)
             }
             None => None,
         };
@@ -341,7 +355,7 @@ impl Provisioner {
         }
         self.0
             .plugins
-            .mount(launch, user.on_host().as_ref())
+            .mount(launch, user.host_credentials().as_ref())
             .await?;
         if let Some(image) = &image {
             image.add_volumes(launch);
@@ -360,7 +374,7 @@ impl Provisioner {
     }
 
     /// Pulls or opens an image.
-    async fn contents(
+    async fn load_image(
         &self,
         (container, image): (&ContainerId, &ContainerImageSpec),
         (user, sandbox): (&ContainerUser, &Path),
@@ -372,11 +386,11 @@ impl Provisioner {
             }
             ImageName::Path(path) => {
                 let opening =
-                    path_image::open(&self.0.importer, (path, sandbox), user.switch.clone());
+                    path_image::open(&self.0.importer, (path, sandbox), user.switch_to.clone());
                 with_progress(opening, (container, inputs), || format!("unpacking {path}")).await?
             }
         };
-        self.sweep();
+        self.evict_unused_images();
         Ok(contents)
     }
 
@@ -410,7 +424,7 @@ impl Provisioner {
     }
 
     /// Deletes unused images if the store exceeds its size limit.
-    fn sweep(&self) {
+    fn evict_unused_images(&self) {
         let (store, max) = (Arc::clone(self.0.images.store()), self.0.images_max);
         if store.used_bytes() > max {
             spawn_blocking(move || {
@@ -425,25 +439,25 @@ impl Provisioner {
     pub(super) fn release(&self, container: &ContainerId, provided: Option<ProvisionedResources>) {
         let (this, name) = (self.clone(), container.as_str().to_owned());
         let is_network_reusable = provided.as_ref().is_some_and(|p| p.is_network_reusable);
-        let unused_network = self.0.shared.leave(&name);
+        let unused_network = self.0.shared_networks.leave(&name);
         let mut cleanups = self.cleanups();
         // Drop the cleanups that have finished.
         while cleanups.try_join_next().is_some() {}
         cleanups.spawn(async move {
-            match this.0.opened.get() {
+            match this.0.opened_networks.get() {
                 Some(Ok(networks)) if is_network_reusable => networks.detach_unchanged(&name).await,
                 Some(Ok(networks)) => networks.detach(&name).await,
                 Some(Err(_)) | None => {}
             }
             if let (Some(Ok(networks)), Some(unused_network)) =
-                (this.0.opened.get(), unused_network)
+                (this.0.opened_networks.get(), unused_network)
             {
                 networks.detach(&unused_network).await;
             }
             this.0.plugins.unmount(&name).await;
             let (root, removals) = (this.0.roots.join(&name), this.root_removals());
             let _ = spawn_blocking(move || {
-                remove(&root, &removals);
+                remove_root_directory(&root, &removals);
                 drop(provided);
             })
             .await;
@@ -451,9 +465,15 @@ impl Provisioner {
     }
 
     /// The shared volumes that a container needs.
-    pub(super) fn volumes_of(&self, launch: &ContainerLaunch) -> Option<Arc<ExecutorVolumes>> {
-        let run = launch.sandbox.run().filter(|_| launch.uses_shared())?;
-        Some(self.0.volumes.group(run.as_str()))
+    pub(super) fn shared_volumes_for(
+        &self,
+        launch: &ContainerLaunch,
+    ) -> Option<Arc<ExecutorVolumes>> {
+        let run = launch
+            .sandbox
+            .group_run()
+            .filter(|_| launch.uses_shared())?;
+        Some(self.0.volumes.executor_volumes(run.as_str()))
     }
 
     /// Starts a shared volume operation for the core. The result is sent to `inputs`.
@@ -477,7 +497,7 @@ impl Provisioner {
 
     /// Removes the shared volumes of executors that ended with an earlier agent.
     pub(crate) fn remove_volumes_except(&self, live: &[ContainerId]) {
-        for run in self.0.volumes.left_behind(live) {
+        for run in self.0.volumes.orphaned_runs(live) {
             self.remove_volumes(&run);
         }
     }
@@ -496,7 +516,7 @@ impl Provisioner {
     /// Opens the networks of an earlier run and cleans up after containers that exited in the
     /// meantime.
     pub(crate) async fn clean_up_earlier_run(&self) {
-        for container in self.0.left_mounted.clone() {
+        for container in self.0.orphaned_mounts.clone() {
             let this = self.clone();
             self.cleanups()
                 .spawn(async move { this.0.plugins.unmount(&container).await });
@@ -512,7 +532,7 @@ impl Provisioner {
     pub(crate) async fn shut_down(&self) {
         let cleanups = std::mem::take(&mut *self.cleanups());
         cleanups.join_all().await;
-        if let Some(Ok(networks)) = self.0.opened.get() {
+        if let Some(Ok(networks)) = self.0.opened_networks.get() {
             networks.leave().await;
         }
     }
@@ -550,7 +570,7 @@ async fn with_progress<T>(
 /// not apply.
 fn check_host_ports(launch: &ContainerLaunch) -> Result<(), NetworkProvisionError> {
     let lowest = launch.resources.ports().numbers().next();
-    let Some(lowest) = lowest.filter(|port| *port < 1024 && launch.network.own.is_none()) else {
+    let Some(lowest) = lowest.filter(|port| *port < 1024 && launch.network.kind.is_none()) else {
         return Ok(());
     };
     let start = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
@@ -561,7 +581,7 @@ fn check_host_ports(launch: &ContainerLaunch) -> Result<(), NetworkProvisionErro
     Err(NetworkProvisionError::PrivilegedPort { port: lowest })
 }
 
-fn remove(directory: &Path, removals: &OutcomeCounters) {
+fn remove_root_directory(directory: &Path, removals: &OutcomeCounters) {
     let removed = remove_all(directory);
     removals.count(&removed);
     if let Err(error) = removed {

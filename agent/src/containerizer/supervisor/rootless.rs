@@ -44,11 +44,11 @@ impl RootlessNetwork {
     ///
     /// # Errors
     /// The requested network needs root.
-    pub(super) fn of(
+    pub(super) fn for_spec(
         network: &ContainerNetworkSpec,
     ) -> Result<Option<Self>, NetworkProvisionError> {
-        static SAID: Once = Once::new();
-        match &network.own {
+        static WARN_ONCE: Once = Once::new();
+        match &network.kind {
             None => Ok(None),
             Some(Kind::Named(name)) => {
                 Err(NetworkProvisionError::NamedNeedsRoot { name: name.clone() })
@@ -57,7 +57,7 @@ impl RootlessNetwork {
             Some(Kind::Bridge) => {
                 let way_out = find_in_path(SLIRP_PROGRAM).filter(|_| can_open_tun());
                 if way_out.is_none() {
-                    SAID.call_once(|| {
+                    WARN_ONCE.call_once(|| {
                         tracing::warn!(
                             "this agent does not run as root and cannot use {SLIRP_PROGRAM}: \
                              containers with their own network are reachable on their published \
@@ -107,8 +107,8 @@ pub(super) fn to_wire(
     user: &ContainerUser,
     network: Option<&RootlessNetwork>,
 ) -> messages::RootlessSpec {
-    let own = (geteuid().as_raw(), nix::unistd::getegid().as_raw());
-    let (uid, gid) = user.apparent_ids.unwrap_or(own);
+    let agent_ids = (geteuid().as_raw(), nix::unistd::getegid().as_raw());
+    let (uid, gid) = user.apparent_ids.unwrap_or(agent_ids);
     let ports = network.iter().flat_map(|network| &network.ports);
     messages::RootlessSpec {
         uid,
@@ -156,14 +156,14 @@ mod tests {
             host_ip: None,
         };
         let network = ContainerNetworkSpec {
-            own: Some(Kind::Bridge),
+            kind: Some(Kind::Bridge),
             ports: vec![
                 port(31000, 80, Protocol::Udp),
                 port(31001, 80, Protocol::Tcp),
             ],
             ..Default::default()
         };
-        let apart = RootlessNetwork::of(&network).unwrap().unwrap();
+        let apart = RootlessNetwork::for_spec(&network).unwrap().unwrap();
         assert_eq!(
             (apart.published(80), apart.published(81)),
             (Some(network.ports[1]), None)
@@ -172,7 +172,7 @@ mod tests {
         apart.write(directory.path()).unwrap();
         assert_eq!(RootlessNetwork::read(directory.path()), Some(apart));
         assert_eq!(
-            RootlessNetwork::of(&ContainerNetworkSpec::default()).unwrap(),
+            RootlessNetwork::for_spec(&ContainerNetworkSpec::default()).unwrap(),
             None
         );
     }

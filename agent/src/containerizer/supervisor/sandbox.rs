@@ -39,12 +39,15 @@ pub(crate) fn make_sandbox(
         }
         let runs = task.join("runs");
         let is_new = permissions::make_private(&runs)?;
-        if let Some((uid, gid, _)) = &user.switch
-            && permissions::admit(&runs, (*uid, *gid))?
+        if let Some((uid, gid, _)) = &user.switch_to
+            && permissions::allow_user_traversal(&runs, (*uid, *gid))?
             && !is_new
         {
             // Another user had this task's or executor's id before.
-            let current = launch.sandbox.run().map(|run| runs.join(run.as_str()));
+            let current = launch
+                .sandbox
+                .group_run()
+                .map(|run| runs.join(run.as_str()));
             for run in permissions::directories_in(&runs) {
                 if Some(&run) != current.as_ref() {
                     permissions::set_mode(&run, permissions::PRIVATE)?;
@@ -82,11 +85,11 @@ pub(crate) fn make_sandbox(
         link_latest(&runs, launch.container.as_str())
     };
     // The garbage collector may remove an empty directory between two steps.
-    let made = match make() {
+    let created = match make() {
         Err(error) if error.kind() == ErrorKind::NotFound => make(),
         other => other,
     };
-    match made {
+    match created {
         Ok(()) => Ok(sandbox),
         Err(error) => Err(SandboxCreateError::TopLevel {
             path: sandbox,
@@ -111,7 +114,7 @@ fn make_dir(directory: &Path) -> io::Result<()> {
 
 /// Makes the container's user the owner of a directory.
 fn chown_to_user(directory: &Path, user: &ContainerUser) -> io::Result<()> {
-    if let Some((uid, gid, _)) = &user.switch {
+    if let Some((uid, gid, _)) = &user.switch_to {
         chown(
             directory,
             Some(Uid::from_raw(*uid)),
@@ -148,7 +151,7 @@ fn link_volume(volume: &Path, link: &Path) -> io::Result<()> {
 }
 
 /// Summarizes the files that a task left in its sandbox.
-pub(crate) fn summary(sandbox: &Path) -> allot::SandboxSummary {
+pub(crate) fn summarize_sandbox(sandbox: &Path) -> allot::SandboxSummary {
     let mut summary = allot::SandboxSummary::default();
     let Ok(entries) = fs::read_dir(sandbox) else {
         return summary;
@@ -230,7 +233,7 @@ mod tests {
         write("a", "1");
         fs::create_dir(directory.path().join("sub")).unwrap();
         symlink("/etc/passwd", directory.path().join("link")).unwrap();
-        let summary = summary(directory.path());
+        let summary = summarize_sandbox(directory.path());
         let files: Vec<(&str, u64)> = summary
             .files
             .iter()

@@ -18,7 +18,7 @@ const FILES: [&str; 2] = [".docker/config.json", ".dockercfg"];
 ///
 /// # Errors
 /// The file is there but cannot be used.
-pub(super) fn adopt(
+pub(super) fn use_fetched_credentials(
     image: &mut ContainerImageSpec,
     sandbox: &Path,
 ) -> Result<(), ImageProvisionError> {
@@ -32,7 +32,7 @@ pub(super) fn adopt(
         let Ok(file) = openat2(&sandbox, name, flags, Mode::empty(), ResolveFlags::BENEATH) else {
             continue;
         };
-        let (text, config) = read(file.into())
+        let (text, config) = read_docker_config(file.into())
             .map_err(|cause| ImageProvisionError::FetchedLogin { file: name, cause })?;
         if config.has_login_for(pulled.registry()) {
             image.login = Some(text.into_bytes());
@@ -42,7 +42,7 @@ pub(super) fn adopt(
     Ok(())
 }
 
-fn read(file: File) -> Result<(String, DockerConfig), FetchedLoginError> {
+fn read_docker_config(file: File) -> Result<(String, DockerConfig), FetchedLoginError> {
     let mut text = String::new();
     let read = file
         .take(LOGIN_LEN_MAX as u64 + 1)

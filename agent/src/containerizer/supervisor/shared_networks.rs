@@ -38,23 +38,24 @@ struct SharedNetwork {
 impl SharedNetworks {
     /// Recovers the shared networks of the containers that an earlier agent left running.
     pub(super) fn recover(roots: &Path, live: &BTreeSet<String>) -> Self {
-        let all = Self::default();
+        let networks = Self::default();
         for container in live {
             if let Ok(name) = std::fs::read_to_string(roots.join(container).join(RECORD)) {
-                all.join(&name, container);
+                networks.join(&name, container);
             }
         }
-        all.lock()
+        networks
+            .lock()
             .values_mut()
-            .for_each(|own| own.is_recovered = true);
-        all
+            .for_each(|shared_network| shared_network.is_recovered = true);
+        networks
     }
 
     /// Holds the networks of these runs of default executors, as the earlier agent did.
     pub(crate) fn recover_held(&self, runs: &BTreeSet<ContainerId>) {
-        let mut all = self.lock();
+        let mut networks = self.lock();
         for run in runs {
-            let shared = all.entry(run.as_str().to_owned()).or_default();
+            let shared = networks.entry(run.as_str().to_owned()).or_default();
             (shared.is_held, shared.is_recovered) = (true, true);
         }
     }
@@ -66,29 +67,33 @@ impl SharedNetworks {
 
     /// Releases the hold on a network. Returns its name if it has no members.
     pub(super) fn release(&self, name: &str) -> Option<String> {
-        let mut all = self.lock();
-        let shared = all.get_mut(name)?;
+        let mut networks = self.lock();
+        let shared = networks.get_mut(name)?;
         shared.is_held = false;
         if !shared.members.is_empty() {
             return None;
         }
-        all.remove_entry(name).map(|(name, _)| name)
+        networks.remove_entry(name).map(|(name, _)| name)
     }
 
     /// Keeps the namespace of a recovered member, whose first process is `init`, for later members.
     pub(super) fn find_namespace(&self, container: &str, init: i32) {
-        let mut all = self.lock();
-        let is_wanted = |own: &&mut SharedNetwork| {
-            own.is_recovered && own.recovered_namespace.is_none() && own.members.contains(container)
+        let mut networks = self.lock();
+        let is_wanted = |shared_network: &&mut SharedNetwork| {
+            shared_network.is_recovered
+                && shared_network.recovered_namespace.is_none()
+                && shared_network.members.contains(container)
         };
-        let Some(shared) = all.values_mut().find(is_wanted) else {
+        let Some(shared) = networks.values_mut().find(is_wanted) else {
             return;
         };
-        let inode = |file: &File| file.metadata().map(|found| found.ino()).ok();
-        let of_host = File::open("/proc/self/ns/net").ok();
+        let inode = |file: &File| file.metadata().map(|metadata| metadata.ino()).ok();
+        let host_namespace = File::open("/proc/self/ns/net").ok();
         // The process may have just exited, and its PID may have been reused.
         let namespace = File::open(format!("/proc/{init}/ns/net")).ok();
-        let namespace = namespace.filter(|own| inode(own) != of_host.as_ref().and_then(inode));
+        let namespace = namespace.filter(|shared_network| {
+            inode(shared_network) != host_namespace.as_ref().and_then(inode)
+        });
         shared.recovered_namespace = namespace.map(OwnedFd::from);
     }
 
@@ -106,9 +111,9 @@ impl SharedNetworks {
     }
 
     /// The network that a container shares, and its number of members.
-    pub(super) fn of(&self, container: &str) -> Option<(String, usize)> {
-        let all = self.lock();
-        let (name, shared) = all
+    pub(super) fn membership(&self, container: &str) -> Option<(String, usize)> {
+        let networks = self.lock();
+        let (name, shared) = networks
             .iter()
             .find(|(_, shared)| shared.members.contains(container))?;
         Some((name.clone(), shared.members.len()))
@@ -131,17 +136,19 @@ impl SharedNetworks {
         std::fs::write(directory.join(RECORD), &request.container).map_err(failed)?;
         let attach = async || {
             let earlier = self.lock().get(&request.container).and_then(|shared| {
-                let found = || {
+                let cloned_namespace = || {
                     shared
                         .recovered_namespace
                         .as_ref()
                         .map(OwnedFd::try_clone)
                         .transpose()
                 };
-                shared.is_recovered.then(found)
+                shared.is_recovered.then(cloned_namespace)
             });
-            if let Some(found) = earlier
-                && let Some(attached) = networks.reattach(&request, found.map_err(failed)?).await?
+            if let Some(cloned_namespace) = earlier
+                && let Some(attached) = networks
+                    .reattach(&request, cloned_namespace.map_err(failed)?)
+                    .await?
             {
                 return Ok(attached);
             }

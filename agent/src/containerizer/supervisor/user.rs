@@ -21,7 +21,7 @@ pub(crate) struct ContainerUser {
     pub(crate) name: String,
     pub(crate) home: String,
     /// Set if the task must switch to this user. With `id_map`, these are ids inside the container.
-    pub(crate) switch: Option<FetchUser>,
+    pub(crate) switch_to: Option<FetchUser>,
     /// The uid and gid that the task sees, on an agent that cannot switch users.
     pub(crate) apparent_ids: Option<(u32, u32)>,
     /// It is a user of an image.
@@ -44,7 +44,7 @@ impl ContainerUser {
         Self {
             home,
             apparent_ids: (!is_root).then_some((uid, gid)),
-            switch: is_root.then_some((uid, gid, groups)),
+            switch_to: is_root.then_some((uid, gid, groups)),
             has_image: true,
             id_map,
             ..Self::default()
@@ -57,17 +57,18 @@ impl ContainerUser {
     /// # Errors
     /// The user does not exist on this machine, or the lookup fails.
     pub(crate) fn find(name: Option<&str>, switch_user: bool) -> Result<Self, HostUserError> {
-        let own = geteuid();
+        let agent_uid = geteuid();
         // Without a passwd file, the agent's user is named by its uid.
-        let is_other = |name: &&str| *name != Self::own().name && *name != own.to_string();
+        let is_other =
+            |name: &&str| *name != Self::agent_user().name && *name != agent_uid.to_string();
         let Some(name) = name
-            .filter(|_| switch_user && own.is_root())
+            .filter(|_| switch_user && agent_uid.is_root())
             .filter(is_other)
         else {
-            return Ok(Self::own().clone());
+            return Ok(Self::agent_user().clone());
         };
         look_up(name)?
-            .map(Self::of)
+            .map(Self::from_account)
             .ok_or_else(|| HostUserError::UnknownUser {
                 name: name.to_owned(),
             })
@@ -91,8 +92,8 @@ impl ContainerUser {
         let (user, group) = name.split_once(':').unwrap_or((name, ""));
         let account = match user.parse::<u32>() {
             Ok(uid) => {
-                let of_account = || Some(look_up(&accounts::user_name(uid)?).ok()??.gid);
-                let gid = group.parse().ok().or_else(of_account).unwrap_or(uid);
+                let account_gid = || Some(look_up(&accounts::user_name(uid)?).ok()??.gid);
+                let gid = group.parse().ok().or_else(account_gid).unwrap_or(uid);
                 Some(Account {
                     name: user.to_owned(),
                     uid,
@@ -108,16 +109,16 @@ impl ContainerUser {
             },
         };
         account
-            .map(Self::of)
+            .map(Self::from_account)
             .ok_or_else(|| HostUserError::UnknownHostUser {
                 name: user.to_owned(),
             })
     }
 
     /// The agent's own user.
-    fn own() -> &'static Self {
-        static OWN: OnceLock<ContainerUser> = OnceLock::new();
-        OWN.get_or_init(|| {
+    fn agent_user() -> &'static Self {
+        static AGENT_USER: OnceLock<ContainerUser> = OnceLock::new();
+        AGENT_USER.get_or_init(|| {
             let name = accounts::current_user();
             let account = accounts::by_name(&name).ok().flatten();
             Self {
@@ -128,23 +129,23 @@ impl ContainerUser {
         })
     }
 
-    fn of(account: Account) -> Self {
+    fn from_account(account: Account) -> Self {
         let is_own = account.uid == geteuid().as_raw();
         Self {
             name: account.name,
             home: account.home,
-            switch: (!is_own).then_some((account.uid, account.gid, account.groups)),
+            switch_to: (!is_own).then_some((account.uid, account.gid, account.groups)),
             is_dynamic: account.is_dynamic,
             ..Self::default()
         }
     }
 
     /// The host ids with which files are accessed for it; `None`: the agent's own.
-    pub(super) fn on_host(&self) -> Option<FetchUser> {
+    pub(super) fn host_credentials(&self) -> Option<FetchUser> {
         self.id_map
             .as_ref()
             .map(IdMap::host_user)
-            .or_else(|| self.switch.clone())
+            .or_else(|| self.switch_to.clone())
     }
 
     /// The directory with the `passwd` and `group` of a dynamic account.
@@ -158,7 +159,8 @@ impl ContainerUser {
     /// # Errors
     /// The host's files cannot be read, or the copies cannot be written.
     pub(super) fn write_account_files(&self, work_dir: &Path) -> Result<(), HostUserError> {
-        let (Some(directory), Some((id, ..))) = (self.account_files(work_dir), &self.switch) else {
+        let (Some(directory), Some((id, ..))) = (self.account_files(work_dir), &self.switch_to)
+        else {
             return Ok(());
         };
         let name = &self.name;
@@ -173,7 +175,7 @@ impl ContainerUser {
             }
             text.extend(entry.as_bytes());
             let path = directory.join(file);
-            if fs::read(&path).is_ok_and(|known| known == text) {
+            if fs::read(&path).is_ok_and(|existing| existing == text) {
                 return Ok(());
             }
             // Running tasks have the file mounted, so it is replaced and not rewritten.

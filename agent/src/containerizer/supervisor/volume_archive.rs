@@ -71,20 +71,23 @@ pub(super) fn pack(top: &Path, record: Option<Vec<u8>>, out: &mut dyn Write) -> 
     let (mut pending, mut buffer) = (vec![PathBuf::from(".")], vec![0; XATTR_LEN_MAX]);
     while let Some(name) = pending.pop() {
         let path = top.join(&name);
-        let found = fs::symlink_metadata(&path)?;
-        let kind = found.file_type();
+        let metadata = fs::symlink_metadata(&path)?;
+        let kind = metadata.file_type();
         let is_special = kind.is_socket() || kind.is_block_device() || kind.is_char_device();
         if is_special || path == top.join(LOST_AND_FOUND) {
             continue;
         }
         let mut extensions = xattrs(&path, &mut buffer)?;
         extensions.extend(comment.take());
-        archive
-            .append_pax_extensions(extensions.iter().map(|(key, it)| (key.as_str(), &it[..])))?;
+        archive.append_pax_extensions(
+            extensions
+                .iter()
+                .map(|(key, value)| (key.as_str(), &value[..])),
+        )?;
         let mut header = Header::new_gnu();
-        header.set_metadata(&found);
+        header.set_metadata(&metadata);
         header.set_size(0);
-        let inode = (found.dev(), found.ino());
+        let inode = (metadata.dev(), metadata.ino());
         if let Some(first) = first_names.get(&inode) {
             header.set_entry_type(EntryType::Link);
             archive.append_link(&mut header, &name, first)?;
@@ -97,7 +100,7 @@ pub(super) fn pack(top: &Path, record: Option<Vec<u8>>, out: &mut dyn Write) -> 
             for entry in fs::read_dir(&path)? {
                 pending.push(name.join(entry?.file_name()));
             }
-        } else if kind.is_file() && found.nlink() > 1 {
+        } else if kind.is_file() && metadata.nlink() > 1 {
             first_names.entry(inode).or_insert(name);
         }
     }
@@ -112,7 +115,7 @@ struct ArchivedAttributes {
 }
 
 impl ArchivedAttributes {
-    fn of(entry: &mut Entry<'_, &mut dyn Read>) -> io::Result<Self> {
+    fn from_entry(entry: &mut Entry<'_, &mut dyn Read>) -> io::Result<Self> {
         let mut extensions = Vec::new();
         for extension in entry.pax_extensions()?.into_iter().flatten() {
             let extension = extension?;
@@ -174,19 +177,22 @@ impl UnpackedDirectories {
     pub(super) fn apply(&self, top: &Path, except: &[&str]) -> io::Result<()> {
         let deepest_first = self.0.iter().rev();
         deepest_first
-            .filter(|(name, _)| !except.iter().any(|it| name.starts_with(it)))
+            .filter(|(name, _)| !except.iter().any(|excluded| name.starts_with(excluded)))
             .try_for_each(|(name, attributes)| attributes.apply(&top.join(name)))
     }
 }
 
 /// An entry's path below `top`. It passes through no symbolic link.
-fn checked_name(top: &Path, given: &Path) -> io::Result<PathBuf> {
+fn checked_name(top: &Path, entry_path: &Path) -> io::Result<PathBuf> {
     let mut name = PathBuf::new();
-    for part in given.components().filter(|it| *it != Component::CurDir) {
+    for part in entry_path
+        .components()
+        .filter(|component| *component != Component::CurDir)
+    {
         name.push(part);
         if !matches!(part, Component::Normal(_)) || top.join(&name).is_symlink() {
             return Err(invalid(format!(
-                "the path {given:?} may lead out of the volume"
+                "the path {entry_path:?} may lead out of the volume"
             )));
         }
     }
@@ -204,7 +210,7 @@ pub(super) fn unpack(input: &mut dyn Read, top: &Path) -> io::Result<UnpackedDir
             continue;
         }
         let name = checked_name(top, &entry.path()?)?;
-        let (path, attributes) = (top.join(&name), ArchivedAttributes::of(&mut entry)?);
+        let (path, attributes) = (top.join(&name), ArchivedAttributes::from_entry(&mut entry)?);
         // A directory that the archive does not list belongs to the owner of its first file.
         for parent in name.ancestors().skip(1) {
             if directories.0.contains_key(parent) {

@@ -44,7 +44,7 @@ pub(super) struct VolumeUse {
 
 impl VolumeUse {
     /// The persistent volumes of a container, without external ones.
-    pub(super) fn all(launch: &ContainerLaunch, work_dir: &Path) -> Vec<Self> {
+    pub(super) fn for_launch(launch: &ContainerLaunch, work_dir: &Path) -> Vec<Self> {
         let linked = launch.volumes.iter().map(|volume| Self {
             volume: work_dir.join(&volume.directory),
             is_linked: true,
@@ -130,20 +130,20 @@ impl VolumeOwners {
     /// The volume is sealed, or its owner cannot be changed.
     pub(super) fn claim(
         &self,
-        used: &VolumeUse,
+        volume_use: &VolumeUse,
         container: &ContainerId,
         user: &ContainerUser,
     ) -> Result<(), VolumeProvisionError> {
-        volume_seal::check(&self.work_dir, &used.volume)?;
+        volume_seal::check_unsealed(&self.work_dir, &volume_use.volume)?;
         let lock = {
             let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-            Arc::clone(locks.entry(used.volume.clone()).or_default())
+            Arc::clone(locks.entry(volume_use.volume.clone()).or_default())
         };
         let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.try_claim(used, container, user)
+        self.try_claim(volume_use, container, user)
             .map_err(|error| VolumeProvisionError::ChangeOwner {
-                path: used.volume.clone(),
+                path: volume_use.volume.clone(),
                 error,
             })
     }
@@ -163,22 +163,23 @@ impl VolumeOwners {
 
     fn try_claim(
         &self,
-        used: &VolumeUse,
+        volume_use: &VolumeUse,
         container: &ContainerId,
         user: &ContainerUser,
     ) -> io::Result<()> {
-        let volume = &used.volume;
-        sandbox::volumes::prepare(&self.work_dir, volume)?;
+        let volume = &volume_use.volume;
+        sandbox::volumes::ensure_volume(&self.work_dir, volume)?;
         let is_mount = is_mount_root(volume);
         if is_mount && user.has_image && is_unused(volume) && geteuid().is_root() {
             // As in any other volume, the image's other users can read it.
             permissions::set_mode(volume, 0o755)?;
         }
-        let is_shared = used.is_shared && shared::join(&self.work_dir, used, container, user)?;
-        let Some((uid, gid, _)) = user.on_host() else {
+        let is_shared =
+            volume_use.is_shared && shared::add_user(&self.work_dir, volume_use, container, user)?;
+        let Some((uid, gid, _)) = user.host_credentials() else {
             return Ok(());
         };
-        if used.is_linked && !is_mount {
+        if volume_use.is_linked && !is_mount {
             self.allow_traversal(volume, (uid, gid))?;
         }
         if is_shared {
@@ -188,14 +189,14 @@ impl VolumeOwners {
             std::os::unix::fs::chown(volume, Some(uid), Some(gid))?;
         }
         let path = record_path(&self.work_dir, volume);
-        let record: Option<VolumeOwnerRecord> = read(&path);
+        let record: Option<VolumeOwnerRecord> = read_record(&path);
         let is_root_image = user.has_image && user.id_map.is_none();
         let last = match &record {
             Some(record) if self.is_running(record.writer.as_deref()) => return Ok(()),
             Some(record) => [record.uids, record.gids],
             // Files of root pass to an image's other main user, as under Mesos.
             None if is_root_image => match fs::metadata(volume)?.uid() {
-                0 if uid != 0 && !used.read_only => {
+                0 if uid != 0 && !volume_use.read_only => {
                     [0, 0].map(|host| VolumeIds { host, image: None })
                 }
                 _ => return Ok(()),
@@ -203,8 +204,8 @@ impl VolumeOwners {
             // The owner of an image's volume may be any of its users.
             None if user.id_map.is_some() => [uid, gid].map(|host| VolumeIds { host, image: None }),
             None => {
-                let top = fs::metadata(volume)?;
-                [top.uid(), top.gid()].map(|host| VolumeIds { host, image: None })
+                let metadata = fs::metadata(volume)?;
+                [metadata.uid(), metadata.gid()].map(|host| VolumeIds { host, image: None })
             }
         };
         let images = match &user.id_map {
@@ -230,15 +231,15 @@ impl VolumeOwners {
             })?;
         }
         if is_root_image {
-            return forget(&self.work_dir, volume);
+            return delete_record(&self.work_dir, volume);
         }
         let record = VolumeOwnerRecord {
             uids,
             gids,
-            is_linked: used.is_linked,
-            writer: (!used.read_only).then(|| container.to_string()),
+            is_linked: volume_use.is_linked,
+            writer: (!volume_use.read_only).then(|| container.to_string()),
         };
-        write(&path, &record, container)
+        write_record(&path, &record, container)
     }
 
     /// Lets a user reach a volume through a symlink. Other users of symlinks traverse the same
@@ -246,11 +247,11 @@ impl VolumeOwners {
     fn allow_traversal(&self, volume: &Path, user: (u32, u32)) -> io::Result<()> {
         let role = volume.parent().ok_or(ErrorKind::InvalidInput)?;
         for sibling in permissions::directories_in(role) {
-            if !shared::close(&self.work_dir, &sibling)? {
+            if !shared::restrict_to_members(&self.work_dir, &sibling)? {
                 permissions::set_mode(&sibling, permissions::PRIVATE)?;
             }
         }
-        permissions::admit(role, user).map(drop)
+        permissions::allow_user_traversal(role, user).map(drop)
     }
 
     fn is_running(&self, container: Option<&str>) -> bool {
@@ -265,17 +266,18 @@ pub(super) fn is_unused(volume: &Path) -> bool {
     let is_empty = |mut entries: fs::ReadDir| {
         entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
     };
-    fs::metadata(volume).is_ok_and(|found| found.uid() == 0)
+    fs::metadata(volume).is_ok_and(|metadata| metadata.uid() == 0)
         && fs::read_dir(volume).is_ok_and(is_empty)
 }
 
 /// Whether a running task may reach this volume through a link.
 pub(super) fn may_be_linked(work_dir: &Path, volume: &Path) -> bool {
-    read::<VolumeOwnerRecord>(&record_path(work_dir, volume)).is_none_or(|record| record.is_linked)
+    read_record::<VolumeOwnerRecord>(&record_path(work_dir, volume))
+        .is_none_or(|record| record.is_linked)
 }
 
 /// Deletes the record of a volume.
-pub(super) fn forget(work_dir: &Path, volume: &Path) -> io::Result<()> {
+pub(super) fn delete_record(work_dir: &Path, volume: &Path) -> io::Result<()> {
     match fs::remove_file(record_path(work_dir, volume)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         other => other,
@@ -295,11 +297,11 @@ pub(super) fn disk_records(work_dir: &Path, volume: &Path) -> PathBuf {
     work_dir.join("meta/disks").join(relative)
 }
 
-fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+fn read_record<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-fn write(path: &Path, record: &impl Serialize, container: &ContainerId) -> io::Result<()> {
+fn write_record(path: &Path, record: &impl Serialize, container: &ContainerId) -> io::Result<()> {
     let draft = path.with_file_name(format!(".{container}"));
     fs::create_dir_all(path.parent().ok_or(ErrorKind::InvalidInput)?)?;
     fs::write(&draft, serde_json::to_vec(record)?)?;
@@ -309,9 +311,9 @@ fn write(path: &Path, record: &impl Serialize, container: &ContainerId) -> io::R
 
 /// Changes the owner of everything in a tree. It follows no link, whatever is renamed meanwhile.
 pub(super) fn chown_tree(top: &Path, owner: impl Fn(u32, u32) -> (u32, u32)) -> io::Result<()> {
-    walk(top, |file, found| {
-        let (uid, gid) = owner(found.st_uid, found.st_gid);
-        if (uid, gid) != (found.st_uid, found.st_gid) {
+    walk(top, |file, stat| {
+        let (uid, gid) = owner(stat.st_uid, stat.st_gid);
+        if (uid, gid) != (stat.st_uid, stat.st_gid) {
             let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
             fchownat(file, "", Some(uid), Some(gid), AtFlags::AT_EMPTY_PATH)?;
         }
@@ -331,24 +333,24 @@ pub(super) fn walk(
             Err(rustix::io::Errno::NOENT) => return Ok(None),
             other => other?,
         };
-        let found = fstat(&file)?;
-        change(&file, &found)?;
-        if FileType::from_raw_mode(found.st_mode) != FileType::Directory {
+        let stat = fstat(&file)?;
+        change(&file, &stat)?;
+        if FileType::from_raw_mode(stat.st_mode) != FileType::Directory {
             return Ok(None);
         }
         let entries = openat(&file, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
         Ok(Some((file, Dir::new(entries)?)))
     };
     let top = CString::new(top.as_os_str().as_encoded_bytes())?;
-    let mut open = Vec::from_iter(visit(CWD, &top)?);
-    while let Some((directory, entries)) = open.last_mut() {
+    let mut open_directories = Vec::from_iter(visit(CWD, &top)?);
+    while let Some((directory, entries)) = open_directories.last_mut() {
         let Some(entry) = entries.next().transpose()? else {
-            open.pop();
+            open_directories.pop();
             continue;
         };
         if ![c".", c".."].contains(&entry.file_name()) {
             let below = visit(directory.as_fd(), entry.file_name())?;
-            open.extend(below);
+            open_directories.extend(below);
         }
     }
     Ok(())

@@ -49,7 +49,7 @@ impl VolumePlugins {
         let n_described = volumes.len();
         volumes.extend(external::from_environment(&launch.environment)?);
         let is_docker = launch.image.as_ref().is_some_and(|image| !image.in_sandbox);
-        for (at, volume) in volumes.iter_mut().enumerate() {
+        for (index, volume) in volumes.iter_mut().enumerate() {
             let Some(MountSource::External(external)) = &volume.source else {
                 continue;
             };
@@ -66,7 +66,7 @@ impl VolumePlugins {
                 fs::write(self.records.join(container), serde_json::to_vec(&recorded)?)?;
                 let mount = json!({ "Name": name, "ID": container });
                 let response = call(&plugin, "Mount", &mount).await?;
-                plugin.on_host(response["Mountpoint"].as_str().unwrap_or_default())
+                plugin.host_path(response["Mountpoint"].as_str().unwrap_or_default())
             };
             let host_path =
                 mounted
@@ -82,7 +82,7 @@ impl VolumePlugins {
             {
                 tracing::warn!(driver, name, %error, "cannot change the owner of a new external volume to its task's user");
             }
-            volume.populate |= is_docker && at >= n_described;
+            volume.populate |= is_docker && index >= n_described;
             volume.source = Some(MountSource::Persistent(host_path));
         }
         Ok(())
@@ -117,7 +117,7 @@ impl VolumePlugins {
     }
 
     /// The containers with volumes that are not among the `live` ones.
-    pub(super) fn left_behind(&self, live: &BTreeSet<String>) -> Vec<String> {
+    pub(super) fn orphaned_containers(&self, live: &BTreeSet<String>) -> Vec<String> {
         let files = fs::read_dir(&self.records).into_iter().flatten().flatten();
         let names = files.filter_map(|file| file.file_name().into_string().ok());
         names.filter(|name| !live.contains(name)).collect()

@@ -2,7 +2,7 @@
 //!
 //! Each such volume has a file in `meta/volume-seals`. Its lock is held for one call, and its
 //! content is the seal, which survives a crash. A caller locks first and then looks for running
-//! tasks, so every task is either found or fails [`check`].
+//! tasks, so every task is either found or fails [`check_unsealed`].
 //!
 //! A *seal* is a persisted mark that a volume is being moved or removed, or is incompletely
 //! imported.
@@ -36,7 +36,7 @@ pub(crate) enum SealError {
 
 /// The seal file of a volume. Its name is a hash, because the volume's path can be too long for a
 /// file name.
-fn file_of(work_dir: &Path, volume: &Path) -> PathBuf {
+fn seal_path(work_dir: &Path, volume: &Path) -> PathBuf {
     let relative = volume.strip_prefix(work_dir).unwrap_or(volume);
     let relative: PathBuf = relative.components().collect();
     let hash = digest(&SHA256, relative.as_os_str().as_encoded_bytes());
@@ -44,8 +44,8 @@ fn file_of(work_dir: &Path, volume: &Path) -> PathBuf {
     work_dir.join(SEALS).join(digits.collect::<String>())
 }
 
-pub(crate) fn read(work_dir: &Path, volume: &Path) -> io::Result<VolumeSeal> {
-    match fs::read(file_of(work_dir, volume)) {
+pub(crate) fn read_seal(work_dir: &Path, volume: &Path) -> io::Result<VolumeSeal> {
+    match fs::read(seal_path(work_dir, volume)) {
         Ok(content) => Ok(match content.first() {
             None | Some(b'0') => VolumeSeal::None,
             Some(b'1') => VolumeSeal::Leaving,
@@ -64,13 +64,13 @@ fn lock_error(error: TryLockError, volume: &Path) -> SealError {
 }
 
 /// Whether a task may start on the volume.
-pub(super) fn check(work_dir: &Path, volume: &Path) -> Result<(), SealError> {
-    let file = match File::open(file_of(work_dir, volume)) {
+pub(super) fn check_unsealed(work_dir: &Path, volume: &Path) -> Result<(), SealError> {
+    let file = match File::open(seal_path(work_dir, volume)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         other => other?,
     };
     (file.try_lock_shared()).map_err(|error| lock_error(error, volume))?;
-    match read(work_dir, volume)? {
+    match read_seal(work_dir, volume)? {
         VolumeSeal::None => Ok(()),
         VolumeSeal::Leaving => Err(SealError::Leaving(volume.to_owned())),
         _ => Err(SealError::Incomplete(volume.to_owned())),
@@ -78,8 +78,8 @@ pub(super) fn check(work_dir: &Path, volume: &Path) -> Result<(), SealError> {
 }
 
 /// Deletes the seal of a destroyed volume.
-pub(super) fn forget(work_dir: &Path, volume: &Path) -> io::Result<()> {
-    match fs::remove_file(file_of(work_dir, volume)) {
+pub(super) fn delete_seal(work_dir: &Path, volume: &Path) -> io::Result<()> {
+    match fs::remove_file(seal_path(work_dir, volume)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         other => other,
     }
@@ -98,7 +98,7 @@ impl LockedVolume {
         fs::create_dir_all(work_dir.join(SEALS))?;
         let mut options = File::options();
         options.write(true).create(true).truncate(false);
-        let file = options.open(file_of(&work_dir, &directory))?;
+        let file = options.open(seal_path(&work_dir, &directory))?;
         file.try_lock()
             .map_err(|error| lock_error(error, &directory))?;
         Ok(Self {
@@ -109,7 +109,7 @@ impl LockedVolume {
     }
 
     pub(super) fn seal(&self) -> io::Result<VolumeSeal> {
-        read(&self.work_dir, &self.directory)
+        read_seal(&self.work_dir, &self.directory)
     }
 
     pub(crate) fn require_complete(&self) -> Result<(), SealError> {

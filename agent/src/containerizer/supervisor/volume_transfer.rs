@@ -9,7 +9,7 @@ use allotment_images::remove::remove_all;
 use allotment_proto::allot::VolumeSeal;
 use flate2::bufread::MultiGzDecoder;
 
-use super::sandbox::volumes::{LOST_AND_FOUND, prepare, remove};
+use super::sandbox::volumes::{LOST_AND_FOUND, ensure_volume, remove};
 use super::volume_seal::LockedVolume;
 use super::{volume_archive, volume_owner};
 
@@ -35,9 +35,9 @@ pub(crate) enum ImportError {
 /// The bytes that a volume takes on its disk, unless it has very many files.
 pub(crate) fn used_bytes(volume: &Path) -> Option<u64> {
     let (n_files, bytes) = (Cell::new(0), Cell::new(0));
-    let walked = volume_owner::walk(volume, |_, found| {
+    let walked = volume_owner::walk(volume, |_, stat| {
         n_files.set(n_files.get() + 1);
-        bytes.set(bytes.get() + found.st_blocks.unsigned_abs() * 512);
+        bytes.set(bytes.get() + stat.st_blocks.unsigned_abs() * 512);
         if n_files.get() > MEASURED_FILES_MAX {
             return Err(ErrorKind::FileTooLarge.into());
         }
@@ -48,7 +48,7 @@ pub(crate) fn used_bytes(volume: &Path) -> Option<u64> {
 
 fn contents(directory: &Path) -> io::Result<Vec<DirEntry>> {
     let mut entries: Vec<DirEntry> = fs::read_dir(directory)?.collect::<io::Result<_>>()?;
-    entries.retain(|it| it.file_name() != STAGING && it.file_name() != LOST_AND_FOUND);
+    entries.retain(|entry| entry.file_name() != STAGING && entry.file_name() != LOST_AND_FOUND);
     Ok(entries)
 }
 
@@ -71,7 +71,7 @@ impl LockedVolume {
         }
         let is_compressed = input.fill_buf()?.starts_with(&GZIP_MAGIC);
         self.set_seal(VolumeSeal::Incomplete)?;
-        prepare(&self.work_dir, volume)?;
+        ensure_volume(&self.work_dir, volume)?;
         // A task may have left anything under that name.
         fs::remove_file(&staging).or_else(|_| remove_all(&staging))?;
         fs::create_dir(&staging)?;
@@ -104,7 +104,7 @@ impl LockedVolume {
 
     fn set_owner_record(&self, record: Option<&[u8]>) -> io::Result<()> {
         let Some(record) = record else {
-            return volume_owner::forget(&self.work_dir, &self.directory);
+            return volume_owner::delete_record(&self.work_dir, &self.directory);
         };
         let path = volume_owner::record_path(&self.work_dir, &self.directory);
         path.parent().map(fs::create_dir_all).transpose()?;
@@ -117,7 +117,7 @@ impl LockedVolume {
 mod tests {
     use std::process::Command;
 
-    use super::super::volume_seal::{SealError, check};
+    use super::super::volume_seal::{SealError, check_unsealed};
     use super::*;
 
     fn sh(directory: &Path, script: &str) -> Vec<u8> {
@@ -206,7 +206,7 @@ mod tests {
     fn a_seal_outlasts_the_lock() {
         let work = tempfile::tempdir().unwrap();
         let locked = volume(work.path(), "v", "true");
-        let check = || check(work.path(), &work.path().join("volumes/v/"));
+        let check = || check_unsealed(work.path(), &work.path().join("volumes/v/"));
         assert!(matches!(check(), Err(SealError::Busy(_))));
         locked.set_seal(VolumeSeal::Leaving).unwrap();
         drop(locked);

@@ -37,7 +37,7 @@ impl Hardening {
     pub(in super::super) fn denies_sys_admin(&self) -> bool {
         const SYS_ADMIN: u64 = 1 << 21;
         self.capabilities
-            .is_some_and(|own| own.bounding & SYS_ADMIN == 0)
+            .is_some_and(|capabilities| capabilities.bounding & SYS_ADMIN == 0)
     }
 }
 
@@ -138,15 +138,15 @@ impl TaskCapabilities {
     /// Sets the capability sets. Call it after changing the user: a non-root user has lost all
     /// capabilities by then unless they were kept.
     #[expect(unsafe_code, reason = "capset has no safe wrapper")]
-    pub(super) fn apply_sets(&self, root: bool) -> Result<(), Errno> {
-        if !root && !self.ambient {
+    pub(super) fn apply_sets(&self, is_root: bool) -> Result<(), Errno> {
+        if !is_root && !self.ambient {
             return Ok(());
         }
         let header = CapHeader {
             version: CAP_VERSION_3,
             pid: 0,
         };
-        let part = |shift: u32| {
+        let cap_data = |shift: u32| {
             let bits = u32::try_from(self.effective >> shift & 0xffff_ffff).unwrap_or(0);
             CapData {
                 effective: bits,
@@ -154,7 +154,7 @@ impl TaskCapabilities {
                 inheritable: if self.ambient { bits } else { 0 },
             }
         };
-        let data = [part(0), part(32)];
+        let data = [cap_data(0), cap_data(32)];
         // SAFETY: version 3 takes two data structs; both pointers are to live locals.
         Errno::result(unsafe {
             libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr())

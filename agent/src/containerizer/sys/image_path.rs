@@ -19,15 +19,15 @@ pub(in super::super) fn open_image(
     path: &str,
     user: Option<&(u32, u32, Vec<u32>)>,
 ) -> Result<File, Errno> {
-    let how = OpenHow::new()
+    let open_how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
     with_fs_user(user, || {
-        let opened = openat2(from, path, how)?;
+        let opened = openat2(from, path, open_how)?;
         if fstatfs(&opened)?.filesystem_type() == PROC_SUPER_MAGIC {
             return Err(Errno::ELOOP);
         }
-        match openat2(&opened, ".", how) {
+        match openat2(&opened, ".", open_how) {
             Ok(_) | Err(Errno::ENOTDIR) => Ok(opened.into()),
             Err(errno) => Err(errno),
         }

@@ -113,10 +113,10 @@ pub(super) fn watch(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Closes every descriptor that is not listed.
 #[expect(unsafe_code, reason = "close_range has no safe wrapper")]
-pub(super) fn close_all_but(mut kept: Vec<RawFd>) {
-    kept.sort_unstable();
+pub(super) fn close_all_but(mut keep_open: Vec<RawFd>) {
+    keep_open.sort_unstable();
     let mut first = 0;
-    for fd in kept {
+    for fd in keep_open {
         if first < fd {
             // SAFETY: as in `close_from`: only called in a fork that never returns to the
             // descriptors' owners.

@@ -53,18 +53,18 @@ impl MountAttr {
     }
 }
 
-/// A detached copy of the mounts at and below `place`.
+/// A detached copy of the mounts at and below `source`.
 ///
 /// # Errors
 /// `EPERM` without privileges, `ENOSYS` before Linux 5.2.
 #[expect(unsafe_code, reason = "open_tree has no safe wrapper")]
-pub(in super::super) fn clone_tree(place: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
+pub(in super::super) fn clone_tree(source: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     let flags = libc::OPEN_TREE_CLONE
         | libc::OPEN_TREE_CLOEXEC
         | (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE) as libc::c_uint;
     // SAFETY: the path is a static string; the kernel only reads it.
     let fd = Errno::result(unsafe {
-        libc::syscall(libc::SYS_open_tree, place.as_raw_fd(), c"".as_ptr(), flags)
+        libc::syscall(libc::SYS_open_tree, source.as_raw_fd(), c"".as_ptr(), flags)
     })?;
     let fd = c_int::try_from(fd).map_err(|_| Errno::EBADF)?;
     // SAFETY: the kernel just created the descriptor, so nothing else owns it.

@@ -65,8 +65,8 @@ pub(in super::super) fn started_by(pid: i32, instant: Duration) -> bool {
     let ticks_per_second = u64::try_from(ticks_per_second).unwrap_or(100).max(1);
     start.is_some_and(|ticks| {
         // The kernel rounds down to ticks, so the compared instant must be rounded down too.
-        let at = instant.as_nanos() * u128::from(ticks_per_second) / 1_000_000_000;
-        u128::from(ticks) <= at
+        let instant_ticks = instant.as_nanos() * u128::from(ticks_per_second) / 1_000_000_000;
+        u128::from(ticks) <= instant_ticks
     })
 }
 

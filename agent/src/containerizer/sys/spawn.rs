@@ -353,7 +353,7 @@ pub(in super::super) fn spawn_task(
         )
     };
     let mut pid = clone(libc::CLONE_VM | libc::CLONE_VFORK);
-    if context.memory.get() == ChildMemory::Own {
+    if context.memory.get() == ChildMemory::Copied {
         // The first child has exited and is reaped with the task's processes.
         pid = clone(0);
     }
@@ -493,20 +493,20 @@ fn become_task(context: &SpawnContext<'_>) -> SpawnStage {
         return SpawnStage::Capabilities;
     }
     if let Some((uid, gid)) = ids {
-        let became = unsafe {
+        let switched = unsafe {
             libc::syscall(libc::SYS_setresgid, gid, gid, gid) == 0
                 && libc::syscall(libc::SYS_setresuid, uid, uid, uid) == 0
         };
-        if !became {
+        if !switched {
             return SpawnStage::Credentials;
         }
     }
-    let root = ids.is_none_or(|(uid, _)| uid == 0);
-    let settled = hardening
+    let is_root = ids.is_none_or(|(uid, _)| uid == 0);
+    let sets_applied = hardening
         .capabilities
         .as_ref()
-        .map_or(Ok(()), |c| c.apply_sets(root));
-    if settled.is_err() {
+        .map_or(Ok(()), |c| c.apply_sets(is_root));
+    if sets_applied.is_err() {
         return SpawnStage::Capabilities;
     }
     if plan.die_with_init {
@@ -547,26 +547,26 @@ fn become_task(context: &SpawnContext<'_>) -> SpawnStage {
 
 /// Performs the task's own steps and executes its program. A failure is the task's exit.
 fn start_up(context: &SpawnContext<'_>, startup: &StartupSteps) -> ! {
-    let Some(done) = startup.perform(context.memory.get()) else {
-        context.memory.set(ChildMemory::Own);
+    let Some(completed) = startup.perform(context.memory.get()) else {
+        context.memory.set(ChildMemory::Copied);
         exit_now(0)
     };
-    let replace = |list: &[Cell<_>], at: usize, text: &CString| {
-        if let Some(slot) = list.get(at) {
+    let replace = |list: &[Cell<_>], index: usize, text: &CString| {
+        if let Some(slot) = list.get(index) {
             slot.set(text.as_ptr());
         }
     };
-    if let Some((at, variable)) = done.variable {
-        replace(context.env, *at, variable);
+    if let Some((index, variable)) = completed.variable {
+        replace(context.env, *index, variable);
     }
-    match done.local_program {
+    match completed.local_program {
         Some(program) => {
             replace(context.argv, 0, program);
             execute(context, std::slice::from_ref(program));
         }
         None => execute(context, &context.plan.programs),
     }
-    done.fail_to_execute(Errno::last())
+    completed.fail_to_execute(Errno::last())
 }
 
 /// Makes the sandbox the current directory; false with `errno` set when that fails.
@@ -574,10 +574,10 @@ fn enter_sandbox(plan: &TaskPlan) -> bool {
     if !plan.refuses_links {
         return chdir(plan.directory.as_c_str()).is_ok();
     }
-    let how = OpenHow::new()
+    let open_how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
-    openat2(AT_FDCWD, plan.directory.as_c_str(), how)
+    openat2(AT_FDCWD, plan.directory.as_c_str(), open_how)
         .and_then(fchdir)
         .is_ok()
 }
@@ -629,10 +629,10 @@ fn redirect_outputs(context: &SpawnContext<'_>) -> bool {
 )]
 fn execute(context: &SpawnContext<'_>, programs: &[CString]) {
     let mut errno = libc::ENOENT;
-    let alone = programs.len() == 1;
+    let is_only_candidate = programs.len() == 1;
     for program in programs {
         // SAFETY: as in `become_task`. An execve that finds nothing costs a new address space.
-        if !alone && unsafe { libc::access(program.as_ptr(), libc::F_OK) } != 0 {
+        if !is_only_candidate && unsafe { libc::access(program.as_ptr(), libc::F_OK) } != 0 {
             if Errno::last_raw() == libc::EACCES {
                 errno = libc::EACCES;
             }

@@ -69,7 +69,7 @@ struct TmpdirLink {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChildMemory {
     Borrowed,
-    Own,
+    Copied,
 }
 
 /// The state after the steps are done, when the process is in its working directory.
@@ -84,7 +84,7 @@ pub(super) struct CompletedStartup<'a> {
 }
 
 /// The directory and the last component of a path.
-fn split(path: &str) -> (&str, &str) {
+fn split_path(path: &str) -> (&str, &str) {
     match path.rsplit_once('/') {
         Some(("", name)) => ("/", name),
         Some(parts) => parts,
@@ -102,21 +102,21 @@ impl StartupSteps {
         let output = |requested: &allot::startup::Output| {
             Ok(StartupOutput {
                 path: CString::new(&*requested.path)?,
-                directory: CString::new(split(&requested.path).0)?,
+                directory: CString::new(split_path(&requested.path).0)?,
                 keep: requested.keep(),
             })
         };
         let tmpdir = (env.iter().enumerate().rev())
-            .find_map(|(at, variable)| Some((at, variable.strip_prefix("TMPDIR=")?)));
+            .find_map(|(index, variable)| Some((index, variable.strip_prefix("TMPDIR=")?)));
         let link = requested.tmpdir_link.as_ref().zip(tmpdir);
-        let link = link.map(|(requested, (at, target))| {
-            let (directory, name) = split(&requested.path);
+        let link = link.map(|(requested, (index, target))| {
+            let (directory, name) = split_path(&requested.path);
             Ok(TmpdirLink {
                 directory: CString::new(directory)?,
                 name: CString::new(name)?,
                 target: CString::new(target)?,
                 prune: requested.prune(),
-                variable: (at, CString::new(format!("TMPDIR={}", requested.path))?),
+                variable: (index, CString::new(format!("TMPDIR={}", requested.path))?),
             })
         });
         let directory = requested.directory.as_deref();
@@ -143,16 +143,16 @@ impl StartupSteps {
     }
 
     /// Performs the steps, starting in the sandbox, and exits if one fails. `None`: they need
-    /// [`ChildMemory::Own`], and can be repeated.
+    /// [`ChildMemory::Copied`], and can be repeated.
     pub(super) fn perform(&self, memory: ChildMemory) -> Option<CompletedStartup<'_>> {
         // The task's paths could reach the init's descriptors through `/proc/self/fd`.
         close_from(3);
-        if memory == ChildMemory::Own {
+        if memory == ChildMemory::Copied {
             // The memory is a copy of the init's until exec, which resets this flag.
             let _ = prctl::set_dumpable(false);
         }
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        let mut done = CompletedStartup {
+        let mut completed = CompletedStartup {
             startup: self,
             sandbox: open(c".", flags, Mode::empty()).ok(),
             variable: None,
@@ -161,39 +161,41 @@ impl StartupSteps {
         if let Some(directory) = &self.directory
             && access(&**directory, AccessFlags::X_OK).is_err()
         {
-            done.fail_in(directory);
+            completed.fail_on_directory(directory);
         }
-        self.redirect(&done, memory)?;
-        if let Some((prefix, sandbox)) = self.remove_prefix.as_ref().zip(done.sandbox.as_ref()) {
+        self.redirect(&completed, memory)?;
+        if let Some((prefix, sandbox)) = self.remove_prefix.as_ref().zip(completed.sandbox.as_ref())
+        {
             remove_from(sandbox, |name| {
                 name.to_bytes().starts_with(prefix.as_bytes())
             });
         }
         let link = self.link.as_ref().filter(|link| link.create().is_ok());
-        done.variable = link.map(|link| &link.variable);
+        completed.variable = link.map(|link| &link.variable);
         for (name, content) in &self.files {
             let _ = write_file(AT_FDCWD, name, content);
         }
         if let Some(directory) = &self.directory
             && chdir(&**directory).is_err()
         {
-            done.fail_in(directory);
+            completed.fail_on_directory(directory);
         }
         let local = self.local_program.as_ref();
-        done.local_program = local.filter(|path| is_a(path, libc::S_IFREG) && is_executable(path));
-        Some(done)
+        completed.local_program =
+            local.filter(|path| has_file_type(path, libc::S_IFREG) && is_executable(path));
+        Some(completed)
     }
 
-    fn redirect(&self, done: &CompletedStartup<'_>, memory: ChildMemory) -> Option<()> {
+    fn redirect(&self, completed: &CompletedStartup<'_>, memory: ChildMemory) -> Option<()> {
         let is_borrowed = memory == ChildMemory::Borrowed;
         let outputs = self.stdout.iter().chain(&self.stderr);
         let mut paths = self.stdin.iter().chain(outputs.map(|output| &output.path));
-        if is_borrowed && paths.any(|path| is_a(path, libc::S_IFIFO)) {
+        if is_borrowed && paths.any(|path| has_file_type(path, libc::S_IFIFO)) {
             return None;
         }
         let connect = |step, (path, probed): (&CStr, &CStr), flags, to: fn(_) -> _| {
             let Ok(file) = open(path, flags | OFlag::O_CLOEXEC, FILE_MODE) else {
-                done.fail(step, path, probed)
+                completed.fail(step, path, probed)
             };
             let is_safe =
                 || fstatfs(&file).is_ok_and(|fs| fs.filesystem_type() != PROC_SUPER_MAGIC);
@@ -201,7 +203,7 @@ impl StartupSteps {
                 return None;
             }
             let connected: nix::Result<()> = to(file);
-            connected.unwrap_or_else(|_| done.fail(step, path, probed));
+            connected.unwrap_or_else(|_| completed.fail(step, path, probed));
             Some(())
         };
         if let Some(path) = &self.stdin {
@@ -275,7 +277,7 @@ impl CompletedStartup<'_> {
     }
 
     /// [`Self::fail`] for [`StartupSteps::directory`].
-    fn fail_in(&self, directory: &CStr) -> ! {
+    fn fail_on_directory(&self, directory: &CStr) -> ! {
         let errno = match Errno::last() {
             Errno::ENOENT => Errno::ENOENT,
             _ => {
@@ -283,7 +285,7 @@ impl CompletedStartup<'_> {
                 let mut buffer = [0; libc::PATH_MAX as usize];
                 let path = directory.to_bytes().strip_suffix(b"/.");
                 let _ = (&mut buffer[..]).write_all(path.unwrap_or_default());
-                CStr::from_bytes_until_nul(&buffer).map_or(Errno::ENOENT, reason)
+                CStr::from_bytes_until_nul(&buffer).map_or(Errno::ENOENT, errno_for_path)
             }
         };
         self.exit("directory", directory, errno)
@@ -291,7 +293,7 @@ impl CompletedStartup<'_> {
 
     /// Exits because `step` failed on `path`. The errno shows whether `probed` exists.
     fn fail(&self, step: &str, path: &CStr, probed: &CStr) -> ! {
-        self.exit(step, path, reason(probed))
+        self.exit(step, path, errno_for_path(probed))
     }
 
     fn exit(&self, step: &str, path: &CStr, errno: Errno) -> ! {
@@ -310,7 +312,7 @@ impl CompletedStartup<'_> {
 
 /// The errno to report for a path that could not be used: `EACCES` if it exists, otherwise
 /// `ENOENT`.
-fn reason(path: &CStr) -> Errno {
+fn errno_for_path(path: &CStr) -> Errno {
     stat(path).map_or(Errno::ENOENT, |_| Errno::EACCES)
 }
 
@@ -327,8 +329,8 @@ fn print_failure(step: &str, path: &CStr, errno: Errno) {
     let _ = writev(borrow_fd(2), &parts.map(IoSlice::new));
 }
 
-fn is_a(path: &CStr, kind: libc::mode_t) -> bool {
-    stat(path).is_ok_and(|found: FileStat| found.st_mode & libc::S_IFMT == kind)
+fn has_file_type(path: &CStr, kind: libc::mode_t) -> bool {
+    stat(path).is_ok_and(|metadata: FileStat| metadata.st_mode & libc::S_IFMT == kind)
 }
 
 fn is_executable(path: &CStr) -> bool {
@@ -358,7 +360,7 @@ fn remove_from(directory: &OwnedFd, matches: impl Fn(&CStr) -> bool) {
 }
 
 /// Reads the start of a file and returns its length. The last byte of `buffer` is not touched.
-fn head(path: &CStr, buffer: &mut [u8; HEAD_LEN + 1]) -> usize {
+fn read_head(path: &CStr, buffer: &mut [u8; HEAD_LEN + 1]) -> usize {
     let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     let [bytes @ .., _] = buffer;
     let file = open(path, flags, Mode::empty());
@@ -367,7 +369,7 @@ fn head(path: &CStr, buffer: &mut [u8; HEAD_LEN + 1]) -> usize {
 
 /// The program that a script names after `#!`.
 fn interpreter<'a>(script: &CStr, buffer: &'a mut [u8; HEAD_LEN + 1]) -> Option<&'a CStr> {
-    head(script, buffer);
+    read_head(script, buffer);
     let [b'#', b'!', line @ ..] = buffer else {
         return None;
     };
@@ -380,7 +382,7 @@ fn interpreter<'a>(script: &CStr, buffer: &'a mut [u8; HEAD_LEN + 1]) -> Option<
 /// Whether a file that the kernel cannot execute is no shell script either.
 pub(super) fn is_binary(path: &CStr) -> bool {
     let mut buffer = [0; HEAD_LEN + 1];
-    let len = head(path, &mut buffer);
+    let len = read_head(path, &mut buffer);
     let mut first_line = buffer.iter().take(len).take_while(|byte| **byte != b'\n');
     first_line.any(|byte| *byte == 0)
 }

@@ -121,7 +121,7 @@ impl TaskWrapper {
     /// The arguments that precede the program's own.
     pub(in super::super) fn command(&self) -> Vec<String> {
         let program = match &self.files[..] {
-            [program, _loader, ..] => Some(path(program)),
+            [program, _loader, ..] => Some(proc_fd_path(program)),
             _ => None,
         };
         ["allot".to_owned()].into_iter().chain(program).collect()
@@ -129,7 +129,7 @@ impl TaskWrapper {
 
     /// The task's `NAME=value` list, changed so that it cannot affect the loader.
     /// [`restore_wrapped_task`] reverses that.
-    pub(in super::super) fn environment(&self, of_task: &[String]) -> Vec<String> {
+    pub(in super::super) fn environment(&self, task_variables: &[String]) -> Vec<String> {
         let hide = |variable: &String| match variable.starts_with("LD_")
             || variable.starts_with(WRAPPED)
         {
@@ -137,12 +137,16 @@ impl TaskWrapper {
             false => variable.clone(),
         };
         // Libraries that are already loaded satisfy the program's needs, so none is searched for.
-        let libraries: Vec<String> = self.files.iter().skip(2).map(path).collect();
-        let own = [
+        let libraries: Vec<String> = self.files.iter().skip(2).map(proc_fd_path).collect();
+        let wrapper_variables = [
             format!("{WRAPPED}="),
             format!("LD_PRELOAD={}", libraries.join(":")),
         ];
-        of_task.iter().map(hide).chain(own).collect()
+        task_variables
+            .iter()
+            .map(hide)
+            .chain(wrapper_variables)
+            .collect()
     }
 
     pub(super) fn descriptors(&self) -> impl Iterator<Item = RawFd> {
@@ -150,13 +154,17 @@ impl TaskWrapper {
     }
 
     /// Moves the exposed files to read-only mounts, once a rootless init has its user namespace.
-    /// `take_again` clones a file's mount there.
+    /// `clone_mount` clones a file's mount there.
     pub(in super::super) fn protect(
         &self,
-        take_again: impl Fn(&OwnedFd) -> Result<OwnedFd, Errno>,
+        clone_mount: impl Fn(&OwnedFd) -> Result<OwnedFd, Errno>,
     ) -> Result<(), Errno> {
-        for file in self.exposed.iter().filter_map(|at| self.files.get(*at)) {
-            match take_again(file) {
+        for file in self
+            .exposed
+            .iter()
+            .filter_map(|index| self.files.get(*index))
+        {
+            match clone_mount(file) {
                 Ok(mount) => move_fd_to(read_only(mount)?, file.as_raw_fd())?,
                 // An upgrade has replaced it: nothing will start from it again, and the kernel
                 // rejects writes to a program that runs.
@@ -193,7 +201,7 @@ impl TaskWrapper {
     }
 }
 
-fn path(file: &OwnedFd) -> String {
+fn proc_fd_path(file: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 

@@ -43,12 +43,13 @@ impl AgentCore {
         })
     }
 
-    /// The executor that made a call. `from` is the container that owns the caller's socket.
+    /// The executor that made a call. `caller_container` is the container that owns the caller's
+    /// socket.
     pub(in super::super) fn authenticate(
         &mut self,
         call: &executor::Call,
         token: Option<&str>,
-        from: Option<&ContainerId>,
+        caller_container: Option<&ContainerId>,
     ) -> Result<AgentExecutorKey, ExecutorCallError> {
         let invalid =
             |error: allotment_types::IdError| ExecutorCallError::Invalid(error.to_string());
@@ -66,11 +67,11 @@ impl AgentCore {
                 key.1, key.0
             )));
         };
-        match (token, from) {
+        match (token, caller_container) {
             (Some(token), _) if constant_time_eq(token, &custom.token) => {}
             (Some(token), _) => return Err(self.wrong_token(&key.1, token)),
             (None, _) if !self.settings.executors.authenticate => {}
-            (None, Some(from)) if from != container => {
+            (None, Some(caller_container)) if caller_container != container => {
                 return Err(ExecutorCallError::Forbidden(format!(
                     "the call comes from the container of another executor than {}; send \
                      MESOS_EXECUTOR_ID from your own environment",
@@ -82,7 +83,11 @@ impl AgentCore {
         }
         match call.r#type() {
             call::Type::Subscribe => {
-                if let Some(custom) = self.executors.get_mut(&key).and_then(AgentExecutor::custom) {
+                if let Some(custom) = self
+                    .executors
+                    .get_mut(&key)
+                    .and_then(AgentExecutor::custom_state_mut)
+                {
                     custom.sends_token |= token.is_some();
                 }
             }
@@ -128,7 +133,8 @@ impl ExecutorCallError {
 }
 
 /// Compares in constant time.
-fn constant_time_eq(given: &str, token: &str) -> bool {
-    let differences = given.bytes().zip(token.bytes()).map(|(a, b)| a ^ b);
-    given.len() == token.len() && differences.fold(0, |all, one| all | one) == 0
+fn constant_time_eq(presented: &str, token: &str) -> bool {
+    let differences = presented.bytes().zip(token.bytes()).map(|(a, b)| a ^ b);
+    presented.len() == token.len()
+        && differences.fold(0, |accumulated, difference| accumulated | difference) == 0
 }

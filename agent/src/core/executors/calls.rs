@@ -11,7 +11,7 @@ use allotment_types::{ExecutorId, FrameworkId, TaskId, Timestamp};
 use prost::Message;
 
 use super::super::executor::{
-    AgentExecutor, AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase, event_of,
+    AgentExecutor, AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase, empty_event,
 };
 use super::super::task::{ExecutorUpdateResult, TaskHost, TaskVerdict, UPDATE_LEN_MAX};
 use super::super::{AgentCore, AgentEffect, AgentStep, AgentTaskKey, send};
@@ -29,11 +29,14 @@ impl AgentCore {
         step: &mut AgentStep,
     ) {
         let agent_info = self.agent_info();
-        let framework_info = self.frameworks.get(&key.0).map(|known| known.info.clone());
+        let framework_info = self
+            .frameworks
+            .get(&key.0)
+            .map(|framework| framework.info.clone());
         let Some(executor) = self.executors.get_mut(key) else {
             return;
         };
-        let mut subscribed = event_of(event::Type::Subscribed);
+        let mut subscribed = empty_event(event::Type::Subscribed);
         let mut executor_info = executor.info.clone();
         executor_info.framework_id = Some((&key.0).into());
         subscribed.subscribed = Some(event::Subscribed {
@@ -46,7 +49,7 @@ impl AgentCore {
             }),
         });
         let idle = executor.tasks.is_empty();
-        let Some(custom) = executor.custom() else {
+        let Some(custom) = executor.custom_state_mut() else {
             return;
         };
         if let Some(former) = custom.stream.replace(number) {
@@ -57,8 +60,8 @@ impl AgentCore {
         }
         custom.due_at = None;
         custom.changed = true;
-        let first = !std::mem::replace(&mut custom.subscribed, true);
-        let ending = matches!(custom.phase, CustomExecutorPhase::ShuttingDown { .. });
+        let is_first_subscription = !std::mem::replace(&mut custom.subscribed, true);
+        let is_shutting_down = matches!(custom.phase, CustomExecutorPhase::ShuttingDown { .. });
         self.executor_streams.insert(number, key.clone());
         send_to_executor(step, number, subscribed);
         let received: BTreeSet<String> = subscribe
@@ -67,26 +70,26 @@ impl AgentCore {
             .map(|task| task.task_id.value.clone())
             .collect();
         for update in subscribe.unacknowledged_updates {
-            if let Err(refusal) = self.on_executor_update(now, key, update.status, step) {
+            if let Err(error) = self.on_executor_update(now, key, update.status, step) {
                 self.counts.invalid_updates += 1;
                 step.then.push(AgentEffect::Warn(format!(
                     "rejected a status update that executor {} sent with its subscription: \
-                     {refusal}",
+                     {error}",
                     key.1
                 )));
             }
         }
         self.drop_undelivered(now, key, &received, step);
-        if ending {
-            send_to_executor(step, number, event_of(event::Type::Shutdown));
-        } else if first && idle {
+        if is_shutting_down {
+            send_to_executor(step, number, empty_event(event::Type::Shutdown));
+        } else if is_first_subscription && idle {
             let message = "it subscribed after all its tasks had been killed".to_owned();
-            self.shut_down(now, key, Some((Reason::ExecutorTerminated, message)), step);
+            self.shut_down_executor(now, key, Some((Reason::ExecutorTerminated, message)), step);
         } else {
             self.repeat_kills(key, number, step);
             self.send_queued_tasks(now, key, step);
         }
-        self.settle_executor(now, key, step);
+        self.advance_executor(now, key, step);
     }
 
     /// Drops the tasks that were sent to the executor but never reached it. Resending them might
@@ -98,8 +101,8 @@ impl AgentCore {
         received: &BTreeSet<String>,
         step: &mut AgentStep,
     ) {
-        let state = self.state_of_loss(&key.0, TaskState::TaskDropped);
-        for id in self.tasks_of(key) {
+        let state = self.lost_task_state(&key.0, TaskState::TaskDropped);
+        for id in self.executor_task_ids(key) {
             let task_key = (key.0.clone(), id.clone());
             let Some(task) = self.tasks.get_mut(&task_key) else {
                 continue;
@@ -118,24 +121,24 @@ impl AgentCore {
                 task.end_hosted(now, &terminal, &mut self.random);
                 self.counts.add(state);
                 self.on_hosted_terminated(&task_key, step);
-                self.settle(now, &task_key, step);
+                self.advance_task(now, &task_key, step);
             }
         }
     }
 
     pub(super) fn repeat_kills(&self, key: &AgentExecutorKey, number: u64, step: &mut AgentStep) {
-        for id in self.tasks_of(key) {
+        for id in self.executor_task_ids(key) {
             if let Some(task) = self.tasks.get(&(key.0.clone(), id.clone()))
-                && let TaskHost::Executor(hosted) = task.host()
+                && let TaskHost::CustomExecutor(hosted) = task.host()
                 && hosted.sent
-                && let Some(policy) = &hosted.kill
+                && let Some(policy) = &hosted.requested_kill
             {
                 send_to_executor(step, number, kill_event(&id, *policy));
             }
         }
     }
 
-    pub(super) fn tasks_of(&self, key: &AgentExecutorKey) -> Vec<TaskId> {
+    pub(super) fn executor_task_ids(&self, key: &AgentExecutorKey) -> Vec<TaskId> {
         let tasks = self.executors.get(key).map(|executor| &executor.tasks);
         tasks.into_iter().flatten().cloned().collect()
     }
@@ -154,11 +157,11 @@ impl AgentCore {
         let Some(executor) = self.executors.get_mut(key) else {
             return Ok(());
         };
-        let has = executor.tasks.contains(&id);
-        let Some(custom) = executor.custom() else {
+        let has_task = executor.tasks.contains(&id);
+        let Some(custom) = executor.custom_state_mut() else {
             return Ok(());
         };
-        if !has && !custom.may_have_had(&id) {
+        if !has_task && !custom.may_have_had(&id) {
             return Err(ExecutorCallError::Invalid(format!(
                 "executor {} has no task {id}; it may report on its own tasks only",
                 key.1
@@ -171,7 +174,7 @@ impl AgentCore {
             .as_ref()
             .is_some_and(|kill_reason| kill_reason.reason == Reason::ContainerPreempted);
         let task_key = (key.0.clone(), id.clone());
-        let task = self.tasks.get_mut(&task_key).filter(|_| has);
+        let task = self.tasks.get_mut(&task_key).filter(|_| has_task);
         if let Some(task) = task {
             let mut status = task.complete_status(now, status, (pid, address), &mut self.random);
             let state = status.state();
@@ -192,10 +195,10 @@ impl AgentCore {
                     )));
                 }
             }
-            self.settle(now, &task_key, step);
+            self.advance_task(now, &task_key, step);
         }
         if let Some(number) = stream {
-            let mut event = event_of(event::Type::Acknowledged);
+            let mut event = empty_event(event::Type::Acknowledged);
             event.acknowledged = Some(event::Acknowledged {
                 task_id: (&id).into(),
                 uuid,
@@ -215,10 +218,10 @@ impl AgentCore {
             return;
         };
         let executor = (key.0.clone(), executor);
-        if let Some(held) = self.executors.get_mut(&executor) {
-            held.on_task_terminated(&key.1);
+        if let Some(agent_executor) = self.executors.get_mut(&executor) {
+            agent_executor.on_task_terminated(&key.1);
         }
-        self.resize(&executor, step);
+        self.resize_executor(&executor, step);
     }
 
     pub(in super::super) fn on_executor_message(
@@ -227,14 +230,14 @@ impl AgentCore {
         data: bytes::Bytes,
         step: &mut AgentStep,
     ) -> Result<(), ExecutorCallError> {
-        self.count_message(data.len() <= MESSAGE_DATA_MAX && self.session.registered());
+        self.count_message(data.len() <= MESSAGE_DATA_MAX && self.session.is_registered());
         if data.len() > MESSAGE_DATA_MAX {
             return Err(ExecutorCallError::Invalid(format!(
                 "the message has {} bytes; the limit is {MESSAGE_DATA_MAX}",
                 data.len()
             )));
         }
-        if let Some(session) = self.session.current_registered() {
+        if let Some(session) = self.session.registered_session() {
             let message = allot::ExecutorMessage {
                 framework_id: (&key.0).into(),
                 executor_id: (&key.1).into(),
@@ -272,7 +275,7 @@ impl AgentCore {
         self.count_message(stream.is_some());
         // Best effort: a lost message is not reported.
         if let Some(number) = stream {
-            let mut event = event_of(event::Type::Message);
+            let mut event = empty_event(event::Type::Message);
             event.message = Some(event::Message { data: message.data });
             send_to_executor(step, number, event);
         }
@@ -296,13 +299,16 @@ impl AgentCore {
             return;
         };
         let wait = self.settings.executors.recovery_timeout;
-        if let Some(custom) = self.executors.get_mut(&key).and_then(AgentExecutor::custom)
+        if let Some(custom) = self
+            .executors
+            .get_mut(&key)
+            .and_then(AgentExecutor::custom_state_mut)
             && custom.stream == Some(number)
         {
             custom.stream = None;
             custom.due_at = Some(now + wait);
         }
-        self.settle_executor(now, &key, step);
+        self.advance_executor(now, &key, step);
     }
 }
 

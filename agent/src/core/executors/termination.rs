@@ -11,7 +11,7 @@ use allotment_types::{ExecutorId, FrameworkId, Timestamp};
 
 use super::super::executor::{
     AgentExecutor, AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase, ExecutorKillReason,
-    event_of,
+    empty_event,
 };
 use super::super::sandbox::{SandboxId, SandboxOwner};
 use super::super::task::TaskVerdict;
@@ -37,7 +37,7 @@ impl AgentCore {
         };
         let executor = (key.0.clone(), hosted.executor.clone());
         if hosted.sent {
-            task.change_hosted(|hosted| hosted.kill = Some(policy));
+            task.change_hosted(|hosted| hosted.requested_kill = Some(policy));
             if let Some(AgentExecutorKind::Custom(custom)) =
                 self.executors.get(&executor).map(|e| &e.kind)
                 && let Some(number) = custom.stream
@@ -55,7 +55,7 @@ impl AgentCore {
         let mut to_kill = vec![key.1.clone()];
         if group.is_some() {
             // The tasks of a group are delivered together or not at all.
-            let others = self.tasks_of(&executor).into_iter();
+            let others = self.executor_task_ids(&executor).into_iter();
             to_kill = others
                 .filter(|id| self.group_of(&key.0, id) == group)
                 .collect();
@@ -67,7 +67,7 @@ impl AgentCore {
                 self.counts.add(terminal.state);
                 self.on_hosted_terminated(&key, step);
             }
-            self.settle(now, &key, step);
+            self.advance_task(now, &key, step);
         }
     }
 
@@ -85,15 +85,15 @@ impl AgentCore {
         };
         let key = (framework, executor);
         let message = "Its framework shut down the executor".to_owned();
-        self.shut_down(now, &key, Some((Reason::ExecutorTerminated, message)), step);
+        self.shut_down_executor(now, &key, Some((Reason::ExecutorTerminated, message)), step);
     }
 
     /// Shuts down an executor and its tasks, with its grace period.
-    pub(in super::super) fn shut_down(
+    pub(in super::super) fn shut_down_executor(
         &mut self,
         now: Timestamp,
         key: &AgentExecutorKey,
-        why: Option<(Reason, String)>,
+        cause: Option<(Reason, String)>,
         step: &mut AgentStep,
     ) {
         let Some(executor) = self.executors.get_mut(key) else {
@@ -101,7 +101,7 @@ impl AgentCore {
         };
         let grace = self.settings.shutdown_grace(&executor.info);
         let container = executor.container.clone();
-        let Some(custom) = executor.custom() else {
+        let Some(custom) = executor.custom_state_mut() else {
             return self.kill_all_groups(now, key, step);
         };
         let destroy_at = match custom.phase {
@@ -112,7 +112,9 @@ impl AgentCore {
             }
             CustomExecutorPhase::Running { .. } => {
                 match custom.stream {
-                    Some(number) => send_to_executor(step, number, event_of(event::Type::Shutdown)),
+                    Some(number) => {
+                        send_to_executor(step, number, empty_event(event::Type::Shutdown))
+                    }
                     // It has no event stream, so send a signal instead.
                     None => step.then.push(AgentEffect::Terminate(container)),
                 }
@@ -120,9 +122,9 @@ impl AgentCore {
             }
         };
         custom.phase = CustomExecutorPhase::ShuttingDown { destroy_at };
-        custom.kill_reason = why.map(|(reason, message)| ExecutorKillReason { reason, message });
+        custom.kill_reason = cause.map(|(reason, message)| ExecutorKillReason { reason, message });
         custom.changed = true;
-        self.settle_executor(now, key, step);
+        self.advance_executor(now, key, step);
     }
 
     /// Kills all custom executors because the agent is shutting down permanently.
@@ -137,7 +139,7 @@ impl AgentCore {
                 continue;
             };
             let container = executor.container.clone();
-            if let Some(custom) = executor.custom() {
+            if let Some(custom) = executor.custom_state_mut() {
                 custom.phase = CustomExecutorPhase::ShuttingDown { destroy_at: None };
                 custom.kill_reason = Some(ExecutorKillReason {
                     reason: Reason::AgentRemoved,
@@ -146,7 +148,7 @@ impl AgentCore {
                 custom.changed = true;
                 step.then.push(AgentEffect::Destroy(container));
             }
-            self.settle_executor(now, &key, step);
+            self.advance_executor(now, &key, step);
         }
     }
 
@@ -158,7 +160,11 @@ impl AgentCore {
         step: &mut AgentStep,
     ) {
         let settings = &self.settings.executors;
-        let Some(custom) = self.executors.get_mut(key).and_then(AgentExecutor::custom) else {
+        let Some(custom) = self
+            .executors
+            .get_mut(key)
+            .and_then(AgentExecutor::custom_state_mut)
+        else {
             return;
         };
         (custom.init, custom.address) = (Some(pid), address);
@@ -177,10 +183,10 @@ impl AgentCore {
         }
         if recovering {
             // The earlier run may have exited before it requested the resize.
-            self.resize(key, step);
+            self.resize_executor(key, step);
         }
         self.send_queued_tasks(now, key, step);
-        self.settle_executor(now, key, step);
+        self.advance_executor(now, key, step);
     }
 
     /// Handles the termination of a custom executor's container.
@@ -192,19 +198,19 @@ impl AgentCore {
         step: &mut AgentStep,
     ) {
         let status = wait_status(&outcome);
-        let gone = self.state_of_loss(&key.0, TaskState::TaskGone);
+        let lost_state = self.lost_task_state(&key.0, TaskState::TaskGone);
         let Some(executor) = self.executors.get_mut(key) else {
             return;
         };
         let tasks = std::mem::take(&mut executor.tasks);
-        let Some(custom) = executor.custom() else {
+        let Some(custom) = executor.custom_state_mut() else {
             return;
         };
         if let Some(number) = custom.stream.take() {
             step.then.push(AgentEffect::CloseExecutor { number });
             self.executor_streams.remove(&number);
         }
-        let terminal = custom.terminal_status(outcome, gone);
+        let terminal = custom.terminal_status(outcome, lost_state);
         for id in tasks {
             let task_key = (key.0.clone(), id);
             if let Some(task) = self.tasks.get_mut(&task_key) {
@@ -212,7 +218,7 @@ impl AgentCore {
                 task.end_hosted(now, &terminal, &mut self.random);
                 self.counts.add(terminal.state);
             }
-            self.settle(now, &task_key, step);
+            self.advance_task(now, &task_key, step);
         }
         self.forget_executor(now, key, status, step);
     }
@@ -231,9 +237,12 @@ impl AgentCore {
         self.executor_containers.remove(&executor.container);
         self.metering.close_executor(now, key);
         self.counts.executors_terminated += 1;
-        self.complete_executor(&executor);
+        self.record_completed_executor(&executor);
         step.then.extend(executor.removal_of_volumes());
-        if let Some(at) = executor.custom().and_then(|c| c.indexed_deadline.take()) {
+        if let Some(at) = executor
+            .custom_state_mut()
+            .and_then(|c| c.indexed_deadline.take())
+        {
             self.executor_deadlines.remove(&(at, key.clone()));
         }
         self.free.add(&executor.resources.unshared());
@@ -248,7 +257,7 @@ impl AgentCore {
             container: executor.container,
         };
         let at = now + self.settings.gc_delay;
-        self.collect_at.insert((at, sandbox), executor.agent);
+        self.sandbox_deletions.insert((at, sandbox), executor.agent);
         self.release_framework(&key.0);
     }
 
@@ -258,7 +267,7 @@ impl AgentCore {
         status: Option<i32>,
         step: &mut AgentStep,
     ) {
-        if let Some(session) = self.session.current_registered() {
+        if let Some(session) = self.session.registered_session() {
             let ended = allot::ExecutorEnded {
                 framework_id: (&key.0).into(),
                 executor_id: (&key.1).into(),
@@ -273,7 +282,7 @@ impl AgentCore {
     }
 
     /// Runs a changed executor's due work and updates its deadline.
-    pub(in super::super) fn settle_executor(
+    pub(in super::super) fn advance_executor(
         &mut self,
         now: Timestamp,
         key: &AgentExecutorKey,
@@ -283,7 +292,7 @@ impl AgentCore {
             return;
         };
         let container = executor.container.clone();
-        let Some(custom) = executor.custom() else {
+        let Some(custom) = executor.custom_state_mut() else {
             return;
         };
         if let Some(at) = custom.indexed_deadline.take() {
@@ -327,16 +336,18 @@ impl AgentCore {
         }
     }
 
-    /// The state to report for a lost task: `finer`, or TASK_LOST for frameworks that are not
-    /// partition-aware.
-    pub(in super::super) fn state_of_loss(
+    /// The state to report for a lost task: `partition_aware_state`, or TASK_LOST for frameworks
+    /// that are not partition-aware.
+    pub(in super::super) fn lost_task_state(
         &self,
         framework: &FrameworkId,
-        finer: TaskState,
+        partition_aware_state: TaskState,
     ) -> TaskState {
-        let known = self.frameworks.get(framework);
-        if known.is_some_and(|known| known.has_capability(Capability::PartitionAware)) {
-            finer
+        let agent_framework = self.frameworks.get(framework);
+        if agent_framework.is_some_and(|agent_framework| {
+            agent_framework.has_capability(Capability::PartitionAware)
+        }) {
+            partition_aware_state
         } else {
             TaskState::TaskLost
         }

@@ -46,31 +46,33 @@ impl ContainerLaunch {
     /// Replaces the address placeholder. A task without an address has only loopback.
     pub(in super::super) fn fill_in_address(&mut self, address: Option<IpAddr>) {
         let attempt = self.attempt.as_ref();
-        let Some(placeholder) = attempt.and_then(|own| own.address_placeholder.as_deref()) else {
+        let Some(placeholder) =
+            attempt.and_then(|current_attempt| current_attempt.address_placeholder.as_deref())
+        else {
             return;
         };
         let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        let of_image = self.image.iter_mut().flat_map(|image| {
+        let image_arguments = self.image.iter_mut().flat_map(|image| {
             let words = image.entrypoint.iter_mut().chain(&mut image.arguments);
             words.flatten()
         });
         let values = self.environment.iter_mut().map(|(_, value)| value);
-        let texts = values.chain(&mut self.argv).chain(of_image);
+        let texts = values.chain(&mut self.argv).chain(image_arguments);
         for text in texts.filter(|text| text.contains(placeholder)) {
             *text = text.replace(placeholder, &address.to_string());
         }
     }
 
     /// Sizes the container of an INIT task that has no resources of its own.
-    pub(super) fn borrow_resources(&mut self, lent: &Resources) {
+    pub(super) fn borrow_resources(&mut self, borrowed: &Resources) {
         self.resources =
-            lent.filter(|name, _| [ResourceName::CPUS, ResourceName::MEM].contains(name));
-        let memory_bytes = launch::memory_bytes(lent);
+            borrowed.filter(|name, _| [ResourceName::CPUS, ResourceName::MEM].contains(name));
+        let memory_bytes = launch::memory_bytes(borrowed);
         match &mut self.confinement.memory_request_bytes {
             // The task has a memory limit of its own.
             Some(request) => *request = memory_bytes.min(self.memory_bytes),
             None => self.memory_bytes = memory_bytes,
         }
-        self.confinement.revocable = lent.has_revocable_cpus();
+        self.confinement.revocable = borrowed.has_revocable_cpus();
     }
 }

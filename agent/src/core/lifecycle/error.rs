@@ -66,11 +66,11 @@ pub(in crate::core) enum ProbeSpecError {
 
 /// A time in seconds is below its minimum.
 #[derive(Debug, thiserror::Error)]
-#[error("`{field}` is {value}; give {least} or more")]
+#[error("`{field}` is {value}; give {minimum} or more")]
 pub(in crate::core) struct TimeTooShortError {
     pub(super) field: &'static str,
     pub(super) value: f64,
-    pub(super) least: f64,
+    pub(super) minimum: f64,
 }
 
 /// A group with lifecycles has no MAIN task.

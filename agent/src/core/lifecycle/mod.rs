@@ -23,7 +23,7 @@ use allotment_types::{Resources, Timestamp};
 pub use attempt::LaunchAttempt;
 pub(super) use probes::{LifecycleProber, ProbeEvaluation};
 pub use probes::{ProbeProtocol, ProbeRequest};
-pub(super) use spec::{HookAction, LifecycleSpec, complete_group, lifecycle_of};
+pub(super) use spec::{HookAction, LifecycleSpec, add_default_lifecycles, lifecycle_of};
 
 use super::executor::AgentExecutorKey;
 use super::task::{AgentTask, TaskKillReason};
@@ -39,8 +39,8 @@ impl AgentCore {
     pub(super) fn advance_groups(&mut self, now: Timestamp, step: &mut AgentStep) {
         // An action that changes a task adds its group to `changed_groups` again.
         while let Some(group) = self.changed_groups.pop_first() {
-            let members = self.members(&group);
-            if self.end_idle(now, &members, step) {
+            let members = self.group_members(&group);
+            if self.end_idle_tasks(now, &members, step) {
                 continue;
             }
             self.stop_in_order(now, &members, step);
@@ -55,14 +55,14 @@ impl AgentCore {
                 if let Some(task) = self.tasks.get_mut(key)
                     && task.report(now, reports_killing, &mut self.random)
                 {
-                    self.settle(now, key, step);
+                    self.advance_task(now, key, step);
                 }
             }
         }
     }
 
     /// The live tasks of a group, in the order of its launch.
-    fn members(&self, group: &GroupKey) -> Vec<AgentTaskKey> {
+    fn group_members(&self, group: &GroupKey) -> Vec<AgentTaskKey> {
         let executor = self.executors.get(&group.0);
         let ids = executor.into_iter().flat_map(|executor| &executor.tasks);
         let mut members: Vec<(u32, AgentTaskKey)> = ids
@@ -76,7 +76,7 @@ impl AgentCore {
         members.into_iter().map(|(_, key)| key).collect()
     }
 
-    fn each<'a>(
+    fn tasks_by_keys<'a>(
         &'a self,
         keys: &'a [AgentTaskKey],
     ) -> impl DoubleEndedIterator<Item = (&'a AgentTaskKey, &'a AgentTask)> {
@@ -85,9 +85,14 @@ impl AgentCore {
     }
 
     /// Ends the tasks that have no container and will get none. Returns whether there were any.
-    fn end_idle(&mut self, now: Timestamp, members: &[AgentTaskKey], step: &mut AgentStep) -> bool {
+    fn end_idle_tasks(
+        &mut self,
+        now: Timestamp,
+        members: &[AgentTaskKey],
+        step: &mut AgentStep,
+    ) -> bool {
         let ended: Vec<(ContainerId, ContainerOutcome)> = self
-            .each(members)
+            .tasks_by_keys(members)
             .filter_map(|(_, task)| Some((task.container().clone(), task.idle_outcome()?)))
             .collect();
         let is_any = !ended.is_empty();
@@ -101,17 +106,20 @@ impl AgentCore {
     /// Stops the tasks that outlive the MAIN tasks, and signals each stopping task whose turn has
     /// come.
     fn stop_in_order(&mut self, now: Timestamp, members: &[AgentTaskKey], step: &mut AgentStep) {
-        let has = |stage| self.each(members).any(|(_, task)| task.stage() == stage);
-        let (has_main, has_init) = (has(Stage::Main), has(Stage::Init));
+        let has_stage = |stage| {
+            self.tasks_by_keys(members)
+                .any(|(_, task)| task.stage() == stage)
+        };
+        let (has_main, has_init) = (has_stage(Stage::Main), has_stage(Stage::Init));
         if !has_main {
             let rest = self
-                .each(members)
+                .tasks_by_keys(members)
                 .filter(|(_, task)| !task.is_terminating());
             let rest: Vec<AgentTaskKey> = rest.map(|(key, _)| key.clone()).collect();
             self.kill_each(now, &rest, TaskKillReason::MainTasksEnded, step);
         }
         let last_sidecar = self
-            .each(members)
+            .tasks_by_keys(members)
             .rfind(|(_, task)| task.stage() == Stage::Sidecar)
             .map(|(key, _)| key.clone())
             .filter(|_| !has_main && !has_init);
@@ -120,17 +128,17 @@ impl AgentCore {
             if let Some(task) = self.tasks.get_mut(key)
                 && task.signal_if_due(now, is_next_sidecar, &mut step.then)
             {
-                self.settle(now, key, step);
+                self.advance_task(now, key, step);
             }
         }
     }
 
     /// Gives the address of the group's network to the tasks that will join it.
     fn share_address(&mut self, members: &[AgentTaskKey]) {
-        let known = self
-            .each(members)
+        let group_address = self
+            .tasks_by_keys(members)
             .find_map(|(_, task)| task.group_address());
-        let Some(address) = known else {
+        let Some(address) = group_address else {
             return;
         };
         for key in members {
@@ -144,7 +152,7 @@ impl AgentCore {
     /// tasks once no task blocks them.
     fn start_in_order(&mut self, now: Timestamp, members: &[AgentTaskKey], step: &mut AgentStep) {
         let (mut due, mut mains, mut is_blocked) = (Vec::new(), Vec::new(), false);
-        for (key, task) in self.each(members) {
+        for (key, task) in self.tasks_by_keys(members) {
             match task.stage() {
                 _ if task.is_due_to_restart() => due.push(key.clone()),
                 _ if !task.is_waiting() => {}
@@ -157,7 +165,10 @@ impl AgentCore {
         if !is_blocked {
             due.extend(mains);
         }
-        if due.is_empty() || self.stopping != ShutdownPhase::No || self.is_any_recovering(members) {
+        if due.is_empty()
+            || self.shutdown_phase != ShutdownPhase::Running
+            || self.is_any_recovering(members)
+        {
             return;
         }
         for key in due {
@@ -169,7 +180,8 @@ impl AgentCore {
     /// container must wait for that, because the shared namespaces are recovered through the
     /// running ones.
     fn is_any_recovering(&self, members: &[AgentTaskKey]) -> bool {
-        self.each(members).any(|(_, task)| task.is_recovering())
+        self.tasks_by_keys(members)
+            .any(|(_, task)| task.is_recovering())
     }
 
     /// Starts the next container of a task with a lifecycle.
@@ -177,8 +189,8 @@ impl AgentCore {
         let Some(task) = self.tasks.get(key) else {
             return;
         };
-        let planned = self.plan_again(key, task, task.sandbox_container());
-        let lent = task
+        let planned = self.replan_member(key, task, task.sandbox_container());
+        let borrowed = task
             .resources()
             .is_empty()
             .then(|| self.borrowable_resources(key));
@@ -192,17 +204,17 @@ impl AgentCore {
         match planned {
             Ok(mut launch) => {
                 task.adapt_launch(&mut launch);
-                if let Some(lent) = lent {
-                    launch.borrow_resources(&lent);
+                if let Some(borrowed) = borrowed {
+                    launch.borrow_resources(&borrowed);
                 }
                 step.then.push(AgentEffect::Start(Box::new(launch)));
-                self.settle(now, key, step);
+                self.advance_task(now, key, step);
             }
             // The agent's settings have changed since the group was accepted.
-            Err(refusal) => {
+            Err(rejection) => {
                 let outcome = ContainerOutcome::NotStarted {
                     step: allot::LaunchStep::Other,
-                    message: refusal.message,
+                    message: rejection.message,
                 };
                 self.on_ended(now, container, (outcome, Default::default()), step);
             }
@@ -214,12 +226,12 @@ impl AgentCore {
         let Some(group) = self.tasks.get(key).and_then(AgentTask::supervised_group) else {
             return Resources::EMPTY;
         };
-        let own = self.executors.get(&group.0).map(|e| e.resources.clone());
-        let members = self.members(&group);
+        let executor_resources = self.executors.get(&group.0).map(|e| e.resources.clone());
+        let members = self.group_members(&group);
         let mains = self
-            .each(&members)
+            .tasks_by_keys(&members)
             .filter(|(_, task)| task.stage() == Stage::Main);
-        mains.fold(own.unwrap_or_default(), |sum, (_, task)| {
+        mains.fold(executor_resources.unwrap_or_default(), |sum, (_, task)| {
             sum.plus(task.resources())
         })
     }
@@ -243,7 +255,7 @@ impl AgentCore {
         self.metering.restart_task(now, &key);
         self.kill_nested_in(container, step);
         step.then.push(AgentEffect::Release(container.clone()));
-        self.settle(now, &key, step);
+        self.advance_task(now, &key, step);
         true
     }
 

@@ -19,7 +19,7 @@ pub struct ProbeRequest {
     /// Connect to the loopback address of the task's network instead of the task's address.
     pub on_loopback: bool,
     /// The protocol spoken after connecting.
-    pub exchange: ProbeProtocol,
+    pub protocol: ProbeProtocol,
 }
 
 /// The protocol of a [`ProbeRequest`].
@@ -70,7 +70,7 @@ pub(in super::super) enum ProbeEvaluation {
     Undecided,
     Passes,
     /// The first failure after a success or a start, below the threshold.
-    Falters(String),
+    FirstFailure(String),
     Fails(String),
 }
 
@@ -92,7 +92,7 @@ impl LifecycleProber {
             return ProbeEvaluation::Undecided;
         }
         self.due_at = Some(now + self.interval);
-        let fault = probed.fault();
+        let fault = probed.failure_reason();
         self.streaks = match fault {
             None => ProbeResultCounts {
                 successes: self.streaks.successes.saturating_add(1),
@@ -105,10 +105,10 @@ impl LifecycleProber {
         };
         match fault {
             None if self.streaks.successes >= self.thresholds.successes => ProbeEvaluation::Passes,
-            Some(why) if self.streaks.failures >= self.thresholds.failures => {
-                ProbeEvaluation::Fails(why)
+            Some(reason) if self.streaks.failures >= self.thresholds.failures => {
+                ProbeEvaluation::Fails(reason)
             }
-            Some(why) if self.streaks.failures == 1 => ProbeEvaluation::Falters(why),
+            Some(reason) if self.streaks.failures == 1 => ProbeEvaluation::FirstFailure(reason),
             None | Some(_) => ProbeEvaluation::Undecided,
         }
     }

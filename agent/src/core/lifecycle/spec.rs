@@ -76,14 +76,14 @@ impl LifecycleSpec {
                 &wire.readiness_probe,
             ),
         ];
-        let probes = probes.into_iter().filter_map(|(which, field, probe)| {
+        let probes = probes.into_iter().filter_map(|(kind, field, probe)| {
             Some(
-                prober(which, probe.as_ref()?)
+                parse_probe(kind, probe.as_ref()?)
                     .map_err(|error| LifecycleSpecError::Probe { field, error }),
             )
         });
         let hook = |field: &'static str, hook: &Option<allot::ProbeAction>| {
-            let hook = hook.as_ref().map(action).transpose();
+            let hook = hook.as_ref().map(parse_action).transpose();
             hook.map_err(|error| LifecycleSpecError::Probe { field, error })
         };
         let backoff = seconds(
@@ -128,7 +128,7 @@ impl LifecycleSpec {
 ///
 /// # Errors
 /// The group has no MAIN task.
-pub(in super::super) fn complete_group(
+pub(in super::super) fn add_default_lifecycles(
     tasks: &mut [(TaskId, mesos::TaskInfo)],
 ) -> Result<(), NoMainTaskError> {
     if tasks.iter().all(|(_, task)| lifecycle_of(task).is_none()) {
@@ -150,8 +150,8 @@ pub(in super::super) fn complete_group(
     }
 }
 
-fn prober(kind: CheckKind, wire: &allot::Probe) -> Result<LifecycleProber, ProbeSpecError> {
-    let HookAction::Probe(probe) = action(&wire.action)? else {
+fn parse_probe(kind: CheckKind, wire: &allot::Probe) -> Result<LifecycleProber, ProbeSpecError> {
+    let HookAction::Probe(probe) = parse_action(&wire.action)? else {
         return Err(ProbeSpecError::SleepInProbe);
     };
     for (field, count) in [
@@ -190,8 +190,8 @@ fn prober(kind: CheckKind, wire: &allot::Probe) -> Result<LifecycleProber, Probe
     })
 }
 
-fn action(wire: &allot::ProbeAction) -> Result<HookAction, ProbeSpecError> {
-    let (port, exchange) = match &wire.action {
+fn parse_action(wire: &allot::ProbeAction) -> Result<HookAction, ProbeSpecError> {
+    let (port, protocol) = match &wire.action {
         None => {
             return Err(ProbeSpecError::NoAction);
         }
@@ -201,7 +201,7 @@ fn action(wire: &allot::ProbeAction) -> Result<HookAction, ProbeSpecError> {
         Some(WireAction::SleepSeconds(time)) => {
             return Ok(HookAction::Sleep(seconds("sleep_seconds", *time, 0.0)?));
         }
-        Some(WireAction::Command(wire)) => return command(&wire.argv).map(HookAction::Probe),
+        Some(WireAction::Command(wire)) => return parse_command(&wire.argv).map(HookAction::Probe),
         Some(WireAction::TcpPort(port)) => (*port, ProbeProtocol::Tcp),
         Some(WireAction::Grpc(grpc)) => (grpc.port, ProbeProtocol::Grpc(grpc.service().to_owned())),
         Some(WireAction::Http(wire)) => (wire.port, http_get(wire)?),
@@ -210,12 +210,12 @@ fn action(wire: &allot::ProbeAction) -> Result<HookAction, ProbeSpecError> {
         ProbeRequest {
             port: check::port(port).map_err(|error| ProbeSpecError::Port { error })?,
             on_loopback: wire.on_loopback(),
-            exchange,
+            protocol,
         },
     ))))
 }
 
-fn command(argv: &[String]) -> Result<CheckProbe, ProbeSpecError> {
+fn parse_command(argv: &[String]) -> Result<CheckProbe, ProbeSpecError> {
     let Some(program) = argv.first().filter(|program| !program.is_empty()) else {
         return Err(ProbeSpecError::NoProgram);
     };
@@ -275,6 +275,6 @@ fn seconds(field: &'static str, value: f64, min: f64) -> Result<Duration, TimeTo
     Err(TimeTooShortError {
         field,
         value,
-        least: min,
+        minimum: min,
     })
 }

@@ -7,7 +7,7 @@ use allotment_proto::usage::HOUR;
 use allotment_types::{ResourceName, Resources, Timestamp};
 
 use super::history::UsageHistory;
-use super::outbox::{UsageOutbox, hour_of};
+use super::outbox::{UsageOutbox, hour_start};
 
 /// The longest interval charged at once. Samples are seconds apart, so a longer one means that the
 /// clock was set forward or the machine was suspended.
@@ -114,7 +114,7 @@ impl Meter {
                 allocated_mib_seconds: self.allocated.mem().as_f64() * seconds,
                 allocated_gpu_seconds: self.allocated.scalar(&ResourceName::GPUS).as_f64()
                     * seconds,
-                used_core_seconds: cpu_seconds.map(|all| all * share),
+                used_core_seconds: cpu_seconds.map(|total_seconds| total_seconds * share),
                 used_mib_seconds: self
                     .latest
                     .map(|last| last.memory_bytes as f64 / MIB * seconds),
@@ -122,7 +122,7 @@ impl Meter {
             };
             outbox.add(hour, self.account.clone(), amounts);
         };
-        let hour = hour_of(now);
+        let hour = hour_start(now);
         let in_hour = now.since(Timestamp::from_secs(hour));
         if interval <= in_hour {
             add(hour, interval, 1.0);

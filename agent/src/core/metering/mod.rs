@@ -131,7 +131,7 @@ impl AgentCore {
                 continue;
             };
             let info = &executor.info;
-            let account = account(
+            let account = usage_account(
                 &framework.info,
                 &info.resources,
                 None,
@@ -159,7 +159,7 @@ impl AgentCore {
         let (framework, info) = (&self.frameworks.get(&key.0)?.info, task.info());
         let command = info.command.as_ref();
         let command = command.or_else(|| info.executor.as_ref()?.command.as_ref());
-        let account = account(framework, &info.resources, info.labels.as_ref(), command);
+        let account = usage_account(framework, &info.resources, info.labels.as_ref(), command);
         let meter = |resources| Meter::new(now, account.clone(), resources, origin);
         self.metering
             .tasks
@@ -212,7 +212,7 @@ impl AgentCore {
     }
 
     fn send_usage(&self, reports: impl IntoIterator<Item = UsageReport>, step: &mut AgentStep) {
-        if let Some(session) = self.session.current_registered() {
+        if let Some(session) = self.session.registered_session() {
             for report in reports {
                 send(step, session, Message::Usage(report));
             }
@@ -220,7 +220,7 @@ impl AgentCore {
     }
 }
 
-fn account(
+fn usage_account(
     framework: &mesos::FrameworkInfo,
     resources: &[mesos::Resource],
     labels: Option<&mesos::Labels>,
@@ -231,7 +231,12 @@ fn account(
         .find_map(|resource| resource.allocation_info.as_ref()?.role.as_deref())
         .or_else(|| framework.roles.first().map(String::as_str))
         .unwrap_or_else(|| framework.role());
-    let label = labels.and_then(|all| all.labels.iter().find(|label| label.key == OWNER_LABEL));
+    let label = labels.and_then(|label_set| {
+        label_set
+            .labels
+            .iter()
+            .find(|label| label.key == OWNER_LABEL)
+    });
     let users = [
         label.and_then(|label| label.value.as_deref()),
         // A principal named after its framework is a service account that acts for many users.

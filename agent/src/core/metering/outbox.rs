@@ -25,7 +25,7 @@ pub(super) struct UsageOutbox {
 }
 
 /// The start of the hour, in seconds since the Unix epoch.
-pub(super) const fn hour_of(time: Timestamp) -> u64 {
+pub(super) const fn hour_start(time: Timestamp) -> u64 {
     time.as_millis() / 1000 / HOUR * HOUR
 }
 
@@ -48,11 +48,11 @@ impl UsageOutbox {
     }
 
     pub(super) fn count_task(&mut self, now: Timestamp, account: UsageAccount) {
-        let one = UsageAmounts {
+        let amounts = UsageAmounts {
             tasks_started: 1,
             ..UsageAmounts::default()
         };
-        self.add(hour_of(now), account, one);
+        self.add(hour_start(now), account, amounts);
     }
 
     /// The report to send or resend now.

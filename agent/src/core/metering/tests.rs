@@ -176,6 +176,6 @@ fn the_user_is_the_label_then_a_personal_principal_then_the_unix_user() {
             principal: Some(principal.to_owned()),
             ..Default::default()
         };
-        assert_eq!(account(&framework, &[], labels, command).user, user);
+        assert_eq!(usage_account(&framework, &[], labels, command).user, user);
     }
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use allotment_proto::allot;
 use bytes::Bytes;
 
-use super::{VolumeFilesError, relative};
+use super::{VolumeFilesError, normalize_volume_path};
 
 /// The size limit for all volumes of one executor together.
 pub(super) const BYTES_MAX: u64 = 3 << 20;
@@ -66,7 +66,7 @@ impl VolumeFileSet {
         })?;
         let mut files = BTreeMap::new();
         for file in &wire.files {
-            let path = relative(&file.path)?;
+            let path = normalize_volume_path(&file.path)?;
             if path.as_os_str().is_empty() || path.to_string_lossy().starts_with("..") {
                 return Err(VolumeFilesError::ReservedPath {
                     path: file.path.clone(),

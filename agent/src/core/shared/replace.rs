@@ -7,7 +7,7 @@ use prost::Message;
 use super::super::executor::{AgentExecutor, AgentExecutorKey, AgentExecutorKind};
 use super::super::{AgentCore, AgentEffect, AgentStep, ContainerId};
 use super::error::ReplaceRequestError;
-use super::{VolumeFileSet, described};
+use super::{VolumeFileSet, shared_volumes_spec};
 
 /// An operation that the edge performs on the shared volumes of a default executor's run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,31 +44,31 @@ impl AgentCore {
             return false;
         };
         let (AgentExecutorKind::Default, Some(shared)) =
-            (&executor.kind, described(&executor.info))
+            (&executor.kind, shared_volumes_spec(&executor.info))
         else {
             return false;
         };
         let run = executor.container.clone();
-        let (request, read) = match allot::ReplaceFiles::decode(data.clone()) {
+        let (request, parsed) = match allot::ReplaceFiles::decode(data.clone()) {
             Ok(request) => {
-                let read = replacement(shared, &request);
-                (request, read)
+                let parsed = parse_replacement(shared, &request);
+                (request, parsed)
             }
             Err(error) => {
-                let why = ReplaceRequestError::Decode { error };
-                (allot::ReplaceFiles::default(), Err(why))
+                let reason = ReplaceRequestError::Decode { error };
+                (allot::ReplaceFiles::default(), Err(reason))
             }
         };
-        match read {
+        match parsed {
             Ok(replacement) => {
                 let command = SharedVolumeCommand::Replace(Box::new(replacement));
                 step.then.push(AgentEffect::Shared { run, command });
             }
-            Err(why) => {
+            Err(reason) => {
                 let answer = allot::FilesReplaced {
                     volume: request.volume,
                     id: request.id,
-                    error: Some(why.to_string()),
+                    error: Some(reason.to_string()),
                 };
                 self.on_files_replaced(&run, &answer, step);
             }
@@ -98,7 +98,7 @@ impl AgentCore {
 
 impl AgentExecutor {
     fn shares_volumes(&self) -> bool {
-        !self.kind.is_custom() && described(&self.info).is_some()
+        !self.kind.is_custom() && shared_volumes_spec(&self.info).is_some()
     }
 
     /// The effect that removes the executor's shared volumes when it ends, if it has any.
@@ -110,7 +110,7 @@ impl AgentExecutor {
     }
 }
 
-fn replacement(
+fn parse_replacement(
     shared: &allot::SharedVolumes,
     request: &allot::ReplaceFiles,
 ) -> Result<FilesReplacement, ReplaceRequestError> {

@@ -24,27 +24,27 @@ impl AgentTask {
             host,
             position: _,
         } = saved;
-        let why = progress
+        let reason = progress
             .why
             .map(|_| TaskKillReason::from_wire(progress.why()));
         let pid = progress.pid.unwrap_or(0);
-        let at = |nanos: Option<u64>| nanos.map(Timestamp::from_nanos);
+        let to_timestamp = |nanos: Option<u64>| nanos.map(Timestamp::from_nanos);
         let phase = match (progress.phase(), &host) {
             (WirePhase::Ended, _) => AgentTaskPhase::Ended,
-            (_, TaskHost::Executor(_)) => AgentTaskPhase::Hosted,
-            (WirePhase::Starting, _) => AgentTaskPhase::Starting { killed: why },
+            (_, TaskHost::CustomExecutor(_)) => AgentTaskPhase::Hosted,
+            (WirePhase::Starting, _) => AgentTaskPhase::Starting { killed: reason },
             (WirePhase::Running, _) => AgentTaskPhase::Running {
                 pid,
-                complete_by: at(progress.complete_by_ns),
+                complete_by: to_timestamp(progress.complete_by_ns),
             },
             (WirePhase::Killing, _) => AgentTaskPhase::Killing {
                 pid,
-                destroy_at: at(progress.destroy_at_ns),
-                why: why.unwrap_or(TaskKillReason::Requested),
+                destroy_at: to_timestamp(progress.destroy_at_ns),
+                kill_reason: reason.unwrap_or(TaskKillReason::Requested),
             },
         };
-        let findings = SavedCheckState {
-            started_at: at(progress.running_since_ns),
+        let check_state = SavedCheckState {
+            started_at: to_timestamp(progress.running_since_ns),
             healthy: progress.healthy,
             failures: progress.health_failures(),
             last: progress.check,
@@ -52,9 +52,9 @@ impl AgentTask {
         let state = progress.state();
         let forgotten = progress.forgotten();
         let host = match host {
-            TaskHost::Executor(hosted) => TaskHost::Executor(CustomExecutorTask {
+            TaskHost::CustomExecutor(hosted) => TaskHost::CustomExecutor(CustomExecutorTask {
                 sent: progress.sent(),
-                kill: progress.kill_asked().then_some(progress.kill_policy),
+                requested_kill: progress.kill_asked().then_some(progress.kill_policy),
                 received: progress.received.into(),
                 ..hosted
             }),
@@ -66,11 +66,11 @@ impl AgentTask {
             phase,
             state,
             forgotten,
-            refused: (progress.pending.last()).is_some_and(|s| s.container_status.is_none()),
-            healthy: findings.healthy,
+            rejected: (progress.pending.last()).is_some_and(|s| s.container_status.is_none()),
+            healthy: check_state.healthy,
             changed: false,
             recovering: in_container,
-            of_earlier_boot: in_container && rebooted,
+            is_from_earlier_boot: in_container && rebooted,
             ..Self::starting(&agent, &framework, info, container, resources)
         };
         for status in progress.pending {
@@ -78,7 +78,7 @@ impl AgentTask {
             task.pending.push_back(status);
         }
         for checker in &mut task.checks {
-            checker.recover(&findings);
+            checker.recover(&check_state);
         }
         task
     }
@@ -86,9 +86,9 @@ impl AgentTask {
     /// The parts of the task that do not change while its container stays the same.
     pub(in super::super) fn checkpoint(&self) -> allot::TaskCheckpoint {
         let (group, parent) = match &self.host {
-            TaskHost::Alone => (None, None),
+            TaskHost::CommandExecutor => (None, None),
             TaskHost::Group { group, parent, .. } => (Some(*group), Some(parent)),
-            TaskHost::Executor(hosted) => (hosted.group, None),
+            TaskHost::CustomExecutor(hosted) => (hosted.group, None),
         };
         allot::TaskCheckpoint {
             framework_id: (&self.framework).into(),
@@ -103,7 +103,7 @@ impl AgentTask {
 
     /// The task's mutable state, for the checkpoint.
     pub(in super::super) fn progress(&self) -> allot::TaskProgress {
-        let (phase, pid, complete_by, destroy_at, why) = match self.phase {
+        let (phase, pid, complete_by, destroy_at, reason) = match self.phase {
             AgentTaskPhase::Starting { killed } => (WirePhase::Starting, None, None, None, killed),
             AgentTaskPhase::Running { pid, complete_by } => {
                 (WirePhase::Running, Some(pid), complete_by, None, None)
@@ -111,16 +111,22 @@ impl AgentTask {
             AgentTaskPhase::Killing {
                 pid,
                 destroy_at,
-                why,
-            } => (WirePhase::Killing, Some(pid), None, destroy_at, Some(why)),
+                kill_reason: reason,
+            } => (
+                WirePhase::Killing,
+                Some(pid),
+                None,
+                destroy_at,
+                Some(reason),
+            ),
             AgentTaskPhase::Hosted => (WirePhase::Running, None, None, None, None),
             AgentTaskPhase::Ended => (WirePhase::Ended, None, None, None, None),
         };
         let hosted = match &self.host {
-            TaskHost::Executor(hosted) => Some(hosted),
-            TaskHost::Alone | TaskHost::Group { .. } => None,
+            TaskHost::CustomExecutor(hosted) => Some(hosted),
+            TaskHost::CommandExecutor | TaskHost::Group { .. } => None,
         };
-        let find = |which| self.checks.iter().find(|checker| checker.kind == which);
+        let find = |kind| self.checks.iter().find(|checker| checker.kind == kind);
         let failures = find(CheckKind::Health).map_or(0, Checker::failures);
         allot::TaskProgress {
             framework_id: (&self.framework).into(),
@@ -130,19 +136,23 @@ impl AgentTask {
             pid,
             complete_by_ns: complete_by.map(Timestamp::as_nanos),
             destroy_at_ns: destroy_at.map(Timestamp::as_nanos),
-            why: why.map(|why| why.to_wire().into()),
+            why: reason.map(|reason| reason.to_wire().into()),
             forgotten: self.forgotten.then_some(true),
             pending: self.pending.iter().cloned().collect(),
             sent: hosted.map(|hosted| hosted.sent),
-            kill_asked: hosted.and_then(|hosted| hosted.kill.as_ref()).map(|_| true),
-            kill_policy: hosted.and_then(|hosted| hosted.kill.flatten()),
+            kill_asked: hosted
+                .and_then(|hosted| hosted.requested_kill.as_ref())
+                .map(|_| true),
+            kill_policy: hosted.and_then(|hosted| hosted.requested_kill.flatten()),
             received: hosted.map_or_else(Vec::new, |h| h.received.iter().cloned().collect()),
             running_since_ns: (self.checks.iter())
                 .find_map(Checker::started_at)
                 .map(Timestamp::as_nanos),
             healthy: self.healthy,
             health_failures: (failures > 0).then_some(failures),
-            check: find(CheckKind::Check).and_then(Checker::last).cloned(),
+            check: find(CheckKind::Check)
+                .and_then(Checker::last_status)
+                .cloned(),
             ..self.lifecycle_progress()
         }
     }
@@ -163,8 +173,8 @@ impl TaskKillReason {
         }
     }
 
-    const fn from_wire(why: WireWhy) -> Self {
-        match why {
+    const fn from_wire(reason: WireWhy) -> Self {
+        match reason {
             WireWhy::Asked => Self::Requested,
             WireWhy::MaxCompletionTime => Self::MaxCompletionTime,
             WireWhy::AgentStops => Self::AgentStops,

@@ -31,7 +31,7 @@ const RECEIVED_MAX: usize = 2 * PENDING_MAX;
 pub(in super::super) enum TaskHost {
     /// A container of its own, for a task that names no executor. The agent itself acts as Mesos'
     /// command executor.
-    Alone,
+    CommandExecutor,
     /// A container of its own, in a group of the default executor.
     Group {
         executor: ExecutorId,
@@ -40,7 +40,7 @@ pub(in super::super) enum TaskHost {
         parent: ContainerId,
     },
     /// A custom executor.
-    Executor(CustomExecutorTask),
+    CustomExecutor(CustomExecutorTask),
 }
 
 /// The state of a task that a custom executor runs.
@@ -53,7 +53,7 @@ pub(in super::super) struct CustomExecutorTask {
     pub(in super::super) sent: bool,
     /// `Some` once a kill was requested. The inner value is the request's kill policy, if it has
     /// one.
-    pub(in super::super) kill: Option<Option<mesos::KillPolicy>>,
+    pub(in super::super) requested_kill: Option<Option<mesos::KillPolicy>>,
     /// The UUIDs of received updates, oldest first.
     pub(super) received: VecDeque<Bytes>,
 }
@@ -64,7 +64,7 @@ impl CustomExecutorTask {
             executor,
             group,
             sent: false,
-            kill: None,
+            requested_kill: None,
             received: VecDeque::new(),
         }
     }
@@ -94,7 +94,7 @@ impl AgentTask {
         Self {
             phase: AgentTaskPhase::Hosted,
             checks: Vec::new(),
-            host: TaskHost::Executor(hosted),
+            host: TaskHost::CustomExecutor(hosted),
             ..Self::starting(agent, framework, info, container, resources)
         }
     }
@@ -119,7 +119,7 @@ impl AgentTask {
     }
 
     /// The default executor's run that the task belongs to.
-    pub(in super::super) fn run(&self) -> Option<GroupRun> {
+    pub(in super::super) fn group_run(&self) -> Option<GroupRun> {
         match &self.host {
             TaskHost::Group {
                 executor, parent, ..
@@ -127,23 +127,23 @@ impl AgentTask {
                 executor: executor.clone(),
                 container: parent.clone(),
             }),
-            TaskHost::Alone | TaskHost::Executor(_) => None,
+            TaskHost::CommandExecutor | TaskHost::CustomExecutor(_) => None,
         }
     }
 
     /// The executor that the task shares, or may share, with other tasks.
     pub(in super::super) const fn executor(&self) -> Option<&ExecutorId> {
         match &self.host {
-            TaskHost::Alone => None,
+            TaskHost::CommandExecutor => None,
             TaskHost::Group { executor, .. }
-            | TaskHost::Executor(CustomExecutorTask { executor, .. }) => Some(executor),
+            | TaskHost::CustomExecutor(CustomExecutorTask { executor, .. }) => Some(executor),
         }
     }
 
     /// The task's executor state, if a custom executor runs it and it has not ended.
     pub(in super::super) const fn in_executor(&mut self) -> Option<&mut CustomExecutorTask> {
         match (&mut self.host, &self.phase) {
-            (TaskHost::Executor(hosted), AgentTaskPhase::Hosted) => Some(hosted),
+            (TaskHost::CustomExecutor(hosted), AgentTaskPhase::Hosted) => Some(hosted),
             _ => None,
         }
     }

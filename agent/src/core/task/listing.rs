@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::super::listing::{
-    ContainerPart, ExecutorRunIds, ListedContainer, ListedTask, ListedTaskStage, role_of,
+    ContainerPart, ExecutorRunIds, ListedContainer, ListedTask, ListedTaskStage, allocation_role,
 };
 use super::{AgentTask, TaskHost};
 
@@ -17,17 +17,17 @@ const STATUS_LEN_MAX: usize = 8 * 1024;
 impl AgentTask {
     /// Keeps a status for listings. It replaces an earlier one of the same state.
     pub(super) fn record_status(&mut self, status: &TaskStatus) {
-        let mut shown = details::status(status);
-        if shown.encoded_len() > STATUS_LEN_MAX {
-            (shown.message, shown.labels) = (None, None);
+        let mut summary = details::status(status);
+        if summary.encoded_len() > STATUS_LEN_MAX {
+            (summary.message, summary.labels) = (None, None);
         }
-        if shown.encoded_len() > STATUS_LEN_MAX {
-            (shown.check_status, shown.limitation) = (None, None);
-            shown.container_status = Some(self.container_status());
+        if summary.encoded_len() > STATUS_LEN_MAX {
+            (summary.check_status, summary.limitation) = (None, None);
+            summary.container_status = Some(self.container_status());
         }
         self.statuses.retain(|(state, _)| *state != status.state());
         self.statuses
-            .push((status.state(), shown.encode_to_vec().into()));
+            .push((status.state(), summary.encode_to_vec().into()));
     }
 
     /// The task's statuses for listings. Acknowledged updates are not checkpointed, so for a task
@@ -61,7 +61,7 @@ impl AgentTask {
     fn executor_run(&self) -> ExecutorRunIds {
         let container = match &self.host {
             TaskHost::Group { parent, .. } => parent,
-            TaskHost::Alone | TaskHost::Executor(_) => &self.container,
+            TaskHost::CommandExecutor | TaskHost::CustomExecutor(_) => &self.container,
         };
         let executor = self.executor().map(|id| id.as_str());
         ExecutorRunIds {
@@ -78,30 +78,32 @@ impl AgentTask {
         framework: &mesos::FrameworkInfo,
         started: Timestamp,
     ) -> Option<ListedTask> {
-        if self.refused || self.is_standalone() {
+        if self.rejected || self.is_standalone() {
             return None;
         }
         let stage = match &self.host {
             _ if self.is_completed() => ListedTaskStage::Completed,
             _ if self.is_ended() => ListedTaskStage::Terminated,
-            TaskHost::Executor(hosted) if !hosted.sent => ListedTaskStage::Queued,
-            TaskHost::Alone | TaskHost::Group { .. } | TaskHost::Executor(_) => {
+            TaskHost::CustomExecutor(hosted) if !hosted.sent => ListedTaskStage::Queued,
+            TaskHost::CommandExecutor | TaskHost::Group { .. } | TaskHost::CustomExecutor(_) => {
                 ListedTaskStage::Launched
             }
         };
         let statuses = self.statuses(started);
-        let sent = self.pending.front().or_else(|| statuses.last());
-        let (status_update_state, status_update_uuid) =
-            sent.map_or((None, None), |sent| (Some(sent.state), sent.uuid.clone()));
+        let latest_sent = self.pending.front().or_else(|| statuses.last());
+        let (status_update_state, status_update_uuid) = latest_sent
+            .map_or((None, None), |latest_sent| {
+                (Some(latest_sent.state), latest_sent.uuid.clone())
+            });
         Some(ListedTask {
-            run: self.executor_run(),
+            executor_run: self.executor_run(),
             id: self.info.task_id.value.clone(),
             name: self.info.name.clone(),
-            is_command: matches!(self.host, TaskHost::Alone),
+            is_command: matches!(self.host, TaskHost::CommandExecutor),
             stage,
             state: self.state,
             resources: self.requested(),
-            role: role_of(&self.info.resources, framework),
+            role: allocation_role(&self.info.resources, framework),
             owner: policy::owner(&self.info).map(str::to_owned),
             details: details::encode(mesos::Task {
                 statuses,
@@ -114,14 +116,14 @@ impl AgentTask {
 
     /// The task's own container, unless it has ended or runs in a custom executor.
     pub(in super::super) fn listed_container(&self) -> Option<ListedContainer> {
-        if self.is_ended() || self.is_idle() || matches!(self.host, TaskHost::Executor(_)) {
+        if self.is_ended() || self.is_idle() || matches!(self.host, TaskHost::CustomExecutor(_)) {
             return None;
         }
-        let part = ContainerPart::new(&self.container, self.pid(), &self.requested());
+        let container_part = ContainerPart::new(&self.container, self.pid(), &self.requested());
         Some(ListedContainer {
-            run: (!self.is_standalone()).then(|| self.executor_run().container),
+            executor_container: (!self.is_standalone()).then(|| self.executor_run().container),
             status: self.container_status(),
-            parts: vec![part.with_limits_of(&self.info)],
+            parts: vec![container_part.with_limits_of(&self.info)],
         })
     }
 }

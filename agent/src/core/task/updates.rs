@@ -50,19 +50,21 @@ impl AgentTask {
             0 => self.push(status),
             delay => {
                 let until = now + Duration::from_millis(delay.into());
-                self.delayed = Some(Box::new((until, status)));
+                self.delayed_running_update = Some(Box::new((until, status)));
                 self.changed = true;
             }
         }
     }
 
     pub(super) fn delayed_until(&self) -> Option<Timestamp> {
-        self.delayed.as_ref().map(|delayed| delayed.0)
+        self.delayed_running_update
+            .as_ref()
+            .map(|delayed| delayed.0)
     }
 
     /// Queues the delayed `TASK_RUNNING` update now.
     pub(super) fn push_delayed(&mut self) {
-        if let Some(delayed) = self.delayed.take() {
+        if let Some(delayed) = self.delayed_running_update.take() {
             self.push(delayed.1);
         }
     }
@@ -121,7 +123,7 @@ impl AgentTask {
             }),
             timestamp: Some(now.as_secs_f64()),
             healthy: self.healthy,
-            check_status: self.checks.iter().find_map(Checker::last).cloned(),
+            check_status: self.checks.iter().find_map(Checker::last_status).cloned(),
             container_status: Some(self.container_status()),
             lifecycle: self.lifecycle_status(),
             ..Default::default()
@@ -129,11 +131,11 @@ impl AgentTask {
     }
 
     pub(super) fn container_status(&self) -> mesos::ContainerStatus {
-        let named = self.containers().find_map(|c| c.network_infos.first());
+        let requested_network = self.containers().find_map(|c| c.network_infos.first());
         mesos::ContainerStatus {
             container_id: Some(self.container_id()),
             executor_pid: self.pid().and_then(|pid| u32::try_from(pid).ok()),
-            network_infos: network(self.address, named),
+            network_infos: network(self.address, requested_network),
         }
     }
 
@@ -144,7 +146,7 @@ impl AgentTask {
                 value: parent.as_str().to_owned(),
                 parent: None,
             })),
-            TaskHost::Alone | TaskHost::Executor(_) => None,
+            TaskHost::CommandExecutor | TaskHost::CustomExecutor(_) => None,
         };
         let value = if self.is_standalone() {
             self.info.task_id.value.clone()
@@ -156,18 +158,18 @@ impl AgentTask {
 
     /// The container settings of the task and its executor.
     fn containers(&self) -> impl Iterator<Item = &mesos::ContainerInfo> {
-        let of_executor = self.info.executor.iter().flat_map(|e| &e.container);
+        let executor_containers = self.info.executor.iter().flat_map(|e| &e.container);
         self.info
             .container
             .as_deref()
             .into_iter()
-            .chain(of_executor)
+            .chain(executor_containers)
     }
 
     /// Reports the agent's address from the start, unless the task may get a network of its own.
-    pub(in super::super) fn assume_address(&mut self, of_agent: Option<IpAddr>) {
+    pub(in super::super) fn assume_address(&mut self, agent_address: Option<IpAddr>) {
         if !self.may_have_own_network() {
-            self.address = of_agent;
+            self.address = agent_address;
         }
     }
 

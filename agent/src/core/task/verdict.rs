@@ -76,13 +76,13 @@ impl TaskVerdict {
         status.failed_step = self.failed_step.map(Into::into);
     }
 
-    /// The verdict for a container's outcome. `subject` is "Command" or "Executor". `gone` is the
-    /// state to report if the container was lost or the agent stopped.
-    pub(in super::super) fn of(
+    /// The verdict for a container's outcome. `subject` is "Command" or "Executor". `lost_state` is
+    /// the state to report if the container was lost or the agent stopped.
+    pub(in super::super) fn from_outcome(
         subject: &str,
         kill: Option<TaskKillInProgress>,
         outcome: &ContainerOutcome,
-        gone: TaskState,
+        lost_state: TaskState,
     ) -> Self {
         let verdict = Self::new;
         let exit_message = |exit| exit_message(subject, exit);
@@ -92,10 +92,10 @@ impl TaskVerdict {
             (
                 _,
                 ContainerOutcome::Exited {
-                    memory: Some(memory),
+                    out_of_memory: Some(memory),
                     ..
                 },
-            ) if !memory.of_machine => verdict(
+            ) if !memory.is_machine_wide => verdict(
                 TaskState::TaskFailed,
                 Some(Reason::ContainerLimitationMemory),
                 memory_message(memory),
@@ -103,7 +103,7 @@ impl TaskVerdict {
             (
                 _,
                 ContainerOutcome::Exited {
-                    disk: Some((limit, used)),
+                    disk_exceeded: Some((limit, used)),
                     ..
                 },
             ) => verdict(
@@ -122,7 +122,7 @@ impl TaskVerdict {
                 "Killed before it ran".to_owned(),
             ),
             (Some(TaskKillReason::AgentStops), _) => verdict(
-                gone,
+                lost_state,
                 Some(Reason::AgentRemoved),
                 "The agent was stopped, which killed its tasks".to_owned(),
             ),
@@ -183,7 +183,7 @@ impl TaskVerdict {
                 None,
                 ContainerOutcome::Exited {
                     exit,
-                    memory: Some(memory),
+                    out_of_memory: Some(memory),
                     ..
                 },
             ) => verdict(
@@ -212,11 +212,13 @@ impl TaskVerdict {
             (None, ContainerOutcome::NeverStarted) => {
                 Self::launch_failed(allot::LaunchStep::Other, NEVER_STARTED_MESSAGE.to_owned())
             }
-            (None, ContainerOutcome::Lost { message }) => {
-                verdict(gone, Some(Reason::ExecutorTerminated), message.clone())
-            }
+            (None, ContainerOutcome::Lost { message }) => verdict(
+                lost_state,
+                Some(Reason::ExecutorTerminated),
+                message.clone(),
+            ),
             (None, ContainerOutcome::Restarted { message }) => {
-                verdict(gone, Some(Reason::AgentRestarted), message.clone())
+                verdict(lost_state, Some(Reason::AgentRestarted), message.clone())
             }
         }
     }

@@ -11,7 +11,7 @@ use super::{AllocationFactSource, JOB_AD, MACHINE_AD, SqueueError};
 const MARGIN: Duration = Duration::from_secs(60);
 
 /// The end of the job and the name of its batch system, where variables or ClassAds state it.
-pub(super) fn of_job(
+pub(super) fn batch_job_end(
     facts: &impl AllocationFactSource,
     now: Timestamp,
 ) -> Option<(Timestamp, &'static str)> {
@@ -33,7 +33,7 @@ pub(super) fn of_job(
 }
 
 /// Reads the `[days-][hours:]minutes:seconds` of `squeue --format=%L`.
-pub(super) fn time_left(printed: &str) -> Result<Option<Duration>, SqueueError> {
+pub(super) fn parse_time_left(printed: &str) -> Result<Option<Duration>, SqueueError> {
     let text = printed.lines().next().unwrap_or_default().trim();
     if ["UNLIMITED", "NOT_SET"].contains(&text) {
         return Ok(None);
@@ -55,11 +55,11 @@ pub(super) fn earliest(
     job_end: Option<(Timestamp, &str)>,
 ) -> Option<(Timestamp, String)> {
     let configured = lifetime.map(|lifetime| (started + lifetime, "--lifetime".to_owned()));
-    let of_job = job_end.map(|(end, system)| {
+    let job_deadline = job_end.map(|(end, system)| {
         let margin = MARGIN.min(end.since(started) / 5);
         (end - margin, format!("the time limit of its {system} job"))
     });
-    configured.into_iter().chain(of_job).min()
+    configured.into_iter().chain(job_deadline).min()
 }
 
 #[cfg(test)]
@@ -73,9 +73,9 @@ mod tests {
     #[test]
     fn slurm_counts_only_on_a_node_of_the_job() {
         let end = ("SLURM_JOB_END_TIME", "5000");
-        assert_eq!(of_job(&[end], at(0)), None);
+        assert_eq!(batch_job_end(&[end], at(0)), None);
         let inside = [end, ("SLURM_CPUS_ON_NODE", "2")];
-        assert_eq!(of_job(&inside, at(0)), Some((at(5000), "Slurm")));
+        assert_eq!(batch_job_end(&inside, at(0)), Some((at(5000), "Slurm")));
     }
 
     #[test]
@@ -87,7 +87,7 @@ mod tests {
                 ("/j", job),
                 ("/m", slot),
             ];
-            of_job(&facts, at(150)).map(|(end, _)| end)
+            batch_job_end(&facts, at(150)).map(|(end, _)| end)
         };
         let job = "JobCurrentStartDate = 100\nAllowedJobDuration = 600\n";
         assert_eq!(end(job, ""), Some(at(700)));
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn every_form_of_squeue_is_read() {
-        let secs = |text| time_left(text).map(|left| left.map(|left| left.as_secs()));
+        let secs = |text| parse_time_left(text).map(|left| left.map(|left| left.as_secs()));
         assert_eq!(secs("4:59\n").unwrap(), Some(299));
         assert_eq!(secs("1:00:00\n0:01\n").unwrap(), Some(3600));
         assert_eq!(secs("2-00:00:01").unwrap(), Some(172_801));

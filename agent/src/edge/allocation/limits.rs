@@ -36,7 +36,7 @@ pub(in super::super) struct AllocationLimits {
 }
 
 impl AllocationLimits {
-    pub(super) fn of(facts: &impl AllocationFactSource, machine: &MachineSize) -> Self {
+    pub(super) fn detect(facts: &impl AllocationFactSource, machine: &MachineSize) -> Self {
         let milli = |cores: Option<u64>| cores.map(|cores| cores.saturating_mul(1000));
         let slurm_cpus = facts.number("SLURM_CPUS_ON_NODE");
         let per_cpu = facts.number("SLURM_MEM_PER_CPU").zip(slurm_cpus);
@@ -112,14 +112,14 @@ impl AllocationLimits {
 /// The lowest limit below the machine's size. Zero means no limit: Slurm's `--mem=0` is all memory
 /// of the node.
 fn tightest(
-    found: Vec<(Option<u64>, String)>,
-    whole: u64,
+    candidates: Vec<(Option<u64>, String)>,
+    machine_total: u64,
     amount: fn(u64) -> Fixed,
 ) -> Option<AllocationLimit> {
-    let found = found
+    let candidates = candidates
         .into_iter()
         .filter_map(|(n, source)| Some((n?, source)));
-    let below = found.filter(|(n, _)| (1..whole).contains(n));
+    let below = candidates.filter(|(n, _)| (1..machine_total).contains(n));
     let (n, source) = below.min_by_key(|(n, _)| *n)?;
     let amount = amount(n);
     Some(AllocationLimit { amount, source })
@@ -129,26 +129,26 @@ fn tightest(
 fn cgroups(facts: &impl AllocationFactSource, controller: &str) -> Vec<PathBuf> {
     let read = |path: &str| facts.file(Path::new(path)).unwrap_or_default();
     let (memberships, mounts) = (read("/proc/self/cgroup"), read("/proc/self/mountinfo"));
-    let names = |list: &str| list.split(',').any(|name| name == controller);
-    let own = |is_wanted: &dyn Fn(&str) -> bool| {
+    let lists_controller = |list: &str| list.split(',').any(|name| name == controller);
+    let cgroup_path = |is_wanted: &dyn Fn(&str) -> bool| {
         memberships.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
             is_wanted(controllers).then_some(path)
         })
     };
-    let (v1, v2) = (own(&names), own(&str::is_empty));
+    let (v1, v2) = (cgroup_path(&lists_controller), cgroup_path(&str::is_empty));
     let found = mounts.lines().find_map(|line| {
-        let (place, file_system) = line.split_once(" - ")?;
-        let mut place = place.split(' ').skip(3);
-        let (root, mount) = (place.next()?, Path::new(place.next()?));
+        let (mount_fields, file_system) = line.split_once(" - ")?;
+        let mut mount_fields = mount_fields.split(' ').skip(3);
+        let (root, mount) = (mount_fields.next()?, Path::new(mount_fields.next()?));
         let mut file_system = file_system.split(' ');
-        let own = match (file_system.next()?, file_system.nth(1)?) {
-            ("cgroup", options) if names(options) => v1?,
+        let cgroup_path = match (file_system.next()?, file_system.nth(1)?) {
+            ("cgroup", options) if lists_controller(options) => v1?,
             ("cgroup2", _) if v1.is_none() => v2?,
             _ => return None,
         };
         // A container without a cgroup namespace has only its own subtree mounted.
-        let below = Path::new(own).strip_prefix(root).ok()?;
+        let below = Path::new(cgroup_path).strip_prefix(root).ok()?;
         let groups = below.ancestors().map(|group| mount.join(group));
         Some(groups.map(|group| group.components().collect()).collect())
     });
@@ -202,7 +202,7 @@ mod tests {
 
     #[track_caller]
     fn assert_offers(facts: &impl AllocationFactSource, expected: &str) {
-        let offered = AllocationLimits::of(facts, &MACHINE).apply(&WHOLE.parse().unwrap());
+        let offered = AllocationLimits::detect(facts, &MACHINE).apply(&WHOLE.parse().unwrap());
         assert_eq!(offered, expected.parse().unwrap());
     }
 
@@ -218,7 +218,7 @@ mod tests {
             ("SLURM_MEM_PER_NODE", "100"),
         ];
         assert_eq!(
-            AllocationLimits::of(&facts, &MACHINE),
+            AllocationLimits::detect(&facts, &MACHINE),
             AllocationLimits::default()
         );
         assert_offers(&facts, WHOLE);
@@ -235,7 +235,7 @@ mod tests {
         ];
         assert_offers(&facts, "cpus:1.5;mem:450;disk:9");
         assert_eq!(
-            AllocationLimits::of(&facts, &MACHINE).describe()[1],
+            AllocationLimits::detect(&facts, &MACHINE).describe()[1],
             "this agent is limited to mem:500 by the cgroup /cg/job"
         );
     }
@@ -289,7 +289,7 @@ mod tests {
             n_allowed_cpus: Some(3),
             ..MACHINE
         };
-        let described = AllocationLimits::of(&[V2], &pinned).describe();
+        let described = AllocationLimits::detect(&[V2], &pinned).describe();
         assert_eq!(
             described,
             ["this agent is limited to cpus:3 by its CPU affinity"]

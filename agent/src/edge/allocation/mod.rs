@@ -87,7 +87,7 @@ pub(super) fn limits(follows_batch_job: bool) -> AllocationLimits {
         n_allowed_cpus: affinity,
         memory_bytes: super::detect::memory_bytes(),
     };
-    AllocationLimits::of(&CurrentProcessFacts { follows_batch_job }, &machine)
+    AllocationLimits::detect(&CurrentProcessFacts { follows_batch_job }, &machine)
 }
 
 /// Reduces the `cpus` and `mem` of `resources` to what this process may use, as an agent does with
@@ -130,7 +130,7 @@ pub(super) async fn end(
     let facts = CurrentProcessFacts {
         follows_batch_job: lifecycle.follows_batch_job,
     };
-    let mut job_end = end::of_job(&facts, started);
+    let mut job_end = end::batch_job_end(&facts, started);
     if job_end.is_none()
         && facts.is_slurm_job()
         && let Some(job) = facts.number("SLURM_JOB_ID")
@@ -173,7 +173,7 @@ async fn query_slurm_time_left(job: u64) -> Result<Option<Duration>, SqueueError
         let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         return Err(SqueueError::Failed { stderr });
     }
-    end::time_left(&String::from_utf8_lossy(&output.stdout))
+    end::parse_time_left(&String::from_utf8_lossy(&output.stdout))
 }
 
 /// Names that start with `/` are files, and the others are variables.

@@ -15,15 +15,15 @@ const FILE: &str = "meta/cluster";
 /// A master belongs to another cluster than this agent.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "it belongs to cluster {theirs}, and this agent to cluster {ours}; set --master \
+    "it belongs to cluster {master_cluster}, and this agent to cluster {agent_cluster}; set --master \
      to the masters of the agent's cluster. To move this machine, stop the agent \
      with SIGUSR1 and start it with an empty --work-dir. If the registry of its own \
-     cluster is permanently lost, start the new master with --succeeds {ours}: the \
+     cluster is permanently lost, start the new master with --succeeds {agent_cluster}: the \
      agent then joins it and keeps its tasks"
 )]
 pub(in super::super) struct OtherClusterError {
-    ours: String,
-    theirs: String,
+    agent_cluster: String,
+    master_cluster: String,
 }
 
 /// The id of this agent's cluster, shared by all its connections.
@@ -65,8 +65,8 @@ impl ClusterMembership {
         let master_cluster = &answer.cluster_id;
         match &*self.cluster() {
             Some(own_cluster) if !answer.serves(own_cluster) => Err(OtherClusterError {
-                ours: own_cluster.clone(),
-                theirs: master_cluster.clone(),
+                agent_cluster: own_cluster.clone(),
+                master_cluster: master_cluster.clone(),
             }),
             _ => Ok(()),
         }

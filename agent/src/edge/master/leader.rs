@@ -75,7 +75,7 @@ struct LatestTerm {
     cluster: String,
     term: u64,
     /// Kept until that leader is lost.
-    succession: Option<FailoverPlan>,
+    failover_plan: Option<FailoverPlan>,
     /// The master that was elected instead of the expected successor.
     elected: Option<String>,
 }
@@ -120,7 +120,7 @@ impl LeaderFence {
                 *other = Some(LatestTerm {
                     cluster: cluster.to_owned(),
                     term,
-                    succession: None,
+                    failover_plan: None,
                     elected: None,
                 });
                 true
@@ -136,10 +136,10 @@ impl LeaderFence {
     }
 
     /// Takes the lost leader's cluster and failover instructions.
-    fn take_succession(&self) -> Option<(String, FailoverPlan)> {
+    fn take_failover_plan(&self) -> Option<(String, FailoverPlan)> {
         let mut latest = self.latest();
         let latest = latest.as_mut()?;
-        Some((latest.cluster.clone(), latest.succession.take()?))
+        Some((latest.cluster.clone(), latest.failover_plan.take()?))
     }
 
     /// Takes the leader that the expected successor named when it rejected the agent.
@@ -169,7 +169,7 @@ pub(super) struct AgentLeaderConnection {
     /// `None` for a master of a version without replication, which reports no terms.
     cluster: Option<String>,
     /// The leader that this agent lost, if this master does not lead yet.
-    lost: Option<String>,
+    lost_leader: Option<String>,
 }
 
 impl AgentLeaderConnection {
@@ -182,10 +182,10 @@ impl AgentLeaderConnection {
         // A successor that was not elected redirects agents one at a time.
         if let Some(elected) = fence.take_elected()
             && let Some((channel, answer)) =
-                search::reach(&AgentLeaderSearch::of(fence), &elected).await
+                search::reach(&AgentLeaderSearch::without_jitter(fence), &elected).await
             && fence.admit_leader(&answer)
         {
-            return Ok(Self::leads(
+            return Ok(Self::to_leader(
                 fence,
                 channel,
                 elected,
@@ -193,10 +193,10 @@ impl AgentLeaderConnection {
             ));
         }
         let mut needs_jitter = fence.has_seen_leader();
-        if let Some((cluster, succession)) = fence.take_succession() {
-            tokio::time::sleep(jitter(succession.spread)).await;
+        if let Some((cluster, failover_plan)) = fence.take_failover_plan() {
+            tokio::time::sleep(jitter(failover_plan.spread)).await;
             needs_jitter = false;
-            if let Some(found) = Self::follow(fence, cluster, succession).await {
+            if let Some(found) = Self::follow(fence, cluster, failover_plan).await {
                 return Ok(found);
             }
         }
@@ -205,13 +205,18 @@ impl AgentLeaderConnection {
 
     /// A connection to the master at `url`, which reported that it leads or does not support the
     /// query.
-    fn leads(fence: &LeaderFence, channel: Channel, url: String, cluster: Option<String>) -> Self {
+    fn to_leader(
+        fence: &LeaderFence,
+        channel: Channel,
+        url: String,
+        cluster: Option<String>,
+    ) -> Self {
         Self {
             channel,
             fence: fence.clone(),
             url,
             cluster,
-            lost: None,
+            lost_leader: None,
         }
     }
 
@@ -229,7 +234,7 @@ impl AgentLeaderConnection {
         let found = search::find(&mut search, url).await?;
         let (channel, url) = (found.channel, found.url);
         let Some(answer) = found.answer else {
-            return Ok(Self::leads(fence, channel, url, None));
+            return Ok(Self::to_leader(fence, channel, url, None));
         };
         fence.membership.check_master(&answer)?;
         if !fence.admit(&answer.cluster_id, answer.term) {
@@ -238,26 +243,31 @@ impl AgentLeaderConnection {
         if search.needs_jitter {
             tokio::time::sleep(jitter(answer.spread_seconds)).await;
         }
-        Ok(Self::leads(fence, channel, url, Some(answer.cluster_id)))
+        Ok(Self::to_leader(
+            fence,
+            channel,
+            url,
+            Some(answer.cluster_id),
+        ))
     }
 
     /// Connects to the lost leader if it is still reachable, or else to its successor.
     async fn follow(
         fence: &LeaderFence,
         cluster: String,
-        succession: FailoverPlan,
+        failover_plan: FailoverPlan,
     ) -> Option<Self> {
         let FailoverPlan {
             leader,
             successor,
             standby,
             ..
-        } = succession;
+        } = failover_plan;
         // A machine that is down never answers, and no election can finish within this timeout.
-        let seeker = AgentLeaderSearch::of(fence);
-        let retry = search::reach(&seeker, &leader);
+        let leader_search = AgentLeaderSearch::without_jitter(fence);
+        let retry = search::reach(&leader_search, &leader);
         let retry = tokio::time::timeout(LOST_LEADER_TIMEOUT, retry).await;
-        let (channel, url, cluster, lost) = match retry.ok().flatten() {
+        let (channel, url, cluster, lost_leader) = match retry.ok().flatten() {
             Some((channel, answer)) => {
                 if !fence.admit_leader(&answer) {
                     return None;
@@ -267,7 +277,7 @@ impl AgentLeaderConnection {
             None => {
                 let channel = match standby.take(&fence.credentials) {
                     Some(channel) => channel,
-                    None => seeker.connect(&successor).await.ok()?,
+                    None => leader_search.connect(&successor).await.ok()?,
                 };
                 (channel, successor, cluster, Some(leader))
             }
@@ -277,7 +287,7 @@ impl AgentLeaderConnection {
             fence: fence.clone(),
             url,
             cluster: Some(cluster),
-            lost,
+            lost_leader,
         })
     }
 
@@ -286,7 +296,7 @@ impl AgentLeaderConnection {
         let Some(cluster) = &self.cluster else {
             return;
         };
-        let Some(lost) = &self.lost else {
+        let Some(lost) = &self.lost_leader else {
             // A successor does not know the next term any more than the agent does.
             if let Some(term) = self.fence.term_in(cluster) {
                 metadata.insert(TERM, term.into());
@@ -305,7 +315,7 @@ impl AgentLeaderConnection {
     /// Records the failover instructions in the leader's response.
     pub(in super::super) fn on_accepted(&self, metadata: &MetadataMap) {
         let text = |name| metadata.get(name)?.to_str().ok();
-        let succession = text(HEIR).and_then(|successor: &str| {
+        let failover_plan = text(HEIR).and_then(|successor: &str| {
             Some(FailoverPlan {
                 leader: self.url.clone(),
                 successor: format!("http://{successor}"),
@@ -314,7 +324,7 @@ impl AgentLeaderConnection {
             })
         });
         if let Some(latest) = &mut *self.fence.latest() {
-            latest.succession = succession;
+            latest.failover_plan = failover_plan;
         }
     }
 
@@ -323,7 +333,7 @@ impl AgentLeaderConnection {
     pub(super) fn record_redirect(&self, status: &Status) -> bool {
         let elected = status.metadata().get(LEADER);
         let elected = elected.and_then(|url| url.to_str().ok());
-        if let (Some(_), Some(elected)) = (&self.lost, elected)
+        if let (Some(_), Some(elected)) = (&self.lost_leader, elected)
             && let Some(latest) = &mut *self.fence.latest()
         {
             latest.elected = Some(elected.to_owned());
@@ -346,24 +356,26 @@ impl AgentLeaderConnection {
 
     /// Keeps a standby connection to the successor, for as long as this master leads.
     pub(super) async fn stand_by(&self) {
-        let succession = self
+        let failover_plan = self
             .fence
             .latest()
             .as_ref()
-            .and_then(|latest| latest.succession.clone());
+            .and_then(|latest| latest.failover_plan.clone());
         let Some(FailoverPlan {
             successor,
             spread,
             standby,
             ..
-        }) = succession
+        }) = failover_plan
         else {
             return;
         };
-        tokio::time::sleep(STANDBY_DELAY + (bounded(spread) + jitter(spread)) * STANDBY_SPREADS)
-            .await;
+        tokio::time::sleep(
+            STANDBY_DELAY + (bounded_spread(spread) + jitter(spread)) * STANDBY_SPREADS,
+        )
+        .await;
         if let Ok(endpoint) = endpoint(&successor, CONNECT_TIMEOUT, KEEPALIVE) {
-            standby.keep(&self.fence.credentials, endpoint).await;
+            standby.keep_open(&self.fence.credentials, endpoint).await;
         }
     }
 
@@ -380,10 +392,10 @@ impl AgentLeaderConnection {
 fn jitter(seconds: f64) -> Duration {
     let (random, _) = uuid::Uuid::new_v4().as_u64_pair();
     let thousandths = u32::try_from(random % 1000).unwrap_or_default();
-    bounded(seconds) * thousandths / 1000
+    bounded_spread(seconds) * thousandths / 1000
 }
 
-fn bounded(spread_seconds: f64) -> Duration {
+fn bounded_spread(spread_seconds: f64) -> Duration {
     let spread = Duration::try_from_secs_f64(spread_seconds).unwrap_or_default();
     spread.min(SPREAD_MAX)
 }
@@ -397,7 +409,7 @@ struct AgentLeaderSearch<'a> {
 
 impl<'a> AgentLeaderSearch<'a> {
     /// A search that contacts one known master.
-    const fn of(fence: &'a LeaderFence) -> Self {
+    const fn without_jitter(fence: &'a LeaderFence) -> Self {
         let needs_jitter = false;
         Self {
             fence,
@@ -421,16 +433,19 @@ impl Seeker for AgentLeaderSearch<'_> {
         self.fence.membership.check_master(answer)?;
         // All agents learn of a new leader at the same instant, and must not all connect then. The
         // lost leader is contacted at once: it is either dead or still their leader.
-        let named = answer.leader.is_some();
-        if self.needs_jitter && named && self.fence.is_behind(&answer.cluster_id, answer.term) {
+        let names_leader = answer.leader.is_some();
+        if self.needs_jitter
+            && names_leader
+            && self.fence.is_behind(&answer.cluster_id, answer.term)
+        {
             tokio::time::sleep(jitter(answer.spread_seconds)).await;
             self.needs_jitter = false;
         }
         Ok(())
     }
 
-    fn unanswered(&self, _: &str, why: NoAnswer) -> FindLeaderError {
-        match why {
+    fn unanswered(&self, _: &str, reason: NoAnswer) -> FindLeaderError {
+        match reason {
             NoAnswer::Refused(status) => FindLeaderError::Rejected {
                 status: status.into(),
             },

@@ -73,11 +73,11 @@ impl MasterLink {
         };
         let task = tokio::spawn(async move {
             // The master that is reached may differ from the configured one.
-            let mut at = url;
+            let mut master_url = url;
             let fence_and_relay = (&fence, &*relay);
             match run(
                 session,
-                &mut at,
+                &mut master_url,
                 fence_and_relay,
                 (queue, queued_bytes),
                 reports,
@@ -85,24 +85,24 @@ impl MasterLink {
             )
             .await
             {
-                Ok(()) => tracing::info!(url = %at, "the master closed the connection"),
+                Ok(()) => tracing::info!(url = %master_url, "the master closed the connection"),
                 Err(_) if is_leaving.load(Ordering::Relaxed) => {}
                 Err(MasterLinkError::Unreachable(error)) => tracing::warn!(
-                    url = %at,
+                    url = %master_url,
                     %error,
                     "no connection to the master; check that it is running and its address is \
                      correct; retrying"
                 ),
                 Err(MasterLinkError::Unauthenticated(message)) => {
                     let error = &message;
-                    tracing::warn!(url = %at, %error, "no connection to the master, which rejects this agent's credentials");
+                    tracing::warn!(url = %master_url, %error, "no connection to the master, which rejects this agent's credentials");
                     let _ = inputs.send(AgentInput::Unauthenticated { message }).await;
                 }
                 Err(MasterLinkError::Redirected(answer)) => {
-                    tracing::info!(url = %at, %answer, "another master was elected; connecting to it");
+                    tracing::info!(url = %master_url, %answer, "another master was elected; connecting to it");
                 }
                 Err(MasterLinkError::Lost(error)) => tracing::warn!(
-                    url = %at,
+                    url = %master_url,
                     %error,
                     "lost the connection to the master; retrying"
                 ),
@@ -200,18 +200,18 @@ enum MasterLinkError {
 /// Finds the leader, opens the stream to it, and forwards messages until the connection ends.
 async fn run(
     session: u64,
-    at: &mut String,
+    master_url: &mut String,
     (fence, relay): (&LeaderFence, &AgentRelay),
     (queue, unreliable): (mpsc::Receiver<allot::AgentMessage>, Arc<AtomicUsize>),
     mut reports: HostReportForwarder,
     inputs: &mpsc::Sender<AgentInput>,
 ) -> Result<(), MasterLinkError> {
-    let leader = AgentLeaderConnection::find(at, fence).await;
+    let leader = AgentLeaderConnection::find(master_url, fence).await;
     let leader = leader.map_err(|error| MasterLinkError::Unreachable(error.to_string()))?;
-    at.clone_from(&leader.url);
+    master_url.clone_from(&leader.url);
     let mut client =
         AgentClient::new(leader.channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
-    let refused = |status: tonic::Status| {
+    let link_error = |status: tonic::Status| {
         let text = status_text(&status);
         if leader.record_redirect(&status) {
             MasterLinkError::Redirected(text)
@@ -221,7 +221,7 @@ async fn run(
             MasterLinkError::Unreachable(text)
         }
     };
-    let opened = relay.open(&leader).await.map_err(refused)?;
+    let opened = relay.open(&leader).await.map_err(link_error)?;
     let relay_url = opened.as_ref().map(|opened| opened.url.clone());
     // The core answers with `register`, which has to be under way before the master replies.
     let _ = inputs.send(AgentInput::Connected { session }).await;
@@ -249,10 +249,10 @@ async fn run(
     });
     let mut request = Request::new(queue);
     leader.add_metadata(request.metadata_mut());
-    let response = client.connect(request).await.map_err(refused)?;
+    let response = client.connect(request).await.map_err(link_error)?;
     leader.on_accepted(response.metadata());
     let (registered, is_registered) = tokio::sync::oneshot::channel();
-    let (table, updates) = mpsc::channel(network::UPDATE_QUEUE_LEN);
+    let (network_updates, updates) = mpsc::channel(network::UPDATE_QUEUE_LEN);
     let background = async {
         if is_registered.await.is_ok() {
             let (provisioner, outgoing) = (reports.provisioner.clone(), reports.outgoing.clone());
@@ -273,7 +273,7 @@ async fn run(
         }
     };
     tokio::select! {
-        ended = receive(session, &leader, response.into_inner(), registered, (inputs, &table)) => ended,
+        ended = receive(session, &leader, response.into_inner(), registered, (inputs, &network_updates)) => ended,
         reason = relayed => Err(MasterLinkError::Lost(reason)),
         never = background => never,
     }
@@ -285,7 +285,7 @@ async fn receive(
     leader: &AgentLeaderConnection,
     mut messages: tonic::Streaming<allot::MasterMessage>,
     registered: tokio::sync::oneshot::Sender<()>,
-    (inputs, table): (
+    (inputs, network_updates): (
         &mpsc::Sender<AgentInput>,
         &mpsc::Sender<allot::NetworkUpdate>,
     ),
@@ -307,7 +307,7 @@ async fn receive(
             }
         }
         if let Some(allot::master_message::Message::Network(update)) = message.message {
-            let _ = table.send(update).await;
+            let _ = network_updates.send(update).await;
             continue;
         }
         let _ = inputs.send(AgentInput::Master { session, message }).await;

@@ -31,8 +31,8 @@ pub(super) async fn follow(
                 if n == 0 {
                     return None;
                 }
-                let Some((whole, revision)) = take_complete(&mut received) else { continue };
-                networks.follow(whole).await;
+                let Some((complete, revision)) = take_complete(&mut received) else { continue };
+                networks.follow(complete).await;
                 Said::NetworkApplied(NetworkApplied { revision })
             }
         };
@@ -46,14 +46,14 @@ pub(super) async fn follow(
 fn take_complete(received: &mut Vec<NetworkUpdate>) -> Option<(Vec<NetworkUpdate>, u64)> {
     let last = received.iter().rposition(|part| !part.more())?;
     let revision = received[last].revision;
-    let mut whole: Vec<NetworkUpdate> = Vec::new();
+    let mut complete: Vec<NetworkUpdate> = Vec::new();
     for part in received.drain(..=last) {
-        match whole.last_mut().filter(|update| update.more()) {
+        match complete.last_mut().filter(|update| update.more()) {
             Some(update) => append(update, part),
-            None => whole.push(part),
+            None => complete.push(part),
         }
     }
-    Some((whole, revision))
+    Some((complete, revision))
 }
 
 fn append(update: &mut NetworkUpdate, part: NetworkUpdate) {

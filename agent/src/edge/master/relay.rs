@@ -171,11 +171,11 @@ impl AgentRelay {
 /// Makes a registration name the relay at `url`.
 pub(super) fn advertise(url: &str, register: &mut Register) {
     url.clone_into(&mut register.url);
-    let mut own = Attributes::default();
-    own.push_text(pools::RELAY, "true");
+    let mut relay_attributes = Attributes::default();
+    relay_attributes.push_text(pools::RELAY, "true");
     let attributes = &mut register.agent.attributes;
     attributes.retain(|attribute| attribute.name != pools::RELAY);
-    attributes.extend(own.to_wire());
+    attributes.extend(relay_attributes.to_wire());
 }
 
 /// Marks a request as remote: a relayed connection arrives over loopback, but must not be trusted

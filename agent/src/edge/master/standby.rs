@@ -37,7 +37,7 @@ impl StandbyChannel {
 impl StandbyConnection {
     /// Keeps the connection open until cancelled. Returns at once without TLS, where connecting is
     /// cheap.
-    pub(super) async fn keep(&self, credentials: &Credentials, successor: Endpoint) {
+    pub(super) async fn keep_open(&self, credentials: &Credentials, successor: Endpoint) {
         // Otherwise a broken connection would be noticed only when it is needed.
         let successor = successor.keep_alive_while_idle(true);
         while credentials.are_there() {
@@ -184,7 +184,7 @@ mod tests {
     async fn a_plaintext_agent_keeps_no_connection() {
         let (endpoint, _) = successor(&Authority::make(now()).unwrap()).await;
         let (agent, standby) = (Credentials::none(), StandbyConnection::default());
-        assert!(standby.keep(&agent, endpoint).now_or_never().is_some());
+        assert!(standby.keep_open(&agent, endpoint).now_or_never().is_some());
         assert!(standby.slot().is_none());
     }
 }

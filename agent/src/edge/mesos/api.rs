@@ -55,16 +55,17 @@ async fn serve(
         | Type::ReadFile
         | Type::GetContainers
         | Type::GetOperations
-        | Type::GetResourceProviders => {
-            Ok(accepted.codec.respond(&read(&operator, &auth, call).await?))
-        }
+        | Type::GetResourceProviders => Ok(accepted
+            .codec
+            .respond(&answer_read(&operator, &auth, call).await?)),
         Type::GetState
         | Type::GetFrameworks
         | Type::GetExecutors
         | Type::GetTasks
         | Type::GetAgent => {
-            let respond =
-                move |view: AuthorizedAgentView| accepted.codec.respond(&listed(kind, &view));
+            let respond = move |view: AuthorizedAgentView| {
+                accepted.codec.respond(&answer_listing(kind, &view))
+            };
             operator.with_view(&auth, respond).await
         }
         Type::SetLoggingLevel => {
@@ -126,7 +127,7 @@ async fn may_use_containers(auth: &AuthContext) -> Result<(), Failure> {
 }
 
 /// Answers the reads that need no [`AuthorizedAgentView`].
-async fn read(
+async fn answer_read(
     operator: &AgentOperatorApi,
     auth: &AuthContext,
     call: Call,
@@ -203,7 +204,7 @@ async fn read(
 }
 
 /// Answers the reads of an [`AuthorizedAgentView`].
-fn listed(kind: Type, view: &AuthorizedAgentView) -> Answer {
+fn answer_listing(kind: Type, view: &AuthorizedAgentView) -> Answer {
     let mut answer = Answer::default();
     let kind = match kind {
         Type::GetFrameworks => {
@@ -243,20 +244,22 @@ async fn prune_images(
 ) -> Result<(), Failure> {
     let store = Arc::clone(operator.images.store());
     blocking(move || {
-        let mut kept = BTreeSet::new();
+        let mut excluded = BTreeSet::new();
         for (i, image) in prune.excluded_images.iter().enumerate() {
             let field = format!("prune_images.excluded_images[{i}].docker");
-            let given = &required(image.docker.as_ref(), &field)?.name;
-            let name: ImageReference = given.parse().map_err(|error| {
+            let image_name = &required(image.docker.as_ref(), &field)?.name;
+            let name: ImageReference = image_name.parse().map_err(|error| {
                 Failure::bad_request(format!("field `{field}.name` is invalid: {error}"))
             })?;
-            let found = store.find(&name.to_string()).or_else(|| store.find(given));
+            let found = store
+                .find(&name.to_string())
+                .or_else(|| store.find(image_name));
             // An image that was pulled by tag can be excluded by digest.
-            let found = found.or_else(|| store.find(given.split_once('@')?.1));
-            kept.extend(found.map(|image| image.id));
+            let found = found.or_else(|| store.find(image_name.split_once('@')?.1));
+            excluded.extend(found.map(|image| image.id));
         }
         for (image, _) in store.list() {
-            if kept.contains(&image.id) {
+            if excluded.contains(&image.id) {
                 continue;
             }
             match store.remove(&image.id) {

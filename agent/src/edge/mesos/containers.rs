@@ -87,12 +87,15 @@ pub(super) async fn serve(
             sessions
                 .launch_detached(id, &command, container)
                 .await
-                .map(launched)
+                .map(launch_response)
         }
         Type::LaunchContainer => {
             let launch = required(call.launch_container, "launch_container")?;
             if launch.container_id.parent.is_none() {
-                return sessions.launch_standalone(launch).await.map(launched);
+                return sessions
+                    .launch_standalone(launch)
+                    .await
+                    .map(launch_response);
             }
             let command = required(launch.command, "launch_container.command")?;
             if !launch.resources.is_empty() || !launch.limits.is_empty() {
@@ -105,7 +108,7 @@ pub(super) async fn serve(
             sessions
                 .launch_detached(id, &command, container)
                 .await
-                .map(launched)
+                .map(launch_response)
         }
         Type::LaunchNestedContainerSession => {
             let launch = required(
@@ -126,7 +129,7 @@ pub(super) async fn serve(
         )),
         Type::WaitNestedContainer => {
             let wait = required(call.wait_nested_container, "wait_nested_container")?;
-            let end = ended(sessions.wait(&wait.container_id).await?);
+            let end = wait_response(sessions.wait(&wait.container_id).await?);
             Ok(accepted.codec.respond(&Answer {
                 r#type: Some(response::Type::WaitNestedContainer.into()),
                 wait_nested_container: Some(response::WaitNestedContainer {
@@ -140,7 +143,7 @@ pub(super) async fn serve(
         }
         Type::WaitContainer => {
             let wait = required(call.wait_container, "wait_container")?;
-            let end = ended(sessions.wait(&wait.container_id).await?);
+            let end = wait_response(sessions.wait(&wait.container_id).await?);
             Ok(accepted.codec.respond(&Answer {
                 r#type: Some(response::Type::WaitContainer.into()),
                 wait_container: Some(end),
@@ -152,32 +155,32 @@ pub(super) async fn serve(
             sessions
                 .kill(&kill.container_id, kill.signal)
                 .await
-                .map(done)
+                .map(ok_response)
         }
         Type::KillContainer => {
             let kill = required(call.kill_container, "kill_container")?;
             sessions
                 .kill(&kill.container_id, kill.signal)
                 .await
-                .map(done)
+                .map(ok_response)
         }
         Type::RemoveNestedContainer => {
             let remove = required(call.remove_nested_container, "remove_nested_container")?;
-            sessions.remove(&remove.container_id).await.map(done)
+            sessions.remove(&remove.container_id).await.map(ok_response)
         }
         Type::RemoveContainer => {
             let remove = required(call.remove_container, "remove_container")?;
-            sessions.remove(&remove.container_id).await.map(done)
+            sessions.remove(&remove.container_id).await.map(ok_response)
         }
         _ => Err(super::api::unsupported()),
     }
 }
 
-fn done((): ()) -> Response {
+fn ok_response((): ()) -> Response {
     StatusCode::OK.into_response()
 }
 
-fn launched(done: NestedCommandResult) -> Response {
+fn launch_response(done: NestedCommandResult) -> Response {
     match done {
         NestedCommandResult::Accepted => StatusCode::OK,
         NestedCommandResult::AlreadyDone => StatusCode::ACCEPTED,
@@ -185,7 +188,7 @@ fn launched(done: NestedCommandResult) -> Response {
     .into_response()
 }
 
-fn ended(end: NestedEnd) -> response::WaitContainer {
+fn wait_response(end: NestedEnd) -> response::WaitContainer {
     response::WaitContainer {
         exit_status: end.status,
         state: end

@@ -50,7 +50,9 @@ async fn answer(
     let mut from = None;
     if token.is_none() && service.authenticate {
         let container = tokenless.container_of(socket).await?;
-        from = Some(container.ok_or_else(|| refused(ExecutorCallError::unauthenticated().into()))?);
+        from = Some(
+            container.ok_or_else(|| call_failure(ExecutorCallError::unauthenticated().into()))?,
+        );
     }
     let call: Call = Codec::of_request(headers)?.read(body).await?;
     let codec = match call.r#type() {
@@ -58,7 +60,11 @@ async fn answer(
         call::Type::Subscribe => Codec::of_response(headers)?,
         call::Type::Update | call::Type::Message | call::Type::Heartbeat => Codec::Json,
     };
-    let Some(events) = service.call(token, from, call).await.map_err(refused)? else {
+    let Some(events) = service
+        .call(token, from, call)
+        .await
+        .map_err(call_failure)?
+    else {
         return Ok(StatusCode::ACCEPTED.into_response());
     };
     Ok(
@@ -82,7 +88,7 @@ pub(in super::super) fn bearer(value: &str) -> Option<String> {
         .then(|| token.trim().to_owned())
 }
 
-fn refused(error: CallError) -> Failure {
+fn call_failure(error: CallError) -> Failure {
     let status = match &error {
         CallError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
         CallError::Refused(refusal) => match refusal {

@@ -32,15 +32,15 @@ pub(super) fn routes() -> Router<Arc<AgentOperatorApi>> {
 }
 
 /// The `path` parameter, and its resolved location if the caller may read it.
-async fn requested(
+async fn resolve_requested_path(
     operator: &AgentOperatorApi,
     auth: &AuthContext,
     query: &Parameters,
 ) -> Result<(String, ResolvedSandboxPath), Failure> {
     let path = query.get("path").filter(|path| !path.is_empty());
     let path = path.ok_or_else(|| Failure::bad_request("Expecting 'path=value' in query."))?;
-    let found = find(auth, &operator.process.work_dir, path).await?;
-    Ok((path.to_owned(), found))
+    let resolved = find(auth, &operator.process.work_dir, path).await?;
+    Ok((path.to_owned(), resolved))
 }
 
 async fn browse(
@@ -48,15 +48,20 @@ async fn browse(
     Extension(auth): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Json<Value>, Failure> {
-    let (path, found) = requested(&operator, &auth, &query).await?;
-    blocking(move || Ok(Json(found.list(&path)?.iter().map(entry).collect()))).await
+    let (path, resolved) = resolve_requested_path(&operator, &auth, &query).await?;
+    blocking(move || {
+        Ok(Json(
+            resolved.list(&path)?.iter().map(file_info_json).collect(),
+        ))
+    })
+    .await
 }
 
 #[expect(
     clippy::cast_precision_loss,
     reason = "Mesos reports seconds as a double"
 )]
-fn entry(file: &FileInfo) -> Value {
+fn file_info_json(file: &FileInfo) -> Value {
     let seconds = file
         .mtime
         .map_or(0, |time| time.nanoseconds / 1_000_000_000);
@@ -98,7 +103,7 @@ async fn read(
     Extension(auth): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Json<Value>, Failure> {
-    let (_, found) = requested(&operator, &auth, &query).await?;
+    let (_, resolved) = resolve_requested_path(&operator, &auth, &query).await?;
     let bytes = |name: &str| match query.number::<i64>(name)? {
         None | Some(-1) => Ok(None),
         Some(n) => u64::try_from(n).map(Some).map_err(|_| {
@@ -106,7 +111,7 @@ async fn read(
         }),
     };
     let (offset, length) = (bytes("offset")?.unwrap_or(u64::MAX), bytes("length")?);
-    let (size, bytes) = blocking(move || found.read(offset, length)).await?;
+    let (size, bytes) = blocking(move || resolved.read(offset, length)).await?;
     let offset = offset.min(size);
     let data = whole_characters(bytes, offset, size);
     Ok(Json(json!({ "data": data, "offset": offset })))
@@ -133,13 +138,13 @@ async fn download(
     QueryString(query): QueryString,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    let (path, found) = requested(&operator, &auth, &query).await?;
-    let (file, size) = blocking(move || found.open()).await?;
+    let (path, resolved) = resolve_requested_path(&operator, &auth, &query).await?;
+    let (file, size) = blocking(move || resolved.open()).await?;
     let name = path.rsplit('/').next().unwrap_or_default();
-    let wanted = headers
+    let range_header = headers
         .get(header::RANGE)
         .and_then(|range| range.to_str().ok());
-    let (status, first, length) = match wanted.and_then(|text| range(text, size)) {
+    let (status, first, length) = match range_header.and_then(|text| parse_range(text, size)) {
         None => (StatusCode::OK, 0, size),
         Some(RequestedByteRange::Unsatisfiable) => {
             let range = [(header::CONTENT_RANGE, format!("bytes */{size}"))];
@@ -215,7 +220,7 @@ enum RequestedByteRange {
 }
 
 /// Parses a `Range` header. `None` means that it is invalid, and the whole file is sent.
-fn range(text: &str, size: u64) -> Option<RequestedByteRange> {
+fn parse_range(text: &str, size: u64) -> Option<RequestedByteRange> {
     let (first, last) = text.strip_prefix("bytes=")?.split_once('-')?;
     let end = size.checked_sub(1);
     if first.is_empty() {
@@ -252,7 +257,7 @@ async fn debug(
 ) -> Result<Json<BTreeMap<String, String>>, Failure> {
     let work_dir = operator.process.work_dir.clone();
     blocking(move || {
-        let mut known = BTreeMap::new();
+        let mut real_paths = BTreeMap::new();
         for agent in names(&work_dir.join("slaves")) {
             let frameworks = work_dir.join("slaves").join(&agent).join("frameworks");
             for framework in names(&frameworks) {
@@ -261,15 +266,15 @@ async fn debug(
                     for run in names(&executors.join(&executor).join("runs")) {
                         let path = executors.join(&executor).join("runs").join(&run);
                         let path = path.display().to_string();
-                        let below =
+                        let virtual_path =
                             format!("/frameworks/{framework}/executors/{executor}/runs/{run}");
-                        known.insert(below, path.clone());
-                        known.insert(path.clone(), path);
+                        real_paths.insert(virtual_path, path.clone());
+                        real_paths.insert(path.clone(), path);
                     }
                 }
             }
         }
-        Ok(Json(known))
+        Ok(Json(real_paths))
     })
     .await
 }
@@ -281,20 +286,20 @@ mod tests {
     #[test]
     fn ranges_follow_http() {
         let bytes = |first, last| Some(RequestedByteRange::Inclusive { first, last });
-        assert_eq!(range("bytes=0-4", 10), bytes(0, 4));
-        assert_eq!(range("bytes=4-", 10), bytes(4, 9));
-        assert_eq!(range("bytes=-3", 10), bytes(7, 9));
-        assert_eq!(range("bytes=-30", 10), bytes(0, 9));
+        assert_eq!(parse_range("bytes=0-4", 10), bytes(0, 4));
+        assert_eq!(parse_range("bytes=4-", 10), bytes(4, 9));
+        assert_eq!(parse_range("bytes=-3", 10), bytes(7, 9));
+        assert_eq!(parse_range("bytes=-30", 10), bytes(0, 9));
         assert_eq!(
-            range("bytes=10-", 10),
+            parse_range("bytes=10-", 10),
             Some(RequestedByteRange::Unsatisfiable)
         );
         assert_eq!(
-            range("bytes=0-", 0),
+            parse_range("bytes=0-", 0),
             Some(RequestedByteRange::Unsatisfiable)
         );
         for odd in ["bytes=4-2", "lines=1-2", "bytes=a-b", "bytes=0-1,3-4"] {
-            assert_eq!(range(odd, 10), None, "{odd}");
+            assert_eq!(parse_range(odd, 10), None, "{odd}");
         }
     }
 

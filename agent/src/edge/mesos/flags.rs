@@ -7,7 +7,7 @@ use crate::config::{AgentConfig, Isolator};
 use crate::core::AgentCoreSettings;
 
 /// Lists the settings that have a Mesos flag. `isolators` are the active ones.
-pub(in super::super) fn of(
+pub(in super::super) fn mesos_flags(
     config: &AgentConfig,
     settings: &AgentCoreSettings,
     isolators: &[Isolator],

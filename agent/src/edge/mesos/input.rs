@@ -6,7 +6,7 @@ use allotment_proto::agent::{ProcessIo, process_io};
 use allotment_proto::mesos;
 use tokio::sync::{OwnedMutexGuard, watch};
 
-use super::sessions::{MesosSessions, bad};
+use super::sessions::{MesosSessions, bad_request};
 use crate::containerizer::supervisor::exec::{SessionStdin, WindowSize};
 use crate::core::ContainerId;
 
@@ -63,11 +63,11 @@ impl AttachedInput {
             process_io::Type::Data => {
                 let part = message.data.unwrap_or_default();
                 if part.r#type() != data::Type::Stdin {
-                    return Err(bad("process_io.data.type must be STDIN".to_owned()));
+                    return Err(bad_request("process_io.data.type must be STDIN".to_owned()));
                 }
                 let bytes = part
                     .data
-                    .ok_or_else(|| bad("process_io.data.data is missing".to_owned()))?;
+                    .ok_or_else(|| bad_request("process_io.data.data is missing".to_owned()))?;
                 if !bytes.is_empty() {
                     // Input that the program no longer reads is discarded, as in a shell pipe.
                     let _ = self.input().write_all(&bytes).await;
@@ -84,17 +84,17 @@ impl AttachedInput {
                         let info = part.tty_info.unwrap_or_default();
                         if info.window_size.is_none() {
                             let text = "process_io.control.tty_info.window_size is missing";
-                            return Err(bad(text.to_owned()));
+                            return Err(bad_request(text.to_owned()));
                         }
                         self.input().resize(size(&info)?);
                         Ok(())
                     }
                     control::Type::Unknown => {
-                        Err(bad("process_io.control.type is missing".to_owned()))
+                        Err(bad_request("process_io.control.type is missing".to_owned()))
                     }
                 }
             }
-            process_io::Type::Unknown => Err(bad("process_io.type is missing".to_owned())),
+            process_io::Type::Unknown => Err(bad_request("process_io.type is missing".to_owned())),
         }
     }
 }
@@ -103,7 +103,7 @@ impl AttachedInput {
 pub(super) fn size(info: &mesos::TtyInfo) -> Result<WindowSize, Failure> {
     let side = |n: u32| {
         u16::try_from(n).map_err(|_| {
-            bad(format!(
+            bad_request(format!(
                 "a window size of {n} characters is too large; the limit is 65535"
             ))
         })

@@ -94,12 +94,12 @@ async fn containers(
             "parameter `{name}` must be true or false, but is \"{other:.80}\""
         ))),
     };
-    let wanted = ContainerSelection {
+    let selection = ContainerSelection {
         nested: flag("show_nested")?,
         standalone: flag("show_standalone")?,
         id: query.get("container_id").map(str::to_owned),
     };
-    let measured = operator.measure(&auth, wanted).await?;
+    let measured = operator.measure(&auth, selection).await?;
     Ok(respond_list(&measured, |object, measured| {
         let container = &measured.container;
         object
@@ -120,14 +120,14 @@ async fn statistics(
     Ok(respond_list(&measured, |_, _| {}))
 }
 
-/// Responds with an array of each container's executor and statistics, plus the fields that `more`
-/// writes.
+/// Responds with an array of each container's executor and statistics, plus the fields that
+/// `write_extra` writes.
 fn respond_list(
-    all: &[MeasuredContainer],
-    more: impl Fn(&mut json::Object<'_>, &MeasuredContainer),
+    containers: &[MeasuredContainer],
+    write_extra: impl Fn(&mut json::Object<'_>, &MeasuredContainer),
 ) -> Response {
     let mut body = vec![b'['];
-    for (i, measured) in all.iter().enumerate() {
+    for (i, measured) in containers.iter().enumerate() {
         if i > 0 {
             body.push(b',');
         }
@@ -145,7 +145,7 @@ fn respond_list(
                 .optional("executor_name", container.executor_name.as_ref())
                 .optional("source", measured.source.as_ref())
                 .message("statistics", container.resource_statistics.as_ref());
-            more(object, measured);
+            write_extra(object, measured);
         });
     }
     body.push(b']');

@@ -16,27 +16,36 @@ impl AgentOperatorApi {
 
     #[expect(clippy::cast_precision_loss, reason = "metrics are doubles")]
     pub(super) async fn metrics(&self) -> Result<Metrics, Failure> {
-        let (now, process) = (self.overview().await?, &self.process);
-        let counts = now.counts;
+        let (snapshot, process) = (self.overview().await?, &self.process);
+        let counts = snapshot.counts;
         let durations = [
             ("uptime_secs", clock::now().since(process.started)),
             ("recovery_time_secs", process.recovery_time),
             (
                 "executor_directory_max_allowed_age_secs",
-                now.sandbox_age_max,
+                snapshot.sandbox_age_max,
             ),
         ];
         let gauges = [
-            ("registered", usize::from(now.registered)),
+            ("registered", usize::from(snapshot.registered)),
             ("recovery_errors", process.recovery_errors),
-            ("frameworks_active", now.frameworks),
-            ("tasks_staging", now.tasks_staging),
-            ("tasks_starting", now.tasks_starting - now.tasks_staging),
-            ("tasks_running", now.tasks_running),
-            ("tasks_killing", now.tasks_killing),
-            ("executors_registering", now.executor_states.registering),
-            ("executors_running", now.executor_states.running),
-            ("executors_terminating", now.executor_states.terminating),
+            ("frameworks_active", snapshot.frameworks),
+            ("tasks_staging", snapshot.tasks_staging),
+            (
+                "tasks_starting",
+                snapshot.tasks_starting - snapshot.tasks_staging,
+            ),
+            ("tasks_running", snapshot.tasks_running),
+            ("tasks_killing", snapshot.tasks_killing),
+            (
+                "executors_registering",
+                snapshot.executor_states.registering,
+            ),
+            ("executors_running", snapshot.executor_states.running),
+            (
+                "executors_terminating",
+                snapshot.executor_states.terminating,
+            ),
         ];
         let counters = [
             ("tasks_finished", counts.finished),
@@ -53,16 +62,18 @@ impl AgentOperatorApi {
             ("valid_framework_messages", counts.valid_messages),
             ("invalid_framework_messages", counts.invalid_messages),
         ];
-        let all = durations
+        let values = durations
             .map(|(name, time)| (name, time.as_secs_f64()))
             .into_iter();
-        let all = all.chain(gauges.map(|(name, n)| (name, n as f64)));
-        let all = all.chain(counters.map(|(name, n)| (name, n as f64)));
-        let mut metrics: Metrics = all.map(|(name, n)| (format!("slave/{name}"), n)).collect();
+        let values = values.chain(gauges.map(|(name, n)| (name, n as f64)));
+        let values = values.chain(counters.map(|(name, n)| (name, n as f64)));
+        let mut metrics: Metrics = values
+            .map(|(name, n)| (format!("slave/{name}"), n))
+            .collect();
         let (fetches, removals) = (&process.fetcher.fetches, &process.sandbox_removals);
         let (cache_total, cache_used) = process.fetcher.cache_bytes();
         let others = [
-            ("gc/path_removals_pending", now.sandboxes_kept as u64),
+            ("gc/path_removals_pending", snapshot.sandboxes_kept as u64),
             ("gc/path_removals_succeeded", removals.succeeded()),
             ("gc/path_removals_failed", removals.failed()),
             (
@@ -77,7 +88,7 @@ impl AgentOperatorApi {
             ("containerizer/fetcher/cache_size_used_bytes", cache_used),
             (
                 "containerizer/mesos/filesystem/containers_new_rootfs",
-                now.containers_with_image as u64,
+                snapshot.containers_with_image as u64,
             ),
             (
                 "containerizer/mesos/provisioner/remove_container_errors",
@@ -85,23 +96,23 @@ impl AgentOperatorApi {
             ),
         ];
         metrics.extend(others.map(|(name, n)| (name.to_owned(), n as f64)));
-        add_resources(&now, &mut metrics);
+        add_resources(&snapshot, &mut metrics);
         metrics.extend(system_metrics());
         Ok(metrics)
     }
 }
 
-fn add_resources(now: &AgentOverview, metrics: &mut Metrics) {
-    let used = now.total.minus(&now.free);
+fn add_resources(snapshot: &AgentOverview, metrics: &mut Metrics) {
+    let used = snapshot.total.minus(&snapshot.free);
     for name in [
         ResourceName::CPUS,
         ResourceName::MEM,
         ResourceName::DISK,
         ResourceName::GPUS,
     ] {
-        let ordinary = [now.total.scalar(&name), used.scalar(&name)].map(|n| n.as_f64());
+        let ordinary = [snapshot.total.scalar(&name), used.scalar(&name)].map(|n| n.as_f64());
         let revocable = if name == ResourceName::CPUS {
-            [now.revocable_cpus_total, now.revocable_cpus_used].map(|n| n.as_f64())
+            [snapshot.revocable_cpus_total, snapshot.revocable_cpus_used].map(|n| n.as_f64())
         } else {
             [0.0; 2]
         };

@@ -98,7 +98,13 @@ pub(super) fn route_of(path: &str) -> &str {
     match endpoint(path, &PREFIXES) {
         "/api/v1/scheduler" => "/api/v1",
         // These are not Mesos', and a task id in them can end in `.json`.
-        own if own.is_empty() || own.starts_with("/usage/") || own.starts_with("/allot.") => path,
+        native
+            if native.is_empty()
+                || native.starts_with("/usage/")
+                || native.starts_with("/allot.") =>
+        {
+            path
+        }
         route => route,
     }
 }

@@ -50,10 +50,10 @@ pub(super) async fn find(
     work_dir: &Path,
     path: &str,
 ) -> Result<ResolvedSandboxPath, Failure> {
-    let place = SandboxPathParts::parse(work_dir, path);
-    match place
+    let path_parts = SandboxPathParts::parse(work_dir, path);
+    match path_parts
         .as_ref()
-        .filter(|place| place.framework.as_str() != STANDALONE)
+        .filter(|path_parts| path_parts.framework.as_str() != STANDALONE)
     {
         Some(SandboxPathParts {
             framework,
@@ -66,7 +66,9 @@ pub(super) async fn find(
         None => auth.may_in(Right::Run, Object::Cluster).await?,
     }
     let work_dir = work_dir.to_owned();
-    let found = blocking(move || Ok(place.and_then(|place| place.locate(&work_dir)))).await?;
+    let found =
+        blocking(move || Ok(path_parts.and_then(|path_parts| path_parts.locate(&work_dir))))
+            .await?;
     found.ok_or_else(|| {
         let message = format!("\"{path:.400}\" is not in any sandbox of this agent");
         Failure::new(StatusCode::NOT_FOUND, message)
@@ -78,8 +80,8 @@ impl SandboxPathParts {
         let below = Path::new(path).strip_prefix(work_dir).ok();
         let below = below.and_then(Path::to_str).unwrap_or(path);
         let mut parts = below.trim_start_matches('/').splitn(9, '/').peekable();
-        let mut named = |what: &str| {
-            parts.next_if_eq(&what)?;
+        let mut named = |segment: &str| {
+            parts.next_if_eq(&segment)?;
             parts.next()
         };
         let agent = named("slaves").map(str::to_owned);

@@ -49,7 +49,7 @@ pub(super) type ProcessIoReceiver = mpsc::Receiver<ProcessIo>;
 #[derive(Debug, Clone)]
 pub(in super::super) struct MesosSessions {
     exec: ExecService,
-    books: Arc<Mutex<NestedSessionTable>>,
+    session_table: Arc<Mutex<NestedSessionTable>>,
 }
 
 /// The parent's id and the session's own.
@@ -91,12 +91,14 @@ impl MesosSessions {
     pub(in super::super) fn new(exec: ExecService) -> Self {
         Self {
             exec,
-            books: Arc::default(),
+            session_table: Arc::default(),
         }
     }
 
     fn table(&self) -> MutexGuard<'_, NestedSessionTable> {
-        self.books.lock().unwrap_or_else(PoisonError::into_inner)
+        self.session_table
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a command in the container that `id` names as its parent. The command is killed when
@@ -108,8 +110,8 @@ impl MesosSessions {
         container: Option<&mesos::ContainerInfo>,
     ) -> Result<ProcessIoReceiver, Failure> {
         let (key, nested) = (key(id)?, nested_id(id)?);
-        let command =
-            ExecCommand::of(command).map_err(|what| bad(format!("the command {what}")))?;
+        let command = ExecCommand::from_wire(command)
+            .map_err(|problem| bad_request(format!("the command {problem}")))?;
         let stdio = match container.and_then(|container| container.tty_info.as_ref()) {
             Some(terminal) => SessionStdio::Terminal(size(terminal)?),
             None => SessionStdio::Pipes { stdin: true },
@@ -127,7 +129,7 @@ impl MesosSessions {
             .nested
             .inspect(&nested, NestedWaitCondition::Now)
             .await;
-        if existing.map_err(refusal)?.is_some() {
+        if existing.map_err(failure_from_status)?.is_some() {
             return Err(already_exists(&nested.name));
         }
         let target = ExecTarget::Container(nested.parents);
@@ -135,8 +137,12 @@ impl MesosSessions {
             .exec
             .plan_exec(target, command)
             .await
-            .map_err(refusal)?;
-        let session = self.exec.start(launch, stdio).await.map_err(refusal)?;
+            .map_err(failure_from_status)?;
+        let session = self
+            .exec
+            .start(launch, stdio)
+            .await
+            .map_err(failure_from_status)?;
         Ok(starting.started(session))
     }
 
@@ -150,24 +156,27 @@ impl MesosSessions {
     ) -> Result<NestedCommandResult, Failure> {
         let (key, nested) = (key(id)?, nested_id(id)?);
         if matches!(key.1.as_str(), "." | "..") {
-            return Err(bad(format!("{:?} is not a valid sandbox name", key.1)));
+            return Err(bad_request(format!(
+                "{:?} is not a valid sandbox name",
+                key.1
+            )));
         }
-        let command =
-            ExecCommand::of(command).map_err(|what| bad(format!("the command {what}")))?;
+        let command = ExecCommand::from_wire(command)
+            .map_err(|problem| bad_request(format!("the command {problem}")))?;
         if container.is_some_and(has_settings) {
             let text = "a nested container shares everything with its parent: omit `container`, or \
                  launch a task group";
-            return Err(bad(text.to_owned()));
+            return Err(bad_request(text.to_owned()));
         }
         if self.table().sessions.contains_key(&key) {
             return Err(already_exists(&key.1));
         }
-        let order = NestedCommand::Launch(Box::new(command));
+        let nested_command = NestedCommand::Launch(Box::new(command));
         self.exec
             .nested
-            .launch(&nested, order)
+            .launch(&nested, nested_command)
             .await
-            .map_err(refusal)
+            .map_err(failure_from_status)
     }
 
     /// Starts a container that has no parent.
@@ -177,7 +186,7 @@ impl MesosSessions {
     ) -> Result<NestedCommandResult, Failure> {
         let id = nested_id(&launch.container_id)?;
         // Without a command, an image runs its entrypoint.
-        let of_image = || mesos::CommandInfo {
+        let image_entrypoint = || mesos::CommandInfo {
             shell: Some(false),
             ..Default::default()
         };
@@ -185,14 +194,18 @@ impl MesosSessions {
             task_id: mesos::TaskId {
                 value: id.name.clone(),
             },
-            command: Some(launch.command.unwrap_or_else(of_image)),
+            command: Some(launch.command.unwrap_or_else(image_entrypoint)),
             resources: launch.resources,
             limits: launch.limits,
             container: launch.container.map(Box::new),
             ..Default::default()
         };
-        let order = NestedCommand::LaunchStandalone(Box::new(info));
-        self.exec.nested.launch(&id, order).await.map_err(refusal)
+        let nested_command = NestedCommand::LaunchStandalone(Box::new(info));
+        self.exec
+            .nested
+            .launch(&id, nested_command)
+            .await
+            .map_err(failure_from_status)
     }
 
     fn find(&self, id: &mesos::ContainerId) -> Result<(NestedSessionKey, NestedSession), Failure> {
@@ -221,7 +234,7 @@ impl MesosSessions {
     async fn terminal(&self, id: &mesos::ContainerId) -> Result<AttachableTask, Failure> {
         let ids = lineage(id).ok_or_else(|| not_found(&id.value))?;
         let terminal = self.exec.terminal(ExecTarget::Container(ids)).await;
-        terminal.map_err(refusal)
+        terminal.map_err(failure_from_status)
     }
 
     /// Releases the task's terminal input for other clients.
@@ -262,7 +275,11 @@ impl MesosSessions {
             sessions: self.clone(),
             container,
         };
-        let input = self.exec.attach_input_to(&task).await.map_err(refusal)?;
+        let input = self
+            .exec
+            .attach_input_to(&task)
+            .await
+            .map_err(failure_from_status)?;
         let (ended, status) = watch::channel(None);
         let exec = self.exec.clone();
         tokio::spawn(async move {
@@ -291,17 +308,17 @@ impl MesosSessions {
                 .exec
                 .watch(task, OutputStart::Now)
                 .await
-                .map_err(refusal)?;
-            let (pieces, stream) = mpsc::channel(OUTPUT_QUEUE_LEN);
-            tokio::spawn(forward_task_output(chunks, pieces));
+                .map_err(failure_from_status)?;
+            let (messages, stream) = mpsc::channel(OUTPUT_QUEUE_LEN);
+            tokio::spawn(forward_task_output(chunks, messages));
             return Ok(stream);
         };
         if entry.status.borrow().is_some() {
             let text = format!("container {} has exited", key.1);
             return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, text));
         }
-        let (pieces, stream) = mpsc::channel(OUTPUT_QUEUE_LEN);
-        lock(&entry.watchers).push(pieces);
+        let (messages, stream) = mpsc::channel(OUTPUT_QUEUE_LEN);
+        lock(&entry.watchers).push(messages);
         Ok(stream)
     }
 
@@ -316,7 +333,7 @@ impl MesosSessions {
                 .nested
                 .inspect(&nested_id(id)?, NestedWaitCondition::Ended)
                 .await;
-            return match view.map_err(refusal)?.map(|view| view.state) {
+            return match view.map_err(failure_from_status)?.map(|view| view.state) {
                 Some(NestedState::Ended(end)) => Ok(end),
                 _ => Err(not_found(&id.value)),
             };
@@ -336,11 +353,11 @@ impl MesosSessions {
         id: &mesos::ContainerId,
         signal: Option<i32>,
     ) -> Result<(), Failure> {
-        let how = match signal {
+        let kill_mode = match signal {
             None | Some(libc::SIGKILL) => NestedKillMode::Destroy,
             Some(libc::SIGTERM) => NestedKillMode::Terminate,
             Some(other) => {
-                return Err(bad(format!(
+                return Err(bad_request(format!(
                     "signal {other} is not supported; use {} or {}",
                     libc::SIGKILL,
                     libc::SIGTERM
@@ -348,12 +365,12 @@ impl MesosSessions {
             }
         };
         let Some((_, entry)) = self.session(id)? else {
-            let ended = self.exec.nested.end(&nested_id(id)?, how).await;
-            return ended.map(drop).map_err(refusal);
+            let ended = self.exec.nested.kill(&nested_id(id)?, kill_mode).await;
+            return ended.map(drop).map_err(failure_from_status);
         };
-        if how == NestedKillMode::Terminate {
+        if kill_mode == NestedKillMode::Terminate {
             let text = "sessions support only SIGKILL";
-            return Err(bad(text.to_owned()));
+            return Err(bad_request(text.to_owned()));
         }
         entry.kill.notify_one();
         Ok(())
@@ -370,7 +387,7 @@ impl MesosSessions {
                     StatusCode::INTERNAL_SERVER_ERROR,
                     status.message().to_owned(),
                 )),
-                Err(status) => Err(refusal(status)),
+                Err(status) => Err(failure_from_status(status)),
             };
         };
         if entry.status.borrow().is_none() {
@@ -417,12 +434,12 @@ impl SessionReservation<'_> {
             .table()
             .sessions
             .insert(key.clone(), Some(entry.clone()));
-        let (pieces, stream) = mpsc::channel(OUTPUT_QUEUE_LEN);
+        let (messages, stream) = mpsc::channel(OUTPUT_QUEUE_LEN);
         tokio::spawn(async move {
             let status = tokio::select! {
-                status = forward_session_output(output, &pieces, &entry.watchers) => status,
+                status = forward_session_output(output, &messages, &entry.watchers) => status,
                 () = entry.kill.notified() => None,
-                () = pieces.closed() => None,
+                () = messages.closed() => None,
             };
             lock(&entry.watchers).clear();
             // A session that was interrupted for any reason is killed.
@@ -447,13 +464,13 @@ impl Drop for SessionReservation<'_> {
 /// if it exited by itself.
 async fn forward_session_output(
     mut output: SessionOutput,
-    pieces: &mpsc::Sender<ProcessIo>,
+    messages: &mpsc::Sender<ProcessIo>,
     watchers: &Mutex<Vec<mpsc::Sender<ProcessIo>>>,
 ) -> Option<i32> {
     loop {
-        let piece = tokio::select! {
+        let io_message = tokio::select! {
             event = output.next() => match event {
-                SessionOutputEvent::Output(source, bytes) => written(source, bytes),
+                SessionOutputEvent::Output(source, bytes) => output_message(source, bytes),
                 SessionOutputEvent::Exited(status) => return Some(status),
                 SessionOutputEvent::Refused(_) | SessionOutputEvent::Lost => return None,
             },
@@ -462,28 +479,28 @@ async fn forward_session_output(
         let all = lock(watchers).clone();
         for watcher in &all {
             // Disconnected clients are removed below.
-            let _ = watcher.send(piece.clone()).await;
+            let _ = watcher.send(io_message.clone()).await;
         }
         lock(watchers).retain(|watcher| !watcher.is_closed());
-        pieces.send(piece).await.ok()?;
+        messages.send(io_message).await.ok()?;
     }
 }
 
 /// Forwards a task's output until it has ended or the client disconnects.
 async fn forward_task_output(
     mut chunks: mpsc::Receiver<Result<SandboxChunk, Status>>,
-    pieces: mpsc::Sender<ProcessIo>,
+    messages: mpsc::Sender<ProcessIo>,
 ) {
     loop {
-        let piece = tokio::select! {
+        let io_message = tokio::select! {
             chunk = chunks.recv() => match chunk {
-                Some(Ok(chunk)) => written(OutputStreamKind::Stdout, chunk.data),
+                Some(Ok(chunk)) => output_message(OutputStreamKind::Stdout, chunk.data),
                 Some(Err(_)) | None => return,
             },
             () = tokio::time::sleep(HEARTBEAT) => heartbeat(),
-            () = pieces.closed() => return,
+            () = messages.closed() => return,
         };
-        if pieces.send(piece).await.is_err() {
+        if messages.send(io_message).await.is_err() {
             return;
         }
     }
@@ -493,7 +510,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn written(source: OutputStreamKind, bytes: bytes::Bytes) -> ProcessIo {
+fn output_message(source: OutputStreamKind, bytes: bytes::Bytes) -> ProcessIo {
     let kind = match source {
         OutputStreamKind::Stdout => data::Type::Stdout,
         OutputStreamKind::Stderr => data::Type::Stderr,
@@ -525,12 +542,14 @@ fn heartbeat() -> ProcessIo {
 
 fn key(id: &mesos::ContainerId) -> Result<NestedSessionKey, Failure> {
     let parent = id.parent.as_ref().ok_or_else(|| {
-        bad("container_id has no parent; name the container of a task as its parent".to_owned())
+        bad_request(
+            "container_id has no parent; name the container of a task as its parent".to_owned(),
+        )
     })?;
-    let is_odd = |c: char| c.is_control() || c.is_whitespace() || c == '/';
+    let is_forbidden = |c: char| c.is_control() || c.is_whitespace() || c == '/';
     for value in [&id.value, &parent.value] {
-        if value.is_empty() || value.len() > ID_LEN_MAX || value.contains(is_odd) {
-            return Err(bad(format!(
+        if value.is_empty() || value.len() > ID_LEN_MAX || value.contains(is_forbidden) {
+            return Err(bad_request(format!(
                 "{value:?} is not a valid container id; use 1 to {ID_LEN_MAX} characters, \
                  without spaces or slashes"
             )));
@@ -542,20 +561,20 @@ fn key(id: &mesos::ContainerId) -> Result<NestedSessionKey, Failure> {
 /// The container's id and those of its ancestors, innermost first; `None` if there are too many.
 fn lineage(id: &mesos::ContainerId) -> Option<Vec<String>> {
     let mut ids = vec![id.value.clone()];
-    let mut above = id.parent.as_deref();
-    while let Some(parent) = above {
+    let mut ancestor = id.parent.as_deref();
+    while let Some(parent) = ancestor {
         if ids.len() > DEPTH_MAX {
             return None;
         }
         ids.push(parent.value.clone());
-        above = parent.parent.as_deref();
+        ancestor = parent.parent.as_deref();
     }
     Some(ids)
 }
 
 fn nested_id(id: &mesos::ContainerId) -> Result<NestedId, Failure> {
     let ids = lineage(id).ok_or_else(|| {
-        bad(format!(
+        bad_request(format!(
             "container_id has more than {DEPTH_MAX} parents, which exceeds the nesting limit"
         ))
     })?;
@@ -569,7 +588,7 @@ fn already_exists(id: &str) -> Failure {
     Failure::new(StatusCode::CONFLICT, text)
 }
 
-pub(super) fn bad(text: String) -> Failure {
+pub(super) fn bad_request(text: String) -> Failure {
     Failure::bad_request(text)
 }
 
@@ -580,7 +599,7 @@ fn not_found(id: &str) -> Failure {
     )
 }
 
-fn refusal(status: Status) -> Failure {
+fn failure_from_status(status: Status) -> Failure {
     let code = match status.code() {
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::PermissionDenied => StatusCode::FORBIDDEN,

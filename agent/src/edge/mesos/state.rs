@@ -82,18 +82,18 @@ fn executor(object: &mut Object<'_>, process: &AgentProcessInfo, executor: &Visi
         let tasks = executor.tasks.iter();
         tasks.filter(move |task| stages.contains(&task.listed.stage))
     };
-    let mut held = listed.resources.clone();
+    let mut total_resources = listed.resources.clone();
     for task in tasks(&[ListedTaskStage::Queued, ListedTaskStage::Launched]) {
-        held.add(&task.listed.resources);
+        total_resources.add(&task.listed.resources);
     }
-    let directory = process.work_dir.join(listed.run.directory());
+    let directory = process.work_dir.join(listed.executor_run.directory());
     object
-        .field("id", &listed.run.executor)
+        .field("id", &listed.executor_run.executor)
         .field("name", info.name())
         .field("source", info.source())
-        .field("container", listed.run.container.as_str())
+        .field("container", listed.executor_run.container.as_str())
         .field("directory", &*directory.to_string_lossy())
-        .object("resources", |o| legacy::resources(o, &held))
+        .object("resources", |o| legacy::resources(o, &total_resources))
         .field("role", &listed.role)
         .optional("type", info.r#type.map(|_| info.r#type().as_str_name()));
     legacy::labels(object, info.labels.as_ref());

@@ -36,23 +36,23 @@ impl AgentOperatorApi {
     pub(super) async fn measure(
         &self,
         auth: &AuthContext,
-        wanted: ContainerSelection,
+        selection: ContainerSelection,
     ) -> Result<Vec<MeasuredContainer>, Failure> {
         let (containers, disks) = query_event_loop(&self.queries, AgentQuery::Containers).await?;
         let work = move |view: AuthorizedAgentView| {
             let executors = view
                 .executors()
-                .map(|e| (&e.listed.run.container, &e.listed.info));
+                .map(|e| (&e.listed.executor_run.container, &e.listed.info));
             let executors: BTreeMap<_, _> = executors.collect();
             let visible = |listed: ListedContainer| {
-                let executor = match &listed.run {
+                let executor = match &listed.executor_container {
                     Some(run) => Some(*executors.get(run)?),
-                    None if wanted.standalone && view.is_complete => None,
+                    None if selection.standalone && view.is_complete => None,
                     None => return None,
                 };
                 let id = listed.status.container_id.as_ref()?;
-                let is_wanted = (wanted.nested || id.parent.is_none())
-                    && wanted.id.as_ref().is_none_or(|only| *only == id.value);
+                let is_wanted = (selection.nested || id.parent.is_none())
+                    && selection.id.as_ref().is_none_or(|only| *only == id.value);
                 is_wanted.then(|| measured(listed, executor, &disks))
             };
             containers
@@ -89,12 +89,12 @@ fn usage(
     let mut sum = ResourceStatistics::default();
     let mut is_running = false;
     for part in parts {
-        let mut found = part.limits;
-        found.disk_used_bytes = disks.get(&part.container).copied();
+        let mut part_usage = part.limits;
+        part_usage.disk_used_bytes = disks.get(&part.container).copied();
         is_running |= part
             .init
-            .is_some_and(|init| statistics(&part.container, init, &mut found));
-        add(&mut sum, &found);
+            .is_some_and(|init| statistics(&part.container, init, &mut part_usage));
+        add(&mut sum, &part_usage);
     }
     sum.timestamp = clock::now().as_secs_f64();
     is_running.then_some(sum)

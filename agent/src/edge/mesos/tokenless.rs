@@ -23,10 +23,10 @@ use crate::core::{ContainerId, TokenlessExecutor};
 const PROOF_LIFETIME: Duration = Duration::from_secs(60);
 const PROOFS_MAX: usize = 4096;
 /// Reading a socket table can miss an entry while other connections come and go.
-const TRIES: u32 = 3;
+const SOCKET_TABLE_READS_MAX: u32 = 3;
 /// An executor can connect before the launcher has reported its first process, so the search
 /// repeats for up to 5 s.
-const ROUNDS: u32 = 100;
+const SEARCH_ROUNDS_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Identified containers, keyed by the inode of the agent's socket and the peer's address.
@@ -76,19 +76,19 @@ impl TokenlessAuthenticator {
 
     async fn search(&self, inode: u64) -> Result<Option<ContainerId>, Failure> {
         let mut tries: BTreeMap<ContainerId, u32> = BTreeMap::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..SEARCH_ROUNDS_MAX {
             let mut candidates =
                 query_event_loop(&self.queries, AgentQuery::TokenlessExecutors).await?;
             let is_one_starting = candidates.iter().any(|executor| executor.init.is_none());
             candidates.retain(|executor| {
                 let n_tries = tries.entry(executor.container.clone()).or_default();
                 *n_tries += u32::from(executor.init.is_some());
-                executor.init.is_some() && *n_tries <= TRIES
+                executor.init.is_some() && *n_tries <= SOCKET_TABLE_READS_MAX
             });
             if !candidates.is_empty() {
-                let turn = Arc::clone(&self.proving).acquire_owned().await;
+                let permit = Arc::clone(&self.proving).acquire_owned().await;
                 let found = blocking(move || {
-                    let _turn = turn;
+                    let _turn = permit;
                     Ok(owner(inode, candidates))
                 });
                 if let Some(container) = found.await? {

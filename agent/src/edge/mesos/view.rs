@@ -57,10 +57,10 @@ impl AgentOperatorApi {
         work: impl FnOnce(AuthorizedAgentView) -> T + Send + 'static,
     ) -> Result<T, Failure> {
         let caller = auth.caller().await?;
-        let turn = Arc::clone(&self.listing).acquire_owned().await;
+        let permit = Arc::clone(&self.listing).acquire_owned().await;
         let listing = query_event_loop(&self.queries, AgentQuery::Listing).await?;
         blocking(move || {
-            let _turn = turn;
+            let _turn = permit;
             Ok(work(AuthorizedAgentView::of(listing, &caller)))
         })
         .await
@@ -78,18 +78,20 @@ impl AuthorizedAgentView {
             principal.is_some() && principal == caller.name()
         };
         let sees_task = |task: &Arc<ListedTask>| {
-            owns(&task.run.framework)
+            owns(&task.executor_run.framework)
                 || caller.can_access_task(Right::View, &task.id, &task.role, task.owner.as_deref())
         };
         let mut grouped: BTreeMap<FrameworkId, Vec<VisibleExecutor>> = BTreeMap::new();
-        for executor in group(
+        for executor in group_by_executor(
             listing.executors,
             listing.tasks.into_iter().filter(sees_task),
         ) {
-            let ListedExecutor { run, role, .. } = &*executor.listed;
-            if !executor.tasks.is_empty() || owns(&run.framework) || sees_role(role) {
+            let ListedExecutor {
+                executor_run, role, ..
+            } = &*executor.listed;
+            if !executor.tasks.is_empty() || owns(&executor_run.framework) || sees_role(role) {
                 grouped
-                    .entry(run.framework.clone())
+                    .entry(executor_run.framework.clone())
                     .or_default()
                     .push(executor);
             }
@@ -130,26 +132,26 @@ impl AuthorizedAgentView {
     }
 
     pub(super) fn get_frameworks(&self) -> response::GetFrameworks {
-        let mut all = response::GetFrameworks::default();
+        let mut reply = response::GetFrameworks::default();
         for framework in &self.frameworks {
             let list = if framework.is_completed {
-                &mut all.completed_frameworks
+                &mut reply.completed_frameworks
             } else {
-                &mut all.frameworks
+                &mut reply.frameworks
             };
             let framework_info = framework.info.clone();
             list.push(response::get_frameworks::Framework { framework_info });
         }
-        all
+        reply
     }
 
     pub(super) fn get_executors(&self) -> response::GetExecutors {
-        let mut all = response::GetExecutors::default();
+        let mut reply = response::GetExecutors::default();
         for VisibleExecutor { listed, .. } in self.executors() {
             let list = if listed.is_completed {
-                &mut all.completed_executors
+                &mut reply.completed_executors
             } else {
-                &mut all.executors
+                &mut reply.executors
             };
             let executor_info = mesos::ExecutorInfo {
                 resources: in_both_forms(&listed.resources, Some(&listed.role)),
@@ -157,43 +159,43 @@ impl AuthorizedAgentView {
             };
             list.push(response::get_executors::Executor { executor_info });
         }
-        all
+        reply
     }
 
     pub(super) fn get_tasks(&self) -> response::GetTasks {
-        let mut all = response::GetTasks::default();
+        let mut reply = response::GetTasks::default();
         for VisibleTask { listed, message } in self.executors().flat_map(|e| &e.tasks) {
             let list = match listed.stage {
-                ListedTaskStage::Queued => &mut all.queued_tasks,
-                ListedTaskStage::Launched => &mut all.launched_tasks,
-                ListedTaskStage::Terminated => &mut all.terminated_tasks,
-                ListedTaskStage::Completed => &mut all.completed_tasks,
+                ListedTaskStage::Queued => &mut reply.queued_tasks,
+                ListedTaskStage::Launched => &mut reply.launched_tasks,
+                ListedTaskStage::Terminated => &mut reply.terminated_tasks,
+                ListedTaskStage::Completed => &mut reply.completed_tasks,
             };
             list.push(mesos::Task {
                 resources: in_both_forms(&listed.resources, Some(&listed.role)),
                 ..message.clone()
             });
         }
-        all
+        reply
     }
 }
 
 /// Puts each task with its executor.
-fn group(
+fn group_by_executor(
     executors: Vec<Arc<ListedExecutor>>,
     tasks: impl Iterator<Item = Arc<ListedTask>>,
 ) -> impl Iterator<Item = VisibleExecutor> {
     let without_tasks = |listed: Arc<ListedExecutor>| {
         let tasks = Vec::new();
         (
-            listed.run.container.clone(),
+            listed.executor_run.container.clone(),
             VisibleExecutor { listed, tasks },
         )
     };
     let mut by_run: indexmap::IndexMap<ContainerId, VisibleExecutor> =
         executors.into_iter().map(without_tasks).collect();
     for task in tasks.map(VisibleTask::of) {
-        let executor = by_run.entry(task.listed.run.container.clone());
+        let executor = by_run.entry(task.listed.executor_run.container.clone());
         let executor = executor.or_insert_with(|| VisibleExecutor {
             listed: Arc::new(task.implicit_executor()),
             tasks: Vec::new(),
@@ -210,7 +212,7 @@ impl VisibleTask {
             framework,
             executor,
             ..
-        } = &listed.run;
+        } = &listed.executor_run;
         let message = mesos::Task {
             name: listed.name.clone(),
             task_id: mesos::TaskId {
@@ -233,9 +235,9 @@ impl VisibleTask {
         let task = &self.listed;
         let mut info = mesos::ExecutorInfo {
             executor_id: mesos::ExecutorId {
-                value: task.run.executor.clone(),
+                value: task.executor_run.executor.clone(),
             },
-            framework_id: Some((&task.run.framework).into()),
+            framework_id: Some((&task.executor_run.framework).into()),
             ..Default::default()
         };
         if task.is_command {
@@ -247,7 +249,7 @@ impl VisibleTask {
             info.container = self.message.container.as_deref().cloned();
         }
         ListedExecutor {
-            run: task.run.clone(),
+            executor_run: task.executor_run.clone(),
             info,
             resources: Resources::EMPTY,
             role: task.role.clone(),
@@ -267,7 +269,7 @@ mod tests {
         let framework = FrameworkId::parse("f").unwrap();
         let task = |(id, role, owner): (&str, &str, Option<&str>)| {
             Arc::new(ListedTask {
-                run: ExecutorRunIds {
+                executor_run: ExecutorRunIds {
                     agent: "a".parse().unwrap(),
                     framework: framework.clone(),
                     executor: id.to_owned(),
@@ -308,18 +310,20 @@ mod tests {
 
     #[test]
     fn callers_see_tasks_by_role_app_owner_or_framework() {
-        let all = "in-role shop.instance-1._app.1 job";
+        let reply = "in-role shop.instance-1._app.1 job";
         for (name, grant, expected, cpus) in [
-            ("user2", "view", all, 3.0),
+            ("user2", "view", reply, 3.0),
             ("user2", "view:eng", "in-role", 3.0),
             ("user2", "view:/shop", "shop.instance-1._app.1", 1.0),
             ("user1", "view:data", "job", 1.0),
             ("user2", "view:data", "", 1.0),
-            ("scheduler", "view:data", all, 1.0),
+            ("scheduler", "view:data", reply, 1.0),
         ] {
             let caller = Caller::new(PrincipalKind::User, name, vec![grant.parse().unwrap()]);
             let view = AuthorizedAgentView::of(listing(), &caller);
-            let executors = view.executors().map(|e| e.listed.run.executor.as_str());
+            let executors = view
+                .executors()
+                .map(|e| e.listed.executor_run.executor.as_str());
             assert_eq!(executors.collect::<Vec<_>>().join(" "), expected, "{grant}");
             assert_eq!(view.frameworks.is_empty(), expected.is_empty(), "{grant}");
             assert_eq!(view.total.cpus().as_f64(), cpus, "{grant}");

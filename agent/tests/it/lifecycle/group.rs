@@ -151,9 +151,9 @@ impl GroupFixture {
                 code: Some(code),
                 ..Default::default()
             },
-            memory: None,
+            out_of_memory: None,
             disk_full: false,
-            disk: None,
+            disk_exceeded: None,
         };
         self.ends(id, outcome);
     }

@@ -103,7 +103,7 @@ impl AgentCoreFixture {
         self.feed(AgentInput::ExecutorCall {
             number: self.n_calls,
             token: token.map(str::to_owned),
-            from: None,
+            caller_container: None,
             call: Box::new(call),
         });
     }
@@ -239,9 +239,9 @@ impl AgentCoreFixture {
             container,
             ContainerOutcome::Exited {
                 exit,
-                memory: None,
+                out_of_memory: None,
                 disk_full: false,
-                disk: None,
+                disk_exceeded: None,
             },
         );
     }

@@ -276,9 +276,9 @@ impl AgentCoreFixture {
                     code: Some(code),
                     ..Default::default()
                 },
-                memory: None,
+                out_of_memory: None,
                 disk_full: false,
-                disk: None,
+                disk_exceeded: None,
             },
         );
     }

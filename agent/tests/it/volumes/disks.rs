@@ -162,7 +162,7 @@ fn a_dedicated_disk_does_not_raise_the_sandbox_limit() {
     let mut task = shell("t", "true");
     let asked = own.completed(&Resources::EMPTY).plus(&resources("disk:2"));
     task.resources = resources_to_wire(&asked, None);
-    let confinement = allotment_agent::core::Confinement::of(&task).unwrap();
+    let confinement = allotment_agent::core::Confinement::for_task(&task).unwrap();
     assert_eq!(confinement.disk_limit_bytes, Some(2 << 20));
 }
 

@@ -107,7 +107,7 @@ async fn start_framework(
     let data_dir = settings.directory.join(descriptor.name);
     create_directory(&data_dir)?;
     let (role, role_if_new) = components::framework::roles(descriptor, None);
-    let mut taken = None;
+    let mut bind_error = None;
     for port in ports {
         let launch = Launch {
             masters: vec![master.to_owned()],
@@ -127,11 +127,11 @@ async fn start_framework(
             None => (descriptor.start)(launch),
         };
         match starting.await {
-            Err(error @ StartError::Listen(..)) => taken = Some(error),
+            Err(error @ StartError::Listen(..)) => bind_error = Some(error),
             started => return Ok(RunningComponent::Framework(started?)),
         }
     }
-    let error = taken.map_or_else(
+    let error = bind_error.map_or_else(
         || anyhow::anyhow!("no port is configured"),
         anyhow::Error::from,
     );

@@ -19,7 +19,7 @@ const SKEW_ERROR: u64 = 3600;
 
 /// The finding when no master responds. It is an error if the user named a cluster, or has
 /// credentials for one.
-pub(super) fn absent(reason: &str, is_named: bool) -> DoctorFinding {
+pub(super) fn no_master_finding(reason: &str, is_named: bool) -> DoctorFinding {
     let status = if is_named {
         DoctorStatus::Error
     } else {
@@ -27,15 +27,19 @@ pub(super) fn absent(reason: &str, is_named: bool) -> DoctorFinding {
     };
     let reason = without_advice(reason);
     let fix = "start a master, or select the cluster with --master or ALLOT_MASTER";
-    DoctorCheck("quorum", SUBJECT).found(status, reason, fix)
+    DoctorCheck("quorum", SUBJECT).finding(status, reason, fix)
 }
 
 /// Checks the cluster at `now`, in seconds since the Unix epoch.
 pub(super) fn check(cluster: &ClusterFacts, now: u64) -> Vec<DoctorFinding> {
     let reports = reports(cluster);
     let mut findings = quorum(cluster);
-    findings.extend(if_known("frameworks", &cluster.frameworks, frameworks));
-    findings.extend(if_known("agents", &cluster.agents, agents));
+    findings.extend(check_if_available(
+        "frameworks",
+        &cluster.frameworks,
+        frameworks,
+    ));
+    findings.extend(check_if_available("agents", &cluster.agents, agents));
     findings.extend(network(&cluster.network));
     findings.extend(certificates(cluster, &reports, now));
     findings.extend(cluster.tokens.iter().filter_map(usable_token));
@@ -47,7 +51,7 @@ pub(super) fn check(cluster: &ClusterFacts, now: u64) -> Vec<DoctorFinding> {
     findings
 }
 
-fn if_known<T>(
+fn check_if_available<T>(
     name: &'static str,
     facts: &Result<Vec<T>, FactUnavailable>,
     check: fn(&[T]) -> Vec<DoctorFinding>,
@@ -56,7 +60,7 @@ fn if_known<T>(
         Ok(facts) => check(facts),
         Err(reason) => {
             let fix = "restore quorum, or log in as a user with the permission `view`";
-            vec![DoctorCheck(name, SUBJECT).found(DoctorStatus::Skipped, reason.to_string(), fix)]
+            vec![DoctorCheck(name, SUBJECT).finding(DoctorStatus::Skipped, reason.to_string(), fix)]
         }
     }
 }
@@ -91,7 +95,7 @@ fn quorum(cluster: &ClusterFacts) -> Vec<DoctorFinding> {
             "no leader is elected; quorum needs {} of {voters} masters",
             voters / 2 + 1
         );
-        problems.push(check.found(
+        problems.push(check.finding(
             DoctorStatus::Error,
             message,
             "start the missing masters, or repair the network",
@@ -101,7 +105,7 @@ fn quorum(cluster: &ClusterFacts) -> Vec<DoctorFinding> {
         let (Err(reason), address) = (status, &master.address) else {
             continue;
         };
-        problems.push(DoctorCheck("quorum", &format!("master {address}")).found(
+        problems.push(DoctorCheck("quorum", &format!("master {address}")).finding(
             DoctorStatus::Error,
             format!(
                 "does not respond: {}",
@@ -112,7 +116,7 @@ fn quorum(cluster: &ClusterFacts) -> Vec<DoctorFinding> {
     }
     if problems.is_empty() && !cluster.quorum.all_follow_leader {
         let message = "a master does not follow the leader";
-        problems.push(check.found(
+        problems.push(check.finding(
             DoctorStatus::Error,
             message,
             "run `allot master check` for details",
@@ -120,7 +124,7 @@ fn quorum(cluster: &ClusterFacts) -> Vec<DoctorFinding> {
     }
     if problems.is_empty() && voters < 3 {
         let message = "with fewer than three masters, one failure stops scheduling";
-        problems.push(check.found(
+        problems.push(check.finding(
             DoctorStatus::Warning,
             message,
             "add masters until there are three",
@@ -129,12 +133,12 @@ fn quorum(cluster: &ClusterFacts) -> Vec<DoctorFinding> {
     check.or_ok(problems, format!("{voters} voters agree on the leader"))
 }
 
-fn frameworks(all: &[FrameworkView]) -> Vec<DoctorFinding> {
-    let disconnected = all
+fn frameworks(views: &[FrameworkView]) -> Vec<DoctorFinding> {
+    let disconnected = views
         .iter()
         .filter(|framework| framework.state != "connected");
     let problems = disconnected.map(|FrameworkView { id, name, .. }| {
-        DoctorCheck("frameworks", &format!("framework {name}")).found(
+        DoctorCheck("frameworks", &format!("framework {name}")).finding(
             DoctorStatus::Error,
             "is not connected to the leader",
             format!(
@@ -142,23 +146,24 @@ fn frameworks(all: &[FrameworkView]) -> Vec<DoctorFinding> {
             ),
         )
     });
-    DoctorCheck("frameworks", SUBJECT).or_ok(problems.collect(), format!("{} connected", all.len()))
+    DoctorCheck("frameworks", SUBJECT)
+        .or_ok(problems.collect(), format!("{} connected", views.len()))
 }
 
-fn agents(all: &[AgentView]) -> Vec<DoctorFinding> {
+fn agents(views: &[AgentView]) -> Vec<DoctorFinding> {
     let check = DoctorCheck("agents", SUBJECT);
-    if all.is_empty() {
-        return vec![check.found(
+    if views.is_empty() {
+        return vec![check.finding(
             DoctorStatus::Warning,
             "there are no agents",
             "start one with `allot agent`, unless a pool starts them on demand",
         )];
     }
-    let problems = all
+    let problems = views
         .iter()
         .filter(|agent| agent.state != "registered")
         .map(|agent| {
-            DoctorCheck("agents", &format!("agent {}", agent.hostname)).found(
+            DoctorCheck("agents", &format!("agent {}", agent.hostname)).finding(
                 DoctorStatus::Error,
                 agent
                     .reason
@@ -175,13 +180,16 @@ fn agents(all: &[AgentView]) -> Vec<DoctorFinding> {
     let is_healthy = |agent: &&AgentView| {
         agent.state == "registered"
             && !agent.suspect()
-            && agent.host.as_ref().is_none_or(|it| it.disk_full.is_none())
+            && agent
+                .host
+                .as_ref()
+                .is_none_or(|host| host.disk_full.is_none())
     };
-    let copies = all.iter().filter(is_healthy).filter_map(|agent| {
+    let duplicates = views.iter().filter(is_healthy).filter_map(|agent| {
         let reason = agent.reason.as_deref()?;
         let (cause, fix) = split_detail(reason).unwrap_or((reason, "see `allot events`"));
         Some(
-            DoctorCheck("agents", &format!("agent {}", agent.hostname)).found(
+            DoctorCheck("agents", &format!("agent {}", agent.hostname)).finding(
                 DoctorStatus::Warning,
                 cause,
                 fix,
@@ -189,8 +197,8 @@ fn agents(all: &[AgentView]) -> Vec<DoctorFinding> {
         )
     });
     check.or_ok(
-        problems.chain(copies).collect(),
-        format!("{} registered", all.len()),
+        problems.chain(duplicates).collect(),
+        format!("{} registered", views.len()),
     )
 }
 
@@ -201,8 +209,8 @@ fn usable_token(token: &TokenView) -> Option<DoctorFinding> {
         Some(n @ 1..) if token.kind == "master" => format!("{n} more uses"),
         Some(_) => return None,
     };
-    let (id, until) = (&token.id, crate::view::clock(token.ends_at));
-    Some(DoctorCheck("tokens", &format!("token {id}")).found(
+    let (id, until) = (&token.id, crate::view::format_unix_time(token.ends_at));
+    Some(DoctorCheck("tokens", &format!("token {id}")).finding(
         DoctorStatus::Warning,
         format!(
             "this {} token is valid for {uses}, until {until}",
@@ -218,7 +226,7 @@ fn network(view: &Result<NetworkView, FactUnavailable>) -> Vec<DoctorFinding> {
         Ok(view) => view,
         Err(reason) => {
             let fix = "restore quorum, upgrade the masters, or log in with the permission `view`";
-            return vec![check.found(DoctorStatus::Skipped, reason.to_string(), fix)];
+            return vec![check.finding(DoctorStatus::Skipped, reason.to_string(), fix)];
         }
     };
     // A service without tasks was scaled down or removed.
@@ -231,7 +239,7 @@ fn network(view: &Result<NetworkView, FactUnavailable>) -> Vec<DoctorFinding> {
         };
         let parts = split_detail(&problem.message);
         let (cause, fix) = parts.unwrap_or((&problem.message, "see `allot network`"));
-        DoctorCheck("network", &problem.subject).found(status, cause, fix)
+        DoctorCheck("network", &problem.subject).finding(status, cause, fix)
     });
     check.or_ok(
         problems.collect(),
@@ -247,11 +255,11 @@ fn certificates(
     let check = DoctorCheck("certificates", SUBJECT);
     if !cluster.is_secured {
         let message = "TLS and authentication are off";
-        return vec![check.found(DoctorStatus::Warning, message, "run `allot secure begin`")];
+        return vec![check.finding(DoctorStatus::Warning, message, "run `allot secure begin`")];
     }
     let expiring = reports
         .iter()
-        .filter_map(|(of, report)| host::certificate(of, report, now));
+        .filter_map(|(holder_name, report)| host::certificate(holder_name, report, now));
     let mut problems: Vec<_> = expiring.collect();
     for holder in cluster.holders.iter().flatten() {
         let subject = format!("{} {}", holder.kind, holder.name);
@@ -259,7 +267,7 @@ fn certificates(
         problems.push(if holder.locked_out {
             let fix =
                 format!("restart it with --join and a token from `allot token add {subject}`");
-            check.found(
+            check.finding(
                 DoctorStatus::Error,
                 "is locked out, because its CA was retired",
                 fix,
@@ -267,7 +275,7 @@ fn certificates(
         } else {
             let fix =
                 "start the component, or have the user run any command, before `allot ca retire`";
-            check.found(
+            check.finding(
                 DoctorStatus::Warning,
                 "has not renewed since the CA was rotated",
                 fix,
@@ -276,7 +284,7 @@ fn certificates(
     }
     if cluster.holders.is_err() && cluster.quorum.locked_out > 0 {
         let message = format!("locked out by a retired CA: {}", cluster.quorum.locked_out);
-        problems.push(check.found(
+        problems.push(check.finding(
             DoctorStatus::Error,
             message,
             "have an administrator run `allot doctor`",
@@ -299,7 +307,7 @@ fn reachability(probes: &[ComponentProbe]) -> Vec<DoctorFinding> {
                  url,
                  outcome,
              }| {
-                Some(DoctorCheck("reachability", subject).found(
+                Some(DoctorCheck("reachability", subject).finding(
             DoctorStatus::Error,
             format!("cannot reach {url} from this host: {}", outcome.as_ref().err()?),
             "open that port in the firewall, and check the component's --ip and --advertise",
@@ -324,7 +332,7 @@ fn clocks(probes: &[ComponentProbe]) -> Vec<DoctorFinding> {
             ahead.unsigned_abs()
         );
         let fix = "enable NTP on both machines: timedatectl set-ntp true";
-        Some(DoctorCheck("clocks", &probe.subject).found(status, message, fix))
+        Some(DoctorCheck("clocks", &probe.subject).finding(status, message, fix))
     });
     let message = format!("within {SKEW_WARNING} s of this host");
     DoctorCheck("clocks", SUBJECT).or_ok(problems.collect(), message)
@@ -336,7 +344,7 @@ fn machines(reports: &[(String, &HostReport)]) -> Vec<DoctorFinding> {
     let mut by_mtu = BTreeMap::new();
     for (subject, report) in reports {
         if !report.missing_isolators.is_empty() {
-            isolation.push(DoctorCheck("cgroups", subject).found(
+            isolation.push(DoctorCheck("cgroups", subject).finding(
                 DoctorStatus::Warning,
                 format!("tasks run without {}", report.missing_isolators.join(", ")),
                 "run the agent as root, with Delegate=yes under systemd",
@@ -362,13 +370,13 @@ fn machines(reports: &[(String, &HostReport)]) -> Vec<DoctorFinding> {
             .and_then(|report| host::mtu(SUBJECT, report)),
     );
     if by_mtu.len() > 1 {
-        let each: Vec<_> = by_mtu
+        let descriptions: Vec<_> = by_mtu
             .iter()
-            .map(|(mtu, of)| format!("{mtu} on {of}"))
+            .map(|(mtu, machine)| format!("{mtu} on {machine}"))
             .collect();
-        mtus.push(DoctorCheck("mtu", SUBJECT).found(
+        mtus.push(DoctorCheck("mtu", SUBJECT).finding(
             DoctorStatus::Warning,
-            format!("MTUs differ: {}", each.join(", ")),
+            format!("MTUs differ: {}", descriptions.join(", ")),
             "use one MTU within each subnet: ip link set dev INTERFACE mtu N",
         ));
     }

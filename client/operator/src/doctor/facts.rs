@@ -74,10 +74,12 @@ pub(super) struct ComponentProbe {
 
 pub(super) fn host(firewall: Option<Vec<String>>) -> HostFacts {
     let package = Some(PathBuf::from(PACKAGE_DATA)).filter(|directory| directory.exists());
-    let wanted = package
+    let data_directory = package
         .or_else(|| crate::host::state_directory("agent").ok())
         .unwrap_or_default();
-    let existing = wanted.ancestors().find(|directory| directory.exists());
+    let existing = data_directory
+        .ancestors()
+        .find(|directory| directory.exists());
     let directory = existing.unwrap_or_else(|| Path::new("/")).to_owned();
     let credentials = Credentials::of_process().cloned().unwrap_or_default();
     HostFacts {
@@ -127,14 +129,14 @@ pub(super) async fn cluster(ctx: &ClusterClient) -> Result<ClusterFacts, CliErro
         probes: Vec::new(),
     };
     if cluster.quorum.has_quorum {
-        let text = |error: anyhow::Error| FactUnavailable::Request(error.to_string());
-        cluster.agents = node::agents(ctx).await.map_err(text);
-        cluster.frameworks = frameworks(ctx).await.map_err(text);
-        cluster.network = network::fetch(ctx, None).await.map_err(text);
-        let access = access::list(ctx).await.map_err(text);
+        let to_unavailable = |error: anyhow::Error| FactUnavailable::Request(error.to_string());
+        cluster.agents = node::agents(ctx).await.map_err(to_unavailable);
+        cluster.frameworks = frameworks(ctx).await.map_err(to_unavailable);
+        cluster.network = network::fetch(ctx, None).await.map_err(to_unavailable);
+        let access = access::list(ctx).await.map_err(to_unavailable);
         // Without credentials, only an unsecured cluster responds.
         cluster.is_secured |= access.as_ref().map_or(true, |access| access.secured);
-        cluster.tokens = access.iter().flat_map(|it| it.tokens.clone()).collect();
+        cluster.tokens = access.iter().flat_map(|view| view.tokens.clone()).collect();
         cluster.holders = access.map(|access| access.holders);
     }
     let probes = stream::iter(targets(&cluster)).map(probe);

@@ -31,18 +31,18 @@ pub(super) fn check(host: &HostFacts, now: u64) -> Vec<DoctorFinding> {
                 .collect();
             findings.extend(firewall.or_ok(problems, "no chain blocks container traffic"));
         }
-        None => findings.push(firewall.found(
+        None => findings.push(firewall.finding(
             DoctorStatus::Skipped,
             "cannot read the nftables rules",
             "run `allot doctor` as root",
         )),
     }
     findings.push(mtu(SUBJECT, report).unwrap_or_else(|| {
-        let known = report
+        let description = report
             .mtu
             .map(|mtu| format!("the default route has MTU {mtu}"));
         DoctorCheck("mtu", SUBJECT)
-            .ok(known.unwrap_or_else(|| "there is no default route".to_owned()))
+            .ok(description.unwrap_or_else(|| "there is no default route".to_owned()))
     }));
     findings.push(disk(SUBJECT, report).unwrap_or_else(|| {
         let free = size(report.disk_free_bytes());
@@ -55,7 +55,7 @@ pub(super) fn check(host: &HostFacts, now: u64) -> Vec<DoctorFinding> {
 fn cgroups(host: &HostFacts) -> DoctorFinding {
     let check = DoctorCheck("cgroups", SUBJECT);
     let Some((version, enabled)) = &host.cgroups else {
-        return check.found(
+        return check.finding(
             DoctorStatus::Warning,
             "no cgroups are mounted, so an agent here cannot limit tasks",
             "mount -t cgroup2 none /sys/fs/cgroup",
@@ -68,7 +68,7 @@ fn cgroups(host: &HostFacts) -> DoctorFinding {
     if missing.is_empty() {
         return check.ok(format!("cgroup v{version} with {}", CONTROLLERS.join(", ")));
     }
-    check.found(
+    check.finding(
         DoctorStatus::Warning,
         format!(
             "cgroup v{version} lacks these controllers: {}",
@@ -82,12 +82,12 @@ fn cgroups(host: &HostFacts) -> DoctorFinding {
 pub(super) fn dropping_chain(subject: &str, advice: &str) -> DoctorFinding {
     let (problem, fix) = split_detail(advice).unwrap_or((advice, advice));
     let problem = format!("{problem}, unless a rule accepts it");
-    DoctorCheck("firewall", subject).found(DoctorStatus::Warning, problem, fix)
+    DoctorCheck("firewall", subject).finding(DoctorStatus::Warning, problem, fix)
 }
 
 pub(super) fn mtu(subject: &str, report: &HostReport) -> Option<DoctorFinding> {
     let mtu = report.mtu.filter(|mtu| *mtu < BRIDGE_MTU)?;
-    Some(DoctorCheck("mtu", subject).found(
+    Some(DoctorCheck("mtu", subject).finding(
         DoctorStatus::Warning,
         format!("the default route has MTU {mtu}, and bridge networks use {BRIDGE_MTU}"),
         format!("allow ICMP \"fragmentation needed\" in firewalls, or use a CNI network with \"mtu\": {mtu}"),
@@ -97,8 +97,8 @@ pub(super) fn mtu(subject: &str, report: &HostReport) -> Option<DoctorFinding> {
 pub(super) fn disk(subject: &str, report: &HostReport) -> Option<DoctorFinding> {
     let check = DoctorCheck("disk", subject);
     let fix = "delete files on that disk, or enlarge it";
-    if let Some(why) = &report.disk_full {
-        return Some(check.found(DoctorStatus::Error, why, fix));
+    if let Some(reason) = &report.disk_full {
+        return Some(check.finding(DoctorStatus::Error, reason, fix));
     }
     let low = |free: Option<u64>, total: u64| free.filter(|free| *free < total / 100 * LOW_PERCENT);
     let status = |is_full| {
@@ -114,11 +114,11 @@ pub(super) fn disk(subject: &str, report: &HostReport) -> Option<DoctorFinding> 
             size(free),
             size(report.disk_total_bytes())
         );
-        return Some(check.found(status(free < FULL_BYTES), message, fix));
+        return Some(check.finding(status(free < FULL_BYTES), message, fix));
     }
     let free = low(report.inodes_free, report.inodes_total())?;
     let message = format!("only {free} of {} inodes are free", report.inodes_total());
-    Some(check.found(status(free == 0), message, fix))
+    Some(check.finding(status(free == 0), message, fix))
 }
 
 pub(super) fn certificate(subject: &str, report: &HostReport, now: u64) -> Option<DoctorFinding> {
@@ -127,14 +127,14 @@ pub(super) fn certificate(subject: &str, report: &HostReport, now: u64) -> Optio
             DoctorStatus::Error,
             "the certificate has expired".to_owned(),
         ),
-        Some(left) if left / DAY < OVERDUE_DAYS => (
+        Some(seconds_left) if seconds_left / DAY < OVERDUE_DAYS => (
             DoctorStatus::Warning,
-            format!("the certificate expires in {} days", left / DAY),
+            format!("the certificate expires in {} days", seconds_left / DAY),
         ),
         Some(_) => return None,
     };
     let fix = "make the directory of its credentials file writable, and check its log and clock";
-    Some(DoctorCheck("certificates", subject).found(status, message, fix))
+    Some(DoctorCheck("certificates", subject).finding(status, message, fix))
 }
 
 fn size(bytes: u64) -> String {

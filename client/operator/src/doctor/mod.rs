@@ -45,7 +45,7 @@ impl DoctorCheck<'_> {
         }
     }
 
-    fn found(
+    fn finding(
         self,
         status: DoctorStatus,
         message: impl Into<String>,
@@ -82,7 +82,10 @@ pub async fn diagnose(
     let mut findings = host::check(&facts::host(firewall()), now);
     match cluster {
         Ok(facts) => findings.extend(cluster::check(&facts, now)),
-        Err(reason) => findings.push(cluster::absent(&reason.to_string(), ctx.is_named)),
+        Err(reason) => findings.push(cluster::no_master_finding(
+            &reason.to_string(),
+            ctx.is_named,
+        )),
     }
     findings
 }

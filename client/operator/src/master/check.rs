@@ -17,11 +17,11 @@ pub struct MastersHealth {
     pub locked_out: u32,
 }
 
-fn pluralize(n: usize, what: &str) -> String {
+fn pluralize(n: usize, noun: &str) -> String {
     if n == 1 {
-        format!("1 {what}")
+        format!("1 {noun}")
     } else {
-        format!("{n} {what}s")
+        format!("{n} {noun}s")
     }
 }
 
@@ -96,7 +96,7 @@ pub fn assess_health(
         }
     )];
     for (master, answer) in answers {
-        let how = match answer {
+        let problem = match answer {
             Ok(status) => unexpected_responder(first, master, status)
                 .unwrap_or_else(|| format!("{}, entry {}", status.role, status.committed)),
             // Omit the advice on starting a master, which is meant for commands that cannot find
@@ -107,7 +107,7 @@ pub fn assess_health(
                 format!("does not respond: {cause}")
             }
         };
-        lines.push(format!("  {} ({}): {how}", master.address, master.role));
+        lines.push(format!("  {} ({}): {problem}", master.address, master.role));
     }
     let all_healthy = answers.iter().all(is_healthy);
     let leading = answers
@@ -135,16 +135,16 @@ pub fn assess_health(
          failure."
             .to_owned()
     } else {
-        let spare = n_healthy - needed;
-        let begin = if all_healthy { "Healthy" } else { "Degraded" };
+        let tolerated_failures = n_healthy - needed;
+        let verdict = if all_healthy { "Healthy" } else { "Degraded" };
         let advice = match (all_healthy, voters.len() % 2) {
             (false, _) => " Restart or remove the masters that do not respond.",
             (true, 0) => " One more voter would tolerate one more failure.",
             (true, _) => "",
         };
         format!(
-            "{begin}: {} can fail without losing quorum.{advice}",
-            pluralize(spare, "more master")
+            "{verdict}: {} can fail without losing quorum.{advice}",
+            pluralize(tolerated_failures, "more master")
         )
     };
     lines.push(summary);

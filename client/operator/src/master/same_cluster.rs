@@ -27,13 +27,13 @@ pub async fn check_same_cluster(masters: &[String]) -> Result<(), CliError> {
     if members.len() < 2 {
         return Ok(());
     }
-    let each = members
+    let descriptions = members
         .iter()
         .map(|(cluster, masters)| format!("{} to cluster {cluster}", masters.join(" and ")));
     Err(CliError::Usage(format!(
         "the specified masters belong to different clusters: {}; nothing was changed. Specify \
          masters of one cluster. A master that lost its data directory may have started a new \
          cluster: see its log",
-        each.collect::<Vec<_>>().join(", ")
+        descriptions.collect::<Vec<_>>().join(", ")
     )))
 }

@@ -30,7 +30,7 @@ impl<S: Service> RuntimeDriver<S> {
              rejected another change; try again",
             S::NAME
         ));
-        let mut own = Some(Failure::from(error.clone()));
+        let mut rejection = Some(Failure::from(error.clone()));
         if let BatchOrigin::Request(id) = mark.origin {
             self.context.fail(id..=id, &Failure::from(error.clone()));
         }
@@ -38,8 +38,8 @@ impl<S: Service> RuntimeDriver<S> {
         let later = std::mem::take(&mut self.pending).deferred;
         for next in dropped.into_iter().chain(later) {
             if let Deferred::Release(release) = next {
-                let own = own.take_if(|_| mark.origin == BatchOrigin::Update);
-                release(Err(own.unwrap_or_else(|| retry.clone())));
+                let rejection = rejection.take_if(|_| mark.origin == BatchOrigin::Update);
+                release(Err(rejection.unwrap_or_else(|| retry.clone())));
             }
         }
         while let Ok(message) = self.messages.try_recv() {

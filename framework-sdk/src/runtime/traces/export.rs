@@ -22,7 +22,7 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// `name=value,name=value`, the values percent-encoded.
-fn pairs(name: &str) -> Vec<(String, String)> {
+fn variable_pairs(name: &str) -> Vec<(String, String)> {
     let list = variable(name).unwrap_or_default();
     let decoded = |text: &str| {
         percent_decode_str(text.trim())
@@ -49,12 +49,12 @@ pub(super) enum TraceExportError {
 }
 
 /// The request without its body.
-fn head(endpoint: &str) -> Result<Request<()>, TraceExportError> {
+fn request_head(endpoint: &str) -> Result<Request<()>, TraceExportError> {
     let uri = endpoint.parse::<Uri>().ok();
     let uri = uri.filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
     let uri = uri.ok_or_else(|| TraceExportError::Endpoint(endpoint.to_owned()))?;
     let mut request = Request::post(uri).header("content-type", "application/json");
-    for (name, value) in pairs("EXPORTER_OTLP_HEADERS") {
+    for (name, value) in variable_pairs("EXPORTER_OTLP_HEADERS") {
         let header = HeaderName::try_from(&name)
             .ok()
             .zip(HeaderValue::try_from(value).ok());
@@ -69,24 +69,24 @@ pub(super) fn start(
     service: &str,
     kind: &'static str,
 ) -> Result<Option<mpsc::Sender<SubmissionTrace>>, TraceExportError> {
-    let below = |base: String| format!("{}/v1/traces", base.trim_end_matches('/'));
+    let with_traces_path = |base: String| format!("{}/v1/traces", base.trim_end_matches('/'));
     let endpoint = variable("EXPORTER_OTLP_TRACES_ENDPOINT");
-    let endpoint = endpoint.or_else(|| variable("EXPORTER_OTLP_ENDPOINT").map(below));
+    let endpoint = endpoint.or_else(|| variable("EXPORTER_OTLP_ENDPOINT").map(with_traces_path));
     let is_off = variable("SDK_DISABLED").is_some_and(|off| off.eq_ignore_ascii_case("true"));
     let Some(endpoint) = endpoint.filter(|_| !is_off) else {
         return Ok(None);
     };
-    let head = head(&endpoint)?;
+    let head = request_head(&endpoint)?;
     let client = web_client().map_err(TraceExportError::Client)?;
     let mut resource =
         std::collections::BTreeMap::from([("service.name".to_owned(), service.to_owned())]);
-    resource.extend(pairs("RESOURCE_ATTRIBUTES"));
+    resource.extend(variable_pairs("RESOURCE_ATTRIBUTES"));
     resource.extend(variable("SERVICE_NAME").map(|name| ("service.name".to_owned(), name)));
     let resource: Vec<Value> = resource
         .iter()
         .map(|(key, value)| attribute(key, value))
         .collect();
-    let (finished, mut queue) = mpsc::channel::<SubmissionTrace>(QUEUE_MAX);
+    let (export_queue, mut queue) = mpsc::channel::<SubmissionTrace>(QUEUE_MAX);
     tokio::spawn(async move {
         let (mut batch, mut failed) = (Vec::new(), false);
         while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
@@ -100,8 +100,8 @@ pub(super) fn start(
             let refusal = match tokio::time::timeout(TIMEOUT, posting).await {
                 Ok(Ok(answer)) if answer.status().is_success() => None,
                 Ok(Ok(answer)) => Some(answer.status().to_string()),
-                Ok(Err(why)) => Some(why.to_string()),
-                Err(late) => Some(late.to_string()),
+                Ok(Err(cause)) => Some(cause.to_string()),
+                Err(elapsed) => Some(elapsed.to_string()),
             };
             if let Some(reason) = refusal.as_ref().filter(|_| !failed) {
                 tracing::warn!(
@@ -113,5 +113,5 @@ pub(super) fn start(
             failed = refusal.is_some();
         }
     });
-    Ok(Some(finished))
+    Ok(Some(export_queue))
 }

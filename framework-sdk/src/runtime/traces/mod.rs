@@ -17,28 +17,32 @@ use tokio::sync::mpsc;
 use spans::SubmissionTrace;
 
 /// The maximum number of submissions tracked at a time. Beyond it the older half is dropped.
-const OPEN_MAX: usize = 10_000;
+const TRACKED_MAX: usize = 10_000;
 
 /// The submissions of one framework that have no running task yet.
 #[derive(Debug)]
 pub struct Traces {
     /// The export queue. When it is full, traces are dropped, so no loop waits for a collector.
-    finished: Option<mpsc::Sender<SubmissionTrace>>,
+    export_queue: Option<mpsc::Sender<SubmissionTrace>>,
     /// Keyed by the submission's subject.
     waiting: BTreeMap<String, SubmissionTrace>,
     starting: BTreeMap<TaskId, SubmissionTrace>,
 }
 
-fn insert_bounded<K: Ord>(open: &mut BTreeMap<K, SubmissionTrace>, key: K, trace: SubmissionTrace) {
-    if open.len() >= OPEN_MAX {
-        let mut times: Vec<Timestamp> = open.values().map(|trace| trace.received).collect();
-        let middle = *times.select_nth_unstable(OPEN_MAX / 2).1;
-        open.retain(|_, trace| trace.received > middle);
+fn insert_bounded<K: Ord>(
+    traces: &mut BTreeMap<K, SubmissionTrace>,
+    key: K,
+    trace: SubmissionTrace,
+) {
+    if traces.len() >= TRACKED_MAX {
+        let mut times: Vec<Timestamp> = traces.values().map(|trace| trace.received).collect();
+        let middle = *times.select_nth_unstable(TRACKED_MAX / 2).1;
+        traces.retain(|_, trace| trace.received > middle);
     }
-    open.insert(key, trace);
+    traces.insert(key, trace);
 }
 
-fn launched(operation: &Operation) -> &[Task] {
+fn launched_tasks(operation: &Operation) -> &[Task] {
     match operation {
         Operation::Launch(tasks) | Operation::LaunchGroup { tasks, .. } => tasks,
         _ => &[],
@@ -49,12 +53,12 @@ impl Traces {
     /// Creates a recorder from OpenTelemetry's environment variables. Call it within a tokio
     /// runtime. `kind` names the unit that is submitted, such as "app".
     pub fn of_environment(service: &str, kind: &'static str) -> Self {
-        let finished = export::start(service, kind).unwrap_or_else(|reason| {
+        let export_queue = export::start(service, kind).unwrap_or_else(|reason| {
             tracing::warn!(reason = reason.to_string(), "trace export is disabled");
             None
         });
         Self {
-            finished,
+            export_queue,
             waiting: BTreeMap::new(),
             starting: BTreeMap::new(),
         }
@@ -62,7 +66,7 @@ impl Traces {
 
     /// Whether traces are exported.
     pub const fn are_wanted(&self) -> bool {
-        self.finished.is_some()
+        self.export_queue.is_some()
     }
 
     /// Records that `subject` arrived at `received`, and became durable at `stored`.
@@ -84,23 +88,26 @@ impl Traces {
         self.waiting.remove(subject);
     }
 
-    /// Records a call from the framework to the master. `subject` maps a task to its submission.
+    /// Records a call from the framework to the master. `submission_of` maps a task to its
+    /// submission.
     pub fn on_call(
         &mut self,
         now: Timestamp,
         call: &Call,
-        subject: impl Fn(&Task) -> Option<String>,
+        submission_of: impl Fn(&Task) -> Option<String>,
     ) {
         let (agent, tasks): (_, Vec<&Task>) = match call {
             _ if self.waiting.is_empty() => return,
             Call::Accept { agent, tasks, .. } => (agent, tasks.iter().collect()),
             Call::Operate {
                 agent, operations, ..
-            } => (agent, operations.iter().flat_map(launched).collect()),
+            } => (agent, operations.iter().flat_map(launched_tasks).collect()),
             _ => return,
         };
         for task in tasks {
-            if let Some(mut trace) = subject(task).and_then(|of| self.waiting.remove(&of)) {
+            if let Some(mut trace) =
+                submission_of(task).and_then(|submission| self.waiting.remove(&submission))
+            {
                 (trace.launched, trace.agent, trace.task) =
                     (now, agent.to_string(), task.id.to_string());
                 insert_bounded(&mut self.starting, task.id.clone(), trace);
@@ -115,7 +122,7 @@ impl Traces {
             TaskState::TaskRunning | TaskState::TaskFinished
         );
         if (has_run || update.is_terminal())
-            && let Some(finished) = &self.finished
+            && let Some(export_queue) = &self.export_queue
             && let Some(mut trace) = self.starting.remove(&update.task)
         {
             trace.ended = now;
@@ -126,7 +133,7 @@ impl Traces {
                     update.message.as_deref().unwrap_or_default()
                 )
             });
-            let _dropped = finished.try_send(trace);
+            let _dropped = export_queue.try_send(trace);
         }
     }
 }

@@ -30,7 +30,7 @@ impl SubmissionTrace {
         let span_id = |number: u8| format!("{:015x}{number}", id >> 68);
         let span =
             |number, name: &str, from: Timestamp, to: Timestamp, failure: &Option<String>| {
-                let failed = |why| json!({ "code": STATUS_ERROR, "message": why });
+                let failed = |reason| json!({ "code": STATUS_ERROR, "message": reason });
                 json!({
                     "traceId": format!("{id:032x}"),
                     "spanId": span_id(number),

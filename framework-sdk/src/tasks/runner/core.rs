@@ -97,9 +97,9 @@ impl Framework for RunnerCore {
     }
 
     fn step(&mut self, now: Timestamp, input: InputOf<Self>) -> StepOf<Self> {
-        let mut all = Effects::none();
-        (self.step_all(now, vec![input]).into_iter()).for_each(|step| all.append(step));
-        all
+        let mut combined = Effects::none();
+        (self.step_all(now, vec![input]).into_iter()).for_each(|step| combined.append(step));
+        combined
     }
 
     /// Each input is one atomic group, and the demand is stated once.

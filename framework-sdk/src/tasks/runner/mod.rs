@@ -172,7 +172,7 @@ impl TaskRunner {
             supervisor: tokio::spawn(supervise(running, state, on_finished)),
         };
         let mut state = runner.state.clone();
-        let started = state.wait_for(|it| !matches!(it, RunnerState::Starting));
+        let started = state.wait_for(|current| !matches!(current, RunnerState::Starting));
         match started.await.map(|state| state.clone()) {
             Ok(RunnerState::Ended(error)) => Err(error),
             _ => Ok(runner),
@@ -187,7 +187,9 @@ impl TaskRunner {
     /// stopped. A task that fails is not an error.
     pub async fn run(&self, task: KeyedTask) -> Result<TaskOutcome, RunnerError> {
         let key = task.key.clone();
-        let outcome = self.ask(RunnerRequest::Run(Box::new(task))).await?;
+        let outcome = self
+            .send_request(RunnerRequest::Run(Box::new(task)))
+            .await?;
         outcome.ok_or_else(|| SubmitError::KeyInUse(key).into())
     }
 
@@ -210,7 +212,7 @@ impl TaskRunner {
                 result => return result,
             }
             let forget = RunnerRequest::Forget(outcome.key.clone(), last.task.clone());
-            self.ask(forget).await?;
+            self.send_request(forget).await?;
             tries += 1;
         }
     }
@@ -250,7 +252,10 @@ impl TaskRunner {
     /// # Errors
     /// The runner has stopped.
     pub async fn cancel(&self, key: &str) -> Result<(), RunnerError> {
-        (self.ask(RunnerRequest::Cancel(key.to_owned())).await).map(drop)
+        (self
+            .send_request(RunnerRequest::Cancel(key.to_owned()))
+            .await)
+            .map(drop)
     }
 
     /// Ends the run: kills the remaining tasks, deletes the outcomes and removes the framework.
@@ -259,7 +264,7 @@ impl TaskRunner {
     /// # Errors
     /// The runner has stopped.
     pub async fn finish(self) -> Result<(), RunnerError> {
-        match self.ask(RunnerRequest::Finish).await {
+        match self.send_request(RunnerRequest::Finish).await {
             // The first request may have been committed before leadership was lost.
             Ok(_) | Err(RunnerError::FinishedElsewhere) => {}
             Err(error) => return Err(error),
@@ -270,7 +275,10 @@ impl TaskRunner {
     }
 
     /// Sends a request until a term of this process answers it. Every request is idempotent.
-    async fn ask(&self, request: RunnerRequest) -> Result<Option<TaskOutcome>, RunnerError> {
+    async fn send_request(
+        &self,
+        request: RunnerRequest,
+    ) -> Result<Option<TaskOutcome>, RunnerError> {
         let mut changes = self.state.clone();
         loop {
             let state = changes.borrow_and_update().clone();

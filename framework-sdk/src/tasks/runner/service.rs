@@ -87,7 +87,7 @@ impl Service for RunnerService {
     }
 
     fn metrics(&self, core: Option<&RunnerCore>) -> Vec<Metric> {
-        (core.map(|it| it.tasks.counts()).unwrap_or_default()).metrics()
+        (core.map(|runner| runner.tasks.counts()).unwrap_or_default()).metrics()
     }
 }
 
@@ -119,13 +119,13 @@ pub(super) async fn reachable_address(masters: &[String]) -> IpAddr {
         let agents = cluster.agents().await.unwrap_or_default();
         let ids = agents.iter().filter_map(|agent| agent.id.parse().ok());
         for id in ids.take(AGENTS_TRIED).collect::<Vec<_>>() {
-            if let Ok(Some(place)) = cluster.locate_agent(&id).await {
-                urls.push(place.url);
+            if let Ok(Some(location)) = cluster.locate_agent(&id).await {
+                urls.push(location.url);
             }
         }
     }
     for url in urls {
-        if let Some(address) = source_address(&url).await.filter(|it| !it.is_loopback()) {
+        if let Some(address) = source_address(&url).await.filter(|ip| !ip.is_loopback()) {
             return address;
         }
     }

@@ -40,8 +40,8 @@ impl<E: TestEdge> VirtualProcess<E> {
         packet: VirtualPacket,
         world: &mut ProcessEnvironment<'_>,
     ) {
-        let own = self.running.as_ref().and_then(|it| it.connection);
-        let Some((_, connection)) = own.filter(|(own, _)| *own == from) else {
+        let current = self.running.as_ref().and_then(|it| it.connection);
+        let Some((_, connection)) = current.filter(|(current, _)| *current == from) else {
             return;
         };
         let input = match packet {

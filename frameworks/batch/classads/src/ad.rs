@@ -82,7 +82,7 @@ impl ClassAd {
     }
 
     /// Whether both are the same ad, and not merely equal.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 

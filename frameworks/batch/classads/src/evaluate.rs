@@ -266,14 +266,14 @@ impl<'a> AdEvaluation<'a> {
         };
         match operators::logical_operand(&left) {
             LogicalOperand::Error => AdValue::Error,
-            LogicalOperand::Bool(is) if is == decides => AdValue::Bool(is),
+            LogicalOperand::Bool(flag) if flag == decides => AdValue::Bool(flag),
             left => match (
                 left,
                 operators::logical_operand(&self.evaluate(right, scope)),
             ) {
                 (_, LogicalOperand::Error) => AdValue::Error,
-                (_, LogicalOperand::Bool(is)) if is == decides => AdValue::Bool(is),
-                (LogicalOperand::Bool(_), LogicalOperand::Bool(is)) => AdValue::Bool(is),
+                (_, LogicalOperand::Bool(flag)) if flag == decides => AdValue::Bool(flag),
+                (LogicalOperand::Bool(_), LogicalOperand::Bool(flag)) => AdValue::Bool(flag),
                 _ => AdValue::Undefined,
             },
         }
@@ -324,7 +324,7 @@ impl<'a> AdEvaluation<'a> {
             return value.clone();
         }
         let is_cycle = |(ad, known): &(ClassAd, Arc<str>)| {
-            ad.is(&scope.0.ad) && known.eq_ignore_ascii_case(name)
+            ad.ptr_eq(&scope.0.ad) && known.eq_ignore_ascii_case(name)
         };
         if self.path.iter().any(is_cycle) {
             return AdValue::Undefined;

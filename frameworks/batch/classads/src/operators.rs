@@ -15,7 +15,7 @@ pub(crate) enum LogicalOperand {
 
 pub(crate) fn logical_operand(value: &AdValue) -> LogicalOperand {
     match (value, value.as_bool()) {
-        (_, Some(is)) => LogicalOperand::Bool(is),
+        (_, Some(flag)) => LogicalOperand::Bool(flag),
         (AdValue::Undefined, None) => LogicalOperand::Undefined,
         _ => LogicalOperand::Error,
     }
@@ -26,7 +26,7 @@ pub(crate) fn unary(operator: Unary, value: &AdValue) -> AdValue {
         (_, AdValue::Undefined) => AdValue::Undefined,
         (Unary::Not, value) => value
             .as_bool()
-            .map_or(AdValue::Error, |is| AdValue::Bool(!is)),
+            .map_or(AdValue::Error, |flag| AdValue::Bool(!flag)),
         (Unary::Minus, AdValue::Int(n)) => AdValue::Int(n.wrapping_neg()),
         (Unary::Minus, AdValue::Real(x)) => AdValue::Real(-x),
         (Unary::Minus, AdValue::Span(x)) => AdValue::Span(-x),
@@ -40,7 +40,7 @@ pub(crate) fn unary(operator: Unary, value: &AdValue) -> AdValue {
 pub(crate) fn binary(operator: Binary, left: &AdValue, right: &AdValue) -> AdValue {
     match operator {
         Binary::Is => identical(left, right).map_or(AdValue::Error, AdValue::Bool),
-        Binary::Isnt => identical(left, right).map_or(AdValue::Error, |is| AdValue::Bool(!is)),
+        Binary::Isnt => identical(left, right).map_or(AdValue::Error, |flag| AdValue::Bool(!flag)),
         _ if matches!((left, right), (AdValue::Error, _) | (_, AdValue::Error)) => AdValue::Error,
         _ if matches!(
             (left, right),
@@ -143,14 +143,14 @@ fn times(operator: Binary, left: &AdValue, right: &AdValue) -> Option<AdValue> {
         AdValue::Time(AdAbsoluteTime { seconds, ..*moment })
     };
     #[expect(clippy::cast_precision_loss, reason = "as ClassAds do")]
-    let apart = |a: &AdAbsoluteTime, b: &AdAbsoluteTime| {
+    let difference = |a: &AdAbsoluteTime, b: &AdAbsoluteTime| {
         AdValue::Span(a.seconds.saturating_sub(b.seconds) as f64)
     };
     Some(match (operator, left, right) {
         (Binary::Add, AdValue::Time(at), AdValue::Span(by))
         | (Binary::Add, AdValue::Span(by), AdValue::Time(at)) => moved(at, *by),
         (Binary::Subtract, AdValue::Time(at), AdValue::Span(by)) => moved(at, -by),
-        (Binary::Subtract, AdValue::Time(a), AdValue::Time(b)) => apart(a, b),
+        (Binary::Subtract, AdValue::Time(a), AdValue::Time(b)) => difference(a, b),
         (Binary::Add, AdValue::Span(a), AdValue::Span(b)) => AdValue::Span(a + b),
         (Binary::Subtract, AdValue::Span(a), AdValue::Span(b)) => AdValue::Span(a - b),
         (Binary::Multiply, AdValue::Span(a), b) | (Binary::Multiply, b, AdValue::Span(a)) => {
@@ -169,13 +169,13 @@ fn bits(operator: Binary, left: &AdValue, right: &AdValue) -> AdValue {
         return AdValue::Error;
     };
     // The shift count is taken modulo 64.
-    let places = u32::try_from(b & 63).unwrap_or_default();
+    let shift = u32::try_from(b & 63).unwrap_or_default();
     AdValue::Int(match operator {
         Binary::BitOr => a | b,
         Binary::BitXor => a ^ b,
         Binary::BitAnd => a & b,
-        Binary::Left => a << places,
-        Binary::Right => a >> places,
-        _ => (a.cast_unsigned() >> places).cast_signed(),
+        Binary::Left => a << shift,
+        Binary::Right => a >> shift,
+        _ => (a.cast_unsigned() >> shift).cast_signed(),
     })
 }

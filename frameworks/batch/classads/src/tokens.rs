@@ -77,11 +77,11 @@ fn number(rest: &str, at: usize) -> Result<(AdToken, usize), AdParseError> {
             .find(|c: char| !c.is_ascii_digit())
             .unwrap_or(rest.len())
     };
-    let whole = digits(0);
-    let mut end = whole;
+    let integer_end = digits(0);
+    let mut end = integer_end;
     if rest[end..].starts_with('.') {
         end = digits(end + 1);
-        if end == whole + 1 {
+        if end == integer_end + 1 {
             return Err(AdParseError::new(
                 at,
                 "expected digits after the decimal point",
@@ -103,7 +103,7 @@ fn number(rest: &str, at: usize) -> Result<(AdToken, usize), AdParseError> {
             format!("{text} is followed by a letter"),
         ));
     }
-    if end > whole {
+    if end > integer_end {
         let number = text
             .parse()
             .map_err(|_| AdParseError::new(at, "invalid number"))?;

@@ -82,7 +82,7 @@ impl AdValue {
     /// The value as a condition. Numbers other than 0 are true.
     pub fn as_bool(&self) -> Option<bool> {
         match self {
-            Self::Bool(is) => Some(*is),
+            Self::Bool(flag) => Some(*flag),
             Self::Int(n) => Some(*n != 0),
             Self::Real(x) => Some(*x != 0.0),
             _ => None,
@@ -93,7 +93,7 @@ impl AdValue {
     #[expect(clippy::cast_precision_loss, reason = "as ClassAds do")]
     pub fn as_f64(&self) -> Option<f64> {
         match self {
-            Self::Bool(is) => Some(f64::from(u8::from(*is))),
+            Self::Bool(flag) => Some(f64::from(u8::from(*flag))),
             Self::Int(n) => Some(*n as f64),
             Self::Real(x) => Some(*x),
             _ => None,
@@ -103,7 +103,7 @@ impl AdValue {
     /// The value as an integer, if it is an integer or a boolean.
     pub fn as_i64(&self) -> Option<i64> {
         match self {
-            Self::Bool(is) => Some(i64::from(*is)),
+            Self::Bool(flag) => Some(i64::from(*flag)),
             Self::Int(n) => Some(*n),
             _ => None,
         }
@@ -193,7 +193,7 @@ impl fmt::Display for AdValue {
         match self {
             Self::Undefined => f.write_str("undefined"),
             Self::Error => f.write_str("error"),
-            Self::Bool(is) => write!(f, "{is}"),
+            Self::Bool(flag) => write!(f, "{flag}"),
             Self::Int(n) => write!(f, "{n}"),
             Self::Real(x) => write_real(f, *x),
             Self::Text(text) => write_text(f, text, '"'),

@@ -29,13 +29,13 @@ pub trait CommandOutput: Send + Sync {
     fn colours_on_stdout(&self) -> bool;
 
     /// Prints text on stdout.
-    fn text(&self, what: &str) -> anyhow::Result<()> {
-        self.bytes(what.as_bytes())
+    fn text(&self, content: &str) -> anyhow::Result<()> {
+        self.bytes(content.as_bytes())
     }
 
     /// Prints one line on stdout.
-    fn line(&self, what: &str) -> anyhow::Result<()> {
-        self.text(&format!("{what}\n"))
+    fn line(&self, content: &str) -> anyhow::Result<()> {
+        self.text(&format!("{content}\n"))
     }
 
     /// As [`Self::sanitize`], for text of several lines.

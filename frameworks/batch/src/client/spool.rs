@@ -22,8 +22,8 @@ const CHUNKS_PER_CALL_MAX: usize = 200;
 /// The local input paths of all jobs in a cluster.
 fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
-    for run in &cluster.procs {
-        let job = spec::of_proc(&cluster.template, run.changes.as_ref(), 0);
+    for proc_range in &cluster.procs {
+        let job = spec::of_proc(&cluster.template, proc_range.changes.as_ref(), 0);
         for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
             paths.extend(spool::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take));
         }

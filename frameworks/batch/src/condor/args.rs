@@ -45,14 +45,14 @@ fn find(
     // The first prefix match wins, so commonly abbreviated options come first in each table.
     let begins = || known.iter().find(|(known, _)| known.starts_with(&name));
     let found = exact.or_else(begins).filter(|_| !name.is_empty());
-    let (name, takes) = found.ok_or_else(|| {
+    let (name, arity) = found.ok_or_else(|| {
         let all: Vec<String> = known.iter().map(|(name, _)| format!("-{name}")).collect();
         CondorOptionError::Unrecognized {
             option: word.to_owned(),
             valid: all.join(", "),
         }
     })?;
-    Ok((name, *takes, qualifier.to_owned()))
+    Ok((name, *arity, qualifier.to_owned()))
 }
 
 fn is_option(word: &str) -> bool {
@@ -60,20 +60,20 @@ fn is_option(word: &str) -> bool {
 }
 
 impl CondorArgs {
-    pub(super) fn read(
+    pub(super) fn parse(
         arguments: Vec<String>,
         known: &OptionTable,
     ) -> Result<Self, CondorOptionError> {
-        let mut words = Self::default();
+        let mut args = Self::default();
         let mut arguments = arguments.into_iter().peekable();
         while let Some(word) = arguments.next() {
             if !is_option(&word) {
-                words.positional.push(word);
+                args.positional.push(word);
                 continue;
             }
-            let (name, takes, qualifier) = find(&word, known)?;
+            let (name, arity, qualifier) = find(&word, known)?;
             let mut values = Vec::new();
-            match takes {
+            match arity {
                 OptionArity::Nothing => {}
                 OptionArity::Words(n) => {
                     values.extend(arguments.by_ref().take(n));
@@ -91,9 +91,9 @@ impl CondorArgs {
                 }
                 OptionArity::All => values.extend(arguments.by_ref()),
             }
-            words.options.push((name, qualifier, values));
+            args.options.push((name, qualifier, values));
         }
-        Ok(words)
+        Ok(args)
     }
 
     /// Parses options up to the first positional argument and leaves the remaining arguments
@@ -102,28 +102,28 @@ impl CondorArgs {
         arguments: Vec<String>,
         known: &OptionTable,
     ) -> Result<Self, CondorOptionError> {
-        let mut at = 0;
-        while let Some(word) = arguments.get(at).filter(|word| is_option(word)) {
-            let (_, takes, _) = find(word, known)?;
-            at += match takes {
+        let mut index = 0;
+        while let Some(word) = arguments.get(index).filter(|word| is_option(word)) {
+            let (_, arity, _) = find(word, known)?;
+            index += match arity {
                 OptionArity::Words(n) => n + 1,
                 _ => 1,
             };
         }
-        let (options, rest) = arguments.split_at(at.min(arguments.len()));
-        let mut words = Self::read(options.to_vec(), known)?;
-        words.positional.extend(rest.iter().cloned());
-        Ok(words)
+        let (options, rest) = arguments.split_at(index.min(arguments.len()));
+        let mut args = Self::parse(options.to_vec(), known)?;
+        args.positional.extend(rest.iter().cloned());
+        Ok(args)
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(super) fn has_option(&self, name: &str) -> bool {
         self.options.iter().any(|(known, ..)| *known == name)
     }
 
     /// The first value of an option's last occurrence.
     pub(super) fn value(&self, name: &str) -> Option<&str> {
-        let mut given = self.all(name);
-        given.next_back()?.1.first().map(String::as_str)
+        let mut occurrences = self.occurrences(name);
+        occurrences.next_back()?.1.first().map(String::as_str)
     }
 
     /// The options that have a qualifier after a colon, with that qualifier.
@@ -137,17 +137,20 @@ impl CondorArgs {
 
     /// The values of all occurrences of an option.
     pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &str> {
-        let given = self.all(name).flat_map(|(_, values)| values);
-        given.map(String::as_str)
+        let occurrences = self.occurrences(name).flat_map(|(_, values)| values);
+        occurrences.map(String::as_str)
     }
 
     /// The qualifier and values of each occurrence of an option.
-    pub(super) fn all(&self, name: &str) -> impl DoubleEndedIterator<Item = (&str, &[String])> {
-        let given = self
+    pub(super) fn occurrences(
+        &self,
+        name: &str,
+    ) -> impl DoubleEndedIterator<Item = (&str, &[String])> {
+        let occurrences = self
             .options
             .iter()
             .filter(move |(known, ..)| *known == name);
-        given.map(|(_, qualifier, values)| (qualifier.as_str(), values.as_slice()))
+        occurrences.map(|(_, qualifier, values)| (qualifier.as_str(), values.as_slice()))
     }
 
     pub(super) fn number(&self, name: &str) -> Result<Option<usize>, BatchClientError> {
@@ -174,16 +177,16 @@ mod tests {
     ];
 
     fn read(line: &str) -> Result<CondorArgs, CondorOptionError> {
-        CondorArgs::read(line.split(' ').map(str::to_owned).collect(), KNOWN)
+        CondorArgs::parse(line.split(' ').map(str::to_owned).collect(), KNOWN)
     }
 
     #[test]
     fn options_accept_abbreviations_and_one_or_two_dashes() {
         let words = read("12.3 -con x --af:jr A B -l alice").unwrap();
         assert_eq!(words.value("constraint"), Some("x"));
-        let af: Vec<_> = words.all("af").collect();
+        let af: Vec<_> = words.occurrences("af").collect();
         assert_eq!(af, [("jr", &["A".to_owned(), "B".to_owned()][..])]);
-        assert!(words.has("long") && !words.has("queue"));
+        assert!(words.has_option("long") && !words.has_option("queue"));
         assert_eq!(words.positional, ["12.3", "alice"]);
         assert!(
             read("-nothing")

@@ -21,7 +21,7 @@ pub(super) struct QueueTotals {
 
 impl QueueTotals {
     /// Counts the materialized, unfinished jobs of a cluster.
-    pub(super) fn of(cluster: &JobClusterView) -> Self {
+    pub(super) fn from_cluster(cluster: &JobClusterView) -> Self {
         Self {
             idle: cluster.idle.saturating_sub(cluster.unmaterialized()),
             running: cluster.running,
@@ -123,7 +123,7 @@ impl Batches {
         let line = BatchLine {
             done: cluster.completed + cluster.failed + cluster.removed,
             total: cluster.total,
-            jobs: QueueTotals::of(cluster),
+            jobs: QueueTotals::from_cluster(cluster),
             ids: Some([(id, cluster.first()), (id, cluster.last())]),
             ..BatchLine::new(
                 id,
@@ -155,8 +155,8 @@ impl Batches {
         let line = self.0.entry(job.cluster).or_insert_with(new);
         line.jobs.count(&job.state);
         line.include((job.cluster, job.proc));
-        if let Ok(at) = clusters.binary_search_by_key(&job.cluster, |known| known.cluster) {
-            line.total = clusters[at].total;
+        if let Ok(index) = clusters.binary_search_by_key(&job.cluster, |known| known.cluster) {
+            line.total = clusters[index].total;
         } else {
             line.total += 1;
             line.done += u32::from(job.ended_at.is_some());
@@ -209,8 +209,8 @@ impl Batches {
     pub(super) fn table(&self, dags: &Dags, output: &dyn CommandOutput) -> String {
         let lines = self.lines(dags, output);
         let has_held = lines.is_empty() || lines.iter().any(|(_, line)| line.jobs.held > 0);
-        let width = |of: fn(&BatchLine) -> &String| {
-            let widths = lines.iter().map(|(_, line)| of(line).chars().count());
+        let width = |field: fn(&BatchLine) -> &String| {
+            let widths = lines.iter().map(|(_, line)| field(line).chars().count());
             widths.max()
         };
         let owners = width(|line| &line.owner).unwrap_or(0).max("OWNER".len());

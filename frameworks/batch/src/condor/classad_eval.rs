@@ -20,7 +20,7 @@ struct Evaluator {
     is_quiet: bool,
     /// Whether `my` has been printed since it last changed.
     is_printed: bool,
-    surroundings: AdEnvironment,
+    environment: AdEnvironment,
 }
 
 impl Evaluator {
@@ -35,8 +35,8 @@ impl Evaluator {
                 Ok(String::new())
             }
             Some(expression) => {
-                let value = expression.evaluate(&self.my, self.target.as_ref(), &self.surroundings);
-                self.surroundings.random_seed = self.surroundings.random_seed.wrapping_add(1);
+                let value = expression.evaluate(&self.my, self.target.as_ref(), &self.environment);
+                self.environment.random_seed = self.environment.random_seed.wrapping_add(1);
                 if self.is_quiet || std::mem::replace(&mut self.is_printed, true) {
                     Ok(format!("{value}\n"))
                 } else {
@@ -76,7 +76,7 @@ fn read_ad(option: &str, file: Option<String>) -> anyhow::Result<ClassAd> {
 pub(super) fn run(output: &dyn CommandOutput, arguments: Vec<String>) -> anyhow::Result<ExitCode> {
     let now = Timestamp::now();
     let mut evaluator = Evaluator {
-        surroundings: AdEnvironment {
+        environment: AdEnvironment {
             now: now.as_second(),
             zone: TimeZone::system(),
             random_seed: u64::try_from(now.as_nanosecond()).unwrap_or_default(),

@@ -35,14 +35,14 @@ type ConfigParameters = BTreeMap<String, (String, &'static str)>;
 pub(super) async fn run(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let names: Vec<String> = words
+    let names: Vec<String> = args
         .positional
         .iter()
         .map(|n| n.to_ascii_uppercase())
         .collect();
-    let is_dump = words.has("dump");
+    let is_dump = args.has_option("dump");
     if names.is_empty() && !is_dump {
         let text = "specify a parameter, such as FULL_HOSTNAME, or list them with -dump";
         return Err(BatchClientError::Usage(text.to_owned()).into());
@@ -56,7 +56,7 @@ pub(super) async fn run(
         parameters.insert(SCHEDD_HOST.to_owned(), (host(&url), "<Detected>"));
     }
     parameters.retain(|_, (value, _)| !value.is_empty());
-    let is_raw = words.has("raw") || is_dump && !words.has("expanded");
+    let is_raw = args.has_option("raw") || is_dump && !args.has_option("expanded");
     let value = |raw: &str| {
         if is_raw {
             Ok(raw.to_owned())
@@ -67,11 +67,8 @@ pub(super) async fn run(
     if is_dump {
         output.line(&format!("# Configuration from machine: {}\n", hostname()))?;
         for (name, (raw, _)) in &parameters {
-            if words.positional.is_empty()
-                || words
-                    .positional
-                    .iter()
-                    .any(|pattern| matches(pattern, name))
+            if args.positional.is_empty()
+                || args.positional.iter().any(|pattern| matches(pattern, name))
             {
                 output.line(&format!("{name} = {}", value(raw)?))?;
             }
@@ -81,12 +78,12 @@ pub(super) async fn run(
     let mut code = ExitCode::SUCCESS;
     for name in names {
         match parameters.get(&name) {
-            Some((raw, source)) if words.has("verbose") => output.line(&format!(
+            Some((raw, source)) if args.has_option("verbose") => output.line(&format!(
                 "{name} = {}\n # at: {source}\n # raw: {name} = {raw}\n",
                 value(raw)?
             ))?,
             Some((raw, _)) => output.line(&value(raw)?)?,
-            None if words.has("schedd") => output.line("Not defined")?,
+            None if args.has_option("schedd") => output.line("Not defined")?,
             None => {
                 output.error_bytes(format!("Not defined: {name}\n").as_bytes());
                 code = ExitCode::FAILURE;

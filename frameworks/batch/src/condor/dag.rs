@@ -49,28 +49,31 @@ pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
 pub(super) async fn run(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    command_line: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let [file, also @ ..] = words.positional.as_slice() else {
+    let [file, other_files @ ..] = command_line.positional.as_slice() else {
         return Err(BatchClientError::Usage("specify a DAG file".to_owned()).into());
     };
-    if words.has("usedagdir") && !also.is_empty() {
+    if command_line.has_option("usedagdir") && !other_files.is_empty() {
         let text = "-usedagdir is not supported with several DAG files; combine them with \
                     `SPLICE name file DIR directory`";
         return Err(BatchClientError::Usage(text.to_owned()).into());
     }
-    let notification = words.value("notification");
-    if words.has("dont_suppress_notification")
+    let notification = command_line.value("notification");
+    if command_line.has_option("dont_suppress_notification")
         || notification.is_some_and(|when| !when.eq_ignore_ascii_case("never"))
     {
         output.error_bytes(
             b"WARNING: -notification and -dont_suppress_notification have no effect: no mail is sent\n",
         );
     }
-    let inserted = words.value("insert_sub_file").map(Path::new);
+    let inserted = command_line.value("insert_sub_file").map(Path::new);
     let inserted = inserted.map(|path| crate::client::files::read_text("the file to insert", path));
     let inserted = inserted.transpose()?.unwrap_or_default();
-    let file = match file.rsplit_once('/').filter(|_| words.has("usedagdir")) {
+    let file = match file
+        .rsplit_once('/')
+        .filter(|_| command_line.has_option("usedagdir"))
+    {
         Some((directory, name)) => {
             std::env::set_current_dir(format!("{directory}/")).map_err(|error| {
                 BatchClientError::Usage(format!("cannot change directory to {directory}: {error}"))
@@ -81,39 +84,40 @@ pub(super) async fn run(
     };
     let args = DagRunOptions {
         file: file.into(),
-        max_jobs: words.number("maxjobs")?,
-        max_idle: words.number("maxidle")?,
-        max_pre: words.number("maxpre")?,
-        max_post: words.number("maxpost")?,
-        always_run_post: words.has("alwaysrunpost"),
-        settings: words.value("config").map(str::to_owned),
-        load_save: words.value("load_save").map(str::to_owned),
-        rescue: words
+        max_jobs: command_line.number("maxjobs")?,
+        max_idle: command_line.number("maxidle")?,
+        max_pre: command_line.number("maxpre")?,
+        max_post: command_line.number("maxpost")?,
+        always_run_post: command_line.has_option("alwaysrunpost"),
+        settings: command_line.value("config").map(str::to_owned),
+        load_save: command_line.value("load_save").map(str::to_owned),
+        rescue: command_line
             .number("dorescuefrom")?
             .and_then(|number| u32::try_from(number).ok())
             .filter(|number| *number != 0)
-            .or_else(|| (words.value("autorescue") == Some("0")).then_some(0)),
-        force: words.has("force"),
+            .or_else(|| (command_line.value("autorescue") == Some("0")).then_some(0)),
+        force: command_line.has_option("force"),
         id: 0,
-        also: also.to_vec(),
-        log_dir: words.value("outfile_dir").map(str::to_owned),
-        dont_always_run_post: words.has("dontalwaysrunpost") && !words.has("alwaysrunpost"),
+        also: other_files.to_vec(),
+        log_dir: command_line.value("outfile_dir").map(str::to_owned),
+        dont_always_run_post: command_line.has_option("dontalwaysrunpost")
+            && !command_line.has_option("alwaysrunpost"),
     };
     let mut graph = check(&args)?;
-    let rescue = prepare_files(&args, words)?;
-    let imported = words.has("import_env").then_some("*");
-    let given = |option| words.values(option).map(str::to_owned);
+    let rescue = prepare_files(&args, command_line)?;
+    let imported = command_line.has_option("import_env").then_some("*");
+    let values_of = |option| command_line.values(option).map(str::to_owned);
     graph
         .inherited
-        .extend(given("include_env").chain(imported.map(str::to_owned)));
+        .extend(values_of("include_env").chain(imported.map(str::to_owned)));
     let inserted = inserted.lines().map(str::to_owned);
-    let mut appended: Vec<String> = inserted.chain(given("append")).collect();
-    let variables: Vec<String> = given("insert_env").collect();
+    let mut appended: Vec<String> = inserted.chain(values_of("append")).collect();
+    let variables: Vec<String> = values_of("insert_env").collect();
     if !variables.is_empty() {
         appended.push(format!("environment = {}", variables.join(";")));
     }
     for (option, command) in [("batch-name", "batch_name"), ("priority", "priority")] {
-        let value = words.value(option);
+        let value = command_line.value(option);
         appended.extend(value.map(|value| format!("{command} = {value}")));
     }
     appended.extend(
@@ -138,7 +142,7 @@ pub(super) async fn run(
         )),
         args.debug_log().display(),
     );
-    if words.has("no_submit") {
+    if command_line.has_option("no_submit") {
         summary += &format!(
             "-no_submit given, not submitting DAG to HTCondor. You can do this with:\n\
              \"condor_submit {name}\"\n"
@@ -158,9 +162,9 @@ pub(super) async fn run(
 
 async fn submit(ctx: &dyn CondorPool, name: &str) -> anyhow::Result<u32> {
     let source = SubmitFileSource::read(Path::new(name))?;
-    let first_look = expand(&source, 1, SubmissionForm::Sample)?;
+    let first_expansion = expand(&source, 1, SubmissionForm::Sample)?;
     let mut batch = ctx.connect().await?;
-    let clusters = submit_file(&mut batch, &source, first_look).await?;
+    let clusters = submit_file(&mut batch, &source, first_expansion).await?;
     Ok(clusters.first().map_or(0, |cluster| cluster.cluster))
 }
 
@@ -169,7 +173,7 @@ async fn submit(ctx: &dyn CondorPool, name: &str) -> anyhow::Result<u32> {
 ///
 /// # Errors
 /// The DAG is running, or it was submitted before and no option or rescue file permits another run.
-fn prepare_files(args: &DagRunOptions, words: &CondorArgs) -> anyhow::Result<Option<u32>> {
+fn prepare_files(args: &DagRunOptions, command_line: &CondorArgs) -> anyhow::Result<Option<u32>> {
     const RUN_FILES: [&str; 4] = [".condor.sub", ".lib.out", ".lib.err", ".dagman.log"];
     let base = args.rescue_base();
     let chosen = args.rescue.filter(|number| *number != 0);
@@ -179,7 +183,7 @@ fn prepare_files(args: &DagRunOptions, words: &CondorArgs) -> anyhow::Result<Opt
         let (journal, entries) = DagJournal::open(&args.file, false)?;
         // A run that was killed in its FINAL node has left all its progress in a rescue file.
         let has_rescue = entries.iter().any(|entry| entry.rescue().is_some());
-        if args.force || (has_rescue && !words.has("dorecovery")) {
+        if args.force || (has_rescue && !command_line.has_option("dorecovery")) {
             journal.remove()?;
         }
     }
@@ -199,8 +203,8 @@ fn prepare_files(args: &DagRunOptions, words: &CondorArgs) -> anyhow::Result<Opt
     existing.retain(|path| path.exists());
     let may_rerun = rescue.is_some()
         || args.load_save.is_some()
-        || words.has("update_submit")
-        || (is_interrupted && words.has("dorecovery"));
+        || command_line.has_option("update_submit")
+        || (is_interrupted && command_line.has_option("dorecovery"));
     if args.force {
         existing
             .iter()

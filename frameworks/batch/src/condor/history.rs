@@ -30,7 +30,7 @@ pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
 /// Selects and prints jobs in the order in which they are read.
 struct HistoryScan<'a> {
     output: &'a dyn CommandOutput,
-    chosen: JobFilter,
+    filter: JobFilter,
     printer: Option<AdPrinter>,
     /// The scan stops at the first job for which one of these is true.
     stops: Vec<AdExpression>,
@@ -40,19 +40,22 @@ struct HistoryScan<'a> {
 
 impl HistoryScan<'_> {
     /// Prints the selected jobs among these. Returns whether the scan continues.
-    fn take(&mut self, jobs: impl IntoIterator<Item = (JobView, ClassAd)>) -> anyhow::Result<bool> {
+    fn print_selected(
+        &mut self,
+        jobs: impl IntoIterator<Item = (JobView, ClassAd)>,
+    ) -> anyhow::Result<bool> {
         let (mut ads, mut text, mut dates) = (Vec::new(), String::new(), DateCache::default());
         for (job, ad) in jobs {
-            if self.stops.iter().any(|stop| self.chosen.is_true(stop, &ad)) {
+            if self.stops.iter().any(|stop| self.filter.is_true(stop, &ad)) {
                 self.n_to_scan = 0;
             }
             if !self.continues() {
                 break;
             }
             self.n_to_scan -= 1;
-            if self.chosen.names(job.cluster, job.proc) && self.chosen.matches(&job, &ad) {
+            if self.filter.names(job.cluster, job.proc) && self.filter.matches(&job, &ad) {
                 self.n_to_match -= 1;
-                JobListing::History.row(&mut text, &job, self.chosen.now, &mut dates, self.output);
+                JobListing::History.row(&mut text, &job, self.filter.now, &mut dates, self.output);
                 ads.push(ad);
             }
         }
@@ -68,8 +71,8 @@ impl HistoryScan<'_> {
     }
 
     fn take_page(&mut self, jobs: Vec<JobView>) -> anyhow::Result<bool> {
-        let ads: Vec<ClassAd> = jobs.iter().map(|job| self.chosen.ad(job)).collect();
-        self.take(jobs.into_iter().zip(ads))
+        let ads: Vec<ClassAd> = jobs.iter().map(|job| self.filter.ad(job)).collect();
+        self.print_selected(jobs.into_iter().zip(ads))
     }
 
     async fn read_queue(
@@ -80,7 +83,7 @@ impl HistoryScan<'_> {
         let mut request = ListHistoryRequest {
             // The job that stops the scan need not be a selected one.
             selection: self
-                .chosen
+                .filter
                 .selection
                 .clone()
                 .filter(|_| self.stops.is_empty()),
@@ -112,13 +115,13 @@ impl HistoryScan<'_> {
 }
 
 /// `-since` and `-completedsince` as expressions.
-fn stops(words: &CondorArgs) -> anyhow::Result<Vec<AdExpression>> {
-    let since = words.value("since").map(|since| match parse(since) {
+fn stops(args: &CondorArgs) -> anyhow::Result<Vec<AdExpression>> {
+    let since = args.value("since").map(|since| match parse(since) {
         Ok((cluster, Some(proc))) => format!("ClusterId == {cluster} && ProcId == {proc}"),
         Ok((cluster, None)) => format!("ClusterId == {cluster}"),
         Err(_) => since.to_owned(),
     });
-    let time = words.number("completedsince")?;
+    let time = args.number("completedsince")?;
     let time = time.map(|time| format!("(CompletionDate ?: EnteredCurrentStatus) <= {time}"));
     let stops = since
         .iter()
@@ -130,34 +133,35 @@ fn stops(words: &CondorArgs) -> anyhow::Result<Vec<AdExpression>> {
 pub(super) async fn run(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let mut chosen = JobFilter::from_args(words, false)?;
-    let (printer, stops) = (AdPrinter::of(words, chosen.now), stops(words)?);
-    chosen.limit_attributes(printer.as_ref());
-    chosen.keep_attributes_of(&stops);
-    let limit = words.number("limit")?.or(words.number("match")?);
+    let mut filter = JobFilter::from_args(args, false)?;
+    let (printer, stops) = (AdPrinter::from_args(args, filter.now), stops(args)?);
+    filter.limit_attributes(printer.as_ref());
+    filter.keep_attributes_of(&stops);
+    let limit = args.number("limit")?.or(args.number("match")?);
     let mut scan = HistoryScan {
         output,
-        chosen,
+        filter,
         printer,
         stops,
         n_to_match: limit.unwrap_or(usize::MAX),
-        n_to_scan: words.number("scanlimit")?.unwrap_or(usize::MAX),
+        n_to_scan: args.number("scanlimit")?.unwrap_or(usize::MAX),
     };
     let has_table = scan.printer.is_none();
     let header = || match has_table {
         true => output.line(JobListing::History.header()),
         false => Ok(()),
     };
-    if let Some(file) = words.value("userlog") {
-        let jobs = userlog::jobs(file, &scan.chosen)?;
+    if let Some(file) = args.value("userlog") {
+        let jobs = userlog::jobs(file, &scan.filter)?;
         header()?;
-        scan.take(jobs)?;
+        scan.print_selected(jobs)?;
     } else {
         let mut batch = ctx.connect().await?;
         header()?;
-        scan.read_queue(&mut batch, words.has("forwards")).await?;
+        scan.read_queue(&mut batch, args.has_option("forwards"))
+            .await?;
     }
     scan.printer
         .as_ref()

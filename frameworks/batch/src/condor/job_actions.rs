@@ -47,28 +47,28 @@ pub(super) async fn run(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
     tool: Tool,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
     for (option, only) in [
         ("fast", Tool::Vacate),
         ("subcode", Tool::Hold),
         ("p", Tool::Prio),
     ] {
-        if words.has(option) && tool != only {
+        if args.has_option(option) && tool != only {
             return Err(
                 BatchClientError::Usage(format!("this command has no option -{option}")).into(),
             );
         }
     }
-    if let Some(owner) = words.value("owner") {
+    if let Some(owner) = args.value("owner") {
         let text = format!("-owner is not supported; use -constraint 'Owner == \"{owner}\"'");
         return Err(BatchClientError::Usage(text).into());
     }
     let mut names = BTreeSet::new();
     let changes = match tool {
-        Tool::Prio => Some(priority(words)?),
+        Tool::Prio => Some(priority(args)?),
         Tool::Qedit => {
-            let items = attributes(words)?;
+            let items = attributes(args)?;
             names.extend(items.iter().map(|item| item.name.clone()));
             let changes = JobSpec {
                 attributes: Some(JobVariables { items }),
@@ -82,37 +82,37 @@ pub(super) async fn run(
         _ => None,
     };
     let rest: Vec<String> = match (tool, &changes) {
-        (Tool::Prio, _) => words
+        (Tool::Prio, _) => args
             .positional
             .iter()
             .filter(|word| !word.starts_with(['+', '-']))
             .cloned()
             .collect(),
-        (Tool::Qedit, _) => words.positional.iter().take(1).cloned().collect(),
-        _ => words.positional.clone(),
+        (Tool::Qedit, _) => args.positional.iter().take(1).cloned().collect(),
+        _ => args.positional.clone(),
     };
     let mut batch = ctx.connect().await?;
     let mut act = JobActionRun {
         tool,
         changes,
         names,
-        reason: Some(reason(tool, words)),
+        reason: Some(reason(tool, args)),
         all_done: true,
-        is_relative: tool == Tool::Prio && !words.has("p"),
-        is_forced: words.has("forcex"),
-        is_fast: words.has("fast"),
-        subcode: words.number("subcode")?.map(u32::try_from).transpose()?,
+        is_relative: tool == Tool::Prio && !args.has_option("p"),
+        is_forced: args.has_option("forcex"),
+        is_fast: args.has_option("fast"),
+        subcode: args.number("subcode")?.map(u32::try_from).transpose()?,
     };
-    if words.has("constraint") || words.has("all") {
-        let constraint = words.value("constraint").map(str::to_owned);
+    if args.has_option("constraint") || args.has_option("all") {
+        let constraint = args.value("constraint").map(str::to_owned);
         let selection = if constraint.is_some() {
-            let mut chosen = JobFilter::from_args(words, false)?;
+            let mut job_filter = JobFilter::from_args(args, false)?;
             if tool == Tool::Qedit {
                 // The positional arguments of `condor_qedit` are attributes and values, not a
                 // selection.
-                (chosen.selection, chosen.owners) = (None, Vec::new());
+                (job_filter.selection, job_filter.owners) = (None, Vec::new());
             }
-            select_matching(&mut batch, tool, chosen).await?
+            select_matching(&mut batch, tool, job_filter).await?
         } else {
             JobSelection {
                 all: Some(true),
@@ -150,14 +150,14 @@ pub(super) async fn run(
 }
 
 /// The reason as HTCondor records it.
-fn reason(tool: Tool, words: &CondorArgs) -> String {
+fn reason(tool: Tool, args: &CondorArgs) -> String {
     let via = match tool {
         Tool::Hold => "via condor_hold",
         Tool::Release => "via condor_release",
         Tool::Vacate => "via condor_vacate_job",
         _ => "via condor_rm",
     };
-    let reason = words.value("reason").unwrap_or(via);
+    let reason = args.value("reason").unwrap_or(via);
     format!("{reason} (by user {})", crate::client::user())
 }
 
@@ -199,20 +199,23 @@ impl JobActionRun {
         selection: JobSelection,
         target: &ActionTarget,
     ) -> anyhow::Result<()> {
-        let (one, many, verb) = match self.tool {
+        let (job_phrase, jobs_phrase, verb) = match self.tool {
             Tool::Vacate if self.is_fast => {
                 ("fast-vacated", "have been fast-vacated", "fast-vacate")
             }
             tool => action_phrases(tool),
         };
         let (success, failure) = match target {
-            ActionTarget::Job(id) => (format!("Job {id} {one}"), format!("Job {id} not found\n")),
+            ActionTarget::Job(id) => (
+                format!("Job {id} {job_phrase}"),
+                format!("Job {id} not found\n"),
+            ),
             ActionTarget::All(rest) => (
-                format!("All jobs{rest} {many}"),
+                format!("All jobs{rest} {jobs_phrase}"),
                 format!("Couldn't find/{verb} all jobs{rest}\n"),
             ),
         };
-        let ask = |selection| JobActionRequest {
+        let action_request = |selection| JobActionRequest {
             selection,
             reason: self.reason.clone(),
             hold_subcode: self.subcode,
@@ -238,10 +241,30 @@ impl JobActionRun {
                 };
                 batch.client.edit_jobs(request).await
             }
-            (None, Tool::Remove) => batch.client.remove_jobs(ask(selection.clone())).await,
-            (None, Tool::Hold) => batch.client.hold_jobs(ask(selection.clone())).await,
-            (None, Tool::Release) => batch.client.release_jobs(ask(selection.clone())).await,
-            (None, _) => batch.client.vacate_jobs(ask(selection.clone())).await,
+            (None, Tool::Remove) => {
+                batch
+                    .client
+                    .remove_jobs(action_request(selection.clone()))
+                    .await
+            }
+            (None, Tool::Hold) => {
+                batch
+                    .client
+                    .hold_jobs(action_request(selection.clone()))
+                    .await
+            }
+            (None, Tool::Release) => {
+                batch
+                    .client
+                    .release_jobs(action_request(selection.clone()))
+                    .await
+            }
+            (None, _) => {
+                batch
+                    .client
+                    .vacate_jobs(action_request(selection.clone()))
+                    .await
+            }
         };
         let mut matched = 0;
         let done = match answer {
@@ -276,16 +299,18 @@ impl JobActionRun {
 async fn select_matching(
     batch: &mut BatchConnection,
     tool: Tool,
-    mut chosen: JobFilter,
+    mut job_filter: JobFilter,
 ) -> anyhow::Result<JobSelection> {
-    chosen.limit_attributes(None);
+    job_filter.limit_attributes(None);
     let mut selection = JobSelection::default();
     if tool == Tool::Remove {
-        let left = left_in_queue(batch, &chosen).await?;
-        selection.jobs.extend(left.iter().map(|(job, _)| JobId {
-            cluster: job.cluster,
-            proc: job.proc,
-        }));
+        let completed = left_in_queue(batch, &job_filter).await?;
+        selection
+            .jobs
+            .extend(completed.iter().map(|(job, _)| JobId {
+                cluster: job.cluster,
+                proc: job.proc,
+            }));
     }
     let request = allotment_proto::allot::ListClustersRequest {};
     let answer = batch.client.list_clusters(request).await;
@@ -293,13 +318,13 @@ async fn select_matching(
         .map_err(|s| batch.call_error(&s))?
         .into_inner()
         .clusters;
-    let factories = clusters.iter().filter(|it| it.unmaterialized() > 0);
-    let factories: BTreeSet<u32> = factories.map(|it| it.cluster).collect();
-    let mut whole = BTreeSet::new();
-    for_each_page(batch, &chosen, |jobs| {
+    let factories = clusters.iter().filter(|view| view.unmaterialized() > 0);
+    let factories: BTreeSet<u32> = factories.map(|view| view.cluster).collect();
+    let mut whole_clusters = BTreeSet::new();
+    for_each_page(batch, &job_filter, |jobs| {
         for (job, ad) in jobs {
-            if factories.contains(&job.cluster) && chosen.matches(&job, &cluster_ad(&ad)) {
-                whole.insert(job.cluster);
+            if factories.contains(&job.cluster) && job_filter.matches(&job, &cluster_ad(&ad)) {
+                whole_clusters.insert(job.cluster);
             } else {
                 selection.jobs.push(JobId {
                     cluster: job.cluster,
@@ -310,7 +335,7 @@ async fn select_matching(
         Ok(true)
     })
     .await?;
-    selection.clusters.extend(whole);
+    selection.clusters.extend(whole_clusters);
     Ok(selection)
 }
 
@@ -345,19 +370,20 @@ async fn select_by_owner(
         .map_err(|s| batch.call_error(&s))?
         .into_inner()
         .clusters;
-    let own = clusters.iter().filter(|cluster| cluster.owner == owner);
-    let mut own: BTreeSet<u32> = own.map(|cluster| cluster.cluster).collect();
+    let owned = clusters.iter().filter(|cluster| cluster.owner == owner);
+    let mut owned: BTreeSet<u32> = owned.map(|cluster| cluster.cluster).collect();
     if tool == Tool::Remove {
-        let left =
+        let completed =
             left_in_queue(batch, &JobFilter::from_args(&CondorArgs::default(), false)?).await?;
-        own.extend(
-            left.iter()
+        owned.extend(
+            completed
+                .iter()
                 .filter(|(job, _)| job.owner == owner)
                 .map(|(job, _)| job.cluster),
         );
     }
     Ok(JobSelection {
-        clusters: own.into_iter().collect(),
+        clusters: owned.into_iter().collect(),
         ..JobSelection::default()
     })
 }
@@ -368,11 +394,11 @@ async fn add_to_priority(
     selection: JobSelection,
     by: i32,
 ) -> anyhow::Result<bool> {
-    let mut chosen = JobFilter::from_args(&CondorArgs::default(), false)?;
-    chosen.selection = Some(selection);
-    chosen.limit_attributes(None);
+    let mut job_filter = JobFilter::from_args(&CondorArgs::default(), false)?;
+    job_filter.selection = Some(selection);
+    job_filter.limit_attributes(None);
     let mut raised: BTreeMap<i32, JobSelection> = BTreeMap::new();
-    for_each_page(batch, &chosen, |jobs| {
+    for_each_page(batch, &job_filter, |jobs| {
         for (job, _) in jobs {
             raised
                 .entry(job.priority.saturating_add(by))
@@ -402,9 +428,9 @@ async fn add_to_priority(
 }
 
 /// Parses `condor_prio -p 5 12` and the older form `condor_prio +5 12`.
-fn priority(words: &CondorArgs) -> Result<JobSpec, BatchClientError> {
-    let text = words.value("p").or_else(|| {
-        let mut rest = words.positional.iter().map(String::as_str);
+fn priority(args: &CondorArgs) -> Result<JobSpec, BatchClientError> {
+    let text = args.value("p").or_else(|| {
+        let mut rest = args.positional.iter().map(String::as_str);
         rest.find(|word| word.starts_with(['+', '-']))
     });
     let priority = text.and_then(|text| text.trim_start_matches('+').parse().ok());
@@ -418,9 +444,9 @@ fn priority(words: &CondorArgs) -> Result<JobSpec, BatchClientError> {
 }
 
 /// `condor_qedit 12.3 RequestMemory 2048 Stage '"two"'`.
-fn attributes(words: &CondorArgs) -> Result<Vec<JobVariable>, BatchClientError> {
-    let named = usize::from(!words.has("constraint"));
-    let rest = words.positional.get(named..).unwrap_or_default();
+fn attributes(args: &CondorArgs) -> Result<Vec<JobVariable>, BatchClientError> {
+    let named = usize::from(!args.has_option("constraint"));
+    let rest = args.positional.get(named..).unwrap_or_default();
     let mut pairs: Vec<(String, String)> = Vec::new();
     let mut rest = rest.iter();
     while let Some(word) = rest.next() {

@@ -28,22 +28,22 @@ pub(super) struct JobFilter {
 
 impl JobFilter {
     /// Builds the filter from job ids and owners in the arguments and from `-constraint`. If there
-    /// are none and `own` is set, selects the user's own jobs.
-    pub(super) fn from_args(words: &CondorArgs, own: bool) -> anyhow::Result<Self> {
+    /// are none and `defaults_to_own_jobs` is set, selects the user's own jobs.
+    pub(super) fn from_args(args: &CondorArgs, defaults_to_own_jobs: bool) -> anyhow::Result<Self> {
         let mut selection = JobSelection::default();
-        let mut owners: Vec<String> = words
-            .all("submitter")
-            .flat_map(|(_, taken)| taken.first().cloned())
+        let mut owners: Vec<String> = args
+            .occurrences("submitter")
+            .flat_map(|(_, values)| values.first().cloned())
             .collect();
-        for word in &words.positional {
+        for word in &args.positional {
             match parse(word) {
                 Ok((cluster, None)) => selection.clusters.push(cluster),
                 Ok((cluster, Some(proc))) => selection.jobs.push(JobId { cluster, proc }),
                 Err(_) => owners.push(word.clone()),
             }
         }
-        let mut constraint = print::constraint(words)?;
-        if own && !owners.is_empty() && selection != JobSelection::default() {
+        let mut constraint = print::constraint(args)?;
+        if defaults_to_own_jobs && !owners.is_empty() && selection != JobSelection::default() {
             let union = union(
                 &std::mem::take(&mut selection),
                 &std::mem::take(&mut owners),
@@ -52,11 +52,14 @@ impl JobFilter {
             constraint = Some(print::expression(&format!("({union}) && ({rest})"))?);
         }
         let named = selection != JobSelection::default();
-        let everybody = ["allusers", "all", "global"]
+        let all_users = ["allusers", "all", "global"]
             .iter()
-            .any(|word| words.has(word));
-        let is_own_by_default =
-            own && !named && owners.is_empty() && constraint.is_none() && !everybody;
+            .any(|word| args.has_option(word));
+        let is_own_by_default = defaults_to_own_jobs
+            && !named
+            && owners.is_empty()
+            && constraint.is_none()
+            && !all_users;
         if is_own_by_default {
             owners.push(user());
         }
@@ -70,7 +73,7 @@ impl JobFilter {
         .into_iter();
         Ok(Self {
             states: states
-                .filter(|(word, _)| words.has(word))
+                .filter(|(word, _)| args.has_option(word))
                 .map(|(_, state)| state.to_owned())
                 .collect(),
             is_own_by_default,
@@ -133,11 +136,11 @@ impl JobFilter {
     }
 
     pub(super) fn is_true(&self, expression: &AdExpression, ad: &ClassAd) -> bool {
-        let surroundings = AdEnvironment {
+        let environment = AdEnvironment {
             now: self.now,
             ..AdEnvironment::default()
         };
-        expression.evaluate(ad, None, &surroundings).as_bool() == Some(true)
+        expression.evaluate(ad, None, &environment).as_bool() == Some(true)
     }
 
     fn needs_descriptions(&self) -> bool {
@@ -159,8 +162,8 @@ impl JobFilter {
     pub(super) fn ad(&self, view: &JobView) -> ClassAd {
         match self.names.as_deref() {
             Some([]) => ClassAd::default(),
-            Some(names) => job_ad::part(view, self.now as f64, names),
-            None => job_ad::of(view, self.now as f64),
+            Some(names) => job_ad::partial_from_view(view, self.now as f64, names),
+            None => job_ad::from_view(view, self.now as f64),
         }
     }
 }
@@ -180,25 +183,25 @@ fn union(ids: &JobSelection, owners: &[String]) -> String {
         .join(" || ")
 }
 
-/// Passes unfinished jobs and their ads to `take`, a page at a time, until it returns `false`.
+/// Passes unfinished jobs and their ads to `on_page`, a page at a time, until it returns `false`.
 pub(super) async fn for_each_page(
     batch: &mut BatchConnection,
-    chosen: &JobFilter,
-    mut take: impl FnMut(Vec<(JobView, ClassAd)>) -> anyhow::Result<bool>,
+    job_filter: &JobFilter,
+    mut on_page: impl FnMut(Vec<(JobView, ClassAd)>) -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
     let mut request = ListJobsRequest {
-        selection: chosen.selection.clone(),
-        whole: Some(chosen.needs_descriptions()),
-        states: chosen.states.clone(),
+        selection: job_filter.selection.clone(),
+        whole: Some(job_filter.needs_descriptions()),
+        states: job_filter.states.clone(),
         // A small first page returns quickly.
         limit: Some(200),
         ..ListJobsRequest::default()
     };
-    let ask = |request: &ListJobsRequest| {
+    let fetch_page = |request: &ListJobsRequest| {
         let (mut client, request) = (batch.client.clone(), request.clone());
         tokio::spawn(async move { client.list_jobs(request).await })
     };
-    let mut next = Some(ask(&request));
+    let mut next = Some(fetch_page(&request));
     while let Some(answer) = next {
         let page = answer
             .await?
@@ -210,25 +213,27 @@ pub(super) async fn for_each_page(
         });
         request.limit = None;
         // Fetch the next page while this one is processed.
-        next = page.more.then(|| ask(&request));
+        next = page.more.then(|| fetch_page(&request));
         tokio::task::yield_now().await;
         let ads = page.jobs.into_iter().map(|view| {
-            let ad = chosen.ad(&view);
+            let ad = job_filter.ad(&view);
             (view, ad)
         });
-        let ads = ads.filter(|(view, ad)| chosen.matches(view, ad)).collect();
-        if !take(ads)? {
+        let ads = ads
+            .filter(|(view, ad)| job_filter.matches(view, ad))
+            .collect();
+        if !on_page(ads)? {
             break;
         }
     }
     Ok(())
 }
 
-/// The first unfinished job of each cluster; with its description if `whole`.
+/// The first unfinished job of each cluster; with its description if `with_details`.
 pub(super) async fn first_jobs(
     batch: &mut BatchConnection,
     clusters: &[&JobClusterView],
-    whole: bool,
+    with_details: bool,
 ) -> anyhow::Result<Vec<JobView>> {
     /// The most jobs that the queue returns at once.
     const PAGE: usize = 2000;
@@ -244,7 +249,7 @@ pub(super) async fn first_jobs(
                 jobs: jobs.collect(),
                 ..JobSelection::default()
             }),
-            whole: Some(whole),
+            whole: Some(with_details),
             ..ListJobsRequest::default()
         };
         let answer = batch.client.list_jobs(request).await;
@@ -262,22 +267,24 @@ pub(super) async fn first_jobs(
 /// Completed jobs that are left in the queue (`leave_in_queue`, `-spool`).
 pub(super) async fn left_in_queue(
     batch: &mut BatchConnection,
-    chosen: &JobFilter,
+    job_filter: &JobFilter,
 ) -> anyhow::Result<Vec<(JobView, ClassAd)>> {
     let mut request = ListHistoryRequest {
-        selection: chosen.selection.clone(),
+        selection: job_filter.selection.clone(),
         whole: Some(true),
         left: Some(true),
         ..ListHistoryRequest::default()
     };
-    let (mut left, mut more) = (Vec::new(), chosen.states.is_empty());
+    let (mut left, mut more) = (Vec::new(), job_filter.states.is_empty());
     while more {
         let answer = batch.client.list_history(request.clone()).await;
         let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
         (request.before, more) = (page.next_before, page.more);
         for view in page.jobs {
-            let ad = chosen.ad(&view);
-            if chosen.matches(&view, &ad) && job_ad::is_left_in_queue(&view, chosen.now as f64) {
+            let ad = job_filter.ad(&view);
+            if job_filter.matches(&view, &ad)
+                && job_ad::is_left_in_queue(&view, job_filter.now as f64)
+            {
                 left.push((view, ad));
             }
         }

@@ -59,8 +59,8 @@ impl JobStatusCounts {
     }
 
     pub(super) fn add(&mut self, other: &Self) {
-        for (own, other) in self.0.iter_mut().zip(other.0) {
-            *own += other;
+        for (total, other) in self.0.iter_mut().zip(other.0) {
+            *total += other;
         }
     }
 

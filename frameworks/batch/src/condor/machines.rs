@@ -41,7 +41,10 @@ fn machine_ad(agent: &AgentView) -> ClassAd {
     let attributes = agent.attributes.iter();
     let attributes = attributes.filter_map(|attribute| attribute.split_once(':'));
     let attributes = attributes.map(|(name, value)| (name.to_owned(), scalar(value.trim())));
-    let mut names = agent.attributes.iter().filter_map(|it| it.split_once(':'));
+    let mut names = agent
+        .attributes
+        .iter()
+        .filter_map(|pair| pair.split_once(':'));
     let is_relayed = names.any(|(name, _)| name == allotment_proto::pools::RELAY);
     let is_local = (agent.url.contains("//127.") && !is_relayed) || agent.hostname == hostname();
     let total = resources(&agent.total);
@@ -111,17 +114,17 @@ async fn queue_ads(ctx: &dyn CondorPool, by_owner: bool) -> anyhow::Result<Vec<C
 pub(super) async fn list(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let constraint = print::constraint(words)?;
+    let constraint = print::constraint(args)?;
     let now = Timestamp::now().as_second();
-    let surroundings = AdEnvironment {
+    let environment = AdEnvironment {
         now,
         ..AdEnvironment::default()
     };
-    let of_queue = words.has("schedd") || words.has("submitters");
-    let ads = if of_queue {
-        queue_ads(ctx, words.has("submitters")).await?
+    let lists_queue = args.has_option("schedd") || args.has_option("submitters");
+    let ads = if lists_queue {
+        queue_ads(ctx, args.has_option("submitters")).await?
     } else {
         let agents = ctx.agents().await?;
         agents
@@ -139,20 +142,21 @@ pub(super) async fn list(
         .into_iter()
         .filter(|ad| {
             let holds = |constraint: &AdExpression| {
-                let value = constraint.evaluate(ad, None, &surroundings);
+                let value = constraint.evaluate(ad, None, &environment);
                 value.as_bool() == Some(true)
             };
             let state = text(ad, "State");
             let is_named =
                 |word: &String| text(ad, "Machine") == *word || text(ad, "Name") == *word;
             constraint.as_ref().is_none_or(holds)
-                && (!(words.has("avail") || words.has("available")) || state == "Unclaimed")
-                && (!words.has("claimed") || state == "Claimed")
-                && (words.positional.is_empty() || words.positional.iter().any(is_named))
+                && (!(args.has_option("avail") || args.has_option("available"))
+                    || state == "Unclaimed")
+                && (!args.has_option("claimed") || state == "Claimed")
+                && (args.positional.is_empty() || args.positional.iter().any(is_named))
         })
         .collect();
-    ads.truncate(words.number("limit")?.unwrap_or(usize::MAX));
-    if let Some(mut printer) = AdPrinter::of(words, now) {
+    ads.truncate(args.number("limit")?.unwrap_or(usize::MAX));
+    if let Some(mut printer) = AdPrinter::from_args(args, now) {
         printer.print(output, &ads)?;
         printer.end(output)?;
         return Ok(ExitCode::SUCCESS);
@@ -162,7 +166,7 @@ pub(super) async fn list(
     }
     let names = ads.iter().map(|ad| text(ad, "Name").chars().count());
     let width = names.max().unwrap_or(0).max(4);
-    if of_queue {
+    if lists_queue {
         let row = |[name, machine, running, idle, held]: [String; 5]| {
             format!("{name:<width$} {machine:<18} {running:>11} {idle:>10} {held:>10}\n")
         };
@@ -175,7 +179,7 @@ pub(super) async fn list(
         return Ok(ExitCode::SUCCESS);
     }
     let mut out = String::new();
-    if !words.has("total") {
+    if !args.has_option("total") {
         out.push_str(&format!(
             "{:<width$} {:<10} {:<6} {:<9} {:<8} LoadAv {:<6}  ActvtyTime\n\n",
             "Name", "OpSys", "Arch", "State", "Activity", "Mem"

@@ -128,7 +128,7 @@ async fn run_tool(
     connector: &dyn PoolConnector,
     output: &dyn CommandOutput,
 ) -> anyhow::Result<ExitCode> {
-    let own: &[(&str, OptionArity)] = match tool {
+    let tool_options: &[(&str, OptionArity)] = match tool {
         Tool::Chirp => return chirp::run(connector, output, &arguments).await,
         Tool::ClassadEval => return classad_eval::run(output, arguments),
         Tool::ConfigVal => config_val::OPTIONS,
@@ -157,20 +157,20 @@ async fn run_tool(
         Tool::Queue | Tool::History | Tool::Status => &print::OPTIONS,
         _ => &[],
     };
-    let known = printed.iter().chain(own).chain(COMMON_OPTIONS);
+    let known = printed.iter().chain(tool_options).chain(COMMON_OPTIONS);
     let known: Vec<_> = known.copied().collect();
     // For `condor_ssh_to_job`, the arguments after the job id are the command to run.
-    let words = if tool == Tool::SshToJob {
+    let args = if tool == Tool::SshToJob {
         CondorArgs::read_until_positional(arguments, &known)
     } else {
-        CondorArgs::read(arguments, &known)
+        CondorArgs::parse(arguments, &known)
     };
-    let words = words.map_err(|error| BatchClientError::Usage(error.to_string()))?;
-    if words.has("version") || tool == Tool::Version {
+    let args = args.map_err(|error| BatchClientError::Usage(error.to_string()))?;
+    if args.has_option("version") || tool == Tool::Version {
         output.text(&version())?;
         return Ok(ExitCode::SUCCESS);
     }
-    if words.has("help") {
+    if args.has_option("help") {
         let options: Vec<String> = known.iter().map(|(name, _)| format!("-{name}")).collect();
         let name = TOOLS.iter().find(|(_, known)| *known == tool);
         let name = name.map_or("", |(name, _)| name);
@@ -178,26 +178,26 @@ async fn run_tool(
         return Ok(ExitCode::SUCCESS);
     }
     if tool == Tool::Wait {
-        return wait::run(output, &words).await;
+        return wait::run(output, &args).await;
     }
     if !printed.is_empty() {
-        print::check_qualifiers(&words)?;
+        print::check_qualifiers(&args)?;
     }
-    let pool = connector.pool(Addresses::of(&words))?;
+    let pool = connector.pool(Addresses::from_args(&args))?;
     let ctx = &*pool;
     match tool {
-        Tool::ConfigVal => config_val::run(ctx, output, &words).await,
-        Tool::Queue => queue::run(ctx, output, &words).await,
-        Tool::History => history::run(ctx, output, &words).await,
-        Tool::Watch => watch::run(ctx, output, &words).await,
-        Tool::Status => machines::list(ctx, output, &words).await,
-        Tool::Submit => submit::run(ctx, output, &words).await,
-        Tool::SubmitDag => dag::run(ctx, output, &words).await,
-        Tool::Tail => tail(ctx, output, &words).await,
-        Tool::Userprio => userprio::run(ctx, output, &words).await,
-        Tool::SshToJob => ssh_to_job(ctx, &words).await,
-        Tool::TransferData => transfer_data(ctx, output, &words).await,
-        _ => job_actions::run(ctx, output, tool, &words).await,
+        Tool::ConfigVal => config_val::run(ctx, output, &args).await,
+        Tool::Queue => queue::run(ctx, output, &args).await,
+        Tool::History => history::run(ctx, output, &args).await,
+        Tool::Watch => watch::run(ctx, output, &args).await,
+        Tool::Status => machines::list(ctx, output, &args).await,
+        Tool::Submit => submit::run(ctx, output, &args).await,
+        Tool::SubmitDag => dag::run(ctx, output, &args).await,
+        Tool::Tail => tail(ctx, output, &args).await,
+        Tool::Userprio => userprio::run(ctx, output, &args).await,
+        Tool::SshToJob => ssh_to_job(ctx, &args).await,
+        Tool::TransferData => transfer_data(ctx, output, &args).await,
+        _ => job_actions::run(ctx, output, tool, &args).await,
     }
 }
 
@@ -218,8 +218,8 @@ fn hostname() -> String {
         .unwrap_or_else(|| "localhost".to_owned())
 }
 
-fn only_job(words: &CondorArgs) -> Result<JobId, BatchClientError> {
-    let named = words
+fn only_job(args: &CondorArgs) -> Result<JobId, BatchClientError> {
+    let named = args
         .positional
         .first()
         .map(String::as_str)
@@ -232,33 +232,33 @@ fn only_job(words: &CondorArgs) -> Result<JobId, BatchClientError> {
 async fn transfer_data(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    if words.positional.is_empty() && !words.has("all") && !words.has("constraint") {
+    if args.positional.is_empty() && !args.has_option("all") && !args.has_option("constraint") {
         return Err(BatchClientError::Usage(
             "specify jobs, such as 12 or 12.3, or use -constraint or -all".to_owned(),
         )
         .into());
     }
-    let (chosen, mut batch) = (JobFilter::from_args(words, false)?, ctx.connect().await?);
+    let (filter, mut batch) = (JobFilter::from_args(args, false)?, ctx.connect().await?);
     output.line("Fetching data files...")?;
     let is_spooled = |job: &JobView| job.spec.as_ref().is_some_and(|spec| spec.spool.is_some());
-    let mut left = job_filter::left_in_queue(&mut batch, &chosen).await?;
-    left.retain(|(job, _)| is_spooled(job));
-    if let Some(selection) = chosen.selection.clone().filter(|_| left.is_empty())
+    let mut completed = job_filter::left_in_queue(&mut batch, &filter).await?;
+    completed.retain(|(job, _)| is_spooled(job));
+    if let Some(selection) = filter.selection.clone().filter(|_| completed.is_empty())
         && job_filter::last_finished(&mut batch, selection)
             .await?
             .is_none_or(|job| is_spooled(&job))
     {
         let text = format!(
             "the queue has no stored output for {}: no such job has completed, or it was removed",
-            words.positional.join(" ")
+            args.positional.join(" ")
         );
         return Err(BatchClientError::NotFound(text).into());
     }
-    for (JobView { cluster, proc, .. }, _) in left {
+    for (JobView { cluster, proc, .. }, _) in completed {
         let refused = spool::fetch(&mut batch, JobId { cluster, proc }).await?;
-        if let Some(status) = refused.filter(|_| !words.positional.is_empty()) {
+        if let Some(status) = refused.filter(|_| !args.positional.is_empty()) {
             return Err(batch.call_error(&status));
         }
     }
@@ -269,22 +269,22 @@ async fn transfer_data(
 async fn tail(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    if let Some(file) = words.positional.get(1) {
+    if let Some(file) = args.positional.get(1) {
         let text = format!(
             "cannot show {file}: only stdout and stderr are supported; use condor_ssh_to_job"
         );
         return Err(BatchClientError::Usage(text).into());
     }
-    if words.has("no-stdout") && !words.has("stderr") {
+    if args.has_option("no-stdout") && !args.has_option("stderr") {
         return Err(BatchClientError::Usage("-no-stdout needs -stderr".to_owned()).into());
     }
-    let max_bytes = words.number("maxbytes")?.unwrap_or(1024);
+    let max_bytes = args.number("maxbytes")?.unwrap_or(1024);
     let request = ReadJobLogRequest {
-        job: only_job(words)?,
-        stderr: words.has("stderr"),
-        follow: words.has("follow"),
+        job: only_job(args)?,
+        stderr: args.has_option("stderr"),
+        follow: args.has_option("follow"),
     };
     let mut batch = ctx.connect().await?;
     let follow = request.follow;
@@ -305,9 +305,9 @@ async fn tail(
 }
 
 /// `condor_ssh_to_job`: runs a shell or a command in a job's container.
-async fn ssh_to_job(ctx: &dyn CondorPool, words: &CondorArgs) -> anyhow::Result<ExitCode> {
+async fn ssh_to_job(ctx: &dyn CondorPool, args: &CondorArgs) -> anyhow::Result<ExitCode> {
     let request = ShowJobRequest {
-        job: only_job(words)?,
+        job: only_job(args)?,
     };
     let mut batch = ctx.connect().await?;
     let answer = batch.client.show_job(request).await;
@@ -321,7 +321,7 @@ async fn ssh_to_job(ctx: &dyn CondorPool, words: &CondorArgs) -> anyhow::Result<
     })?;
     // Entering a job requires permission to read its output.
     let request = ReadJobLogRequest {
-        job: only_job(words)?,
+        job: only_job(args)?,
         stderr: true,
         follow: false,
     };
@@ -330,5 +330,5 @@ async fn ssh_to_job(ctx: &dyn CondorPool, words: &CondorArgs) -> anyhow::Result<
     {
         return Err(batch.call_error(&status));
     }
-    Err(ctx.enter(&task, words.positional.get(1..).unwrap_or_default()))
+    Err(ctx.enter(&task, args.positional.get(1..).unwrap_or_default()))
 }

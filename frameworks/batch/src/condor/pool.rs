@@ -20,10 +20,10 @@ pub struct Addresses {
 
 impl Addresses {
     /// A name that is not an address refers to the cluster's only queue.
-    pub(super) fn of(words: &CondorArgs) -> Self {
+    pub(super) fn from_args(args: &CondorArgs) -> Self {
         let address = |option: &str| {
             // HTCondor writes addresses as `<host:port>`.
-            let text = words
+            let text = args
                 .value(option)
                 .map(|text| text.trim_matches(['<', '>']).to_owned());
             text.filter(|text| text.contains(':'))

@@ -52,7 +52,7 @@ pub(super) struct AdPrinter {
     printed: usize,
     /// The rows of `-af:h`, which are kept until the column widths are known.
     rows: Vec<Vec<String>>,
-    surroundings: AdEnvironment,
+    environment: AdEnvironment,
 }
 
 /// The attributes that the expressions reference. `None` if they are only known at evaluation time.
@@ -71,8 +71,8 @@ pub(super) fn referenced_attributes<'a>(
 }
 
 /// Rejects the qualifiers, as in `-analyze:reverse`, that would have no effect.
-pub(super) fn check_qualifiers(words: &CondorArgs) -> Result<(), BatchClientError> {
-    for (option, qualifier) in words.qualifiers() {
+pub(super) fn check_qualifiers(args: &CondorArgs) -> Result<(), BatchClientError> {
+    for (option, qualifier) in args.qualifiers() {
         let is_supported = match option {
             "af" | "autoformat" => qualifier.chars().all(|letter| "jlhVr,tng".contains(letter)),
             "long" => ["long", "json", "xml"].contains(&qualifier),
@@ -97,39 +97,43 @@ fn parse_column(source_text: &str) -> AdColumn {
 
 impl AdPrinter {
     /// Returns `None` if no format option was given, in which case the command prints a table.
-    pub(super) fn of(words: &CondorArgs, now: i64) -> Option<Self> {
+    pub(super) fn from_args(args: &CondorArgs, now: i64) -> Option<Self> {
         let mut columns = Vec::new();
         let mut flags = String::new();
-        for (format, attribute) in words.all("format").filter_map(|(_, values)| match values {
-            [format, attribute] => Some((format, attribute)),
-            _ => None,
-        }) {
+        for (format, attribute) in args
+            .occurrences("format")
+            .filter_map(|(_, values)| match values {
+                [format, attribute] => Some((format, attribute)),
+                _ => None,
+            })
+        {
             columns.push(AdColumn {
                 format: Some(unescaped(format)),
                 ..parse_column(attribute)
             });
         }
         for name in ["af", "autoformat"] {
-            for (qualifier, values) in words.all(name) {
+            for (qualifier, values) in args.occurrences(name) {
                 flags.push_str(qualifier);
                 columns.extend(values.iter().map(|source_text| parse_column(source_text)));
             }
         }
-        let has_form = |name| words.has(name) || words.all("long").any(|(form, _)| form == name);
+        let has_form =
+            |name| args.has_option(name) || args.occurrences("long").any(|(form, _)| form == name);
         let form = if !columns.is_empty() {
             AdFormat::Columns
-        } else if words.has("jsonl") {
+        } else if args.has_option("jsonl") {
             AdFormat::JsonLines
         } else if has_form("json") {
             AdFormat::Json
         } else if has_form("xml") {
             AdFormat::Xml
-        } else if words.has("long") {
+        } else if args.has_option("long") {
             AdFormat::Long
         } else {
             return None;
         };
-        let attributes = words.value("attributes").unwrap_or_default();
+        let attributes = args.value("attributes").unwrap_or_default();
         let attributes = attributes.split([',', ' ']).filter(|name| !name.is_empty());
         Some(Self {
             form,
@@ -138,7 +142,7 @@ impl AdPrinter {
             flags,
             printed: 0,
             rows: Vec::new(),
-            surroundings: AdEnvironment {
+            environment: AdEnvironment {
                 now,
                 zone: jiff::tz::TimeZone::system(),
                 ..AdEnvironment::default()
@@ -153,19 +157,19 @@ impl AdPrinter {
         }
         let mut names =
             referenced_attributes(self.columns.iter().flat_map(|column| &column.expression))?;
-        if self.has('j') {
+        if self.has_flag('j') {
             names.extend(["ClusterId", "ProcId"].map(str::to_owned));
         }
         Some(names)
     }
 
-    fn has(&self, letter: char) -> bool {
+    fn has_flag(&self, letter: char) -> bool {
         self.flags.contains(letter)
     }
 
     /// The header and the rows of `-af:h`.
     fn aligned_rows(&self) -> String {
-        let id = self.has('j').then(|| " ID".to_owned());
+        let id = self.has_flag('j').then(|| " ID".to_owned());
         let names = self.columns.iter().map(|column| column.source_text.clone());
         let header: Vec<String> = id.into_iter().chain(names).collect();
         let mut widths = vec![0; header.len()];
@@ -189,10 +193,10 @@ impl AdPrinter {
 
     fn separator(&self) -> &'static str {
         match () {
-            () if self.has('n') && self.has('g') => "\n",
-            () if self.has('n') => "\n ",
-            () if self.has(',') => ", ",
-            () if self.has('t') => "\t",
+            () if self.has_flag('n') && self.has_flag('g') => "\n",
+            () if self.has_flag('n') => "\n ",
+            () if self.has_flag(',') => ", ",
+            () if self.has_flag('t') => "\t",
             () => " ",
         }
     }
@@ -222,7 +226,7 @@ impl AdPrinter {
     /// Prints the text that follows the last ad.
     pub(super) fn end(&self, output: &dyn CommandOutput) -> anyhow::Result<()> {
         match (self.form, self.printed) {
-            (AdFormat::Columns, _) if self.has('h') => output.text(&self.aligned_rows()),
+            (AdFormat::Columns, _) if self.has_flag('h') => output.text(&self.aligned_rows()),
             (AdFormat::Json, 1..) => output.text("\n]\n"),
             (AdFormat::Xml, 0) => output
                 .text(XML_HEAD)
@@ -280,10 +284,10 @@ impl AdPrinter {
 
     fn columns(&mut self, ad: &ClassAd, out: &mut String) {
         let mut cells = Vec::new();
-        if self.has('j') {
+        if self.has_flag('j') {
             let part = |name: &str| ad.get(name).map(ToString::to_string).unwrap_or_default();
             let (cluster, proc) = (part("ClusterId"), part("ProcId"));
-            cells.push(match (self.has('l'), self.has('h')) {
+            cells.push(match (self.has_flag('l'), self.has_flag('h')) {
                 (true, _) => format!("ID = {cluster}.{proc}"),
                 (false, true) => format!("{cluster:>4}.{proc:<3}"),
                 (false, false) => format!("{cluster}.{proc}"),
@@ -295,21 +299,21 @@ impl AdPrinter {
                 .expression
                 .as_ref()
                 .map_or(AdValue::Error, |expression| {
-                    expression.evaluate(ad, None, &self.surroundings)
+                    expression.evaluate(ad, None, &self.environment)
                 });
             if let Some(format) = &column.format {
                 is_formatted = true;
                 out.push_str(&format_printf(format, &value));
                 continue;
             }
-            let raw = ad.get(&column.source_text).filter(|_| self.has('r'));
+            let raw = ad.get(&column.source_text).filter(|_| self.has_flag('r'));
             let text = match (raw, &value) {
                 (Some(AdExpression::Literal(value)), _) => format_value(value),
                 (Some(expression), _) => expression.to_string(),
-                (None, AdValue::Text(text)) if !self.has('V') => text.to_string(),
+                (None, AdValue::Text(text)) if !self.has_flag('V') => text.to_string(),
                 (None, value) => format_value(value),
             };
-            cells.push(if self.has('l') {
+            cells.push(if self.has_flag('l') {
                 format!("{} = {text}", column.source_text)
             } else {
                 text
@@ -318,10 +322,10 @@ impl AdPrinter {
         if is_formatted && cells.is_empty() {
             return;
         }
-        if self.has('h') {
+        if self.has_flag('h') {
             return self.rows.push(cells);
         }
-        if self.has('g') {
+        if self.has_flag('g') {
             out.push('\n');
         }
         out.push_str(&cells.join(self.separator()));
@@ -344,8 +348,8 @@ fn xml(expression: &AdExpression) -> String {
             format!("<r>{}</r>", format_value(value))
         }
         AdExpression::Literal(AdValue::Text(text)) => format!("<s>{}</s>", escaped(text)),
-        AdExpression::Literal(AdValue::Bool(is)) => {
-            format!("<b v=\"{}\"/>", if *is { "t" } else { "f" })
+        AdExpression::Literal(AdValue::Bool(flag)) => {
+            format!("<b v=\"{}\"/>", if *flag { "t" } else { "f" })
         }
         other => format!("<e>{}</e>", escaped(&other.to_string())),
     }
@@ -364,7 +368,7 @@ fn json(expression: &AdExpression) -> String {
             serde_json::Value::from(*x).to_string()
         }
         AdExpression::Literal(AdValue::Text(text)) => serde_json::Value::from(&**text).to_string(),
-        AdExpression::Literal(AdValue::Bool(is)) => is.to_string(),
+        AdExpression::Literal(AdValue::Bool(flag)) => flag.to_string(),
         AdExpression::Literal(AdValue::Undefined) => "null".to_owned(),
         AdExpression::List(items) => format!("[{}]", joined(items.iter().map(json).collect())),
         AdExpression::Ad(ad) => format!("{{{}}}", joined(ad.iter().map(json_member).collect())),
@@ -486,9 +490,9 @@ pub(super) fn expression(text: &str) -> Result<AdExpression, BatchClientError> {
 ///
 /// # Errors
 /// [`BatchClientError::Usage`] if a constraint is not a valid expression.
-pub(super) fn constraint(words: &CondorArgs) -> Result<Option<AdExpression>, BatchClientError> {
+pub(super) fn constraint(args: &CondorArgs) -> Result<Option<AdExpression>, BatchClientError> {
     let mut all = None;
-    for (_, source_text) in words.all("constraint") {
+    for (_, source_text) in args.occurrences("constraint") {
         let source_text = source_text.first().map(String::as_str).unwrap_or_default();
         let read = expression(source_text)?;
         all = Some(match all {
@@ -507,11 +511,13 @@ mod tests {
 
     fn printed(line: &[&str], ad: &str) -> String {
         let known: Vec<_> = OPTIONS.to_vec();
-        let words = line.iter().map(|word| (*word).to_owned()).collect();
-        let words = CondorArgs::read(words, &known).unwrap();
+        let args = line.iter().map(|word| (*word).to_owned()).collect();
+        let args = CondorArgs::parse(args, &known).unwrap();
         let ad = ClassAd::from_lines(ad).unwrap();
         let mut out = String::new();
-        AdPrinter::of(&words, 0).unwrap().write_ad(&ad, &mut out);
+        AdPrinter::from_args(&args, 0)
+            .unwrap()
+            .write_ad(&ad, &mut out);
         out
     }
 

@@ -54,7 +54,7 @@ enum JobSource<'a> {
 struct QueueQuery<'a> {
     output: &'a dyn CommandOutput,
     source: JobSource<'a>,
-    chosen: JobFilter,
+    filter: JobFilter,
     limit: Option<usize>,
     /// The clusters with unfinished jobs. Empty if the output does not need them.
     clusters: Vec<JobClusterView>,
@@ -66,38 +66,38 @@ struct QueueQuery<'a> {
 pub(super) async fn run(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let mut chosen = JobFilter::from_args(words, true)?;
-    let printer = AdPrinter::of(words, chosen.now);
-    chosen.limit_attributes(printer.as_ref());
-    let table = table(words);
-    let is_batched = printer.is_none() && table.is_none() && !words.has("totals");
+    let mut filter = JobFilter::from_args(args, true)?;
+    let printer = AdPrinter::from_args(args, filter.now);
+    filter.limit_attributes(printer.as_ref());
+    let table = table(args);
+    let is_batched = printer.is_none() && table.is_none() && !args.has_option("totals");
     let mut query = QueueQuery {
         output,
-        source: match words.value("userlog") {
+        source: match args.value("userlog") {
             Some(file) => JobSource::Log(file),
             None => JobSource::Queue(ctx.connect().await?),
         },
-        chosen,
-        limit: words.number("limit")?,
+        filter,
+        limit: args.number("limit")?,
         clusters: Vec::new(),
         dags: Dags::default(),
         completed: QueueTotals::default(),
     };
-    if words.has("analyze") || words.has("better-analyze") {
+    if args.has_option("analyze") || args.has_option("better-analyze") {
         query.analyze().await?;
         return Ok(ExitCode::SUCCESS);
     }
-    if printer.is_none() || words.has("dag") || words.has("factory") {
+    if printer.is_none() || args.has_option("dag") || args.has_option("factory") {
         query.load_clusters().await?;
     }
-    if let Some(selection) = &mut query.chosen.selection
-        && (is_batched || words.has("dag"))
+    if let Some(selection) = &mut query.filter.selection
+        && (is_batched || args.has_option("dag"))
     {
         query.dags.add_nodes(selection);
     }
-    if words.has("factory") {
+    if args.has_option("factory") {
         query.factories(printer).await?;
     } else if let Some(mut printer) = printer {
         let print = |jobs: Vec<(JobView, ClassAd)>| {
@@ -109,13 +109,13 @@ pub(super) async fn run(
         query.each_page(print).await?;
         printer.end(output)?;
     } else {
-        query.print_table(words, table).await?;
+        query.print_table(args, table).await?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// The table with one line for each job that the options ask for.
-fn table(words: &CondorArgs) -> Option<JobListing> {
+fn table(args: &CondorArgs) -> Option<JobListing> {
     let tables = [
         ("hold", JobListing::Held),
         ("held", JobListing::Held),
@@ -124,9 +124,11 @@ fn table(words: &CondorArgs) -> Option<JobListing> {
         ("idle", JobListing::Idle),
         ("nobatch", JobListing::Jobs),
     ];
-    let found = tables.into_iter().find(|(option, _)| words.has(option));
+    let found = tables
+        .into_iter()
+        .find(|(option, _)| args.has_option(option));
     let table = found.map(|(_, table)| table);
-    table.filter(|_| !words.has("totals") && !words.has("batch"))
+    table.filter(|_| !args.has_option("totals") && !args.has_option("batch"))
 }
 
 impl QueueQuery<'_> {
@@ -151,26 +153,26 @@ impl QueueQuery<'_> {
         Ok(())
     }
 
-    /// Passes the matching jobs to `take`, up to the limit.
+    /// Passes the matching jobs to `on_page`, up to the limit.
     async fn each_page(
         &mut self,
-        mut take: impl FnMut(Vec<(JobView, ClassAd)>) -> anyhow::Result<()>,
+        mut on_page: impl FnMut(Vec<(JobView, ClassAd)>) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut remaining = self.limit.unwrap_or(usize::MAX);
-        let mut take = |mut jobs: Vec<(JobView, ClassAd)>| {
+        let mut on_page = |mut jobs: Vec<(JobView, ClassAd)>| {
             jobs.truncate(remaining);
             remaining -= jobs.len();
-            take(jobs).map(|()| remaining > 0)
+            on_page(jobs).map(|()| remaining > 0)
         };
         match &mut self.source {
-            JobSource::Log(file) => take(userlog::jobs(file, &self.chosen)?).map(drop),
+            JobSource::Log(file) => on_page(userlog::jobs(file, &self.filter)?).map(drop),
             JobSource::Queue(batch) => {
-                let left = left_in_queue(batch, &self.chosen).await?;
-                for (job, _) in &left {
+                let completed = left_in_queue(batch, &self.filter).await?;
+                for (job, _) in &completed {
                     self.completed.count(&job.state);
                 }
-                take(left)?;
-                for_each_page(batch, &self.chosen, take).await
+                on_page(completed)?;
+                for_each_page(batch, &self.filter, on_page).await
             }
         }
     }
@@ -189,42 +191,44 @@ impl QueueQuery<'_> {
 
     async fn print_table(
         &mut self,
-        words: &CondorArgs,
+        args: &CondorArgs,
         table: Option<JobListing>,
     ) -> anyhow::Result<()> {
         let output = self.output;
         output.text(&self.title())?;
         let batches = match table {
-            Some(table @ (JobListing::Jobs | JobListing::Running)) if words.has("dag") => {
+            Some(table @ (JobListing::Jobs | JobListing::Running)) if args.has_option("dag") => {
                 self.print_tree(table).await?
             }
             Some(table) => self.print_jobs(table).await?,
             None => self.count().await?,
         };
-        if table.is_none() && !words.has("totals") {
+        if table.is_none() && !args.has_option("totals") {
             output.text(&batches.table(&self.dags, output))?;
         }
-        if matches!(table, Some(JobListing::Running | JobListing::Idle)) && !words.has("dag") {
+        if matches!(table, Some(JobListing::Running | JobListing::Idle)) && !args.has_option("dag")
+        {
             return Ok(());
         }
-        let gap = if words.has("totals") { "" } else { "\n" };
+        let gap = if args.has_option("totals") { "" } else { "\n" };
         let mut text = format!("{gap}Total for query: {} \n", batches.totals(&self.dags));
         if let JobSource::Queue(_) = self.source {
-            let (me, mut own, mut all) = (user(), self.completed, self.completed);
+            let (user_name, mut user_totals, mut all_totals) =
+                (user(), self.completed, self.completed);
             for cluster in self
                 .clusters
                 .iter()
                 .filter(|c| !self.dags.is_dag(c.cluster))
             {
-                all.add(QueueTotals::of(cluster));
-                if cluster.owner == me {
-                    own.add(QueueTotals::of(cluster));
+                all_totals.add(QueueTotals::from_cluster(cluster));
+                if cluster.owner == user_name {
+                    user_totals.add(QueueTotals::from_cluster(cluster));
                 }
             }
-            if self.chosen.is_own_by_default {
-                let _infallible = writeln!(text, "Total for {me}: {own} ");
+            if self.filter.is_own_by_default {
+                let _infallible = writeln!(text, "Total for {user_name}: {user_totals} ");
             }
-            let _infallible = writeln!(text, "Total for all users: {all}");
+            let _infallible = writeln!(text, "Total for all users: {all_totals}");
         }
         output.line(&text)
     }
@@ -234,13 +238,13 @@ impl QueueQuery<'_> {
         let output = self.output;
         let mut batches = Batches::default();
         if let JobSource::Queue(batch) = &mut self.source
-            && self.chosen.has_whole_clusters()
+            && self.filter.has_whole_clusters()
             && self.limit.is_none()
         {
-            for cluster in self.chosen.clusters(&self.clusters) {
+            for cluster in self.filter.clusters(&self.clusters) {
                 batches.add_cluster(cluster, output);
             }
-            for (job, _) in left_in_queue(batch, &self.chosen).await? {
+            for (job, _) in left_in_queue(batch, &self.filter).await? {
                 self.completed.count(&job.state);
                 batches.add_job(&job, &self.clusters, output);
             }
@@ -261,7 +265,7 @@ impl QueueQuery<'_> {
         let output = self.output;
         output.line(table.header())?;
         let (mut batches, mut dates, now) =
-            (Batches::default(), DateCache::default(), self.chosen.now);
+            (Batches::default(), DateCache::default(), self.filter.now);
         self.each_page(|jobs| {
             let mut text = String::new();
             for (job, _) in &jobs {
@@ -297,7 +301,7 @@ impl QueueQuery<'_> {
             let indent = " ".repeat(path(job).len().saturating_sub(1));
             let name = dags::node_name(job).map(|name| format!("{indent}|-{name}"));
             let label = format!("{:<17}", name.as_ref().unwrap_or(&job.owner));
-            table.labelled_row(&mut text, job, &label, self.chosen.now, &mut dates, output);
+            table.labelled_row(&mut text, job, &label, self.filter.now, &mut dates, output);
             batches.add_job(job, &[], output);
         }
         output.text(&text)?;
@@ -307,12 +311,12 @@ impl QueueQuery<'_> {
     /// `-factory`: the clusters with late materialization.
     async fn factories(&mut self, printer: Option<AdPrinter>) -> anyhow::Result<()> {
         let output = self.output;
-        if printer.is_some() || !self.chosen.has_whole_clusters() {
+        if printer.is_some() || !self.filter.has_whole_clusters() {
             let text = "-factory supports only cluster ids and owners, and prints only its table";
             return Err(BatchClientError::Usage(text.to_owned()).into());
         }
         let all = std::mem::take(&mut self.clusters);
-        let clusters: Vec<&JobClusterView> = self.chosen.clusters(&all).collect();
+        let clusters: Vec<&JobClusterView> = self.filter.clusters(&all).collect();
         let jobs = first_jobs(self.queue("-factory")?, &clusters, true).await?;
         let mut text = self.title()
             + " ID      OWNER            SUBMITTED  LIMIT PRESNT   RUN    IDLE   HOLD NEXTID MODE\n";
@@ -361,10 +365,10 @@ impl QueueQuery<'_> {
         for job in ids {
             let head = format!("{:03}.{:03}:  ", job.cluster, job.proc);
             let answer = batch.client.why_job(ShowJobRequest { job }).await;
-            let why = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+            let explanation = answer.map_err(|s| batch.call_error(&s))?.into_inner();
             output.line(&format!(
                 "{head}{}",
-                output.sanitize_lines(&why.lines.join("\n"))
+                output.sanitize_lines(&explanation.lines.join("\n"))
             ))?;
         }
         Ok(())

@@ -35,14 +35,14 @@ pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
 pub(super) async fn run(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let (settings, files): (Vec<&String>, Vec<&String>) = words
+    let (settings, files): (Vec<&String>, Vec<&String>) = args
         .positional
         .iter()
         .partition(|word| word.contains('=') && !Path::new(word).exists());
     let settings: Vec<String> = settings.into_iter().cloned().collect();
-    let mut files: Vec<&str> = words
+    let mut files: Vec<&str> = args
         .value("file")
         .into_iter()
         .chain(files.into_iter().map(String::as_str))
@@ -51,7 +51,7 @@ pub(super) async fn run(
         files.push("-");
     }
     for file in files {
-        submit(ctx, output, words, &settings, file).await?;
+        submit(ctx, output, args, &settings, file).await?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -59,32 +59,32 @@ pub(super) async fn run(
 async fn submit(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
     settings: &[String],
     file: &str,
 ) -> anyhow::Result<ExitCode> {
     let mut source = SubmitFileSource::read(Path::new(file))?;
     source.retries_with_more_memory = true;
-    source.is_factory = words.has("factory");
-    source.spools = words.has("spool") || words.has("remote");
-    let mut appended: Vec<String> = words
-        .all("append")
-        .flat_map(|(_, taken)| taken.first().cloned())
+    source.is_factory = args.has_option("factory");
+    source.spools = args.has_option("spool") || args.has_option("remote");
+    let mut appended: Vec<String> = args
+        .occurrences("append")
+        .flat_map(|(_, values)| values.first().cloned())
         .collect();
-    let name = words.value("batch-name");
+    let name = args.value("batch-name");
     appended.extend(name.map(|name| format!("batch_name = {name}")));
     source.text = assemble_submit_text(settings, &source.text, &appended, false);
-    for (_, taken) in words.all("queue") {
-        source.text += &format!("queue {}\n", taken.join(" "));
+    for (_, values) in args.occurrences("queue") {
+        source.text += &format!("queue {}\n", values.join(" "));
     }
-    let dump_to = words.value("dry-run").or_else(|| words.value("dump"));
+    let dump_to = args.value("dry-run").or_else(|| args.value("dump"));
     let form = dump_to.map_or(SubmissionForm::Sample, |_| SubmissionForm::Changes);
     let first_expansion = expand(&source, 1, form)?;
     let warnings = first_expansion.warnings.iter();
     for warning in warnings {
         output.error_bytes(format!("\nWARNING: {}, {warning}\n", source.name).as_bytes());
     }
-    if let Some(max_jobs) = words.number("maxjobs")?
+    if let Some(max_jobs) = args.number("maxjobs")?
         && first_expansion.jobs() > max_jobs
     {
         let text = format!(
@@ -103,7 +103,7 @@ async fn submit(
     let is_late = source.is_factory || templates.any(spec::is_late_materialized);
     let mut batch = ctx.connect().await?;
     let clusters = submit_file(&mut batch, &source, first_expansion).await?;
-    if words.has("verbose")
+    if args.has_option("verbose")
         && let Some(first) = clusters.first()
     {
         let head = |view: &JobView| format!("** Proc {}.{}:\n", view.cluster, view.proc);
@@ -112,7 +112,7 @@ async fn submit(
             head,
         ))?;
     }
-    if words.has("terse") {
+    if args.has_option("terse") {
         for cluster in clusters {
             let (id, last) = (cluster.cluster, cluster.jobs.saturating_sub(1));
             output.line(&format!("{id}.0 - {id}.{last}"))?;
@@ -135,18 +135,18 @@ fn ads(submission: &Submission, head: impl Fn(&JobView) -> String) -> String {
     let mut text = String::new();
     for cluster in &submission.clusters {
         let mut proc = 0;
-        for run in &cluster.procs {
-            for _ in 0..run.count {
-                let spec = spec::of_proc(&cluster.template, run.changes.as_ref(), proc);
+        for proc_range in &cluster.procs {
+            for _ in 0..proc_range.count {
+                let spec = spec::of_proc(&cluster.template, proc_range.changes.as_ref(), proc);
                 let view = JobView {
                     cluster: cluster.cluster.unwrap_or(1),
                     proc,
                     owner: cluster.owner.clone(),
                     batch_name: cluster.batch_name.clone(),
-                    ..job_ad::submitted(&spec)
+                    ..job_ad::view_as_submitted(&spec)
                 };
                 text.push_str(&head(&view));
-                for (name, expression) in job_ad::of(&view, 0.0).iter() {
+                for (name, expression) in job_ad::from_view(&view, 0.0).iter() {
                     text.push_str(&format!("{name} = {expression}\n"));
                 }
                 text.push('\n');

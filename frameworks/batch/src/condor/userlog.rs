@@ -48,11 +48,14 @@ const ATTRIBUTES: [&str; 30] = [
 
 /// The selected jobs of a log, ordered by cluster and proc.
 #[expect(clippy::cast_precision_loss, reason = "seconds")]
-pub(super) fn jobs(file: &str, chosen: &JobFilter) -> anyhow::Result<Vec<(JobView, ClassAd)>> {
+pub(super) fn jobs(file: &str, job_filter: &JobFilter) -> anyhow::Result<Vec<(JobView, ClassAd)>> {
     let mut reader = EventLogReader::open(Path::new(file))?;
     let (owner, mut jobs) = (user(), BTreeMap::new());
     while let Some(event) = reader.read()? {
-        let Some(proc) = event.proc.filter(|proc| chosen.names(event.cluster, *proc)) else {
+        let Some(proc) = event
+            .proc
+            .filter(|proc| job_filter.names(event.cluster, *proc))
+        else {
             continue;
         };
         let (id, time) = ((event.cluster, proc), event.time().unwrap_or(0) as f64);
@@ -74,12 +77,14 @@ pub(super) fn jobs(file: &str, chosen: &JobFilter) -> anyhow::Result<Vec<(JobVie
     let names = ATTRIBUTES.map(str::to_owned);
     let jobs = jobs
         .into_values()
-        .filter(|job| chosen.has_state(&job.state));
+        .filter(|job| job_filter.has_state(&job.state));
     let jobs = jobs.map(|job| {
-        let ad = job_ad::part(&job, chosen.now as f64, &names);
+        let ad = job_ad::partial_from_view(&job, job_filter.now as f64, &names);
         (job, ad)
     });
-    Ok(jobs.filter(|(job, ad)| chosen.matches(job, ad)).collect())
+    Ok(jobs
+        .filter(|(job, ad)| job_filter.matches(job, ad))
+        .collect())
 }
 
 fn apply(job: &mut JobView, event: &ParsedLogEvent, time: f64) {

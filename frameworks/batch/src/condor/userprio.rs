@@ -23,10 +23,10 @@ pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
 pub(super) async fn run(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
     let mut batch = ctx.connect().await?;
-    if let Some((_, [name, factor])) = words.all("setfactor").next_back() {
+    if let Some((_, [name, factor])) = args.occurrences("setfactor").next_back() {
         let number = factor.parse().map_err(|_| {
             BatchClientError::Usage(format!(
                 "{factor:?} is not a valid priority factor; use a number of at least 1"
@@ -43,7 +43,7 @@ pub(super) async fn run(
         ))?;
         return Ok(ExitCode::SUCCESS);
     }
-    if let Some((_, [name, cores])) = words.all("setceiling").next_back() {
+    if let Some((_, [name, cores])) = args.occurrences("setceiling").next_back() {
         let quota = cores.parse().map_err(|_| {
             BatchClientError::Usage(format!(
                 "{cores:?} is not a valid number of cores; use -1 for no ceiling"
@@ -59,7 +59,7 @@ pub(super) async fn run(
         return Ok(ExitCode::SUCCESS);
     }
     let mut accounts = account::all(&mut batch).await?;
-    if words.has("grouporder") {
+    if args.has_option("grouporder") {
         accounts.sort_by(|a, b| a.name.cmp(&b.name));
     }
     let now = Timestamp::now().to_zoned(TimeZone::system());

@@ -23,20 +23,17 @@ pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
 /// How often the file is checked for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(
-    output: &dyn CommandOutput,
-    words: &CondorArgs,
-) -> anyhow::Result<ExitCode> {
-    let Some(file) = words.positional.first() else {
+pub(super) async fn run(output: &dyn CommandOutput, args: &CondorArgs) -> anyhow::Result<ExitCode> {
+    let Some(file) = args.positional.first() else {
         let text = "specify the event log of the jobs to wait for: condor_wait job.log [12.3]";
         return Err(BatchClientError::Usage(text.to_owned()).into());
     };
-    let selected = words.positional.get(1).map(|id| job_id(id)).transpose()?;
-    let (n_wanted, timeout) = (words.number("num")?, words.number("wait")?);
+    let selected = args.positional.get(1).map(|id| job_id(id)).transpose()?;
+    let (n_wanted, timeout) = (args.number("num")?, args.number("wait")?);
     if n_wanted == Some(0) {
         return Err(BatchClientError::Usage("-num must be greater than zero".to_owned()).into());
     }
-    let echo = EchoDateFormat::of(words)?;
+    let echo = EchoDateFormat::from_args(args)?;
     let timeout = timeout.map(|seconds| Duration::from_secs(seconds as u64));
     let (start, mut reader) = (Instant::now(), EventLogReader::open(Path::new(file))?);
     let mut state = LogState::default();
@@ -52,7 +49,7 @@ pub(super) async fn run(
             if let Some(echo) = echo {
                 output.text(&echo.text(&event))?;
             }
-            if words.has("status")
+            if args.has_option("status")
                 && let Some(line) = status_line(&event)
             {
                 output.line(&line)?;
@@ -69,7 +66,7 @@ pub(super) async fn run(
             _ => state.is_materializing() && !is_one_job,
         };
         let is_done = state.counts.active() == 0 && !expects_jobs;
-        if is_done && n_wanted.is_none() && !words.has("allevents") {
+        if is_done && n_wanted.is_none() && !args.has_option("allevents") {
             output.line("All jobs done.")?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -89,14 +86,14 @@ fn job_id(text: &str) -> Result<(u32, Option<u32>), BatchClientError> {
 
 /// The line that `-status` prints for an event.
 fn status_line(event: &ParsedLogEvent) -> Option<String> {
-    let what = match event.code {
+    let description = match event.code {
         code::SUBMITTED => "submitted".to_owned(),
         code::EXECUTING => format!("executing on host {}", event.after("host: ")?),
         code::TERMINATED => "completed".to_owned(),
         code::ABORTED => "aborted".to_owned(),
         _ => return None,
     };
-    Some(format!("{}.{}.0 {what}", event.cluster, event.proc?))
+    Some(format!("{}.{}.0 {description}", event.cluster, event.proc?))
 }
 
 /// The date format of `-echo`.
@@ -107,8 +104,8 @@ enum EchoDateFormat {
 }
 
 impl EchoDateFormat {
-    fn of(words: &CondorArgs) -> Result<Option<Self>, BatchClientError> {
-        match words.all("echo").next_back() {
+    fn from_args(args: &CondorArgs) -> Result<Option<Self>, BatchClientError> {
+        match args.occurrences("echo").next_back() {
             None => Ok(None),
             Some(("", _)) => Ok(Some(Self::MonthAndDay)),
             Some((format, _)) if format.eq_ignore_ascii_case("ISO_DATE") => Ok(Some(Self::Iso)),

@@ -86,10 +86,10 @@ impl FairShareAccount {
         let since = now
             .since(Timestamp::from_nanos(self.stored.at))
             .as_secs_f64();
-        let left = 0.5_f64.powf(since / HALF_LIFE.as_secs_f64());
+        let decay = 0.5_f64.powf(since / HALF_LIFE.as_secs_f64());
         #[expect(clippy::cast_precision_loss, reason = "cores")]
         let cores = self.used as f64 / 1000.0;
-        (left * self.stored.priority + (1.0 - left) * cores).max(PRIORITY_MIN)
+        (decay * self.stored.priority + (1.0 - decay) * cores).max(PRIORITY_MIN)
     }
 
     /// Updates the priority and total usage to `now`.
@@ -241,7 +241,7 @@ impl FairShareAccounts {
     }
 
     /// How many thousandths of a core an account can take before it falls behind `other`.
-    pub(super) fn lead(&self, number: u32, other: FairShareRank, now: Timestamp) -> u64 {
+    pub(super) fn headroom_before(&self, number: u32, other: FairShareRank, now: Timestamp) -> u64 {
         let Some((account, rank)) = self
             .get(number)
             .zip(self.rank(number, 0, now))

@@ -67,11 +67,11 @@ impl QueueCore {
 
     /// The unfinished jobs of one cluster.
     pub fn jobs_of(&self, cluster: u32) -> impl Iterator<Item = JobKey> + '_ {
-        self.jobs.of(cluster, 0).map(|(key, _)| key)
+        self.jobs.of_cluster(cluster, 0).map(|(key, _)| key)
     }
 
     /// Applies an action to the selected jobs, and replies with how many it changed.
-    pub(super) fn on_act(
+    pub(super) fn on_job_action(
         &mut self,
         now: Timestamp,
         ticket: QueueTicket,
@@ -184,7 +184,10 @@ impl QueueCore {
 
     fn can_vacate(&self, key: JobKey) -> bool {
         self.jobs.get(&key).is_some_and(|job| {
-            job.hold().is_none() && job.running().is_some_and(|it| it.ending.is_none())
+            job.hold().is_none()
+                && job
+                    .running()
+                    .is_some_and(|running| running.ending.is_none())
         })
     }
 

@@ -58,10 +58,10 @@ impl AdText {
 }
 
 /// The job's ad.
-pub(super) fn of_job(spec: &JobSpec, facts: &LaunchContext<'_>) -> String {
+pub(super) fn job_ad_text(spec: &JobSpec, context: &LaunchContext<'_>) -> String {
     /// The ad is passed in an environment variable, which the kernel limits to 128 KiB.
     const ARGUMENTS_MAX: usize = 32 * 1024;
-    let LaunchContext { key, cluster, .. } = facts;
+    let LaunchContext { key, cluster, .. } = context;
     let mut ad = AdText::default();
     ad.text("MyType", "Job");
     ad.number("ClusterId", key.cluster.into());
@@ -89,24 +89,24 @@ pub(super) fn of_job(spec: &JobSpec, facts: &LaunchContext<'_>) -> String {
         }
     }
     ad.number("JobUniverse", spec.universe.unwrap_or(5).into());
-    if !facts.hosts.is_empty() {
-        ad.number("Node", facts.node.into());
-        ad.number("CurrentHosts", facts.hosts.len() as u64);
-        ad.text("AllRemoteHosts", &slots(facts.hosts.iter().copied()));
+    if !context.hosts.is_empty() {
+        ad.number("Node", context.node.into());
+        ad.number("CurrentHosts", context.hosts.len() as u64);
+        ad.text("AllRemoteHosts", &slots(context.hosts.iter().copied()));
     }
     ad.number("JobStatus", 2);
     ad.raw("JobPrio", &spec.priority.unwrap_or(0).to_string());
-    ad.number("NumJobStarts", facts.starts.saturating_sub(1).into());
+    ad.number("NumJobStarts", context.starts.saturating_sub(1).into());
     ad.number("QDate", cluster.submitted.as_millis() / 1000);
-    ad.number("JobCurrentStartDate", facts.now.as_millis() / 1000);
+    ad.number("JobCurrentStartDate", context.now.as_millis() / 1000);
     add_size(
         &mut ad,
-        facts.size,
+        context.size,
         ["RequestCpus", "RequestMemory", "RequestDisk"],
     );
     if let Some(container) = &spec.container {
         ad.text("DockerImage", &container.image);
-        for (service, host_port) in container.services.iter().zip(facts.ports) {
+        for (service, host_port) in container.services.iter().zip(context.ports) {
             let name = &service.name;
             ad.number(
                 &format!("{name}_ContainerPort"),
@@ -120,9 +120,10 @@ pub(super) fn of_job(spec: &JobSpec, facts: &LaunchContext<'_>) -> String {
     // Written after `+Requirements`, because the value may have been edited since and the last line
     // wins.
     let preferences = [("Requirements", &spec.requirements), ("Rank", &spec.rank)].into_iter();
-    let preferences = preferences.filter_map(|(name, said)| Some((name, said.as_deref()?)));
+    let preferences =
+        preferences.filter_map(|(name, expression_text)| Some((name, expression_text.as_deref()?)));
     for (name, expression) in attributes.chain(preferences) {
-        if name.len() + expression.len() < facts.remaining_bytes(&ad) {
+        if name.len() + expression.len() < context.remaining_bytes(&ad) {
             ad.raw(name, expression);
         }
     }
@@ -138,7 +139,7 @@ impl LaunchContext<'_> {
 }
 
 /// The ad of the slot, the part of a machine that is allocated to the job.
-pub(super) fn of_machine(offer: &Offer, size: JobSize) -> String {
+pub(super) fn machine_ad_text(offer: &Offer, size: JobSize) -> String {
     let mut ad = AdText::default();
     ad.text("MyType", "Machine");
     ad.text("Name", &format!("slot1@{}", offer.hostname));
@@ -149,8 +150,11 @@ pub(super) fn of_machine(offer: &Offer, size: JobSize) -> String {
     add_size(&mut ad, size, ["Cpus", "Memory", "Disk"]);
     let mut reported = allotment_classads::ClassAd::default();
     platform::describe(&mut reported, &offer.hostname, attributes(offer));
-    let proper = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    for (name, value) in reported.iter().filter(|(name, _)| name.chars().all(proper)) {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    for (name, value) in reported
+        .iter()
+        .filter(|(name, _)| name.chars().all(is_name_char))
+    {
         match value {
             AdExpression::Literal(AdValue::Text(text)) => ad.text(name, text),
             AdExpression::Literal(AdValue::Real(number)) => ad.raw(name, &number.to_string()),

@@ -51,17 +51,21 @@ impl QueueCore {
         let agents = self.scheduler.plan().agents.values();
         let real =
             agents.filter(|agent| size.runtime_secs > 0 && !pools::is_model(agent.agent.as_str()));
-        real.filter(|agent| agent.unavailability.is_some_and(|away| away.start < end))
-            .count()
+        real.filter(|agent| {
+            agent
+                .unavailability
+                .is_some_and(|window| window.start < end)
+        })
+        .count()
     }
 
     /// The jobs with a run on an agent whose end is not yet fully processed.
     fn runs_on(&self, agent: &AgentId) -> Vec<JobKey> {
-        let there = |key: &&JobKey| match self.jobs.get(key).map(|job| &job.state) {
+        let is_on_agent = |key: &&JobKey| match self.jobs.get(key).map(|job| &job.state) {
             Some(BatchJobState::Running(running)) => running.runs().any(|run| run.agent == *agent),
             Some(BatchJobState::Idle | BatchJobState::Held { .. }) | None => false,
         };
-        self.tasks.values().filter(there).copied().collect()
+        self.tasks.values().filter(is_on_agent).copied().collect()
     }
 
     /// When the last run on an agent will end. `None` if a job declares no run time.
@@ -84,7 +88,7 @@ impl QueueCore {
     /// Handles a lost agent. The master sends updates for its live tasks. Jobs that had finished
     /// there but whose output was not yet transferred run again.
     pub(super) fn on_agent_lost(&mut self, now: Timestamp, agent: &AgentId) {
-        self.hosts.remove(agent);
+        self.largest_offers.remove(agent);
         for key in self.runs_on(agent) {
             let job = self.jobs.get(&key).map(|job| &job.state);
             if matches!(job, Some(BatchJobState::Running(running)) if running.ending.is_some()) {

@@ -33,7 +33,7 @@ pub(super) struct Autoclusters {
     /// The concurrency limits that each autocluster's jobs consume.
     shares: BTreeMap<u32, Arc<[LimitShare]>>,
     /// The custom resources that each autocluster's jobs request in addition to their size.
-    others: BTreeMap<u32, Resources>,
+    custom_requests: BTreeMap<u32, Resources>,
     last: u32,
     pub(super) accounts: FairShareAccounts,
     /// The uids of each account's jobs. `None` is the queue's own user.
@@ -68,17 +68,17 @@ impl Autoclusters {
             })
         {
             let submitted = cluster.spec(proc);
-            let whole = edits.map(|edits| spec::overlay(&submitted, edits));
-            let whole = whole.unwrap_or(submitted);
-            let shares = shares(&whole, id);
-            let ad = requirements_ad(&whole, cluster, size, self.domain.as_deref());
-            size.autocluster = self.number(ad, shares, custom_resources(&whole));
+            let merged = edits.map(|edits| spec::overlay(&submitted, edits));
+            let merged = merged.unwrap_or(submitted);
+            let shares = shares(&merged, id);
+            let ad = requirements_ad(&merged, cluster, size, self.domain.as_deref());
+            size.autocluster = self.number(ad, shares, custom_resources(&merged));
         }
         (size, priority)
     }
 
-    fn number(&mut self, ad: ClassAd, shares: Vec<LimitShare>, others: Resources) -> u32 {
-        let mut text = format!("{ad}{others}");
+    fn number(&mut self, ad: ClassAd, shares: Vec<LimitShare>, custom: Resources) -> u32 {
+        let mut text = format!("{ad}{custom}");
         text.extend(shares.iter().map(LimitShare::text));
         if let Some(number) = self.numbers.get(&text) {
             return *number;
@@ -86,8 +86,8 @@ impl Autoclusters {
         self.last += 1;
         self.numbers.insert(text, self.last);
         self.ads.insert(self.last, ad);
-        if !others.is_empty() {
-            self.others.insert(self.last, others);
+        if !custom.is_empty() {
+            self.custom_requests.insert(self.last, custom);
         }
         if !shares.is_empty() {
             self.shares.insert(self.last, shares.into());
@@ -105,7 +105,8 @@ impl Autoclusters {
         self.numbers.retain(|_, number| used.contains(number));
         self.ads.retain(|number, _| used.contains(number));
         self.shares.retain(|number, _| used.contains(number));
-        self.others.retain(|number, _| used.contains(number));
+        self.custom_requests
+            .retain(|number, _| used.contains(number));
         self.n_after_collection = self.ads.len();
     }
 
@@ -116,7 +117,7 @@ impl Autoclusters {
 
     /// The custom resources that jobs of this size request, which the size itself cannot express.
     pub(super) fn custom_resources(&self, size: JobSize) -> Option<&Resources> {
-        self.others.get(&size.autocluster)
+        self.custom_requests.get(&size.autocluster)
     }
 
     /// All resources that jobs of this size request, excluding ports.
@@ -133,8 +134,8 @@ impl Autoclusters {
 }
 
 fn custom_resources(spec: &JobSpec) -> Resources {
-    let asked = spec.resources.iter().flat_map(|list| &list.items);
-    asked.fold(Resources::default(), |all, one| {
+    let requested = spec.resources.iter().flat_map(|list| &list.items);
+    requested.fold(Resources::default(), |all, one| {
         let amount = Fixed::from_thousandths(positive_amount(&one.value, 1000.0).unwrap_or(0));
         all.with_scalar(one.name.as_str().into(), amount)
     })
@@ -147,42 +148,42 @@ fn requirements_ad(
     size: JobSize,
     domain: Option<&str>,
 ) -> ClassAd {
-    let mut all = ClassAd::default();
+    let mut job_attributes = ClassAd::default();
     let number = |n: u64| AdExpression::Literal(AdValue::Int(i64::try_from(n).unwrap_or(i64::MAX)));
     let text = |text: &str| AdExpression::Literal(AdValue::Text(text.into()));
-    all.insert("Owner", text(&cluster.owner));
+    job_attributes.insert("Owner", text(&cluster.owner));
     // Without a declared domain, only the queue's own machine shares its files.
-    let near = || {
+    let local_domain = || {
         "TARGET.SharesFiles ? TARGET.FileSystemDomain : \"\""
             .parse()
             .ok()
     };
-    if let Some(domain) = domain.map(text).or_else(near) {
-        all.insert(super::sharing::FILE_SYSTEM_DOMAIN, domain);
+    if let Some(domain) = domain.map(text).or_else(local_domain) {
+        job_attributes.insert(super::sharing::FILE_SYSTEM_DOMAIN, domain);
     }
-    all.insert("JobUniverse", number(spec.universe.unwrap_or(5).into()));
-    all.insert("RequestGPUs", number(size.gpus));
-    all.insert("RequestCpus", number(size.cpus_milli.div_ceil(1000)));
-    all.insert("RequestMemory", number(size.memory_mib));
-    all.insert("RequestDisk", number(size.disk_mib.saturating_mul(1024)));
+    job_attributes.insert("JobUniverse", number(spec.universe.unwrap_or(5).into()));
+    job_attributes.insert("RequestGPUs", number(size.gpus));
+    job_attributes.insert("RequestCpus", number(size.cpus_milli.div_ceil(1000)));
+    job_attributes.insert("RequestMemory", number(size.memory_mib));
+    job_attributes.insert("RequestDisk", number(size.disk_mib.saturating_mul(1024)));
     for attribute in spec.attributes.iter().flat_map(|list| &list.items) {
         if let Ok(expression) = attribute.value.parse() {
-            all.insert(&attribute.name, expression);
+            job_attributes.insert(&attribute.name, expression);
         }
     }
     let mut ad = ClassAd::default();
-    let mut named = Vec::new();
+    let mut pending_names = Vec::new();
     for (name, source_text) in [("Requirements", &spec.requirements), ("Rank", &spec.rank)] {
         if let Some(Ok(expression)) = source_text.as_deref().map(str::parse::<AdExpression>) {
-            named.extend(expression.names().into_iter().map(ToOwned::to_owned));
+            pending_names.extend(expression.names().into_iter().map(ToOwned::to_owned));
             ad.insert(name, expression);
         }
     }
-    while let Some(name) = named.pop() {
-        if let Some(expression) = all.get(&name)
+    while let Some(name) = pending_names.pop() {
+        if let Some(expression) = job_attributes.get(&name)
             && ad.get(&name).is_none()
         {
-            named.extend(expression.names().into_iter().map(ToOwned::to_owned));
+            pending_names.extend(expression.names().into_iter().map(ToOwned::to_owned));
             ad.insert(&name, expression.clone());
         }
     }
@@ -259,14 +260,14 @@ pub(super) struct MatchCache<'a> {
     shares_files: bool,
     /// An earmarked offer is cut to size, so requirements are matched with the whole agent.
     is_earmarked: bool,
-    surroundings: AdEnvironment,
+    environment: AdEnvironment,
     ad: OnceCell<ClassAd>,
     matches: RefCell<BTreeMap<u32, bool>>,
 }
 
 impl<'a> MatchCache<'a> {
     pub(super) fn new(
-        surroundings: AdEnvironment,
+        environment: AdEnvironment,
         offer: &'a Offer,
         total: Resources,
         shares_files: bool,
@@ -277,7 +278,7 @@ impl<'a> MatchCache<'a> {
             offer,
             total,
             shares_files,
-            surroundings,
+            environment,
             ad: OnceCell::new(),
             matches: RefCell::default(),
         }
@@ -290,35 +291,41 @@ impl<'a> MatchCache<'a> {
     pub(super) fn ad(&self) -> &ClassAd {
         self.ad.get_or_init(|| {
             let name = (&*self.offer.hostname, self.shares_files);
-            let has = if self.is_earmarked {
+            let available = if self.is_earmarked {
                 &self.total
             } else {
                 &self.offer.resources
             };
-            machine(name, (has, &self.total), attributes(self.offer))
+            machine(name, (available, &self.total), attributes(self.offer))
         })
     }
 
     /// Whether the machine meets an autocluster's requirements.
-    pub(super) fn meets(&self, all: &Autoclusters, number: u32) -> bool {
-        let Some(job) = all.get(number) else {
+    pub(super) fn meets(&self, autoclusters: &Autoclusters, number: u32) -> bool {
+        let Some(job) = autoclusters.get(number) else {
             return true;
         };
-        let look = || matches(job, self.ad(), &self.surroundings);
-        *self.matches.borrow_mut().entry(number).or_insert_with(look)
+        let evaluate = || matches(job, self.ad(), &self.environment);
+        *self
+            .matches
+            .borrow_mut()
+            .entry(number)
+            .or_insert_with(evaluate)
     }
 
     /// The value of an autocluster's `Rank` for this machine.
-    pub(super) fn rank(&self, all: &Autoclusters, number: u32) -> f64 {
-        let job = all.get(number).filter(|job| job.get("Rank").is_some());
-        job.map_or(0.0, |job| rank(job, self.ad(), &self.surroundings))
+    pub(super) fn rank(&self, autoclusters: &Autoclusters, number: u32) -> f64 {
+        let job = autoclusters
+            .get(number)
+            .filter(|job| job.get("Rank").is_some());
+        job.map_or(0.0, |job| rank(job, self.ad(), &self.environment))
     }
 }
 
 /// Parses an attribute value as an integer or a real, and otherwise as text.
 pub fn scalar(text: &str) -> AdValue {
-    let whole = text.parse().map(AdValue::Int);
-    whole.unwrap_or_else(|_| {
+    let integer = text.parse().map(AdValue::Int);
+    integer.unwrap_or_else(|_| {
         text.parse()
             .map_or_else(|_| text_value(text), AdValue::Real)
     })

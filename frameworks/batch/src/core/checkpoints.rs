@@ -23,13 +23,13 @@ pub(super) fn is_requested(spec: &JobSpec, exit: RunExit) -> bool {
 pub(super) fn checkpoint_spec(directory: &str, spec: JobSpec) -> JobSpec {
     // After an eviction the output starts again, as in HTCondor.
     let keeps_output = spec.checkpoint_exit_code.is_some();
-    let kept = |path: Option<String>, name| {
+    let stored_path = |path: Option<String>, name| {
         path.filter(|_| keeps_output)
             .map(|_| format!("{directory}/{name}"))
     };
     JobSpec {
-        output: kept(spec.output, "stdout"),
-        error: kept(spec.error, "stderr"),
+        output: stored_path(spec.output, "stdout"),
+        error: stored_path(spec.error, "stderr"),
         executable: spec.executable,
         transfer_executable: spec.transfer_executable,
         initial_dir: Some(format!("{directory}/{FILES}")),

@@ -16,7 +16,7 @@ use allotment_proto::mesos::volume::{Mode, Source};
 use allotment_types::{Random, Ranges};
 
 use super::launch::{JOB_AD, JobProgram, MACHINE_AD, STDIN};
-use super::output_transfer::is_inside;
+use super::output_transfer::is_inside_sandbox;
 
 /// The sandbox's mount point in a container, as in Mesos.
 const SANDBOX: &str = "/mnt/mesos/sandbox";
@@ -38,8 +38,8 @@ pub(super) fn command(container: &JobContainer, program: JobProgram, ports: &[u1
     );
     let is_apptainer = is_path(&container.image);
     for (mount_point, name) in TEMPORARY.into_iter().filter(|_| is_apptainer) {
-        let taken = container.scratch_dirs.iter().chain(&container.target_dir);
-        if !taken
+        let mount_points = container.scratch_dirs.iter().chain(&container.target_dir);
+        if !mount_points
             .chain(&program.working_dir)
             .any(|other| other.trim_end_matches('/') == mount_point)
         {
@@ -203,8 +203,8 @@ pub(super) fn check(container: &JobContainer) -> Result<(), JobContainerError> {
         .network
         .iter()
         .try_for_each(|name| check_network(name))?;
-    let mut places = container.target_dir.iter().chain(&container.scratch_dirs);
-    places.try_for_each(|mount_point| check_mount_point(mount_point))?;
+    let mut mount_points = container.target_dir.iter().chain(&container.scratch_dirs);
+    mount_points.try_for_each(|mount_point| check_mount_point(mount_point))?;
     container.services.iter().try_for_each(|service| {
         check_service(&service.name)?;
         match service.container_port {
@@ -220,7 +220,7 @@ pub(super) fn check(container: &JobContainer) -> Result<(), JobContainerError> {
 /// Validates a mount point in the container.
 pub(crate) fn check_mount_point(path: &str) -> Result<(), JobContainerError> {
     let inside = path.strip_prefix('/').unwrap_or_default();
-    if is_inside(inside) && !path.contains('\0') {
+    if is_inside_sandbox(inside) && !path.contains('\0') {
         return Ok(());
     }
     Err(JobContainerError::InvalidMountPoint {
@@ -264,8 +264,8 @@ pub(super) fn take_ports(free: &mut Ranges, n: u64, random: &mut Random) -> Vec<
     }
     let start = usize::try_from(random.below(free.count())).unwrap_or(0);
     let all = free.numbers().chain(free.numbers()).skip(start);
-    let taken: Vec<u64> = all.take(usize::try_from(n).unwrap_or(0)).collect();
-    *free = free.difference(&Ranges::new(taken.iter().map(|port| (*port, *port))));
-    let ports = taken.into_iter();
+    let assigned: Vec<u64> = all.take(usize::try_from(n).unwrap_or(0)).collect();
+    *free = free.difference(&Ranges::new(assigned.iter().map(|port| (*port, *port))));
+    let ports = assigned.into_iter();
     ports.filter_map(|port| u16::try_from(port).ok()).collect()
 }

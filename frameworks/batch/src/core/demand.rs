@@ -43,12 +43,12 @@ impl QueueCore {
     /// The lines that the queue's own limits allow to start, by role and in scheduling order.
     pub(super) fn heads_by_role(&self) -> BTreeMap<Role, Vec<IdleLineHead>> {
         let mut heads: BTreeMap<Role, Vec<IdleLineHead>> = BTreeMap::new();
-        for (size, place) in self.idle.heads() {
+        for (size, position) in self.idle.heads() {
             if let Some(rank) = self.fair_share_rank(self.now, size) {
                 heads
                     .entry(self.role_of(size))
                     .or_default()
-                    .push((rank, place, size));
+                    .push((rank, position, size));
             }
         }
         heads.values_mut().for_each(|heads| heads.sort_unstable());
@@ -87,20 +87,20 @@ impl QueueCore {
                     .map(|(size, copies)| self.shape(size, copies))
                     .collect();
                 let mut entry = Waiting::new(self.demand_key(size), tasks, self.idle.count(size));
-                let rooms = [
+                let remaining_limits = [
                     self.limits
                         .remaining_jobs(&self.autoclusters.shares(size.autocluster)),
                     self.autoclusters
                         .accounts
-                        .jobs_within_quota(size.account, size.all_cpus_milli()),
+                        .jobs_within_quota(size.account, size.total_cpus_milli()),
                     // The next parallel job of the line may have other nodes.
                     (size.nodes > 0).then_some(1),
                 ];
-                entry.startable = rooms
+                entry.startable = remaining_limits
                     .into_iter()
                     .flatten()
                     .min()
-                    .and_then(|room| u32::try_from(room).ok());
+                    .and_then(|limit| u32::try_from(limit).ok());
                 entry.ahead = u32::try_from(ahead).ok();
                 entry.run_time = run_time(size);
                 entry.spread = size.nodes > 0;
@@ -112,22 +112,26 @@ impl QueueCore {
     /// How many jobs of each line come before the next line.
     fn jobs_before_next_line(&self, heads: &[IdleLineHead]) -> Vec<usize> {
         let mut planned: BTreeMap<u32, u64> = BTreeMap::new();
-        let turn = |(at, (_, _, size)): (usize, &IdleLineHead)| {
-            let later = || heads[at + 1..].iter();
-            let own = later()
+        let turn = |(index, (_, _, size)): (usize, &IdleLineHead)| {
+            let later = || heads[index + 1..].iter();
+            let account_position = later()
                 .find(|(.., other)| other.account == size.account)
-                .map(|(_, place, _)| *place);
-            let mut n = self.idle.before(*size, own).take(AHEAD_MAX).count();
+                .map(|(_, position, _)| *position);
+            let mut n = self
+                .idle
+                .before(*size, account_position)
+                .take(AHEAD_MAX)
+                .count();
             let cpus = planned.entry(size.account).or_default();
             if let Some((rank, ..)) = later().find(|(.., other)| other.account != size.account) {
                 let lead = self
                     .autoclusters
                     .accounts
-                    .lead(size.account, *rank, self.now)
+                    .headroom_before(size.account, *rank, self.now)
                     .max(1);
                 n = n.min(jobs_in(lead.saturating_sub(*cpus), *size));
             }
-            *cpus += n as u64 * size.all_cpus_milli();
+            *cpus += n as u64 * size.total_cpus_milli();
             n
         };
         heads.iter().enumerate().map(turn).collect()
@@ -155,7 +159,7 @@ impl QueueCore {
                     .plan()
                     .agents
                     .values()
-                    .any(|it| it.is_single_user())
+                    .any(|candidate| candidate.is_single_user())
             });
         let key = (size.autocluster, by_account.then_some(size.account));
         if key != (0, None) && !self.eligibility.agents.contains_key(&key) {
@@ -214,7 +218,7 @@ impl QueueCore {
 
     /// The policy of a job's task, or of one of its nodes.
     pub(super) fn task_policy(&self, size: JobSize, priority: i32, node: u32) -> TaskPolicy {
-        let most = PRIORITY_INTERACTIVE - 2;
+        let max_priority = PRIORITY_INTERACTIVE - 2;
         let priority = if self
             .autoclusters
             .accounts
@@ -226,7 +230,7 @@ impl QueueCore {
             PRIORITY_INTERACTIVE
         } else {
             // Preempting one node loses the work of all.
-            priority.clamp(-most, most) + i32::from(size.nodes > 1)
+            priority.clamp(-max_priority, max_priority) + i32::from(size.nodes > 1)
         };
         TaskPolicy {
             priority,
@@ -264,7 +268,7 @@ impl QueueCore {
             .plan()
             .agents
             .values()
-            .filter(|it| !self.accepts_user(size, it))
+            .filter(|agent| !self.accepts_user(size, agent))
             .count()
     }
 
@@ -294,7 +298,7 @@ impl QueueCore {
             .jobs
             .get(&key)
             .filter(|job| job.state == BatchJobState::Idle)?;
-        let place = (
+        let position = (
             std::cmp::Reverse(job.priority),
             self.clusters.get(&key.cluster)?.submitted,
             key,
@@ -304,7 +308,7 @@ impl QueueCore {
             .remove(&self.role_of(job.size))
             .unwrap_or_default();
         heads.retain(|(.., size)| *size != job.size && !self.is_stuck(*size));
-        let in_line = self.idle.before(job.size, Some(place)).count();
+        let in_line = self.idle.before(job.size, Some(position)).count();
         let is_reserved = self
             .wait_reason(key)
             .is_some_and(|reason| reason.kind == "reserved");
@@ -317,15 +321,15 @@ impl QueueCore {
         let mut leads: BTreeMap<u32, u64> = BTreeMap::new();
         let others = heads.into_iter().map(|(_, _, size)| {
             if size.account == job.size.account {
-                return self.idle.before(size, Some(place)).count();
+                return self.idle.before(size, Some(position)).count();
             }
             let lead = leads.entry(size.account).or_insert_with(|| {
                 self.autoclusters
                     .accounts
-                    .lead(size.account, rank, self.now)
+                    .headroom_before(size.account, rank, self.now)
             });
             let n = jobs_in(*lead, size).min(self.idle.count(size));
-            *lead = lead.saturating_sub(n as u64 * size.all_cpus_milli());
+            *lead = lead.saturating_sub(n as u64 * size.total_cpus_milli());
             n
         });
         Some(in_line + others.sum::<usize>())
@@ -334,7 +338,7 @@ impl QueueCore {
 
 /// How many such jobs start before these thousandths of a core are used up.
 fn jobs_in(cpus_milli: u64, size: JobSize) -> usize {
-    usize::try_from(cpus_milli.div_ceil(size.all_cpus_milli().max(1))).unwrap_or(usize::MAX)
+    usize::try_from(cpus_milli.div_ceil(size.total_cpus_milli().max(1))).unwrap_or(usize::MAX)
 }
 
 /// The run time to declare to the master. A job without cores runs a DAG and waits for other jobs,

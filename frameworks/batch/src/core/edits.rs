@@ -17,16 +17,17 @@ const EDITS_MAX: usize = 1024 * 1024;
 /// `before` with `changes` on top. Attributes and policies are merged by name.
 pub(super) fn merge_changes(before: &JobSpec, changes: &JobSpec) -> JobSpec {
     let merge = |before: &Option<JobVariables>, changes: &Option<JobVariables>| {
-        let mut all = before.clone();
-        for one in changes.iter().flat_map(|list| &list.items) {
-            let items = &mut all.get_or_insert_default().items;
-            let is_it = |known: &&mut JobVariable| known.name.eq_ignore_ascii_case(&one.name);
-            match items.iter_mut().find(is_it) {
-                Some(known) => known.clone_from(one),
-                None => items.push(one.clone()),
+        let mut merged = before.clone();
+        for variable in changes.iter().flat_map(|list| &list.items) {
+            let items = &mut merged.get_or_insert_default().items;
+            let has_same_name =
+                |known: &&mut JobVariable| known.name.eq_ignore_ascii_case(&variable.name);
+            match items.iter_mut().find(has_same_name) {
+                Some(known) => known.clone_from(variable),
+                None => items.push(variable.clone()),
             }
         }
-        all
+        merged
     };
     JobSpec {
         attributes: merge(&before.attributes, &changes.attributes),
@@ -75,7 +76,11 @@ pub(crate) fn apply_changes(current: &JobSpec, changes: &JobSpec) -> JobSpec {
         ("RequestDisk", changes.disk_kib),
     ];
     if let Some(requests) = &mut current.requests {
-        let is_set = |name: &str| amounts.iter().any(|(it, n)| *it == name && n.is_some());
+        let is_set = |name: &str| {
+            amounts
+                .iter()
+                .any(|(attribute, n)| *attribute == name && n.is_some())
+        };
         requests.items.retain(|request| !is_set(&request.name));
     }
     merge_changes(&current, &changes)
@@ -84,7 +89,7 @@ pub(crate) fn apply_changes(current: &JobSpec, changes: &JobSpec) -> JobSpec {
 /// Validates changes, and converts attributes such as `Args` to the corresponding fields.
 pub(super) fn validate_changes(changes: JobSpec) -> Result<JobSpec, InvalidQueueRequest> {
     let changes = edit::resolve_attributes(changes)?;
-    let other = JobSpec {
+    let uneditable = JobSpec {
         executable: None,
         arguments: None,
         environment: None,
@@ -113,15 +118,15 @@ pub(super) fn validate_changes(changes: JobSpec) -> Result<JobSpec, InvalidQueue
         max_idle: None,
         ..changes.clone()
     };
-    if other != JobSpec::default() || changes == JobSpec::default() {
+    if uneditable != JobSpec::default() || changes == JobSpec::default() {
         return Err(InvalidQueueRequest::NotEditable);
     }
-    let anywhere = JobSpec {
+    let base = JobSpec {
         initial_dir: Some("/".to_owned()),
         ..JobSpec::default()
     };
-    check_spec(&apply_changes(&anywhere, &changes))?;
-    check_length(&changes, &anywhere)?;
+    check_spec(&apply_changes(&base, &changes))?;
+    check_length(&changes, &base)?;
     Ok(changes)
 }
 

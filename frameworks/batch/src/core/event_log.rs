@@ -190,17 +190,20 @@ impl QueueCore {
         let Some(cluster) = self.clusters.get(&key.cluster) else {
             return;
         };
-        let own = self.own_log(key);
-        let (template, own) = (&cluster.template, own.as_deref());
-        let spooled = own
-            .and(template.spool.as_ref())
-            .map(|_| JobFileAccess::of(&self.settings.spool_dir, key.cluster, template).log(key));
+        let job_log = self.own_log(key);
+        let (template, job_log) = (&cluster.template, job_log.as_deref());
+        let spooled = job_log.and(template.spool.as_ref()).map(|_| {
+            JobFileAccess::for_cluster(&self.settings.spool_dir, key.cluster, template).log(key)
+        });
         let (paths, user) = match template.spool {
             Some(_) => ([spooled.as_deref(), None], None),
             None => (
                 [
-                    own,
-                    template.dag_log.as_deref().filter(|log| Some(*log) != own),
+                    job_log,
+                    template
+                        .dag_log
+                        .as_deref()
+                        .filter(|log| Some(*log) != job_log),
                 ],
                 template.user.as_ref(),
             ),
@@ -370,14 +373,14 @@ pub fn write(
             let _infallible = writeln!(out, "Cluster submitted from host: <{}>", single_line(host));
         }
         JobLogEvent::ClusterRemoved { jobs, is_complete } => {
-            let how = if is_complete {
+            let completion = if is_complete {
                 "Complete"
             } else {
                 "Incomplete"
             };
             let _infallible = writeln!(
                 out,
-                "Cluster removed\n\tMaterialized {jobs} jobs from 0 items.\t{how}"
+                "Cluster removed\n\tMaterialized {jobs} jobs from 0 items.\t{completion}"
             );
         }
         JobLogEvent::FactoryPaused { reason } => {
@@ -398,7 +401,7 @@ pub fn write(
     out.push_str("...\n");
 }
 
-fn terminated(out: &mut String, who: &str, exit: RunExit, sent: u64) {
+fn terminated(out: &mut String, subject: &str, exit: RunExit, sent: u64) {
     write_termination(out, exit);
     usage(
         out,
@@ -410,13 +413,13 @@ fn terminated(out: &mut String, who: &str, exit: RunExit, sent: u64) {
             "Total Local Usage",
         ],
     );
-    for what in [
+    for label in [
         "Run Bytes Sent",
         "Run Bytes Received",
         "Total Bytes Sent",
         "Total Bytes Received",
     ] {
-        bytes(out, sent, &[&format!("{what} By {who}")]);
+        bytes(out, sent, &[&format!("{label} By {subject}")]);
     }
 }
 
@@ -469,7 +472,7 @@ fn write_termination(out: &mut String, exit: RunExit) {
 /// Writes the usage lines: the CPU time on the "Remote" lines and zero on the local ones.
 fn usage(out: &mut String, exit: RunExit, names: &[&str]) {
     use std::fmt::Write as _;
-    let shown = |ns: u64| {
+    let format_time = |ns: u64| {
         let seconds = ns / 1_000_000_000;
         format!(
             "{} {:02}:{:02}:{:02}",
@@ -488,8 +491,8 @@ fn usage(out: &mut String, exit: RunExit, names: &[&str]) {
         let _infallible = writeln!(
             out,
             "\t\tUsr {}, Sys {}  -  {name}",
-            shown(user),
-            shown(system)
+            format_time(user),
+            format_time(system)
         );
     }
 }

@@ -22,8 +22,8 @@ pub struct Eviction {
 impl QueueCore {
     /// Whether the files of the job's run are stored when it is evicted.
     pub(super) fn saves_on_eviction(&self, key: JobKey) -> bool {
-        let found = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
-        found.is_some_and(|(job, cluster)| {
+        let job_and_cluster = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
+        job_and_cluster.is_some_and(|(job, cluster)| {
             job.size.nodes == 0 && job.spec(key, cluster).output_on_evict()
         })
     }
@@ -31,7 +31,9 @@ impl QueueCore {
     /// Logs event 004 if the job has a run that started and was not evicted before.
     pub(super) fn log_eviction(&mut self, now: Timestamp, key: JobKey, reason: &str) {
         let running = self.jobs.get(&key).and_then(BatchJob::running);
-        if running.is_some_and(|it| it.run.started.is_some() && it.eviction.is_none()) {
+        if running.is_some_and(|active_run| {
+            active_run.run.started.is_some() && active_run.eviction.is_none()
+        }) {
             self.log(now, key, JobLogEvent::Evicted { reason });
         }
     }
@@ -45,13 +47,13 @@ impl QueueCore {
         reason: &str,
     ) -> bool {
         let saves = self.saves_on_eviction(key);
-        let waits = |job: &BatchJob| {
-            job.running().is_some_and(|it| {
-                let matters = job.size.nodes == 0 && (saves || it.run.direct.any());
-                it.eviction.is_some() || (matters && it.ending.is_none())
+        let must_wait = |job: &BatchJob| {
+            job.running().is_some_and(|active_run| {
+                let needs_its_files = job.size.nodes == 0 && (saves || active_run.run.direct.any());
+                active_run.eviction.is_some() || (needs_its_files && active_run.ending.is_none())
             })
         };
-        if !self.jobs.get(&key).is_some_and(waits) {
+        if !self.jobs.get(&key).is_some_and(must_wait) {
             return false;
         }
         self.kill_run(key);
@@ -60,12 +62,12 @@ impl QueueCore {
         }
         self.mark_evicted(now, key, hold, reason);
         if let Some((code, subcode)) = hold {
-            let held = JobLogEvent::Held {
+            let event = JobLogEvent::Held {
                 reason,
                 code,
                 subcode,
             };
-            self.log(now, key, held);
+            self.log(now, key, event);
         }
         true
     }

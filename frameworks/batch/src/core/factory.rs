@@ -38,7 +38,7 @@ struct JobFactory {
 /// The clusters that materialize jobs on demand.
 #[derive(Debug, Default)]
 pub(super) struct Factories {
-    all: BTreeMap<u32, JobFactory>,
+    by_cluster: BTreeMap<u32, JobFactory>,
     /// Those that may have room for more jobs.
     due: BTreeSet<u32>,
 }
@@ -48,8 +48,8 @@ pub(super) struct Factories {
 enum FactoryStopReason {
     Done,
     Paused,
-    Jobs(u32),
-    Idle(u32),
+    MaxMaterialize(u32),
+    MaxIdle(u32),
     QueueFull,
 }
 
@@ -59,9 +59,11 @@ fn has_started(job: &BatchJob) -> bool {
 
 impl JobFactory {
     fn stop_reason(&self, cluster: &JobCluster) -> Option<FactoryStopReason> {
-        let limit = |of: fn(&JobSpec) -> Option<u32>| {
-            let edited = self.stored.edits.as_ref().and_then(of);
-            edited.or_else(|| of(&cluster.template)).unwrap_or(u32::MAX)
+        let limit = |field: fn(&JobSpec) -> Option<u32>| {
+            let edited = self.stored.edits.as_ref().and_then(field);
+            edited
+                .or_else(|| field(&cluster.template))
+                .unwrap_or(u32::MAX)
         };
         let (max_jobs, max_idle) = (limit(|s| s.max_running), limit(|s| s.max_idle));
         let present = self.stored.next - cluster.completed - cluster.failed - cluster.removed;
@@ -71,9 +73,9 @@ impl JobFactory {
         } else if self.stored.paused {
             Some(FactoryStopReason::Paused)
         } else if present >= max_jobs {
-            Some(FactoryStopReason::Jobs(max_jobs))
+            Some(FactoryStopReason::MaxMaterialize(max_jobs))
         } else {
-            (idle >= max_idle as usize).then_some(FactoryStopReason::Idle(max_idle))
+            (idle >= max_idle as usize).then_some(FactoryStopReason::MaxIdle(max_idle))
         }
     }
 }
@@ -81,17 +83,20 @@ impl JobFactory {
 impl QueueCore {
     /// Lets a cluster that was just admitted create the rest of its jobs on demand.
     pub(super) fn add_factory(&mut self, id: u32, stored: StoredFactory) {
-        let started = self.jobs.of(id, 0).filter(|(_, job)| has_started(job));
+        let started = self
+            .jobs
+            .of_cluster(id, 0)
+            .filter(|(_, job)| has_started(job));
         let started = started.map(|(key, _)| key.proc).collect();
         self.factories
-            .all
+            .by_cluster
             .insert(id, JobFactory { stored, started });
         self.factories.due.insert(id);
     }
 
     /// Updates the factory after one of its jobs changed or ended.
     pub(super) fn note_for_factory(&mut self, key: JobKey) {
-        let Some(factory) = self.factories.all.get_mut(&key.cluster) else {
+        let Some(factory) = self.factories.by_cluster.get_mut(&key.cluster) else {
             return;
         };
         if self.jobs.get(&key).is_some_and(has_started) {
@@ -104,14 +109,22 @@ impl QueueCore {
 
     /// The jobs of a cluster that are not materialized yet.
     pub fn unmaterialized(&self, id: u32) -> std::ops::Range<u32> {
-        let found = self.factories.all.get(&id).zip(self.clusters.get(&id));
-        found.map_or(0..0, |(factory, cluster)| {
+        let factory_and_cluster = self
+            .factories
+            .by_cluster
+            .get(&id)
+            .zip(self.clusters.get(&id));
+        factory_and_cluster.map_or(0..0, |(factory, cluster)| {
             factory.stored.next..cluster.total
         })
     }
 
     fn factory_stop_reason(&self, id: u32) -> Option<FactoryStopReason> {
-        let Some((factory, cluster)) = self.factories.all.get(&id).zip(self.clusters.get(&id))
+        let Some((factory, cluster)) = self
+            .factories
+            .by_cluster
+            .get(&id)
+            .zip(self.clusters.get(&id))
         else {
             return Some(FactoryStopReason::Done);
         };
@@ -142,7 +155,7 @@ impl QueueCore {
     }
 
     fn materialize_next(&mut self, now: Timestamp, id: u32) {
-        let Some(factory) = self.factories.all.get_mut(&id) else {
+        let Some(factory) = self.factories.by_cluster.get_mut(&id) else {
             return;
         };
         let (proc, edits) = (factory.stored.next, factory.stored.edits.clone());
@@ -162,7 +175,7 @@ impl QueueCore {
     }
 
     pub(super) fn persist_factory(&mut self, id: u32) {
-        if let Some(factory) = self.factories.all.get(&id) {
+        if let Some(factory) = self.factories.by_cluster.get(&id) {
             let stored = Box::new(factory.stored.clone());
             self.out.persist.push(QueueRecord::Factory(id, stored));
         }
@@ -178,7 +191,7 @@ impl QueueCore {
         reason: &str,
     ) -> bool {
         let procs = self.unmaterialized(id);
-        let factory = self.factories.all.get_mut(&id);
+        let factory = self.factories.by_cluster.get_mut(&id);
         let Some(factory) = factory.filter(|_| !procs.is_empty()) else {
             return false;
         };
@@ -208,7 +221,7 @@ impl QueueCore {
     /// whether there are any.
     pub(super) fn edit_factory(&mut self, id: u32, changes: &JobSpec) -> bool {
         let has_more = !self.unmaterialized(id).is_empty();
-        let Some(factory) = self.factories.all.get_mut(&id).filter(|_| has_more) else {
+        let Some(factory) = self.factories.by_cluster.get_mut(&id).filter(|_| has_more) else {
             return false;
         };
         let before = factory.stored.edits.take().unwrap_or_default();
@@ -221,7 +234,7 @@ impl QueueCore {
     /// Logs the end of a cluster that has a factory, and removes the factory.
     pub(super) fn end_factory(&mut self, now: Timestamp, id: u32) {
         let is_complete = self.unmaterialized(id).is_empty();
-        if let Some(factory) = self.factories.all.remove(&id) {
+        if let Some(factory) = self.factories.by_cluster.remove(&id) {
             let jobs = factory.stored.next;
             self.log_cluster(now, id, JobLogEvent::ClusterRemoved { jobs, is_complete });
         }
@@ -235,14 +248,14 @@ impl QueueCore {
         if !pending.contains(&key.proc) {
             return None;
         }
-        let why = match self.factory_stop_reason(id)? {
+        let reason = match self.factory_stop_reason(id)? {
             FactoryStopReason::Paused => {
                 format!("its cluster is held; run `allot job release {id}`")
             }
-            FactoryStopReason::Jobs(max) => {
+            FactoryStopReason::MaxMaterialize(max) => {
                 format!("max_materialize allows {max} jobs in the queue at a time")
             }
-            FactoryStopReason::Idle(max) => format!("max_idle allows {max} idle jobs at a time"),
+            FactoryStopReason::MaxIdle(max) => format!("max_idle allows {max} idle jobs at a time"),
             FactoryStopReason::QueueFull | FactoryStopReason::Done => {
                 "the queue is full".to_owned()
             }
@@ -251,8 +264,9 @@ impl QueueCore {
             cluster.size_and_priority(key.proc, None, self.settings.default_memory_mib);
         let mut job = BatchJob::new(size, priority, cluster.submitted);
         let next = pending.start;
-        job.reason =
-            Some(format!("it is not materialized yet (the next job is {id}.{next}): {why}").into());
+        job.reason = Some(
+            format!("it is not materialized yet (the next job is {id}.{next}): {reason}").into(),
+        );
         Some(self.view(key, &job, cluster))
     }
 }

@@ -140,8 +140,12 @@ impl Framework for QueueCore {
         if let Some(subject) = &query.subject {
             clusters.retain(|cluster| subject.parse() == Ok(cluster.cluster));
         }
-        let held = clusters.iter().map(|it| (it, "held", it.held));
-        let idle = clusters.iter().map(|it| (it, "waiting", it.idle));
+        let held = clusters
+            .iter()
+            .map(|cluster_view| (cluster_view, "held", cluster_view.held));
+        let idle = clusters
+            .iter()
+            .map(|cluster_view| (cluster_view, "waiting", cluster_view.idle));
         let troubled = held.chain(idle).filter(|(_, _, count)| *count > 0);
         let explained = troubled.map(|(cluster, state, count)| Explanation {
             extent: format!("{count} of {}", count_jobs(cluster.total)),

@@ -54,29 +54,29 @@ impl GangOffers {
 
 /// Merges offers into one per agent.
 fn merge_by_agent(offers: &[Offer]) -> Vec<Offer> {
-    let mut pools: BTreeMap<&AgentId, Offer> = BTreeMap::new();
+    let mut agent_offers: BTreeMap<&AgentId, Offer> = BTreeMap::new();
     for offer in offers {
-        pools
+        agent_offers
             .entry(&offer.agent)
-            .and_modify(|pool| pool.resources.add(&offer.resources))
+            .and_modify(|agent_offer| agent_offer.resources.add(&offer.resources))
             .or_insert_with(|| offer.clone());
     }
-    pools.into_values().collect()
+    agent_offers.into_values().collect()
 }
 
 impl QueueCore {
     /// Starts the parallel jobs that fit, and holds offers for the next one.
-    pub(super) fn schedule_parallel_jobs(&mut self, now: Timestamp, open: &mut OfferSet) {
-        self.gathering.offers.clear();
-        let before = self.gathering.job.take();
-        let is_current = |key| before.is_some_and(|(job, _)| job == key);
+    pub(super) fn schedule_parallel_jobs(&mut self, now: Timestamp, offer_set: &mut OfferSet) {
+        self.gang_offers.offers.clear();
+        let previous_job = self.gang_offers.job.take();
+        let is_current = |key| previous_job.is_some_and(|(job, _)| job == key);
         let heads = self.idle.heads().filter(|(size, _)| size.nodes > 0);
         let mut heads: Vec<_> = heads
-            .filter_map(|(size, place)| {
+            .filter_map(|(size, position)| {
                 Some((
-                    !is_current(place.2),
+                    !is_current(position.2),
                     self.fair_share_rank(now, size)?,
-                    place,
+                    position,
                     size,
                 ))
             })
@@ -85,72 +85,84 @@ impl QueueCore {
             return;
         }
         heads.sort_unstable();
-        let mut offers: Vec<Offer> = open.iter().map(|offer| Offer::clone(offer)).collect();
-        for (_, turn, place @ (_, _, key), size) in heads {
+        let mut offers: Vec<Offer> = offer_set.iter().map(|offer| Offer::clone(offer)).collect();
+        for (_, job_rank, position @ (_, _, key), size) in heads {
             // A job keeps its turn once offers are held for it.
-            let has_earmark = offers.iter().any(|offer| {
+            let has_offer_for_demand = offers.iter().any(|offer| {
                 self.scheduler.plan().earmark(&offer.id).is_some() && self.may_use(size, offer)
             });
             let is_for_another = |offer: &mut Offer| {
                 if !self.may_use(size, offer)
-                    || (has_earmark && self.scheduler.plan().earmark(&offer.id).is_none())
+                    || (has_offer_for_demand && self.scheduler.plan().earmark(&offer.id).is_none())
                 {
                     return true;
                 }
                 let next = self.next_job_for(
                     now,
-                    &OfferRemainder::of(now, offer),
+                    &OfferRemainder::from_offer(now, offer),
                     &self.match_cache(now, offer),
                 );
-                !is_current(key) && next.is_some_and(|(rank, at, _)| (rank, at) < (turn, place))
+                !is_current(key)
+                    && next.is_some_and(|(rank, other_position, _)| {
+                        (rank, other_position) < (job_rank, position)
+                    })
             };
             let others: Vec<Offer> = offers.extract_if(.., is_for_another).collect();
-            let (sizes, pools) = (self.node_sizes(key), merge_by_agent(&offers));
-            if let Some(places) = self.place_nodes(now, &sizes, &pools) {
-                self.launch_nodes(now, key, &pools, &places, (&mut offers, open));
+            let (sizes, agent_offers) = (self.node_sizes(key), merge_by_agent(&offers));
+            if let Some(placements) = self.place_nodes(now, &sizes, &agent_offers) {
+                self.launch_nodes(
+                    now,
+                    key,
+                    &agent_offers,
+                    &placements,
+                    (&mut offers, offer_set),
+                );
                 // The next job of the same size may fit too.
                 self.scheduler.wake();
             } else if !self.scheduler.plan().is_supported
-                && self.gathering.job.is_none()
-                && !self.gathering.backoff_until.contains_key(&key)
+                && self.gang_offers.job.is_none()
+                && !self.gang_offers.backoff_until.contains_key(&key)
             {
                 self.hold_offers(now, &sizes, &mut offers);
                 if is_current(key) {
-                    self.gathering.job = before;
-                } else if !self.gathering.offers.is_empty() {
-                    self.gathering.job = Some((key, now));
-                    self.gathering.review_at = now + REVIEW_INTERVAL;
+                    self.gang_offers.job = previous_job;
+                } else if !self.gang_offers.offers.is_empty() {
+                    self.gang_offers.job = Some((key, now));
+                    self.gang_offers.review_at = now + REVIEW_INTERVAL;
                     self.scheduler.wake();
                 }
             }
             offers.extend(others);
         }
-        for held in &self.gathering.offers {
-            if let Some(offer) = open.find(&held.id) {
-                offer.hold_until(self.gathering.review_at);
+        for held in &self.gang_offers.offers {
+            if let Some(offer) = offer_set.find(&held.id) {
+                offer.hold_until(self.gang_offers.review_at);
             }
         }
     }
 
     /// Keeps the offers of agents on which a node could run.
     fn hold_offers(&mut self, now: Timestamp, sizes: &[(JobSize, u32)], offers: &mut Vec<Offer>) {
-        let mut agents = self.with_own_runs(offers);
-        agents.retain(|pool| {
-            let (room, match_cache) = (OfferRemainder::of(now, pool), self.match_cache(now, pool));
+        let mut agents = self.offers_if_runs_ended(offers);
+        agents.retain(|agent_offer| {
+            let (remainder, match_cache) = (
+                OfferRemainder::from_offer(now, agent_offer),
+                self.match_cache(now, agent_offer),
+            );
             sizes
                 .iter()
-                .any(|(size, _)| self.fits_and_matches(*size, &room, &match_cache))
+                .any(|(size, _)| self.fits_and_matches(*size, &remainder, &match_cache))
         });
         let is_useful = |offer: &mut Offer| {
             agents
-                .binary_search_by(|pool| pool.agent.cmp(&offer.agent))
+                .binary_search_by(|agent_offer| agent_offer.agent.cmp(&offer.agent))
                 .is_ok()
         };
-        self.gathering.offers = offers.extract_if(.., is_useful).collect();
+        self.gang_offers.offers = offers.extract_if(.., is_useful).collect();
     }
 
     /// The offers that would be available if all runs of this queue ended.
-    fn with_own_runs(&self, offers: &[Offer]) -> Vec<Offer> {
+    fn offers_if_runs_ended(&self, offers: &[Offer]) -> Vec<Offer> {
         let mut used: BTreeMap<&AgentId, Resources> = BTreeMap::new();
         for (task, key) in &self.tasks {
             if let Some(job) = self.jobs.get(key)
@@ -164,7 +176,7 @@ impl QueueCore {
         let used = used.into_iter().filter_map(|(agent, resources)| {
             Some(Offer {
                 resources,
-                ..self.hosts.get(agent)?.clone()
+                ..self.largest_offers.get(agent)?.clone()
             })
         });
         merge_by_agent(&offers.iter().cloned().chain(used).collect::<Vec<_>>())
@@ -172,29 +184,37 @@ impl QueueCore {
 
     /// Releases held offers that cannot lead to a launch.
     pub(super) fn review_held_offers(&mut self, now: Timestamp) {
-        let n_resting = self.gathering.backoff_until.len();
-        self.gathering.backoff_until.retain(|_, until| *until > now);
-        if self.gathering.backoff_until.len() < n_resting {
+        let n_in_backoff = self.gang_offers.backoff_until.len();
+        self.gang_offers
+            .backoff_until
+            .retain(|_, until| *until > now);
+        if self.gang_offers.backoff_until.len() < n_in_backoff {
             self.scheduler.wake();
         }
         let Some((key, since)) = self
-            .gathering
+            .gang_offers
             .job
-            .filter(|_| self.gathering.review_at <= now)
+            .filter(|_| self.gang_offers.review_at <= now)
         else {
             return;
         };
-        self.gathering.review_at = now + REVIEW_INTERVAL;
+        self.gang_offers.review_at = now + REVIEW_INTERVAL;
         let sizes = self.node_sizes(key);
         if now.since(since) >= HELD_MAX {
-            self.gathering.backoff_until.insert(key, now + HELD_MAX);
+            self.gang_offers.backoff_until.insert(key, now + HELD_MAX);
         } else if self
-            .place_nodes(now, &sizes, &self.with_own_runs(&self.gathering.offers))
+            .place_nodes(
+                now,
+                &sizes,
+                &self.offers_if_runs_ended(&self.gang_offers.offers),
+            )
             .is_none()
         {
-            self.gathering.backoff_until.insert(key, now + HOLD_BACKOFF);
+            self.gang_offers
+                .backoff_until
+                .insert(key, now + HOLD_BACKOFF);
         }
-        if self.gathering.offers.is_empty() {
+        if self.gang_offers.offers.is_empty() {
             self.schedule_parallel_jobs(now, &mut OfferSet::default());
         } else {
             self.place_offers(now);
@@ -204,8 +224,8 @@ impl QueueCore {
     /// The job for which offers are held, and the number of agents that they come from.
     pub(crate) fn job_with_held_offers(&self) -> Option<(JobKey, usize)> {
         Some((
-            self.gathering.job?.0,
-            merge_by_agent(&self.gathering.offers).len(),
+            self.gang_offers.job?.0,
+            merge_by_agent(&self.gang_offers.offers).len(),
         ))
     }
 
@@ -223,13 +243,13 @@ impl QueueCore {
             };
             let mut edits = spec::overlay(&job.edits.clone().unwrap_or_default(), &changes);
             edits.reset = changes.reset;
-            let asks = self.autoclusters.size_and_priority(
+            let size_and_priority = self.autoclusters.size_and_priority(
                 (key.cluster, cluster),
                 key.proc,
                 Some(&edits),
                 default,
             );
-            (asks.0, nodes.count)
+            (size_and_priority.0, nodes.count)
         });
         sizes.collect()
     }
@@ -240,42 +260,56 @@ impl QueueCore {
         &self,
         now: Timestamp,
         sizes: &[(JobSize, u32)],
-        pools: &[Offer],
+        agent_offers: &[Offer],
     ) -> Option<Vec<(JobSize, usize)>> {
-        let all = &self.autoclusters;
-        let match_cache: Vec<MatchCache<'_>> = pools
+        let autoclusters = &self.autoclusters;
+        let match_cache: Vec<MatchCache<'_>> = agent_offers
             .iter()
-            .map(|pool| self.match_cache(now, pool))
+            .map(|agent_offer| self.match_cache(now, agent_offer))
             .collect();
-        let mut rooms: Vec<(OfferRemainder, u32)> = pools
+        let mut remainders: Vec<(OfferRemainder, u32)> = agent_offers
             .iter()
-            .map(|pool| (OfferRemainder::of(now, pool), 0))
+            .map(|agent_offer| (OfferRemainder::from_offer(now, agent_offer), 0))
             .collect();
         let choices = sizes.iter().enumerate().map(|(group, (size, _))| {
-            let suited = (0..pools.len())
-                .filter(|at| self.fits_and_matches(*size, &rooms[*at].0, &match_cache[*at]));
+            let suited = (0..agent_offers.len()).filter(|offer_index| {
+                self.fits_and_matches(
+                    *size,
+                    &remainders[*offer_index].0,
+                    &match_cache[*offer_index],
+                )
+            });
             (
                 group,
                 suited
-                    .map(|at| (at, match_cache[at].rank(all, size.autocluster)))
+                    .map(|offer_index| {
+                        (
+                            offer_index,
+                            match_cache[offer_index].rank(autoclusters, size.autocluster),
+                        )
+                    })
                     .collect(),
             )
         });
         let mut choices: Vec<(usize, Vec<(usize, f64)>)> = choices.collect();
         choices.sort_by_key(|(group, choice)| (choice.len(), std::cmp::Reverse(sizes[*group].0)));
-        let mut places = vec![Vec::new(); sizes.len()];
+        let mut placements = vec![Vec::new(); sizes.len()];
         for (group, choice) in choices {
             let (size, count) = sizes[group];
             for _ in 0..count {
-                let open = choice.iter().filter(|(at, _)| rooms[*at].0.fits(size, all));
-                let (at, _) = *open
-                    .min_by(|a, b| b.1.total_cmp(&a.1).then(rooms[a.0].1.cmp(&rooms[b.0].1)))?;
-                rooms[at].0.take(size, all);
-                rooms[at].1 += 1;
-                places[group].push((size, at));
+                let candidates = choice
+                    .iter()
+                    .filter(|(offer_index, _)| remainders[*offer_index].0.fits(size, autoclusters));
+                let (offer_index, _) = *candidates.min_by(|a, b| {
+                    b.1.total_cmp(&a.1)
+                        .then(remainders[a.0].1.cmp(&remainders[b.0].1))
+                })?;
+                remainders[offer_index].0.subtract(size, autoclusters);
+                remainders[offer_index].1 += 1;
+                placements[group].push((size, offer_index));
             }
         }
-        Some(places.concat())
+        Some(placements.concat())
     }
 
     /// Launches all nodes and removes the offers that they use from `offers`.
@@ -283,30 +317,38 @@ impl QueueCore {
         &mut self,
         now: Timestamp,
         key: JobKey,
-        pools: &[Offer],
-        places: &[(JobSize, usize)],
-        (offers, open): (&mut Vec<Offer>, &mut OfferSet),
+        agent_offers: &[Offer],
+        placements: &[(JobSize, usize)],
+        (offers, offer_set): (&mut Vec<Offer>, &mut OfferSet),
     ) {
         if let (Some(job), Some(cluster)) = (self.jobs.get(&key), self.clusters.get(&key.cluster)) {
             self.idle
                 .remove(job.size, job.priority, cluster.submitted, key);
         }
-        let hosts: Vec<&str> = places
+        let hosts: Vec<&str> = placements
             .iter()
-            .map(|(_, at)| pools[*at].hostname.as_str())
+            .map(|(_, offer_index)| agent_offers[*offer_index].hostname.as_str())
             .collect();
         let (mut used, mut runs) = (BTreeMap::new(), Vec::new());
-        for (&(size, at), node) in places.iter().zip(0..) {
-            let (room, tasks) = used
-                .entry(at)
-                .or_insert_with(|| (OfferRemainder::of(now, &pools[at]), Vec::new()));
+        for (&(size, offer_index), node) in placements.iter().zip(0..) {
+            let (remainder, tasks) = used.entry(offer_index).or_insert_with(|| {
+                (
+                    OfferRemainder::from_offer(now, &agent_offers[offer_index]),
+                    Vec::new(),
+                )
+            });
             let placement = JobPlacement {
                 size,
-                ports: room.ports(size, &mut self.nonces),
+                ports: remainder.ports(size, &mut self.nonces),
                 node,
                 hosts: &hosts,
             };
-            match self.prepare_task(now, key, &self.match_cache(now, &pools[at]), placement) {
+            match self.prepare_task(
+                now,
+                key,
+                &self.match_cache(now, &agent_offers[offer_index]),
+                placement,
+            ) {
                 Ok((task, run)) => {
                     tasks.push(task);
                     runs.push(run);
@@ -323,12 +365,15 @@ impl QueueCore {
             }
         }
         self.record_launch(now, key, runs);
-        for (at, (_, tasks)) in used {
-            let there = offers.extract_if(.., |offer| offer.agent == pools[at].agent);
-            if let Some(pool) = open.merge(&there.map(|offer| offer.id).collect::<Vec<_>>()) {
-                pool.refuse_for(Duration::ZERO);
+        for (offer_index, (_, tasks)) in used {
+            let offers_of_agent =
+                offers.extract_if(.., |offer| offer.agent == agent_offers[offer_index].agent);
+            if let Some(agent_offer) =
+                offer_set.merge(&offers_of_agent.map(|offer| offer.id).collect::<Vec<_>>())
+            {
+                agent_offer.refuse_for(Duration::ZERO);
                 for task in tasks {
-                    pool.launch(task.into());
+                    agent_offer.launch(task.into());
                 }
             }
         }

@@ -47,15 +47,15 @@ impl IdleJobs {
         self.changes
     }
 
-    /// Up to `most` sizes, ordered by their first jobs.
-    pub fn first_sizes(&self, most: usize) -> Vec<IdleSizeCount> {
+    /// Up to `limit` sizes, ordered by their first jobs.
+    pub fn first_sizes(&self, limit: usize) -> Vec<IdleSizeCount> {
         let heads = self.lines.iter().filter_map(|(size, line)| {
             let (size, count) = (*size, line.len());
             Some((line.first()?, IdleSizeCount { size, count }))
         });
         let mut heads: Vec<_> = heads.collect();
-        heads.sort_unstable_by_key(|(place, _)| **place);
-        heads.truncate(most);
+        heads.sort_unstable_by_key(|(position, _)| **position);
+        heads.truncate(limit);
         heads.into_iter().map(|(_, waiting)| waiting).collect()
     }
 
@@ -94,7 +94,7 @@ impl IdleJobs {
         end: Option<IdleOrderKey>,
     ) -> impl Iterator<Item = IdleOrderKey> {
         let line = self.lines.get(&size).into_iter().flatten().copied();
-        line.take_while(move |place| end.is_none_or(|end| *place < end))
+        line.take_while(move |position| end.is_none_or(|end| *position < end))
     }
 
     /// The first job of each size.

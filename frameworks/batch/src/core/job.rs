@@ -49,7 +49,7 @@ pub struct JobCluster {
     pub template: JobSpec,
     /// Ranges of consecutive jobs that differ from the template in the same way: the first proc
     /// number and the changes.
-    pub runs: Vec<(u32, Option<JobSpec>)>,
+    pub proc_ranges: Vec<(u32, Option<JobSpec>)>,
     /// These replace `runs` for their jobs. In ascending order.
     pub tables: Vec<IndexedJobTable>,
     /// How many jobs it was submitted with.
@@ -65,13 +65,15 @@ pub struct JobCluster {
 impl JobCluster {
     /// The table row of job `proc`, if a table describes it.
     fn row(&self, proc: u32) -> Option<JobTableRow<'_>> {
-        let at = self.tables.partition_point(|t| t.procs().end <= proc);
-        self.tables.get(at)?.row(proc)
+        let table_index = self.tables.partition_point(|t| t.procs().end <= proc);
+        self.tables.get(table_index)?.row(proc)
     }
 
     /// The index of the range in `runs` that contains job `proc`.
-    fn run(&self, proc: u32) -> usize {
-        let after = self.runs.partition_point(|(first, _)| *first <= proc);
+    fn proc_range_index(&self, proc: u32) -> usize {
+        let after = self
+            .proc_ranges
+            .partition_point(|(first, _)| *first <= proc);
         after.saturating_sub(1)
     }
 
@@ -79,7 +81,11 @@ impl JobCluster {
     fn changes(&self, proc: u32) -> Option<&JobSpec> {
         match self.row(proc) {
             Some(row) => Some(row.pattern),
-            None => self.runs.get(self.run(proc))?.1.as_ref(),
+            None => self
+                .proc_ranges
+                .get(self.proc_range_index(proc))?
+                .1
+                .as_ref(),
         }
     }
 
@@ -87,12 +93,19 @@ impl JobCluster {
     /// same resources.
     pub(super) fn variant(&self, proc: u32) -> (usize, usize, Option<usize>) {
         let table = self.tables.partition_point(|t| t.procs().end <= proc);
-        (self.run(proc), table, self.row(proc).map(|row| row.index))
+        (
+            self.proc_range_index(proc),
+            table,
+            self.row(proc).map(|row| row.index),
+        )
     }
 
     /// The template and all changes to it.
     pub(super) fn descriptions(&self) -> impl Iterator<Item = &JobSpec> {
-        let changes = self.runs.iter().filter_map(|(_, spec)| spec.as_ref());
+        let changes = self
+            .proc_ranges
+            .iter()
+            .filter_map(|(_, spec)| spec.as_ref());
         let patterns = self.tables.iter().flat_map(IndexedJobTable::patterns);
         changes.chain(patterns).chain([&self.template])
     }
@@ -112,10 +125,10 @@ impl JobCluster {
         if changed.is_some_and(|spec| spec.reset.contains(&8)) {
             return None;
         }
-        let own = changed.and_then(|spec| spec.log.as_deref());
-        let log = own.or(self.template.log.as_deref());
+        let job_log = changed.and_then(|spec| spec.log.as_deref());
+        let log = job_log.or(self.template.log.as_deref());
         let log = log.filter(|log| !log.is_empty())?;
-        Some(match own.and_then(|_| self.row(proc)) {
+        Some(match job_log.and_then(|_| self.row(proc)) {
             Some(row) => table::fill(log, &row.words()),
             None => Cow::Borrowed(log),
         })
@@ -127,28 +140,28 @@ impl JobCluster {
         if changed.is_some_and(|spec| spec.reset.contains(&25)) {
             return None;
         }
-        let own = changed.and_then(|spec| spec.container.as_ref());
-        let container = own.or(self.template.container.as_ref())?;
+        let job_container = changed.and_then(|spec| spec.container.as_ref());
+        let container = job_container.or(self.template.container.as_ref())?;
         Some(&container.image)
     }
 
     /// Whether job `proc` is submitted held.
-    pub fn hold(&self, proc: u32) -> bool {
+    pub fn is_submitted_held(&self, proc: u32) -> bool {
         let changes = self.changes(proc);
         if changes.is_some_and(|spec| spec.reset.contains(&20)) {
             return false;
         }
-        let own = changes.and_then(|spec| spec.hold);
-        own.or(self.template.hold).unwrap_or(false)
+        let job_hold = changes.and_then(|spec| spec.hold);
+        job_hold.or(self.template.hold).unwrap_or(false)
     }
 
     /// The account that job `proc` is charged to: its accounting group, or its owner.
     pub fn account(&self, proc: u32) -> &str {
-        let own = self
+        let group = self
             .changes(proc)
             .and_then(|spec| spec.accounting_group.as_deref());
-        let own = own.or(self.template.accounting_group.as_deref());
-        own.unwrap_or(&self.owner)
+        let group = group.or(self.template.accounting_group.as_deref());
+        group.unwrap_or(&self.owner)
     }
 
     /// Whether job `proc` has requirements, a rank, concurrency limits or custom resources.
@@ -169,12 +182,12 @@ impl JobCluster {
         default_memory_mib: u64,
     ) -> (JobSize, i32) {
         let changes = self.changes(proc);
-        let pick = |of: fn(&JobSpec) -> Option<u64>, number: u32| {
-            let edited = edits.and_then(of);
-            if edited.is_some() || changes.is_some_and(|spec| spec.reset.contains(&number)) {
+        let pick = |field: fn(&JobSpec) -> Option<u64>, field_number: u32| {
+            let edited = edits.and_then(field);
+            if edited.is_some() || changes.is_some_and(|spec| spec.reset.contains(&field_number)) {
                 return edited;
             }
-            changes.and_then(of).or_else(|| of(&self.template))
+            changes.and_then(field).or_else(|| field(&self.template))
         };
         let size = JobSize {
             cpus_milli: pick(|s| s.cpus_milli, 9)
@@ -270,12 +283,12 @@ impl JobSize {
     pub fn charge(&self) -> AccountCharge {
         AccountCharge {
             account: self.account,
-            cpus_milli: self.all_cpus_milli(),
+            cpus_milli: self.total_cpus_milli(),
         }
     }
 
     /// The CPUs of all nodes together, assuming that each is as large as node 0.
-    pub fn all_cpus_milli(&self) -> u64 {
+    pub fn total_cpus_milli(&self) -> u64 {
         self.cpus_milli * self.nodes.max(1)
     }
 
@@ -554,7 +567,7 @@ pub fn file_transfer(spec: &JobSpec) -> FileTransfer {
 pub(super) fn text_attribute(spec: &JobSpec, name: &str) -> Option<String> {
     let mut attributes = spec.attributes.iter().flat_map(|list| &list.items);
     match attributes
-        .rfind(|it| it.name.eq_ignore_ascii_case(name))?
+        .rfind(|attribute| attribute.name.eq_ignore_ascii_case(name))?
         .value
         .parse()
     {

@@ -55,7 +55,7 @@ struct JobAdBuilder<'a> {
 impl JobAdBuilder<'_> {
     fn wants(&self, name: &str) -> bool {
         self.only
-            .is_none_or(|only| only.iter().any(|one| one.eq_ignore_ascii_case(name)))
+            .is_none_or(|only| only.iter().any(|wanted| wanted.eq_ignore_ascii_case(name)))
     }
 
     fn put(&mut self, name: &str, value: AdValue) {
@@ -78,7 +78,7 @@ impl JobAdBuilder<'_> {
         }
     }
 
-    fn whole(&mut self, name: &str, number: impl TryInto<i64>) {
+    fn integer(&mut self, name: &str, number: impl TryInto<i64>) {
         self.put(name, AdValue::Int(number.try_into().unwrap_or(i64::MAX)));
     }
 
@@ -93,37 +93,37 @@ impl JobAdBuilder<'_> {
     }
 
     fn expressions(&mut self, list: Option<&JobVariables>) {
-        for one in list.into_iter().flat_map(|list| &list.items) {
-            self.expression(&one.name, &one.value);
+        for variable in list.into_iter().flat_map(|list| &list.items) {
+            self.expression(&variable.name, &variable.value);
         }
     }
 }
 
 /// The ad of a job at `now`, in seconds since 1970. Attributes that come only from the job's
 /// description need [`JobView::spec`].
-pub fn of(view: &JobView, now: f64) -> ClassAd {
+pub fn from_view(view: &JobView, now: f64) -> ClassAd {
     build(view, now, None)
 }
 
 /// The part of a job's ad that is needed to evaluate these attributes.
-pub fn part(view: &JobView, now: f64, names: &[String]) -> ClassAd {
+pub fn partial_from_view(view: &JobView, now: f64, names: &[String]) -> ClassAd {
     let ad = build(view, now, Some(names));
     let is_closed = ad
         .iter()
         .all(|(_, expression)| matches!(expression, AdExpression::Literal(_)));
-    if is_closed { ad } else { of(view, now) }
+    if is_closed { ad } else { from_view(view, now) }
 }
 
 /// Whether a completed job is still left in the queue.
 pub fn is_left_in_queue(view: &JobView, now: f64) -> bool {
-    let ad = of(view, now);
+    let ad = from_view(view, now);
     #[expect(clippy::cast_possible_truncation, reason = "seconds")]
-    let surroundings = AdEnvironment {
+    let environment = AdEnvironment {
         now: now as i64,
         ..AdEnvironment::default()
     };
     ad.get("LeaveJobInQueue")
-        .is_some_and(|stays| stays.evaluate(&ad, None, &surroundings).as_bool() == Some(true))
+        .is_some_and(|stays| stays.evaluate(&ad, None, &environment).as_bool() == Some(true))
 }
 
 fn build(view: &JobView, now: f64, only: Option<&[String]>) -> ClassAd {
@@ -133,8 +133,8 @@ fn build(view: &JobView, now: f64, only: Option<&[String]>) -> ClassAd {
     };
     ad.text("MyType", "Job");
     ad.text("TargetType", "Machine");
-    ad.whole("ClusterId", view.cluster);
-    ad.whole("ProcId", view.proc);
+    ad.integer("ClusterId", view.cluster);
+    ad.integer("ProcId", view.proc);
     #[expect(clippy::cast_possible_truncation, reason = "seconds")]
     let submitted = view.submitted_at as i64;
     if ad.wants("GlobalJobId") {
@@ -145,9 +145,9 @@ fn build(view: &JobView, now: f64, only: Option<&[String]>) -> ClassAd {
     }
     ad.text("Owner", &view.owner);
     ad.text("User", &view.owner);
-    ad.whole("JobPrio", view.priority);
-    ad.whole("JobStatus", status(&view.state));
-    ad.whole("JobUniverse", 5);
+    ad.integer("JobPrio", view.priority);
+    ad.integer("JobStatus", status(&view.state));
+    ad.integer("JobUniverse", 5);
     ad.time("QDate", Some(view.submitted_at));
     ad.time("EnteredCurrentStatus", Some(view.since));
     let name = if view.batch_name.is_empty() {
@@ -173,7 +173,11 @@ fn build(view: &JobView, now: f64, only: Option<&[String]>) -> ClassAd {
         }
     }
     if ad.wants("Arguments") || ad.wants("Args") {
-        let arguments: Vec<String> = view.arguments.iter().map(|one| quote(one)).collect();
+        let arguments: Vec<String> = view
+            .arguments
+            .iter()
+            .map(|argument| quote(argument))
+            .collect();
         ad.text("Arguments", &arguments.join(" "));
         // The old syntax, which scripts still look for, has no quotes.
         if arguments == view.arguments {
@@ -181,9 +185,9 @@ fn build(view: &JobView, now: f64, only: Option<&[String]>) -> ClassAd {
         }
     }
     #[expect(clippy::cast_possible_truncation, reason = "cores")]
-    ad.whole("RequestCpus", view.cpus.ceil() as i64);
-    ad.whole("RequestMemory", view.memory_mib);
-    ad.whole("RequestDisk", view.disk_kib.unwrap_or(0));
+    ad.integer("RequestCpus", view.cpus.ceil() as i64);
+    ad.integer("RequestMemory", view.memory_mib);
+    ad.integer("RequestDisk", view.disk_kib.unwrap_or(0));
     add_run_attributes(&mut ad, view, now);
     add_exit_attributes(&mut ad, view);
     for attribute in &view.attributes {
@@ -196,7 +200,7 @@ fn build(view: &JobView, now: f64, only: Option<&[String]>) -> ClassAd {
 }
 
 /// The view of a job as it would be submitted.
-pub fn submitted(spec: &JobSpec) -> JobView {
+pub fn view_as_submitted(spec: &JobSpec) -> JobView {
     const DEFAULT_MEMORY_MIB: u64 = 128;
     let spec = spec.clone();
     #[expect(clippy::cast_precision_loss, reason = "cores")]
@@ -230,23 +234,23 @@ fn or_null(path: &str) -> &str {
 
 /// Adds the attributes for run counts, run time and resource usage.
 fn add_run_attributes(ad: &mut JobAdBuilder<'_>, view: &JobView, now: f64) {
-    ad.whole("NumJobStarts", view.starts);
-    ad.whole("NumShadowStarts", view.starts);
-    ad.whole("JobRunCount", view.starts);
+    ad.integer("NumJobStarts", view.starts);
+    ad.integer("NumShadowStarts", view.starts);
+    ad.integer("JobRunCount", view.starts);
     ad.time("ServerTime", Some(now));
     ad.time("JobCurrentStartExecutingDate", view.started_at);
-    ad.whole("NumJobCompletions", view.completions);
-    ad.whole("CumulativeSuspensionTime", 0);
+    ad.integer("NumJobCompletions", view.completions);
+    ad.integer("CumulativeSuspensionTime", 0);
     ad.time("JobStartDate", view.started_at);
     ad.time("JobCurrentStartDate", view.started_at);
     let until = match view.state.as_str() {
         "running" => now,
         _ => view.ended_at.unwrap_or(view.since),
     };
-    let ran = view
+    let run_seconds = view
         .started_at
         .map_or(0.0, |started| (until - started).max(0.0));
-    ad.put("RemoteWallClockTime", AdValue::Real(ran.floor()));
+    ad.put("RemoteWallClockTime", AdValue::Real(run_seconds.floor()));
     if let Some(host) = &view.host {
         let name = if view.state == "running" {
             "RemoteHost"
@@ -266,10 +270,10 @@ fn add_run_attributes(ad: &mut JobAdBuilder<'_>, view: &JobView, now: f64) {
     let exceeded = (view.hold_code, view.hold_subcode) == (Some(34), Some(102));
     let used = view.max_rss_bytes.filter(|bytes| *bytes > 0);
     let used = used.or_else(|| exceeded.then_some(view.memory_mib.saturating_mul(1 << 20)));
-    ad.whole("ImageSize", used.unwrap_or(0).div_ceil(1024));
+    ad.integer("ImageSize", used.unwrap_or(0).div_ceil(1024));
     if let Some(used) = used {
-        ad.whole("ResidentSetSize", used.div_ceil(1024));
-        ad.whole("MemoryUsage", used.div_ceil(1 << 20));
+        ad.integer("ResidentSetSize", used.div_ceil(1024));
+        ad.integer("MemoryUsage", used.div_ceil(1 << 20));
     }
 }
 
@@ -279,11 +283,11 @@ fn add_exit_attributes(ad: &mut JobAdBuilder<'_>, view: &JobView) {
     if signal.is_some() || view.exit_code.is_some() {
         ad.put("ExitBySignal", AdValue::Bool(signal.is_some()));
         match (signal, view.exit_code) {
-            (Some(signal), _) => ad.whole("ExitSignal", signal),
-            (None, code) => ad.whole("ExitCode", code.unwrap_or(0)),
+            (Some(signal), _) => ad.integer("ExitSignal", signal),
+            (None, code) => ad.integer("ExitCode", code.unwrap_or(0)),
         }
     }
-    ad.whole("ExitStatus", view.exit_code.unwrap_or(0));
+    ad.integer("ExitStatus", view.exit_code.unwrap_or(0));
     ad.time(
         "CompletionDate",
         view.ended_at.filter(|_| view.state == "completed"),
@@ -292,8 +296,8 @@ fn add_exit_attributes(ad: &mut JobAdBuilder<'_>, view: &JobView) {
     match view.state.as_str() {
         "held" => {
             ad.text("HoldReason", reason);
-            ad.whole("HoldReasonCode", view.hold_code.unwrap_or(0));
-            ad.whole("HoldReasonSubCode", view.hold_subcode.unwrap_or(0));
+            ad.integer("HoldReasonCode", view.hold_code.unwrap_or(0));
+            ad.integer("HoldReasonSubCode", view.hold_subcode.unwrap_or(0));
         }
         "removed" => ad.text("RemoveReason", reason),
         _ => {}
@@ -348,13 +352,13 @@ fn add_spec_attributes(ad: &mut JobAdBuilder<'_>, spec: &JobSpec) {
         }
     }
     if let Some(gpus) = spec.gpus {
-        ad.whole("RequestGPUs", gpus);
+        ad.integer("RequestGPUs", gpus);
     }
     if let Some(max) = spec.max_retries {
-        ad.whole("JobMaxRetries", max);
+        ad.integer("JobMaxRetries", max);
     }
     if let Some(code) = spec.success_exit_code {
-        ad.whole("JobSuccessExitCode", code);
+        ad.integer("JobSuccessExitCode", code);
     }
     for (name, number) in [
         ("JobUniverse", spec.universe.map(u64::from)),
@@ -364,11 +368,11 @@ fn add_spec_attributes(ad: &mut JobAdBuilder<'_>, spec: &JobSpec) {
         ("JobMaterializeMaxIdle", spec.max_idle.map(u64::from)),
     ] {
         if let Some(number) = number {
-            ad.whole(name, number);
+            ad.integer(name, number);
         }
     }
     if let Some(code) = spec.checkpoint_exit_code {
-        ad.whole("SuccessCheckpointExitCode", code);
+        ad.integer("SuccessCheckpointExitCode", code);
     }
     if let Some((group, user)) = spec.accounting_group().rsplit_once('.') {
         ad.text("AcctGroup", group);

@@ -10,7 +10,7 @@ use allotment_types::{Ranges, ResourceName, TaskId};
 
 use super::ads::{self, LaunchContext};
 use super::job::{file_transfer, text_attribute};
-use super::output_transfer::is_inside;
+use super::output_transfer::is_inside_sandbox;
 use super::sharing::{DirectFileAccess, is_proxy};
 use super::{chirp, container, plugins, shell, startup};
 
@@ -92,25 +92,25 @@ pub(super) fn executable_name(spec: &JobSpec) -> &str {
     }
 }
 
-/// Builds the task that runs a job on `offer`. `near` is whether the agent shares this machine's
-/// files.
+/// Builds the task that runs a job on `offer`. `shares_files` is whether the agent shares this
+/// machine's files.
 pub(super) fn build(
     id: TaskId,
     spec: &JobSpec,
     offer: &Offer,
-    near: bool,
+    shares_files: bool,
     direct: DirectFileAccess,
     context: &LaunchContext<'_>,
     is_resumed: bool,
 ) -> Task {
-    let copies = !direct.directory;
+    let copies_files = !direct.directory;
     let image = spec.container.as_ref();
     // The host's files are not visible inside an image.
-    let in_place = near && file_transfer(spec) == FileTransfer::IfNeeded && image.is_none();
+    let in_place = shares_files && file_transfer(spec) == FileTransfer::IfNeeded && image.is_none();
     let executable = spec.executable.as_deref().unwrap_or_default();
     let mut uris = Vec::new();
-    let fetch = |path: &str, executable: bool, name: &str| Uri {
-        value: if (near && !context.access.is_in_spool(path)) || path.contains("://") {
+    let input_uri = |path: &str, executable: bool, name: &str| Uri {
+        value: if (shares_files && !context.access.is_in_spool(path)) || path.contains("://") {
             path.to_owned()
         } else {
             format!("{SPOOL_SCHEME}{path}")
@@ -121,12 +121,12 @@ pub(super) fn build(
         cache: false,
         output_file: Some(name.to_owned()),
     };
-    let is_on_agent = spec.transfer_executable == Some(false) || !copies || in_place;
+    let is_on_agent = spec.transfer_executable == Some(false) || !copies_files || in_place;
     let path = if is_on_agent || executable.is_empty() {
         executable.to_owned()
     } else {
         let name = executable_name(spec);
-        uris.push(fetch(executable, true, name));
+        uris.push(input_uri(executable, true, name));
         match image {
             // An entrypoint may change directory before it runs its arguments.
             Some(image) => format!("{}/{name}", container::scratch(image)),
@@ -135,27 +135,27 @@ pub(super) fn build(
     };
     let inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
     let mut has_inputs = false;
-    for path in inputs.filter(|path| copies || is_proxy(spec, path)) {
+    for path in inputs.filter(|path| copies_files || is_proxy(spec, path)) {
         has_inputs = true;
         let relative = path
             .strip_prefix(spec.initial_dir().trim_end_matches('/'))
             .and_then(|rest| rest.strip_prefix('/'));
         match relative
-            .filter(|name| spec.preserve_paths() && is_inside(name) && !path.ends_with('/'))
+            .filter(|name| spec.preserve_paths() && is_inside_sandbox(name) && !path.ends_with('/'))
         {
-            Some(name) if name.contains('/') => uris.push(fetch(path, false, name)),
+            Some(name) if name.contains('/') => uris.push(input_uri(path, false, name)),
             _ if !is_on_agent && path == executable => {}
-            Some(name) => uris.push(fetch(path, false, name)),
-            None if plugins::fetcher(spec, path).is_some() => {}
-            None => uris.push(fetch(path, false, base_name(path))),
+            Some(name) => uris.push(input_uri(path, false, name)),
+            None if plugins::input_plugin(spec, path).is_some() => {}
+            None => uris.push(input_uri(path, false, base_name(path))),
         }
     }
     let input = spec.input.as_deref().filter(|path| !path.is_empty());
     let stdin = input.map(|path| {
-        if image.is_none() && (!copies || in_place) {
+        if image.is_none() && (!copies_files || in_place) {
             path.to_owned()
         } else {
-            uris.push(fetch(path, false, STDIN));
+            uris.push(input_uri(path, false, STDIN));
             STDIN.to_owned()
         }
     });
@@ -172,8 +172,8 @@ pub(super) fn build(
     }
     let ads = reads_ads.then(|| {
         [
-            ads::of_job(spec, context),
-            ads::of_machine(offer, context.size),
+            ads::job_ad_text(spec, context),
+            ads::machine_ad_text(offer, context.size),
         ]
     });
     if ads.is_some() {
@@ -187,7 +187,7 @@ pub(super) fn build(
     for variable in spec.environment.iter().flat_map(|list| &list.items) {
         env.insert(variable.name.clone(), variable.value.clone());
     }
-    if copies {
+    if copies_files {
         env.insert(output_files::HIDE_VARIABLE.to_owned(), String::new());
     }
     let arguments = spec.arguments.as_ref().map(|list| list.items.clone());
@@ -196,12 +196,12 @@ pub(super) fn build(
         arguments: arguments.unwrap_or_default(),
         stdin,
         ads,
-        working_dir: (!copies).then(|| {
+        working_dir: (!copies_files).then(|| {
             text_attribute(spec, "RemoteIwd").unwrap_or_else(|| spec.initial_dir().to_owned())
         }),
         merges_stderr: !spec.output().is_empty() && spec.output == spec.error,
     };
-    if copies && spec.plugins.is_some() {
+    if copies_files && spec.plugins.is_some() {
         plugins::wrap(spec, &mut program);
     }
     // An image has its own user names, so numeric ids are used.

@@ -111,7 +111,7 @@ impl QueueCore {
         let image = self.clusters.get(&key.cluster);
         let image = image.and_then(|cluster| cluster.image(key.proc));
         let (is_evicted, has_started) = (running.eviction.is_some(), running.run.started.is_some());
-        let meaning = match interpret_update(&update, failed_step, image) {
+        let run_update = match interpret_update(&update, failed_step, image) {
             // Every kill has a grace period, in which the job can save its state.
             RunUpdate::Lost(reason)
                 if update.state == TaskState::TaskKilled
@@ -125,15 +125,15 @@ impl QueueCore {
                 RunUpdate::Exited(RunExit::default(), None)
             }
             RunUpdate::Hold { reason, .. } if is_evicted => RunUpdate::Lost(reason),
-            meaning => meaning,
+            run_update => run_update,
         };
         let Some(running) = self.jobs.get_mut(&key).and_then(BatchJob::running_mut) else {
             return;
         };
-        match meaning {
+        match run_update {
             RunUpdate::Alive => {}
             // The agent repeats this message, so it is not persisted.
-            RunUpdate::Waiting(what) => running.waits_for = Some(what.into()),
+            RunUpdate::Waiting(wait_reason) => running.waits_for = Some(wait_reason.into()),
             RunUpdate::Started => self.on_started(now, key),
             RunUpdate::Exited(exit, remark) => {
                 let ending = RunEnding {
@@ -178,15 +178,15 @@ impl QueueCore {
 
     /// Requeues a job with more memory, as `retry_request_memory` specifies.
     fn try_with_more_memory(&mut self, now: Timestamp, key: JobKey, reason: &str) {
-        let more = self.retry_memory_mib(key).unwrap_or_default();
+        let memory_mib = self.retry_memory_mib(key).unwrap_or_default();
         self.detach_run(key);
         let edits = self.jobs.get(&key).and_then(|job| job.edits.as_deref());
         let edits = JobSpec {
-            memory_mib: Some(more),
+            memory_mib: Some(memory_mib),
             ..edits.cloned().unwrap_or_default()
         };
         self.set_edits(key, edits);
-        let reason = format!("{reason}; retrying with {more} MiB");
+        let reason = format!("{reason}; retrying with {memory_mib} MiB");
         self.log(now, key, JobLogEvent::Evicted { reason: &reason });
         self.make_idle(now, key, Some(reason.into()));
     }
@@ -268,7 +268,7 @@ impl QueueCore {
         self.on_started(now, key);
         let running = self.jobs.get(&key).and_then(BatchJob::running);
         let transfer = running.and_then(|running| {
-            self.transfer_of(key, (&running.run, 0), ending.exit, sandbox.as_ref())
+            self.output_transfer_for(key, (&running.run, 0), ending.exit, sandbox.as_ref())
         });
         let summary = sandbox.unwrap_or_default();
         let sent = transfer.as_ref().map_or(0, |it| {
@@ -476,7 +476,7 @@ impl QueueCore {
         job.completions = job.completions.saturating_add(1);
         job.exit = Some(exit);
         let (completions, size) = (job.completions, job.size);
-        let verdict = self.on_exit(now, key, &spec, (exit, success));
+        let verdict = self.exit_policy_verdict(now, key, &spec, (exit, success));
         if let ExitPolicyVerdict::Hold {
             code,
             subcode,
@@ -618,7 +618,9 @@ impl QueueCore {
     /// Removes a cluster once all its jobs have ended.
     pub(super) fn close_if_done(&mut self, now: Timestamp, id: u32) {
         let cluster = self.clusters.get(&id);
-        if cluster.is_some_and(|it| it.completed + it.failed + it.removed >= it.total) {
+        if cluster.is_some_and(|job_cluster| {
+            job_cluster.completed + job_cluster.failed + job_cluster.removed >= job_cluster.total
+        }) {
             self.end_factory(now, id);
             self.clusters.remove(&id);
             self.out.persist.push(QueueRecord::ClusterEnded(id));

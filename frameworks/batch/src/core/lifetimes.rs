@@ -35,7 +35,7 @@ pub(super) struct AgentLifetimes {
 struct LifetimeLosses {
     n_runs: u32,
     /// The sum of the lost runs, each as a fraction of its agent's lifetime.
-    lives: f64,
+    lifetimes_lost: f64,
     longest: Duration,
     /// The job's number of checkpoints. A new one is progress.
     checkpoints: u32,
@@ -70,8 +70,8 @@ impl QueueCore {
         key: JobKey,
         run: &JobRun,
     ) -> Option<String> {
-        let known = self.lifetimes.agents.get(&run.agent).copied();
-        let (seen, end) = known.filter(|(_, end)| *end <= now + CLOCK_SKEW)?;
+        let agent_lifetime = self.lifetimes.agents.get(&run.agent).copied();
+        let (first_seen, end) = agent_lifetime.filter(|(_, end)| *end <= now + CLOCK_SKEW)?;
         let checkpoints = self.jobs.get(&key)?.checkpoints;
         let losses = self.lifetimes.losses.entry(key).or_default();
         if losses.checkpoints != checkpoints {
@@ -80,11 +80,14 @@ impl QueueCore {
                 ..LifetimeLosses::default()
             };
         }
-        let (ran, life) = (end.since(run.launched), end.since(seen.min(run.launched)));
+        let (run_time, lifetime) = (
+            end.since(run.launched),
+            end.since(first_seen.min(run.launched)),
+        );
         losses.n_runs += 1;
-        losses.lives += ran.div_duration_f64(life.max(CLOCK_SKEW));
-        losses.longest = losses.longest.max(ran);
-        if losses.lives < LIFETIMES_LOST_MAX {
+        losses.lifetimes_lost += run_time.div_duration_f64(lifetime.max(CLOCK_SKEW));
+        losses.longest = losses.longest.max(run_time);
+        if losses.lifetimes_lost < LIFETIMES_LOST_MAX {
             return None;
         }
         let LifetimeLosses {

@@ -27,20 +27,20 @@ impl LimitShare {
 /// The concurrency limits that a job of this cluster consumes.
 pub(super) fn shares(spec: &JobSpec, cluster: u32) -> Vec<LimitShare> {
     let limits = spec.limits.iter().flat_map(|list| &list.items);
-    let mut all: Vec<LimitShare> = limits
+    let mut limit_shares: Vec<LimitShare> = limits
         .map(|limit| LimitShare {
             name: limit.name.as_str().into(),
             amount: positive_amount(&limit.value, 1000.0).unwrap_or(1000),
             capacity: None,
         })
         .collect();
-    all.extend(spec.max_running.map(|capacity| LimitShare {
+    limit_shares.extend(spec.max_running.map(|capacity| LimitShare {
         // This cannot collide with an operator's limit, whose name never contains a space.
         name: format!("cluster {cluster}").into(),
         amount: 1000,
         capacity: Some(u64::from(capacity) * 1000),
     }));
-    all
+    limit_shares
 }
 
 /// The capacity and current usage of each concurrency limit.
@@ -72,7 +72,7 @@ impl ConcurrencyLimits {
 
     /// How many more such jobs may run; `None`: any number.
     pub(super) fn remaining_jobs(&self, shares: &[LimitShare]) -> Option<u64> {
-        let rooms = shares.iter().filter_map(|share| {
+        let jobs_per_limit = shares.iter().filter_map(|share| {
             let capacity = share
                 .capacity
                 .or_else(|| self.capacities.get(&*share.name).copied())?;
@@ -80,7 +80,7 @@ impl ConcurrencyLimits {
                 .saturating_sub(self.used.get(&share.name).copied().unwrap_or(0))
                 .checked_div(share.amount)
         });
-        rooms.min()
+        jobs_per_limit.min()
     }
 
     pub(super) fn acquire(&mut self, shares: &[LimitShare]) {

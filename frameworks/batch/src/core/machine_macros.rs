@@ -17,7 +17,7 @@ pub(super) struct UndefinedMachineMacro {
 ///
 /// # Errors
 /// The machine does not define a referenced name, and no default was given.
-pub(super) fn fill(
+pub(super) fn expand_in_spec(
     spec: &mut JobSpec,
     machine: &ClassAd,
     job: &ClassAd,
@@ -38,20 +38,24 @@ pub(super) fn fill(
     ];
     for text in listed.chain(variables).chain(single.into_iter().flatten()) {
         if text.contains("$$(") {
-            *text = filled(text, machine, job)?;
+            *text = expand_in_text(text, machine, job)?;
         }
     }
     Ok(())
 }
 
-fn filled(text: &str, machine: &ClassAd, job: &ClassAd) -> Result<String, UndefinedMachineMacro> {
+fn expand_in_text(
+    text: &str,
+    machine: &ClassAd,
+    job: &ClassAd,
+) -> Result<String, UndefinedMachineMacro> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("$$(") {
         out.push_str(before);
         let (inside, remainder) = after.split_once(')').unwrap_or((after, ""));
         let (inside, remainder) = match after.strip_prefix('[').and_then(|a| a.split_once("])")) {
-            Some(whole) => whole,
+            Some(parts) => parts,
             None => (inside, remainder),
         };
         let (source_text, default) = match inside.split_once(':') {
@@ -92,10 +96,10 @@ mod tests {
         let machine = ClassAd::from_lines("Memory = 4096\nArch = \"X86_64\"\nCpus = 4").unwrap();
         let job = ClassAd::from_lines("ProcId = 2").unwrap();
         let text = "a$$(Arch) $$(memory)MB $$(Site:none) $$([TARGET.Cpus * ProcId]) $(x)";
-        let text = filled(text, &machine, &job).unwrap();
+        let text = expand_in_text(text, &machine, &job).unwrap();
         assert_eq!(text, "aX86_64 4096MB none 8 $(x)");
         assert!(
-            filled("$$(Site)", &machine, &job)
+            expand_in_text("$$(Site)", &machine, &job)
                 .unwrap_err()
                 .to_string()
                 .contains("default")

@@ -47,29 +47,29 @@ impl QueueCore {
     pub(super) fn on_offers(&mut self, now: Timestamp, offers: &mut OfferSet) {
         let size = |offer: &Offer| (offer.resources.cpus(), offer.resources.mem());
         for offer in offers.iter().map(|offer| &**offer) {
-            let known = self
-                .hosts
+            let largest = self
+                .largest_offers
                 .entry(offer.agent.clone())
                 .or_insert_with(|| offer.clone());
-            if known.attributes != offer.attributes || size(known) < size(offer) {
-                known.clone_from(offer);
+            if largest.attributes != offer.attributes || size(largest) < size(offer) {
+                largest.clone_from(offer);
             }
         }
         self.schedule_parallel_jobs(now, offers);
         let rank = self.rank_offers(now, offers);
         let rank = |offer: &OpenOffer| rank.get(&offer.id).copied().unwrap_or(0.0);
-        let gap = |offer: &OpenOffer| {
+        let packing_key = |offer: &OpenOffer| {
             let is_revocable = offer.resources.has_revocable_cpus();
             (is_revocable, Ranking::Pack.score(offer, 0))
         };
         offers.rank_by(|a, b| {
             rank(b)
                 .total_cmp(&rank(a))
-                .then_with(|| gap(a).cmp(&gap(b)))
+                .then_with(|| packing_key(a).cmp(&packing_key(b)))
         });
         for offer in offers
             .iter_mut()
-            .filter(|it| !it.is_used() && !it.is_held())
+            .filter(|candidate| !candidate.is_used() && !candidate.is_held())
         {
             self.fill_offer(now, offer);
         }
@@ -89,27 +89,30 @@ impl QueueCore {
             self.match_cache(now, offer)
                 .rank(&self.autoclusters, autocluster)
         };
-        offers.iter().map(|it| (it.id.clone(), rank(it))).collect()
+        offers
+            .iter()
+            .map(|candidate| (candidate.id.clone(), rank(candidate)))
+            .collect()
     }
 
     /// Launches idle jobs on one offer until no more fit.
-    fn fill_offer(&mut self, now: Timestamp, open: &mut OpenOffer) {
-        let offer = open.offer();
-        let (mut room, match_cache) = (
-            OfferRemainder::of(now, &offer),
+    fn fill_offer(&mut self, now: Timestamp, open_offer: &mut OpenOffer) {
+        let offer = open_offer.offer();
+        let (mut remainder, match_cache) = (
+            OfferRemainder::from_offer(now, &offer),
             self.match_cache(now, &offer),
         );
-        while !open.is_full() {
+        while !open_offer.is_full() {
             let Some((_, (priority, submitted, key), size)) =
-                self.next_job_for(now, &room, &match_cache)
+                self.next_job_for(now, &remainder, &match_cache)
             else {
                 return;
             };
             self.idle.remove(size, priority.0, submitted, key);
-            let is_revocable = room.take(size, &self.autoclusters);
+            let is_revocable = remainder.subtract(size, &self.autoclusters);
             let placement = JobPlacement {
                 size,
-                ports: room.ports(size, &mut self.nonces),
+                ports: remainder.ports(size, &mut self.nonces),
                 node: 0,
                 hosts: &[],
             };
@@ -123,7 +126,7 @@ impl QueueCore {
                             .plus(&cpus);
                     }
                     self.record_launch(now, key, vec![run]);
-                    open.launch(task.into());
+                    open_offer.launch(task.into());
                 }
                 Err(problem) => self.hold_without_run(
                     now,
@@ -141,16 +144,16 @@ impl QueueCore {
     pub(super) fn next_job_for(
         &self,
         now: Timestamp,
-        room: &OfferRemainder,
+        remainder: &OfferRemainder,
         match_cache: &MatchCache<'_>,
     ) -> Option<(FairShareRank, IdleOrderKey, JobSize)> {
         let heads = self
             .idle
             .heads()
-            .filter(|(size, _)| size.nodes == 0 && room.fits(*size, &self.autoclusters));
+            .filter(|(size, _)| size.nodes == 0 && remainder.fits(*size, &self.autoclusters));
         let mut heads: BinaryHeap<_> = heads
-            .filter_map(|(size, place)| {
-                Some(Reverse((self.fair_share_rank(now, size)?, place, size)))
+            .filter_map(|(size, position)| {
+                Some(Reverse((self.fair_share_rank(now, size)?, position, size)))
             })
             .collect();
         let mut in_order = std::iter::from_fn(|| Some(heads.pop()?.0));
@@ -166,7 +169,7 @@ impl QueueCore {
         let rank = self
             .autoclusters
             .accounts
-            .rank(size.account, size.all_cpus_milli(), now);
+            .rank(size.account, size.total_cpus_milli(), now);
         rank.filter(|_| self.is_within_limits(size))
     }
 
@@ -178,26 +181,26 @@ impl QueueCore {
     pub(super) fn fits_and_matches(
         &self,
         size: JobSize,
-        room: &OfferRemainder,
+        remainder: &OfferRemainder,
         match_cache: &MatchCache<'_>,
     ) -> bool {
-        room.fits(size, &self.autoclusters)
+        remainder.fits(size, &self.autoclusters)
             && match_cache.meets(&self.autoclusters, size.autocluster)
     }
 
     /// Creates the cache of requirement and rank results for one offer.
     pub(super) fn match_cache<'a>(&self, now: Timestamp, offer: &'a Offer) -> MatchCache<'a> {
-        let whole = self
+        let agent_total = self
             .scheduler
             .plan()
             .agents
             .get(&offer.agent)
             .map(|agent| &**agent);
-        let largest = whole
-            .or_else(|| self.hosts.get(&offer.agent))
+        let largest = agent_total
+            .or_else(|| self.largest_offers.get(&offer.agent))
             .unwrap_or(offer);
         MatchCache::new(
-            self.surroundings(now),
+            self.ad_environment(now),
             offer,
             largest.resources.clone(),
             self.shares_files(offer),
@@ -297,29 +300,33 @@ impl QueueCore {
         placement: JobPlacement<'_>,
     ) -> Result<(Task, JobRun), PrepareTaskError> {
         let (offer, nonce) = (match_cache.offer(), self.next_nonce());
-        let found = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
-        let (job, cluster) = found.ok_or(PrepareTaskError::JobGone)?;
+        let job_and_cluster = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
+        let (job, cluster) = job_and_cluster.ok_or(PrepareTaskError::JobGone)?;
         let mut spec = spec::of_node(job.spec(key, cluster), placement.node);
         if !cluster.tables.is_empty() {
             check_spec(&spec)?;
         }
         let mut outputs = Vec::new();
         if spec.machine_macros() {
-            let own = job_ad::of(&self.view(key, job, cluster), now.as_secs_f64());
+            let ad_of_job = job_ad::from_view(&self.view(key, job, cluster), now.as_secs_f64());
             let before = [spec.output.clone(), spec.error.clone()];
-            machine_macros::fill(&mut spec, match_cache.ad(), &own)?;
+            machine_macros::expand_in_spec(&mut spec, match_cache.ad(), &ad_of_job)?;
             if before.iter().flatten().any(|path| path.contains("$$(")) {
                 outputs = vec![spec.output().to_owned(), spec.error().to_owned()];
             }
         }
-        let access = JobFileAccess::of(&self.settings.spool_dir, key.cluster, &cluster.template);
+        let access =
+            JobFileAccess::for_cluster(&self.settings.spool_dir, key.cluster, &cluster.template);
         if cluster.template.spool.is_some() {
-            spool::read_from(&mut spec, &access.inputs());
+            spool::redirect_inputs(&mut spec, &access.inputs());
         }
-        let near = self.shares_files(offer);
+        let shares_files = self.shares_files(offer);
         let sees_files =
-            near || super::sharing::is_on_own_site(&spec, offer, &self.settings.hostname);
-        let direct = self.settings.sharing.direct(&spec, offer, sees_files);
+            shares_files || super::sharing::is_on_own_site(&spec, offer, &self.settings.hostname);
+        let direct = self
+            .settings
+            .sharing
+            .direct_access(&spec, offer, sees_files);
         java::as_command(&mut spec, direct.directory);
         let is_resumed = job.checkpoints > 0;
         if let Some(directory) = access.checkpoint(key, job.checkpoints) {
@@ -344,9 +351,9 @@ impl QueueCore {
             node: placement.node,
             hosts: placement.hosts,
         };
-        let mut task = launch::build(id, &spec, offer, near, direct, &context, is_resumed);
-        if let Some(others) = self.autoclusters.custom_resources(placement.size) {
-            task.resources.add(others);
+        let mut task = launch::build(id, &spec, offer, shares_files, direct, &context, is_resumed);
+        if let Some(custom_resources) = self.autoclusters.custom_resources(placement.size) {
+            task.resources.add(custom_resources);
         }
         self.task_policy(job.size, job.priority, placement.node)
             .write(&mut task.labels);

@@ -455,17 +455,17 @@ pub struct QueueCore {
     idle: IdleJobs,
     autoclusters: Autoclusters,
     limits: ConcurrencyLimits,
-    rounds: PolicyRounds,
+    policy_rounds: PolicyRounds,
     /// The time of the current step.
     now: Timestamp,
     /// When this process took over the queue. Input URLs that were issued earlier are invalid.
     recovered_at: Timestamp,
     /// The largest offer of each agent, used as the description of its machine.
-    hosts: BTreeMap<AgentId, Offer>,
+    largest_offers: BTreeMap<AgentId, Offer>,
     /// The offers that are held for a parallel job.
-    gathering: GangOffers,
+    gang_offers: GangOffers,
     /// When to kill the nodes of a parallel job that outlive node 0.
-    lingering: BTreeMap<JobKey, Timestamp>,
+    node_kill_deadlines: BTreeMap<JobKey, Timestamp>,
     /// `TASK_UNREACHABLE` updates, and when they take effect.
     unreachable: BTreeMap<TaskId, (Timestamp, Update)>,
     /// From [`QueueInput::FailedStep`], until the next update.
@@ -480,7 +480,7 @@ impl QueueCore {
         let mut core = Self {
             nonces: Random::new(settings.seed),
             limits: ConcurrencyLimits::new(settings.limits.clone()),
-            rounds: PolicyRounds::default(),
+            policy_rounds: PolicyRounds::default(),
             now,
             scheduler: workload::scheduler(settings.role.clone()),
             settings,
@@ -495,15 +495,15 @@ impl QueueCore {
             clusters: BTreeMap::new(),
             jobs: UnfinishedJobs::default(),
             factories: factory::Factories::default(),
-            gathering: GangOffers::default(),
-            lingering: BTreeMap::new(),
+            gang_offers: GangOffers::default(),
+            node_kill_deadlines: BTreeMap::new(),
             unreachable: BTreeMap::new(),
             failed_step: None,
             tasks: BTreeMap::new(),
             idle: IdleJobs::default(),
             autoclusters: Autoclusters::default(),
             recovered_at: now,
-            hosts: BTreeMap::new(),
+            largest_offers: BTreeMap::new(),
             counts: QueueCounters::default(),
             out: QueueEffects::none(),
         };
@@ -524,7 +524,7 @@ impl QueueCore {
                 action,
                 selection,
                 reason,
-            } => self.on_act(now, ticket, action, &selection, reason),
+            } => self.on_job_action(now, ticket, action, &selection, reason),
             QueueInput::Edit {
                 ticket,
                 selection,
@@ -580,13 +580,13 @@ impl QueueCore {
 
     /// When [`QueueInput::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let lingers = self.lingering.values().min().copied();
+        let next_node_kill = self.node_kill_deadlines.values().min().copied();
         [
             self.scheduler.next_deadline(),
-            lingers,
+            next_node_kill,
             self.unreachable.values().map(|(at, _)| *at).min(),
-            self.next_round(),
-            self.gathering.next_deadline(),
+            self.next_policy_round(),
+            self.gang_offers.next_deadline(),
         ]
         .into_iter()
         .flatten()

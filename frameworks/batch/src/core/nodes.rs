@@ -52,7 +52,7 @@ impl QueueCore {
             .clusters
             .get(&key.cluster)
             .and_then(|cluster| cluster.image(key.proc));
-        let (meaning, acknowledgement) = (
+        let (run_update, acknowledgement) = (
             interpret_update(update, failed_step, image),
             update.acknowledgement(),
         );
@@ -61,17 +61,17 @@ impl QueueCore {
             return;
         };
         let is_unknown = update.state == TaskState::TaskUnknown;
-        if let NodeState::Ending(_, due) = &mut node.state
+        if let NodeState::Ending(_, pending_acknowledgement) = &mut node.state
             && !is_agent_lost(update.state)
         {
-            *due = acknowledgement.or_else(|| due.take());
+            *pending_acknowledgement = acknowledgement.or_else(|| pending_acknowledgement.take());
             return;
         }
         let killed = RunExit {
             signal: Some(15),
             ..RunExit::default()
         };
-        match meaning {
+        match run_update {
             RunUpdate::Exited(exit, _) => return self.on_node_exited(now, key, update, exit),
             _ if closing && update.sandbox.is_some() => {
                 return self.on_node_exited(now, key, update, killed);
@@ -126,7 +126,7 @@ impl QueueCore {
         };
         node.state = NodeState::Ending(exit, update.acknowledgement());
         let run = node.run.clone();
-        match self.transfer_of(key, (&run, number), exit, update.sandbox.as_ref()) {
+        match self.output_transfer_for(key, (&run, number), exit, update.sandbox.as_ref()) {
             Some(transfer) => self.out.then.push(QueueEffect::Transfer(transfer)),
             None => self.on_node_done(now, key, &update.task),
         }
@@ -182,14 +182,18 @@ impl QueueCore {
         {
             running.closing = true;
             self.persist_job(key);
-            self.lingering.insert(key, now + LINGER);
+            self.node_kill_deadlines.insert(key, now + LINGER);
         }
         true
     }
 
     /// Kills the nodes that outlive node 0. The kill is repeated because a call may be lost.
     pub(super) fn kill_lingering_nodes(&mut self, now: Timestamp) {
-        for (key, due) in self.lingering.iter_mut().filter(|(_, due)| **due <= now) {
+        for (key, due) in self
+            .node_kill_deadlines
+            .iter_mut()
+            .filter(|(_, due)| **due <= now)
+        {
             *due = now + KILL_RETRY_INTERVAL;
             let nodes = self
                 .jobs
@@ -207,13 +211,14 @@ impl QueueCore {
 
     /// Ends the runs of all nodes after the job's own run has ended.
     pub(super) fn detach_nodes(&mut self, key: JobKey, running: &ActiveRun) {
-        self.lingering.remove(&key);
+        self.node_kill_deadlines.remove(&key);
         for node in &running.nodes {
             match &node.state {
                 NodeState::Running => self.out.then.push(kill(node)),
-                NodeState::Ending(_, due) => {
-                    self.out.then.extend(due.clone().map(QueueEffect::Call))
-                }
+                NodeState::Ending(_, pending_acknowledgement) => self
+                    .out
+                    .then
+                    .extend(pending_acknowledgement.clone().map(QueueEffect::Call)),
                 NodeState::Done => continue,
             }
             self.tasks.remove(&node.run.task);

@@ -23,7 +23,7 @@ pub(super) struct OfferRemainder {
 }
 
 impl OfferRemainder {
-    pub(super) fn of(now: Timestamp, offer: &Offer) -> Self {
+    pub(super) fn from_offer(now: Timestamp, offer: &Offer) -> Self {
         let available =
             &(offer.resources).filter(|_, lot| !lot.is_revocable() && lot.disk().is_none());
         let ports = container::usable(&available.ports());
@@ -49,7 +49,7 @@ impl OfferRemainder {
 
     /// Whether a job of this size fits. A job that declares no run time is not limited by the
     /// agent's availability.
-    pub(super) fn fits(&self, size: JobSize, all: &Autoclusters) -> bool {
+    pub(super) fn fits(&self, size: JobSize, autoclusters: &Autoclusters) -> bool {
         (size.cpus_milli <= self.cpus_milli
             || (size.revocable && size.nodes == 0 && size.cpus_milli <= self.revocable_milli))
             && size.memory_mib <= self.memory_mib
@@ -57,13 +57,13 @@ impl OfferRemainder {
             && size.runtime_secs <= self.available_secs
             && size.ports <= self.n_ports
             && size.gpus <= self.gpus
-            && all
+            && autoclusters
                 .custom_resources(size)
-                .is_none_or(|others| self.custom_resources.contains(others))
+                .is_none_or(|custom| self.custom_resources.contains(custom))
     }
 
     /// Subtracts a size that fits. Returns whether it uses revocable cores.
-    pub(super) fn take(&mut self, size: JobSize, all: &Autoclusters) -> bool {
+    pub(super) fn subtract(&mut self, size: JobSize, autoclusters: &Autoclusters) -> bool {
         let is_revocable = size.cpus_milli > self.cpus_milli;
         if is_revocable {
             self.revocable_milli -= size.cpus_milli;
@@ -74,8 +74,8 @@ impl OfferRemainder {
         self.disk_mib -= size.disk_mib;
         self.gpus -= size.gpus;
         self.n_ports -= size.ports;
-        if let Some(others) = all.custom_resources(size) {
-            self.custom_resources.subtract(others);
+        if let Some(custom) = autoclusters.custom_resources(size) {
+            self.custom_resources.subtract(custom);
         }
         is_revocable
     }

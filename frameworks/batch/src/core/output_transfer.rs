@@ -34,14 +34,14 @@ impl WantedOutput {
     pub fn remap(&self, files: &mut [TransferFile]) {
         for file in files.iter_mut().filter(|file| !file.standard) {
             // HTCondor matches the name under which a file arrives.
-            let arrives = file.to.strip_prefix(&self.directory).unwrap_or_default();
+            let arrival_path = file.to.strip_prefix(&self.directory).unwrap_or_default();
             let paths = [
-                arrives.trim_start_matches('/').to_owned(),
+                arrival_path.trim_start_matches('/').to_owned(),
                 file.name.clone(),
             ];
             let pairs = paths
                 .iter()
-                .flat_map(|path| self.remaps.iter().map(move |it| (path, it)));
+                .flat_map(|path| self.remaps.iter().map(move |remap_pair| (path, remap_pair)));
             for (path, (name, destination)) in pairs {
                 let below = path.strip_prefix(name.trim_end_matches('/'));
                 match below {
@@ -72,7 +72,7 @@ pub enum OutputSelection {
 impl QueueCore {
     /// The output transfer for a run of a job's node that ended with `exit`. `None` if there is
     /// nothing to transfer.
-    pub(super) fn transfer_of(
+    pub(super) fn output_transfer_for(
         &self,
         key: JobKey,
         (run, node): (&JobRun, u32),
@@ -106,7 +106,7 @@ impl QueueCore {
             spec.checkpoint_files = None;
         }
         if cluster.template.spool.is_some() {
-            spool::write_to(&mut spec, &access.outputs(key));
+            spool::redirect_outputs(&mut spec, &access.outputs(key));
         }
         let checkpoint = (is_evicted || checkpoints::is_requested(&spec, exit))
             .then(|| access.checkpoint(key, job.checkpoints + 1))
@@ -114,7 +114,7 @@ impl QueueCore {
         if let Some(directory) = &checkpoint {
             spec = checkpoints::checkpoint_spec(directory, spec);
         }
-        let (files, wanted) = plan(&spec, sandbox);
+        let (files, wanted) = plan_transfer(&spec, sandbox);
         let wanted = wanted.filter(|_| !spec.output_on_success() || is_success(&spec, exit));
         let has_plugins = spec.plugins.is_some();
         (!files.is_empty() || wanted.is_some() || checkpoint.is_some() || has_plugins).then(|| {
@@ -157,7 +157,7 @@ fn remap_standard(spec: &mut JobSpec) {
 }
 
 /// The transfers of a run's standard output and error, and the selection of its other output files.
-fn plan(
+fn plan_transfer(
     spec: &JobSpec,
     sandbox: Option<&SandboxSummary>,
 ) -> (Vec<TransferFile>, Option<WantedOutput>) {
@@ -179,12 +179,12 @@ fn plan(
         None => (None, None),
     };
     standard("stdout", &spec.output, out, false);
-    let together = spec.output.is_some() && spec.output == spec.error;
-    standard("stderr", &spec.error, err, together);
-    (files, wanted(spec, sandbox))
+    let is_one_file = spec.output.is_some() && spec.output == spec.error;
+    standard("stderr", &spec.error, err, is_one_file);
+    (files, wanted_output(spec, sandbox))
 }
 
-fn wanted(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> Option<WantedOutput> {
+fn wanted_output(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> Option<WantedOutput> {
     if file_transfer(spec) == FileTransfer::No {
         return None;
     }
@@ -194,14 +194,14 @@ fn wanted(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> Option<WantedOutp
         }
         OutputSelection::Named(named.items.clone())
     } else {
-        let nothing = sandbox.is_some_and(|summary| {
+        let has_no_output = sandbox.is_some_and(|summary| {
             !summary.truncated
                 && summary
                     .files
                     .iter()
                     .all(|file| is_internal_file(&file.name))
         });
-        if nothing {
+        if has_no_output {
             return None;
         }
         let inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
@@ -281,17 +281,17 @@ pub fn changed_files(
             && touched
             && !is_internal_file(&entry.name)
             && !is_stream(&entry.name)
-            && is_plain(&entry.name)
+            && is_plain_name(&entry.name)
     };
     let wanted = entries.iter().filter(is_wanted);
     wanted
-        .map(|entry| TransferFile::of(entry, entry.name.clone(), directory))
+        .map(|entry| TransferFile::from_entry(entry, entry.name.clone(), directory))
         .collect()
 }
 
 impl TransferFile {
     /// The transfer of the sandbox file at `path` into `directory`.
-    pub fn of(entry: &SandboxEntry, path: String, directory: &str) -> Self {
+    pub fn from_entry(entry: &SandboxEntry, path: String, directory: &str) -> Self {
         Self {
             name: path,
             // The size of a symlink is not that of its target.
@@ -305,12 +305,12 @@ impl TransferFile {
 }
 
 /// Whether `name` is a single path component other than `.` and `..`.
-pub fn is_plain(name: &str) -> bool {
+pub fn is_plain_name(name: &str) -> bool {
     !name.is_empty() && !name.contains('/') && name != "." && name != ".."
 }
 
 /// Whether `path` is a relative path inside a sandbox.
-pub fn is_inside(path: &str) -> bool {
+pub fn is_inside_sandbox(path: &str) -> bool {
     let path = path.strip_suffix('/').unwrap_or(path);
     !path.is_empty() && path.split('/').all(|part| !part.is_empty() && part != "..") && path != "."
 }
@@ -367,10 +367,10 @@ mod tests {
     #[test]
     fn paths_stay_below_the_sandbox() {
         for inside in ["a", "a/", "a/b", "a.b/c..d"] {
-            assert!(is_inside(inside), "{inside}");
+            assert!(is_inside_sandbox(inside), "{inside}");
         }
         for outside in ["", "/", ".", "..", "/a", "a//b", "../a", "a/../../b"] {
-            assert!(!is_inside(outside), "{outside}");
+            assert!(!is_inside_sandbox(outside), "{outside}");
         }
     }
 }

@@ -19,43 +19,53 @@ pub const CURL: &str = "curl";
 /// The scheme of a URL in lower case. `None` for a path.
 pub fn scheme(url: &str) -> Option<String> {
     let (scheme, _) = url.split_once("://")?;
-    let proper = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-    (!scheme.is_empty() && scheme.chars().all(proper)).then(|| scheme.to_ascii_lowercase())
+    let is_scheme_char = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+    (!scheme.is_empty() && scheme.chars().all(is_scheme_char)).then(|| scheme.to_ascii_lowercase())
 }
 
 /// The job's plugin for the scheme of `url`, if it has one.
-fn plugin<'a>(spec: &'a JobSpec, url: &str) -> Option<&'a str> {
-    let (all, scheme) = (spec.plugins.as_ref()?, scheme(url)?);
-    Some(&all.items.iter().find(|plugin| plugin.name == scheme)?.value)
+fn plugin_for_url<'a>(spec: &'a JobSpec, url: &str) -> Option<&'a str> {
+    let (plugins, scheme) = (spec.plugins.as_ref()?, scheme(url)?);
+    Some(
+        &plugins
+            .items
+            .iter()
+            .find(|plugin| plugin.name == scheme)?
+            .value,
+    )
 }
 
 /// The plugin that fetches an input. `None` if the agent fetches it.
-pub(super) fn fetcher<'a>(spec: &'a JobSpec, url: &str) -> Option<&'a str> {
-    plugin(spec, url).filter(|plugin| *plugin != CURL)
+pub(super) fn input_plugin<'a>(spec: &'a JobSpec, url: &str) -> Option<&'a str> {
+    plugin_for_url(spec, url).filter(|plugin| *plugin != CURL)
 }
 
 /// A line of shell script that calls `function` with `words`, each quoted.
-fn line(function: &str, words: &[&str]) -> String {
+fn shell_call(function: &str, words: &[&str]) -> String {
     let words = words.iter().map(|word| format!(" {}", shell::quote(word)));
     format!("{function}{}\n", words.collect::<String>())
 }
 
 /// The lines of the wrapper script that upload the job's output to URLs.
-fn uploads(spec: &JobSpec) -> String {
+fn upload_script(spec: &JobSpec) -> String {
     let mut script = String::new();
     let mut remapped = Vec::new();
     for remap in spec.output_remaps.iter().flat_map(|list| &list.items) {
         remapped.push(remap.name.as_str());
-        if let Some(plugin) = plugin(spec, &remap.value) {
-            script += &line("upload", &[plugin, &remap.value, &remap.name]);
+        if let Some(plugin) = plugin_for_url(spec, &remap.value) {
+            script += &shell_call("upload", &[plugin, &remap.value, &remap.name]);
         }
     }
-    let Some(plugin) = plugin(spec, spec.output_destination()) else {
+    let Some(plugin) = plugin_for_url(spec, spec.output_destination()) else {
         return script;
     };
-    let to = spec.output_destination().trim_end_matches('/');
+    let destination = spec.output_destination().trim_end_matches('/');
     let Some(named) = &spec.transfer_output else {
-        return script + &line("upload_new", &[vec![plugin, to], remapped].concat());
+        return script
+            + &shell_call(
+                "upload_new",
+                &[vec![plugin, destination], remapped].concat(),
+            );
     };
     for name in named
         .items
@@ -63,11 +73,13 @@ fn uploads(spec: &JobSpec) -> String {
         .filter(|name| !remapped.contains(&name.as_str()))
     {
         let url = match name {
-            name if spec.preserve_paths() => format!("{to}/{}", name.trim_end_matches('/')),
-            name if name.ends_with('/') => to.to_owned(),
-            name => format!("{to}/{}", base_name(name)),
+            name if spec.preserve_paths() => {
+                format!("{destination}/{}", name.trim_end_matches('/'))
+            }
+            name if name.ends_with('/') => destination.to_owned(),
+            name => format!("{destination}/{}", base_name(name)),
         };
-        script += &line("upload", &[plugin, &url, name]);
+        script += &shell_call("upload", &[plugin, &url, name]);
     }
     script
 }
@@ -76,12 +88,12 @@ fn uploads(spec: &JobSpec) -> String {
 pub(super) fn wrap(spec: &JobSpec, program: &mut JobProgram) {
     let mut script = include_str!("plugins.sh").to_owned();
     for url in spec.transfer_input.iter().flat_map(|list| &list.items) {
-        if let Some(plugin) = fetcher(spec, url) {
-            script += &line("transfer in", &[plugin, url, base_name(url)]);
+        if let Some(plugin) = input_plugin(spec, url) {
+            script += &shell_call("transfer in", &[plugin, url, base_name(url)]);
         }
     }
     script += "mark_start\n";
-    let uploads = uploads(spec);
+    let uploads = upload_script(spec);
     if uploads.is_empty() {
         script += "exec \"$@\"\n";
     } else {

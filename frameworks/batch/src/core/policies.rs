@@ -50,8 +50,9 @@ pub(super) enum ExitPolicyVerdict {
 }
 
 fn policy_text<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {
-    let mut all = spec.policies.iter().flat_map(|list| &list.items);
-    all.find(|policy| policy.name == name)
+    let mut policies = spec.policies.iter().flat_map(|list| &list.items);
+    policies
+        .find(|policy| policy.name == name)
         .map(|policy| policy.value.as_str())
 }
 
@@ -63,22 +64,22 @@ fn triggered_reason(spec: &JobSpec, name: &str) -> String {
 }
 
 fn is_periodic(spec: &JobSpec) -> bool {
-    let all = spec.policies.iter().flat_map(|list| &list.items);
+    let policies = spec.policies.iter().flat_map(|list| &list.items);
     let periodic = |name: &str| name.starts_with("Periodic") || name.starts_with("Allowed");
-    all.into_iter().any(|policy| periodic(&policy.name))
+    policies.into_iter().any(|policy| periodic(&policy.name))
 }
 
 /// Evaluates a job's policies against its ad.
 struct PolicyEvaluator<'a> {
     spec: &'a JobSpec,
     ad: ClassAd,
-    surroundings: AdEnvironment,
+    environment: AdEnvironment,
 }
 
 impl PolicyEvaluator<'_> {
     fn evaluate(&self, name: &str) -> Option<AdValue> {
         let expression = policy_text(self.spec, name)?.parse::<AdExpression>().ok()?;
-        Some(expression.evaluate(&self.ad, None, &self.surroundings))
+        Some(expression.evaluate(&self.ad, None, &self.environment))
     }
 
     /// Whether the policy evaluates to true. A missing or non-boolean result counts as false.
@@ -113,7 +114,7 @@ pub(super) fn may_stay_in_queue(spec: &JobSpec) -> bool {
 
 impl QueueCore {
     /// The environment in which expressions are evaluated.
-    pub(crate) fn surroundings(&self, now: Timestamp) -> AdEnvironment {
+    pub(crate) fn ad_environment(&self, now: Timestamp) -> AdEnvironment {
         AdEnvironment {
             now: i64::try_from(now.as_millis() / 1000).unwrap_or(i64::MAX),
             zone: self.settings.zone.clone(),
@@ -133,14 +134,14 @@ impl QueueCore {
         view.spec = Some(Box::new(spec.clone()));
         Some(PolicyEvaluator {
             spec,
-            ad: job_ad::of(&view, now.as_secs_f64()),
-            surroundings: self.surroundings(now),
+            ad: job_ad::from_view(&view, now.as_secs_f64()),
+            environment: self.ad_environment(now),
         })
     }
 
     /// Decides what happens to a job whose run ended with `exit`. HTCondor: `OnExitRemove =
     /// NumJobCompletions > JobMaxRetries || ExitCode is ... || the submitter's expression`.
-    pub(super) fn on_exit(
+    pub(super) fn exit_policy_verdict(
         &self,
         now: Timestamp,
         key: JobKey,
@@ -189,12 +190,11 @@ impl QueueCore {
         let spec = job.spec(key, cluster);
         let number = |name: &str| policy_text(&spec, name)?.parse::<u64>().ok();
         let current = job.size.memory_mib;
-        let increase =
-            number("RetryRequestMemoryIncrease").map(|more| current.saturating_add(more));
-        let wanted = number("RetryRequestMemory").filter(|more| *more > current);
+        let increase = number("RetryRequestMemoryIncrease").map(|mib| current.saturating_add(mib));
+        let wanted = number("RetryRequestMemory").filter(|mib| *mib > current);
         let wanted = wanted.or(increase)?;
         let max = number("RetryRequestMemoryMax").unwrap_or(u64::MAX);
-        Some(wanted.min(max)).filter(|more| *more > current)
+        Some(wanted.min(max)).filter(|mib| *mib > current)
     }
 
     /// Evaluates the resource request expressions of a job again after it has run.
@@ -215,8 +215,7 @@ impl QueueCore {
         let mut edits = job.edits.as_deref().cloned().unwrap_or_default();
         for request in &requests.items {
             let expression = request.value.parse::<AdExpression>().ok();
-            let value =
-                expression.map(|e| e.evaluate(&evaluator.ad, None, &evaluator.surroundings));
+            let value = expression.map(|e| e.evaluate(&evaluator.ad, None, &evaluator.environment));
             let amount = value.and_then(|value| value.as_f64());
             let amount = |parts| positive_amount(&amount?.to_string(), parts);
             match request.name.as_str() {
@@ -251,51 +250,58 @@ impl QueueCore {
         specs: impl IntoIterator<Item = &'a JobSpec>,
     ) {
         if specs.into_iter().any(is_periodic) {
-            self.rounds.clusters.insert(id);
+            self.policy_rounds.clusters.insert(id);
         }
     }
 
     /// Whether jobs of a cluster have periodic policies.
     pub(super) fn has_periodic_policies(&self, id: u32) -> bool {
-        self.rounds.clusters.contains(&id)
+        self.policy_rounds.clusters.contains(&id)
     }
 
     /// When periodic policies are evaluated next.
-    pub(super) fn next_round(&self) -> Option<Timestamp> {
-        (!self.rounds.clusters.is_empty()).then_some(self.rounds.due)
+    pub(super) fn next_policy_round(&self) -> Option<Timestamp> {
+        (!self.policy_rounds.clusters.is_empty()).then_some(self.policy_rounds.due)
     }
 
     /// Evaluates the periodic policies of the next batch of jobs, if a round is due.
     pub(super) fn run_policy_round(&mut self, now: Timestamp) {
-        if self.next_round().is_none_or(|due| due > now) {
+        if self.next_policy_round().is_none_or(|due| due > now) {
             return;
         }
-        let clusters = std::mem::take(&mut self.rounds.clusters);
-        let after = self.rounds.after;
+        let clusters = std::mem::take(&mut self.policy_rounds.clusters);
+        let after = self.policy_rounds.after;
         let from = after.map_or(0, |key| key.cluster);
         let mut keys = Vec::new();
         for id in clusters.range(from..) {
-            let begin = after
+            let first_proc = after
                 .filter(|after| after.cluster == *id)
                 .map_or(0, |after| after.proc + 1);
-            let room = JOBS_PER_STEP_MAX - keys.len();
-            keys.extend(self.jobs.of(*id, begin).take(room).map(|(key, _)| key));
+            let n_remaining = JOBS_PER_STEP_MAX - keys.len();
+            keys.extend(
+                self.jobs
+                    .of_cluster(*id, first_proc)
+                    .take(n_remaining)
+                    .map(|(key, _)| key),
+            );
             if keys.len() == JOBS_PER_STEP_MAX {
                 break;
             }
         }
-        self.rounds.clusters = clusters;
+        self.policy_rounds.clusters = clusters;
         if keys.len() == JOBS_PER_STEP_MAX {
-            self.rounds.after = keys.last().copied();
+            self.policy_rounds.after = keys.last().copied();
         } else {
-            self.rounds.after = None;
-            self.rounds.due = now + PERIODIC_INTERVAL;
+            self.policy_rounds.after = None;
+            self.policy_rounds.due = now + PERIODIC_INTERVAL;
         }
         for key in keys {
             self.apply_periodic_policies(now, key);
         }
         let clusters = &self.clusters;
-        self.rounds.clusters.retain(|id| clusters.contains_key(id));
+        self.policy_rounds
+            .clusters
+            .retain(|id| clusters.contains_key(id));
     }
 
     pub(super) fn apply_periodic_policies(&mut self, now: Timestamp, key: JobKey) {
@@ -307,7 +313,7 @@ impl QueueCore {
         if !is_periodic(&spec) {
             return;
         }
-        let (held, running_since) = match &job.state {
+        let (hold_code, running_since) = match &job.state {
             BatchJobState::Held { code, .. } => (Some(*code), None),
             BatchJobState::Running(running)
                 if running.ending.is_some() || running.eviction.is_some() =>
@@ -324,7 +330,7 @@ impl QueueCore {
             self.remove(now, key, &triggered_reason(&spec, "PeriodicRemove"));
             return;
         }
-        if let Some(code) = held {
+        if let Some(code) = hold_code {
             // A job that a user held is released only by a user.
             if ![BY_USER, HELD_AT_SUBMISSION].contains(&code)
                 && evaluator.is_true("PeriodicRelease")

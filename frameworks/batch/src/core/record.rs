@@ -387,7 +387,7 @@ impl StoredCluster {
             batch_name: self.batch_name.into(),
             submitted: Timestamp::from_nanos(self.submitted),
             template: self.template.unwrap_or_default(),
-            runs: self
+            proc_ranges: self
                 .runs
                 .into_iter()
                 .map(|run| (run.first, run.changes))
@@ -422,28 +422,28 @@ impl QueueCore {
         }
         for (id, stored) in clusters {
             let factory = factories.remove(&id);
-            let existing = factory.as_ref().map_or(stored.total, |f| f.next);
-            self.admit_cluster(id, stored.restore(), existing, &mut jobs, &ended);
+            let n_materialized = factory.as_ref().map_or(stored.total, |f| f.next);
+            self.admit_cluster(id, stored.restore(), n_materialized, &mut jobs, &ended);
             if let Some(factory) = factory {
                 self.add_factory(id, factory);
             }
         }
     }
 
-    /// Adds a cluster and its first `existing` jobs, applying their changes since submission.
+    /// Adds a cluster and its first `n_materialized` jobs, applying their changes since submission.
     pub(super) fn admit_cluster(
         &mut self,
         id: u32,
         mut cluster: JobCluster,
-        existing: u32,
+        n_materialized: u32,
         changed: &mut BTreeMap<JobKey, StoredJob>,
         ended: &BTreeMap<JobKey, FinishedJobOutcome>,
     ) {
         let key = |proc| JobKey { cluster: id, proc };
-        let done = ended.range(key(0)..key(existing)).count();
-        self.jobs.reserve(id, existing as usize - done);
+        let n_ended = ended.range(key(0)..key(n_materialized)).count();
+        self.jobs.reserve(id, n_materialized as usize - n_ended);
         let mut variants = BTreeMap::new();
-        for key in (0..existing).map(key) {
+        for key in (0..n_materialized).map(key) {
             if let Some(end) = ended.get(&key) {
                 match end {
                     FinishedJobOutcome::Removed => cluster.removed += 1,
@@ -456,7 +456,7 @@ impl QueueCore {
             let variant = variants.entry(cluster.variant(key.proc));
             let mut job = variant.or_insert_with(submitted).clone();
             if let Some(stored) = changed.remove(&key) {
-                apply(&mut job, &stored);
+                restore_job_state(&mut job, &stored);
                 self.recompute_size((id, &cluster), key.proc, &mut job);
                 self.register_periodic_policies(id, job.edits.as_deref());
             }
@@ -478,7 +478,7 @@ impl QueueCore {
             self.autoclusters
                 .size_and_priority((id, cluster), proc, None, default);
         let mut job = BatchJob::new(size, priority, cluster.submitted);
-        if cluster.hold(proc) {
+        if cluster.is_submitted_held(proc) {
             job.state = BatchJobState::Held {
                 code: HELD_AT_SUBMISSION,
                 subcode: 0,
@@ -515,7 +515,12 @@ impl QueueCore {
                 self.limits.acquire(&running.shares);
                 running.charged_to = job.size.charge();
                 let accounts = &mut self.autoclusters.accounts;
-                accounts.record_usage(job.size.account, job.size.all_cpus_milli(), true, self.now);
+                accounts.record_usage(
+                    job.size.account,
+                    job.size.total_cpus_milli(),
+                    true,
+                    self.now,
+                );
                 self.tasks
                     .extend(running.runs().map(|run| (run.task.clone(), key)));
             }
@@ -534,7 +539,7 @@ impl QueueCore {
 }
 
 /// Restores the persisted state of a job on top of the job as it was submitted.
-fn apply(job: &mut BatchJob, stored: &StoredJob) {
+fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
     job.since = Timestamp::from_nanos(stored.since);
     job.starts = stored.starts;
     job.holds = stored.holds;

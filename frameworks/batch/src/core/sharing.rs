@@ -70,13 +70,13 @@ pub(super) fn is_on_own_site(spec: &JobSpec, offer: &Offer, hostname: &str) -> b
     let is_local = |path: &&str| {
         ["/tmp", "/var/tmp", "/dev/shm"]
             .iter()
-            .any(|it| Path::new(path).starts_with(it))
+            .any(|item| Path::new(path).starts_with(item))
     };
     offer.text_attribute(pools::SUBMIT_HOST).is_some_and(is_own)
         && !offer
             .attributes
             .iter()
-            .any(|it| it.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN))
+            .any(|item| item.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN))
         && ![
             spec.initial_dir(),
             spec.executable(),
@@ -91,13 +91,19 @@ pub(super) fn is_on_own_site(spec: &JobSpec, offer: &Offer, hostname: &str) -> b
 impl FileSharing {
     /// Decides which files a run on `offer` accesses directly. `is_near` is whether the agent is on
     /// the queue's machine or Slurm site.
-    pub(super) fn direct(&self, spec: &JobSpec, offer: &Offer, is_near: bool) -> DirectFileAccess {
+    pub(super) fn direct_access(
+        &self,
+        spec: &JobSpec,
+        offer: &Offer,
+        is_near: bool,
+    ) -> DirectFileAccess {
         let mut attributes = offer.attributes.iter();
-        let domain = attributes.find(|it| it.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN));
+        let domain =
+            attributes.find(|attribute| attribute.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN));
         let declared = self.domain.as_ref().zip(domain);
-        let in_domain = declared.map(|(own, other)| match &other.value {
-            AttributeValue::Text(name) => own.eq_ignore_ascii_case(name),
-            AttributeValue::Scalar(number) => *own == number.to_string(),
+        let in_domain = declared.map(|(local_domain, other)| match &other.value {
+            AttributeValue::Text(name) => local_domain.eq_ignore_ascii_case(name),
+            AttributeValue::Scalar(number) => *local_domain == number.to_string(),
             AttributeValue::Ranges(_) | AttributeValue::Set(_) => false,
         });
         let has_access = spec.user.is_some() || self.runs_as_queue;
@@ -118,8 +124,9 @@ impl FileSharing {
         let writes =
             |path: &str, streams: bool| can_write && !path.is_empty() && (directory || streams);
         let is_one_file = spec.output == spec.error;
-        let streams =
-            |own: bool| own || (is_one_file && (spec.stream_output() || spec.stream_error()));
+        let streams = |local_domain: bool| {
+            local_domain || (is_one_file && (spec.stream_output() || spec.stream_error()))
+        };
         DirectFileAccess {
             directory,
             output: writes(spec.output(), streams(spec.stream_output())),

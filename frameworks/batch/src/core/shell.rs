@@ -1,9 +1,10 @@
 //! The wrapper script for a job without an image: it writes the ads, changes directory and
 //! redirects streams.
 //!
-//! It is the fallback for runs that cannot use [`super::startup`], and both must behave alike. If
-//! it cannot start the job, it leaves a file in the sandbox whose name gives the cause. The agent
-//! lists the sandbox in its last update, so the queue learns the cause without another request.
+//! It is the fallback for runs that cannot use [`super::startup_steps`], and both must behave
+//! alike. If it cannot start the job, it leaves a file in the sandbox whose name gives the cause.
+//! The agent lists the sandbox in its last update, so the queue learns the cause without another
+//! request.
 
 use std::collections::BTreeMap;
 
@@ -159,7 +160,7 @@ pub(super) fn failure(sandbox: &SandboxSummary) -> Option<(&str, u32)> {
 
 /// HTCondor's hold code for a [`failure`], and the reason.
 pub(super) fn hold_for((step, errno): (&str, u32), spec: &JobSpec, host: &str) -> (u32, String) {
-    let (code, what, path) = match step {
+    let (code, action, path) = match step {
         "directory" => (14, "enter the initial directory", spec.initial_dir()),
         "input" => (8, "read the input file", spec.input()),
         "output" => (7, "write the output file", spec.output()),
@@ -167,12 +168,12 @@ pub(super) fn hold_for((step, errno): (&str, u32), spec: &JobSpec, host: &str) -
         "interpreter" => (6, "execute the interpreter (`#!`) of", spec.executable()),
         _ => (6, "execute", spec.executable()),
     };
-    let why = match errno {
+    let cause = match errno {
         2 => "no such file or directory",
         _ => "permission denied",
     };
     let reason = format!(
-        "cannot {what} {path} on {host}: {why}; fix that and release the job, or submit it with \
+        "cannot {action} {path} on {host}: {cause}; fix that and release the job, or submit it with \
          should_transfer_files = YES if the agent does not share these files"
     );
     (code, reason)

@@ -24,7 +24,7 @@ pub struct JobFileAccess {
 
 impl JobFileAccess {
     /// The access rules for the cluster with this template, in a queue whose spool is `root`.
-    pub fn of(root: &str, cluster: u32, template: &JobSpec) -> Self {
+    pub fn for_cluster(root: &str, cluster: u32, template: &JobSpec) -> Self {
         Self {
             user: template.user.clone(),
             spool_dir: format!("{root}/{}", spool_dir_name(cluster, template)),
@@ -111,14 +111,14 @@ pub fn inputs(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
 }
 
 /// Redirects a spooled job's input paths into `directory`.
-pub(super) fn read_from(spec: &mut JobSpec, directory: &str) {
+pub(super) fn redirect_inputs(spec: &mut JobSpec, directory: &str) {
     spec.set_file_transfer(FileTransfer::Yes);
     inputs(spec).for_each(|path| *path = rebase_path(directory, path));
     spec.initial_dir = Some(rebase_path(directory, spec.initial_dir()));
 }
 
 /// Redirects a spooled job's output paths into `directory`.
-pub(super) fn write_to(spec: &mut JobSpec, directory: &str) {
+pub(super) fn redirect_outputs(spec: &mut JobSpec, directory: &str) {
     spec.set_file_transfer(FileTransfer::Yes);
     let remaps = spec
         .output_remaps
@@ -130,10 +130,10 @@ pub(super) fn write_to(spec: &mut JobSpec, directory: &str) {
         &mut spec.error,
         &mut spec.output_destination,
     ];
-    let all = remaps
+    let paths = remaps
         .map(|remap| &mut remap.value)
         .chain(single.into_iter().flatten());
-    for path in all.filter(|path| path.starts_with('/')) {
+    for path in paths.filter(|path| path.starts_with('/')) {
         *path = rebase_path(directory, path);
     }
 }
@@ -142,7 +142,7 @@ impl QueueCore {
     /// The file access rules of an unfinished job.
     pub fn access(&self, key: JobKey) -> Option<JobFileAccess> {
         let template = &self.clusters.get(&key.cluster)?.template;
-        Some(JobFileAccess::of(
+        Some(JobFileAccess::for_cluster(
             &self.settings.spool_dir,
             key.cluster,
             template,
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn paths_cannot_escape_a_clusters_spool_with_the_queues_permissions() {
         assert_eq!(rebase_path("/k", "/a/../../../b/./c/"), "/k/b/c/");
-        let access = JobFileAccess::of("/k", 1, &JobSpec::default());
+        let access = JobFileAccess::for_cluster("/k", 1, &JobSpec::default());
         assert!(access.is_in_spool("/k/1/in/a"));
         for other in ["/k/12/in/a", "/k/1/../2/in/a", "/k/1.1.0.log", "/home/a"] {
             assert!(!access.is_in_spool(other), "{other}");

@@ -12,7 +12,7 @@ use super::error::{InvalidQueueRequest, JobSpecError};
 use super::event_log::JobLogEvent;
 use super::factory::StoredFactory;
 use super::job::{JobKey, n_nodes};
-use super::output_transfer::is_inside;
+use super::output_transfer::is_inside_sandbox;
 use super::record::{QueueRecord, StoredChanges, StoredCluster};
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use super::{container, plugins};
@@ -90,7 +90,10 @@ impl QueueCore {
             check_cluster(cluster).map_err(|error| QueueRejection::Invalid(error.into()))?;
             // A factory waits for room in the queue.
             if !spec::is_late_materialized(&cluster.template) {
-                let counts = cluster.procs.iter().map(|run| u64::from(run.count));
+                let counts = cluster
+                    .procs
+                    .iter()
+                    .map(|proc_range| u64::from(proc_range.count));
                 n_requested += counts.sum::<u64>();
             }
             if let Some(id) = cluster.cluster
@@ -136,12 +139,12 @@ impl QueueCore {
     fn add_cluster(&mut self, now: Timestamp, id: u32, submission: ClusterSubmission) -> u32 {
         let mut total = 0u32;
         let mut runs = Vec::with_capacity(submission.procs.len());
-        for run in submission.procs {
+        for proc_range in submission.procs {
             runs.push(StoredChanges {
                 first: total,
-                changes: run.changes,
+                changes: proc_range.changes,
             });
-            total = total.saturating_add(run.count);
+            total = total.saturating_add(proc_range.count);
         }
         let stored = StoredCluster {
             owner: submission.owner,
@@ -157,18 +160,18 @@ impl QueueCore {
             .persist
             .push(QueueRecord::Cluster(id, Box::new(stored)));
         let is_late = spec::is_late_materialized(&cluster.template);
-        let existing = if is_late { 0 } else { total };
+        let n_materialized = if is_late { 0 } else { total };
         self.admit_cluster(
             id,
             cluster,
-            existing,
+            n_materialized,
             &mut BTreeMap::new(),
             &BTreeMap::new(),
         );
         self.autoclusters
             .collect_garbage(self.jobs.iter().map(|(_, job)| job.size.autocluster));
         self.counts.submitted += u64::from(total);
-        self.log_submission(now, id, 0..existing);
+        self.log_submission(now, id, 0..n_materialized);
         if is_late {
             self.add_factory(id, StoredFactory::default());
             self.persist_factory(id);
@@ -183,8 +186,8 @@ impl QueueCore {
         let template = self.clusters.get(&id).map(|cluster| &cluster.template);
         let attributes = template.and_then(|spec| spec.attributes.as_ref());
         let node = (attributes.iter().flat_map(|list| &list.items))
-            .find(|one| one.name == "DAGNodeName")
-            .map(|one| one.value.trim_matches('"').to_owned());
+            .find(|attribute| attribute.name == "DAGNodeName")
+            .map(|attribute| attribute.value.trim_matches('"').to_owned());
         let (host, node) = (&*self.settings.hostname.clone(), node.as_deref());
         for proc in procs {
             let key = JobKey { cluster: id, proc };
@@ -199,8 +202,12 @@ fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecError> {
     if cluster.owner.len() > NAME_MAX || cluster.batch_name.len() > NAME_MAX {
         return Err(JobSpecError::NameTooLong { max: NAME_MAX });
     }
-    let jobs: u64 = cluster.procs.iter().map(|run| u64::from(run.count)).sum();
-    if jobs == 0 || cluster.procs.iter().any(|run| run.count == 0) {
+    let jobs: u64 = cluster
+        .procs
+        .iter()
+        .map(|proc_range| u64::from(proc_range.count))
+        .sum();
+    if jobs == 0 || cluster.procs.iter().any(|proc_range| proc_range.count == 0) {
         return Err(JobSpecError::NoJobs);
     }
     if jobs > u64::from(u32::MAX) {
@@ -227,7 +234,10 @@ fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecError> {
             return Err(JobSpecError::TooManyMarks);
         }
     }
-    let changes = cluster.procs.iter().filter_map(|run| run.changes.as_ref());
+    let changes = cluster
+        .procs
+        .iter()
+        .filter_map(|proc_range| proc_range.changes.as_ref());
     let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
     changes.chain(patterns).try_for_each(|changes| {
         check_spec(changes)?;
@@ -239,39 +249,39 @@ fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecError> {
 /// program.
 pub(super) fn check_length(changes: &JobSpec, template: &JobSpec) -> Result<(), JobSpecError> {
     /// `MAX_ARG_STRLEN`, which includes the terminating NUL.
-    const ONE_MAX: usize = 128 * 1024 - 1;
+    const STRING_LEN_MAX: usize = 128 * 1024 - 1;
     /// Three quarters of `_STK_LIM`: the maximum under any stack size limit.
-    const ALL_MAX: usize = 6 * 1024 * 1024;
+    const TOTAL_LEN_MAX: usize = 6 * 1024 * 1024;
     let arguments = changes.arguments.as_ref().or(template.arguments.as_ref());
     let variables = changes
         .environment
         .as_ref()
         .or(template.environment.as_ref());
-    let mut all = 0;
+    let mut total_len = 0;
     for argument in arguments.iter().flat_map(|list| &list.items) {
-        if argument.len() > ONE_MAX {
+        if argument.len() > STRING_LEN_MAX {
             return Err(JobSpecError::ArgumentTooLong {
                 len: argument.len(),
-                max: ONE_MAX,
+                max: STRING_LEN_MAX,
             });
         }
-        all += argument.len() + 9;
+        total_len += argument.len() + 9;
     }
     for variable in variables.iter().flat_map(|list| &list.items) {
         let length = variable.name.len() + 1 + variable.value.len();
-        if length > ONE_MAX {
+        if length > STRING_LEN_MAX {
             return Err(JobSpecError::VariableTooLong {
                 name: variable.name.clone(),
                 len: length,
-                max: ONE_MAX,
+                max: STRING_LEN_MAX,
             });
         }
-        all += length + 9;
+        total_len += length + 9;
     }
-    if all > ALL_MAX {
+    if total_len > TOTAL_LEN_MAX {
         return Err(JobSpecError::CommandTooLong {
-            len: all,
-            max: ALL_MAX,
+            len: total_len,
+            max: TOTAL_LEN_MAX,
         });
     }
     Ok(())
@@ -331,8 +341,8 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
         &spec.dag_log,
         &spec.output_destination,
     ];
-    let mut all = listed.chain(pairs).chain(single.into_iter().flatten());
-    if let Some(bad) = all.find(|text| text.contains('\0')) {
+    let mut texts = listed.chain(pairs).chain(single.into_iter().flatten());
+    if let Some(bad) = texts.find(|text| text.contains('\0')) {
         return Err(JobSpecError::NulByte { text: bad.clone() });
     }
     let paths = [
@@ -378,7 +388,7 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
     let outputs = spec.transfer_output.iter().chain(&spec.checkpoint_files);
     if let Some(bad) = outputs
         .flat_map(|list| &list.items)
-        .find(|name| !is_inside(name))
+        .find(|name| !is_inside_sandbox(name))
     {
         return Err(JobSpecError::OutputOutsideSandbox { path: bad.clone() });
     }
@@ -398,7 +408,7 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
     let remaps = spec.output_remaps.iter().flat_map(|list| &list.items);
     if let Some(bad) = remaps
         .into_iter()
-        .find(|remap| !is_inside(&remap.name) || !is_destination(&remap.value))
+        .find(|remap| !is_inside_sandbox(&remap.name) || !is_destination(&remap.value))
     {
         return Err(JobSpecError::InvalidRemap {
             name: bad.name.clone(),
@@ -418,7 +428,8 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
         return Err(JobSpecError::MemoryOutOfRange);
     }
     let expressions = [&spec.policies, &spec.requests].into_iter().flatten();
-    let expressions = expressions.flat_map(|list| list.items.iter().map(|one| &one.value));
+    let expressions =
+        expressions.flat_map(|list| list.items.iter().map(|variable| &variable.value));
     let preferences = [&spec.requirements, &spec.rank].into_iter().flatten();
     for text in preferences.chain(expressions) {
         if let Err(error) = text.parse::<AdExpression>() {

@@ -51,7 +51,7 @@ pub struct JobSelectionSet {
 
 impl JobSelectionSet {
     /// Indexes a selection. `None` selects every job.
-    pub fn of(selection: Option<&JobSelection>) -> Self {
+    pub fn new(selection: Option<&JobSelection>) -> Self {
         Self {
             all: selection.is_none_or(JobSelection::all),
             clusters: selection
@@ -87,7 +87,7 @@ impl QueueCore {
     /// A page of unfinished jobs, and whether there are more.
     pub fn list(&self, request: &ListJobsRequest, limit: usize) -> (Vec<JobView>, bool) {
         let (selected, states) = (
-            JobSelectionSet::of(request.selection.as_ref()),
+            JobSelectionSet::new(request.selection.as_ref()),
             &request.states,
         );
         let (first, proc) = request
@@ -99,7 +99,10 @@ impl QueueCore {
             .range(first..)
             .filter(|(id, _)| selected.overlaps_cluster(**id))
         {
-            for (key, job) in self.jobs.of(*id, if *id == first { proc } else { 0 }) {
+            for (key, job) in self
+                .jobs
+                .of_cluster(*id, if *id == first { proc } else { 0 })
+            {
                 let is_in_state =
                     states.is_empty() || states.iter().any(|state| state == state_name(job));
                 if !selected.contains(key) || !is_in_state {
@@ -139,7 +142,7 @@ impl QueueCore {
             let unmaterialized = pending.end - pending.start;
             let (mut idle, mut running, mut held) = (unmaterialized, 0, 0);
             let (mut first, mut last) = (None, None);
-            for (key, job) in self.jobs.of(*id, 0) {
+            for (key, job) in self.jobs.of_cluster(*id, 0) {
                 first = first.or(Some(key.proc));
                 last = Some(key.proc);
                 match job.state {
@@ -172,9 +175,9 @@ impl QueueCore {
     /// For a cluster with unfinished jobs: the total number of jobs, how many have ended, and how
     /// many of those failed or were removed.
     pub fn progress(&self, cluster: u32) -> Option<(u32, u32, u32)> {
-        let c = self.clusters.get(&cluster)?;
-        let failed = c.failed + c.removed;
-        Some((c.total, c.completed + failed, failed))
+        let job_cluster = self.clusters.get(&cluster)?;
+        let failed = job_cluster.failed + job_cluster.removed;
+        Some((job_cluster.total, job_cluster.completed + failed, failed))
     }
 
     /// Adds the complete description to each view of an unfinished job.
@@ -258,9 +261,9 @@ pub fn history_view(
         spec = spec::overlay(&spec, edits);
     }
     let services = services(&spec);
-    let whole = Box::new(spec.clone());
+    let full_spec = Box::new(spec.clone());
     let mut view = base_view(key, cluster, spec, default_memory_mib);
-    view.spec = Some(whole);
+    view.spec = Some(full_spec);
     let state = if end.removed { "removed" } else { "completed" };
     view.state = state.to_owned();
     let at = Timestamp::from_nanos(end.at).as_secs_f64();

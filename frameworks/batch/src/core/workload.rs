@@ -63,7 +63,7 @@ impl Workload for QueueCore {
             SchedulingEvent::Update(update) => self.receive_update(self.now, update),
             SchedulingEvent::PlanChanged { previous, .. } => self.on_plan(&previous),
             SchedulingEvent::AgentLost(agent) => self.on_agent_lost(self.now, &agent),
-            SchedulingEvent::OfferLost(id) => self.gathering.offers.retain(|it| it.id != id),
+            SchedulingEvent::OfferLost(id) => self.gang_offers.offers.retain(|it| it.id != id),
             // The jobs of the rejected role use the queue's own role instead.
             SchedulingEvent::RoleRefused(_) => self.request_reschedule(),
             _ => {}

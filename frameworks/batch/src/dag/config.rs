@@ -21,7 +21,7 @@ pub enum DagConfigError {
 /// # Errors
 /// A line is not an assignment or has an invalid value. Only the first is reported.
 pub fn apply(limits: &mut DagLimits, text: &str) -> Result<Vec<String>, DagConfigError> {
-    let mut others = Vec::new();
+    let mut ignored = Vec::new();
     for (line, number) in text.lines().map(str::trim).zip(1..) {
         if line.is_empty() || line.starts_with('#') {
             continue;
@@ -56,8 +56,8 @@ pub fn apply(limits: &mut DagLimits, text: &str) -> Result<Vec<String>, DagConfi
                         text: shorten(line),
                     })?
             }
-            other => others.push(other.to_owned()),
+            other => ignored.push(other.to_owned()),
         }
     }
-    Ok(others)
+    Ok(ignored)
 }

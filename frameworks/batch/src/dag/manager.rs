@@ -164,7 +164,7 @@ pub struct DagManager {
     early_exit: Option<EarlyDagExit>,
     final_started: bool,
     /// The provisioner, while the others wait for it.
-    awaited: Option<usize>,
+    awaited_provisioner: Option<usize>,
     /// The service nodes, until they are ended.
     services: Vec<usize>,
 }
@@ -193,22 +193,22 @@ impl DagManager {
             n_failed: 0,
             early_exit: None,
             final_started: false,
-            awaited: None,
+            awaited_provisioner: None,
             services: Vec::new(),
         };
-        for at in 0..manager.nodes.len() {
-            match (manager.node(at).kind, manager.node(at).done) {
+        for node_index in 0..manager.nodes.len() {
+            match (manager.node(node_index).kind, manager.node(node_index).done) {
                 (DagNodeKind::Final, _) => continue,
                 (_, true) => {
-                    manager.settle(at, DagNodeStage::Done);
+                    manager.set_final_stage(node_index, DagNodeStage::Done);
                     continue;
                 }
-                (DagNodeKind::Provisioner, _) => manager.awaited = Some(at),
-                (DagNodeKind::Service, _) => manager.services.push(at),
+                (DagNodeKind::Provisioner, _) => manager.awaited_provisioner = Some(node_index),
+                (DagNodeKind::Service, _) => manager.services.push(node_index),
                 (DagNodeKind::Job, _) => {}
             }
-            if manager.node(at).parents.is_empty() {
-                manager.make_ready(at);
+            if manager.node(node_index).parents.is_empty() {
+                manager.make_ready(node_index);
             }
         }
         let mut actions = Vec::new();
@@ -216,13 +216,13 @@ impl DagManager {
         (manager, actions)
     }
 
-    fn node(&self, at: usize) -> &DagNode {
-        &self.graph.nodes[at]
+    fn node(&self, node_index: usize) -> &DagNode {
+        &self.graph.nodes[node_index]
     }
 
     /// The provisioner, while the others wait for it.
     pub const fn pending_provisioner(&self) -> Option<usize> {
-        self.awaited
+        self.awaited_provisioner
     }
 
     /// The state of each node.
@@ -285,13 +285,15 @@ impl DagManager {
     /// The actions in progress. After a replay, the driver must look them up or start them again.
     pub fn pending(&self) -> Vec<DagAction> {
         let mut nodes: Vec<_> = self.nodes.iter().enumerate().collect();
-        nodes.sort_by_key(|(at, _)| self.order_key(*at));
-        let actions = nodes.into_iter().filter_map(|(at, node)| match node.stage {
-            DagNodeStage::Pre => Some(DagAction::Pre(at)),
-            DagNodeStage::Jobs => Some(DagAction::Jobs(at)),
-            DagNodeStage::Post => Some(DagAction::Post(at)),
-            _ => None,
-        });
+        nodes.sort_by_key(|(node_index, _)| self.order_key(*node_index));
+        let actions = nodes
+            .into_iter()
+            .filter_map(|(node_index, node)| match node.stage {
+                DagNodeStage::Pre => Some(DagAction::Pre(node_index)),
+                DagNodeStage::Jobs => Some(DagAction::Jobs(node_index)),
+                DagNodeStage::Post => Some(DagAction::Post(node_index)),
+                _ => None,
+            });
         actions.collect()
     }
 
@@ -299,37 +301,39 @@ impl DagManager {
     pub fn step(&mut self, input: DagInput) -> Vec<DagAction> {
         let mut actions = Vec::new();
         match input {
-            DagInput::Pre(at, code) if self.is_in(at, DagNodeStage::Pre) => {
-                self.leave(DagLimitKind::Pre);
-                self.nodes[at].pre = Some(code);
+            DagInput::Pre(node_index, code) if self.is_in(node_index, DagNodeStage::Pre) => {
+                self.release_limit(DagLimitKind::Pre);
+                self.nodes[node_index].pre = Some(code);
                 if code == 0 {
-                    self.submit(at, &mut actions);
-                } else if self.node(at).pre_skip == Some(code) {
-                    self.leave_category(at);
-                    self.settle(at, DagNodeStage::Done);
-                } else if self.limits.always_post && self.node(at).post.is_some() {
-                    self.after_jobs(at, SKIPPED, &mut actions);
+                    self.submit(node_index, &mut actions);
+                } else if self.node(node_index).pre_skip == Some(code) {
+                    self.leave_category(node_index);
+                    self.set_final_stage(node_index, DagNodeStage::Done);
+                } else if self.limits.always_post && self.node(node_index).post.is_some() {
+                    self.after_jobs(node_index, SKIPPED, &mut actions);
                 } else {
-                    self.finish(at, code, &mut actions);
+                    self.finish_attempt(node_index, code, &mut actions);
                 }
             }
-            DagInput::Jobs(at, value) if self.is_in(at, DagNodeStage::Jobs) => {
-                if self.is_counted(at) {
-                    self.leave(DagLimitKind::Jobs);
+            DagInput::Jobs(node_index, value) if self.is_in(node_index, DagNodeStage::Jobs) => {
+                if self.is_counted(node_index) {
+                    self.release_limit(DagLimitKind::Jobs);
                 }
-                self.after_jobs(at, value, &mut actions);
+                self.after_jobs(node_index, value, &mut actions);
             }
-            DagInput::Post(at, code) if self.is_in(at, DagNodeStage::Post) => {
-                self.leave(DagLimitKind::Post);
-                self.finish(at, code, &mut actions);
+            DagInput::Post(node_index, code) if self.is_in(node_index, DagNodeStage::Post) => {
+                self.release_limit(DagLimitKind::Post);
+                self.finish_attempt(node_index, code, &mut actions);
             }
-            DagInput::Provisioned => self.awaited = None,
+            DagInput::Provisioned => self.awaited_provisioner = None,
             DagInput::Stop => self.stop(4, 1, &mut actions),
             DagInput::Halt => self.is_halted = true,
             DagInput::Resume => self.is_halted = false,
-            DagInput::Deferred(at) if self.is_in(at, DagNodeStage::Jobs) && self.is_counted(at) => {
-                self.leave(DagLimitKind::Jobs);
-                self.submit(at, &mut actions);
+            DagInput::Deferred(node_index)
+                if self.is_in(node_index, DagNodeStage::Jobs) && self.is_counted(node_index) =>
+            {
+                self.release_limit(DagLimitKind::Jobs);
+                self.submit(node_index, &mut actions);
             }
             DagInput::Pre(..) | DagInput::Jobs(..) | DagInput::Post(..) | DagInput::Deferred(_) => {
             }
@@ -338,15 +342,17 @@ impl DagManager {
         actions
     }
 
-    fn is_in(&self, at: usize, stage: DagNodeStage) -> bool {
-        self.nodes.get(at).is_some_and(|node| node.stage == stage)
+    fn is_in(&self, node_index: usize, stage: DagNodeStage) -> bool {
+        self.nodes
+            .get(node_index)
+            .is_some_and(|node| node.stage == stage)
     }
 
-    fn set(&mut self, at: usize, stage: DagNodeStage) {
-        let before = std::mem::replace(&mut self.nodes[at].stage, stage);
+    fn set_stage(&mut self, node_index: usize, stage: DagNodeStage) {
+        let before = std::mem::replace(&mut self.nodes[node_index].stage, stage);
         self.counts[before as usize] -= 1;
         self.counts[stage as usize] += 1;
-        if self.node(at).kind == DagNodeKind::Service {
+        if self.node(node_index).kind == DagNodeKind::Service {
             return;
         }
         self.n_active += usize::from(stage.is_active());
@@ -355,74 +361,77 @@ impl DagManager {
         self.n_failed -= usize::from(before == DagNodeStage::Failed);
     }
 
-    fn order_key(&self, at: usize) -> (Reverse<i32>, usize) {
-        let priority = if self.is_counted(at) {
-            self.node(at).priority
+    fn order_key(&self, node_index: usize) -> (Reverse<i32>, usize) {
+        let priority = if self.is_counted(node_index) {
+            self.node(node_index).priority
         } else {
             i32::MAX
         };
-        (Reverse(priority), at)
+        (Reverse(priority), node_index)
     }
 
     /// Whether a node counts against the job limit. Service and provisioner nodes do not, and they
     /// start first.
-    fn is_counted(&self, at: usize) -> bool {
-        matches!(self.node(at).kind, DagNodeKind::Job | DagNodeKind::Final)
+    fn is_counted(&self, node_index: usize) -> bool {
+        matches!(
+            self.node(node_index).kind,
+            DagNodeKind::Job | DagNodeKind::Final
+        )
     }
 
-    fn make_ready(&mut self, at: usize) {
-        self.set(at, DagNodeStage::Ready);
-        self.ready.insert(self.order_key(at));
+    fn make_ready(&mut self, node_index: usize) {
+        self.set_stage(node_index, DagNodeStage::Ready);
+        self.ready.insert(self.order_key(node_index));
     }
 
     /// Advances a node to the submission of its jobs.
-    fn submit(&mut self, at: usize, actions: &mut Vec<DagAction>) {
-        self.set(at, DagNodeStage::Submittable);
-        if self.node(at).noop {
-            self.after_jobs(at, 0, actions);
-        } else if !self.is_counted(at) {
-            self.set(at, DagNodeStage::Jobs);
-            actions.push(DagAction::Jobs(at));
+    fn submit(&mut self, node_index: usize, actions: &mut Vec<DagAction>) {
+        self.set_stage(node_index, DagNodeStage::Submittable);
+        if self.node(node_index).noop {
+            self.after_jobs(node_index, 0, actions);
+        } else if !self.is_counted(node_index) {
+            self.set_stage(node_index, DagNodeStage::Jobs);
+            actions.push(DagAction::Jobs(node_index));
         } else {
-            self.submittable.insert(self.order_key(at));
+            self.submittable.insert(self.order_key(node_index));
         }
     }
 
-    fn after_jobs(&mut self, at: usize, value: i32, actions: &mut Vec<DagAction>) {
-        self.nodes[at].value = Some(value);
-        if self.node(at).post.is_some() {
-            self.set(at, DagNodeStage::Postable);
-            self.postable.insert(self.order_key(at));
+    fn after_jobs(&mut self, node_index: usize, value: i32, actions: &mut Vec<DagAction>) {
+        self.nodes[node_index].value = Some(value);
+        if self.node(node_index).post.is_some() {
+            self.set_stage(node_index, DagNodeStage::Postable);
+            self.postable.insert(self.order_key(node_index));
         } else {
-            self.finish(at, value, actions);
+            self.finish_attempt(node_index, value, actions);
         }
     }
 
     /// Handles the end of one attempt of a node, with its exit value.
-    fn finish(&mut self, at: usize, value: i32, actions: &mut Vec<DagAction>) {
-        let (retries, until) = self.node(at).retries;
-        let abort = self.node(at).abort.filter(|(bad, _)| *bad == value);
-        let is_last = self.graph.final_node == Some(at);
-        self.leave_category(at);
+    fn finish_attempt(&mut self, node_index: usize, value: i32, actions: &mut Vec<DagAction>) {
+        let (retries, until) = self.node(node_index).retries;
+        let abort = self.node(node_index).abort.filter(|(bad, _)| *bad == value);
+        let is_last = self.graph.final_node == Some(node_index);
+        self.leave_category(node_index);
         if let Some((_, code)) = abort {
             let stage = if value == 0 {
                 DagNodeStage::Done
             } else {
                 DagNodeStage::Failed
             };
-            self.settle(at, stage);
+            self.set_final_stage(node_index, stage);
             self.stop(3, code.unwrap_or(value), actions);
         } else if value == 0 {
-            self.settle(at, DagNodeStage::Done);
-        } else if self.nodes[at].retry < retries
+            self.set_final_stage(node_index, DagNodeStage::Done);
+        } else if self.nodes[node_index].retry < retries
             && until != Some(value)
             && (self.early_exit.is_none() || is_last)
         {
-            self.nodes[at].retry += 1;
-            self.make_ready(at);
+            self.nodes[node_index].retry += 1;
+            self.make_ready(node_index);
         } else {
-            self.settle(at, DagNodeStage::Failed);
-            if self.awaited == Some(at) {
+            self.set_final_stage(node_index, DagNodeStage::Failed);
+            if self.awaited_provisioner == Some(node_index) {
                 self.stop(2, 1, actions);
             }
         }
@@ -430,26 +439,27 @@ impl DagManager {
 
     /// Sets a node's final stage. If it is done, children without other pending parents become
     /// ready. Otherwise its waiting descendants become futile.
-    fn settle(&mut self, at: usize, stage: DagNodeStage) {
-        self.set(at, stage);
+    fn set_final_stage(&mut self, node_index: usize, stage: DagNodeStage) {
+        self.set_stage(node_index, stage);
         if stage == DagNodeStage::Done {
-            self.awaited.take_if(|awaited| *awaited == at);
-            for n in 0..self.node(at).children.len() {
-                let child = self.node(at).children[n];
-                let waits = &mut self.nodes[child].n_pending_parents;
-                *waits = waits.saturating_sub(1);
-                let is_free = *waits == 0 && self.is_in(child, DagNodeStage::Waiting);
+            self.awaited_provisioner
+                .take_if(|awaited| *awaited == node_index);
+            for n in 0..self.node(node_index).children.len() {
+                let child = self.node(node_index).children[n];
+                let n_pending = &mut self.nodes[child].n_pending_parents;
+                *n_pending = n_pending.saturating_sub(1);
+                let is_free = *n_pending == 0 && self.is_in(child, DagNodeStage::Waiting);
                 if is_free && !self.node(child).done && self.early_exit.is_none() {
                     self.make_ready(child);
                 }
             }
             return;
         }
-        let mut open = self.node(at).children.clone();
-        while let Some(child) = open.pop() {
+        let mut descendants = self.node(node_index).children.clone();
+        while let Some(child) = descendants.pop() {
             if self.is_in(child, DagNodeStage::Waiting) {
-                self.set(child, DagNodeStage::Futile);
-                open.extend(&self.graph.nodes[child].children);
+                self.set_stage(child, DagNodeStage::Futile);
+                descendants.extend(&self.graph.nodes[child].children);
             }
         }
     }
@@ -460,35 +470,35 @@ impl DagManager {
             return;
         }
         self.early_exit = Some(EarlyDagExit { status, code });
-        self.awaited = None;
+        self.awaited_provisioner = None;
         for line in [&mut self.ready, &mut self.submittable, &mut self.postable] {
             line.clear();
         }
-        for at in 0..self.nodes.len() {
-            let stage = self.nodes[at].stage;
+        for node_index in 0..self.nodes.len() {
+            let stage = self.nodes[node_index].stage;
             if stage == DagNodeStage::Jobs {
-                actions.push(DagAction::Remove(at));
+                actions.push(DagAction::Remove(node_index));
             }
-            if self.graph.final_node == Some(at) {
+            if self.graph.final_node == Some(node_index) {
                 if stage.is_active() {
-                    self.set(at, DagNodeStage::Failed);
+                    self.set_stage(node_index, DagNodeStage::Failed);
                 }
             } else if ![DagNodeStage::Done, DagNodeStage::Failed].contains(&stage) {
-                self.set(at, DagNodeStage::Futile);
+                self.set_stage(node_index, DagNodeStage::Futile);
             }
         }
         self.running.clear();
         self.categories.clear();
     }
 
-    fn leave(&mut self, kind: DagLimitKind) {
+    fn release_limit(&mut self, kind: DagLimitKind) {
         if let Some(n) = self.running.get_mut(&kind) {
             *n = n.saturating_sub(1);
         }
     }
 
-    fn leave_category(&mut self, at: usize) {
-        let category = self.graph.nodes[at].category.as_ref();
+    fn leave_category(&mut self, node_index: usize) {
+        let category = self.graph.nodes[node_index].category.as_ref();
         if let Some(n) = category.and_then(|category| self.categories.get_mut(category)) {
             *n = n.saturating_sub(1);
         }
@@ -503,20 +513,21 @@ impl DagManager {
         max == 0 || self.running.get(&kind).copied().unwrap_or(0) < max
     }
 
-    fn may_start(&self, at: usize) -> bool {
-        let node = self.node(at);
+    fn may_start(&self, node_index: usize) -> bool {
+        let node = self.node(node_index);
         let has_room = node.category.as_ref().is_none_or(|category| {
             let max = self.graph.categories.get(category).copied();
             let running = self.categories.get(category).copied().unwrap_or(0);
             max.is_none_or(|max| running < max)
         });
-        self.awaited.is_none_or(|awaited| awaited == at)
+        self.awaited_provisioner
+            .is_none_or(|awaited| awaited == node_index)
             && has_room
             && (node.pre.is_none() || self.is_below_limit(DagLimitKind::Pre))
     }
 
-    fn enter(&mut self, at: usize, stage: DagNodeStage, kind: DagLimitKind) {
-        self.set(at, stage);
+    fn start_limited_stage(&mut self, node_index: usize, stage: DagNodeStage, kind: DagLimitKind) {
+        self.set_stage(node_index, stage);
         *self.running.entry(kind).or_default() += 1;
     }
 
@@ -529,29 +540,29 @@ impl DagManager {
                 .iter()
                 .copied()
                 .take_while(|_| !is_paused)
-                .find(|(_, at)| self.may_start(*at));
-            if let Some(place @ (_, at)) = next {
-                self.ready.remove(&place);
-                if let Some(category) = &self.graph.nodes[at].category {
+                .find(|(_, node_index)| self.may_start(*node_index));
+            if let Some(order_key @ (_, node_index)) = next {
+                self.ready.remove(&order_key);
+                if let Some(category) = &self.graph.nodes[node_index].category {
                     *self.categories.entry(category.clone()).or_default() += 1;
                 }
-                if self.node(at).pre.is_some() {
-                    self.enter(at, DagNodeStage::Pre, DagLimitKind::Pre);
-                    actions.push(DagAction::Pre(at));
+                if self.node(node_index).pre.is_some() {
+                    self.start_limited_stage(node_index, DagNodeStage::Pre, DagLimitKind::Pre);
+                    actions.push(DagAction::Pre(node_index));
                 } else {
-                    self.submit(at, actions);
+                    self.submit(node_index, actions);
                 }
             } else if !is_paused
                 && self.is_below_limit(DagLimitKind::Jobs)
-                && let Some((_, at)) = self.submittable.pop_first()
+                && let Some((_, node_index)) = self.submittable.pop_first()
             {
-                self.enter(at, DagNodeStage::Jobs, DagLimitKind::Jobs);
-                actions.push(DagAction::Jobs(at));
+                self.start_limited_stage(node_index, DagNodeStage::Jobs, DagLimitKind::Jobs);
+                actions.push(DagAction::Jobs(node_index));
             } else if self.is_below_limit(DagLimitKind::Post)
-                && let Some((_, at)) = self.postable.pop_first()
+                && let Some((_, node_index)) = self.postable.pop_first()
             {
-                self.enter(at, DagNodeStage::Post, DagLimitKind::Post);
-                actions.push(DagAction::Post(at));
+                self.start_limited_stage(node_index, DagNodeStage::Post, DagLimitKind::Post);
+                actions.push(DagAction::Post(node_index));
             } else if is_paused
                 && self.early_exit.is_none()
                 && !(self.ready.is_empty() && self.submittable.is_empty())
@@ -565,13 +576,13 @@ impl DagManager {
                 self.final_started = true;
                 self.make_ready(last);
             } else if self.n_active == 0
-                && let Some(at) = self.services.pop()
+                && let Some(node_index) = self.services.pop()
             {
-                if self.is_in(at, DagNodeStage::Jobs) {
-                    actions.push(DagAction::Remove(at));
+                if self.is_in(node_index, DagNodeStage::Jobs) {
+                    actions.push(DagAction::Remove(node_index));
                 }
-                if self.nodes[at].stage.is_active() {
-                    self.set(at, DagNodeStage::Done);
+                if self.nodes[node_index].stage.is_active() {
+                    self.set_stage(node_index, DagNodeStage::Done);
                 }
             } else {
                 return;
@@ -590,12 +601,12 @@ mod tests {
     }
 
     fn names(manager: &DagManager, actions: &[DagAction]) -> Vec<String> {
-        let name = |at: &usize| manager.graph.nodes[*at].name.clone();
+        let name = |node_index: &usize| manager.graph.nodes[*node_index].name.clone();
         let told = actions.iter().map(|order| match order {
-            DagAction::Pre(at) => format!("pre {}", name(at)),
-            DagAction::Jobs(at) => name(at),
-            DagAction::Post(at) => format!("post {}", name(at)),
-            DagAction::Remove(at) => format!("remove {}", name(at)),
+            DagAction::Pre(node_index) => format!("pre {}", name(node_index)),
+            DagAction::Jobs(node_index) => name(node_index),
+            DagAction::Post(node_index) => format!("post {}", name(node_index)),
+            DagAction::Remove(node_index) => format!("remove {}", name(node_index)),
         });
         told.collect()
     }

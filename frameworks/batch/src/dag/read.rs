@@ -33,8 +33,8 @@ pub type DagFileReader<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
 /// terminal nodes, which have no children in it.
 #[derive(Debug, Clone, Default)]
 struct Splice {
-    first: Vec<usize>,
-    last: Vec<usize>,
+    initial_nodes: Vec<usize>,
+    terminal_nodes: Vec<usize>,
 }
 
 struct DagParser<'a> {
@@ -97,7 +97,7 @@ pub fn read_all(
     others: &[String],
     files: DagFileReader<'_>,
 ) -> Result<Dag, DagParseError> {
-    let mut reader = DagParser {
+    let mut parser = DagParser {
         files,
         graph: Dag::default(),
         n_edges: 0,
@@ -113,61 +113,64 @@ pub fn read_all(
         dir: "",
         depth: 0,
     };
-    let all = std::iter::once(file).chain(others.iter().map(String::as_str));
-    for (number, file) in all.enumerate() {
+    let dag_files = std::iter::once(file).chain(others.iter().map(String::as_str));
+    for (number, file) in dag_files.enumerate() {
         let prefix = others.first().map(|_| format!("{number}."));
-        reader.file(&DagLocation {
+        parser.parse_file(&DagLocation {
             file,
             prefix: &prefix.unwrap_or_default(),
             ..location
         })?;
     }
-    for node in &mut reader.graph.nodes {
+    for node in &mut parser.graph.nodes {
         for edges in [&mut node.parents, &mut node.children] {
             edges.sort_unstable();
             edges.dedup();
         }
         // A description may be defined after the nodes that use it.
         if let DagNodeDescription::File(name) = &node.description
-            && let Some(text) = reader.descriptions.get(name)
+            && let Some(text) = parser.descriptions.get(name)
         {
             node.description = DagNodeDescription::Text(text.clone());
         }
     }
-    if let Some(name) = find_cycle(&reader.graph) {
+    if let Some(name) = find_cycle(&parser.graph) {
         let problem = format!("{name} depends on itself; remove the cycle");
         return Err(location.error(problem));
     }
-    Ok(reader.graph)
+    Ok(parser.graph)
 }
 
 /// Returns a node that a dependency cycle blocks, if there is a cycle.
 fn find_cycle(graph: &Dag) -> Option<&str> {
-    let mut waits: Vec<usize> = graph.nodes.iter().map(|node| node.parents.len()).collect();
-    let mut free: Vec<usize> = (0..waits.len())
-        .filter(|at| waits.get(*at) == Some(&0))
+    let mut n_pending_parents: Vec<usize> =
+        graph.nodes.iter().map(|node| node.parents.len()).collect();
+    let mut free: Vec<usize> = (0..n_pending_parents.len())
+        .filter(|index| n_pending_parents.get(*index) == Some(&0))
         .collect();
-    while let Some(at) = free.pop() {
+    while let Some(index) = free.pop() {
         for child in graph
             .nodes
-            .get(at)
+            .get(index)
             .into_iter()
             .flat_map(|node| &node.children)
         {
-            if let Some(left) = waits.get_mut(*child) {
-                *left -= 1;
-                if *left == 0 {
+            if let Some(n_pending) = n_pending_parents.get_mut(*child) {
+                *n_pending -= 1;
+                if *n_pending == 0 {
                     free.push(*child);
                 }
             }
         }
     }
-    let at = waits.iter().position(|left| *left > 0)?;
-    graph.nodes.get(at).map(|node| node.name.as_str())
+    let index = n_pending_parents
+        .iter()
+        .position(|n_pending| *n_pending > 0)?;
+    graph.nodes.get(index).map(|node| node.name.as_str())
 }
 
 impl DagParser<'_> {
-    fn file(&mut self, location: &DagLocation<'_>) -> Result<(), DagParseError> {
+    fn parse_file(&mut self, location: &DagLocation<'_>) -> Result<(), DagParseError> {
         if location.depth > INCLUDE_DEPTH_MAX {
             return Err(location.error("the file includes itself; remove the cycle"));
         }
@@ -213,7 +216,7 @@ impl DagParser<'_> {
                     };
                     let inline = rest.ends_with('{').then(&mut block);
                     let inline = inline.map(|text| text.ok_or_else(|| unclosed(&location)));
-                    self.node(&location, rest, inline.transpose()?, node_kind)?;
+                    self.parse_node(&location, rest, inline.transpose()?, node_kind)?;
                 }
                 "SUBMIT-DESCRIPTION" => {
                     let (name, open) = split_word(rest);
@@ -225,9 +228,9 @@ impl DagParser<'_> {
                     let text = block().ok_or_else(|| unclosed(&location))?;
                     self.descriptions.insert(name.to_owned(), text);
                 }
-                "SUBDAG" => self.subdag(&location, rest)?,
-                "SPLICE" => self.splice(&location, rest)?,
-                "INCLUDE" => self.file(&DagLocation {
+                "SUBDAG" => self.parse_subdag(&location, rest)?,
+                "SPLICE" => self.parse_splice(&location, rest)?,
+                "INCLUDE" => self.parse_file(&DagLocation {
                     file: &joined(location.dir, split_path(rest).0),
                     line: 0,
                     depth: location.depth + 1,
@@ -237,12 +240,12 @@ impl DagParser<'_> {
             }
         }
         for (location, word, rest) in later {
-            self.directive(&location, &word, &rest)?;
+            self.parse_directive(&location, &word, &rest)?;
         }
         Ok(())
     }
 
-    fn node(
+    fn parse_node(
         &mut self,
         location: &DagLocation<'_>,
         rest: &str,
@@ -261,30 +264,34 @@ impl DagParser<'_> {
             (None, Some(text)) => DagNodeDescription::Text(text.clone()),
             (None, None) => DagNodeDescription::File(file.to_owned()),
         };
-        let at = self.add(location, name, description, rest)?;
+        let index = self.add_node(location, name, description, rest)?;
         if node_kind == DagNodeKind::Provisioner
             && self.graph.nodes.iter().any(|node| node.kind == node_kind)
         {
             return Err(location.error("duplicate PROVISIONER node; only one is allowed"));
         }
-        self.graph.nodes[at].kind = node_kind;
+        self.graph.nodes[index].kind = node_kind;
         if node_kind == DagNodeKind::Final {
             if self.graph.final_node.is_some() {
                 return Err(location.error("duplicate FINAL node; only one is allowed"));
             }
-            self.graph.final_node = Some(at);
+            self.graph.final_node = Some(index);
         }
         Ok(())
     }
 
-    fn subdag(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
+    fn parse_subdag(
+        &mut self,
+        location: &DagLocation<'_>,
+        rest: &str,
+    ) -> Result<(), DagParseError> {
         let (kind, rest) = split_word(rest);
         let (name, rest) = split_word(rest);
         let (file, rest) = split_path(rest);
         if !kind.eq_ignore_ascii_case("EXTERNAL") || file.is_empty() {
             return Err(location.error("write `SUBDAG EXTERNAL name file.dag`"));
         }
-        self.add(
+        self.add_node(
             location,
             name,
             DagNodeDescription::SubDag(file.to_owned()),
@@ -293,7 +300,7 @@ impl DagParser<'_> {
         Ok(())
     }
 
-    fn add(
+    fn add_node(
         &mut self,
         location: &DagLocation<'_>,
         name: &str,
@@ -322,13 +329,13 @@ impl DagParser<'_> {
             }
         }
         let name = format!("{}{name}", location.prefix);
-        let at = self.graph.nodes.len();
-        if at >= NODES_MAX {
+        let index = self.graph.nodes.len();
+        if index >= NODES_MAX {
             return Err(location.error(format!(
                 "the DAG exceeds the limit of {NODES_MAX} nodes; split it"
             )));
         }
-        if self.names.insert(name.clone(), at).is_some() {
+        if self.names.insert(name.clone(), index).is_some() {
             return Err(location.error(format!("node {name} already exists; choose another name")));
         }
         self.graph.nodes.push(DagNode {
@@ -351,10 +358,14 @@ impl DagParser<'_> {
             category: None,
             abort: None,
         });
-        Ok(at)
+        Ok(index)
     }
 
-    fn splice(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
+    fn parse_splice(
+        &mut self,
+        location: &DagLocation<'_>,
+        rest: &str,
+    ) -> Result<(), DagParseError> {
         let words: Vec<&str> = rest.split_whitespace().collect();
         let (name, file, dir) = match words.as_slice() {
             [name, file] => (name, file, ""),
@@ -367,44 +378,44 @@ impl DagParser<'_> {
         );
         let file = joined(&dir, file);
         let before = self.graph.nodes.len();
-        self.file(&DagLocation {
+        self.parse_file(&DagLocation {
             file: &file,
             line: 0,
             prefix: &prefix,
             dir: &dir,
             depth: location.depth + 1,
         })?;
-        let own = before..self.graph.nodes.len();
-        let ends = |of: fn(&DagNode) -> &Vec<usize>| {
-            let is_end = |at: &usize| {
+        let spliced_nodes = before..self.graph.nodes.len();
+        let ends = |neighbours: fn(&DagNode) -> &Vec<usize>| {
+            let is_end = |index: &usize| {
                 self.graph
                     .nodes
-                    .get(*at)
-                    .is_some_and(|n| n.kind == DagNodeKind::Job && of(n).is_empty())
+                    .get(*index)
+                    .is_some_and(|n| n.kind == DagNodeKind::Job && neighbours(n).is_empty())
             };
-            own.clone().filter(is_end).collect()
+            spliced_nodes.clone().filter(is_end).collect()
         };
         let splice = Splice {
-            first: ends(|node| &node.parents),
-            last: ends(|node| &node.children),
+            initial_nodes: ends(|node| &node.parents),
+            terminal_nodes: ends(|node| &node.children),
         };
         let name = format!("{}{name}", location.prefix);
         self.splices.insert(name, splice);
         Ok(())
     }
 
-    /// Resolves a name to one node, the nodes of a splice, or all nodes. For a splice, `first`
-    /// selects its initial nodes rather than its terminal nodes.
+    /// Resolves a name to one node, the nodes of a splice, or all nodes. For a splice,
+    /// `wants_initial` selects its initial nodes rather than its terminal nodes.
     fn resolve_nodes(
         &self,
         location: &DagLocation<'_>,
         name: &str,
-        first: bool,
+        wants_initial: bool,
     ) -> Result<Vec<usize>, DagParseError> {
         if name.eq_ignore_ascii_case("ALL_NODES") {
             let all = self.graph.nodes.iter().enumerate();
             // Not the nodes of this file's splices.
-            let own = all.filter(|(_, node)| {
+            let nodes_in_scope = all.filter(|(_, node)| {
                 let name = node.name.strip_prefix(location.prefix);
                 name.is_some_and(|name| {
                     let splice = name.split_once('+').map(|(splice, _)| splice);
@@ -415,24 +426,24 @@ impl DagParser<'_> {
                     })
                 })
             });
-            return Ok(own
-                .map(|(at, _)| at)
-                .filter(|at| self.graph.nodes[*at].kind == DagNodeKind::Job)
+            return Ok(nodes_in_scope
+                .map(|(index, _)| index)
+                .filter(|index| self.graph.nodes[*index].kind == DagNodeKind::Job)
                 .collect());
         }
-        let whole = format!("{}{name}", location.prefix);
-        if let Some(at) = self.names.get(&whole) {
-            return Ok(vec![*at]);
+        let qualified_name = format!("{}{name}", location.prefix);
+        if let Some(index) = self.names.get(&qualified_name) {
+            return Ok(vec![*index]);
         }
-        match self.splices.get(&whole) {
-            Some(splice) if first => Ok(splice.first.clone()),
-            Some(splice) => Ok(splice.last.clone()),
+        match self.splices.get(&qualified_name) {
+            Some(splice) if wants_initial => Ok(splice.initial_nodes.clone()),
+            Some(splice) => Ok(splice.terminal_nodes.clone()),
             None => Err(location.error(format!("node {:?} not found", shorten(name)))),
         }
     }
 
     /// Handles a line that configures nodes or the whole DAG.
-    fn directive(
+    fn parse_directive(
         &mut self,
         location: &DagLocation<'_>,
         word: &str,
@@ -440,8 +451,8 @@ impl DagParser<'_> {
     ) -> Result<(), DagParseError> {
         let (name, tail) = split_word(rest);
         match word {
-            "PARENT" => return self.edges(location, rest),
-            "SCRIPT" => return self.script(location, rest),
+            "PARENT" => return self.parse_edges(location, rest),
+            "SCRIPT" => return self.parse_script(location, rest),
             "MAXJOBS" => {
                 let max = number(location, tail)?;
                 let max = usize::try_from(max).unwrap_or(0);
@@ -505,8 +516,8 @@ impl DagParser<'_> {
             "CONNECT" => return self.connect(location, name, tail),
             "RETRY" | "PRE_SKIP" | "PRIORITY" | "VARS" | "CATEGORY" | "ABORT-DAG-ON" | "DONE"
             | "SAVE_POINT_FILE" => {
-                for at in self.resolve_nodes(location, name, true)? {
-                    if let Some(node) = self.graph.nodes.get_mut(at) {
+                for index in self.resolve_nodes(location, name, true)? {
+                    if let Some(node) = self.graph.nodes.get_mut(index) {
                         apply_node_directive(location, node, word, tail)?;
                     }
                 }
@@ -519,25 +530,25 @@ impl DagParser<'_> {
         Ok(())
     }
 
-    fn edges(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
+    fn parse_edges(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
         let words: Vec<&str> = rest.split_whitespace().collect();
-        let at = words
+        let index = words
             .iter()
             .position(|word| word.eq_ignore_ascii_case("CHILD"));
-        let (parents, children) = match at.map(|at| words.split_at(at)) {
+        let (parents, children) = match index.map(|index| words.split_at(index)) {
             Some((parents, [_, children @ ..])) if !parents.is_empty() && !children.is_empty() => {
                 (parents, children)
             }
             _ => return Err(location.error("write `PARENT a b CHILD c d`")),
         };
-        let all = |names: &[&str], first| -> Result<Vec<usize>, DagParseError> {
+        let resolve_all = |names: &[&str], wants_initial| -> Result<Vec<usize>, DagParseError> {
             let found: Result<Vec<_>, _> = names
                 .iter()
-                .map(|name| self.resolve_nodes(location, name, first))
+                .map(|name| self.resolve_nodes(location, name, wants_initial))
                 .collect();
             Ok(found?.concat())
         };
-        let (parents, children) = (all(parents, false)?, all(children, true)?);
+        let (parents, children) = (resolve_all(parents, false)?, resolve_all(children, true)?);
         self.link(location, &parents, &children)
     }
 
@@ -578,7 +589,7 @@ impl DagParser<'_> {
         if parents
             .iter()
             .chain(children)
-            .any(|at| nodes[*at].kind != DagNodeKind::Job)
+            .any(|index| nodes[*index].kind != DagNodeKind::Job)
         {
             return Err(location
                 .error("FINAL, SERVICE and PROVISIONER nodes cannot have parents or children"));
@@ -594,15 +605,19 @@ impl DagParser<'_> {
         }
         parents
             .iter()
-            .for_each(|at| nodes[*at].children.extend(children));
+            .for_each(|index| nodes[*index].children.extend(children));
         children
             .iter()
-            .for_each(|at| nodes[*at].parents.extend(parents));
+            .for_each(|index| nodes[*index].parents.extend(parents));
         Ok(())
     }
 
     /// Parses `SCRIPT [DEFER 4 60] [DEBUG file all] PRE name program arguments`.
-    fn script(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
+    fn parse_script(
+        &mut self,
+        location: &DagLocation<'_>,
+        rest: &str,
+    ) -> Result<(), DagParseError> {
         let (mut word, mut rest) = split_word(rest);
         let (mut defer, mut stdout, mut stderr) = (None, None, None);
         loop {
@@ -635,8 +650,8 @@ impl DagParser<'_> {
         if line.is_empty() {
             return Err(location.error("write `SCRIPT PRE name program arguments`"));
         }
-        for at in self.resolve_nodes(location, name, true)? {
-            let Some(node) = self.graph.nodes.get_mut(at) else {
+        for index in self.resolve_nodes(location, name, true)? {
+            let Some(node) = self.graph.nodes.get_mut(index) else {
                 continue;
             };
             match word.to_ascii_uppercase().as_str() {
@@ -755,7 +770,7 @@ fn apply_node_directive(
 
 /// Parses the variables of a `VARS` line, such as `a="1" b = "with \"quotes\""`.
 fn variables(text: &str) -> Option<Vec<(String, String)>> {
-    let mut all = Vec::new();
+    let mut pairs = Vec::new();
     let mut rest = text.trim();
     while !rest.is_empty() {
         let (name, tail) = rest.split_once('=')?;
@@ -775,10 +790,10 @@ fn variables(text: &str) -> Option<Vec<(String, String)>> {
         if name.is_empty() || name.contains(char::is_whitespace) {
             return None;
         }
-        all.push((name.to_owned(), value));
+        pairs.push((name.to_owned(), value));
         rest = chars.as_str().trim_start();
     }
-    (!all.is_empty()).then_some(all)
+    (!pairs.is_empty()).then_some(pairs)
 }
 
 #[cfg(test)]

@@ -35,15 +35,15 @@ pub fn save_point(graph: &Path, name: &str) -> PathBuf {
 
 /// The text of a rescue file.
 pub fn text(file: &str, manager: &DagManager) -> String {
-    let all = manager.graph.nodes.iter().zip(manager.progress());
-    let done: Vec<&str> = all
+    let nodes = manager.graph.nodes.iter().zip(manager.progress());
+    let done: Vec<&str> = nodes
         .clone()
         .filter(|(node, progress)| {
             progress.stage == DagNodeStage::Done && node.kind == DagNodeKind::Job
         })
         .map(|(node, _)| node.name.as_str())
         .collect();
-    let failed = all
+    let failed = nodes
         .clone()
         .filter(|(_, progress)| progress.stage == DagNodeStage::Failed);
     let failed: Vec<&str> = failed.map(|(node, _)| node.name.as_str()).collect();
@@ -58,7 +58,7 @@ pub fn text(file: &str, manager: &DagManager) -> String {
             .flat_map(|name| [*name, ","])
             .collect::<String>()
     );
-    for (node, progress) in all.filter(|(node, _)| node.kind == DagNodeKind::Job) {
+    for (node, progress) in nodes.filter(|(node, _)| node.kind == DagNodeKind::Job) {
         let name = &node.name;
         if progress.stage == DagNodeStage::Done {
             let _infallible = writeln!(text, "DONE {name}");
@@ -86,8 +86,8 @@ pub struct RescueFileError {
 /// A line is invalid, or names a node that is not in the DAG.
 pub fn apply(graph: &mut Dag, text: &str) -> Result<(), RescueFileError> {
     let mut names: std::collections::BTreeMap<String, usize> = std::collections::BTreeMap::new();
-    for (at, node) in graph.nodes.iter().enumerate() {
-        names.insert(node.name.clone(), at);
+    for (node_index, node) in graph.nodes.iter().enumerate() {
+        names.insert(node.name.clone(), node_index);
     }
     for (line, number) in text.lines().zip(1..) {
         let mut words = line.split_whitespace();
@@ -101,10 +101,10 @@ pub fn apply(graph: &mut Dag, text: &str) -> Result<(), RescueFileError> {
         if word.eq_ignore_ascii_case("RETRY") {
             continue;
         }
-        let at = names
+        let node_index = names
             .get(name)
             .filter(|_| word.eq_ignore_ascii_case("DONE"));
-        let node = at.and_then(|at| graph.nodes.get_mut(*at));
+        let node = node_index.and_then(|node_index| graph.nodes.get_mut(*node_index));
         let node = node.ok_or(RescueFileError { line: number })?;
         node.done = true;
     }

@@ -61,7 +61,7 @@ impl ChirpTokens {
     }
 
     /// Gives each task of a launch its token.
-    pub(crate) fn grant(&self, call: &mut Call) {
+    pub(crate) fn add_to_launch(&self, call: &mut Call) {
         let Call::Accept { tasks, .. } = call else {
             return;
         };
@@ -97,17 +97,17 @@ impl QueueServer {
         let task = self.tokens.verify(&request).ok_or_else(invalid)?;
         let run = task.clone();
         let key = self.inspect(move |core| core.job_of(&run)).await?;
-        let (job, _) = self.find(key.ok_or_else(invalid)?).await?;
+        let (job, _) = self.find_job(key.ok_or_else(invalid)?).await?;
         let spec = job.spec.as_deref().cloned().unwrap_or_default();
         let operation = request.operation;
         let operation =
             operation.ok_or_else(|| Status::invalid_argument("specify an operation"))?;
-        let is_open = match &operation {
+        let is_unrestricted = match &operation {
             Operation::GetAttribute(name) => chirp::is_unrestricted(name),
             Operation::SetAttribute(attribute) => chirp::is_unrestricted(&attribute.name),
             _ => false,
         };
-        if !is_open && !chirp::is_enabled(&spec) {
+        if !is_unrestricted && !chirp::is_enabled(&spec) {
             return Err(Status::permission_denied(
                 "this job may use only attributes whose names start with Chirp; submit it with \
                  want_io_proxy = true",
@@ -115,7 +115,7 @@ impl QueueServer {
         }
         let change = match operation {
             Operation::GetAttribute(name) => {
-                let ad = job_ad::of(&job, runtime::now().as_secs_f64());
+                let ad = job_ad::from_view(&job, runtime::now().as_secs_f64());
                 let value = ad.get(&name).map(ToString::to_string);
                 return Ok(value.unwrap_or_else(|| "UNDEFINED".to_owned()).into());
             }
@@ -140,7 +140,7 @@ impl QueueServer {
                 return on_file(spec, path, remove).await;
             }
         };
-        self.ask(QueueRequest::Chirp(task, change)).await?;
+        self.send_request(QueueRequest::Chirp(task, change)).await?;
         Ok(Vec::new())
     }
 }

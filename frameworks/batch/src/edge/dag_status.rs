@@ -21,17 +21,19 @@ const STATE_MAX: usize = 16;
 pub(crate) struct DagStatusCache(VecDeque<(DagView, usize)>);
 
 impl DagStatusCache {
-    /// Applies a report. `may` checks that the caller may act for the DAG's owner.
+    /// Applies a report. `check_owner` checks that the caller may act for the DAG's owner.
     pub(super) fn apply_report(
         &mut self,
         ReportDagRequest { dag, whole }: ReportDagRequest,
-        may: impl Fn(&str) -> Result<(), Status>,
+        check_owner: impl Fn(&str) -> Result<(), Status>,
     ) -> Result<(), Status> {
-        let at = self
+        let index = self
             .0
             .iter()
-            .position(|(known, _)| known.cluster == dag.cluster);
-        at.iter().try_for_each(|at| may(&self.0[*at].0.owner))?;
+            .position(|(cached, _)| cached.cluster == dag.cluster);
+        index
+            .iter()
+            .try_for_each(|index| check_owner(&self.0[*index].0.owner))?;
         let mut parents = dag.nodes.iter().flat_map(|node| &node.parents);
         if parents.any(|parent| *parent as usize >= dag.nodes.len())
             || dag.nodes.iter().any(|node| node.state.len() > STATE_MAX)
@@ -40,20 +42,20 @@ impl DagStatusCache {
                 "a node has an invalid parent or state",
             ));
         }
-        let graph = match at.and_then(|at| self.0.remove(at)) {
+        let graph = match index.and_then(|index| self.0.remove(index)) {
             _ if whole => {
                 let bytes = 2 * dag.encoded_len() + dag.nodes.len() * NODE_BYTES;
                 (dag, bytes)
             }
-            Some((mut known, bytes)) => {
-                known.exit_code = dag.exit_code;
+            Some((mut cached, bytes)) => {
+                cached.exit_code = dag.exit_code;
                 for update in dag.nodes {
-                    if let Some(node) = known.nodes.get_mut(update.index as usize) {
+                    if let Some(node) = cached.nodes.get_mut(update.index as usize) {
                         (node.state, node.cluster, node.retries) =
                             (update.state, update.cluster, update.retries);
                     }
                 }
-                (known, bytes)
+                (cached, bytes)
             }
             None => {
                 return Err(Status::not_found("unknown DAG; send a full report"));
@@ -75,11 +77,12 @@ impl DagStatusCache {
 
     /// The DAG that a cluster runs, or else the DAG of which it is a node.
     pub(super) fn show(&self, cluster: u32) -> Result<DagView, Status> {
-        let all = || self.0.iter().map(|(dag, _)| dag);
-        let has = |dag: &&DagView| dag.nodes.iter().any(|node| node.cluster == Some(cluster));
-        let found = all()
+        let dags = || self.0.iter().map(|(dag, _)| dag);
+        let has_cluster =
+            |dag: &&DagView| dag.nodes.iter().any(|node| node.cluster == Some(cluster));
+        let found = dags()
             .find(|dag| dag.cluster == cluster)
-            .or_else(|| all().find(has));
+            .or_else(|| dags().find(has_cluster));
         found.cloned().ok_or_else(|| {
             Status::not_found(format!(
                 "cluster {cluster} does not belong to a DAG that has run since the queue started"

@@ -39,7 +39,7 @@ impl Storage for QueueDatabase {
 
     async fn open(
         directory: &QueueDatabaseLocation,
-        opening: StorageContext<'_>,
+        context: StorageContext<'_>,
     ) -> Result<(Self, StoredQueue), StorageError> {
         let (path, history_max) = (directory.path.clone(), directory.history_max);
         let opened = tokio::task::spawn_blocking(move || QueueStore::open(&path, history_max));
@@ -57,10 +57,10 @@ impl Storage for QueueDatabase {
             }
             Err(error) => return Err(anyhow!("{}: {error}", unusable()).into()),
         };
-        if let Some(cluster) = opening.store.cluster() {
+        if let Some(cluster) = context.store.cluster() {
             QueueStore::persist_cluster_id(path, &cluster).map_err(|error| anyhow!("{error}"))?;
         }
-        choose_role(path, opening.role, &durable).with_context(unusable)?;
+        choose_role(path, context.role, &durable).with_context(unusable)?;
         let reader = store.reader();
         let store = Some(store);
         Ok((Self { store, reader }, durable))
@@ -68,9 +68,9 @@ impl Storage for QueueDatabase {
 
     /// Commits all groups in one transaction.
     async fn commit(&mut self, groups: Vec<Vec<QueueRecord>>) -> Result<(), StorageError> {
-        let join = |mut all: Vec<QueueRecord>, mut next: Vec<QueueRecord>| {
-            all.append(&mut next);
-            all
+        let join = |mut merged: Vec<QueueRecord>, mut next: Vec<QueueRecord>| {
+            merged.append(&mut next);
+            merged
         };
         let records = groups.into_iter().reduce(join).unwrap_or_default();
         self.write(move |store| store.commit(records)).await

@@ -21,14 +21,14 @@ const HISTORY_MAX: usize = 500;
 impl QueueServer {
     /// Why a job is in its state.
     pub(super) async fn why(&self, key: JobKey) -> Result<WhyJobResponse, Status> {
-        let (mut job, unfinished) = self.find(key).await?;
+        let (mut job, unfinished) = self.find_job(key).await?;
         job.spec = None;
         if !unfinished {
             let lines = vec![why::explain_finished(&job)];
             return Ok(WhyJobResponse { job, lines });
         }
         let lines = match self
-            .inspect(move |core| JobDiagnosis::of(core, key))
+            .inspect(move |core| JobDiagnosis::for_job(core, key))
             .await?
         {
             Some(facts) => facts.explain(&job, &self.agents.cluster).await,
@@ -41,13 +41,15 @@ impl QueueServer {
 
     pub(super) async fn explain(&self, query: Query) -> Result<Vec<Explanation>, Status> {
         if let Some(key) = query.subject.as_deref().and_then(job_key) {
-            return Ok(Vec::from_iter(self.why_if_known(key).await?.map(of_job)));
+            return Ok(Vec::from_iter(
+                self.why_if_known(key).await?.map(job_explanation),
+            ));
         }
         let lists_all = query.subject.is_none();
         let mut clusters = self.handle.explain(query).await?;
         for (state, job_state) in [("held", "held"), ("waiting", "idle")] {
-            let alike = clusters.iter_mut().filter(|cluster| cluster.state == state);
-            for cluster in alike.take(EXPLAINED_MAX).collect::<Vec<_>>() {
+            let in_state = clusters.iter_mut().filter(|cluster| cluster.state == state);
+            for cluster in in_state.take(EXPLAINED_MAX).collect::<Vec<_>>() {
                 self.add_reason(cluster, job_state).await?;
             }
         }
@@ -55,8 +57,11 @@ impl QueueServer {
             let latest = |reader: &crate::store::HistoryReader| {
                 reader.history(&ListHistoryRequest::default(), HISTORY_MAX)
             };
-            let (past, _) = self.read(latest).await?;
-            let jobs: Vec<JobView> = past.iter().map(|past| self.history_view(past)).collect();
+            let (history, _) = self.read_history(latest).await?;
+            let jobs: Vec<JobView> = history
+                .iter()
+                .map(|history| self.history_view(history))
+                .collect();
             clusters.extend(failures(&jobs));
         }
         Ok(clusters)
@@ -88,8 +93,8 @@ impl QueueServer {
         else {
             return Ok(());
         };
-        if let Some(why) = self.why_if_known(JobKey { cluster: id, proc }).await? {
-            let job = of_job(why);
+        if let Some(reason) = self.why_if_known(JobKey { cluster: id, proc }).await? {
+            let job = job_explanation(reason);
             (cluster.headline, cluster.next) = (job.headline, job.next);
             (cluster.since, cluster.lines) = (job.since, job.lines);
         }
@@ -103,7 +108,7 @@ fn job_key(subject: &str) -> Option<JobKey> {
     Some(JobKey { cluster, proc })
 }
 
-fn of_job(WhyJobResponse { job, lines }: WhyJobResponse) -> Explanation {
+fn job_explanation(WhyJobResponse { job, lines }: WhyJobResponse) -> Explanation {
     let id = format!("{}.{}", job.cluster, job.proc);
     Explanation {
         kind: "job".to_owned(),

@@ -9,14 +9,14 @@ use tonic::Status;
 use super::permissions::QueueCaller;
 use super::serve::QueueServer;
 
-const NICE: &str = "nice-user.";
+const NICE_USER_PREFIX: &str = "nice-user.";
 
 fn specs(request: &mut SubmitJobsRequest) -> impl Iterator<Item = &mut JobSpec> {
     request.clusters.iter_mut().flat_map(|cluster| {
         let changes = cluster
             .procs
             .iter_mut()
-            .filter_map(|run| run.changes.as_mut());
+            .filter_map(|proc_range| proc_range.changes.as_mut());
         let patterns = cluster.tables.iter_mut().flat_map(|it| &mut it.patterns);
         changes.chain(patterns).chain([&mut cluster.template])
     })
@@ -24,7 +24,7 @@ fn specs(request: &mut SubmitJobsRequest) -> impl Iterator<Item = &mut JobSpec> 
 
 /// Moves an account that names only a user, optionally with `nice_user`, into the team's group.
 fn with_team_group(team: &str, account: &str) -> String {
-    let user = account.strip_prefix(NICE).unwrap_or(account);
+    let user = account.strip_prefix(NICE_USER_PREFIX).unwrap_or(account);
     if user.contains('.') {
         return account.to_owned();
     }

@@ -89,9 +89,9 @@ pub(super) async fn not_found(request: axum::extract::Request) -> axum::response
 
 pub(super) async fn serve_input(
     Leader { state: server, .. }: Leader<BatchQueueService>,
-    UrlPath((token, at)): UrlPath<(String, String)>,
+    UrlPath((token, index)): UrlPath<(String, String)>,
 ) -> axum::response::Response {
-    let (path, user) = match server.spool.find(&token, &at) {
+    let (path, user) = match server.spool.find(&token, &index) {
         Some((ServedInput::File(path), user)) => (path, user),
         Some((ServedInput::Archive(path, name), user)) => {
             let (out, pieces) = mpsc::channel(4);

@@ -41,17 +41,17 @@ impl QueueServer {
         let task = TaskId::parse(task).map_err(|error| Status::internal(error.to_string()))?;
         let agent = AgentId::parse(agent).map_err(|error| Status::internal(error.to_string()))?;
         if self.writes_directly(key, request.stderr).await? {
-            let follows = (request.follow && unfinished).then_some(task);
+            let followed_task = (request.follow && unfinished).then_some(task);
             let mut opened = self.open_transferred(&job, path).await;
             // The run may be about to create it.
-            while opened.is_none() && self.is_run_active(follows.clone()).await {
+            while opened.is_none() && self.is_run_active(followed_task.clone()).await {
                 tokio::time::sleep(POLL).await;
                 opened = self.open_transferred(&job, path).await;
             }
             let opened = opened.ok_or_else(|| {
                 Status::unavailable(format!("job {key} writes to {path}, which cannot be read"))
             })?;
-            return Ok(self.tail(opened, follows));
+            return Ok(self.tail(opened, followed_task));
         }
         let window = Window {
             offset: 0,
@@ -98,23 +98,24 @@ impl QueueServer {
         let direct = match current.await? {
             Some(direct) => direct,
             None => {
-                let past = self.read(move |reader| reader.show(key)).await?;
-                past.and_then(|past| past.end.run?.direct)
+                let history_job = self.read_history(move |reader| reader.show(key)).await?;
+                history_job.and_then(|history_job| history_job.end.run?.direct)
             }
         };
         Ok(direct.is_some_and(|direct| if stderr { direct.error } else { direct.output }))
     }
 
     async fn is_run_active(&self, run: Option<TaskId>) -> bool {
-        let lasts = self.inspect(move |core| run.is_some_and(|run| core.job_of(&run).is_some()));
-        lasts.await.unwrap_or(false)
+        let is_active =
+            self.inspect(move |core| run.is_some_and(|run| core.job_of(&run).is_some()));
+        is_active.await.unwrap_or(false)
     }
 
-    /// Streams a file, and keeps following it while the run `follows` is active.
+    /// Streams a file, and keeps following it while the run `followed_task` is active.
     fn tail(
         &self,
         file: std::fs::File,
-        mut follows: Option<TaskId>,
+        mut followed_task: Option<TaskId>,
     ) -> Streamed<allot::SandboxChunk> {
         let (server, mut file) = (self.clone(), tokio::fs::File::from_std(file));
         async_stream(move |out| async move {
@@ -123,13 +124,13 @@ impl QueueServer {
                 let mut piece = bytes::BytesMut::with_capacity(CHUNK_BYTES);
                 match file.read_buf(&mut piece).await {
                     Ok(0) => {
-                        if follows.is_none() {
+                        if followed_task.is_none() {
                             return;
                         }
                         tokio::time::sleep(POLL).await;
                         // After the end of the run, the file is read to its end once more.
-                        if !server.is_run_active(follows.clone()).await {
-                            follows = None;
+                        if !server.is_run_active(followed_task.clone()).await {
+                            followed_task = None;
                         }
                     }
                     Ok(length) => {
@@ -160,7 +161,7 @@ impl QueueServer {
             },
             job.spec.as_ref()?,
         );
-        let access = JobFileAccess::of(&self.spool_dir, key.cluster, spec);
+        let access = JobFileAccess::for_cluster(&self.spool_dir, key.cluster, spec);
         let path = match spec.spool {
             Some(_) => rebase_path(&access.outputs(key), path),
             None => path.to_owned(),

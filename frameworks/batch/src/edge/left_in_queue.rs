@@ -24,7 +24,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
 fn spools(jobs: &[HistoryJob]) -> impl Iterator<Item = String> {
     jobs.iter()
-        .filter_map(|past| past.cluster.template.spool.clone())
+        .filter_map(|history_job| history_job.cluster.template.spool.clone())
 }
 
 impl QueueServer {
@@ -38,7 +38,7 @@ impl QueueServer {
             ..ListHistoryRequest::default()
         };
         Ok(self
-            .read(move |reader| reader.history(&request, usize::MAX))
+            .read_history(move |reader| reader.history(&request, usize::MAX))
             .await?
             .0)
     }
@@ -52,14 +52,14 @@ impl QueueServer {
     ) -> Result<Vec<HistoryJob>, Status> {
         let mut left = self.left_in_queue(Some(selection.clone())).await?;
         if selection.all() {
-            left.retain(|past| caller.check_may_act_for(&past.cluster.owner).is_ok());
+            left.retain(|history_job| caller.check_may_act_for(&history_job.cluster.owner).is_ok());
         }
         left.iter()
-            .try_for_each(|past| caller.check_may_act_for(&past.cluster.owner))?;
+            .try_for_each(|history_job| caller.check_may_act_for(&history_job.cluster.owner))?;
         if left.is_empty() {
             return Ok(left);
         }
-        let keys: BTreeSet<JobKey> = left.iter().map(|past| past.key).collect();
+        let keys: BTreeSet<JobKey> = left.iter().map(|history_job| history_job.key).collect();
         selection.jobs.retain(|id| !keys.contains(&id.into()));
         let ended = self
             .inspect(move |core| {
@@ -79,8 +79,11 @@ impl QueueServer {
         if jobs.is_empty() {
             return Ok(());
         }
-        let ends = jobs.iter().map(|past| (past.key, past.end.sequence));
-        self.ask(QueueRequest::Dismiss(ends.collect())).await?;
+        let ends = jobs
+            .iter()
+            .map(|history_job| (history_job.key, history_job.end.sequence));
+        self.send_request(QueueRequest::Dismiss(ends.collect()))
+            .await?;
         let finished: BTreeSet<String> = spools(jobs).collect();
         if finished.is_empty() {
             Ok(())
@@ -104,8 +107,11 @@ impl QueueServer {
     async fn clean_up(&self) -> Result<(), Status> {
         let (mut left, server) = (self.left_in_queue(None).await?, self.clone());
         let expired = blocking(move || {
-            left.retain(|past| {
-                !job_ad::is_left_in_queue(&server.history_view(past), runtime::now().as_secs_f64())
+            left.retain(|history_job| {
+                !job_ad::is_left_in_queue(
+                    &server.history_view(history_job),
+                    runtime::now().as_secs_f64(),
+                )
             });
             Ok(left)
         });
@@ -137,7 +143,7 @@ impl QueueServer {
             .left_in_queue(Some(selection))
             .await?
             .pop()
-            .filter(|past| past.cluster.template.spool.is_some());
+            .filter(|history_job| history_job.cluster.template.spool.is_some());
         let Some(HistoryJob { cluster, .. }) = found else {
             return Err(Status::not_found(format!(
                 "the queue has no stored output for job {key}: it has not completed, was \
@@ -145,8 +151,8 @@ impl QueueServer {
             )));
         };
         caller.check_is_owner(&cluster.owner)?;
-        let access = JobFileAccess::of(&self.spool_dir, key.cluster, &cluster.template);
-        Ok(spool_dir::send(
+        let access = JobFileAccess::for_cluster(&self.spool_dir, key.cluster, &cluster.template);
+        Ok(spool_dir::stream_output(
             access,
             key,
             cluster.log(key.proc).map(String::from),

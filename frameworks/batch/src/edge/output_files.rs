@@ -23,7 +23,7 @@ pub(crate) struct OutputFiles {
     /// Part of the temporary files' names. It is unique to this run and the same on a retry.
     tag: String,
     access: JobFileAccess,
-    open: Option<(TransferFile, File)>,
+    current_file: Option<(TransferFile, File)>,
     written: Vec<PendingOutputFile>,
     /// The directories that were created, with their final permissions.
     directories: Vec<(String, u32)>,
@@ -50,7 +50,7 @@ impl OutputFiles {
         Self {
             tag: tag.to_owned(),
             access,
-            open: None,
+            current_file: None,
             written: Vec::new(),
             directories: Vec::new(),
         }
@@ -62,13 +62,13 @@ impl OutputFiles {
         directory: &TransferFile,
     ) -> Result<(), OutputTransferError> {
         let path = &directory.to;
-        let made = access_path(&self.access, path, || match fs::create_dir(path) {
+        let created = access_path(&self.access, path, || match fs::create_dir(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && Path::new(path).is_dir() => {
                 Ok(false)
             }
-            made => made.map(|()| true),
+            created => created.map(|()| true),
         });
-        if made.map_err(|error| write_error(directory, &error))? {
+        if created.map_err(|error| write_error(directory, &error))? {
             self.directories
                 .extend(directory.mode.map(|mode| (path.clone(), mode)));
         }
@@ -103,13 +103,13 @@ impl OutputFiles {
     }
 
     /// Appends a spooled file to the current output file.
-    pub(crate) fn copy(&mut self, spooled: &Path) -> Result<(), OutputTransferError> {
-        let Some((file, open)) = &mut self.open else {
+    pub(crate) fn append_spooled(&mut self, spooled: &Path) -> Result<(), OutputTransferError> {
+        let Some((file, handle)) = &mut self.current_file else {
             return Ok(());
         };
         let copied = File::open(spooled).and_then(|mut spooled| {
             act_as(self.access.user_for(&file.to), || {
-                io::copy(&mut spooled, open)
+                io::copy(&mut spooled, handle)
             })
         });
         copied.map(drop).map_err(|error| write_error(file, &error))
@@ -117,29 +117,29 @@ impl OutputFiles {
 
     /// Starts a file, or continues the previous one if this one is appended to it. Otherwise the
     /// previous file is synced, so this may block.
-    pub(crate) fn begin(&mut self, file: &TransferFile) -> Result<(), OutputTransferError> {
+    pub(crate) fn start_file(&mut self, file: &TransferFile) -> Result<(), OutputTransferError> {
         if file.append
             && self
-                .open
+                .current_file
                 .as_ref()
-                .is_some_and(|(open, _)| open.to == file.to)
+                .is_some_and(|(handle, _)| handle.to == file.to)
         {
             return Ok(());
         }
         self.finish_file()?;
         let opened = access_path(&self.access.clone(), &file.to, || self.open_for(file))
             .map_err(|error| write_error(file, &error))?;
-        self.open = Some((file.clone(), opened));
+        self.current_file = Some((file.clone(), opened));
         Ok(())
     }
 
     /// Appends data to the current output file.
     pub(crate) fn write(&mut self, piece: &[u8]) -> Result<(), OutputTransferError> {
-        let Some((file, open)) = &mut self.open else {
+        let Some((file, handle)) = &mut self.current_file else {
             return Ok(());
         };
         // Write as the owner, because root would bypass the owner's quota.
-        act_as(self.access.user_for(&file.to), || open.write_all(piece))
+        act_as(self.access.user_for(&file.to), || handle.write_all(piece))
             .map_err(|error| write_error(file, &error))
     }
 
@@ -176,17 +176,17 @@ impl OutputFiles {
     }
 
     fn finish_file(&mut self) -> Result<(), OutputTransferError> {
-        let Some((file, open)) = self.open.take() else {
+        let Some((file, handle)) = self.current_file.take() else {
             return Ok(());
         };
         let done = match file.mode {
             Some(mode) => act_as(self.access.user_for(&file.to), || {
-                open.set_permissions(Permissions::from_mode(mode))
+                handle.set_permissions(Permissions::from_mode(mode))
             }),
             None => Ok(()),
         };
         // A network file system reports a lack of space only here.
-        let done = done.and_then(|()| open.sync_all());
+        let done = done.and_then(|()| handle.sync_all());
         match done {
             // A pipe or a device cannot be synced.
             Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
@@ -204,14 +204,14 @@ impl OutputFiles {
             let name = format!(".{}-{}.part", self.tag, self.written.len());
             let path = destination.with_file_name(name);
             match create_temporary(&path, existing.as_ref(), file.mode.is_none()) {
-                Ok(open) => {
+                Ok(handle) => {
                     self.written.push(PendingOutputFile {
                         path,
                         destination,
                         file: file.clone(),
                         user: self.access.user_for(&file.to).cloned(),
                     });
-                    return Ok(open);
+                    return Ok(handle);
                 }
                 Err(error) if existing.is_none() => {
                     let _ = fs::remove_file(&path);
@@ -224,10 +224,10 @@ impl OutputFiles {
             }
         }
         // Devices, pipes, and files with other hard links or owners are written in place.
-        let open = owner::open(None, &destination, OFlags::WRONLY | OFlags::TRUNC)?;
+        let handle = owner::open(None, &destination, OFlags::WRONLY | OFlags::TRUNC)?;
         // A pipe has a reader by now, which may be slow, so switch to blocking writes.
-        rustix::fs::fcntl_setfl(&open, OFlags::empty())?;
-        Ok(open)
+        rustix::fs::fcntl_setfl(&handle, OFlags::empty())?;
+        Ok(handle)
     }
 }
 
@@ -241,16 +241,16 @@ fn create_temporary(
     let _ = fs::remove_file(path);
     // A file that may be private is created private. `create_new` rejects a symlink that was
     // planted here.
-    let is_open = keep_mode && existing.is_none();
-    let mode = if is_open { 0o666 } else { 0o600 };
+    let is_world_readable = keep_mode && existing.is_none();
+    let mode = if is_world_readable { 0o666 } else { 0o600 };
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
         .open(path)?;
     if let Some(existing) = existing {
-        let made = file.metadata()?;
-        if (made.uid(), made.gid()) != (existing.uid(), existing.gid()) {
+        let created = file.metadata()?;
+        if (created.uid(), created.gid()) != (existing.uid(), existing.gid()) {
             fchown(&file, Some(existing.uid()), Some(existing.gid()))?;
         }
         if keep_mode {
@@ -364,9 +364,9 @@ mod tests {
         fs::set_permissions(&a, Permissions::from_mode(0o640)).unwrap();
         let write = |last: &Path| {
             let mut output = OutputFiles::new("1.0.1-x", JobFileAccess::default());
-            output.begin(&file(&a, None))?;
+            output.start_file(&file(&a, None))?;
             output.write(b"after")?;
-            output.begin(&file(last, Some(0o750)))?;
+            output.start_file(&file(last, Some(0o750)))?;
             output.write(b"new")?;
             output.commit()
         };
@@ -391,10 +391,10 @@ mod tests {
         let destination = directory.path().join("o");
         let mut output = OutputFiles::new("t", JobFileAccess::default());
         let out = file(&destination, None);
-        output.begin(&out).unwrap();
+        output.start_file(&out).unwrap();
         output.write(b"out\n").unwrap();
         output
-            .begin(&TransferFile {
+            .start_file(&TransferFile {
                 append: true,
                 ..out
             })
@@ -413,7 +413,7 @@ mod tests {
         fs::hard_link(path("one"), path("two")).unwrap();
         let mut output = OutputFiles::new("t", JobFileAccess::default());
         for name in ["link", "one"] {
-            output.begin(&file(&path(name), None)).unwrap();
+            output.start_file(&file(&path(name), None)).unwrap();
             output.write(name.as_bytes()).unwrap();
         }
         output.commit().unwrap();
@@ -425,8 +425,8 @@ mod tests {
     fn the_error_names_a_missing_directory() {
         let directory = tempfile::tempdir().unwrap();
         let missing = directory.path().join("missing");
-        let problem =
-            OutputFiles::new("t", JobFileAccess::default()).begin(&file(&missing.join("o"), None));
+        let problem = OutputFiles::new("t", JobFileAccess::default())
+            .start_file(&file(&missing.join("o"), None));
         let OutputTransferError::Write { path, .. } = problem.unwrap_err() else {
             panic!("it is about writing");
         };

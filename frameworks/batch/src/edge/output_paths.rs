@@ -30,7 +30,10 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> 
     if template.spool.is_some() {
         return Ok(());
     }
-    let changes = cluster.procs.iter().filter_map(|run| run.changes.as_ref());
+    let changes = cluster
+        .procs
+        .iter()
+        .filter_map(|proc_range| proc_range.changes.as_ref());
     let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
     let specs = std::iter::once(template).chain(changes).chain(patterns);
     // The queue rejects relative paths. A path with placeholders is checked when its job runs.
@@ -47,12 +50,12 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> 
     }
     let outputs = specs.flat_map(|spec| spec.output.iter().chain(&spec.error));
     let outputs: BTreeSet<&String> = outputs.filter(absolute).collect();
-    let look = || {
+    let check_outputs = || {
         Ok(outputs
             .iter()
             .try_for_each(|path| check_output_path(Path::new(path))))
     };
-    owner::act_as(template.user.as_ref(), look).map_err(OutputPathError::ActAsOwner)?
+    owner::act_as(template.user.as_ref(), check_outputs).map_err(OutputPathError::ActAsOwner)?
 }
 
 /// Checks that the parent directory of `path` exists and that `path` is not a directory.

@@ -48,11 +48,11 @@ pub(crate) struct QueueCaller {
 /// The owner whose jobs a caller may act on. `None` means all owners.
 pub(crate) type OwnerRestriction = Option<String>;
 
-fn denied(caller: &Caller, why: &Denied) -> Status {
+fn denied(caller: &Caller, reason: &Denied) -> Status {
     if caller.name().is_some() {
-        Status::permission_denied(why.to_string())
+        Status::permission_denied(reason.to_string())
     } else {
-        Status::unauthenticated(why.to_string())
+        Status::unauthenticated(reason.to_string())
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn describe_selection(selection: &JobSelection) -> String {
 
 impl QueueCaller {
     /// A caller that claims no Unix user.
-    pub(crate) fn of(caller: Caller, rules: &Arc<QueueAccessRules>) -> Self {
+    pub(crate) fn without_claim(caller: Caller, rules: &Arc<QueueAccessRules>) -> Self {
         Self {
             caller,
             claimed: None,
@@ -111,7 +111,7 @@ impl QueueCaller {
     }
 
     /// Checks that the caller has this permission on the queue.
-    pub(crate) fn may(&self, right: Right) -> Result<(), Status> {
+    pub(crate) fn check_permission(&self, right: Right) -> Result<(), Status> {
         if self.rules.as_owners {
             if right == Right::Operate
                 && !self.caller.is_limited()
@@ -143,8 +143,8 @@ impl QueueCaller {
             true => Object::App(&self.rules.path),
             false => Object::Role(&self.rules.role),
         };
-        let may = self.caller.may(right, narrowest);
-        may.map_err(|why| denied(&self.caller, &why))
+        let decision = self.caller.may(right, narrowest);
+        decision.map_err(|reason| denied(&self.caller, &reason))
     }
 
     /// The roles that the caller's jobs must run in, if any of them is a team's. Empty if the
@@ -160,7 +160,7 @@ impl QueueCaller {
     pub(crate) fn check_may_run_in(&self, role: &str) -> Result<(), Status> {
         self.caller
             .may(Right::Run, Object::Role(role))
-            .map_err(|why| denied(&self.caller, &why))
+            .map_err(|reason| denied(&self.caller, &reason))
     }
 
     /// The caller's authenticated name, or without authentication the claimed name.
@@ -178,11 +178,13 @@ impl QueueCaller {
         &self,
         request: &mut SubmitJobsRequest,
     ) -> Result<(), Status> {
-        self.may(Right::Run)?;
-        let own = self.name().filter(|_| self.may(Right::Operate).is_err());
+        self.check_permission(Right::Run)?;
+        let required_owner = self
+            .name()
+            .filter(|_| self.check_permission(Right::Operate).is_err());
         let mut last: Option<(String, Option<JobUser>)> = None;
         for cluster in &mut request.clusters {
-            if let Some(name) = own {
+            if let Some(name) = required_owner {
                 name.clone_into(&mut cluster.owner);
             }
             let user = match last.filter(|(owner, _)| *owner == cluster.owner) {
@@ -192,7 +194,7 @@ impl QueueCaller {
             cluster.template.user.clone_from(&user);
             last = Some((cluster.owner.clone(), user));
             if let Some(name) = &mut cluster.template.spool {
-                *name = self.spool(name)?;
+                *name = self.spool_dir_name(name)?;
             }
         }
         Ok(())
@@ -200,19 +202,19 @@ impl QueueCaller {
 
     /// The Unix user as whom this owner's jobs run, if the caller may use that user.
     fn user_for(&self, owner: &str) -> Result<Option<JobUser>, Status> {
-        let found = if self.rules.as_owners {
+        let account = if self.rules.as_owners {
             owner::find(owner)
         } else {
             Ok(None)
         };
-        let user = found.map_err(|error| {
+        let user = account.map_err(|error| {
             Status::failed_precondition(format!(
                 "cannot look up the Unix account of {owner:?}: {error}"
             ))
         })?;
         if let Some(user) = &user {
-            let may = self.caller.may_run_as(&user.name);
-            may.map_err(|why| denied(&self.caller, &why))?;
+            let decision = self.caller.may_run_as(&user.name);
+            decision.map_err(|reason| denied(&self.caller, &reason))?;
         } else if self.caller.may_run_as(&self.rules.user).is_err() {
             // The queue's user can read the queue and its credentials, so no grant is advised.
             return Err(Status::permission_denied(if self.rules.as_owners {
@@ -233,7 +235,7 @@ impl QueueCaller {
 
     /// The directory for the files that the caller spools under `name`. No other caller can address
     /// it.
-    pub(crate) fn spool(&self, name: &str) -> Result<String, Status> {
+    pub(crate) fn spool_dir_name(&self, name: &str) -> Result<String, Status> {
         if !(1..=64).contains(&name.len()) || !name.chars().all(|c| c.is_ascii_alphanumeric()) {
             return Err(Status::invalid_argument(
                 "a spool name must be 1 to 64 letters and digits",
@@ -261,16 +263,16 @@ impl QueueCaller {
 
     /// The owner whose jobs the caller may change.
     pub(crate) fn owner_restriction(&self) -> Result<OwnerRestriction, Status> {
-        self.may(Right::Run)?;
-        let is_limited = self.may(Right::Operate).is_err();
+        self.check_permission(Right::Run)?;
+        let is_limited = self.check_permission(Right::Operate).is_err();
         Ok(is_limited.then(|| self.name().unwrap_or_default().to_owned()))
     }
 
     /// Removes the parts of job descriptions that the caller may not see. Only callers that may act
     /// on a job see its environment.
-    pub(crate) fn redact(&self, jobs: &mut [JobView], whole: bool) {
+    pub(crate) fn redact(&self, jobs: &mut [JobView], with_details: bool) {
         for job in jobs {
-            if !whole {
+            if !with_details {
                 job.spec = None;
             } else if let Some(spec) = &mut job.spec
                 && self.check_may_act_for(&job.owner).is_err()
@@ -285,32 +287,32 @@ impl QueueCaller {
     /// Checks that the caller may act on the jobs of this owner.
     pub(crate) fn check_may_act_for(&self, owner: &str) -> Result<(), Status> {
         match self.owner_restriction()? {
-            Some(own) if own != owner => self.may(Right::Operate),
+            Some(caller_name) if caller_name != owner => self.check_permission(Right::Operate),
             _ => Ok(()),
         }
     }
 }
 
-/// Restricts a selection to the caller's `own` clusters, given the clusters of `others`. `all`
+/// Restricts a selection to the caller's `owned` clusters, given the clusters of `others`. `all`
 /// means all of the caller's own.
 ///
 /// # Errors
 /// The selection names another user's cluster.
 pub(crate) fn restrict_to_own(
     selection: JobSelection,
-    (own, others): (&[u32], &[u32]),
-    asker: &QueueCaller,
+    (owned, others): (&[u32], &[u32]),
+    caller: &QueueCaller,
 ) -> Result<JobSelection, Status> {
     if selection.all() {
         return Ok(JobSelection {
-            clusters: own.to_vec(),
+            clusters: owned.to_vec(),
             ..JobSelection::default()
         });
     }
     let jobs = selection.jobs.iter().map(|job| job.cluster);
     let mut named = selection.clusters.iter().copied().chain(jobs);
     if named.any(|cluster| others.binary_search(&cluster).is_ok()) {
-        asker.may(Right::Operate)?;
+        caller.check_permission(Right::Operate)?;
     }
     // An unknown cluster could belong to another user by the time of the action.
     let jobs = selection.jobs.iter().map(|job| job.cluster);
@@ -319,7 +321,7 @@ pub(crate) fn restrict_to_own(
         .iter()
         .copied()
         .chain(jobs)
-        .find(|cluster| own.binary_search(cluster).is_err());
+        .find(|cluster| owned.binary_search(cluster).is_err());
     match unknown {
         Some(cluster) => Err(Status::not_found(
             QueueRejection::NoJob(cluster.to_string()).to_string(),
@@ -390,7 +392,7 @@ mod tests {
         alice.authorize_submission(&mut request).unwrap();
         assert_eq!(request.clusters[0].template.user, None);
         assert_eq!(request.clusters[0].template.spool(), "x-616c696365");
-        assert!(alice.spool("x-626f62").is_err() && alice.spool("..").is_err());
+        assert!(alice.spool_dir_name("x-626f62").is_err() && alice.spool_dir_name("..").is_err());
         assert!(alice.check_is_owner("alice").is_ok() && alice.check_is_owner("bob").is_err());
     }
 

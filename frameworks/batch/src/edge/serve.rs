@@ -68,7 +68,7 @@ impl QueueServer {
     }
 
     /// Sends a request to the event loop and waits for the reply. A rejection becomes an error.
-    pub(super) async fn ask(&self, request: QueueRequest) -> Result<QueueReply, Status> {
+    pub(super) async fn send_request(&self, request: QueueRequest) -> Result<QueueReply, Status> {
         match self.handle.ask(request).await? {
             QueueReply::Refused(refusal) => Err(rejection_status(&refusal)),
             answer => Ok(answer),
@@ -83,7 +83,7 @@ impl QueueServer {
     }
 
     /// Reads the database without blocking the runtime.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(super) async fn read_history<T: Send + 'static>(
         &self,
         read: impl FnOnce(&HistoryReader) -> Result<T, QueueStoreError> + Send + 'static,
     ) -> Result<T, Status> {
@@ -91,12 +91,17 @@ impl QueueServer {
         blocking(move || read(&reader).map_err(|error| store_error(&error))).await
     }
 
-    pub(super) fn history_view(&self, past: &HistoryJob) -> allot::JobView {
-        view::history_view(past.key, &past.cluster, &past.end, self.default_memory_mib)
+    pub(super) fn history_view(&self, history_job: &HistoryJob) -> allot::JobView {
+        view::history_view(
+            history_job.key,
+            &history_job.cluster,
+            &history_job.end,
+            self.default_memory_mib,
+        )
     }
 
     /// Finds a job in the queue or the history. Also returns whether it is unfinished.
-    pub(super) async fn find(&self, key: JobKey) -> Result<(allot::JobView, bool), Status> {
+    pub(super) async fn find_job(&self, key: JobKey) -> Result<(allot::JobView, bool), Status> {
         let show = move |core: &QueueCore| {
             let mut view = core.show(key).or_else(|| core.preview(key));
             core.describe(view.as_mut_slice());
@@ -105,8 +110,9 @@ impl QueueServer {
         if let Some(view) = self.inspect(show).await? {
             return Ok((view, true));
         }
-        let past = self.read(move |reader| reader.show(key)).await?;
-        past.map(|past| (self.history_view(&past), false))
+        let history_job = self.read_history(move |reader| reader.show(key)).await?;
+        history_job
+            .map(|history_job| (self.history_view(&history_job), false))
             .ok_or_else(|| job_not_found(key))
     }
 
@@ -123,8 +129,8 @@ impl QueueServer {
         let Some(owner) = caller.owner_restriction()? else {
             return Ok(selection);
         };
-        let (own, others) = self.inspect(move |core| core.clusters_of(&owner)).await?;
-        permissions::restrict_to_own(selection, (&own, &others), caller)
+        let (owned, others) = self.inspect(move |core| core.clusters_of(&owner)).await?;
+        permissions::restrict_to_own(selection, (&owned, &others), caller)
     }
 
     /// Authorizes an action and applies it to the selected jobs.
@@ -137,7 +143,7 @@ impl QueueServer {
             permissions::describe_selection(&message.selection)
         });
         let caller = self.authenticate(&request).await?;
-        caller.may(Right::Run)?;
+        caller.check_permission(Right::Run)?;
         let mut request = request.into_inner();
         let left = match action {
             JobAction::Remove => {
@@ -148,7 +154,7 @@ impl QueueServer {
         };
         let selection = self.own_selection(&caller, request.selection).await?;
         let mut answer = self
-            .change(QueueRequest::Act {
+            .change_jobs(QueueRequest::Act {
                 action,
                 selection,
                 reason: request.reason,
@@ -159,11 +165,11 @@ impl QueueServer {
         Ok(answer)
     }
 
-    async fn change(
+    async fn change_jobs(
         &self,
         request: QueueRequest,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        match self.ask(request).await? {
+        match self.send_request(request).await? {
             QueueReply::Acted { changed, unchanged } => {
                 Ok(Response::new(allot::JobActionResponse {
                     changed,
@@ -195,9 +201,11 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::ReserveClustersRequest>,
     ) -> Result<Response<allot::ReserveClustersResponse>, Status> {
-        self.authenticate(&request).await?.may(Right::Run)?;
+        self.authenticate(&request)
+            .await?
+            .check_permission(Right::Run)?;
         match self
-            .ask(QueueRequest::Reserve(request.into_inner().count))
+            .send_request(QueueRequest::Reserve(request.into_inner().count))
             .await?
         {
             QueueReply::Reserved(first) => Ok(Response::new(allot::ReserveClustersResponse {
@@ -214,7 +222,7 @@ impl Batch for QueueServer {
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
         let auth = request.extensions().get::<AuthContext>().cloned();
         let caller = self.authenticate(&request).await?;
-        caller.may(Right::Run)?;
+        caller.check_permission(Right::Run)?;
         let mut request = request.into_inner();
         self.assign_groups(&caller, &mut request).await?;
         let root = self.spool_dir.clone();
@@ -227,7 +235,7 @@ impl Batch for QueueServer {
                 .map_err(|error| Status::failed_precondition(error.to_string()))
         })
         .await?;
-        match self.ask(QueueRequest::Submit(request)).await? {
+        match self.send_request(QueueRequest::Submit(request)).await? {
             QueueReply::Submitted(clusters) => {
                 let submitted = JobSelection {
                     clusters: clusters.iter().map(|new| new.cluster).collect(),
@@ -244,7 +252,9 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::ListClustersRequest>,
     ) -> Result<Response<allot::ListClustersResponse>, Status> {
-        self.authenticate(&request).await?.may(Right::View)?;
+        self.authenticate(&request)
+            .await?
+            .check_permission(Right::View)?;
         let clusters = self.inspect(QueueCore::clusters).await?;
         Ok(Response::new(allot::ListClustersResponse { clusters }))
     }
@@ -254,7 +264,7 @@ impl Batch for QueueServer {
         request: Request<allot::ListJobsRequest>,
     ) -> Result<Response<allot::ListJobsResponse>, Status> {
         let caller = self.authenticate(&request).await?;
-        caller.may(Right::View)?;
+        caller.check_permission(Right::View)?;
         let request = request.into_inner();
         if let Some(bad) = request
             .states
@@ -265,17 +275,17 @@ impl Batch for QueueServer {
                 "{bad:?} is not a valid state for an unfinished job; use idle, running or held"
             )));
         }
-        let whole = request.whole();
+        let with_details = request.whole();
         let (mut jobs, more) = self
             .inspect(move |core| {
                 let mut listed = core.list(&request, page_size(request.limit));
-                if whole {
+                if with_details {
                     core.describe(&mut listed.0);
                 }
                 listed
             })
             .await?;
-        caller.redact(&mut jobs, whole);
+        caller.redact(&mut jobs, with_details);
         Ok(Response::new(allot::ListJobsResponse { jobs, more }))
     }
 
@@ -283,9 +293,11 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::ShowJobRequest>,
     ) -> Result<Response<allot::JobView>, Status> {
-        self.authenticate(&request).await?.may(Right::View)?;
+        self.authenticate(&request)
+            .await?
+            .check_permission(Right::View)?;
         let key = JobKey::from(&request.into_inner().job);
-        let (mut view, _) = self.find(key).await?;
+        let (mut view, _) = self.find_job(key).await?;
         view.spec = None;
         Ok(Response::new(view))
     }
@@ -295,17 +307,20 @@ impl Batch for QueueServer {
         request: Request<allot::ListHistoryRequest>,
     ) -> Result<Response<allot::ListHistoryResponse>, Status> {
         let caller = self.authenticate(&request).await?;
-        caller.may(Right::View)?;
+        caller.check_permission(Right::View)?;
         let request = request.into_inner();
-        let (limit, whole) = (page_size(request.limit), request.whole());
-        let (past, more) = self
-            .read(move |reader| reader.history(&request, limit))
+        let (limit, with_details) = (page_size(request.limit), request.whole());
+        let (history, more) = self
+            .read_history(move |reader| reader.history(&request, limit))
             .await?;
-        let mut jobs: Vec<_> = past.iter().map(|past| self.history_view(past)).collect();
-        caller.redact(&mut jobs, whole);
+        let mut jobs: Vec<_> = history
+            .iter()
+            .map(|history| self.history_view(history))
+            .collect();
+        caller.redact(&mut jobs, with_details);
         Ok(Response::new(allot::ListHistoryResponse {
-            next_since: past.first().map(|first| first.end.sequence + 1),
-            next_before: past.last().map(|last| last.end.sequence),
+            next_since: history.first().map(|first| first.end.sequence + 1),
+            next_before: history.last().map(|last| last.end.sequence),
             jobs,
             more,
         }))
@@ -317,7 +332,9 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::WaitJobsRequest>,
     ) -> Result<Response<Self::WaitJobsStream>, Status> {
-        self.authenticate(&request).await?.may(Right::View)?;
+        self.authenticate(&request)
+            .await?
+            .check_permission(Right::View)?;
         let selection = request.into_inner().selection;
         let (events, received) = mpsc::channel(WAIT_LAG_MAX);
         let server = self.clone();
@@ -325,10 +342,12 @@ impl Batch for QueueServer {
             server.waiters().add(remaining, events);
             found
         };
-        let find = move |core: &QueueCore| WaitSelectionCounts::of(core, &selection);
+        let find = move |core: &QueueCore| WaitSelectionCounts::count(core, &selection);
         let mut counts: WaitSelectionCounts = self.handle.inspect_then(find, register).await?;
         for cluster in std::mem::take(&mut counts.clusters) {
-            let (ended, failed) = self.read(move |reader| reader.ended(cluster)).await?;
+            let (ended, failed) = self
+                .read_history(move |reader| reader.ended(cluster))
+                .await?;
             if ended == 0 {
                 return Err(Status::not_found(format!(
                     "cluster {cluster} not found in the queue or the history"
@@ -339,11 +358,11 @@ impl Batch for QueueServer {
             counts.failed += failed;
         }
         for key in std::mem::take(&mut counts.jobs) {
-            let past = self.read(move |reader| reader.show(key)).await?;
-            let past = past.ok_or_else(|| job_not_found(key))?;
+            let history_job = self.read_history(move |reader| reader.show(key)).await?;
+            let history_job = history_job.ok_or_else(|| job_not_found(key))?;
             counts.total += 1;
             counts.ended += 1;
-            counts.failed += u32::from(!past.end.success);
+            counts.failed += u32::from(!history_job.end.success);
         }
         let first = allot::WaitJobsEvent {
             total: Some(counts.total),
@@ -430,7 +449,7 @@ impl Batch for QueueServer {
         let caller = self.authenticate(&request).await?;
         let request = request.into_inner();
         let selection = self.own_selection(&caller, request.selection).await?;
-        self.change(QueueRequest::Edit(selection, Box::new(request.changes)))
+        self.change_jobs(QueueRequest::Edit(selection, Box::new(request.changes)))
             .await
     }
 
@@ -438,7 +457,9 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::ListAccountsRequest>,
     ) -> Result<Response<allot::ListAccountsResponse>, Status> {
-        self.authenticate(&request).await?.may(Right::View)?;
+        self.authenticate(&request)
+            .await?
+            .check_permission(Right::View)?;
         let accounts = self.inspect(QueueCore::accounts).await?;
         Ok(Response::new(allot::ListAccountsResponse { accounts }))
     }
@@ -448,9 +469,11 @@ impl Batch for QueueServer {
         request: Request<allot::SetAccountRequest>,
     ) -> Result<Response<allot::SetAccountResponse>, Status> {
         permissions::set_audit_object(&request, |message| format!("account {}", message.name));
-        self.authenticate(&request).await?.may(Right::Operate)?;
+        self.authenticate(&request)
+            .await?
+            .check_permission(Right::Operate)?;
         let request = QueueRequest::SetAccount(request.into_inner());
-        self.ask(request).await?;
+        self.send_request(request).await?;
         Ok(Response::new(allot::SetAccountResponse {}))
     }
 
@@ -466,7 +489,7 @@ impl Batch for QueueServer {
         let caller = self.authenticate(&request).await?;
         let request = request.into_inner();
         let key = JobKey::from(&request.job);
-        let (job, unfinished) = self.find(key).await?;
+        let (job, unfinished) = self.find_job(key).await?;
         caller.check_may_act_for(&job.owner)?;
         let chunks = self.job_log(job, &request, unfinished).await?;
         Ok(Response::new(chunks))
@@ -478,10 +501,14 @@ impl Batch for QueueServer {
     ) -> Result<Response<allot::SpoolFilesResponse>, Status> {
         permissions::set_audit_object(&request, |message| format!("spool {}", message.spool));
         let caller = self.authenticate(&request).await?;
-        caller.may(Right::Run)?;
+        caller.check_permission(Right::Run)?;
         let (request, root) = (request.into_inner(), self.spool_dir.clone());
         blocking(move || {
-            spool_dir::receive(&root, &caller.spool(&request.spool)?, &request.pieces)
+            spool_dir::store_inputs(
+                &root,
+                &caller.spool_dir_name(&request.spool)?,
+                &request.pieces,
+            )
         })
         .await?;
         Ok(Response::new(allot::SpoolFilesResponse {}))
@@ -497,7 +524,7 @@ impl Batch for QueueServer {
             format!("job {}", JobKey::from(&message.job))
         });
         let caller = self.authenticate(&request).await?;
-        caller.may(Right::Run)?;
+        caller.check_permission(Right::Run)?;
         let key = JobKey::from(&request.into_inner().job);
         self.output(&caller, key).await.map(Response::new)
     }
@@ -508,11 +535,13 @@ impl Batch for QueueServer {
     ) -> Result<Response<allot::ReportDagResponse>, Status> {
         let caller = self.authenticate(&request).await?;
         let mut request = request.into_inner();
-        if let Some(own) = caller.owner_restriction()? {
-            request.dag.owner.clone_from(&own);
-            let (_, others) = self.inspect(move |core| core.clusters_of(&own)).await?;
+        if let Some(required_owner) = caller.owner_restriction()? {
+            request.dag.owner.clone_from(&required_owner);
+            let (_, others) = self
+                .inspect(move |core| core.clusters_of(&required_owner))
+                .await?;
             if others.binary_search(&request.dag.cluster).is_ok() {
-                caller.may(Right::Operate)?;
+                caller.check_permission(Right::Operate)?;
             }
         }
         self.dag_statuses
@@ -526,7 +555,9 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::ShowDagRequest>,
     ) -> Result<Response<allot::DagView>, Status> {
-        self.authenticate(&request).await?.may(Right::View)?;
+        self.authenticate(&request)
+            .await?
+            .check_permission(Right::View)?;
         self.dag_statuses
             .lock()
             .await
@@ -547,7 +578,9 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::ShowJobRequest>,
     ) -> Result<Response<allot::WhyJobResponse>, Status> {
-        self.authenticate(&request).await?.may(Right::View)?;
+        self.authenticate(&request)
+            .await?
+            .check_permission(Right::View)?;
         let key = JobKey::from(&request.into_inner().job);
         self.why(key).await.map(Response::new)
     }

@@ -204,8 +204,8 @@ impl Service for BatchQueueService {
                 server.agents.set_framework_id(context.core().framework());
                 server
                     .spool
-                    .grant(&mut call, |task| context.core().access_of(task));
-                server.tokens.grant(&mut call);
+                    .publish_inputs(&mut call, |task| context.core().access_of(task));
+                server.tokens.add_to_launch(&mut call);
                 context.call(call);
             }
             QueueEffect::CallWith(call, extras) => context.call_with(call, extras),
@@ -248,7 +248,8 @@ impl Service for BatchQueueService {
         query: Query,
     ) -> Result<Vec<Explanation>, Failure> {
         let server = &leader.state;
-        QueueCaller::of(query.caller.clone(), &server.rules).may(sdk::security::Right::View)?;
+        QueueCaller::without_claim(query.caller.clone(), &server.rules)
+            .check_permission(sdk::security::Right::View)?;
         Ok(server.explain(query).await?)
     }
 

@@ -58,7 +58,11 @@ impl InputFileServer {
     }
 
     /// Replaces the `spool://` URIs of a launch with fetchable URLs.
-    pub(crate) fn grant(&self, call: &mut Call, access: impl Fn(&TaskId) -> Option<JobFileAccess>) {
+    pub(crate) fn publish_inputs(
+        &self,
+        call: &mut Call,
+        access: impl Fn(&TaskId) -> Option<JobFileAccess>,
+    ) {
         let Call::Accept { tasks, .. } = call else {
             return;
         };
@@ -72,17 +76,17 @@ impl InputFileServer {
             for uri in &mut task.uris {
                 let user =
                     access.user_for(uri.value.strip_prefix(SPOOL_SCHEME).unwrap_or(&uri.value));
-                let Ok(Some(item)) = act_as(user, || Ok(item(uri))) else {
+                let Ok(Some(item)) = act_as(user, || Ok(served_input(uri))) else {
                     continue;
                 };
-                let at = items.len();
+                let index = items.len();
                 uri.value = match item {
-                    ServedInput::File(_) => format!("{}/spool/{token}/{at}", self.url),
+                    ServedInput::File(_) => format!("{}/spool/{token}/{index}", self.url),
                     ServedInput::Archive(..) => {
                         uri.extract = true;
                         uri.executable = false;
-                        uri.output_file = Some(format!("{ARCHIVE_PREFIX}{at}.tar"));
-                        format!("{}/spool/{token}/{at}.tar", self.url)
+                        uri.output_file = Some(format!("{ARCHIVE_PREFIX}{index}.tar"));
+                        format!("{}/spool/{token}/{index}.tar", self.url)
                     }
                 };
                 items.push((item, user.cloned()));
@@ -107,28 +111,28 @@ impl InputFileServer {
     }
 
     /// The content behind a URL, and the user as whom it is read.
-    pub(crate) fn find(&self, token: &str, at: &str) -> Option<(ServedInput, Option<JobUser>)> {
-        let at: usize = at.strip_suffix(".tar").unwrap_or(at).parse().ok()?;
+    pub(crate) fn find(&self, token: &str, index: &str) -> Option<(ServedInput, Option<JobUser>)> {
+        let index: usize = index.strip_suffix(".tar").unwrap_or(index).parse().ok()?;
         let granted = self.granted.lock().ok()?;
-        granted.files.get(token)?.get(at).cloned()
+        granted.files.get(token)?.get(index).cloned()
     }
 }
 
 /// Determines how an input is served. `None` if the agent fetches it by itself.
-fn item(uri: &mut Uri) -> Option<ServedInput> {
+fn served_input(uri: &mut Uri) -> Option<ServedInput> {
     let spooled = uri.value.strip_prefix(SPOOL_SCHEME);
     let path = spooled.unwrap_or(&uri.value);
     if !path.starts_with('/') {
         return None;
     }
-    let found = fs::metadata(path);
+    let metadata = fs::metadata(path);
     let name = uri.output_file.clone();
-    if found.as_ref().is_ok_and(Metadata::is_dir) {
+    if metadata.as_ref().is_ok_and(Metadata::is_dir) {
         let name = name.filter(|_| !path.ends_with('/'));
         return Some(ServedInput::Archive(PathBuf::from(path), name));
     }
     spooled?;
-    let mode = found.map_or(0o644, |found| found.permissions().mode() & 0o777);
+    let mode = metadata.map_or(0o644, |metadata| metadata.permissions().mode() & 0o777);
     uri.executable |= mode == 0o755;
     if uri.executable || mode == 0o644 {
         return Some(ServedInput::File(PathBuf::from(path)));
@@ -145,7 +149,7 @@ pub(crate) fn send_archive(
 ) {
     let pieces = io::BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(out.clone()));
     let mut archive = tar::Builder::new(pieces);
-    let written = add(&mut archive, user, path, name.map(Path::new), 0)
+    let written = add_to_archive(&mut archive, user, path, name.map(Path::new), 0)
         .and_then(|()| archive.into_inner())
         .and_then(|mut pieces| pieces.flush());
     if let Err(error) = written {
@@ -155,19 +159,19 @@ pub(crate) fn send_archive(
 }
 
 /// Adds a file, or a directory with its contents. Symlinks are followed, as in HTCondor.
-fn add<W: io::Write>(
+fn add_to_archive<W: io::Write>(
     archive: &mut tar::Builder<W>,
     user: Option<&JobUser>,
     path: &Path,
     name: Option<&Path>,
     depth: usize,
 ) -> io::Result<()> {
-    let found = act_as(user, || fs::metadata(path))?;
-    if found.is_file() {
+    let metadata = act_as(user, || fs::metadata(path))?;
+    if metadata.is_file() {
         let mut file = owner::read(user, path)?;
         return archive.append_file(name.unwrap_or_else(|| Path::new("input")), &mut file);
     }
-    if !found.is_dir() {
+    if !metadata.is_dir() {
         return Ok(());
     }
     if depth > DEPTH_MAX {
@@ -179,7 +183,7 @@ fn add<W: io::Write>(
     }
     if let Some(name) = name {
         let mut header = tar::Header::new_gnu();
-        header.set_metadata(&found);
+        header.set_metadata(&metadata);
         archive.append_data(&mut header, name, io::empty())?;
     }
     let mut entries = act_as(user, || fs::read_dir(path)?.collect::<io::Result<Vec<_>>>())?;
@@ -188,7 +192,7 @@ fn add<W: io::Write>(
         let below = name
             .unwrap_or_else(|| Path::new(""))
             .join(entry.file_name());
-        match add(archive, user, &entry.path(), Some(&below), depth + 1) {
+        match add_to_archive(archive, user, &entry.path(), Some(&below), depth + 1) {
             // Skip dangling symlinks.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             added => added?,
@@ -237,23 +241,32 @@ mod tests {
         };
         let away = |path: &Path| format!("{SPOOL_SCHEME}{}", path.display());
         let (plain, tool, secret) = (make("a", 0o644), make("b", 0o755), make("c", 0o600));
-        let mut found = uri(away(&plain), "a");
-        assert_eq!(item(&mut found), Some(ServedInput::File(plain)));
-        assert!(!found.executable);
-        let mut found = uri(away(&tool), "b");
-        assert_eq!(item(&mut found), Some(ServedInput::File(tool.clone())));
-        assert!(found.executable);
+        let mut metadata = uri(away(&plain), "a");
+        assert_eq!(served_input(&mut metadata), Some(ServedInput::File(plain)));
+        assert!(!metadata.executable);
+        let mut metadata = uri(away(&tool), "b");
+        assert_eq!(
+            served_input(&mut metadata),
+            Some(ServedInput::File(tool.clone()))
+        );
+        assert!(metadata.executable);
         let named = |name: &str| Some(name.to_owned());
         let packed = ServedInput::Archive(secret.clone(), named("c"));
-        assert_eq!(item(&mut uri(away(&secret), "c")), Some(packed));
+        assert_eq!(served_input(&mut uri(away(&secret), "c")), Some(packed));
         // A local agent copies files by itself, but not directories.
-        assert_eq!(item(&mut uri(tool.display().to_string(), "b")), None);
+        assert_eq!(
+            served_input(&mut uri(tool.display().to_string(), "b")),
+            None
+        );
         let here = directory.path().display().to_string();
         let whole = ServedInput::Archive(here.clone().into(), named("f"));
-        assert_eq!(item(&mut uri(here.clone(), "f")), Some(whole));
+        assert_eq!(served_input(&mut uri(here.clone(), "f")), Some(whole));
         let contents = ServedInput::Archive(format!("{here}/").into(), None);
-        assert_eq!(item(&mut uri(format!("{here}/"), "f")), Some(contents));
-        assert_eq!(item(&mut uri("http://x/y".to_owned(), "y")), None);
+        assert_eq!(
+            served_input(&mut uri(format!("{here}/"), "f")),
+            Some(contents)
+        );
+        assert_eq!(served_input(&mut uri("http://x/y".to_owned(), "y")), None);
     }
 
     #[test]

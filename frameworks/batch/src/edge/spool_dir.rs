@@ -77,7 +77,7 @@ pub(super) fn sweep(root: &str, used: &BTreeSet<String>, finished: &BTreeSet<Str
         let is_old = || {
             entry
                 .metadata()
-                .is_ok_and(|found| found.mtime() < cutoff.cast_signed())
+                .is_ok_and(|metadata| metadata.mtime() < cutoff.cast_signed())
         };
         if !used.contains(directory) && (finished.contains(directory) || is_old()) {
             discard(&entry.path());
@@ -86,7 +86,11 @@ pub(super) fn sweep(root: &str, used: &BTreeSet<String>, finished: &BTreeSet<Str
 }
 
 /// Stores input files in the spool directory of a cluster that is about to be submitted.
-pub(super) fn receive(root: &str, directory: &str, all: &[FilePiece]) -> Result<(), Status> {
+pub(super) fn store_inputs(
+    root: &str,
+    directory: &str,
+    pieces: &[FilePiece],
+) -> Result<(), Status> {
     let disk = nix::sys::statvfs::statvfs(root);
     if disk.is_ok_and(|disk| {
         disk.blocks_available().saturating_mul(disk.fragment_size()) < FREE_BYTES_MIN
@@ -102,7 +106,7 @@ pub(super) fn receive(root: &str, directory: &str, all: &[FilePiece]) -> Result<
         spool_dir: format!("{root}/{directory}"),
     }
     .inputs();
-    for piece in all {
+    for piece in pieces {
         let path = rebase_path(&inputs, &piece.path);
         let path = Path::new(&path);
         let is_rows = directory.starts_with(ROWS_SPOOL) && piece.path == ROWS_FILE;
@@ -142,7 +146,7 @@ fn write_rows(piece: &FilePiece, path: &Path) -> io::Result<()> {
 /// Moves the spooled rows of job tables into a submission.
 pub(super) fn take_rows(
     root: &str,
-    asker: &QueueCaller,
+    caller: &QueueCaller,
     request: &mut SubmitJobsRequest,
 ) -> Result<(), Status> {
     let mut remaining_bytes = ROWS_MAX as u64;
@@ -150,10 +154,10 @@ pub(super) fn take_rows(
         let Some(name) = table.spool.take() else {
             continue;
         };
-        let directory = format!("{root}/{}", asker.spool(&name)?);
+        let directory = format!("{root}/{}", caller.spool_dir_name(&name)?);
         let path = format!("{directory}/in{ROWS_FILE}");
-        let read = fs::metadata(&path).and_then(|found| {
-            remaining_bytes = remaining_bytes.checked_sub(found.len()).ok_or_else(|| {
+        let read = fs::metadata(&path).and_then(|metadata| {
+            remaining_bytes = remaining_bytes.checked_sub(metadata.len()).ok_or_else(|| {
                 io::Error::other(format!(
                     "the submission's rows exceed the limit of {ROWS_MAX} bytes"
                 ))
@@ -175,7 +179,11 @@ pub(super) fn take_rows(
 }
 
 /// Streams a job's spooled output, followed by its events for `log`.
-pub(super) fn send(access: JobFileAccess, job: JobKey, log: Option<String>) -> Streamed<FilePiece> {
+pub(super) fn stream_output(
+    access: JobFileAccess,
+    job: JobKey,
+    log: Option<String>,
+) -> Streamed<FilePiece> {
     let (out, pieces) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
         let outputs = Some(access.outputs(job)).filter(|directory| Path::new(directory).is_dir());
@@ -191,12 +199,12 @@ pub(super) fn send(access: JobFileAccess, job: JobKey, log: Option<String>) -> S
                 ..FilePiece::default()
             })
         });
-        let mut all = files.chain(events).map(|piece| {
+        let mut results = files.chain(events).map(|piece| {
             piece.map_err(|error| {
                 Status::internal(format!("cannot read the output of job {job}: {error}"))
             })
         });
-        all.all(|piece| out.blocking_send(piece).is_ok())
+        results.all(|piece| out.blocking_send(piece).is_ok())
     });
     Box::pin(ReceiverStream::new(pieces))
 }

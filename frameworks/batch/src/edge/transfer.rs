@@ -79,25 +79,28 @@ impl OutputTransfers {
     /// Starts the output transfers of runs.
     pub(crate) fn start(&mut self, requests: Vec<OutputTransfer>) {
         while self.tasks.try_join_next().is_some() {}
-        let empty = |request: &OutputTransfer| {
+        let has_only_empty_files = |request: &OutputTransfer| {
             request.checkpoint.is_none()
                 && request.resumed.is_none()
                 && !request.has_plugins
                 && request.wanted.is_none()
                 && request.files.iter().all(|file| file.size == Some(0))
         };
-        let (local, remote): (Vec<_>, Vec<_>) = requests.into_iter().partition(empty);
+        let (local, remote): (Vec<_>, Vec<_>) =
+            requests.into_iter().partition(has_only_empty_files);
         if !local.is_empty() {
-            let make = |request: OutputTransfer| {
+            let create_empty_files = |request: OutputTransfer| {
                 let mut files = request.files.iter();
                 let outcome = files.try_for_each(|file| make_empty(file, &request.access));
                 let task = request.task;
                 QueueInput::Transferred { task, outcome }
             };
-            let made = tokio::task::spawn_blocking(move || local.into_iter().map(make).collect());
+            let created = tokio::task::spawn_blocking(move || {
+                local.into_iter().map(create_empty_files).collect()
+            });
             let core = self.core.clone();
             self.tasks
-                .spawn(async move { core.notify(made.await.unwrap_or_default()).await });
+                .spawn(async move { core.notify(created.await.unwrap_or_default()).await });
         }
         for request in remote {
             let (core, slots) = (self.core.clone(), Arc::clone(&self.slots));
@@ -142,11 +145,11 @@ async fn transfer_with_retries(
     let mut pause = RUN_RETRY.first;
     let mut waited = Duration::ZERO;
     loop {
-        let tried = match slots.acquire().await {
+        let result = match slots.acquire().await {
             Ok(_slot) => transfer(request, agents).await,
             Err(_) => return std::future::pending().await,
         };
-        let (name, error) = match tried {
+        let (name, error) = match result {
             Ok(missing) if missing.is_empty() => return Ok(()),
             Ok(missing) => return Err(OutputTransferError::Missing(missing)),
             Err(TransferAttemptError::Local(problem)) => return Err(problem),
@@ -215,20 +218,21 @@ async fn transfer(
                 let is_output =
                     |file: &TransferFile| Some(&file.name) != wanted.executable.as_ref();
                 manifest.files.extend(files.into_iter().filter(is_output));
-                for link in entries
-                    .iter()
-                    .filter(|it| !it.directory && it.file.is_none())
-                {
-                    if output_transfer::is_plain(&link.name) && sandbox.has_file(&link.name).await?
+                for link in entries.iter().filter(|sandbox_entry| {
+                    !sandbox_entry.directory && sandbox_entry.file.is_none()
+                }) {
+                    if output_transfer::is_plain_name(&link.name)
+                        && sandbox.has_file(&link.name).await?
                     {
-                        let file = TransferFile::of(link, link.name.clone(), &wanted.directory);
+                        let file =
+                            TransferFile::from_entry(link, link.name.clone(), &wanted.directory);
                         manifest.files.push(file);
                     }
                 }
                 if let Some(resumed) = &request.resumed {
                     // Files that earlier runs created count as output, even if this run did not
                     // change them.
-                    let (made, changed) = (
+                    let (earlier_files, changed) = (
                         Path::new(resumed).join(FILES),
                         manifest
                             .files
@@ -239,17 +243,19 @@ async fn transfer(
                     let earlier = entries.iter().filter(|entry| {
                         entry.file.is_some()
                             && !changed.contains(&entry.name)
-                            && output_transfer::is_plain(&entry.name)
-                            && made.join(&entry.name).is_file()
+                            && output_transfer::is_plain_name(&entry.name)
+                            && earlier_files.join(&entry.name).is_file()
                     });
                     manifest.files.extend(earlier.map(|entry| {
-                        TransferFile::of(entry, entry.name.clone(), &wanted.directory)
+                        TransferFile::from_entry(entry, entry.name.clone(), &wanted.directory)
                     }));
                 }
             }
             OutputSelection::Named(names) => {
                 for name in names {
-                    sandbox.find(name, wanted, &mut manifest).await?;
+                    sandbox
+                        .add_named_output(name, wanted, &mut manifest)
+                        .await?;
                 }
             }
         }
@@ -274,8 +280,8 @@ async fn transfer(
     }
     let remaps = request.wanted.iter().flat_map(|wanted| &wanted.remaps);
     for (_, to) in remaps.filter(|(_, to)| to.starts_with('/')) {
-        let mut all = manifest.files.iter().chain(&manifest.directories);
-        if let Some(file) = all.find(|file| Path::new(&file.to).starts_with(to)) {
+        let mut destinations = manifest.files.iter().chain(&manifest.directories);
+        if let Some(file) = destinations.find(|file| Path::new(&file.to).starts_with(to)) {
             output.create_parents(to, file)?;
         }
     }
@@ -290,12 +296,12 @@ async fn transfer(
             .map(|directory| Path::new(directory).join(&file.name))
             .filter(|earlier| earlier.exists());
         // Use a blocking thread, because the previous file is synced first.
-        let begun = file.clone();
+        let file_to_begin = file.clone();
         output = run_blocking(move || {
-            output.begin(&begun)?;
+            output.start_file(&file_to_begin)?;
             earlier
                 .iter()
-                .try_for_each(|earlier| output.copy(earlier))?;
+                .try_for_each(|earlier| output.append_spooled(earlier))?;
             Ok(output)
         })
         .await?;
@@ -359,13 +365,13 @@ impl RunSandbox<'_> {
     /// Whether a name resolves to a regular file within the sandbox.
     async fn has_file(&self, name: &str) -> Result<bool, TransferAttemptError> {
         let OutputTransfer { agent, task, .. } = self.transfer;
-        let nothing = Window {
+        let empty_window = Window {
             length: Some(0),
             ..Window::default()
         };
         match (self
             .sandboxes
-            .read(agent, &self.framework, task, name, nothing))
+            .read(agent, &self.framework, task, name, empty_window))
         .await
         {
             Ok(_) => Ok(true),
@@ -388,12 +394,15 @@ impl RunSandbox<'_> {
             return Ok(None);
         };
         let mut message: Vec<u8> = Vec::new();
-        let take = |piece: &[u8]| {
+        let on_chunk = |piece: &[u8]| {
             message.extend(piece.iter().take(MESSAGE_BYTES_MAX - message.len()));
             Ok(())
         };
-        self.read(&TransferFile::of(entry, entry.name.clone(), ""), take)
-            .await?;
+        self.read(
+            &TransferFile::from_entry(entry, entry.name.clone(), ""),
+            on_chunk,
+        )
+        .await?;
         let message = String::from_utf8_lossy(&message);
         let (direction, error) = message.split_once(' ').unwrap_or_default();
         Ok(Some(OutputTransferError::Plugin {
@@ -403,7 +412,7 @@ impl RunSandbox<'_> {
     }
 
     /// Looks up an explicitly named file or directory.
-    async fn find(
+    async fn add_named_output(
         &self,
         name: &str,
         wanted: &WantedOutput,
@@ -432,7 +441,7 @@ impl RunSandbox<'_> {
         if !entry.directory {
             manifest
                 .files
-                .push(TransferFile::of(entry, path.to_owned(), &to));
+                .push(TransferFile::from_entry(entry, path.to_owned(), &to));
             return Ok(());
         }
         if !name.ends_with('/') || wanted.preserve_paths {
@@ -448,25 +457,27 @@ impl RunSandbox<'_> {
     async fn walk(
         &self,
         path: &str,
-        into: String,
+        destination: String,
         manifest: &mut TransferManifest,
     ) -> Result<(), TransferAttemptError> {
-        let mut open = vec![(path.to_owned(), into, 0)];
-        while let Some((path, into, depth)) = open.pop() {
+        let mut pending = vec![(path.to_owned(), destination, 0)];
+        while let Some((path, destination, depth)) = pending.pop() {
             let entries = self.list(&path).await?;
             for entry in entries
                 .into_iter()
-                .filter(|entry| output_transfer::is_plain(&entry.name))
+                .filter(|entry| output_transfer::is_plain_name(&entry.name))
             {
                 let below = format!("{path}/{}", entry.name);
                 if entry.directory && depth < DEPTH_MAX {
-                    let to = format!("{into}/{}", entry.name);
+                    let to = format!("{destination}/{}", entry.name);
                     manifest
                         .directories
                         .push(directory_entry(&below, &to, entry.mode));
-                    open.push((below, to, depth + 1));
+                    pending.push((below, to, depth + 1));
                 } else if entry.file.is_some() {
-                    manifest.files.push(TransferFile::of(&entry, below, &into));
+                    manifest
+                        .files
+                        .push(TransferFile::from_entry(&entry, below, &destination));
                 } else {
                     let task = &self.transfer.task;
                     tracing::warn!(%task, path = below, "only files and directories can be transferred");
@@ -480,7 +491,7 @@ impl RunSandbox<'_> {
     async fn read(
         &self,
         file: &TransferFile,
-        mut take: impl FnMut(&[u8]) -> Result<(), OutputTransferError>,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), OutputTransferError>,
     ) -> Result<(), TransferAttemptError> {
         let OutputTransfer { agent, task, .. } = self.transfer;
         let mut offset = 0;
@@ -504,7 +515,7 @@ impl RunSandbox<'_> {
                         // Chunks of a few dozen KiB only go to the page cache, so they do not need
                         // a blocking thread.
                         Some(Ok(piece)) => {
-                            take(&piece)?;
+                            on_chunk(&piece)?;
                             offset += piece.len() as u64;
                         }
                         Some(Err(error)) => break error,

@@ -38,7 +38,7 @@ pub(crate) struct Waiters(Vec<Waiter>);
 
 impl WaitSelectionCounts {
     /// The counts of a selection, and its unfinished jobs.
-    pub(crate) fn of(core: &QueueCore, selection: &JobSelection) -> (Self, BTreeSet<JobKey>) {
+    pub(crate) fn count(core: &QueueCore, selection: &JobSelection) -> (Self, BTreeSet<JobKey>) {
         let mut counts = Self::default();
         let mut remaining = BTreeSet::new();
         let mut clusters: BTreeSet<u32> = selection.clusters.iter().copied().collect();

@@ -44,11 +44,11 @@ pub(crate) struct JobDiagnosis {
     has_pools: bool,
     /// The master's reason for the wait.
     reason: Option<allotment_framework_sdk::plan::WaitReason>,
-    surroundings: AdEnvironment,
+    environment: AdEnvironment,
 }
 
 impl JobDiagnosis {
-    pub(crate) fn of(core: &QueueCore, key: JobKey) -> Option<Self> {
+    pub(crate) fn for_job(core: &QueueCore, key: JobKey) -> Option<Self> {
         let job = core.job(key)?;
         Some(Self {
             requested: core.requested_resources(job),
@@ -59,7 +59,7 @@ impl JobDiagnosis {
             n_refusing: core.n_refusing_user(job.size),
             has_pools: core.has_pools(),
             is_over_quota: core.is_over_quota(job.size),
-            surroundings: core.surroundings(allotment_framework_sdk::runtime::now()),
+            environment: core.ad_environment(allotment_framework_sdk::runtime::now()),
             ports: job.size.ports,
             requirements: core.requirements_ad(key).cloned(),
             exhausted_limit: core.exhausted_limit(key),
@@ -95,22 +95,22 @@ impl JobDiagnosis {
                 return lines;
             }
             "running" => {
-                let place = format!(
+                let location = format!(
                     "on {} as task {}",
                     job.host.as_deref().unwrap_or("?"),
                     job.task_id.as_deref().unwrap_or("?")
                 );
                 match &job.reason {
                     Some(reason) if self.is_evicted => lines.extend([
-                        format!("its run {place} is being stopped: {reason}"),
+                        format!("its run {location} is being stopped: {reason}"),
                         "it becomes idle when that run has exited".to_owned(),
                     ]),
                     // A running job has a reason only before it has started.
                     Some(reason) => lines.extend([
                         format!("it is waiting for its agent: {reason}"),
-                        format!("it will run {place}"),
+                        format!("it will run {location}"),
                     ]),
-                    None => lines.push(format!("running {place}")),
+                    None => lines.push(format!("running {location}")),
                 }
                 if job.starts > 1 {
                     lines.push(format!("this is its start number {}", job.starts));
@@ -208,15 +208,15 @@ impl JobDiagnosis {
             )];
         }
         if let Some(requirements) = &self.requirements {
-            let all = active.len();
-            let wanted = matching_agents(requirements, &active, &self.surroundings);
-            if wanted.is_empty() {
-                return conditions(requirements, &active, &self.surroundings);
+            let n_active = active.len();
+            let matching = matching_agents(requirements, &active, &self.environment);
+            if matching.is_empty() {
+                return describe_conditions(requirements, &active, &self.environment);
             }
-            active = wanted;
-            if active.len() < all {
+            active = matching;
+            if active.len() < n_active {
                 let mut lines = vec![format!(
-                    "its requirements match {} of {all} agents",
+                    "its requirements match {} of {n_active} agents",
                     active.len()
                 )];
                 lines.extend(self.closest_fit_among(&active));
@@ -243,27 +243,28 @@ impl JobDiagnosis {
             )];
         }
         if self.nodes > 1 {
-            let fit = |has: &Resources| {
+            let fit = |available: &Resources| {
                 requested
                     .scalars()
                     .filter_map(|(name, amount)| {
-                        has.scalar(name)
+                        available
+                            .scalar(name)
                             .thousandths()
                             .checked_div(amount.thousandths())
                     })
                     .min()
                     .unwrap_or(0)
             };
-            let now: u64 = active.iter().map(|agent| fit(&agent.unused)).sum();
-            let ever: u64 = active.iter().map(|agent| fit(&agent.total)).sum();
-            let advice = if ever < self.nodes {
+            let n_fit_now: u64 = active.iter().map(|agent| fit(&agent.unused)).sum();
+            let n_fit_when_empty: u64 = active.iter().map(|agent| fit(&agent.total)).sum();
+            let advice = if n_fit_when_empty < self.nodes {
                 "; lower its machine_count or add agents"
             } else {
                 ""
             };
             return vec![format!(
                 "its {} nodes start together and request {requested} each; the agents have room for \
-                 {now} now, and for {ever} when empty{advice}",
+                 {n_fit_now} now, and for {n_fit_when_empty} when empty{advice}",
                 self.nodes
             )];
         }
@@ -289,8 +290,8 @@ impl JobDiagnosis {
             .iter()
             .filter(|agent| agent.total.contains(requested))
             .collect();
-        let shortfalls = |held: &Resources| {
-            let parts = held.shortfalls(requested);
+        let shortfalls = |agent_resources: &Resources| {
+            let parts = agent_resources.shortfalls(requested);
             let parts: Vec<String> = parts.iter().map(ToString::to_string).collect();
             parts.join(", ")
         };
@@ -349,8 +350,9 @@ fn machine_ad(agent: &Agent) -> ClassAd {
     let attributes = agent.attributes.iter();
     let attributes = attributes.filter_map(|attribute| attribute.split_once(':'));
     let attributes = attributes.map(|(name, value)| (name.to_owned(), scalar(value)));
-    let here = nix::unistd::gethostname().ok();
-    let is_near = agent.hostname == "localhost" || here.is_some_and(|here| here == *agent.hostname);
+    let local_hostname = nix::unistd::gethostname().ok();
+    let is_near = agent.hostname == "localhost"
+        || local_hostname.is_some_and(|local_hostname| local_hostname == *agent.hostname);
     machine(
         (&agent.hostname, is_near),
         (&agent.total, &agent.total),
@@ -361,21 +363,21 @@ fn machine_ad(agent: &Agent) -> ClassAd {
 fn matching_agents<'a>(
     requirements: &ClassAd,
     agents: &[&'a Agent],
-    surroundings: &AdEnvironment,
+    environment: &AdEnvironment,
 ) -> Vec<&'a Agent> {
-    let is_match = |agent: &&&Agent| matches(requirements, &machine_ad(agent), surroundings);
+    let is_match = |agent: &&&Agent| matches(requirements, &machine_ad(agent), environment);
     agents.iter().filter(is_match).copied().collect()
 }
 
 /// Describes how many agents meet each condition, the rarest first, and what would have to change.
-fn conditions(
+fn describe_conditions(
     requirements: &ClassAd,
     agents: &[&Agent],
-    surroundings: &AdEnvironment,
+    environment: &AdEnvironment,
 ) -> Vec<String> {
     let n = agents.len();
     let machines: Vec<ClassAd> = agents.iter().map(|agent| machine_ad(agent)).collect();
-    let mut found = Vec::new();
+    let mut failing_by_condition = Vec::new();
     // How many conditions each machine fails.
     let mut failures = vec![0; n];
     for condition in requirements
@@ -383,28 +385,31 @@ fn conditions(
         .into_iter()
         .flat_map(AdExpression::conditions)
     {
-        let fails = |at: &usize| {
+        let fails = |index: &usize| {
             condition
-                .evaluate(requirements, Some(&machines[*at]), surroundings)
+                .evaluate(requirements, Some(&machines[*index]), environment)
                 .as_bool()
                 != Some(true)
         };
         let failing: Vec<usize> = (0..n).filter(fails).collect();
-        failing.iter().for_each(|at| failures[*at] += 1);
-        found.push((condition, failing));
+        failing.iter().for_each(|index| failures[*index] += 1);
+        failing_by_condition.push((condition, failing));
     }
-    found.sort_by_key(|(_, failing)| Reverse(failing.len()));
+    failing_by_condition.sort_by_key(|(_, failing)| Reverse(failing.len()));
     let mut lines = vec![format!(
         "none of {n} agents meets its requirements; change them with `allot job edit`, or add \
          machine attributes with `allot agent --attributes`"
     )];
-    for (condition, failing) in found.into_iter().take(5) {
+    for (condition, failing) in failing_by_condition.into_iter().take(5) {
         let mut line = format!("`{condition}` matches {} of {n}", n - failing.len());
         if !failing.is_empty() {
             for name in condition.names_beyond(requirements).iter().take(3) {
-                line += &format!("; {}", values(name, &machines));
+                line += &format!("; {}", describe_values(name, &machines));
             }
-            let n_would_match = failing.iter().filter(|at| failures[**at] == 1).count();
+            let n_would_match = failing
+                .iter()
+                .filter(|index| failures[**index] == 1)
+                .count();
             if n_would_match > 0 {
                 line += &format!("; without it {n_would_match} would match");
             }
@@ -415,8 +420,8 @@ fn conditions(
 }
 
 /// Summarizes the values of an attribute across machines.
-fn values(name: &str, machines: &[ClassAd]) -> String {
-    const SHOWN: usize = 5;
+fn describe_values(name: &str, machines: &[ClassAd]) -> String {
+    const VALUES_MAX: usize = 5;
     let value_text: BTreeSet<String> = machines
         .iter()
         .filter_map(|ad| Some(ad.get(name)?.to_string()))
@@ -432,7 +437,7 @@ fn values(name: &str, machines: &[ClassAd]) -> String {
         [only] => format!("{name} is {only}"),
         [min, .., max] => format!("{name} is {min} to {max}"),
         [] => {
-            let more = if value_text.len() > SHOWN {
+            let more = if value_text.len() > VALUES_MAX {
                 " or others"
             } else {
                 ""
@@ -441,7 +446,7 @@ fn values(name: &str, machines: &[ClassAd]) -> String {
                 "{name} is {}{more}",
                 value_text
                     .into_iter()
-                    .take(SHOWN)
+                    .take(VALUES_MAX)
                     .collect::<Vec<_>>()
                     .join(", ")
             )
@@ -451,13 +456,13 @@ fn values(name: &str, machines: &[ClassAd]) -> String {
 
 /// Explains why a job is no longer in the queue.
 pub(crate) fn explain_finished(job: &JobView) -> String {
-    let how = match (job.exit_code, job.exit_signal) {
+    let exit_description = match (job.exit_code, job.exit_signal) {
         (_, Some(signal)) => format!("its last run was killed by signal {signal}"),
         (Some(code), None) => format!("its last run exited with code {code}"),
         (None, None) => "it never ran to completion".to_owned(),
     };
     match &job.reason {
-        Some(reason) => format!("{}: {reason}; {how}", job.state),
-        None => format!("{}: {how}", job.state),
+        Some(reason) => format!("{}: {reason}; {exit_description}", job.state),
+        None => format!("{}: {exit_description}", job.state),
     }
 }

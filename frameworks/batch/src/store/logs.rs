@@ -71,7 +71,7 @@ impl EventLogFiles {
     /// The file's current length, or 0 if it is unavailable. The append then reports the error.
     pub(super) fn length(&mut self, row: &OutboxText) -> u64 {
         let path = &row.log_key();
-        let identity = |found: Metadata| (found.dev(), found.ino());
+        let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
         // A log that was deleted or rotated is a different file, even if its name exists again.
         let named = owner::act_as(row.user.as_ref(), || std::fs::metadata(&row.path))
             .ok()
@@ -81,14 +81,14 @@ impl EventLogFiles {
             self.files.remove(path);
         }
         let length = self.open(row).and_then(|file| file.metadata());
-        length.map_or(0, |found| found.len())
+        length.map_or(0, |metadata| metadata.len())
     }
 
     /// Writes all of a text or nothing.
     pub(super) fn append(&mut self, row: &OutboxText) -> std::io::Result<()> {
         let file = self.open(row)?;
         if let Err(error) = file.write_all(row.text.as_bytes()) {
-            let length = file.metadata().map_or(0, |found| found.len());
+            let length = file.metadata().map_or(0, |metadata| metadata.len());
             if length > row.offset && length < row.offset + row.text.len() as u64 {
                 file.set_len(row.offset)?;
             }

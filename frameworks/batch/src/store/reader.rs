@@ -38,12 +38,12 @@ pub struct HistoryReader {
 
 impl HistoryReader {
     fn cluster(&self, txn: &ReadTransaction, id: u32) -> Result<Arc<JobCluster>, QueueStoreError> {
-        let large = || {
+        let cache = || {
             self.cached_cluster
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
         };
-        if let Some((_, cluster)) = large().as_ref().filter(|(known, _)| *known == id) {
+        if let Some((_, cluster)) = cache().as_ref().filter(|(known, _)| *known == id) {
             return Ok(Arc::clone(cluster));
         }
         let table = txn.open_table(CLUSTERS).map_err(database_error(READ))?;
@@ -51,7 +51,7 @@ impl HistoryReader {
         let bytes = bytes.as_ref().map_or(&[][..], |bytes| bytes.value());
         let cluster = Arc::new(decode::<StoredCluster>("cluster", bytes)?.restore());
         if !cluster.tables.is_empty() {
-            *large() = Some((id, Arc::clone(&cluster)));
+            *cache() = Some((id, Arc::clone(&cluster)));
         }
         Ok(cluster)
     }
@@ -85,7 +85,7 @@ impl HistoryReader {
         let txn = self.db.begin_read().map_err(database_error(READ))?;
         let mut clusters: BTreeMap<u32, Arc<JobCluster>> = BTreeMap::new();
         let mut page = Vec::new();
-        let selected = view::JobSelectionSet::of(request.selection.as_ref());
+        let selected = view::JobSelectionSet::new(request.selection.as_ref());
         let before = request.before.unwrap_or(u64::MAX);
         let order = txn
             .open_table(if request.left() { LEFT_IN_QUEUE } else { ORDER })
@@ -132,13 +132,13 @@ impl HistoryReader {
         let range = history
             .range((cluster, 0)..=(cluster, u32::MAX))
             .map_err(database_error(READ))?;
-        let (mut all, mut failed) = (0, 0);
+        let (mut n_ended, mut failed) = (0, 0);
         for row in range {
             let bytes = row.map_err(database_error(READ))?.1;
             let end: StoredEnd = decode("job history record", bytes.value())?;
-            all += 1;
+            n_ended += 1;
             failed += u32::from(!end.success);
         }
-        Ok((all, failed))
+        Ok((n_ended, failed))
     }
 }

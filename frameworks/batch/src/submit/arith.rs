@@ -59,7 +59,7 @@ pub fn evaluate_any(text: &str) -> Option<ArithNumber> {
     evaluate(text).or_else(|| match constant(text)? {
         AdValue::Int(n) => Some(ArithNumber::Int(n)),
         AdValue::Real(x) if x.is_finite() => Some(ArithNumber::Real(x)),
-        AdValue::Bool(is) => Some(ArithNumber::Int(is.into())),
+        AdValue::Bool(flag) => Some(ArithNumber::Int(flag.into())),
         _ => None,
     })
 }
@@ -158,8 +158,9 @@ impl ArithParser<'_> {
         };
         self.rest = self.rest.get(end..)?;
         // `2x` is not a number.
-        let glued = self.rest.chars().next();
-        (!glued.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_' || c == '.')).then_some(value)
+        let next_char = self.rest.chars().next();
+        (!next_char.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_' || c == '.'))
+            .then_some(value)
     }
 }
 

@@ -125,8 +125,8 @@ fn compare_version(source_text: &str) -> Option<bool> {
     let (operator, version) = source_text.split_at(at);
     let parts: Result<Vec<u32>, _> = version.trim().split('.').map(str::parse).collect();
     let parts = parts.ok().filter(|parts| parts.len() > 1)?;
-    let own = VERSION.get(..parts.len())?;
-    let order = own.cmp(parts.as_slice());
+    let our_version = VERSION.get(..parts.len())?;
+    let order = our_version.cmp(parts.as_slice());
     Some(match operator.trim() {
         "==" => order.is_eq(),
         "!=" => order.is_ne(),

@@ -294,8 +294,8 @@ pub const POLICIES: &[PolicyCommand] = &[
 ];
 
 fn is_policy(name: &str) -> bool {
-    let mut all = POLICIES.iter();
-    all.any(|p| name == p.command || name.eq_ignore_ascii_case(p.attribute))
+    let mut policies = POLICIES.iter();
+    policies.any(|p| name == p.command || name.eq_ignore_ascii_case(p.attribute))
 }
 
 /// The attributes that are equivalent to a command, by the command's alternative spelling.
@@ -365,8 +365,8 @@ pub fn classify(name: &str) -> SubmitCommandSupport {
     {
         return SubmitCommandSupport::Refused(instead);
     }
-    if let Some(why) = super::no_effect::reason(&name) {
-        return SubmitCommandSupport::NoEffect(why);
+    if let Some(reason) = super::no_effect::reason(&name) {
+        return SubmitCommandSupport::NoEffect(reason);
     }
     SubmitCommandSupport::Custom
 }

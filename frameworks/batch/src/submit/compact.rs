@@ -85,9 +85,9 @@ struct Compactor<'a> {
     patterns: Vec<JobSpec>,
     pattern_bytes: usize,
     /// The patterns, keyed by the punctuation of their jobs.
-    known: BTreeMap<String, PunctuationPattern>,
+    by_punctuation: BTreeMap<String, PunctuationPattern>,
     /// The shape that the next job probably has.
-    latest: Option<Rc<(RowShape, SharedPattern)>>,
+    latest_shape: Option<Rc<(RowShape, SharedPattern)>>,
     rows: String,
     /// The punctuation key and the words of the current job.
     key: String,
@@ -116,8 +116,8 @@ pub(super) fn compact(
         sources: Vec::new(),
         patterns: Vec::new(),
         pattern_bytes: 0,
-        known: BTreeMap::new(),
-        latest: None,
+        by_punctuation: BTreeMap::new(),
+        latest_shape: None,
         rows: String::with_capacity(plan.jobs() * ROW_RESERVED),
         key: String::new(),
         words: String::new(),
@@ -128,13 +128,13 @@ pub(super) fn compact(
         plan.values(row, &mut item);
         for step in 0..plan.count {
             let item = &item;
-            let at = JobPosition {
+            let position = JobPosition {
                 proc,
                 row,
                 step,
                 item,
             };
-            compactor.add(at, &mut values, macros, builder)?;
+            compactor.add(position, &mut values, macros, builder)?;
             proc = proc.saturating_add(1);
         }
     }
@@ -153,7 +153,7 @@ impl QueueStatement<'_> {
     fn files_exist(&self, paths: &JobSpec, row: &str, builder: &mut JobSpecBuilder<'_>) -> bool {
         spec::is_late_materialized(self.template) || {
             let words: Vec<&str> = row.split(' ').skip(1).collect();
-            builder.files().exist(paths, &words)
+            builder.files().are_paths_valid(paths, &words)
         }
     }
 }
@@ -163,7 +163,7 @@ impl Compactor<'_> {
         let variables = &self.statement.plan.variables;
         let source = |column: &MacroColumn| {
             let name = column.reference.strip_prefix("$(")?.strip_suffix(')')?;
-            let is_named = |known: &str| known.eq_ignore_ascii_case(name);
+            let is_named = |variable_name: &str| variable_name.eq_ignore_ascii_case(name);
             let item = variables.iter().rposition(|variable| is_named(variable));
             let is_proc = is_named("process") || is_named("procid");
             item.map(ColumnSource::Item)
@@ -174,19 +174,26 @@ impl Compactor<'_> {
             .map(|s| s.unwrap_or(ColumnSource::Expansion))
             .collect();
         self.columns = columns;
-        self.known.clear();
-        self.latest = None;
+        self.by_punctuation.clear();
+        self.latest_shape = None;
     }
 
-    fn set_live(&self, at: JobPosition<'_, '_>, macros: &mut Macros<'_>) {
+    fn set_live(&self, position: JobPosition<'_, '_>, macros: &mut Macros<'_>) {
         let QueueStatement { cluster, plan, .. } = self.statement;
-        macros.set_live(*cluster, at.proc, at.row, at.step, &plan.variables, at.item);
+        macros.set_live(
+            *cluster,
+            position.proc,
+            position.row,
+            position.step,
+            &plan.variables,
+            position.item,
+        );
     }
 
     /// Replaces `values` with those of the columns for one job.
     fn values<'p>(
         &self,
-        at: JobPosition<'_, 'p>,
+        position: JobPosition<'_, 'p>,
         values: &mut Vec<Cow<'p, str>>,
         macros: &mut Macros<'_>,
     ) -> Result<(), SubmitFileError> {
@@ -194,11 +201,13 @@ impl Compactor<'_> {
         values.clear();
         for (column, source) in self.columns.iter().zip(&self.sources) {
             values.push(match *source {
-                ColumnSource::Item(n) if !has_byte(at.item[n], b'$') => at.item[n].into(),
-                ColumnSource::Proc => at.proc.to_string().into(),
+                ColumnSource::Item(n) if !has_byte(position.item[n], b'$') => {
+                    position.item[n].into()
+                }
+                ColumnSource::Proc => position.proc.to_string().into(),
                 ColumnSource::Item(_) | ColumnSource::Expansion => {
                     if !std::mem::replace(&mut is_live, true) {
-                        self.set_live(at, macros);
+                        self.set_live(position, macros);
                     }
                     macros
                         .expand(&column.reference, self.statement.line)?
@@ -211,36 +220,36 @@ impl Compactor<'_> {
 
     fn add<'p>(
         &mut self,
-        at: JobPosition<'_, 'p>,
+        position: JobPosition<'_, 'p>,
         values: &mut Vec<Cow<'p, str>>,
         macros: &mut Macros<'_>,
         builder: &mut JobSpecBuilder<'_>,
     ) -> Result<(), Vec<SubmitFileError>> {
         loop {
-            self.values(at, values, macros)
+            self.values(position, values, macros)
                 .map_err(|error| vec![error])?;
             if self.add_shaped(values, builder) {
                 break;
             }
-            self.read(values);
+            self.split_values(values);
             if self.add_known(values, builder) {
                 break;
             }
-            self.set_live(at, macros);
+            self.set_live(position, macros);
             if let Some(index) = self.add_pattern(values, macros, builder)? {
                 break self.rows.extend([&index.to_string(), &*self.words]);
             }
         }
         self.rows.push('\n');
         if self.rows.len() > ROWS_MAX || self.pattern_bytes > super::DESCRIPTION_MAX {
-            return Err(vec![super::too_large(self.statement.line, at.proc)]);
+            return Err(vec![super::too_large(self.statement.line, position.proc)]);
         }
         Ok(())
     }
 
     /// Adds the row of a job if it has the latest shape.
     fn add_shaped(&mut self, values: &[Cow<'_, str>], builder: &mut JobSpecBuilder<'_>) -> bool {
-        let Some((shape, pattern)) = self.latest.as_deref() else {
+        let Some((shape, pattern)) = self.latest_shape.as_deref() else {
             return false;
         };
         let start = self.rows.len();
@@ -257,26 +266,42 @@ impl Compactor<'_> {
 
     /// Adds the row of the current job if its punctuation has a pattern.
     fn add_known(&mut self, values: &[Cow<'_, str>], builder: &mut JobSpecBuilder<'_>) -> bool {
-        if let Some(shaped) = self.known.get(&self.key).and_then(|it| it.shaped.clone()) {
-            self.latest = Some(shaped);
+        if let Some(shaped) = self
+            .by_punctuation
+            .get(&self.key)
+            .and_then(|it| it.shaped.clone())
+        {
+            self.latest_shape = Some(shaped);
             if self.add_shaped(values, builder) {
                 return true;
             }
         }
-        let Some(known) = self.known.get_mut(&self.key).filter(|known| {
-            self.words.len() < WORDS_MAX
-                && self
-                    .statement
-                    .files_exist(&known.pattern.paths, &self.words, builder)
-        }) else {
+        let Some(punctuation_pattern) =
+            self.by_punctuation
+                .get_mut(&self.key)
+                .filter(|punctuation_pattern| {
+                    self.words.len() < WORDS_MAX
+                        && self.statement.files_exist(
+                            &punctuation_pattern.pattern.paths,
+                            &self.words,
+                            builder,
+                        )
+                })
+        else {
             return false;
         };
-        self.rows.extend([&*known.pattern.index, &*self.words]);
-        for (affixes, word) in known.affixes.iter_mut().zip(self.words.split(' ').skip(1)) {
+        self.rows
+            .extend([&*punctuation_pattern.pattern.index, &*self.words]);
+        for (affixes, word) in punctuation_pattern
+            .affixes
+            .iter_mut()
+            .zip(self.words.split(' ').skip(1))
+        {
             affixes.narrow(word);
         }
-        known.n_jobs += 1;
-        if known.n_jobs % JOBS_PER_SHAPE == 0 && self.pattern_bytes < SHAPED_BYTES_MAX {
+        punctuation_pattern.n_jobs += 1;
+        if punctuation_pattern.n_jobs % JOBS_PER_SHAPE == 0 && self.pattern_bytes < SHAPED_BYTES_MAX
+        {
             self.add_shape(values);
         }
         true
@@ -284,32 +309,32 @@ impl Compactor<'_> {
 
     /// Adds a shape for the punctuation of the current job, and its pattern.
     fn add_shape(&mut self, values: &[Cow<'_, str>]) {
-        let Some(known) = self.known.get_mut(&self.key) else {
+        let Some(punctuation_pattern) = self.by_punctuation.get_mut(&self.key) else {
             return;
         };
-        let (mut shape, mut affixes) = (RowShape::default(), known.affixes.iter());
+        let (mut shape, mut affixes) = (RowShape::default(), punctuation_pattern.affixes.iter());
         for (column, value) in self.columns.iter().zip(values) {
             split_words(value, column.is_text, |punctuation, word| {
                 let affixes = (!word.is_empty()).then(|| affixes.next());
                 shape.push(punctuation, affixes.flatten());
             });
         }
-        let marks = known.affixes.iter().enumerate();
+        let marks = punctuation_pattern.affixes.iter().enumerate();
         let marks: Vec<String> = marks.map(|(n, affixes)| affixes.around_mark(n)).collect();
         let marks: Vec<&str> = marks.iter().map(String::as_str).collect();
-        let mut changes = self.patterns[known.index].clone();
-        let mut paths = known.pattern.paths.clone();
+        let mut changes = self.patterns[punctuation_pattern.index].clone();
+        let mut paths = punctuation_pattern.pattern.paths.clone();
         table::fill_spec(&mut changes, &marks);
         table::fill_spec(&mut paths, &marks);
         let index = self.patterns.len().to_string();
-        known.shaped = Some(Rc::new((shape, SharedPattern { index, paths })));
-        self.latest.clone_from(&known.shaped);
+        punctuation_pattern.shaped = Some(Rc::new((shape, SharedPattern { index, paths })));
+        self.latest_shape.clone_from(&punctuation_pattern.shaped);
         self.pattern_bytes += changes.encoded_len();
         self.patterns.push(changes);
     }
 
     /// Splits the values of a job into its key and its words.
-    fn read(&mut self, values: &[Cow<'_, str>]) {
+    fn split_values(&mut self, values: &[Cow<'_, str>]) {
         let Self { key, words, .. } = self;
         key.clear();
         words.clear();
@@ -359,7 +384,7 @@ impl Compactor<'_> {
                     environment: None,
                     ..pattern.clone()
                 };
-                let known = PunctuationPattern {
+                let punctuation_pattern = PunctuationPattern {
                     index,
                     pattern: SharedPattern {
                         index: index.to_string(),
@@ -369,7 +394,8 @@ impl Compactor<'_> {
                     n_jobs: 1,
                     shaped: None,
                 };
-                self.known.insert(self.key.clone(), known);
+                self.by_punctuation
+                    .insert(self.key.clone(), punctuation_pattern);
                 pattern
             }
             None => {
@@ -400,27 +426,27 @@ fn marked(columns: &[MacroColumn], values: &[Cow<'_, str>]) -> Vec<String> {
     columns.iter().zip(values).map(mark).collect()
 }
 
-/// Calls `part` with each word of a text value and what precedes it, and then with the rest.
+/// Calls `on_word` with each word of a text value and what precedes it, and then with the rest.
 ///
 /// No command that copies text gives a meaning to a word's characters. The exceptions count as
 /// punctuation: a slash at either end, the scheme of a URL, and `/dev/null`.
-fn split_words(value: &str, is_text: bool, mut part: impl FnMut(&str, &str)) {
-    let (mut done, mut at) = (0, 0);
-    while is_text && let Some(c) = value[at..].chars().next() {
-        let start = at;
-        at += word_length(&value[at..]);
-        if at == start {
-            at += c.len_utf8();
+fn split_words(value: &str, is_text: bool, mut on_word: impl FnMut(&str, &str)) {
+    let (mut done, mut position) = (0, 0);
+    while is_text && let Some(c) = value[position..].chars().next() {
+        let start = position;
+        position += word_length(&value[position..]);
+        if position == start {
+            position += c.len_utf8();
             continue;
         }
-        let plain = value[start..at].trim_start_matches('/');
+        let plain = value[start..position].trim_start_matches('/');
         let word = plain.trim_end_matches('/');
-        if is_word(word) && !value[at..].starts_with("://") {
-            part(&value[done..at - plain.len()], word);
-            done = at - plain.len() + word.len();
+        if is_word(word) && !value[position..].starts_with("://") {
+            on_word(&value[done..position - plain.len()], word);
+            done = position - plain.len() + word.len();
         }
     }
-    part(&value[done..], "");
+    on_word(&value[done..], "");
 }
 
 /// Whether plain characters without a slash at their end are a word.
@@ -439,16 +465,16 @@ fn word_length(text: &str) -> usize {
         }
         plain
     };
-    let (bytes, mut at) = (text.as_bytes(), 0);
-    while let Some(byte) = bytes.get(at) {
+    let (bytes, mut position) = (text.as_bytes(), 0);
+    while let Some(byte) = bytes.get(position) {
         if PLAIN[usize::from(*byte)] {
-            at += 1;
+            position += 1;
             continue;
         }
-        match text[at..].chars().next() {
-            Some(c) if c.is_alphanumeric() => at += c.len_utf8(),
+        match text[position..].chars().next() {
+            Some(c) if c.is_alphanumeric() => position += c.len_utf8(),
             _ => break,
         }
     }
-    at
+    position
 }

@@ -56,12 +56,12 @@ pub fn resolve_attributes(mut changes: JobSpec) -> Result<JobSpec, JobEditError>
         {
             return Err(JobEditError::FixedAttribute { name: name.clone() });
         }
-        let wrong = |error| JobEditError::Setting {
+        let invalid = |error| JobEditError::Setting {
             name: name.clone(),
             error: Box::new(error),
         };
-        let is_part = set_text(&mut changes, name, value).map_err(wrong)?
-            || set_other(&mut changes, name, value).map_err(wrong)?;
+        let is_part = set_text(&mut changes, name, value).map_err(invalid)?
+            || set_other(&mut changes, name, value).map_err(invalid)?;
         if !is_part {
             custom.push(attribute);
         }
@@ -130,13 +130,13 @@ pub(super) fn set_text(spec: &mut JobSpec, name: &str, value: &str) -> Result<bo
 fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEditError> {
     let lower = name.to_ascii_lowercase();
     if let "requestcpus" | "requestmemory" | "requestdisk" | "jobprio" | "requirements" = &*lower {
-        let part = changes([format!("{name}={value}").as_str()]);
-        let part = part.map_err(|error| match error {
+        let parsed = changes([format!("{name}={value}").as_str()]);
+        let parsed = parsed.map_err(|error| match error {
             // The caller adds the name.
             JobEditError::Setting { error, .. } => *error,
             other => other,
         })?;
-        *spec = super::spec::overlay(spec, &part);
+        *spec = super::spec::overlay(spec, &parsed);
         return Ok(true);
     }
     let constant = constant(value)?;
@@ -170,14 +170,15 @@ fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEdi
         }
         _ if RUNTIME_ATTRIBUTES
             .iter()
-            .any(|it| it.eq_ignore_ascii_case(name)) =>
+            .any(|candidate| candidate.eq_ignore_ascii_case(name)) =>
         {
             spec.runtime_seconds = count(0)?.map(u64::from);
             return Ok(false);
         }
         _ => {
             let mut policies = POLICIES.iter().map(|policy| policy.attribute);
-            let Some(policy) = policies.find(|it| it.eq_ignore_ascii_case(name)) else {
+            let Some(policy) = policies.find(|candidate| candidate.eq_ignore_ascii_case(name))
+            else {
                 return Ok(false);
             };
             spec.policies
@@ -201,26 +202,26 @@ pub fn changes<'a>(settings: impl IntoIterator<Item = &'a str>) -> Result<JobSpe
     for setting in settings {
         let (name, value) = setting.split_once('=').unwrap_or((setting, ""));
         let (name, value) = (name.trim(), value.trim());
-        let wrong = |error| JobEditError::Setting {
+        let invalid = |error| JobEditError::Setting {
             name: name.to_owned(),
             error: Box::new(JobEditError::Value(error)),
         };
         match commands::classify(name) {
             SubmitCommandSupport::Known(SubmitCommand::RequestCpus) => {
-                spec.cpus_milli = Some(cpus(value).map_err(wrong)?);
+                spec.cpus_milli = Some(cpus(value).map_err(invalid)?);
             }
             SubmitCommandSupport::Known(SubmitCommand::RequestMemory) => {
-                spec.memory_mib = Some(memory_mib(value).map_err(wrong)?);
+                spec.memory_mib = Some(memory_mib(value).map_err(invalid)?);
             }
             SubmitCommandSupport::Known(SubmitCommand::RequestDisk) => {
-                spec.disk_kib = Some(disk_kib(value).map_err(wrong)?);
+                spec.disk_kib = Some(disk_kib(value).map_err(invalid)?);
             }
             SubmitCommandSupport::Known(SubmitCommand::Priority) => {
-                let number = integer(value, i32::MIN.into(), i32::MAX.into()).map_err(wrong)?;
+                let number = integer(value, i32::MIN.into(), i32::MAX.into()).map_err(invalid)?;
                 spec.priority = i32::try_from(number).ok();
             }
             SubmitCommandSupport::Known(SubmitCommand::Requirements) => {
-                let wanted = expression(value, &[]).map_err(wrong)?;
+                let wanted = expression(value, &[]).map_err(invalid)?;
                 spec.requirements = wanted;
             }
             _ => {

@@ -9,22 +9,22 @@ use super::error::SubmitPathError;
 use super::spec::NODE_PLACEHOLDER;
 use super::submit_host::{SubmitEnvironment, SubmitPathKind};
 use super::values::unquoted;
-use crate::core::output_transfer::is_inside;
+use crate::core::output_transfer::is_inside_sandbox;
 use crate::table::{MARK, fill};
 
 /// The number of bytes that are read from a program: enough for its first line.
 const HEAD_BYTES: usize = 256;
 
 pub(super) struct SubmitFileChecker<'a> {
-    world: &'a dyn SubmitEnvironment,
+    environment: &'a dyn SubmitEnvironment,
     /// The paths that passed their check. Most jobs share their files.
     seen: BTreeSet<String>,
 }
 
 impl<'a> SubmitFileChecker<'a> {
-    pub(super) fn new(world: &'a dyn SubmitEnvironment) -> Self {
+    pub(super) fn new(environment: &'a dyn SubmitEnvironment) -> Self {
         Self {
-            world,
+            environment,
             seen: BTreeSet::new(),
         }
     }
@@ -33,7 +33,7 @@ impl<'a> SubmitFileChecker<'a> {
         if self.seen.contains(directory) || directory.contains(MARK) {
             return Ok(());
         }
-        match self.world.kind(Path::new(directory)) {
+        match self.environment.kind(Path::new(directory)) {
             Some(SubmitPathKind::Directory) => {
                 self.seen.insert(directory.to_owned());
                 Ok(())
@@ -54,7 +54,7 @@ impl<'a> SubmitFileChecker<'a> {
         if is_unresolved || self.seen.contains(path) {
             return Ok(());
         }
-        match self.world.kind(Path::new(path)) {
+        match self.environment.kind(Path::new(path)) {
             Some(SubmitPathKind::File) => {
                 self.seen.insert(path.to_owned());
                 Ok(())
@@ -73,7 +73,7 @@ impl<'a> SubmitFileChecker<'a> {
         if let Some(directory) = Path::new(path).parent() {
             self.check_directory(&directory.to_string_lossy())?;
         }
-        match self.world.kind(Path::new(path)) {
+        match self.environment.kind(Path::new(path)) {
             Some(SubmitPathKind::Directory) => Err(SubmitPathError::OutputIsDirectory {
                 path: path.to_owned(),
             }),
@@ -83,7 +83,7 @@ impl<'a> SubmitFileChecker<'a> {
 
     /// Whether the paths of a table pattern are valid once they are filled with the words of one
     /// job. Unlike the other checks, it builds no error.
-    pub(super) fn exist(&mut self, pattern: &JobSpec, words: &[&str]) -> bool {
+    pub(super) fn are_paths_valid(&mut self, pattern: &JobSpec, words: &[&str]) -> bool {
         let is_marked = |path: &&String| path.starts_with('/') && path.contains(MARK);
         let inputs = pattern.transfer_input.iter().flat_map(|list| &list.items);
         let mut inputs = inputs.chain(&pattern.input).filter(is_marked);
@@ -92,8 +92,11 @@ impl<'a> SubmitFileChecker<'a> {
         let mut directories = directories.into_iter().flatten().filter(is_marked);
         let outputs = [&pattern.output, &pattern.error, &pattern.log];
         let mut outputs = outputs.into_iter().flatten().filter(is_marked);
-        inputs.all(|path| self.world.kind(Path::new(&*fill(path, words))).is_some())
-            && names.all(|name| is_inside(&fill(name, words)))
+        inputs.all(|path| {
+            self.environment
+                .kind(Path::new(&*fill(path, words)))
+                .is_some()
+        }) && names.all(|name| is_inside_sandbox(&fill(name, words)))
             && directories.all(|path| self.check_directory(&fill(path, words)).is_ok())
             && outputs.all(|path| {
                 let path = fill(path, words);
@@ -113,7 +116,7 @@ impl<'a> SubmitFileChecker<'a> {
             })?;
         // A file that is unreadable here may still be readable for the user who runs it.
         let head = self
-            .world
+            .environment
             .head(Path::new(path), HEAD_BYTES)
             .unwrap_or_default();
         let problem = unstartable(path, &head);
@@ -140,7 +143,7 @@ impl<'a> SubmitFileChecker<'a> {
         let path = Path::new(directory).join(item.trim_end_matches('/'));
         let path = path.to_string_lossy().into_owned();
         if self.seen.contains(&path)
-            || self.world.kind(Path::new(&path)) != Some(SubmitPathKind::Directory)
+            || self.environment.kind(Path::new(&path)) != Some(SubmitPathKind::Directory)
         {
             return self.check_file(&path).map(|()| path);
         }

@@ -24,15 +24,16 @@ use super::macros::Macros;
 use super::quote;
 use super::submit_host::SubmitEnvironment;
 use super::values::{
-    OutputTransferTiming, boolean, expression, file_transfer, integer, list, unquoted, when,
+    OutputTransferTiming, boolean, expression, file_transfer, integer, list, transfer_timing,
+    unquoted,
 };
 use crate::core::chirp::WANT_IO_PROXY;
 use crate::core::job::ALLOW_REVOCABLE;
-use crate::core::output_transfer::is_inside;
+use crate::core::output_transfer::is_inside_sandbox;
 
 /// Builds the jobs of one `queue` statement.
 pub(crate) struct JobSpecBuilder<'a> {
-    world: &'a dyn SubmitEnvironment,
+    environment: &'a dyn SubmitEnvironment,
     warnings: &'a mut Vec<String>,
     files: SubmitFileChecker<'a>,
     /// The submitting user.
@@ -99,7 +100,7 @@ impl SubmitCommandReader<'_, '_> {
     /// Reads a boolean command. Returns `Some(true)` if it is true and `None` otherwise, so that
     /// the description omits the default.
     fn flag(&mut self, names: &[&str]) -> Option<bool> {
-        self.named(names, boolean).filter(|is| *is)
+        self.named(names, boolean).filter(|flag| *flag)
     }
 
     /// Reads an integer within the range of its field in the description.
@@ -111,14 +112,14 @@ impl SubmitCommandReader<'_, '_> {
 
 impl<'a> JobSpecBuilder<'a> {
     pub(crate) fn new(
-        world: &'a dyn SubmitEnvironment,
+        environment: &'a dyn SubmitEnvironment,
         owner: &'a str,
         warnings: &'a mut Vec<String>,
     ) -> Self {
         Self {
-            world,
+            environment,
             warnings,
-            files: SubmitFileChecker::new(world),
+            files: SubmitFileChecker::new(environment),
             owner,
         }
     }
@@ -148,7 +149,7 @@ impl<'a> JobSpecBuilder<'a> {
             line,
             errors: Vec::new(),
         };
-        let spec = self.read(&mut reader);
+        let spec = self.read_job(&mut reader);
         if reader.errors.is_empty() {
             Ok(spec)
         } else {
@@ -157,7 +158,7 @@ impl<'a> JobSpecBuilder<'a> {
     }
 
     /// Reads all commands of one job. Errors are collected in `reader`.
-    fn read(&mut self, reader: &mut SubmitCommandReader<'_, '_>) -> JobSpec {
+    fn read_job(&mut self, reader: &mut SubmitCommandReader<'_, '_>) -> JobSpec {
         let notification = reader.text(SubmitCommand::Notification);
         if notification
             .is_some_and(|value| !matches!(value.to_ascii_lowercase().as_str(), "never" | "0"))
@@ -209,11 +210,12 @@ impl<'a> JobSpecBuilder<'a> {
         let mut parts = JobSpec::default();
         attributes.retain(|(name, value)| {
             let is_part = super::edit::set_text(&mut parts, name, value);
-            let (shown, key) = (
+            let (display_name, key) = (
                 format!("+{name}"),
                 format!("my.{}", name.to_ascii_lowercase()),
             );
-            is_part.map_err(|problem| reader.refuse_as(&[&shown, &key], &problem)) == Ok(false)
+            is_part.map_err(|problem| reader.refuse_as(&[&display_name, &key], &problem))
+                == Ok(false)
         });
         for (name, value) in &attributes {
             // HTCondor's old syntax keeps backslashes, and machine macros are expanded later.
@@ -272,7 +274,7 @@ impl<'a> JobSpecBuilder<'a> {
         {
             spec.file_transfer = Some(FileTransfer::No.into());
             spec.transfer_executable = Some(false);
-            require(&mut spec, "SharesFiles");
+            add_requirement(&mut spec, "SharesFiles");
         }
         spec.set_file_transfer(crate::core::job::file_transfer(&spec));
         spec.machine_macros = reader.macros.take_machine_macros().then_some(true);
@@ -284,10 +286,10 @@ impl<'a> JobSpecBuilder<'a> {
     /// Reads the initial directory and the input and output files.
     fn read_files(&mut self, reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
         let directory = match reader.text(SubmitCommand::InitialDir) {
-            Some(directory) => self.world.working_dir().join(directory),
-            None => self.world.working_dir().to_owned(),
+            Some(directory) => self.environment.working_dir().join(directory),
+            None => self.environment.working_dir().to_owned(),
         };
-        let directory = text(&directory);
+        let directory = path_text(&directory);
         let found = self.files.check_directory(&directory);
         let has_directory = found.is_ok();
         if let Err(problem) = found {
@@ -296,7 +298,7 @@ impl<'a> JobSpecBuilder<'a> {
         spec.file_transfer = reader
             .value(SubmitCommand::ShouldTransferFiles, file_transfer)
             .map(Into::into);
-        let when = reader.value(SubmitCommand::WhenToTransferOutput, when);
+        let when = reader.value(SubmitCommand::WhenToTransferOutput, transfer_timing);
         spec.output_on_success = (when == Some(OutputTransferTiming::Success)).then_some(true);
         if when == Some(OutputTransferTiming::ExitOrEvict)
             && spec.file_transfer() != FileTransfer::No
@@ -309,7 +311,7 @@ impl<'a> JobSpecBuilder<'a> {
         let mut file =
             |command: SubmitCommand, check: &mut dyn FnMut(&str) -> Result<(), SubmitPathError>| {
                 let path = reader.text(command)?;
-                let path = text(&Path::new(&directory).join(unquoted(&path)));
+                let path = path_text(&Path::new(&directory).join(unquoted(&path)));
                 if path == "/dev/null" {
                     return None;
                 }
@@ -334,7 +336,7 @@ impl<'a> JobSpecBuilder<'a> {
             }
             spec.transfer_input = Some(StringList { items });
         }
-        spec.transfer_output = reader.value(SubmitCommand::TransferOutput, in_sandbox);
+        spec.transfer_output = reader.value(SubmitCommand::TransferOutput, parse_sandbox_paths);
         for (command, list) in [
             (SubmitCommand::TransferInput, &spec.transfer_input),
             (SubmitCommand::TransferOutput, &spec.transfer_output),
@@ -365,17 +367,17 @@ impl<'a> JobSpecBuilder<'a> {
                 spec.executable = Some(unquoted(&program).to_owned());
             }
             Some(program) => {
-                let path = self.world.working_dir().join(unquoted(&program));
-                if let Err(problem) = self.files.check_program(&text(&path)) {
+                let path = self.environment.working_dir().join(unquoted(&program));
+                if let Err(problem) = self.files.check_program(&path_text(&path)) {
                     reader.refuse(SubmitCommand::Executable, &problem);
                 } else if spec.file_transfer.is_none_or(|mode| mode == if_needed)
                     && spec.universe != Some(crate::core::java::UNIVERSE)
-                    && !self.world.is_executable(&path)
+                    && !self.environment.is_executable(&path)
                 {
                     // The file is not executable in place, but a transferred copy is.
                     spec.file_transfer = Some(FileTransfer::Yes.into());
                 }
-                spec.executable = Some(text(&path));
+                spec.executable = Some(path_text(&path));
             }
             // The image supplies the program. Errors in the image were already reported.
             None if Self::names_image(reader) => spec.transfer_executable = Some(false),
@@ -392,11 +394,11 @@ impl<'a> JobSpecBuilder<'a> {
         let mut environment: Vec<(String, String)> = Vec::new();
         if let Some(value) = reader.text(SubmitCommand::Getenv) {
             let wanted = GetenvFilter::parse(&value);
-            let inherited = self.world.variables().into_iter();
+            let inherited = self.environment.variables().into_iter();
             environment.extend(inherited.filter(|(name, _)| wanted.matches(name)));
         }
-        let own = reader.value(SubmitCommand::Environment, quote::environment);
-        for (name, value) in own.unwrap_or_default() {
+        let declared = reader.value(SubmitCommand::Environment, quote::environment);
+        for (name, value) in declared.unwrap_or_default() {
             match environment.iter_mut().find(|(known, _)| *known == name) {
                 Some(known) => known.1 = value,
                 None => environment.push((name, value)),
@@ -413,7 +415,7 @@ impl<'a> JobSpecBuilder<'a> {
 }
 
 /// Adds a condition to a job's requirements.
-fn require(spec: &mut JobSpec, condition: &str) {
+fn add_requirement(spec: &mut JobSpec, condition: &str) {
     let wanted = spec.requirements.take();
     spec.requirements = Some(wanted.map_or_else(
         || condition.to_owned(),
@@ -422,9 +424,9 @@ fn require(spec: &mut JobSpec, condition: &str) {
 }
 
 /// Parses a list of output files and directories, which must be inside the sandbox.
-fn in_sandbox(value: &str) -> Result<StringList, SubmitValueError> {
+fn parse_sandbox_paths(value: &str) -> Result<StringList, SubmitValueError> {
     let items: Vec<String> = list(unquoted(value)).map(str::to_owned).collect();
-    match items.iter().find(|name| !is_inside(name)) {
+    match items.iter().find(|name| !is_inside_sandbox(name)) {
         Some(bad) => Err(SubmitValueError::OutsideSandbox { path: bad.clone() }),
         None => Ok(StringList { items }),
     }
@@ -454,7 +456,7 @@ fn variables(pairs: Vec<(String, String)>) -> Option<JobVariables> {
     (!items.is_empty()).then_some(JobVariables { items })
 }
 
-fn text(path: &Path) -> String {
+fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
@@ -479,7 +481,7 @@ impl GetenvFilter {
         let Self::Names(patterns) = self else {
             return matches!(self, Self::All);
         };
-        let mut taken = patterns.iter().all(|pattern| pattern.starts_with('!'));
+        let mut is_match = patterns.iter().all(|pattern| pattern.starts_with('!'));
         for pattern in patterns {
             let (yes, pattern) = match pattern.strip_prefix('!') {
                 Some(pattern) => (false, pattern),
@@ -494,9 +496,9 @@ impl GetenvFilter {
                 None => name == pattern,
             };
             if fits {
-                taken = yes;
+                is_match = yes;
             }
         }
-        taken
+        is_match
     }
 }

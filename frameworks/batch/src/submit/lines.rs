@@ -42,7 +42,7 @@ pub enum SubmitStatement {
         /// Its line, counted from 1.
         line: usize,
         /// The source of the included lines.
-        what: Include,
+        source: Include,
     },
 }
 
@@ -83,7 +83,7 @@ impl SubmitStatement {
 }
 
 /// Splits `text` into statements. An invalid line yields an error at its position.
-pub fn read(text: &str) -> Vec<Result<SubmitStatement, SubmitFileError>> {
+pub fn parse_statements(text: &str) -> Vec<Result<SubmitStatement, SubmitFileError>> {
     // Classic Mac OS ends lines with a carriage return alone.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut lines = SubmitLines::new(&text);
@@ -119,19 +119,19 @@ fn branch(line: &str) -> Option<ConditionalKeyword> {
 /// `include : FILE`, `include ifexist : FILE`, `include command : COMMAND`; a command may also end
 /// with `|`.
 fn include(number: usize, line: &str) -> Option<Result<SubmitStatement, SubmitFileError>> {
-    let (head, what) = line.split_once(':')?;
+    let (head, source) = line.split_once(':')?;
     let mut words = head.split_whitespace();
     if !words.next()?.eq_ignore_ascii_case("include") {
         return None;
     }
-    let what = what.trim();
+    let source = source.trim();
     let kind = words.next().unwrap_or_default().to_ascii_lowercase();
-    let command = what.strip_suffix('|').map(str::trim_end);
-    let what = match (kind.as_str(), words.next(), command) {
+    let command = source.strip_suffix('|').map(str::trim_end);
+    let source = match (kind.as_str(), words.next(), command) {
         ("", _, Some(command)) => Include::Command(command.to_owned()),
-        ("", _, None) => Include::File(what.to_owned()),
-        ("ifexist", None, None) => Include::IfExists(what.to_owned()),
-        ("command", None, _) => Include::Command(command.unwrap_or(what).to_owned()),
+        ("", _, None) => Include::File(source.to_owned()),
+        ("ifexist", None, None) => Include::IfExists(source.to_owned()),
+        ("command", None, _) => Include::Command(command.unwrap_or(source).to_owned()),
         _ => {
             let problem = format!(
                 "`{}` is not a valid include statement; write `include : FILE`, `include ifexist \
@@ -141,7 +141,10 @@ fn include(number: usize, line: &str) -> Option<Result<SubmitStatement, SubmitFi
             return Some(Err(SubmitFileError::new(number, problem)));
         }
     };
-    Some(Ok(SubmitStatement::Include { line: number, what }))
+    Some(Ok(SubmitStatement::Include {
+        line: number,
+        source,
+    }))
 }
 
 /// The rest of the line, if it starts with `word` as a whole word.
@@ -161,7 +164,7 @@ fn queue(
     rest: &str,
     lines: &mut SubmitLines<'_>,
 ) -> Result<SubmitStatement, SubmitFileError> {
-    let Some(open) = opening(rest) else {
+    let Some(open) = item_list_start(rest) else {
         return Ok(SubmitStatement::Queue {
             line: number,
             arguments: rest.to_owned(),
@@ -208,7 +211,7 @@ fn queue(
 
 /// The position where the item list opens: a `(` that follows `in`, `from` or `matching` and is not
 /// part of a macro.
-fn opening(rest: &str) -> Option<usize> {
+fn item_list_start(rest: &str) -> Option<usize> {
     let mut before = None;
     for (at, c) in rest.char_indices() {
         if c == '(' && before != Some('$') {
@@ -334,23 +337,23 @@ impl<'a> SubmitLines<'a> {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let mut whole = line.to_owned();
-            while let Some(head) = whole.strip_suffix('\\') {
-                whole = head.to_owned();
+            let mut joined = line.to_owned();
+            while let Some(head) = joined.strip_suffix('\\') {
+                joined = head.to_owned();
                 let Some((_, more)) = self.next_raw() else {
                     break;
                 };
                 let more = more.trim();
                 // A comment between continued lines is left out, as HTCondor does.
                 if more.starts_with('#') {
-                    whole.push('\\');
+                    joined.push('\\');
                     continue;
                 }
-                whole.push_str(more);
+                joined.push_str(more);
             }
-            let whole = whole.trim();
-            if !whole.is_empty() {
-                return Some((number, whole.to_owned()));
+            let joined = joined.trim();
+            if !joined.is_empty() {
+                return Some((number, joined.to_owned()));
             }
         }
     }

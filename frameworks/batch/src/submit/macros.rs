@@ -40,7 +40,7 @@ struct MacroDefinition {
 
 /// All macros at one point of a submit file.
 pub struct Macros<'w> {
-    world: &'w dyn SubmitEnvironment,
+    environment: &'w dyn SubmitEnvironment,
     submit_file: String,
     table: BTreeMap<String, MacroDefinition>,
     /// The macros that vary between jobs.
@@ -73,9 +73,9 @@ impl std::fmt::Debug for Macros<'_> {
 
 impl<'w> Macros<'w> {
     /// Creates a set with only the automatic macros.
-    pub fn new(submit_file: &str, world: &'w dyn SubmitEnvironment) -> Self {
+    pub fn new(submit_file: &str, environment: &'w dyn SubmitEnvironment) -> Self {
         Self {
-            world,
+            environment,
             submit_file: submit_file.to_owned(),
             table: BTreeMap::new(),
             live: BTreeMap::new(),
@@ -298,11 +298,11 @@ impl<'w> Macros<'w> {
             let mut words = value.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
             words.any(|word| word.eq_ignore_ascii_case(&name))
         };
-        let own = format!("my.{name}");
+        let attribute_key = format!("my.{name}");
         let others = self
             .table
             .iter()
-            .filter(|(key, _)| **key != own && !commands::is_text(&[key.as_str()]));
+            .filter(|(key, _)| **key != attribute_key && !commands::is_text(&[key.as_str()]));
         let mut values = others
             .map(|(_, entry)| &entry.value)
             .chain(self.live.values());
@@ -310,7 +310,7 @@ impl<'w> Macros<'w> {
     }
 
     /// Warnings about lines that had no effect.
-    pub fn unused(&self) -> Vec<String> {
+    pub fn unused_warnings(&self) -> Vec<String> {
         // A name that another line expands is the user's own macro.
         let unused = self
             .table
@@ -321,7 +321,7 @@ impl<'w> Macros<'w> {
         let mut out = Vec::new();
         for MacroDefinition { name, line, .. } in unused {
             match commands::classify(name) {
-                SubmitCommandSupport::NoEffect(why) => out.push(format!("line {line}: `{name}` has no effect: {why}")),
+                SubmitCommandSupport::NoEffect(reason) => out.push(format!("line {line}: `{name}` has no effect: {reason}")),
                 SubmitCommandSupport::Custom => out.push(format!(
                     "line {line}: `{name}` is not a submit command and no other line uses it; is it a typo?"
                 )),

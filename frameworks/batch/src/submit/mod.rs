@@ -107,7 +107,7 @@ impl SubmitFileError {
     }
 
     /// Combines all errors of a file into one. `None` if there are none.
-    fn all(mut errors: Vec<Self>) -> Option<Self> {
+    fn combine(mut errors: Vec<Self>) -> Option<Self> {
         errors.sort_by_key(|error| error.line);
         errors.dedup();
         errors.truncate(ERRORS_MAX);
@@ -132,8 +132,10 @@ pub struct Submission {
 impl Submission {
     /// The total number of jobs.
     pub fn jobs(&self) -> usize {
-        let runs = self.clusters.iter().flat_map(|c| &c.procs);
-        runs.map(|run| run.count as usize).sum()
+        let proc_ranges = self.clusters.iter().flat_map(|c| &c.procs);
+        proc_ranges
+            .map(|proc_range| proc_range.count as usize)
+            .sum()
     }
 }
 
@@ -146,7 +148,7 @@ pub fn expand(
     submit_file: &str,
     owner: &str,
     first_cluster: u32,
-    world: &dyn SubmitEnvironment,
+    environment: &dyn SubmitEnvironment,
 ) -> Result<Submission, SubmitFileError> {
     expand_as(
         SubmissionForm::Changes,
@@ -154,7 +156,7 @@ pub fn expand(
         submit_file,
         owner,
         first_cluster,
-        world,
+        environment,
     )
 }
 
@@ -168,7 +170,7 @@ pub fn expand_as(
     submit_file: &str,
     owner: &str,
     first_cluster: u32,
-    world: &dyn SubmitEnvironment,
+    environment: &dyn SubmitEnvironment,
 ) -> Result<Submission, SubmitFileError> {
     if text.len() > TEXT_MAX {
         let problem = format!(
@@ -178,12 +180,12 @@ pub fn expand_as(
         );
         return Err(SubmitFileError::new(1, problem));
     }
-    let mut reading = SubmitFileParser {
+    let mut parser = SubmitFileParser {
         form,
-        world,
+        environment,
         owner,
         first_cluster,
-        macros: Macros::new(submit_file, world),
+        macros: Macros::new(submit_file, environment),
         branches: Branches::default(),
         out: Submission::default(),
         errors: Vec::new(),
@@ -191,7 +193,7 @@ pub fn expand_as(
         queued: false,
         total: 0,
     };
-    reading.process(text, None);
+    parser.process(text, None);
     let SubmitFileParser {
         macros,
         mut out,
@@ -199,8 +201,8 @@ pub fn expand_as(
         last_line,
         queued,
         ..
-    } = reading;
-    if let Some(error) = SubmitFileError::all(errors) {
+    } = parser;
+    if let Some(error) = SubmitFileError::combine(errors) {
         return Err(error);
     }
     if !queued {
@@ -219,7 +221,7 @@ pub fn expand_as(
         job::parallel::merge_nodes(cluster)
             .map_err(|error| SubmitFileError::new(last_line, error.to_string()))?;
     }
-    out.warnings.extend(macros.unused());
+    out.warnings.extend(macros.unused_warnings());
     out.warnings.dedup();
     Ok(out)
 }
@@ -227,7 +229,7 @@ pub fn expand_as(
 /// The state of parsing one submit file.
 struct SubmitFileParser<'w> {
     form: SubmissionForm,
-    world: &'w dyn SubmitEnvironment,
+    environment: &'w dyn SubmitEnvironment,
     owner: &'w str,
     first_cluster: u32,
     macros: Macros<'w>,
@@ -253,12 +255,12 @@ impl SubmitFileParser<'_> {
     /// `include`.
     fn process(&mut self, text: &str, included: Option<Included<'_>>) {
         let before = self.branches.depth();
-        for read in lines::read(text) {
-            let taken = read.map(|statement| match included {
-                Some(at) => at_line(statement, at.line),
+        for read in lines::parse_statements(text) {
+            let located = read.map(|statement| match included {
+                Some(origin) => at_line(statement, origin.line),
                 None => statement,
             });
-            let done = match taken {
+            let result = match located {
                 Ok(SubmitStatement::Branch { line, word }) => {
                     self.branches.apply(line, &word, &self.macros)
                 }
@@ -266,11 +268,11 @@ impl SubmitFileParser<'_> {
                 Ok(statement) => self.statement(statement, included),
                 Err(error) => Err(error),
             };
-            if let Err(error) = done {
+            if let Err(error) = result {
                 self.errors.push(match included {
-                    Some(at) if error.line != at.line => {
-                        let problem = format!("{}, {error}", at.name);
-                        SubmitFileError::new(at.line, problem)
+                    Some(origin) if error.line != origin.line => {
+                        let problem = format!("{}, {error}", origin.name);
+                        SubmitFileError::new(origin.line, problem)
                     }
                     _ => error,
                 });
@@ -298,7 +300,7 @@ impl SubmitFileParser<'_> {
                 arguments,
                 items,
             } => self.queue(line, &arguments, items),
-            SubmitStatement::Include { line, what } => self.include(line, &what, included),
+            SubmitStatement::Include { line, source } => self.include(line, &source, included),
             SubmitStatement::Branch { .. } => Ok(()),
         }
     }
@@ -310,7 +312,8 @@ impl SubmitFileParser<'_> {
         items: Option<Vec<(usize, String)>>,
     ) -> Result<(), SubmitFileError> {
         self.queued = true;
-        let plan = queue::plan(line, arguments, items, &mut self.macros, self.world)?;
+        let plan =
+            queue::parse_statement(line, arguments, items, &mut self.macros, self.environment)?;
         self.total = self.total.saturating_add(plan.jobs());
         if self.total > JOBS_MAX {
             let total = self.total;
@@ -324,7 +327,13 @@ impl SubmitFileParser<'_> {
             owner: self.owner,
             first_cluster: self.first_cluster,
         };
-        let queued = enqueue(&context, &plan, &mut self.macros, self.world, &mut self.out);
+        let queued = enqueue(
+            &context,
+            &plan,
+            &mut self.macros,
+            self.environment,
+            &mut self.out,
+        );
         self.errors.extend(queued.err().into_iter().flatten());
         Ok(())
     }
@@ -332,10 +341,10 @@ impl SubmitFileParser<'_> {
     fn include(
         &mut self,
         line: usize,
-        what: &Include,
+        source: &Include,
         enclosing: Option<Included<'_>>,
     ) -> Result<(), SubmitFileError> {
-        let (Include::File(name) | Include::IfExists(name) | Include::Command(name)) = what;
+        let (Include::File(name) | Include::IfExists(name) | Include::Command(name)) = source;
         let name = self.macros.expand(name, line)?;
         let name = name.trim();
         let depth = enclosing.map_or(0, |enclosing| enclosing.depth) + 1;
@@ -344,15 +353,17 @@ impl SubmitFileParser<'_> {
             return Err(SubmitFileError::new(line, problem));
         }
         let (path, failed) = (
-            self.world.working_dir().join(name),
+            self.environment.working_dir().join(name),
             |error: std::io::Error| {
                 SubmitFileError::new(line, format!("cannot include {name}: {error}"))
             },
         );
-        let text = match what {
-            Include::Command(_) => self.world.run(name).map_err(failed)?,
-            Include::IfExists(_) if self.world.kind(&path).is_none() => return Ok(()),
-            Include::File(_) | Include::IfExists(_) => self.world.read(&path).map_err(failed)?,
+        let text = match source {
+            Include::Command(_) => self.environment.run(name).map_err(failed)?,
+            Include::IfExists(_) if self.environment.kind(&path).is_none() => return Ok(()),
+            Include::File(_) | Include::IfExists(_) => {
+                self.environment.read(&path).map_err(failed)?
+            }
         };
         if text.len() > TEXT_MAX {
             let problem = format!("{name} is {} bytes; the limit is {TEXT_MAX}", text.len());
@@ -377,7 +388,7 @@ fn at_line(statement: SubmitStatement, to: usize) -> SubmitStatement {
             items,
         },
         SubmitStatement::Branch { word, .. } => SubmitStatement::Branch { line: to, word },
-        SubmitStatement::Include { what, .. } => SubmitStatement::Include { line: to, what },
+        SubmitStatement::Include { source, .. } => SubmitStatement::Include { line: to, source },
     }
 }
 
@@ -395,16 +406,16 @@ fn enqueue(
     context: &QueueStatementContext<'_>,
     plan: &queue::QueuePlan,
     macros: &mut Macros<'_>,
-    world: &dyn SubmitEnvironment,
+    environment: &dyn SubmitEnvironment,
     out: &mut Submission,
 ) -> Result<(), Vec<SubmitFileError>> {
     if plan.jobs() == 0 {
         return Ok(());
     }
     // A new executable since the last `queue` starts a new cluster.
-    let fresh = out.clusters.is_empty() || macros.take_new_executable();
+    let starts_cluster = out.clusters.is_empty() || macros.take_new_executable();
     macros.take_new_executable();
-    if fresh {
+    if starts_cluster {
         let n = u32::try_from(out.clusters.len()).unwrap_or(u32::MAX);
         out.clusters.push(ClusterSubmission {
             cluster: Some(context.first_cluster.saturating_add(n)),
@@ -416,49 +427,58 @@ fn enqueue(
         return Ok(());
     };
     let id = cluster.cluster.unwrap_or(context.first_cluster);
-    let mut proc = cluster.procs.iter().map(|run| run.count).sum::<u32>();
-    let mut builder = JobSpecBuilder::new(world, context.owner, &mut out.warnings);
+    let mut proc = cluster
+        .procs
+        .iter()
+        .map(|proc_range| proc_range.count)
+        .sum::<u32>();
+    let mut builder = JobSpecBuilder::new(environment, context.owner, &mut out.warnings);
     let (jobs, mut item, mut bytes) = (plan.jobs(), Vec::new(), 0);
-    let all = u32::try_from(jobs).unwrap_or(u32::MAX);
+    let n_jobs = u32::try_from(jobs).unwrap_or(u32::MAX);
     for row in 0..plan.rows() {
         plan.values(row, &mut item);
         for step in 0..plan.count {
             macros.set_live(id, proc, row, step, &plan.variables, &item);
             let mut spec = builder.build(context.line, macros)?;
-            let first = cluster.procs.is_empty();
-            if first {
+            let is_first_of_cluster = cluster.procs.is_empty();
+            if is_first_of_cluster {
                 cluster.batch_name = builder.batch_name(macros).map_err(|error| vec![error])?;
             }
             // If no macro varies between jobs, the remaining jobs are identical.
             let is_first = row == 0 && step == 0;
-            let mut same = is_first && !macros.live_used();
-            if is_first && !same && jobs >= COMPACT_JOBS_MIN && spec.parallel.is_none() {
+            let mut are_identical = is_first && !macros.live_used();
+            if is_first && !are_identical && jobs >= COMPACT_JOBS_MIN && spec.parallel.is_none() {
                 macros.defer_proc_number();
-                if let Ok(mut open) = builder.build(context.line, macros) {
-                    open.numbered = Some(true);
-                    same = !macros.live_used() && spec::of_proc(&open, None, proc) == spec;
-                    if same {
-                        spec = open;
+                if let Ok(mut numbered_spec) = builder.build(context.line, macros) {
+                    numbered_spec.numbered = Some(true);
+                    are_identical =
+                        !macros.live_used() && spec::of_proc(&numbered_spec, None, proc) == spec;
+                    if are_identical {
+                        spec = numbered_spec;
                     }
                 }
-                if !same && context.form == SubmissionForm::Tables {
+                if !are_identical && context.form == SubmissionForm::Tables {
                     macros.set_live(id, proc, row, step, &plan.variables, &item);
                     let statement = compact::QueueStatement {
                         line: context.line,
                         plan,
                         cluster: id,
                         first: proc,
-                        template: if first { &spec } else { &cluster.template },
+                        template: if is_first_of_cluster {
+                            &spec
+                        } else {
+                            &cluster.template
+                        },
                     };
                     let table = compact::compact(&statement, macros, &mut builder)?;
-                    same = table.is_some();
+                    are_identical = table.is_some();
                     cluster.tables.extend(table);
                 }
-                same |= context.form == SubmissionForm::Sample;
+                are_identical |= context.form == SubmissionForm::Sample;
             }
-            let count = if same { all } else { 1 };
-            bytes += push(cluster, first, spec, count);
-            if same {
+            let count = if are_identical { n_jobs } else { 1 };
+            bytes += push_jobs(cluster, is_first_of_cluster, spec, count);
+            if are_identical {
                 return Ok(());
             }
             if bytes > DESCRIPTION_MAX {
@@ -471,23 +491,28 @@ fn enqueue(
 }
 
 /// Adds jobs to a cluster, and returns the size of their new description.
-fn push(cluster: &mut ClusterSubmission, first: bool, spec: JobSpec, count: u32) -> usize {
-    let changes = if first {
+fn push_jobs(
+    cluster: &mut ClusterSubmission,
+    is_first_of_cluster: bool,
+    spec: JobSpec,
+    count: u32,
+) -> usize {
+    let changes = if is_first_of_cluster {
         cluster.template = spec;
         None
     } else {
         spec::difference(&cluster.template, spec)
     };
-    if let Some(run) = cluster
+    if let Some(proc_range) = cluster
         .procs
         .last_mut()
-        .filter(|run| run.changes == changes)
+        .filter(|proc_range| proc_range.changes == changes)
     {
-        run.count = run.count.saturating_add(count);
+        proc_range.count = proc_range.count.saturating_add(count);
         return 0;
     }
-    let run = ProcRun { count, changes };
-    let bytes = run.encoded_len();
-    cluster.procs.push(run);
+    let proc_range = ProcRun { count, changes };
+    let bytes = proc_range.encoded_len();
+    cluster.procs.push(proc_range);
     bytes
 }

@@ -130,5 +130,5 @@ pub(super) fn reason(name: &str) -> Option<&'static str> {
     COMMANDS
         .iter()
         .find(|(_, it)| has_name(it))
-        .map(|(why, _)| *why)
+        .map(|(reason, _)| *reason)
 }

@@ -105,32 +105,32 @@ enum GlobTarget {
 ///
 /// # Errors
 /// [`SubmitFileError`] on a malformed count, list, slice or pattern, or an unreadable file.
-pub fn plan(
+pub fn parse_statement(
     line: usize,
     arguments: &str,
     items: Option<Vec<(usize, String)>>,
     macros: &mut Macros<'_>,
-    world: &dyn SubmitEnvironment,
+    environment: &dyn SubmitEnvironment,
 ) -> Result<QueuePlan, SubmitFileError> {
     macros.number_rows(0, 1);
     macros.set_live(0, 0, 0, 0, &[], &[]);
     let arguments = macros.expand(arguments, line)?;
     let fail = |problem: String| SubmitFileError::new(line, problem);
-    let Some((head, source, rest)) = split(&arguments) else {
+    let Some((head, source, rest)) = split_at_keyword(&arguments) else {
         if items.is_some() {
             return Err(fail(
                 "a list needs `in`, `from` or `matching` before it: `queue x in (a, b)`".to_owned(),
             ));
         }
         return Ok(QueuePlan {
-            count: count(&arguments).map_err(fail)?,
+            count: parse_count(&arguments).map_err(fail)?,
             variables: Vec::new(),
             items: Arc::new(vec![String::new()].into()),
             picked: Slice::default().pick(1),
         });
     };
     let (number, names) = head_parts(head);
-    let count = count(number).map_err(fail)?;
+    let count = parse_count(number).map_err(fail)?;
     let mut variables: Vec<String> = names
         .split(|c: char| c == ',' || c.is_whitespace())
         .filter(|name| !name.is_empty())
@@ -151,12 +151,12 @@ pub fn plan(
     };
     let items: Arc<QueueItems> = match source {
         QueueItemSource::In => Arc::new(words(line, rest, items, macros)?.into()),
-        QueueItemSource::From => rows(line, rest, items, macros, world)?,
+        QueueItemSource::From => rows(line, rest, items, macros, environment)?,
         QueueItemSource::Matching(kind) => {
             let on_one_line = |(_, text)| (QUEUE_LINE, text);
             let items = items.map(|items| items.into_iter().map(on_one_line).collect());
             let patterns = words(line, rest, items, macros)?;
-            Arc::new(matching(line, &patterns, kind, world)?.into())
+            Arc::new(matching(line, &patterns, kind, environment)?.into())
         }
     };
     if items.spans.len() > super::JOBS_MAX {
@@ -177,7 +177,7 @@ pub fn plan(
 }
 
 /// Splits the arguments at the keyword `in`, `from` or `matching`.
-fn split(arguments: &str) -> Option<(&str, QueueItemSource, &str)> {
+fn split_at_keyword(arguments: &str) -> Option<(&str, QueueItemSource, &str)> {
     let mut at = 0;
     for word in arguments.split_inclusive(char::is_whitespace) {
         let begin = at;
@@ -238,11 +238,11 @@ fn head_parts(head: &str) -> (&str, &str) {
 }
 
 fn is_name(name: &str) -> bool {
-    let proper = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '.';
-    name.chars().all(proper) && !name.starts_with(|c: char| c.is_ascii_digit())
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '.';
+    name.chars().all(is_name_char) && !name.starts_with(|c: char| c.is_ascii_digit())
 }
 
-fn count(text: &str) -> Result<u32, String> {
+fn parse_count(text: &str) -> Result<u32, String> {
     let text = text.trim();
     if text.is_empty() {
         return Ok(1);
@@ -345,7 +345,7 @@ fn take_slice(rest: &str) -> Result<(Slice, &str), String> {
 
 /// The lines of a list. The line of `queue` is expanded before it is split; the macros in other
 /// items are expanded for each job.
-fn listed(
+fn list_lines(
     line: usize,
     items: Option<Vec<(usize, String)>>,
     macros: &Macros<'_>,
@@ -367,7 +367,7 @@ fn words(
     macros: &Macros<'_>,
 ) -> Result<Vec<String>, SubmitFileError> {
     let mut out = Vec::new();
-    for text in listed(line, items, macros)?.unwrap_or_else(|| vec![rest.to_owned()]) {
+    for text in list_lines(line, items, macros)?.unwrap_or_else(|| vec![rest.to_owned()]) {
         out.extend(
             text.split(|c: char| c == ',' || c.is_whitespace())
                 .filter(|word| !word.is_empty())
@@ -383,9 +383,9 @@ fn rows(
     rest: &str,
     items: Option<Vec<(usize, String)>>,
     macros: &Macros<'_>,
-    world: &dyn SubmitEnvironment,
+    environment: &dyn SubmitEnvironment,
 ) -> Result<Arc<QueueItems>, SubmitFileError> {
-    if let Some(rows) = listed(line, items, macros)? {
+    if let Some(rows) = list_lines(line, items, macros)? {
         let rows = rows.iter().map(|row| row.trim());
         let rows = rows.filter(|row| !row.is_empty()).map(str::to_owned);
         return Ok(Arc::new(rows.collect::<Vec<_>>().into()));
@@ -398,13 +398,13 @@ fn rows(
         ));
     }
     if let Some(command) = name.strip_suffix('|') {
-        let printed = world.run(command.trim());
+        let printed = environment.run(command.trim());
         let text = printed
             .map_err(|error| SubmitFileError::new(line, format!("`{name}` failed: {error}")))?;
         Ok(Arc::new(QueueItems::lines(text)))
     } else {
-        let path = world.working_dir().join(name);
-        world.items(&path).map_err(|error| {
+        let path = environment.working_dir().join(name);
+        environment.items(&path).map_err(|error| {
             SubmitFileError::new(line, format!("cannot read {}: {error}", path.display()))
         })
     }
@@ -437,11 +437,22 @@ fn split_item<'a>(item: &'a str, n: usize, values: &mut Vec<&'a str>) {
 /// Like `contains`, but compares 16-byte vectors, which is faster for strings as short as an item.
 #[inline]
 pub(super) fn has_byte(text: &str, byte: u8) -> bool {
-    let has = |bytes: &[u8]| bytes.iter().fold(false, |has, one| has | (*one == byte));
+    let contains = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .fold(false, |contains, one| contains | (*one == byte))
+    };
     let bytes = text.as_bytes();
     match bytes.last_chunk::<16>() {
-        Some(last) => has(last) || bytes.as_chunks::<16>().0.iter().any(|chunk| has(chunk)),
-        None => has(bytes),
+        Some(last) => {
+            contains(last)
+                || bytes
+                    .as_chunks::<16>()
+                    .0
+                    .iter()
+                    .any(|chunk| contains(chunk))
+        }
+        None => contains(bytes),
     }
 }
 
@@ -449,7 +460,7 @@ fn matching(
     line: usize,
     patterns: &[String],
     kind: GlobTarget,
-    world: &dyn SubmitEnvironment,
+    environment: &dyn SubmitEnvironment,
 ) -> Result<Vec<String>, SubmitFileError> {
     let (mut out, mut seen) = (Vec::new(), BTreeSet::new());
     for pattern in patterns {
@@ -459,7 +470,7 @@ fn matching(
             None => (pattern.as_str(), kind),
         };
         let mut found = Vec::new();
-        walk(world, "", pattern, kind, &mut found).map_err(|error| {
+        walk(environment, "", pattern, kind, &mut found).map_err(|error| {
             SubmitFileError::new(
                 line,
                 format!("cannot search for `{}`: {error}", shorten(pattern)),
@@ -477,7 +488,7 @@ fn matching(
 
 /// Follows `pattern` below `base` one path component at a time.
 fn walk(
-    world: &dyn SubmitEnvironment,
+    environment: &dyn SubmitEnvironment,
     base: &str,
     pattern: &str,
     kind: GlobTarget,
@@ -487,12 +498,12 @@ fn walk(
         Some((part, more)) => (part, Some(more)),
         None => (pattern, None),
     };
-    let place = |name: &str| world.working_dir().join(Path::new(base)).join(name);
+    let path_of = |name: &str| environment.working_dir().join(Path::new(base)).join(name);
     let candidates = if part.is_empty() || !part.contains(['*', '?', '[']) {
         vec![part.to_owned()]
     } else {
-        let directory = world.working_dir().join(base);
-        match world.list(&directory) {
+        let directory = environment.working_dir().join(base);
+        match environment.list(&directory) {
             Ok(names) => names
                 .into_iter()
                 .filter(|name| !name.starts_with('.') || part.starts_with('.'))
@@ -505,8 +516,8 @@ fn walk(
     };
     for name in candidates {
         match more {
-            Some(more) => walk(world, &format!("{base}{name}/"), more, kind, found)?,
-            None => match (world.kind(&place(&name)), kind) {
+            Some(more) => walk(environment, &format!("{base}{name}/"), more, kind, found)?,
+            None => match (environment.kind(&path_of(&name)), kind) {
                 (Some(SubmitPathKind::File), GlobTarget::Files | GlobTarget::Any) => {
                     found.push(format!("{base}{name}"));
                 }

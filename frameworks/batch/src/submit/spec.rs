@@ -109,11 +109,11 @@ pub fn of_node(mut spec: JobSpec, node: u32) -> JobSpec {
     let Some(parallel) = spec.parallel.take() else {
         return spec;
     };
-    let mut all = parallel
+    let mut changes_by_node = parallel
         .nodes
         .iter()
         .flat_map(|nodes| std::iter::repeat_n(&nodes.changes, nodes.count as usize));
-    if let Some(Some(changes)) = all.nth(node as usize) {
+    if let Some(Some(changes)) = changes_by_node.nth(node as usize) {
         spec = overlay(&spec, changes);
     }
     substitute_number(&mut spec, NODE_PLACEHOLDER, node);

@@ -123,14 +123,14 @@ impl SubmitEnvironment for LocalSubmitEnvironment {
         let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         };
-        let mut all: BTreeMap<_, _> = std::env::vars_os().filter_map(text).collect();
+        let mut merged: BTreeMap<_, _> = std::env::vars_os().filter_map(text).collect();
         // A job that submits other jobs, as a DAG does, must not pass on the variables of its own
         // run.
-        if all.contains_key("_CONDOR_SCRATCH_DIR") {
-            all.retain(|name, _| !crate::core::is_run_variable(name));
+        if merged.contains_key("_CONDOR_SCRATCH_DIR") {
+            merged.retain(|name, _| !crate::core::is_run_variable(name));
         }
-        all.extend(self.extra_variables.clone());
-        all.into_iter().collect()
+        merged.extend(self.extra_variables.clone());
+        merged.into_iter().collect()
     }
 
     fn read(&self, path: &Path) -> io::Result<String> {
@@ -168,12 +168,12 @@ impl SubmitEnvironment for LocalSubmitEnvironment {
     }
 
     fn is_executable(&self, path: &Path) -> bool {
-        std::fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o111 != 0)
+        std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o111 != 0)
     }
 
     fn kind(&self, path: &Path) -> Option<SubmitPathKind> {
-        let found = std::fs::metadata(path).ok()?;
-        Some(if found.is_dir() {
+        let metadata = std::fs::metadata(path).ok()?;
+        Some(if metadata.is_dir() {
             SubmitPathKind::Directory
         } else {
             SubmitPathKind::File

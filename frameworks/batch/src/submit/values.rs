@@ -49,7 +49,7 @@ pub(super) enum OutputTransferTiming {
     Success,
 }
 
-pub(super) fn when(value: &str) -> Result<OutputTransferTiming, SubmitValueError> {
+pub(super) fn transfer_timing(value: &str) -> Result<OutputTransferTiming, SubmitValueError> {
     match value.to_ascii_lowercase().as_str() {
         "on_exit" => Ok(OutputTransferTiming::Exit),
         "on_exit_or_evict" => Ok(OutputTransferTiming::ExitOrEvict),

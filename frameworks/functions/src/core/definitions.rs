@@ -109,8 +109,8 @@ impl FunctionsCore {
         path: &str,
     ) -> Option<(Arc<StoredFunction>, RouteMatch)> {
         let found = self.members(api).flat_map(|function| {
-            let own = routes(function).filter(move |(name, _)| *name == api);
-            own.filter_map(move |(_, route)| {
+            let api_routes = routes(function).filter(move |(name, _)| *name == api);
+            api_routes.filter_map(move |(_, route)| {
                 Some((function, gateway::matches(route, method, path)?))
             })
         });
@@ -166,19 +166,20 @@ impl FunctionsCore {
     }
 
     fn check_routes(&self, function: &StoredFunction) -> Result<(), Failure> {
-        let place = |it: &Http| {
+        let method_and_path = |it: &Http| {
             (
                 it.method.clone().unwrap_or_else(|| "ANY".into()),
                 it.path.clone(),
             )
         };
         for (at, (api, route)) in routes(function).enumerate() {
-            let is_same =
-                |(name, other): (&str, &Http)| name == api && place(other) == place(route);
-            let shown = Trigger::Http(route.clone());
+            let is_same = |(name, other): (&str, &Http)| {
+                name == api && method_and_path(other) == method_and_path(route)
+            };
+            let trigger = Trigger::Http(route.clone());
             if routes(function).take(at).any(is_same) {
                 return Err(Failure::invalid(format!(
-                    "the route `{shown}` is given twice; remove one"
+                    "the route `{trigger}` is given twice; remove one"
                 )));
             }
             for other in self
@@ -192,7 +193,7 @@ impl FunctionsCore {
                 }
                 if routes(other).any(is_same) {
                     return Err(conflict(format!(
-                        "function {} already has the route `{shown}` in the API {api}; remove it there",
+                        "function {} already has the route `{trigger}` in the API {api}; remove it there",
                         other.name
                     )));
                 }

@@ -246,7 +246,7 @@ impl Framework for FunctionsCore {
         let loaded = (!self.dirty.is_empty()).then_some(self.shared.now);
         let survey = match self.surveying {
             Surveying::At(at) => Some(at),
-            Surveying::Off | Surveying::Asked => None,
+            Surveying::Off | Surveying::Requested => None,
         };
         [first, loaded, survey, self.shared.scheduler.next_deadline()]
             .into_iter()

@@ -34,7 +34,7 @@ pub(crate) struct FunctionsSurvey {
 pub(super) enum Surveying {
     Off,
     At(Timestamp),
-    Asked,
+    Requested,
 }
 
 /// The sibling roles at which the allocator decides between `a` and `b`. `None` if one contains
@@ -79,7 +79,7 @@ impl FunctionsCore {
 
     pub(super) fn survey_if_due(&mut self) {
         if matches!(self.surveying, Surveying::At(at) if at <= self.shared.now) {
-            self.surveying = Surveying::Asked;
+            self.surveying = Surveying::Requested;
             self.shared.effects.push(FunctionsEffect::Survey);
         }
     }
@@ -92,7 +92,7 @@ impl FunctionsCore {
             .map(|it| (it.role.as_str(), it.dominant / it.weight))
             .collect();
         let share = |role: &str| shares.get(role).copied().unwrap_or(0.0);
-        let own = self.framework.as_ref().map(|id| id.as_str());
+        let framework_id = self.framework.as_ref().map(|id| id.as_str());
         let waits: BTreeSet<_> = survey
             .blocked
             .iter()
@@ -100,7 +100,7 @@ impl FunctionsCore {
                 (
                     it.role.as_str(),
                     it.kind.as_str(),
-                    own == Some(&it.framework),
+                    framework_id == Some(&it.framework),
                 )
             })
             .collect();
@@ -119,7 +119,8 @@ impl FunctionsCore {
                     kind => matches!(kind, "reserved" | "preempting" | "queued" | "guarantees"),
                 });
             let ahead = rivals.map(|(other, ..)| {
-                siblings(role, other).is_none_or(|(own, other)| share(own) > share(other))
+                siblings(role, other)
+                    .is_none_or(|(framework_id, other)| share(framework_id) > share(other))
             });
             if let Some(is_ahead) = ahead.max() {
                 function.give_way(is_ahead, self.shared.now);

@@ -277,9 +277,9 @@ impl FunctionState {
             WorkerEndCause::Call { kind, message } | WorkerEndCause::Failed { kind, message } => {
                 (kind, message, true)
             }
-            WorkerEndCause::Cluster(why) => (
+            WorkerEndCause::Cluster(reason) => (
                 "Sandbox.Failure",
-                format!("the worker on {} was lost: {why}", worker.hostname),
+                format!("the worker on {} was lost: {reason}", worker.hostname),
                 false,
             ),
         };
@@ -325,11 +325,11 @@ impl FunctionState {
     }
 
     fn cause(&self, update: &Update, url: &str) -> WorkerEndCause {
-        let said = update
+        let status_message = update
             .message
             .as_deref()
             .unwrap_or_else(|| update.state.as_str_name());
-        let said = format!("{said:.500}");
+        let status_message = format!("{status_message:.500}");
         let exit = update
             .exit
             .and_then(|exit| exit.code.or_else(|| Some(128 + exit.signal?)));
@@ -357,9 +357,9 @@ impl FunctionState {
             }
             (TaskState::TaskFailed | TaskState::TaskError, _) => WorkerEndCause::Failed {
                 kind: "Sandbox.Failure",
-                message: said,
+                message: status_message,
             },
-            _ => WorkerEndCause::Cluster(said),
+            _ => WorkerEndCause::Cluster(status_message),
         }
     }
 }

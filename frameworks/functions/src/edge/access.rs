@@ -60,7 +60,7 @@ impl FromRequestParts<Arc<FunctionsProcess>> for FunctionsApiCall {
 impl FunctionsApiCall {
     fn may(&self, right: Right, role: &str) -> Result<(), Failure> {
         let allowed = self.caller.may(right, Object::Role(role));
-        allowed.map_err(|why| Failure::denied(&self.caller, &why))
+        allowed.map_err(|reason| Failure::denied(&self.caller, &reason))
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Option<Arc<StoredFunction>>, Failure> {
@@ -110,20 +110,20 @@ impl FunctionsApiCall {
 
     /// The role that was named, else the caller's only team, else the framework's own.
     pub(super) fn role(&self, named: Option<&str>) -> Result<String, Failure> {
-        let (teams, own) = (
+        let (teams, default_role) = (
             BTreeSet::from_iter(self.caller.roles()),
             self.process.role().as_str(),
         );
         let role = match (named, teams.first()) {
             (Some(role), _) => role,
             (None, Some(only)) if teams.len() == 1 => only,
-            (None, Some(_)) if self.may(Right::Run, own).is_err() => {
+            (None, Some(_)) if self.may(Right::Run, default_role).is_err() => {
                 return Err(Failure::invalid(format!(
                     "you can use several roles ({}): choose one with --role, or with the tag allot:role",
                     Vec::from_iter(teams).join(", ")
                 )));
             }
-            (None, _) => own,
+            (None, _) => default_role,
         };
         Role::parse(role).map_err(Failure::invalid)?;
         self.may(Right::Run, role)?;
@@ -135,12 +135,13 @@ impl FunctionsApiCall {
         let (role, archives) = (role.to_owned(), Arc::clone(&self.leader.state.archives));
         let wanted = role.clone();
         let used = self.leader.handle.peek(move |core| {
-            let own = core.all().filter(|function| function.role() == wanted);
-            own.filter_map(|function| match &function.definition.code {
-                Code::Zip(hash) => Some(hash.clone()),
-                Code::Image { .. } => None,
-            })
-            .collect()
+            let role_functions = core.all().filter(|function| function.role() == wanted);
+            role_functions
+                .filter_map(|function| match &function.definition.code {
+                    Code::Zip(hash) => Some(hash.clone()),
+                    Code::Image { .. } => None,
+                })
+                .collect()
         });
         let used = used.await?;
         let added = tokio::task::spawn_blocking(move || archives.add(&role, &archive, &used)).await;
@@ -154,14 +155,14 @@ impl FunctionsApiCall {
         mut definition: Definition,
         previous: Option<Arc<StoredFunction>>,
     ) -> Result<FunctionView, Failure> {
-        let kept = previous
+        let previous_role = previous
             .as_ref()
             .map(|previous| self.role(Some(previous.role())))
             .transpose()?;
-        let role = self.role(definition.role.as_deref().or(kept.as_deref()))?;
-        if let Some(kept) = kept.filter(|kept| *kept != role) {
+        let role = self.role(definition.role.as_deref().or(previous_role.as_deref()))?;
+        if let Some(previous_role) = previous_role.filter(|previous_role| *previous_role != role) {
             return Err(Failure::invalid(format!(
-                "function {name} is in role {kept}; to move it to {role}, delete it and create it again"
+                "function {name} is in role {previous_role}; to move it to {role}, delete it and create it again"
             )));
         }
         definition.role = Some(role.clone());
@@ -246,7 +247,7 @@ impl FunctionsApiCall {
 
     /// If the framework may not use one of its roles, the master rejects all of them.
     async fn check_framework(&self, role: &str) -> Result<(), Failure> {
-        let Some(own) = self
+        let Some(local_identity) = self
             .process
             .config
             .credentials
@@ -256,12 +257,13 @@ impl FunctionsApiCall {
             return Ok(());
         };
         let peer = Peer {
-            certified: PeerCertificate::Somebody(Arc::new(own)),
+            certified: PeerCertificate::Somebody(Arc::new(local_identity)),
             ..self.peer.clone()
         };
-        let own = self.process.guard.door(Some(&peer), None).caller().await?;
-        own.may(Right::Run, Object::Role(role))
-            .map_err(|why| Failure::new(StatusCode::FORBIDDEN, why.to_string()))
+        let local_identity = self.process.guard.door(Some(&peer), None).caller().await?;
+        local_identity
+            .may(Right::Run, Object::Role(role))
+            .map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason.to_string()))
     }
 }
 

@@ -201,10 +201,10 @@ async fn upload(
 
 fn check_token(leader: &FunctionsLeader, uri: &Uri) -> Result<(), Failure> {
     let is_valid = leader.state.settings.signer.verify(uri.path());
-    let why = "this address is unknown, or the framework has restarted since it was made";
+    let reason = "this address is unknown, or the framework has restarted since it was made";
     is_valid
         .then_some(())
-        .ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, why))
+        .ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, reason))
 }
 
 async fn download(

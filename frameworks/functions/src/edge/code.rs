@@ -59,9 +59,9 @@ impl CodeArchiveStore {
         let directory = self.directory(role);
         let stored = store(&directory, &hash, bytes).and_then(|()| trim(&directory, used));
         stored.map_err(|error| {
-            let why =
+            let reason =
                 format!("cannot store the archive: {error}; check the disk of `allot functions`");
-            Failure::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+            Failure::new(StatusCode::INTERNAL_SERVER_ERROR, reason)
         })?;
         Ok(hash)
     }
@@ -93,10 +93,10 @@ fn trim(directory: &Path, used: &BTreeSet<String>) -> io::Result<()> {
         })
         .collect();
     unused.sort();
-    let mut kept = 0;
+    let mut total_len = 0;
     for (n, (_, len, path)) in unused.into_iter().rev().enumerate() {
-        kept += len;
-        if kept > UNUSED_LEN_MAX || n >= UNUSED_MAX {
+        total_len += len;
+        if total_len > UNUSED_LEN_MAX || n >= UNUSED_MAX {
             let _concurrently_removed = fs::remove_file(path);
         }
     }

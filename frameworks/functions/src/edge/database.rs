@@ -103,12 +103,13 @@ impl Storage for FunctionsDatabase {
     ) -> Result<(Self, Entries), StorageError> {
         let (path, cluster) = (directory.clone(), opening.store.cluster());
         let opened = tokio::task::spawn_blocking(move || read(&path, cluster)).await;
-        let shown = directory.display();
+        let display_path = directory.display();
         let opened = opened.unwrap_or_else(|panic| Err(panic.into()));
-        let opened = opened.with_context(|| format!("cannot use the data directory {shown}"))?;
+        let opened =
+            opened.with_context(|| format!("cannot use the data directory {display_path}"))?;
         let (database, mut entries) = opened.ok_or_else(|| {
             StorageError::Taken(format!(
-                "another process holds the lock on {shown}; stop it, and this one takes over"
+                "another process holds the lock on {display_path}; stop it, and this one takes over"
             ))
         })?;
         let mut database = Self(Arc::new(database));

@@ -58,7 +58,7 @@ pub(super) async fn open(
     let (frames, outgoing) = mpsc::unbounded_channel();
     let (_reading, closed) = oneshot::channel();
     match lock(&leader.state.links.0).entry(peer.clone()) {
-        Entry::Vacant(place) => drop(place.insert(OpenLink { frames, _reading })),
+        Entry::Vacant(vacant) => drop(vacant.insert(OpenLink { frames, _reading })),
         Entry::Occupied(_) => {
             return Err(Failure::new(
                 StatusCode::CONFLICT,

@@ -57,17 +57,17 @@ async fn call(
     let (api, path) = below
         .find('/')
         .map_or((below, "/"), |at| below.split_at(at));
-    let place = (api.to_owned(), head.method.clone(), path.to_owned());
+    let route_key = (api.to_owned(), head.method.clone(), path.to_owned());
     let found = leader
         .handle
-        .peek(move |core| core.route(&place.0, &place.1, &place.2))
+        .peek(move |core| core.route(&route_key.0, &route_key.1, &route_key.2))
         .await?;
     let (function, found) = found.ok_or_else(|| {
-        let why = format!(
+        let reason = format!(
             "Not Found: no function has a route for {} {path} in the API {api}",
             head.method
         );
-        Failure::new(StatusCode::NOT_FOUND, why)
+        Failure::new(StatusCode::NOT_FOUND, reason)
     })?;
     let body = read_payload(&head.headers, body, PAYLOAD_LEN_MAX).await?;
     let mut user = None;
@@ -79,7 +79,7 @@ async fn call(
             .caller()
             .await?;
         let allowed = caller.may(Right::Run, Object::Role(function.role()));
-        allowed.map_err(|why| Failure::denied(&caller, &why))?;
+        allowed.map_err(|reason| Failure::denied(&caller, &reason))?;
         user = caller.name().map(str::to_owned);
     }
     let request_id = uuid::Uuid::new_v4().to_string();
@@ -97,9 +97,9 @@ async fn call(
     };
     let payload = gateway::event(&call, &found).to_string();
     if payload.len() > PAYLOAD_LEN_MAX {
-        let why =
+        let reason =
             format!("the request is larger than {PAYLOAD_LEN_MAX} bytes as an event; send less");
-        return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+        return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, reason));
     }
     let item = CallItem {
         payload: payload.into(),

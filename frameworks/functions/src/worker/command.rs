@@ -95,10 +95,10 @@ async fn run_one(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let mut group = RuntimeProcessGroup::spawn(&mut command).map_err(|error| {
-        let (program, place) = (words[0].display(), directory.display());
+        let (program, display_directory) = (words[0].display(), directory.display());
         io::Error::other(match directory.is_dir() {
             true => format!("cannot run `{program}`: {error}; name a program of the agents, or your own as ./FILE. Pipes need `sh -c`"),
-            false => format!("the worker's account cannot reach {place} on its agent; omit --shared"),
+            false => format!("the worker's account cannot reach {display_directory} on its agent; omit --shared"),
         })
     })?;
     let (stdout, stderr) = (group.child.stdout.take(), group.child.stderr.take());

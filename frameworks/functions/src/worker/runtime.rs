@@ -114,13 +114,13 @@ fn command(program: &WorkerProgram) -> io::Result<Command> {
     match &program.root {
         Some(root) => {
             command.current_dir(root).env("LAMBDA_TASK_ROOT", root);
-            let own =
+            let inherited_path =
                 std::env::var("LD_LIBRARY_PATH").map_or_else(|_| String::new(), |it| it + ":");
             // Each further directory costs every process a search, so only one that exists is added.
             if root.join("lib").is_dir() {
                 command.env(
                     "LD_LIBRARY_PATH",
-                    format!("{own}{}", root.join("lib").display()),
+                    format!("{inherited_path}{}", root.join("lib").display()),
                 );
             }
         }

@@ -232,9 +232,9 @@ impl WorkerSupervisor {
         }
         let is_slow = is_periodic_check && self.since.elapsed() >= BATCH_TIME_MAX;
         if self.is_leaving || is_slow {
-            let kept =
+            let n_retained =
                 usize::from(!self.is_leaving && batch.current.is_none()).min(batch.queue.len());
-            self.report.returned += batch.queue.drain(kept..).len() as u64;
+            self.report.returned += batch.queue.drain(n_retained..).len() as u64;
         }
         let is_due =
             batch.is_idle() || is_slow || self.is_leaving || batch.outcomes_len >= BATCH_LEN;

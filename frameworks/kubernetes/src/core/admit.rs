@@ -196,12 +196,12 @@ impl KubernetesCore {
             .map(|it| it.message)
             .filter(|_| state.failed_launches > 1);
         (state.address, state.unreachable_since) = (None, None);
-        for (container, (_, given)) in state
+        for (container, (_, container_spec)) in state
             .containers
             .iter_mut()
             .zip(crate::spec::containers(&state.pod))
         {
-            container.status = crate::spec::status::initial(&state.pod, given);
+            container.status = crate::spec::status::initial(&state.pod, container_spec);
             (container.sequence, container.has_ended) = (0, false);
         }
         for call in std::mem::take(&mut state.unacknowledged).into_values() {

@@ -62,17 +62,21 @@ impl KubernetesCore {
             // The master counts running pods of one controller. The first gets the whole allowance.
             let others = count(&|it| it.budget() != first && it.is_ready());
             let unready = count(&|it| it.budget() == first && !it.is_ready());
-            let own = desired.map_or(u32::MAX, |it| {
+            let budget_minimum = desired.map_or(u32::MAX, |it| {
                 it.saturating_sub(others).saturating_add(unready)
             });
             for pod in &covered {
                 let minimum = minimums.entry(pod.budget()).or_default();
-                *minimum = (*minimum).max(if pod.budget() == first { own } else { u32::MAX });
+                *minimum = (*minimum).max(if pod.budget() == first {
+                    budget_minimum
+                } else {
+                    u32::MAX
+                });
             }
         }
         let names: BTreeSet<String> = minimums.keys().map(|it| (*it).to_owned()).collect();
-        let kept = Some(names.clone()).filter(|it| !it.is_empty());
-        let before = store(&mut self.budgets.stated, namespace.to_owned(), kept);
+        let stated = Some(names.clone()).filter(|it| !it.is_empty());
+        let before = store(&mut self.budgets.stated, namespace.to_owned(), stated);
         for gone in before.unwrap_or_default().difference(&names) {
             self.scheduler.set_budget(gone, None);
         }

@@ -76,11 +76,11 @@ impl KubernetesCore {
     }
 
     pub(super) fn on_class(&mut self, name: String, class: Option<StorageClassSettings>) {
-        let ours = class.filter(|it| it.provisioner == PROVISIONER);
+        let managed_class = class.filter(|it| it.provisioner == PROVISIONER);
         store(
             &mut self.claims.classes,
             name,
-            ours.map(|it| it.reclaim_policy),
+            managed_class.map(|it| it.reclaim_policy),
         );
         self.due.extend(
             self.objects

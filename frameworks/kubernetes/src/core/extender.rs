@@ -310,7 +310,7 @@ impl KubernetesCore {
         for uid in uids {
             let reason = self.wait_reason(&uid);
             match self.ticket(&uid).map(|it| it.step.clone()) {
-                Some(PodSchedulingStep::Parked(told)) if told != fingerprint(&reason) => {
+                Some(PodSchedulingStep::Parked(reported)) if reported != fingerprint(&reason) => {
                     self.wake(&uid)
                 }
                 Some(PodSchedulingStep::Bound) => self.warn_pod(&uid, "FailedScheduling", &reason),

@@ -115,10 +115,10 @@ impl KubernetesCore {
             token.ok_or(ServiceAccountTokenError::MissingToken)
         });
         // Like the kubelet: after 80 % of its life, and at least daily.
-        let life = Duration::from_secs((kind.1.unsigned_abs() / 5 * 4).min(86_400));
+        let renew_after = Duration::from_secs((kind.1.unsigned_abs() / 5 * 4).min(86_400));
         files.renew_at.insert(
             kind.clone(),
-            self.now + if token.is_ok() { life } else { RETRY },
+            self.now + if token.is_ok() { renew_after } else { RETRY },
         );
         files.token_error = token.as_ref().err().cloned();
         files.tokens.extend(token.ok().map(|token| (kind, token)));

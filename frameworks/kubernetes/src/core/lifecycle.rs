@@ -248,8 +248,8 @@ impl KubernetesCore {
     /// Evicts the pods of an agent, within their budgets.
     pub(super) fn evict_from(&mut self, agent: &AgentId) {
         let run = PodRunState::Launched(agent.clone());
-        let there = self.pods.values().filter(|it| it.run == run);
-        for state in there.filter(|it| !it.is_deleted()) {
+        let pods_of_run = self.pods.values().filter(|it| it.run == run);
+        for state in pods_of_run.filter(|it| !it.is_deleted()) {
             if state.controller().is_some_and(|it| it.kind != "DaemonSet") {
                 let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": state.name() } });
                 let write = ApiServerWrite::new(

@@ -186,12 +186,12 @@ impl KubernetesCore {
             .put(ApiWriteSlot::Node(node.name.clone()), write);
         let was_inactive = std::mem::take(&mut node.is_inactive);
         if node.facts.replace(facts).is_none() || was_inactive {
-            let there = self
+            let pods_on_node = self
                 .pods
                 .iter()
                 .filter(|(_, it)| it.node.as_ref() == Some(&node.name));
             self.due
-                .extend(there.map(|(uid, _)| KubernetesSyncWork::Pod(uid.clone())));
+                .extend(pods_on_node.map(|(uid, _)| KubernetesSyncWork::Pod(uid.clone())));
             self.on_addresses_changed();
         }
     }

@@ -30,7 +30,7 @@ struct PodOfferShare {
     /// The volumes among those that must be created first.
     new_volumes: Resources,
     /// The resources that it takes from the offer.
-    taken: Resources,
+    consumed: Resources,
 }
 
 /// An offer that pods may use, and their shares in it.
@@ -75,7 +75,7 @@ impl KubernetesCore {
         if let Some(held) = offer.and_then(|id| self.offers.held.get_mut(&id))
             && let Some(share) = held.shares.remove(uid)
         {
-            held.free.add(&share.taken);
+            held.free.add(&share.consumed);
             self.claims.set_creating(&share.new_volumes, None);
             self.mark(KubernetesSyncWork::Offers);
         }
@@ -89,8 +89,8 @@ impl KubernetesCore {
         free: &mut Resources,
     ) -> Option<PodOfferShare> {
         let mut rest = free.clone();
-        let mut taken = carve(&mut rest, &entry.needs)?;
-        let (mut held, mut new_volumes) = (taken.clone(), Resources::EMPTY);
+        let mut consumed = carve(&mut rest, &entry.needs)?;
+        let (mut held, mut new_volumes) = (consumed.clone(), Resources::EMPTY);
         for disk in &entry.disks {
             let mut volume = with_id(&offer.resources, &disk.id);
             if volume.is_empty() {
@@ -99,7 +99,7 @@ impl KubernetesCore {
                     return None;
                 }
                 rest.subtract(&plain);
-                taken.add(&plain);
+                consumed.add(&plain);
                 // Shared, because Kubernetes lets several pods on one node use a claim.
                 let reserved = plain.reserved(&offer.role, None);
                 let private = reserved.as_volume(&disk.id, &disk.id, None);
@@ -112,7 +112,7 @@ impl KubernetesCore {
         Some(PodOfferShare {
             held,
             new_volumes,
-            taken,
+            consumed,
         })
     }
 
@@ -131,18 +131,18 @@ impl KubernetesCore {
     /// Sets resources on an agent aside for a pod.
     fn set_aside(&mut self, uid: &PodUid, key: &str, agent: &AgentId) -> Option<()> {
         let entry = self.queue.entries.get(key)?;
-        let mut there = self
+        let mut agent_offers = self
             .usable(key, entry)
             .into_iter()
             .filter(|it| it.offer.agent == *agent);
-        let (id, share) = there.find_map(|held| {
+        let (id, share) = agent_offers.find_map(|held| {
             let share = self.share(entry, &held.offer, &mut held.free.clone())?;
             Some((held.offer.id.clone(), share))
         })?;
         self.claims.set_creating(&share.new_volumes, Some(self.now));
         self.ticket(uid)?.offer = Some(id.clone());
         let held = self.offers.held.get_mut(&id)?;
-        held.free.subtract(&share.taken);
+        held.free.subtract(&share.consumed);
         held.shares.insert(uid.clone(), share);
         Some(())
     }

@@ -71,12 +71,12 @@ impl ApiWriteOutbox {
             .keys()
             .filter(|slot| !self.in_flight.contains_key(slot));
         let slots: Vec<ApiWriteSlot> = free.take(room).cloned().collect();
-        let taken = slots
+        let batch = slots
             .iter()
             .filter_map(|slot| self.waiting.remove_entry(slot));
-        let taken: Vec<_> = taken.collect();
-        self.in_flight.extend(taken.iter().cloned());
-        taken
+        let batch: Vec<_> = batch.collect();
+        self.in_flight.extend(batch.iter().cloned());
+        batch
     }
 }
 

@@ -79,14 +79,14 @@ impl KubernetesCore {
 
 fn status_of(state: &mut PodState, host: Option<std::net::IpAddr>, now: Timestamp) -> Value {
     if matches!(state.run, PodRunState::Unlaunched(_)) {
-        for (container, (_, given)) in state
+        for (container, (_, container_spec)) in state
             .containers
             .iter_mut()
             .zip(crate::spec::containers(&state.pod))
         {
             container.status.state = match state.obstacle.clone() {
                 Some(obstacle) => status::waiting("CreateContainerConfigError", Some(obstacle)),
-                None => status::initial(&state.pod, given).state,
+                None => status::initial(&state.pod, container_spec).state,
             };
         }
     }

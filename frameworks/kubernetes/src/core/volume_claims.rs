@@ -64,12 +64,12 @@ impl KubernetesCore {
 
     /// `None` until the objects are known.
     pub(crate) fn volume_claims(&self) -> Option<VolumeClaims> {
-        let ours = self
+        let managed_volumes = self
             .objects
             .volumes
             .iter()
             .filter(|(_, it)| volumes::is_ours(it));
-        let claims = ours.map(|(id, volume)| {
+        let claims = managed_volumes.map(|(id, volume)| {
             let (namespace, name) = claim_key(volume).unwrap_or_default();
             let role = self.roles.get(&namespace).and_then(|it| it.as_ref().ok());
             let mut claim = VolumeClaim::default();

@@ -88,8 +88,8 @@ impl KubernetesCore {
             if is_named.is_none() && cause.is_none() {
                 continue;
             }
-            let place = || format!("its node is {}", text(&state.node));
-            let mut item = Explanation::new("pod", &id, word, &cause.unwrap_or_else(place));
+            let describe_node = || format!("its node is {}", text(&state.node));
+            let mut item = Explanation::new("pod", &id, word, &cause.unwrap_or_else(describe_node));
             item.next = format!(
                 "Run `kubectl describe pod {name} --namespace {namespace}` for its events."
             );
@@ -136,9 +136,9 @@ impl KubernetesCore {
                 reason: reason.to_owned(),
             });
         }
-        let place = self.agent_of(state).zip(self.framework.clone());
+        let location = self.agent_of(state).zip(self.framework.clone());
         let (agent, framework) =
-            place.ok_or_else(|| ContainerLookupError::NodeGone { pod: pod.1.clone() })?;
+            location.ok_or_else(|| ContainerLookupError::NodeGone { pod: pod.1.clone() })?;
         Ok(PodContainerTarget {
             agent,
             framework,

@@ -92,21 +92,21 @@ pub(super) async fn issue(
         return Err(Failure::new(StatusCode::FORBIDDEN, message));
     }
     let service = &process.service;
-    let mut own = None;
+    let mut first_namespace = None;
     for role in caller.roles().filter_map(|role| Role::parse(role).ok()) {
         let Some(name) = access::namespace_of(role.as_str()) else {
             continue;
         };
-        let asked = name.clone();
+        let queried_name = name.clone();
         let known = leader
             .handle
-            .peek(move |core| core.role_of(&asked).cloned())
+            .peek(move |core| core.role_of(&queried_name).cloned())
             .await?;
         let is_theirs = match known {
             Some(known) => known.as_ref() == Ok(&role),
             None => create_namespace(&service.client, &name, &role).await?,
         };
-        own = own.or_else(|| is_theirs.then_some(name));
+        first_namespace = first_namespace.or_else(|| is_theirs.then_some(name));
     }
     let expires = runtime::now() + TOKEN_LIFE;
     let claims = LoginTokenClaims {
@@ -119,7 +119,7 @@ pub(super) async fn issue(
         expires: expires.utc(),
         server: service.file.plane.server(),
         authority: service.file.authority.clone(),
-        namespace: own.unwrap_or_else(|| "default".to_owned()),
+        namespace: first_namespace.unwrap_or_else(|| "default".to_owned()),
     }))
 }
 

@@ -32,10 +32,10 @@ pub(super) async fn change(
     Json(request): Json<VolumeRequest>,
 ) -> Result<(), Failure> {
     auth.about(format!("volume {}", request.instance));
-    let asked = request.clone();
+    let owned_request = request.clone();
     let writes = leader
         .handle
-        .inspect(move |core| core.plan_volume_change(&asked))
+        .inspect(move |core| core.plan_volume_change(&owned_request))
         .await??;
     if request.dry_run {
         return Ok(());
@@ -49,9 +49,9 @@ pub(super) async fn change(
     }
     // The caller deletes the old copy next.
     for _ in 0..POLLS_MAX {
-        let asked = request.clone();
+        let owned_request = request.clone();
         let is_done = move |core: &KubernetesCore| {
-            core.volume_agent(&asked.instance) == asked.agent.as_deref()
+            core.volume_agent(&owned_request.instance) == owned_request.agent.as_deref()
         };
         if leader.handle.inspect(is_done).await? {
             return Ok(());

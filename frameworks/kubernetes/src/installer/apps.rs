@@ -80,7 +80,7 @@ impl ControlPlaneApps {
             .embed(AppListField::Deployments)
             .embed(AppListField::Counts);
         let all: Value = apps::send(&self.url, &request, None).await?.json()?;
-        let own = |app: &&Value| {
+        let is_control_plane = |app: &&Value| {
             app["id"]
                 .as_str()
                 .is_some_and(|id| id.starts_with(&format!("/{NAME}/")))
@@ -89,7 +89,7 @@ impl ControlPlaneApps {
             .as_array()
             .into_iter()
             .flatten()
-            .filter(own)
+            .filter(is_control_plane)
             .cloned()
             .collect())
     }

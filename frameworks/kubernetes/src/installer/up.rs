@@ -89,8 +89,8 @@ fn settings(
         (.., Some(before)) => before.programs.clone(),
         (None, None, None) => Programs::Images("registry.k8s.io".to_owned()),
     };
-    let place = agent.url.trim_start_matches("http://");
-    let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+    let address = agent.url.trim_start_matches("http://");
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     if let Programs::Binaries(directory) = &programs
         && (agent.hostname == hostname() || host == "127.0.0.1")
         && let Some(missing) = PROGRAMS
@@ -103,13 +103,13 @@ fn settings(
         )));
     }
     let kept_range = before.map(|it| it.service_range);
-    if let Some((given, kept)) = args
+    if let Some((requested, stored)) = args
         .service_range
         .zip(kept_range)
-        .filter(|(given, kept)| given != kept)
+        .filter(|(requested, stored)| requested != stored)
     {
         return Err(usage(format!(
-            "--service-range cannot change from {kept} to {given}; start again after `allot kubernetes down --delete-data`, which destroys all Kubernetes objects"
+            "--service-range cannot change from {stored} to {requested}; start again after `allot kubernetes down --delete-data`, which destroys all Kubernetes objects"
         )));
     }
     let allot = match (&args.allot, before) {
@@ -148,17 +148,17 @@ async fn choose_agent(
     let agents = allotment_operator::node::agents(ctx).await?;
     let is_named =
         |agent: &AgentView| named.is_none_or(|name| name == agent.id || name == agent.hostname);
-    if let Some(kept) = agents
+    if let Some(previous_agent) = agents
         .iter()
         .find(|agent| before.is_some_and(|it| it.agent == agent.id))
     {
-        if !is_named(kept) {
+        if !is_named(previous_agent) {
             return Err(usage(format!(
                 "the control plane is on node {}; to move it, run `allot kubernetes backup FILE`, `down --delete-data --keep-claims`, `up --node NODE` and `restore FILE`. That restarts all pods, destroys the objects that are newer than the backup, and keeps the data of claims",
-                kept.hostname
+                previous_agent.hostname
             )));
         }
-        return Ok(kept.clone());
+        return Ok(previous_agent.clone());
     }
     for app in ["etcd", "framework"].map(|app| format!("/{NAME}/{app}")) {
         if let Some(before) = before
@@ -181,8 +181,8 @@ async fn choose_agent(
     let usable = agents
         .into_iter()
         .filter(|it| it.state == "registered" && is_named(it) && is_suited(it));
-    let own = hostname();
-    usable.min_by_key(|agent| agent.hostname != own).ok_or_else(|| {
+    let local_hostname = hostname();
+    usable.min_by_key(|agent| agent.hostname != local_hostname).ok_or_else(|| {
         let which = named.map_or_else(String::new, |name| format!(" named {name}"));
         usage(format!("the control plane needs a registered agent{which} that runs as root and is not ephemeral; see `allot node list`"))
     })

@@ -30,7 +30,7 @@ const CLIENT_QPS: u32 = 1000;
 /// The stored keys are damaged, or the host's name is not valid in a certificate.
 pub fn files(installation: &Installation) -> anyhow::Result<Vec<(&'static str, String)>> {
     let Installation { plane, keys } = installation;
-    let own = ["localhost", "127.0.0.1", plane.host.as_str()];
+    let host_names = ["localhost", "127.0.0.1", plane.host.as_str()];
     let cluster_ip = plane
         .service_range
         .hosts()
@@ -45,10 +45,12 @@ pub fn files(installation: &Installation) -> anyhow::Result<Vec<(&'static str, S
         "kubernetes.default",
         "kubernetes.default.svc",
     ];
-    let api_server =
-        keys.cluster
-            .issue("kube-apiserver", None, &[&own[..], &service[..]].concat())?;
-    let server = keys.internal.issue("server", None, &own)?.pem();
+    let api_server = keys.cluster.issue(
+        "kube-apiserver",
+        None,
+        &[&host_names[..], &service[..]].concat(),
+    )?;
+    let server = keys.internal.issue("server", None, &host_names)?.pem();
     let client = keys.internal.issue("client", None, &[])?;
     let local = format!("https://127.0.0.1:{}", plane.port);
     let webhook = format!("https://127.0.0.1:{}/authenticate", plane.node_port());

@@ -135,10 +135,10 @@ pub fn check(installation: &Installation, file: impl BufRead) -> anyhow::Result<
             format,
             service_range,
         })) if format == FORMAT => {
-            let own = installation.plane.service_range.to_string();
-            if service_range != own {
+            let installed_range = installation.plane.service_range.to_string();
+            if service_range != installed_range {
                 bail!(
-                    "its Services are in {service_range}, and this cluster's in {own}; create the cluster with --service-range {service_range}"
+                    "its Services are in {service_range}, and this cluster's in {installed_range}; create the cluster with --service-range {service_range}"
                 );
             }
         }

@@ -91,10 +91,10 @@ fn linux_info(pod: &Pod, container: &Container) -> Option<mesos::LinuxInfo> {
 fn add_security(pod: &Pod, container: &Container, parameters: &mut DockerRunParameters) {
     let spec = spec_of(pod);
     let shared = spec.security_context.clone().unwrap_or_default();
-    let own = container.security_context.clone().unwrap_or_default();
+    let container_context = container.security_context.clone().unwrap_or_default();
     let user = match (
-        own.run_as_user.or(shared.run_as_user),
-        own.run_as_group.or(shared.run_as_group),
+        container_context.run_as_user.or(shared.run_as_user),
+        container_context.run_as_group.or(shared.run_as_group),
     ) {
         (Some(user), Some(group)) => Some(format!("{user}:{group}")),
         (Some(user), None) => Some(user.to_string()),
@@ -102,17 +102,20 @@ fn add_security(pod: &Pod, container: &Container, parameters: &mut DockerRunPara
     };
     parameters.add("user", user);
     parameters.add("group-add", list(&shared.supplemental_groups));
-    parameters.add("read-only", own.read_only_root_filesystem.filter(|it| *it));
-    if let Some(capabilities) = &own.capabilities
-        && own.privileged != Some(true)
+    parameters.add(
+        "read-only",
+        container_context.read_only_root_filesystem.filter(|it| *it),
+    );
+    if let Some(capabilities) = &container_context.capabilities
+        && container_context.privileged != Some(true)
     {
         parameters.add("cap-drop", list(&capabilities.drop));
         parameters.add("cap-add", list(&capabilities.add));
     }
-    if own.allow_privilege_escalation == Some(false) {
+    if container_context.allow_privilege_escalation == Some(false) {
         parameters.add("security-opt", ["no-new-privileges"]);
     }
-    let profile = own.seccomp_profile.or(shared.seccomp_profile);
+    let profile = container_context.seccomp_profile.or(shared.seccomp_profile);
     if profile.is_some_and(|profile| profile.type_ == "Unconfined") {
         parameters.add("security-opt", ["seccomp=unconfined"]);
     }
@@ -240,8 +243,8 @@ fn lifecycle(
         (ContainerStage::Main, "OnFailure") => (lifecycle::Stage::Main, Restart::OnFailure),
         (ContainerStage::Main, _) => (lifecycle::Stage::Main, Restart::Always),
     };
-    let probe = |given: &Option<k8s_openapi::api::core::v1::Probe>| {
-        let expanded = given.clone().map(|mut probe| {
+    let probe = |probe_spec: &Option<k8s_openapi::api::core::v1::Probe>| {
+        let expanded = probe_spec.clone().map(|mut probe| {
             let words = probe
                 .exec
                 .iter_mut()
@@ -252,8 +255,12 @@ fn lifecycle(
         expanded.transpose()
     };
     let hooks = container.lifecycle.clone().unwrap_or_default();
-    let hook = |given: Option<_>| given.map(|it| probes::action(container, &it)).transpose();
-    let own = container
+    let hook = |probe_spec: Option<_>| {
+        probe_spec
+            .map(|it| probes::action(container, &it))
+            .transpose()
+    };
+    let container_non_root = container
         .security_context
         .as_ref()
         .and_then(|it| it.run_as_non_root);
@@ -267,7 +274,7 @@ fn lifecycle(
         readiness_probe: probe(&container.readiness_probe)?,
         post_start: hook(hooks.post_start)?,
         pre_stop: hook(hooks.pre_stop)?,
-        non_root: own.or_else(|| spec.security_context.as_ref()?.run_as_non_root),
+        non_root: container_non_root.or_else(|| spec.security_context.as_ref()?.run_as_non_root),
         address_placeholder: Some(POD_IP.to_owned()),
         ..Default::default()
     })

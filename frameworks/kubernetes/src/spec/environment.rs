@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, ResourceFieldSelector, Service};
 
 use super::group::PlacedPod;
-use super::resources::{MIB, limit, number, request, whole};
+use super::resources::{MIB, limit, number, request, round_up};
 use super::{PodConversionError, PodDataSource, containers, in_namespace, list, spec_of, text};
 
 pub(super) type ContainerVariables = BTreeMap<String, String>;
@@ -132,14 +132,14 @@ pub(super) fn field(placed: &PlacedPod<'_>, path: &str) -> Result<String, PodCon
 /// The value of a `resourceFieldRef`. A missing limit is the node's capacity.
 pub(super) fn resource(
     placed: &PlacedPod<'_>,
-    own: &str,
+    current_container: &str,
     selector: &ResourceFieldSelector,
 ) -> Result<String, PodConversionError> {
     let name = selector
         .container_name
         .as_deref()
         .filter(|it| !it.is_empty())
-        .unwrap_or(own);
+        .unwrap_or(current_container);
     let (_, container) = containers(placed.pod)
         .find(|(_, container)| container.name == name)
         .ok_or_else(|| PodConversionError::UnknownContainer {
@@ -157,7 +157,7 @@ pub(super) fn resource(
             .unwrap_or(0.0),
     };
     let divisor = selector.divisor.as_ref().map(number).filter(|it| *it > 0.0);
-    Ok(whole(value / divisor.unwrap_or(1.0)).to_string())
+    Ok(round_up(value / divisor.unwrap_or(1.0)).to_string())
 }
 
 /// Replaces `$(NAME)` by a variable, and `$$` by `$`. Unknown references stay.
@@ -187,9 +187,9 @@ fn service_links(placed: &PlacedPod<'_>) -> ContainerVariables {
     let services = &placed.objects.services;
     let api = services.get_key_value(&("default".to_owned(), "kubernetes".to_owned()));
     let is_wanted = spec_of(placed.pod).enable_service_links != Some(false);
-    let own = in_namespace(services, placed.namespace()).filter(|_| is_wanted);
+    let namespace_services = in_namespace(services, placed.namespace()).filter(|_| is_wanted);
     let mut links = ContainerVariables::new();
-    for ((_, name), service) in api.into_iter().chain(own) {
+    for ((_, name), service) in api.into_iter().chain(namespace_services) {
         link(&variable_prefix(name), service, &mut links);
     }
     links

@@ -73,11 +73,11 @@ pub(super) fn hostname(pod: &Pod) -> String {
 }
 
 pub(crate) fn grace(pod: &Pod) -> Duration {
-    let own = spec_of(pod).termination_grace_period_seconds;
+    let spec_grace = spec_of(pod).termination_grace_period_seconds;
     let seconds = pod
         .metadata
         .deletion_grace_period_seconds
-        .or(own)
+        .or(spec_grace)
         .unwrap_or(30);
     Duration::from_secs(seconds.unsigned_abs().min(u32::MAX.into()))
 }
@@ -102,18 +102,20 @@ pub(crate) fn build(
     }
     let mut tasks = Vec::new();
     let mut demand = policy.demand.clone();
-    for (stage, given) in containers(pod) {
-        let env = environment::variables(placed, given)?;
-        let command = container::command(placed, (stage, given), &env)?;
-        let id = task_id(pod, &given.name)?;
+    for (stage, container_spec) in containers(pod) {
+        let env = environment::variables(placed, container_spec)?;
+        let command = container::command(placed, (stage, container_spec), &env)?;
+        let id = task_id(pod, &container_spec.name)?;
         let requests = match stage {
             ContainerStage::Init => Resources::EMPTY,
-            ContainerStage::Sidecar | ContainerStage::Main => resources::of_container(given),
+            ContainerStage::Sidecar | ContainerStage::Main => {
+                resources::of_container(container_spec)
+            }
         };
         let mut task = Task::new(id, requests, command);
         task.name = format!(
             "{}.{}.{}",
-            given.name,
+            container_spec.name,
             text(&pod.metadata.name),
             placed.namespace()
         );
@@ -133,7 +135,7 @@ pub(crate) fn build(
             let writer = format!("pod {}/{}", placed.namespace(), text(&pod.metadata.name));
             task.labels.insert(WRITER_LABEL.to_owned(), writer);
         }
-        tasks.push((task, resources::limits(given)));
+        tasks.push((task, resources::limits(container_spec)));
     }
     let fs_group = spec.security_context.as_ref().and_then(|it| it.fs_group);
     let container = ContainerInfo {

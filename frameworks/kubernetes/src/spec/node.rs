@@ -62,8 +62,8 @@ pub(crate) fn name(hostname: &str, number: usize) -> String {
 
 /// The host in an agent's URL.
 pub(crate) fn host(url: &str) -> &str {
-    let place = url.split_once("://").map_or(url, |(_, place)| place);
-    let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_matches(['[', ']'])
 }
 

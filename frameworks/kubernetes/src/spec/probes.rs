@@ -103,10 +103,10 @@ pub(super) fn problems(container: &Container) -> impl Iterator<Item = String> {
         ("livenessProbe", &container.liveness_probe),
         ("readinessProbe", &container.readiness_probe),
     ];
-    let probes = probes.into_iter().filter_map(|(field, given)| {
+    let probes = probes.into_iter().filter_map(|(field, probe_spec)| {
         Some(format!(
             "{field}: {}",
-            probe(container, given.as_ref()?).err()?
+            probe(container, probe_spec.as_ref()?).err()?
         ))
     });
     let hooks = container

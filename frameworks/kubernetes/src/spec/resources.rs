@@ -25,13 +25,13 @@ pub(crate) fn number(quantity: &Quantity) -> f64 {
 
 /// Rounds up, but not for the error of a decimal fraction.
 #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
-pub(crate) fn whole(value: f64) -> u64 {
+pub(crate) fn round_up(value: f64) -> u64 {
     (value - 1e-6).ceil() as u64
 }
 
 /// Larger than any agent, and safe to add up.
 fn amount(thousandths: f64) -> Fixed {
-    Fixed::from_thousandths(whole(thousandths).min(1_000_000_000_000))
+    Fixed::from_thousandths(round_up(thousandths).min(1_000_000_000_000))
 }
 
 pub(crate) fn mebibytes(bytes: f64) -> Fixed {
@@ -65,7 +65,7 @@ pub(super) fn limits(container: &Container) -> BTreeMap<ResourceName, f64> {
     let mem = limit(container, "memory").map(|bytes| mebibytes(bytes).max(requested.mem()));
     [(ResourceName::CPUS, cpus), (ResourceName::MEM, mem)]
         .into_iter()
-        .map(|(name, most)| (name, most.map_or(f64::INFINITY, Fixed::as_f64)))
+        .map(|(name, maximum)| (name, maximum.map_or(f64::INFINITY, Fixed::as_f64)))
         .collect()
 }
 

@@ -57,12 +57,12 @@ pub(crate) fn declare<'a>(
         .iter()
         .filter(|port| text(&port.protocol) != "SCTP")
     {
-        let own = is_balanced(spec).then_some(port.port);
+        let balanced_port = is_balanced(spec).then_some(port.port);
         let published = port
             .node_port
-            .filter(|it| *it > 0 && Some(*it) != own)
+            .filter(|it| *it > 0 && Some(*it) != balanced_port)
             .into_iter()
-            .chain(own);
+            .chain(balanced_port);
         declared.ports.push(DeclaredPort {
             name: port.name.clone().filter(|name| !name.is_empty()),
             port: port.port.unsigned_abs(),

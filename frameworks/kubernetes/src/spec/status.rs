@@ -13,12 +13,12 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff;
 
-use super::resources::whole;
+use super::resources::round_up;
 use super::{ContainerStage, list, spec_of, text};
 
 /// Kubernetes stores whole seconds.
 pub(crate) fn time(seconds: f64) -> Time {
-    let seconds = i64::try_from(whole(seconds.floor())).unwrap_or_default();
+    let seconds = i64::try_from(round_up(seconds.floor())).unwrap_or_default();
     Time(jiff::Timestamp::from_second(seconds).unwrap_or_default())
 }
 

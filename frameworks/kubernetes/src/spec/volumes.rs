@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{
 
 use super::environment::{field, resource};
 use super::group::PlacedPod;
-use super::resources::{MIB, mebibytes, number, whole};
+use super::resources::{MIB, mebibytes, number, round_up};
 use super::{
     NamespacedName, PodConversionError, PodDataSource, ReferencedObjects, annotation, list,
     spec_of, text,
@@ -327,7 +327,7 @@ pub(super) fn shared(
             let all = placed.node.capacity.mem().as_f64() * MIB;
             let size = in_memory.map(|it| it.size_limit.as_ref().map_or(all, number));
             shared_volume::Source::Empty(Empty {
-                memory_bytes: size.map(|bytes| whole(if bytes > 0.0 { bytes } else { all })),
+                memory_bytes: size.map(|bytes| round_up(if bytes > 0.0 { bytes } else { all })),
             })
         }
     };

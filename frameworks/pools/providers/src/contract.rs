@@ -63,9 +63,9 @@ impl ProviderVerb {
 
 /// A word that is not a [`ProviderVerb`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("unknown verb {given:?}; use check, start, list or stop")]
+#[error("unknown verb {verb:?}; use check, start, list or stop")]
 pub struct UnknownVerbError {
-    given: String,
+    verb: String,
 }
 
 impl std::str::FromStr for ProviderVerb {
@@ -75,7 +75,7 @@ impl std::str::FromStr for ProviderVerb {
         let mut all = [Self::Check, Self::Start, Self::List, Self::Stop].into_iter();
         all.find(|verb| verb.as_str() == text)
             .ok_or_else(|| UnknownVerbError {
-                given: text.to_owned(),
+                verb: text.to_owned(),
             })
     }
 }

@@ -142,20 +142,22 @@ impl<'a> Ec2<'a> {
     }
 
     fn tags(&self, machine: &ProviderMachine) -> anyhow::Result<Vec<Value>> {
-        let own = [
+        let builtin_tags = [
             ("Name", machine.name.as_str()),
             (OWNER_TAG, self.owner),
             (MACHINE_TAG, &machine.name),
         ];
-        let given = self.options.with_prefix("tag.");
-        for (key, _) in &given {
+        let user_tags = self.options.with_prefix("tag.");
+        for (key, _) in &user_tags {
             ensure!(
-                own.iter().all(|(own, _)| own != key),
+                builtin_tags
+                    .iter()
+                    .all(|(builtin_tags, _)| builtin_tags != key),
                 "option tag.{key} conflicts with the provider's own tags; remove it"
             );
         }
         let tag = |(key, value)| json!({"Key": key, "Value": value});
-        Ok(own.into_iter().chain(given).map(tag).collect())
+        Ok(builtin_tags.into_iter().chain(user_tags).map(tag).collect())
     }
 }
 

@@ -79,9 +79,9 @@ impl<'a> HtCondor<'a> {
                 !name.is_empty() && name.chars().all(is_plain),
                 "invalid option \"submit.{key}\"; use the name of a submit command, or +ATTRIBUTE"
             );
-            let mut own = FIXED.iter().map(|(name, _)| name).chain(&RESERVED);
+            let mut reserved_names = FIXED.iter().map(|(name, _)| name).chain(&RESERVED);
             ensure!(
-                !own.any(|name| name.eq_ignore_ascii_case(key)),
+                !reserved_names.any(|name| name.eq_ignore_ascii_case(key)),
                 "option submit.{key} conflicts with the provider's own submit commands; remove it"
             );
         }
@@ -116,12 +116,12 @@ impl<'a> HtCondor<'a> {
         if binary_mib.is_some() {
             commands.push(("transfer_input_files", "allot".to_owned()));
         }
-        let mut given = self.options.with_prefix("submit.");
+        let mut submit_options = self.options.with_prefix("submit.");
         let group = self.options.get("accounting-group");
-        given.extend(group.map(|group| ("accounting_group", group)));
+        submit_options.extend(group.map(|group| ("accounting_group", group)));
         let requirements = self.options.get("requirements");
-        given.extend(requirements.map(|expression| ("requirements", expression)));
-        for (name, value) in given {
+        submit_options.extend(requirements.map(|expression| ("requirements", expression)));
+        for (name, value) in submit_options {
             ensure!(
                 !value.trim_end().ends_with('\\'),
                 "invalid value {value:?} for {name}; remove the final backslash"

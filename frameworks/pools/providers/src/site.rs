@@ -139,8 +139,11 @@ impl<S: ProviderSite> PoolProvider for TrackedSite<S> {
     }
 
     fn stop(&self, id: &str) -> anyhow::Result<()> {
-        let has_id =
-            |record: &ProviderRecord| record.get(ID).is_ok_and(|own| own.as_deref() == Some(id));
+        let has_id = |record: &ProviderRecord| {
+            record
+                .get(ID)
+                .is_ok_and(|recorded_id| recorded_id.as_deref() == Some(id))
+        };
         let mut record = self.records.settled(|r| r.name == id || has_id(r))?;
         // Sites reuse ids, so only a job with one of the pool's names is cancelled.
         let mut jobs = self.site.jobs_to_stop(id, record.as_ref())?;

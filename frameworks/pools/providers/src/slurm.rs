@@ -73,18 +73,19 @@ impl<'a> SlurmSite<'a> {
 
     fn arguments(&self, machine: &ProviderMachine, log: &Path) -> Vec<String> {
         // `flags` may state a resource in another way, which sbatch would reject as a conflict.
-        let lacks = |names: &[&str]| {
-            let mut given = self.flags.iter().filter_map(|flag| flag.split('=').next());
-            !given.any(|flag| names.contains(&flag))
+        let is_unset = |names: &[&str]| {
+            let mut flag_names = self.flags.iter().filter_map(|flag| flag.split('=').next());
+            !flag_names.any(|flag| names.contains(&flag))
         };
         let mut arguments = vec!["--nodes=1".to_owned(), "--ntasks=1".to_owned()];
-        if lacks(&["--cpus-per-gpu"]) {
+        if is_unset(&["--cpus-per-gpu"]) {
             arguments.push(format!("--cpus-per-task={}", machine.cpus.max(1)));
         }
-        if machine.mem_mib > 0 && lacks(&["--mem-per-cpu", "--mem-per-gpu"]) {
+        if machine.mem_mib > 0 && is_unset(&["--mem-per-cpu", "--mem-per-gpu"]) {
             arguments.push(format!("--mem={}M", machine.mem_mib));
         }
-        if machine.gpus > 0 && lacks(&["--gres", "--gpus", "--gpus-per-node", "--gpus-per-task"]) {
+        if machine.gpus > 0 && is_unset(&["--gres", "--gpus", "--gpus-per-node", "--gpus-per-task"])
+        {
             let kind = self.options.get("gpu-type");
             let kind = kind.map(|kind| format!("{kind}:")).unwrap_or_default();
             arguments.push(format!("--gres=gpu:{kind}{}", machine.gpus));
@@ -106,14 +107,18 @@ impl<'a> SlurmSite<'a> {
 
     /// The flag that avoids as many of the failed nodes as still lets the job run.
     fn exclusion(&self, machine: &ProviderMachine) -> anyhow::Result<Option<String>> {
-        let own = self
+        let user_excluded = self
             .flags
             .iter()
             .rev()
             .find_map(|it| it.strip_prefix("--exclude="));
         let mut failed = FailedNodes::of(self.request).recent()?;
         while !failed.is_empty() {
-            let nodes: Vec<&str> = failed.iter().map(String::as_str).chain(own).collect();
+            let nodes: Vec<&str> = failed
+                .iter()
+                .map(String::as_str)
+                .chain(user_excluded)
+                .collect();
             let flag = format!("--exclude={}", nodes.join(","));
             let mut sbatch = command("sbatch");
             sbatch.args(self.arguments(machine, Path::new("/dev/null")));
@@ -126,8 +131,8 @@ impl<'a> SlurmSite<'a> {
     }
 
     fn script(&self, machine: &ProviderMachine) -> anyhow::Result<String> {
-        let own = self.request.allot.to_string_lossy();
-        let allot = quote(self.options.path("allot")?.unwrap_or(&own));
+        let allot_path = self.request.allot.to_string_lossy();
+        let allot = quote(self.options.path("allot")?.unwrap_or(&allot_path));
         // The shell stays, to clean up after the agent. With `proctrack/cgroup` only the shell gets
         // Slurm's signal, which interrupts `wait`.
         Ok(format!(
@@ -287,11 +292,12 @@ fn job(line: &str) -> Option<(SiteJob, Option<&str>)> {
         "BOOT_FAIL" | "CANCELLED" | "COMPLETED" | "DEADLINE" | "FAILED" | "NODE_FAIL"
         | "OUT_OF_MEMORY" | "PREEMPTED" | "REVOKED" | "TIMEOUT" => {
             let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
-            let place = failed_node.map(|node| format!(" on node {node}, which new jobs avoid"));
-            let place = place.unwrap_or_default();
+            let node_suffix =
+                failed_node.map(|node| format!(" on node {node}, which new jobs avoid"));
+            let node_suffix = node_suffix.unwrap_or_default();
             (
                 SiteJobPhase::Ended,
-                Some(format!("job {id} is {state}{cause}{place}")),
+                Some(format!("job {id} is {state}{cause}{node_suffix}")),
             )
         }
         "RUNNING" => (SiteJobPhase::Running, None),

@@ -138,17 +138,22 @@ impl<'a> Ssh<'a> {
             .map_err(|error| anyhow!("{host}: {error:#}"))
     }
 
-    /// Reserves a host that has no agent and is not in `tried`.
-    fn claim(&self, record: &ProviderRecord, tried: &[&str]) -> anyhow::Result<Option<&'a str>> {
+    /// Reserves a host that has no agent and is not in `attempted_hosts`.
+    fn claim(
+        &self,
+        record: &ProviderRecord,
+        attempted_hosts: &[&str],
+    ) -> anyhow::Result<Option<&'a str>> {
         self.records.with_all(|records| {
-            let taken = records.iter().filter_map(|r| r.get(HOST).transpose());
-            let taken = taken.collect::<anyhow::Result<Vec<_>>>()?;
+            let claimed_hosts = records.iter().filter_map(|r| r.get(HOST).transpose());
+            let claimed_hosts = claimed_hosts.collect::<anyhow::Result<Vec<_>>>()?;
             // Each machine starts at another host, so that broken hosts do not always come first.
             let number = record.name.rsplit('-').next().and_then(|n| n.parse().ok());
             let first = number.unwrap_or(0_usize).saturating_sub(1) % self.hosts.len();
             let mut hosts = self.hosts[first..].iter().chain(&self.hosts[..first]);
-            let free =
-                hosts.find(|host| !tried.contains(host) && !taken.iter().any(|t| t == *host));
+            let free = hosts.find(|host| {
+                !attempted_hosts.contains(host) && !claimed_hosts.iter().any(|t| t == *host)
+            });
             free.map(|host| record.set(HOST, host).map(|()| *host))
                 .transpose()
         })

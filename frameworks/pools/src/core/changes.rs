@@ -39,11 +39,11 @@ pub enum PoolChangeRequest {
 
 /// The error for an unknown name.
 pub fn not_found(name: &str) -> Failure {
-    let why = format!(
+    let reason = format!(
         "pool {:?} not found; see `allot pool list`",
         format!("{name:.100}")
     );
-    Failure::new(StatusCode::NOT_FOUND, why)
+    Failure::new(StatusCode::NOT_FOUND, reason)
 }
 
 impl PoolsCore {
@@ -57,10 +57,10 @@ impl PoolsCore {
             PoolChangeRequest::Add { name, spec }
                 if self.pools.get(&name).is_some_and(|it| *it.spec() != *spec) =>
             {
-                let why = format!(
+                let reason = format!(
                     "pool {name} already exists with other settings; use --replace to change it"
                 );
-                Err(Failure::new(StatusCode::CONFLICT, why))
+                Err(Failure::new(StatusCode::CONFLICT, reason))
             }
             PoolChangeRequest::Add { name, spec } | PoolChangeRequest::Replace { name, spec } => {
                 self.define(now, name, *spec)
@@ -91,7 +91,7 @@ impl PoolsCore {
         if let Some(pool) = self.pools.get_mut(&name) {
             return pool
                 .redefine(now, spec)
-                .map_err(|why| Failure::new(StatusCode::CONFLICT, why));
+                .map_err(|error| Failure::new(StatusCode::CONFLICT, error));
         }
         let mut pool = AgentPool {
             record: PoolRecord {

@@ -125,7 +125,7 @@ impl Supply {
             let stays = bin
                 .remaining
                 .zip(task.time)
-                .is_none_or(|(has, needs)| has >= needs);
+                .is_none_or(|(available, needs)| available >= needs);
             if bin.tier == tier && stays {
                 let n = bin.room.take(&task.size, wanted - placed);
                 used.extend((n > 0).then_some(at));

@@ -222,8 +222,8 @@ impl AgentPool {
     /// The longest task that a new agent takes.
     pub(super) fn usable_lifetime(&self) -> Option<Duration> {
         let learned = self.record.learned.as_ref().and_then(|it| it.lifetime_secs);
-        let least = self.spec().lifetime_secs.into_iter().chain(learned).min();
-        let lifetime = Duration::from_secs(least?);
+        let shortest = self.spec().lifetime_secs.into_iter().chain(learned).min();
+        let lifetime = Duration::from_secs(shortest?);
         Some(lifetime - (lifetime / 10).min(STARTUP_MAX))
     }
 

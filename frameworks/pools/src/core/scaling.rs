@@ -171,11 +171,11 @@ impl PoolsCore {
                     .is_some_and(|it| it.1 > now)
             };
             let packed = packing::pack(&mut supplies, entry, is_barred);
-            let own = entry
+            let pool_agents = entry
                 .agents
                 .iter()
                 .filter_map(|agent| owners.get(agent).cloned());
-            let mut machines: Needed = own.filter(|(pool, _)| !is_barred(pool)).collect();
+            let mut machines: Needed = pool_agents.filter(|(pool, _)| !is_barred(pool)).collect();
             let mut awaits_machines = false;
             for (supply, bin) in bins_of(&supplies, &packed) {
                 machines.extend(bin.machine.map(|number| (supply.name.clone(), number)));
@@ -226,8 +226,8 @@ impl PoolsCore {
 
     /// Bars the pools whose empty agents the entry should have used by now.
     fn bar_unused(&mut self, now: Timestamp, entry: &allot::PoolDemand, machines: &Needed) {
-        let patience = UNUSED_AGENT_TIMEOUT.as_secs_f64();
-        if entry.waited_seconds < patience {
+        let timeout_secs = UNUSED_AGENT_TIMEOUT.as_secs_f64();
+        if entry.waited_seconds < timeout_secs {
             self.exclusions.remove(&id_of(entry));
             return;
         }
@@ -242,7 +242,7 @@ impl PoolsCore {
             // The nodes of a parallel job wait for the one that registered last.
             let is_settled =
                 !entry.together() || pool.count(|it| it.age(now) < UNUSED_AGENT_TIMEOUT) == 0;
-            if !is_settled || agent.is_none_or(|agent| agent.idle_seconds < patience) {
+            if !is_settled || agent.is_none_or(|agent| agent.idle_seconds < timeout_secs) {
                 continue;
             }
             let bars = self.exclusions.entry(id_of(entry)).or_default();
@@ -263,12 +263,12 @@ impl PoolsCore {
             return;
         }
         let machines = self.pools.values().flat_map(|pool| pool.machines.values());
-        let taken: BTreeSet<u32> = machines.map(|machine| machine.record.slot).collect();
+        let used_slots: BTreeSet<u32> = machines.map(|machine| machine.record.slot).collect();
         let Some(pool) = self.pools.get_mut(name) else {
             return;
         };
         for slot in (0..)
-            .filter(|slot| !taken.contains(slot))
+            .filter(|slot| !used_slots.contains(slot))
             .take(n.min(wanted))
         {
             pool.record.n_requested += 1;

@@ -173,13 +173,13 @@ impl PoolSpec {
                 YEAR_SECS,
             ),
         ];
-        for (what, value, least, most) in ranges {
-            if !(least..=most).contains(&value) {
+        for (field, value, min, max) in ranges {
+            if !(min..=max).contains(&value) {
                 return Err(PoolSpecError::OutOfRange {
-                    setting: what,
+                    setting: field,
                     value,
-                    min: least,
-                    max: most,
+                    min,
+                    max,
                 });
             }
         }
@@ -252,10 +252,10 @@ impl PoolSpec {
             .clone()
             .unwrap_or_else(|| masters.join(","));
         let is_local = masters.split(',').all(|master| {
-            let place = master.trim_start_matches("http://");
+            let address = master.trim_start_matches("http://");
             ["127.", "localhost", "[::1]"]
                 .iter()
-                .any(|it| place.starts_with(it))
+                .any(|it| address.starts_with(it))
         });
         // Only if the controller is gone; it normally stops an idle agent earlier.
         let idle = (self.min == 0).then(|| self.idle() + ORPHAN_TIME);
@@ -279,7 +279,7 @@ impl PoolSpec {
                 self.lifetime_secs.map(|secs| format!("{secs}s")),
             ),
         ];
-        let own = flags.into_iter().filter_map(|(flag, value)| {
+        let pool_flags = flags.into_iter().filter_map(|(flag, value)| {
             let is_replaced = self.agent_flags.iter().any(|it| flag_name(it) == flag);
             Some(format!("{flag}={}", value.filter(|_| !is_replaced)?))
         });
@@ -293,7 +293,7 @@ impl PoolSpec {
             gpus: resources.scalar(&ResourceName::GPUS).whole(),
             lifetime_secs: self.lifetime_secs,
             arguments: command
-                .chain(own)
+                .chain(pool_flags)
                 .chain(self.agent_flags.iter().cloned())
                 .collect(),
             token: None,

@@ -149,11 +149,11 @@ impl ProviderRunner {
     ) -> Result<ProviderResponse, ProviderCallError> {
         let mut command = self.command(&target.provider)?;
         let directory = self.directory(target);
-        let made = std::fs::DirBuilder::new()
+        let created = std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&directory);
-        made.map_err(|error| ProviderCallError::CreateDirectory {
+        created.map_err(|error| ProviderCallError::CreateDirectory {
             directory: directory.clone(),
             error,
         })?;
@@ -177,15 +177,15 @@ impl ProviderRunner {
         };
         let output = run(command.arg(verb.as_str()), &input, timeout).await;
         output.and_then(|output| parse(&output)).map_err(|error| {
-            let mut why = error.to_string();
+            let mut reason = error.to_string();
             // All users can read the error, and a provider may quote its input.
             if let Some(token) = &token {
-                why = why.replace(token, "TOKEN");
+                reason = reason.replace(token, "TOKEN");
             }
             ProviderCallError::CommandFailed {
                 provider: target.provider.clone(),
                 verb,
-                message: one_line(&why),
+                message: one_line(&reason),
             }
         })
     }
@@ -228,7 +228,7 @@ async fn run(
     let mut child = spawned.map_err(|error| ProviderProcessError::Spawn { error })?;
     let group = child.id().and_then(|id| i32::try_from(id).ok());
     let finished = tokio::time::timeout(timeout, exchange(&mut child, input)).await;
-    let why = match finished {
+    let reason = match finished {
         Ok(Ok((status, output, _))) if status.success() => return Ok(output),
         Ok(Ok((status, _, errors))) if errors.trim_ascii().is_empty() => {
             return Err(ProviderProcessError::Exited { status });
@@ -244,7 +244,7 @@ async fn run(
     if let Some(group) = group {
         let _already_ended = killpg(Pid::from_raw(group), Signal::SIGKILL);
     }
-    Err(why)
+    Err(reason)
 }
 
 async fn exchange(

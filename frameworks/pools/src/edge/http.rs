@@ -31,7 +31,7 @@ pub(super) fn routes(routes: Routes<PoolsService>) -> Routes<PoolsService> {
 /// A pool runs commands with the controller's accounts, and admits agents.
 fn may_change(caller: &Caller) -> Result<(), Failure> {
     let allowed = caller.may(Right::Administer, Object::App(SCOPE));
-    allowed.map_err(|why| Failure::denied(caller, &why))
+    allowed.map_err(|error| Failure::denied(caller, &error))
 }
 
 async fn list(

@@ -7,16 +7,16 @@ use super::fields::ComposeMapping;
 use super::service::ComposeService;
 
 pub(super) fn read(
-    f: &mut ComposeMapping<'_>,
+    mapping: &mut ComposeMapping<'_>,
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
     let mut args = Vec::new();
-    if let Some(entrypoint) = words(f, "entrypoint")? {
+    if let Some(entrypoint) = words(mapping, "entrypoint")? {
         let mut entrypoint = entrypoint.into_iter();
         service.parameter("entrypoint", &entrypoint.next().unwrap_or_default());
         args.extend(entrypoint);
     }
-    args.extend(words(f, "command")?.unwrap_or_default());
+    args.extend(words(mapping, "command")?.unwrap_or_default());
     if !args.is_empty() {
         service.app["args"] = json!(args);
     }
@@ -24,14 +24,18 @@ pub(super) fn read(
 }
 
 /// A list of words, or a string that is split into words.
-fn words(f: &mut ComposeMapping<'_>, key: &str) -> Result<Option<Vec<String>>, ComposeError> {
-    let words = f.take(key).map(|value| match &value {
-        Value::Array(words) => words.iter().map(|word| f.text_of(key, word)).collect(),
+fn words(mapping: &mut ComposeMapping<'_>, key: &str) -> Result<Option<Vec<String>>, ComposeError> {
+    let words = mapping.take(key).map(|value| match &value {
+        Value::Array(words) => words
+            .iter()
+            .map(|word| mapping.text_of(key, word))
+            .collect(),
         line => {
-            let (words, operator) = split(&f.text_of(key, line)?)
-                .ok_or_else(|| f.invalid(key, line, "matching quotes, and quote parentheses"))?;
+            let (words, operator) = split(&mapping.text_of(key, line)?).ok_or_else(|| {
+                mapping.invalid(key, line, "matching quotes, and quote parentheses")
+            })?;
             if let Some(operator) = operator {
-                f.note(
+                mapping.note(
                     key,
                     &format!("ends at `{operator}`, as in Compose; use `sh -c` to run a shell"),
                 );

@@ -12,39 +12,39 @@ use super::fields::{ComposeMapping, ComposeWarnings};
 use super::variables::{ComposeVariables, interpolate};
 
 /// The variables for interpolation: those of `.env`, overridden by the caller's environment.
-pub(super) fn project(
+pub(super) fn project_variables(
     directory: &Path,
-    given: &ComposeVariables,
+    overrides: &ComposeVariables,
     notes: &ComposeWarnings,
 ) -> Result<ComposeVariables, EnvFileError> {
     let (path, mut variables) = (directory.join(".env"), ComposeVariables::new());
     // A directory of this name is usually a Python environment.
     if path.is_file() {
-        read(&path, false, given, &mut variables, notes)?;
+        read(&path, false, overrides, &mut variables, notes)?;
     }
-    variables.extend(given.clone());
+    variables.extend(overrides.clone());
     Ok(variables)
 }
 
 /// A service's environment: its `env_file`s in order, then `environment`.
 pub(super) fn service(
-    f: &mut ComposeMapping<'_>,
+    mapping: &mut ComposeMapping<'_>,
     project: &Project<'_>,
 ) -> Result<ComposeVariables, ComposeError> {
-    let mut own = f.pairs("environment")?;
-    for (name, value) in &mut own {
+    let mut service_env = mapping.pairs("environment")?;
+    for (name, value) in &mut service_env {
         if value.is_none() {
             *value = project.variables.get(name).cloned();
         }
     }
-    let defined = own
+    let defined = service_env
         .iter()
         .filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
-    let given: ComposeVariables = defined.chain(project.variables.clone()).collect();
+    let variables: ComposeVariables = defined.chain(project.variables.clone()).collect();
     let mut env = ComposeVariables::new();
-    for file in f.list("env_file") {
+    for file in mapping.list("env_file") {
         let (path, is_required, is_raw) = if file.is_object() {
-            let mut long = f.child("env_file", file)?;
+            let mut long = mapping.child("env_file", file)?;
             let format = long.text("format")?;
             if let Some(other) = format.as_deref().filter(|format| *format != "raw") {
                 return Err(long.invalid("format", &other.into(), "raw, or no format"));
@@ -52,19 +52,19 @@ pub(super) fn service(
             let is_required = long.flag("required")?.unwrap_or(true);
             (long.required("path")?, is_required, format.is_some())
         } else {
-            (f.text_of("env_file", &file)?, true, false)
+            (mapping.text_of("env_file", &file)?, true, false)
         };
         let path = project.directory.join(path);
         if is_required || path.exists() {
-            read(&path, is_raw, &given, &mut env, f.notes).map_err(|error| {
+            read(&path, is_raw, &variables, &mut env, mapping.notes).map_err(|error| {
                 ComposeError::EnvFile {
-                    key: f.at("env_file"),
+                    key: mapping.at("env_file"),
                     error,
                 }
             })?;
         }
     }
-    for (name, value) in own {
+    for (name, value) in service_env {
         match value {
             Some(value) => env.insert(name, value),
             None => env.remove(&name),
@@ -73,11 +73,11 @@ pub(super) fn service(
     Ok(env)
 }
 
-/// Adds a file's variables to `env`. Values can refer to `given`, and otherwise to `env`.
+/// Adds a file's variables to `env`. Values can refer to `overrides`, and otherwise to `env`.
 fn read(
     path: &Path,
     is_raw: bool,
-    given: &ComposeVariables,
+    overrides: &ComposeVariables,
     env: &mut ComposeVariables,
     notes: &ComposeWarnings,
 ) -> Result<(), EnvFileError> {
@@ -93,7 +93,7 @@ fn read(
             error,
         })?,
     };
-    let mut known: ComposeVariables = env.clone().into_iter().chain(given.clone()).collect();
+    let mut visible: ComposeVariables = env.clone().into_iter().chain(overrides.clone()).collect();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let start = text.len() - rest.len();
@@ -107,7 +107,7 @@ fn read(
                 (name, Some(value.to_owned()))
             })))
         } else {
-            take_entry(&mut rest, &known, notes).map(Some)
+            take_entry(&mut rest, &visible, notes).map(Some)
         };
         let entry = entry.map_err(|error| EnvFileError::Entry {
             path: path.to_owned(),
@@ -115,10 +115,10 @@ fn read(
             error,
         })?;
         if let Some((name, value)) = entry
-            && let Some(value) = value.or_else(|| given.get(name).cloned())
+            && let Some(value) = value.or_else(|| overrides.get(name).cloned())
         {
-            if !given.contains_key(name) {
-                known.insert(name.to_owned(), value.clone());
+            if !overrides.contains_key(name) {
+                visible.insert(name.to_owned(), value.clone());
             }
             env.insert(name.to_owned(), value);
         }
@@ -136,7 +136,7 @@ fn take_line<'a>(rest: &mut &'a str) -> &'a str {
 /// Takes `NAME=VALUE`, `NAME: VALUE` or `NAME`. Errors do not quote the line, which may be a secret.
 fn take_entry<'a>(
     rest: &mut &'a str,
-    known: &ComposeVariables,
+    visible: &ComposeVariables,
     notes: &ComposeWarnings,
 ) -> Result<(&'a str, Option<String>), EnvEntryError> {
     let exported = rest
@@ -160,11 +160,11 @@ fn take_entry<'a>(
     let value = if rest.starts_with('\'') {
         take_quoted(rest, '\'')?
     } else if rest.starts_with('"') {
-        interpolate(&unescaped(&take_quoted(rest, '"')?), known, notes)?
+        interpolate(&unescaped(&take_quoted(rest, '"')?), visible, notes)?
     } else {
         let line = take_line(rest);
         let value = line.split_once(" #").map_or(line, |(value, _)| value);
-        interpolate(value.trim_end(), known, notes)?
+        interpolate(value.trim_end(), visible, notes)?
     };
     Ok((name, Some(value)))
 }

@@ -69,8 +69,8 @@ impl<'a> ComposeMapping<'a> {
         join(&self.at, key)
     }
 
-    pub(super) fn note(&self, key: &str, what: &str) {
-        self.notes.add(format!("{} {what}", self.at(key)));
+    pub(super) fn note(&self, key: &str, message: &str) {
+        self.notes.add(format!("{} {message}", self.at(key)));
     }
 
     /// The error for a value of the wrong form.
@@ -93,7 +93,7 @@ impl<'a> ComposeMapping<'a> {
 
     /// Accepts a key without a note if its value is one of `values`, which need no conversion. Any
     /// other value is reported as unsupported.
-    pub(super) fn allow(&mut self, key: &str, values: &[&str]) {
+    pub(super) fn accept_values(&mut self, key: &str, values: &[&str]) {
         let value = self.unread.get(key).and_then(scalar);
         if value.is_some_and(|value| values.contains(&value.as_str())) {
             self.take(key);

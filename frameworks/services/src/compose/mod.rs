@@ -81,7 +81,7 @@ struct Project<'a> {
 pub fn import(bytes: &[u8], context: &ComposeContext<'_>) -> Result<Imported, ComposeError> {
     let notes = ComposeWarnings::default();
     let mut file = parse(bytes)?;
-    let mut variables = dotenv::project(context.directory, &context.variables, &notes)?;
+    let mut variables = dotenv::project_variables(context.directory, &context.variables, &notes)?;
     let name = project_name(file["name"].take(), context, &variables, &notes)?;
     variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     variables::interpolate_value(&mut file, "", &variables, &notes)?;
@@ -93,7 +93,7 @@ pub fn import(bytes: &[u8], context: &ComposeContext<'_>) -> Result<Imported, Co
     }
     let services = enabled(top.named("services")?, &variables)?;
     let group = match context.name {
-        Some(given) => format!("/{}", given.trim_matches('/')),
+        Some(requested_group) => format!("/{}", requested_group.trim_matches('/')),
         None => format!("/{}", label(&name)),
     };
     let project = Project {

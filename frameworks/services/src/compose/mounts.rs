@@ -56,12 +56,12 @@ pub(super) struct NamedMount {
 
 /// Whether a volume, secret or config is managed outside the file, and its name.
 fn identity(
-    f: &mut ComposeMapping<'_>,
+    mapping: &mut ComposeMapping<'_>,
     key: &str,
     project: &str,
 ) -> Result<(bool, String), ComposeError> {
-    let is_external = f.is_set("external")?;
-    let name = f.text("name")?.unwrap_or_else(|| match is_external {
+    let is_external = mapping.is_set("external")?;
+    let name = mapping.text("name")?.unwrap_or_else(|| match is_external {
         true => key.to_owned(),
         false => format!("{project}_{key}"),
     });
@@ -75,33 +75,35 @@ impl ComposeStorage {
         project: &str,
     ) -> Result<Self, ComposeError> {
         let (mut volumes, mut files) = (BTreeMap::new(), BTreeMap::new());
-        for (key, mut f) in top.named("volumes")? {
-            f.allow("driver", &["local"]);
-            let (is_external, name) = identity(&mut f, &key, project)?;
+        for (key, mut mapping) in top.named("volumes")? {
+            mapping.accept_values("driver", &["local"]);
+            let (is_external, name) = identity(&mut mapping, &key, project)?;
             volumes.insert(key, ComposeVolume { name, is_external });
         }
         for (kind, _) in FILE_KINDS {
-            for (key, mut f) in top.named(kind)? {
-                let (is_external, name) = identity(&mut f, &key, project)?;
+            for (key, mut mapping) in top.named(kind)? {
+                let (is_external, name) = identity(&mut mapping, &key, project)?;
                 let name = name
                     .strip_prefix(&format!("{project}_"))
                     .filter(|_| !is_external)
                     .unwrap_or(&name);
                 let path = format!("{group}/{kind}/{name}");
                 let source = if is_external {
-                    f.note(
+                    mapping.note(
                         "",
                         &format!("is external; store it with `allot secret set {path}`"),
                     );
                     ComposeSecretSource::External
-                } else if let Some(file) = f.text("file")? {
+                } else if let Some(file) = mapping.text("file")? {
                     ComposeSecretSource::File(file)
-                } else if let Some(variable) = f.text("environment")? {
+                } else if let Some(variable) = mapping.text("environment")? {
                     ComposeSecretSource::Variable(variable)
-                } else if let Some(text) = f.text("content")? {
+                } else if let Some(text) = mapping.text("content")? {
                     ComposeSecretSource::Text(text)
                 } else {
-                    return Err(ComposeError::NoSource { key: f.at("") });
+                    return Err(ComposeError::NoSource {
+                        key: mapping.at(""),
+                    });
                 };
                 files.insert((kind, key), ComposeSecretFile { path, source });
             }
@@ -159,26 +161,26 @@ impl ComposeStorage {
 }
 
 pub(super) fn read(
-    f: &mut ComposeMapping<'_>,
+    mapping: &mut ComposeMapping<'_>,
     project: &Project<'_>,
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
-    for given in f.list("volumes") {
-        let long = match &given {
+    for entry in mapping.list("volumes") {
+        let long = match &entry {
             Value::String(short) => long_form(short)
-                .ok_or_else(|| f.invalid("volumes", &given, "[SOURCE:]TARGET[:MODE]"))?,
-            _ => given,
+                .ok_or_else(|| mapping.invalid("volumes", &entry, "[SOURCE:]TARGET[:MODE]"))?,
+            _ => entry,
         };
-        mount(f.child("volumes", long)?, project, service)?;
+        mount(mapping.child("volumes", long)?, project, service)?;
     }
     for (kind, directory) in FILE_KINDS {
-        for given in f.list(kind) {
-            let long = if given.is_object() {
-                given
+        for entry in mapping.list(kind) {
+            let long = if entry.is_object() {
+                entry
             } else {
-                json!({ "source": given })
+                json!({ "source": entry })
             };
-            let mut long = f.child(kind, long)?;
+            let mut long = mapping.child(kind, long)?;
             let name = long.required("source")?;
             let target = long.text("target")?.unwrap_or_else(|| name.clone());
             let target = if target.starts_with('/') {
@@ -187,7 +189,7 @@ pub(super) fn read(
                 format!("{directory}/{target}")
             };
             let Some(file) = project.storage.files.get(&(kind, name.clone())) else {
-                return Err(f.invalid(
+                return Err(mapping.invalid(
                     kind,
                     &name.into(),
                     &format!("a name from the top-level `{kind}`"),
@@ -272,15 +274,17 @@ fn long_form(short: &str) -> Option<Value> {
 }
 
 fn mount(
-    mut f: ComposeMapping<'_>,
+    mut mapping: ComposeMapping<'_>,
     project: &Project<'_>,
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
-    let target = f.required("target")?.trim_end_matches('/').to_owned();
-    let is_read_only = f.is_set("read_only")?;
-    f.inner("bind")?.allow("create_host_path", &["true"]);
-    let no_copy = f.inner("volume")?.is_set("nocopy")?;
-    match (f.required("type")?.as_str(), f.text("source")?) {
+    let target = mapping.required("target")?.trim_end_matches('/').to_owned();
+    let is_read_only = mapping.is_set("read_only")?;
+    mapping
+        .inner("bind")?
+        .accept_values("create_host_path", &["true"]);
+    let no_copy = mapping.inner("volume")?.is_set("nocopy")?;
+    match (mapping.required("type")?.as_str(), mapping.text("source")?) {
         ("bind", Some(source)) => {
             let path = host_path(&source, project)?;
             let mode = if is_read_only { "RO" } else { "RW" };
@@ -288,7 +292,7 @@ fn mount(
             service.volumes.push(volume);
         }
         ("volume", Some(volume)) if project.storage.volumes.contains_key(&volume) => {
-            let place = match (is_read_only, no_copy) {
+            let destination = match (is_read_only, no_copy) {
                 (false, false) => target,
                 (true, false) => format!("{target}:ro"),
                 (false, true) => format!("{target}:nocopy"),
@@ -296,11 +300,11 @@ fn mount(
             };
             service.named_mounts.push(NamedMount {
                 volume,
-                target: place,
+                target: destination,
             });
         }
         ("volume", Some(other)) => {
-            return Err(f.invalid(
+            return Err(mapping.invalid(
                 "source",
                 &other.into(),
                 "a path or a name from the top-level `volumes`",
@@ -311,7 +315,7 @@ fn mount(
             service.parameter("mount", &mount);
         }
         ("tmpfs", None) => {
-            let size = f
+            let size = mapping
                 .inner("tmpfs")?
                 .bytes("size")?
                 .map(|size| format!("size={size}"));
@@ -323,7 +327,7 @@ fn mount(
             service.parameter("tmpfs", value.trim_end_matches(':'));
         }
         (other, _) => {
-            return Err(f.invalid(
+            return Err(mapping.invalid(
                 "type",
                 &other.into(),
                 "volume, tmpfs, or bind with a source",
@@ -334,16 +338,16 @@ fn mount(
 }
 
 /// An absolute path without `~`, `.` and `..`.
-fn host_path(given: &str, project: &Project<'_>) -> Result<PathBuf, ComposeSourceError> {
-    let path = match given.strip_prefix('~') {
+fn host_path(source: &str, project: &Project<'_>) -> Result<PathBuf, ComposeSourceError> {
+    let path = match source.strip_prefix('~') {
         Some(rest) => {
             let home = project.variables.get("HOME");
             let home = home.ok_or_else(|| ComposeSourceError::NoHome {
-                path: given.to_owned(),
+                path: source.to_owned(),
             })?;
             PathBuf::from(format!("{home}/{rest}"))
         }
-        None => project.directory.join(given),
+        None => project.directory.join(source),
     };
     let mut clean = PathBuf::new();
     for part in path.components() {

@@ -10,11 +10,11 @@ use crate::core::names;
 
 impl ComposeService {
     /// Adds a name that the value of `key` gives this service.
-    pub(super) fn alias(&mut self, f: &ComposeMapping<'_>, key: &str, name: &str) {
+    pub(super) fn alias(&mut self, mapping: &ComposeMapping<'_>, key: &str, name: &str) {
         match names::alias(name) {
             Some(alias) if alias == label(&self.name) => {}
             Some(alias) => drop(self.aliases.insert(alias)),
-            None => f.note(
+            None => mapping.note(
                 key,
                 &format!("does not resolve, because {name:?} is not a valid DNS name"),
             ),
@@ -24,13 +24,13 @@ impl ComposeService {
 
 /// Reads the names that do not depend on other services. `hostname` is read with the options.
 pub(super) fn read(
-    f: &mut ComposeMapping<'_>,
+    mapping: &mut ComposeMapping<'_>,
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
-    let own = service.name.clone();
-    service.alias(f, "", &own);
-    if let Some(name) = f.text("container_name")? {
-        service.alias(f, "container_name", &name);
+    let service_name = service.name.clone();
+    service.alias(mapping, "", &service_name);
+    if let Some(name) = mapping.text("container_name")? {
+        service.alias(mapping, "container_name", &name);
     }
     Ok(())
 }
@@ -44,7 +44,7 @@ pub(super) fn link(services: &mut BTreeMap<String, ComposeService>, notes: &Comp
             .map(|link| (service.name.clone(), link.clone()))
     });
     for (name, link) in links.collect::<Vec<_>>() {
-        let Some((target, given)) = link.split_once(':') else {
+        let Some((target, link_alias)) = link.split_once(':') else {
             continue;
         };
         let target = label(target);
@@ -52,10 +52,10 @@ pub(super) fn link(services: &mut BTreeMap<String, ComposeService>, notes: &Comp
             let mut others = services.iter().filter(|(id, _)| **id != target);
             !others.any(|(id, other)| id == alias || other.aliases.contains(alias))
         };
-        match (names::alias(given).filter(is_free), services.get_mut(&target)) {
+        match (names::alias(link_alias).filter(is_free), services.get_mut(&target)) {
             (Some(alias), Some(service)) => service.aliases.extend(Some(alias).filter(|alias| *alias != target)),
             _ => notes.add(format!(
-                "services.{name}.links does not add the name {given}, because it is invalid or another service has it"
+                "services.{name}.links does not add the name {link_alias}, because it is invalid or another service has it"
             )),
         }
     }

@@ -53,18 +53,18 @@ pub(super) fn declared(
     project: &str,
 ) -> Result<BTreeMap<String, bool>, ComposeError> {
     let mut networks = BTreeMap::from([("default".to_owned(), false)]);
-    for (name, mut f) in top.named("networks")? {
-        f.allow("name", &[&format!("{project}_{name}")]);
-        f.allow("driver", &["bridge"]);
+    for (name, mut mapping) in top.named("networks")? {
+        mapping.accept_values("name", &[&format!("{project}_{name}")]);
+        mapping.accept_values("driver", &["bridge"]);
         if name != "default" {
-            f.note(
+            mapping.note(
                 "",
                 "is not created; its services share the cluster network with other apps",
             );
         }
-        let is_internal = f.is_set("internal")?;
+        let is_internal = mapping.is_set("internal")?;
         if is_internal {
-            f.note(
+            mapping.note(
                 "internal",
                 "is not enforced; its services can make outgoing connections",
             );
@@ -75,12 +75,12 @@ pub(super) fn declared(
 }
 
 pub(super) fn read(
-    f: &mut ComposeMapping<'_>,
+    mapping: &mut ComposeMapping<'_>,
     project: &Project<'_>,
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
     let mut joined = Vec::new();
-    for (name, mut network) in f.named("networks")? {
+    for (name, mut network) in mapping.named("networks")? {
         for alias in network.texts("aliases")? {
             service.alias(&network, "aliases", &alias);
         }
@@ -93,15 +93,15 @@ pub(super) fn read(
     for name in joined {
         let declared = project.networks.get(&name);
         is_internal &= declared.ok_or_else(|| {
-            f.invalid(
+            mapping.invalid(
                 "networks",
                 &name.into(),
                 "a network from the top-level `networks`",
             )
         })?;
     }
-    let mut ports = ports(f)?;
-    let mode = f.text("network_mode")?;
+    let mut ports = ports(mapping)?;
+    let mode = mapping.text("network_mode")?;
     let (network, unpublished) = match mode.as_deref() {
         Some("host") => (
             json!({ "mode": "host" }),
@@ -113,7 +113,7 @@ pub(super) fn read(
         ),
         other => {
             if let Some(other) = other.filter(|other| !matches!(*other, "bridge" | "default")) {
-                f.note(
+                mapping.note(
                     "network_mode",
                     &format!("{other} is not supported; the app uses the bridge"),
                 );
@@ -125,8 +125,11 @@ pub(super) fn read(
             )
         }
     };
-    if let Some(why) = unpublished.filter(|_| !ports.is_empty()) {
-        f.note("ports", &format!("is ignored as in Docker, because {why}"));
+    if let Some(reason) = unpublished.filter(|_| !ports.is_empty()) {
+        mapping.note(
+            "ports",
+            &format!("is ignored as in Docker, because {reason}"),
+        );
         ports.clear();
     }
     let mut mappings = Vec::new();
@@ -136,7 +139,7 @@ pub(super) fn read(
                 service.published.push(published.to_string());
                 continue;
             }
-            f.note("ports", &format!("publishes only the first {PUBLISHED_MAX} ports on every agent; the others are host ports"));
+            mapping.note("ports", &format!("publishes only the first {PUBLISHED_MAX} ports on every agent; the others are host ports"));
         }
         let ComposePort {
             address,
@@ -147,7 +150,7 @@ pub(super) fn read(
         } = port;
         if let Some(address) = address {
             if address.is_ipv6() {
-                f.note(
+                mapping.note(
                     "ports",
                     &format!("does not publish {target} on {address}; use an IPv4 address"),
                 );
@@ -174,34 +177,34 @@ pub(super) fn read(
 }
 
 /// `[ADDRESS:][HOST:]CONTAINER[/PROTOCOL]` with numbers or ranges, or the long form.
-fn ports(f: &mut ComposeMapping<'_>) -> Result<Vec<ComposePort>, ComposeError> {
+fn ports(mapping: &mut ComposeMapping<'_>) -> Result<Vec<ComposePort>, ComposeError> {
     let mut ports = Vec::new();
-    for given in f.list("ports") {
-        let wrong = || f.invalid("ports", &given, "a port such as \"8080:80\"");
-        let [address, published, target, protocol] = parts(f, &given)?;
+    for entry in mapping.list("ports") {
+        let invalid_port = || mapping.invalid("ports", &entry, "a port such as \"8080:80\"");
+        let [address, published, target, protocol] = parts(mapping, &entry)?;
         let address = match address.trim_matches(['[', ']']) {
             "" | "0.0.0.0" => None,
-            address => Some(address.parse().map_err(|_| wrong())?),
+            address => Some(address.parse().map_err(|_| invalid_port())?),
         };
         let targets = range(&target)
             .filter(|targets| *targets.start() > 0)
-            .ok_or_else(wrong)?;
+            .ok_or_else(invalid_port)?;
         let mut hosts = match published.as_str() {
             "" => 0..=0,
-            published => range(published).ok_or_else(wrong)?,
+            published => range(published).ok_or_else(invalid_port)?,
         };
         if targets.len() == 1 && hosts.len() > 1 {
-            f.note(
+            mapping.note(
                 "ports",
                 &format!("uses only the first host port of {published}"),
             );
         } else if !published.is_empty() && targets.len() != hosts.len() {
-            return Err(wrong());
+            return Err(invalid_port());
         }
         let protocol = match protocol.to_ascii_lowercase().as_str() {
             "" | "tcp" => "tcp",
             "udp" => "udp",
-            _ => return Err(f.invalid("ports", &given, "the protocol tcp or udp")),
+            _ => return Err(mapping.invalid("ports", &entry, "the protocol tcp or udp")),
         };
         for target in targets {
             let port = ComposePort {
@@ -209,7 +212,7 @@ fn ports(f: &mut ComposeMapping<'_>) -> Result<Vec<ComposePort>, ComposeError> {
                 published: hosts.next().unwrap_or(0),
                 target,
                 protocol,
-                is_host_mode: given["mode"] == "host",
+                is_host_mode: entry["mode"] == "host",
             };
             if !ports.contains(&port) {
                 ports.push(port);
@@ -220,10 +223,10 @@ fn ports(f: &mut ComposeMapping<'_>) -> Result<Vec<ComposePort>, ComposeError> {
 }
 
 /// Address, host port, container port and protocol. Missing parts are empty.
-fn parts(f: &ComposeMapping<'_>, port: &Value) -> Result<[String; 4], ComposeError> {
+fn parts(mapping: &ComposeMapping<'_>, port: &Value) -> Result<[String; 4], ComposeError> {
     if port.is_object() {
-        let mut long = f.child("ports", port.clone())?;
-        long.allow("mode", &["host", "ingress"]);
+        let mut long = mapping.child("ports", port.clone())?;
+        long.accept_values("mode", &["host", "ingress"]);
         let mut part = |key| long.text(key).map(Option::unwrap_or_default);
         return Ok([
             part("host_ip")?,
@@ -232,7 +235,7 @@ fn parts(f: &ComposeMapping<'_>, port: &Value) -> Result<[String; 4], ComposeErr
             part("protocol")?,
         ]);
     }
-    let text = f.text_of("ports", port)?;
+    let text = mapping.text_of("ports", port)?;
     let (numbers, protocol) = text.split_once('/').unwrap_or((&text, ""));
     let mut parts = numbers.rsplitn(3, ':');
     let [target, published, address] = [(); 3].map(|()| parts.next().unwrap_or_default());

@@ -33,41 +33,44 @@ const LIMITED: [(&str, &str); 3] = [
 ];
 
 pub(super) fn read(
-    f: &mut ComposeMapping<'_>,
+    mapping: &mut ComposeMapping<'_>,
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
     for (key, name) in OPTIONS {
-        for value in f.texts(key)?.iter().filter(|value| !value.is_empty()) {
+        for value in mapping.texts(key)?.iter().filter(|value| !value.is_empty()) {
             service.parameter(name, value);
             if key == "hostname" {
-                service.alias(f, key, value);
+                service.alias(mapping, key, value);
             }
         }
     }
     for (key, name) in LIMITED {
-        for value in f.texts(key)?.iter().filter(|value| !value.is_empty()) {
+        for value in mapping.texts(key)?.iter().filter(|value| !value.is_empty()) {
             match RunOptions::default().read(name, value) {
                 Ok(()) => service.parameter(name, value),
-                Err(why) => f.note(key, &format!("{value} is ignored: {why}")),
+                Err(error) => mapping.note(key, &format!("{value} is ignored: {error}")),
             }
         }
     }
-    if f.is_set("read_only")? {
+    if mapping.is_set("read_only")? {
         service.parameter("read-only", "true");
     }
-    if let Some(bytes) = f.bytes("shm_size")? {
+    if let Some(bytes) = mapping.bytes("shm_size")? {
         service.parameter("shm-size", &bytes.to_string());
     }
-    for (name, value) in f.pairs("sysctls")? {
+    for (name, value) in mapping.pairs("sysctls")? {
         service.parameter("sysctl", &format!("{name}={}", value.unwrap_or_default()));
     }
-    hosts(f, service)?;
-    ulimits(f, service)?;
-    devices(f, service)
+    hosts(mapping, service)?;
+    ulimits(mapping, service)?;
+    devices(mapping, service)
 }
 
-fn hosts(f: &mut ComposeMapping<'_>, service: &mut ComposeService) -> Result<(), ComposeError> {
-    let entries = f.entries("extra_hosts", |text| {
+fn hosts(
+    mapping: &mut ComposeMapping<'_>,
+    service: &mut ComposeService,
+) -> Result<(), ComposeError> {
+    let entries = mapping.entries("extra_hosts", |text| {
         let pair = text.split_once(['=', ':']);
         pair.map_or((text, None), |(host, address)| (host, Some(address)))
     })?;
@@ -77,13 +80,13 @@ fn hosts(f: &mut ComposeMapping<'_>, service: &mut ComposeService) -> Result<(),
             .as_array()
             .map_or_else(|| vec![addresses.clone()], Clone::clone);
         for address in addresses {
-            let text = f.text_of("extra_hosts", &address)?;
+            let text = mapping.text_of("extra_hosts", &address)?;
             if text == HOST_GATEWAY {
                 hosts.insert(format!("{host}:{text}"));
                 continue;
             }
             let ip = text.trim_matches(['[', ']']).parse::<IpAddr>();
-            let ip = ip.map_err(|_| f.invalid("extra_hosts", &address, "an IP address"))?;
+            let ip = ip.map_err(|_| mapping.invalid("extra_hosts", &address, "an IP address"))?;
             hosts.insert(format!("{host}:{ip}"));
         }
     }
@@ -93,27 +96,33 @@ fn hosts(f: &mut ComposeMapping<'_>, service: &mut ComposeService) -> Result<(),
     Ok(())
 }
 
-fn ulimits(f: &mut ComposeMapping<'_>, service: &mut ComposeService) -> Result<(), ComposeError> {
-    for (name, limit) in f.entries("ulimits", |name| (name, None))? {
+fn ulimits(
+    mapping: &mut ComposeMapping<'_>,
+    service: &mut ComposeService,
+) -> Result<(), ComposeError> {
+    for (name, limit) in mapping.entries("ulimits", |name| (name, None))? {
         let key = join("ulimits", &name);
         let value = if limit.is_object() {
-            let mut both = f.child(&key, limit)?;
+            let mut both = mapping.child(&key, limit)?;
             format!("{}:{}", both.required("soft")?, both.required("hard")?)
         } else {
-            f.text_of(&key, &limit)?
+            mapping.text_of(&key, &limit)?
         };
         service.parameter("ulimit", &format!("{name}={value}"));
     }
     Ok(())
 }
 
-fn devices(f: &mut ComposeMapping<'_>, service: &mut ComposeService) -> Result<(), ComposeError> {
-    for device in f.list("devices") {
+fn devices(
+    mapping: &mut ComposeMapping<'_>,
+    service: &mut ComposeService,
+) -> Result<(), ComposeError> {
+    for device in mapping.list("devices") {
         let (source, target, permissions) = if let Value::String(short) = &device {
             let mut parts = short.splitn(3, ':').map(str::to_owned);
             (parts.next().unwrap_or_default(), parts.next(), parts.next())
         } else {
-            let mut long = f.child("devices", device)?;
+            let mut long = mapping.child("devices", device)?;
             (
                 long.required("source")?,
                 long.text("target")?,
@@ -121,7 +130,7 @@ fn devices(f: &mut ComposeMapping<'_>, service: &mut ComposeService) -> Result<(
             )
         };
         if !source.starts_with('/') {
-            f.note(
+            mapping.note(
                 "devices",
                 &format!("{source} is ignored; use a path, or `gpus` for a GPU"),
             );

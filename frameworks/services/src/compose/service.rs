@@ -58,19 +58,19 @@ impl ComposeService {
 
 pub(super) fn read(
     name: &str,
-    mut f: ComposeMapping<'_>,
+    mut mapping: ComposeMapping<'_>,
     project: &Project<'_>,
 ) -> Result<ComposeService, ComposeError> {
-    let labels = f.pairs("labels")?.into_iter();
+    let labels = mapping.pairs("labels")?.into_iter();
     let labels: BTreeMap<_, _> = labels
         .map(|(key, value)| (key, value.unwrap_or_default()))
         .collect();
-    let links = f.texts("links")?;
+    let links = mapping.texts("links")?;
     let app = json!({
         "id": label(name),
-        "container": { "type": "DOCKER", "docker": image(&mut f)? },
-        "dependencies": dependencies(&mut f, &links, project)?,
-        "env": dotenv::service(&mut f, project)?,
+        "container": { "type": "DOCKER", "docker": image(&mut mapping)? },
+        "dependencies": dependencies(&mut mapping, &links, project)?,
+        "env": dotenv::service(&mut mapping, project)?,
         "labels": labels,
     });
     let mut service = ComposeService {
@@ -79,52 +79,59 @@ pub(super) fn read(
         links,
         ..ComposeService::default()
     };
-    names::read(&mut f, &mut service)?;
-    options::read(&mut f, &mut service)?;
-    command::read(&mut f, &mut service)?;
-    network::read(&mut f, project, &mut service)?;
-    mounts::read(&mut f, project, &mut service)?;
-    resources::read(&mut f, &mut service)?;
-    if let Some(check) = health::read(f.inner("healthcheck")?)? {
+    names::read(&mut mapping, &mut service)?;
+    options::read(&mut mapping, &mut service)?;
+    command::read(&mut mapping, &mut service)?;
+    network::read(&mut mapping, project, &mut service)?;
+    mounts::read(&mut mapping, project, &mut service)?;
+    resources::read(&mut mapping, &mut service)?;
+    if let Some(check) = health::read(mapping.inner("healthcheck")?)? {
         service.app["healthChecks"] = json!([check]);
     }
-    if let Some(seconds) = f.seconds("stop_grace_period")? {
+    if let Some(seconds) = mapping.seconds("stop_grace_period")? {
         service.app["taskKillGracePeriodSeconds"] = json!(seconds);
     }
-    if f.is_set("tty")? {
+    if mapping.is_set("tty")? {
         service.app["tty"] = json!(true);
     }
     // Every container has an init process, and all its ports are open at its own address.
-    f.allow("init", &["true"]);
-    f.take("expose");
-    f.allow("stdin_open", &["false"]);
-    f.allow("restart", &["always", "unless-stopped"]);
-    if f.take("restart").is_some() {
+    mapping.accept_values("init", &["true"]);
+    mapping.take("expose");
+    mapping.accept_values("stdin_open", &["false"]);
+    mapping.accept_values("restart", &["always", "unless-stopped"]);
+    if mapping.take("restart").is_some() {
         let message = "is ignored, because apps are always restarted; use `allot run` for a task that \
                     runs once";
-        f.note("restart", message);
+        mapping.note("restart", message);
     }
     Ok(service)
 }
 
-fn image(f: &mut ComposeMapping<'_>) -> Result<Value, ComposeError> {
-    let (is_built, extends) = (f.take("build").is_some(), f.take("extends").is_some());
-    let Some(image) = f.text("image")? else {
+fn image(mapping: &mut ComposeMapping<'_>) -> Result<Value, ComposeError> {
+    let (is_built, extends) = (
+        mapping.take("build").is_some(),
+        mapping.take("extends").is_some(),
+    );
+    let Some(image) = mapping.text("image")? else {
         return Err(match extends {
-            true => ComposeError::ExtendsWithoutImage { key: f.at("") },
-            false => ComposeError::NoImage { key: f.at("") },
+            true => ComposeError::ExtendsWithoutImage {
+                key: mapping.at(""),
+            },
+            false => ComposeError::NoImage {
+                key: mapping.at(""),
+            },
         });
     };
     if extends {
-        f.note("extends", RESOLVE_FIRST);
+        mapping.note("extends", RESOLVE_FIRST);
     }
     if is_built {
-        f.note("build", &format!("is ignored; push {image} to a registry"));
+        mapping.note("build", &format!("is ignored; push {image} to a registry"));
     }
-    let policy = f.text("pull_policy")?;
+    let policy = mapping.text("pull_policy")?;
     let policy = policy.as_deref().unwrap_or("missing");
     if !matches!(policy, "always" | "missing" | "if_not_present") {
-        f.note(
+        mapping.note(
             "pull_policy",
             &format!("{policy} is ignored; a missing image is pulled"),
         );
@@ -132,25 +139,25 @@ fn image(f: &mut ComposeMapping<'_>) -> Result<Value, ComposeError> {
     Ok(json!({
         "image": image,
         "forcePullImage": policy == "always",
-        "privileged": f.is_set("privileged")?,
+        "privileged": mapping.is_set("privileged")?,
     }))
 }
 
 fn dependencies(
-    f: &mut ComposeMapping<'_>,
+    mapping: &mut ComposeMapping<'_>,
     links: &[String],
     project: &Project<'_>,
 ) -> Result<BTreeSet<String>, ComposeError> {
     let mut names = Vec::new();
-    for (name, mut how) in f.named("depends_on")? {
-        if how.flag("required")? == Some(false) && !project.services.contains(&name) {
-            how.discard();
+    for (name, mut dependency) in mapping.named("depends_on")? {
+        if dependency.flag("required")? == Some(false) && !project.services.contains(&name) {
+            dependency.discard();
             continue;
         }
-        how.allow("restart", &["false"]);
-        how.allow("condition", &["service_started", "service_healthy"]);
-        if how.take("condition").is_some() {
-            how.note(
+        dependency.accept_values("restart", &["false"]);
+        dependency.accept_values("condition", &["service_started", "service_healthy"]);
+        if dependency.take("condition").is_some() {
+            dependency.note(
                 "condition",
                 &format!("is ignored; the app starts once {name} is running"),
             );
@@ -162,7 +169,7 @@ fn dependencies(
     }
     match names.iter().find(|name| !project.services.contains(*name)) {
         Some(name) => Err(ComposeError::UnknownDependency {
-            key: f.at(""),
+            key: mapping.at(""),
             name: name.clone(),
         }),
         None => Ok(names.iter().map(|name| label(name)).collect()),

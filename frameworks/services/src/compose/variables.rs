@@ -102,17 +102,17 @@ fn braced(
     let invalid = || InterpolationError::InvalidVariable {
         inner: inner.to_owned(),
     };
-    let (name, how) = split_name(inner).ok_or_else(invalid)?;
-    if how.is_empty() {
+    let (name, modifier) = split_name(inner).ok_or_else(invalid)?;
+    if modifier.is_empty() {
         return Ok(value_of(name, variables, notes).to_owned());
     }
     let value = variables.get(name);
-    let (how, value) = match how.strip_prefix(':') {
-        Some(how) => (how, value.filter(|value| !value.is_empty())),
-        None => (how, value),
+    let (modifier, value) = match modifier.strip_prefix(':') {
+        Some(modifier) => (modifier, value.filter(|value| !value.is_empty())),
+        None => (modifier, value),
     };
-    let other = || interpolate(&how[1..], variables, notes);
-    match (how.chars().next(), value) {
+    let other = || interpolate(&modifier[1..], variables, notes);
+    match (modifier.chars().next(), value) {
         (Some('+'), Some(_)) | (Some('-'), None) => other(),
         (Some('+'), None) => Ok(String::new()),
         (Some('?'), None) => Err(InterpolationError::MissingValue {

@@ -109,8 +109,8 @@ impl Framework for ServicesCore {
         let id = AppId::parse(subject)
             .ok()
             .filter(|id| is_visible(id.as_str()));
-        let why = id.and_then(|id| Self::explain(self, now, &id).ok()?.body);
-        why.into_iter().map(full_explanation).collect()
+        let explanation = id.and_then(|id| Self::explain(self, now, &id).ok()?.body);
+        explanation.into_iter().map(full_explanation).collect()
     }
 
     /// One step can be larger than a commit, so each group is a single key. Definitions are written
@@ -165,24 +165,24 @@ fn summary(app: &Value) -> Explanation {
 }
 
 /// Converts the response of `/v2/apps/ID/why`.
-fn full_explanation(why: Value) -> Explanation {
-    let id = text(&why["app"]);
+fn full_explanation(body: Value) -> Explanation {
+    let id = text(&body["app"]);
     Explanation {
         kind: "app".to_owned(),
         title: format!("app {id}"),
         name: id.clone(),
         id,
-        state: text(&why["verdict"]),
-        extent: format!("{} of {} ready", why["ready"], why["instances"]),
-        headline: text(&why["headline"]),
-        next: text(&why["next"]),
-        lines: why["lines"]
+        state: text(&body["verdict"]),
+        extent: format!("{} of {} ready", body["ready"], body["instances"]),
+        headline: text(&body["headline"]),
+        next: text(&body["next"]),
+        lines: body["lines"]
             .as_array()
             .into_iter()
             .flatten()
             .map(text)
             .collect(),
-        details: Some(why),
+        details: Some(body),
         ..Explanation::default()
     }
 }

@@ -235,14 +235,14 @@ pub struct InstanceProbe {
 struct AppState {
     spec: Arc<AppDefinition>,
     backoff: LaunchBackoff,
-    funnel: OfferFunnel,
+    offer_stats: OfferFunnel,
     last_failure: Option<record::LastTaskFailure>,
     crashes: Option<why::CrashStreak>,
     /// For a pod, the most recently terminated instances, as its status shows them.
     terminations: Vec<serde_json::Value>,
     /// For a waiting app, when it was last checked against all agents, and the reason why it did
     /// not fit.
-    no_room: Option<(Timestamp, Option<why::BriefExplanation>)>,
+    fit_explanation: Option<(Timestamp, Option<why::BriefExplanation>)>,
     /// The version whose image tag is being resolved. Nothing is launched meanwhile.
     resolving_tag: Option<AppVersion>,
     /// Some instance is ready.
@@ -255,11 +255,11 @@ impl AppState {
         Self {
             spec,
             backoff: LaunchBackoff::default(),
-            funnel: OfferFunnel::default(),
+            offer_stats: OfferFunnel::default(),
             last_failure: None,
             crashes: None,
             terminations: Vec::new(),
-            no_room: None,
+            fit_explanation: None,
             resolving_tag: None,
             has_ready: false,
             rollback: None,
@@ -331,7 +331,7 @@ pub struct ServicesCore {
     /// The time of the latest step, for API responses.
     now: Timestamp,
     framework: Option<FrameworkId>,
-    link: MasterConnectionState,
+    connection: MasterConnectionState,
     apps: BTreeMap<AppId, AppState>,
     /// Every definition that is still needed, by app and version.
     history: BTreeMap<AppId, BTreeMap<AppVersion, Arc<AppDefinition>>>,
@@ -352,9 +352,9 @@ pub struct ServicesCore {
     /// The caller of the current request, on a secured cluster.
     caller: Option<allotment_framework_sdk::security::Caller>,
     /// Apps that wait for their dependencies to be deployed.
-    held: BTreeMap<AppId, HeldApp>,
+    held_apps: BTreeMap<AppId, HeldApp>,
     /// The updates that are rolled back if they fail.
-    watches: BTreeMap<AppId, rollback::RollbackWatch>,
+    rollback_watches: BTreeMap<AppId, rollback::RollbackWatch>,
     next_deployment: u64,
     last_version: AppVersion,
     scheduler: OfferScheduler,
@@ -376,11 +376,11 @@ pub struct ServicesCore {
     /// The apps that must be converged at the end of this step.
     dirty: BTreeSet<AppId>,
     /// Apps that changed and whose image may have a tag.
-    untagged: BTreeSet<AppId>,
+    apps_to_resolve: BTreeSet<AppId>,
     /// The stored size of each key with its value, in bytes.
-    sizes: BTreeMap<String, usize>,
+    stored_len_by_key: BTreeMap<String, usize>,
     /// The total stored size in bytes.
-    stored: usize,
+    stored_len: usize,
     counters: ServicesStats,
     /// The records and effects of the current step.
     out: Effects<ServicesRecord, ServicesEffect>,
@@ -394,7 +394,7 @@ impl ServicesCore {
             random: Random::new(seed),
             now: Timestamp::ZERO,
             framework: None,
-            link: MasterConnectionState::Disconnected { reason },
+            connection: MasterConnectionState::Disconnected { reason },
             apps: BTreeMap::new(),
             history: BTreeMap::new(),
             instances: BTreeMap::new(),
@@ -406,8 +406,8 @@ impl ServicesCore {
             deployments: BTreeMap::new(),
             dry_run: None,
             caller: None,
-            held: BTreeMap::new(),
-            watches: BTreeMap::new(),
+            held_apps: BTreeMap::new(),
+            rollback_watches: BTreeMap::new(),
             next_deployment: 0,
             last_version: AppVersion::default(),
             scheduler: placement::workload::scheduler(&settings),
@@ -421,9 +421,9 @@ impl ServicesCore {
             agent_capacities: None,
             suspects: Arc::default(),
             dirty: BTreeSet::new(),
-            untagged: BTreeSet::new(),
-            sizes: BTreeMap::new(),
-            stored: 0,
+            apps_to_resolve: BTreeSet::new(),
+            stored_len_by_key: BTreeMap::new(),
+            stored_len: 0,
             counters: ServicesStats::default(),
             out: Effects::none(),
             settings,
@@ -463,7 +463,7 @@ impl ServicesCore {
             self.handle_input(now, input);
         }
         if has_consequences {
-            self.settle(now);
+            self.converge_changed_apps(now);
         }
         let calls = self.scheduler.take_calls();
         self.emit(calls);
@@ -496,9 +496,11 @@ impl ServicesCore {
                 version,
                 digest,
             } => self.on_tag(&app, version, digest),
-            ServicesInput::Agents(rooms) => {
-                let rooms = rooms.into_iter().map(|room| self.with_domain(room));
-                self.agent_capacities = Some(rooms.collect());
+            ServicesInput::Agents(capacities) => {
+                let capacities = capacities
+                    .into_iter()
+                    .map(|capacity| self.with_domain(capacity));
+                self.agent_capacities = Some(capacities.collect());
             }
             ServicesInput::Checked { task, found } => self.on_checked(&task, found),
             ServicesInput::Suspects(agents) => self.suspects = agents,
@@ -515,7 +517,7 @@ impl ServicesCore {
         let mut stats = ServicesStats {
             apps: self.apps.len() as u64,
             deployments: self.deployments.len() as u64,
-            connected: u64::from(self.link == MasterConnectionState::Connected),
+            connected: u64::from(self.connection == MasterConnectionState::Connected),
             ..self.counters
         };
         for instance in self.instances.values().flat_map(BTreeMap::values) {
@@ -547,8 +549,8 @@ impl ServicesCore {
 
     /// The definition with which an app's instances are launched now. `None` if the app does not
     /// exist or does not start yet.
-    fn current(&self, app: &AppId) -> Option<Arc<AppDefinition>> {
-        match self.held.get(app) {
+    fn current_definition(&self, app: &AppId) -> Option<Arc<AppDefinition>> {
+        match self.held_apps.get(app) {
             Some(HeldApp::NotStarted) => None,
             Some(HeldApp::Runs(definition)) => Some(Arc::clone(definition)),
             None => self.apps.get(app).map(|state| Arc::clone(&state.spec)),
@@ -556,17 +558,20 @@ impl ServicesCore {
     }
 
     /// Adds the region and zone from an agent's offers to its entry.
-    fn with_domain(&self, room: AgentCapacity) -> AgentCapacity {
-        let known = room
+    fn with_domain(&self, capacity: AgentCapacity) -> AgentCapacity {
+        let last_offer = capacity
             .id
             .parse()
             .ok()
             .and_then(|id| self.agents.get::<AgentId>(&id));
-        let attributes = match known {
-            Some(known) => room.attributes.and_domain_of(&known.fields),
-            None => room.attributes,
+        let attributes = match last_offer {
+            Some(last_offer) => capacity.attributes.and_domain_of(&last_offer.fields),
+            None => capacity.attributes,
         };
-        AgentCapacity { attributes, ..room }
+        AgentCapacity {
+            attributes,
+            ..capacity
+        }
     }
 
     /// A version later than all earlier ones.

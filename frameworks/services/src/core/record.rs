@@ -146,11 +146,11 @@ struct StoredInstance {
     task: Option<StoredTask>,
     /// The location of the instance's volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    home: Option<StoredHome>,
+    home: Option<StoredVolumeLocation>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct StoredHome {
+struct StoredVolumeLocation {
     agent: String,
     since: u64,
     exists: bool,
@@ -162,12 +162,12 @@ struct StoredHome {
 #[serde(untagged)]
 enum StoredVolumeCleanup {
     Agent(String),
-    InRole(StoredLeftInRole),
+    InRole(StoredCleanupInRole),
 }
 
 /// Stored as the array `[agent, role]`, which a struct variant of an untagged enum cannot read.
 #[derive(Deserialize)]
-struct StoredLeftInRole {
+struct StoredCleanupInRole {
     agent: String,
     role: String,
 }
@@ -175,16 +175,16 @@ struct StoredLeftInRole {
 #[derive(Serialize, Deserialize)]
 struct StoredParked {
     incarnation: u32,
-    home: StoredHome,
+    home: StoredVolumeLocation,
 }
 
-impl StoredHome {
-    fn of(home: &InstanceVolumeLocation) -> Self {
+impl StoredVolumeLocation {
+    fn from_location(location: &InstanceVolumeLocation) -> Self {
         Self {
-            agent: home.agent.as_str().to_owned(),
-            since: home.since.as_nanos(),
-            exists: home.exists,
-            role: home.role.as_ref().map(Role::to_string),
+            agent: location.agent.as_str().to_owned(),
+            since: location.since.as_nanos(),
+            exists: location.exists,
+            role: location.role.as_ref().map(Role::to_string),
         }
     }
 
@@ -254,7 +254,7 @@ impl ServicesCore {
         for key in piece_keys(key) {
             match pieces.next() {
                 Some(piece) => self.put_bytes(key, piece.to_vec()),
-                None if self.sizes.contains_key(&key) => self.delete(key),
+                None if self.stored_len_by_key.contains_key(&key) => self.delete(key),
                 None => return,
             }
         }
@@ -262,8 +262,8 @@ impl ServicesCore {
 
     fn put_bytes(&mut self, key: String, bytes: Vec<u8>) {
         let len = key.len() + bytes.len();
-        self.stored += len;
-        self.stored -= self.sizes.insert(key.clone(), len).unwrap_or(0);
+        self.stored_len += len;
+        self.stored_len -= self.stored_len_by_key.insert(key.clone(), len).unwrap_or(0);
         self.out.persist.push(ServicesRecord {
             key,
             value: Some(bytes),
@@ -271,8 +271,8 @@ impl ServicesCore {
     }
 
     pub(super) fn delete(&mut self, key: String) {
-        if let Some(len) = self.sizes.remove(&key) {
-            self.stored -= len;
+        if let Some(len) = self.stored_len_by_key.remove(&key) {
+            self.stored_len -= len;
             self.out.persist.push(ServicesRecord { key, value: None });
         }
     }
@@ -280,7 +280,10 @@ impl ServicesCore {
     /// The stored size of an app's instances, in bytes.
     pub(super) fn stored_instances(&self, app: &AppId) -> usize {
         self.instances_of(app)
-            .filter_map(|instance| self.sizes.get(&format!("instance/{}", instance.id)))
+            .filter_map(|instance| {
+                self.stored_len_by_key
+                    .get(&format!("instance/{}", instance.id))
+            })
             .sum()
     }
 
@@ -334,7 +337,10 @@ impl ServicesCore {
             version: instance.app.version,
             incarnation: instance.incarnation,
             stop: instance.goal == InstanceGoal::Stop,
-            home: instance.volume_location.as_ref().map(StoredHome::of),
+            home: instance
+                .volume_location
+                .as_ref()
+                .map(StoredVolumeLocation::from_location),
             task: instance.task.as_ref().map(|task| StoredTask {
                 id: task.id.as_str().to_owned(),
                 agent: task.agent.as_str().to_owned(),
@@ -364,7 +370,7 @@ impl ServicesCore {
         let parked = self.parked.get(app).and_then(|parked| parked.get(id));
         let stored = parked.map(|parked| StoredParked {
             incarnation: parked.incarnation,
-            home: StoredHome::of(&parked.home),
+            home: StoredVolumeLocation::from_location(&parked.volume_location),
         });
         match stored {
             Some(stored) => self.put(key, &stored),
@@ -395,7 +401,7 @@ impl ServicesCore {
             self.delete(key);
             return;
         };
-        let millis = |long: Duration| u64::try_from(long.as_millis()).unwrap_or(u64::MAX);
+        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let stored = StoredMaintenanceWindow {
             start: window.start.as_nanos(),
             millis: window.duration.map(millis),
@@ -426,8 +432,8 @@ impl ServicesCore {
                     app: c.app.clone(),
                     from: version(&c.from),
                     to: version(&c.to),
-                    meanwhile: (version(&c.meanwhile) != version(&c.from))
-                        .then(|| version(&c.meanwhile).into_iter().collect()),
+                    meanwhile: (version(&c.interim_definition) != version(&c.from))
+                        .then(|| version(&c.interim_definition).into_iter().collect()),
                 })
                 .collect(),
             steps: deployment
@@ -454,8 +460,9 @@ impl ServicesCore {
         let mut core = Self::new(settings, seed);
         let entries: BTreeMap<String, Vec<u8>> = entries.into_iter().collect();
         for (key, value) in &entries {
-            core.sizes.insert(key.clone(), key.len() + value.len());
-            core.stored += key.len() + value.len();
+            core.stored_len_by_key
+                .insert(key.clone(), key.len() + value.len());
+            core.stored_len += key.len() + value.len();
         }
         core.load_versions(&entries)?;
         for (key, value) in &entries {
@@ -513,7 +520,7 @@ impl ServicesCore {
         core.update_held_apps();
         // The previous leader may not have received the result of resolving a tag.
         let changes = core.deployments.values().flat_map(|d| &d.changes);
-        core.untagged = changes.map(|change| change.app.clone()).collect();
+        core.apps_to_resolve = changes.map(|change| change.app.clone()).collect();
         core.dirty = core
             .apps
             .keys()
@@ -542,12 +549,15 @@ impl ServicesCore {
         &self,
         key: &str,
         app: &AppId,
-        at: AppVersion,
+        version: AppVersion,
     ) -> Result<Arc<AppDefinition>, ServicesLoadError> {
-        let found = self.history.get(app).and_then(|versions| versions.get(&at));
+        let found = self
+            .history
+            .get(app)
+            .and_then(|versions| versions.get(&version));
         found
             .cloned()
-            .ok_or_else(|| load_error(key, &format!("version {at} of {app} is missing")))
+            .ok_or_else(|| load_error(key, &format!("version {version} of {app} is missing")))
     }
 
     fn load_instance(
@@ -573,7 +583,7 @@ impl ServicesCore {
                 InstanceGoal::Run
             },
             task,
-            volume_location: (stored.home.map(|home| home.load(key))).transpose()?,
+            volume_location: (stored.home.map(|location| location.load(key))).transpose()?,
         };
         self.instances
             .entry(stored.app)
@@ -591,7 +601,7 @@ impl ServicesCore {
         let id = InstanceId::parse(id).ok_or_else(|| load_error(key, &"invalid instance id"))?;
         let (agent, role) = match read(key, value)? {
             StoredVolumeCleanup::Agent(agent) => (agent, None),
-            StoredVolumeCleanup::InRole(StoredLeftInRole { agent, role }) => {
+            StoredVolumeCleanup::InRole(StoredCleanupInRole { agent, role }) => {
                 let role = Role::parse(&role).map_err(|e| load_error(key, &e))?;
                 self.subscribe_to_role(role.clone());
                 (agent, Some(role))
@@ -602,14 +612,19 @@ impl ServicesCore {
         Ok(())
     }
 
-    fn load_parked(&mut self, key: &str, of: &str, value: &[u8]) -> Result<(), ServicesLoadError> {
+    fn load_parked(
+        &mut self,
+        key: &str,
+        key_suffix: &str,
+        value: &[u8],
+    ) -> Result<(), ServicesLoadError> {
         let stored: StoredParked = read(key, value)?;
-        let (app, id) = of.split_once('@').unwrap_or_default();
+        let (app, id) = key_suffix.split_once('@').unwrap_or_default();
         let app = AppId::parse(app).map_err(|e| load_error(key, &e))?;
         let id = InstanceId::parse(id).ok_or_else(|| load_error(key, &"invalid instance id"))?;
         let parked = ParkedInstance {
             incarnation: stored.incarnation,
-            home: stored.home.load(key)?,
+            volume_location: stored.home.load(key)?,
         };
         self.parked.entry(app).or_default().insert(id, parked);
         Ok(())
@@ -632,7 +647,7 @@ impl ServicesCore {
             };
             let meanwhile = change.meanwhile.map_or(change.from, |mut one| one.pop());
             changes.push(DeploymentAppChange {
-                meanwhile: find(meanwhile)?,
+                interim_definition: find(meanwhile)?,
                 from: find(change.from)?,
                 to: find(change.to)?,
                 app: change.app,
@@ -684,7 +699,7 @@ fn load_task(key: &str, task: StoredTask) -> Result<InstanceTask, ServicesLoadEr
         ports: task.ports,
         own_addresses: task.own_addresses,
         // The agent resends this every few seconds.
-        waits_for: None,
+        starting_message: None,
         state: TaskState::try_from(task.state).map_err(|e| load_error(key, &e))?,
         staged_at: Timestamp::from_nanos(task.staged_at),
         started_at: task.started_at.map(Timestamp::from_nanos),

@@ -42,8 +42,8 @@ pub(super) fn routes(routes: Routes<ServicesEdge>) -> Routes<ServicesEdge> {
     });
     let prometheus = get(async |State(process): ServicesProcessState| process.metrics().await);
     routes
-        .local("/", Access::Public, get(home))
-        .local("/ui", Access::Public, get(home))
+        .local("/", Access::Public, get(root_route))
+        .local("/ui", Access::Public, get(root_route))
         .local("/ping", Access::Public, any(ping))
         .local("/public/api", Access::Public, raml.clone())
         .local("/public/api/api.raml", Access::Public, raml)
@@ -91,7 +91,7 @@ fn is_browser(headers: &HeaderMap) -> bool {
     accepted.is_some_and(|kinds| kinds.contains("text/html"))
 }
 
-async fn home(
+async fn root_route(
     State(process): ServicesProcessState,
     uri: Uri,
     headers: HeaderMap,
@@ -99,11 +99,11 @@ async fn home(
     if is_browser(&headers) {
         return about::redirect_to_ui(&process).await;
     }
-    let why = format!(
+    let reason = format!(
         "route {} not found; see docs/services.md for the API routes",
         uri.path()
     );
-    ServicesResponse::error(404, why)
+    ServicesResponse::error(404, reason)
 }
 
 async fn ping(headers: HeaderMap) -> Response<Body> {
@@ -145,7 +145,8 @@ async fn marathon(
     request: http::Request<Body>,
 ) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let answer = answer((&process, &leader), (&auth, &caller, &peer), &head, body).await;
+    let answer =
+        handle_marathon_request((&process, &leader), (&auth, &caller, &peer), &head, body).await;
     let mut answer = answer.unwrap_or_else(|refused| refused);
     if let (true, Some(Value::Object(fields))) = (is_strict(&head.headers), &mut answer.body) {
         fields.remove("warnings");
@@ -156,14 +157,16 @@ async fn marathon(
 /// Adds the leading process to a response, as Marathon does.
 fn with_leader_header(process: &Process<ServicesEdge>, answer: ServicesResponse) -> Response<Body> {
     let mut response = answer.into_response();
-    if let Ok(here) = process.url.parse() {
-        response.headers_mut().insert("x-marathon-leader", here);
+    if let Ok(leader_url) = process.url.parse() {
+        response
+            .headers_mut()
+            .insert("x-marathon-leader", leader_url);
     }
     response
 }
 
 /// Parses and authorizes a request, passes it to the core, and filters the response for the caller.
-async fn answer(
+async fn handle_marathon_request(
     (process, leader): (&Process<ServicesEdge>, &Leader<ServicesEdge>),
     (auth, caller, peer): (&AuthContext, &Caller, &Peer),
     head: &Parts,
@@ -171,12 +174,12 @@ async fn answer(
 ) -> Result<ServicesResponse, ServicesResponse> {
     let body = read_body(&head.headers, body, BODY_LEN_MAX).await?;
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
-    let request = request::read(head.method.as_str(), path, query, &body)?;
+    let request = request::parse_request(head.method.as_str(), path, query, &body)?;
     if let Some(object) = permissions::object(&request) {
         auth.about(object);
     }
-    if let AuthorizationStep::NeedsLookup(of_state) = permissions::check(caller, &request)? {
-        let state = leader.handle.ask(of_state).await?;
+    if let AuthorizationStep::NeedsLookup(lookup) = permissions::check(caller, &request)? {
+        let state = leader.handle.ask(lookup).await?;
         permissions::check_with_state(caller, &request, &state)?;
     }
     permissions::check_roles(caller, &request, process.role().as_str())?;
@@ -185,7 +188,7 @@ async fn answer(
         ServicesRequest::Attention => refresh_agents(process, leader, false).await,
         _ => {}
     }
-    let posted = events_on_success(&request);
+    let events = events_on_success(&request);
     let request = if caller.is_limited() && request.is_write() {
         let (request, caller) = (Box::new(request), caller.clone());
         ServicesRequest::Authenticated { request, caller }
@@ -193,7 +196,7 @@ async fn answer(
         request
     };
     let answer = leader.handle.ask(request).await?;
-    for mut event in posted.into_iter().filter(|_| answer.status < 300) {
+    for mut event in events.into_iter().filter(|_| answer.status < 300) {
         event.body["clientIp"] = json!(peer.address.ip());
         event.body["uri"] = json!(path);
         process.service.hub.publish(event);
@@ -227,7 +230,7 @@ fn events_on_success(request: &ServicesRequest) -> Vec<MarathonEvent> {
             body,
         })
     };
-    let of_app = |id: Option<&str>, body: &Value| {
+    let app_event = |id: Option<&str>, body: &Value| {
         let id = AppId::parse(id.or_else(|| body["id"].as_str())?).ok()?;
         let mut definition = body.as_object()?.clone();
         definition.insert("id".to_owned(), json!(id));
@@ -238,11 +241,11 @@ fn events_on_success(request: &ServicesRequest) -> Vec<MarathonEvent> {
         )
     };
     let one = match request {
-        ServicesRequest::CreateApp { body, .. } => of_app(None, body),
-        ServicesRequest::PutApp { id, body, .. } => of_app(Some(id), body),
+        ServicesRequest::CreateApp { body, .. } => app_event(None, body),
+        ServicesRequest::PutApp { id, body, .. } => app_event(Some(id), body),
         ServicesRequest::PutApps { body, .. } => {
             let all = body.as_array().into_iter().flatten();
-            return all.filter_map(|body| of_app(None, body)).collect();
+            return all.filter_map(|body| app_event(None, body)).collect();
         }
         ServicesRequest::Pod { id, operation } if operation.deploys() => {
             let kind = match operation {

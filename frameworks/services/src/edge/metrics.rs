@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use crate::core::ServicesStats;
 
-pub(super) fn of(stats: &ServicesStats, probes: u64) -> Vec<Metric> {
+pub(super) fn from_stats(stats: &ServicesStats, probes: u64) -> Vec<Metric> {
     vec![
         Metric::gauge("apps", "Apps", stats.apps),
         Metric::gauge("deployments", "Deployments in progress", stats.deployments),

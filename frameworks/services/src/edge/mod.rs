@@ -192,7 +192,7 @@ impl Service for ServicesEdge {
                     .check(update)
                     .map(|status| ServicesInput::Checked {
                         task: update.task.clone(),
-                        found: MarathonCheckResult::of(&status),
+                        found: MarathonCheckResult::from_status(&status),
                     });
                 let addresses = Some(scheduler.addresses(update)).filter(|all| !all.is_empty());
                 let addresses = addresses.map(|addresses| ServicesInput::Addresses {
@@ -215,14 +215,14 @@ impl Service for ServicesEdge {
     }
 
     fn metrics(&self, core: Option<&ServicesCore>) -> Vec<Metric> {
-        metrics::of(
+        metrics::from_stats(
             &core.map(ServicesCore::stats).unwrap_or_default(),
             self.probes.get(),
         )
     }
 
     fn submission_of(task: &Task) -> Option<String> {
-        Some(InstanceId::of_task(task.id.as_str())?.0.to_string())
+        Some(InstanceId::parse_task_id(task.id.as_str())?.0.to_string())
     }
 
     fn render(failure: Failure) -> Response {

@@ -35,7 +35,7 @@ fn id_in(definition: &Value) -> Option<String> {
     definition.get("id")?.as_str().map(path)
 }
 
-fn named(request: &ServicesRequest) -> RequestedApps {
+fn requested_apps(request: &ServicesRequest) -> RequestedApps {
     let one = |id: &String| RequestedApps::Paths(vec![path(id)]);
     match request {
         ServicesRequest::CreateApp { body, .. } => {
@@ -64,8 +64,8 @@ fn named(request: &ServicesRequest) -> RequestedApps {
         ServicesRequest::Group(
             GroupRequest::Create { id, body, .. } | GroupRequest::Put { id, body, .. },
         ) => {
-            let own = body.get("id").and_then(Value::as_str).unwrap_or_default();
-            let group = GroupId::parse(&resolve(id, own));
+            let body_id = body.get("id").and_then(Value::as_str).unwrap_or_default();
+            let group = GroupId::parse(&resolve(id, body_id));
             RequestedApps::Paths(vec![
                 group
                     .unwrap_or_else(|_| GroupId::root())
@@ -81,7 +81,7 @@ fn named(request: &ServicesRequest) -> RequestedApps {
         }
         ServicesRequest::Group(_) => RequestedApps::Unspecified,
         ServicesRequest::DryRun { request, .. }
-        | ServicesRequest::Authenticated { request, .. } => named(request),
+        | ServicesRequest::Authenticated { request, .. } => requested_apps(request),
         ServicesRequest::DeleteTasks { .. } | ServicesRequest::CancelDeployment { .. } => {
             RequestedApps::InState
         }
@@ -109,25 +109,28 @@ fn definitions(request: &ServicesRequest) -> Vec<&Value> {
             GroupRequest::Create { body, .. }
             | GroupRequest::Put { body, .. }
             | GroupRequest::Patch { body, .. },
-        ) => with_inner(body),
+        ) => with_nested_definitions(body),
         ServicesRequest::DryRun { request, .. } => definitions(request),
         _ => Vec::new(),
     }
 }
 
-fn with_inner(value: &Value) -> Vec<&Value> {
+fn with_nested_definitions(value: &Value) -> Vec<&Value> {
     if let Value::Array(all) = value {
-        return all.iter().flat_map(with_inner).collect();
+        return all.iter().flat_map(with_nested_definitions).collect();
     }
     let inner = ["groups", "apps", "pods", "spec", "containers"]
         .into_iter()
         .filter_map(|key| value.get(key));
-    inner.flat_map(with_inner).chain([value]).collect()
+    inner
+        .flat_map(with_nested_definitions)
+        .chain([value])
+        .collect()
 }
 
 /// The object of a request for the audit log, if it names any.
 pub(super) fn object(request: &ServicesRequest) -> Option<String> {
-    match (named(request), request) {
+    match (requested_apps(request), request) {
         (RequestedApps::Paths(paths), _) => Some(format!("app {}", paths.join(", "))),
         (_, ServicesRequest::DeleteTasks { ids, .. }) => Some(format!("task {}", ids.join(", "))),
         (_, ServicesRequest::CancelDeployment { id, .. }) => Some(format!("deployment {id}")),
@@ -135,20 +138,20 @@ pub(super) fn object(request: &ServicesRequest) -> Option<String> {
     }
 }
 
-/// Checks the roles that a request chooses. Any role except the framework's `own` requires the
-/// permission to run in it, and so does setting whether a group enforces its role.
+/// Checks the roles that a request chooses. Any role except the framework's `framework_role`
+/// requires the permission to run in it, and so does setting whether a group enforces its role.
 ///
 /// # Errors
 /// The response that denies access.
 pub(super) fn check_roles(
     caller: &Caller,
     request: &ServicesRequest,
-    own: &str,
+    framework_role: &str,
 ) -> Result<(), ServicesResponse> {
     if !caller.is_limited() {
         return Ok(());
     }
-    let paths = match named(request) {
+    let paths = match requested_apps(request) {
         RequestedApps::Paths(paths) => paths,
         RequestedApps::Unspecified | RequestedApps::InState => Vec::new(),
     };
@@ -159,7 +162,7 @@ pub(super) fn check_roles(
     for definition in definitions(request) {
         let role = definition["role"]
             .as_str()
-            .filter(|role| *role != own && *role != "*")
+            .filter(|role| *role != framework_role && *role != "*")
             .map(Object::Role);
         let enforced = definition["enforceRole"]
             .is_boolean()
@@ -167,7 +170,7 @@ pub(super) fn check_roles(
         for object in role.into_iter().chain(enforced) {
             caller
                 .may(Right::Run, object)
-                .map_err(|why| refuse(caller, &why.to_string()))?;
+                .map_err(|error| denial(caller, &error.to_string()))?;
         }
     }
     Ok(())
@@ -208,15 +211,15 @@ pub(super) fn check(
     } else {
         Right::View
     };
-    match named(request) {
+    match requested_apps(request) {
         RequestedApps::Paths(apps) => {
             for app in &apps {
-                may(caller, right, app)?;
+                check_app(caller, right, app)?;
             }
         }
         RequestedApps::Unspecified => {
             let may = caller.may(right, Object::Something);
-            may.map_err(|why| refuse(caller, &why.to_string()))?;
+            may.map_err(|error| denial(caller, &error.to_string()))?;
         }
         RequestedApps::InState if caller.can(right, Object::Cluster) => {}
         RequestedApps::InState => {
@@ -259,25 +262,27 @@ pub(super) fn check_with_state(
             let all = state["tasks"].as_array().into_iter().flatten();
             let selected = all.filter(|task| {
                 let id = task["id"].as_str().unwrap_or_default();
-                ids.iter()
-                    .any(|asked| id == asked || id.starts_with(&format!("{asked}.")))
+                ids.iter().any(|requested_id| {
+                    id == requested_id || id.starts_with(&format!("{requested_id}."))
+                })
             });
             selected.filter_map(|task| text(task, "appId")).collect()
         }
         _ => Vec::new(),
     };
-    apps.iter().try_for_each(|app| may(caller, Right::Run, app))
+    apps.iter()
+        .try_for_each(|app| check_app(caller, Right::Run, app))
 }
 
-fn may(caller: &Caller, right: Right, app: &str) -> Result<(), ServicesResponse> {
+fn check_app(caller: &Caller, right: Right, app: &str) -> Result<(), ServicesResponse> {
     let may = caller.may(right, Object::App(app));
-    may.map_err(|why| refuse(caller, &why.to_string()))
+    may.map_err(|error| denial(caller, &error.to_string()))
 }
 
 /// The response that denies access. An anonymous caller gets 401, so that the client prompts for
 /// credentials.
-pub(super) fn refuse(caller: &Caller, why: &str) -> ServicesResponse {
-    ServicesResponse::error(if caller.name().is_some() { 403 } else { 401 }, why)
+pub(super) fn denial(caller: &Caller, reason: &str) -> ServicesResponse {
+    ServicesResponse::error(if caller.name().is_some() { 403 } else { 401 }, reason)
 }
 
 /// Filters a response to what the caller may see.
@@ -286,7 +291,7 @@ pub(super) fn filter_response(caller: &Caller, mut answer: ServicesResponse) -> 
         && !caller.can(Right::Run, Object::Cluster)
         && let Some(body) = &mut answer.body
     {
-        hide(caller, body);
+        redact(caller, body);
     }
     answer
 }
@@ -300,7 +305,7 @@ pub(super) enum EventVisibility {
 }
 
 /// An event as the caller may see it.
-pub(super) fn event(caller: &Caller, event: &MarathonEvent) -> EventVisibility {
+pub(super) fn event_visibility(caller: &Caller, event: &MarathonEvent) -> EventVisibility {
     if !caller.is_limited() || caller.can(Right::Run, Object::Cluster) {
         return EventVisibility::Whole;
     }
@@ -309,12 +314,12 @@ pub(super) fn event(caller: &Caller, event: &MarathonEvent) -> EventVisibility {
         return EventVisibility::Hidden;
     }
     let mut body = event.body.clone();
-    hide(caller, &mut body);
+    redact(caller, &mut body);
     EventVisibility::Filtered(body.to_string())
 }
 
 /// The app that a part of a response is about.
-fn about(part: &Value) -> Option<&str> {
+fn app_of_part(part: &Value) -> Option<&str> {
     let id = part["appId"]
         .as_str()
         .or_else(|| part["app"]["id"].as_str())
@@ -322,25 +327,25 @@ fn about(part: &Value) -> Option<&str> {
     id.or_else(|| part["id"].as_str().filter(|id| id.starts_with('/')))
 }
 
-fn sees(caller: &Caller, part: &Value) -> bool {
+fn is_visible(caller: &Caller, part: &Value) -> bool {
     let sees = |app: &str| caller.can(Right::View, Object::App(app));
     if part["affectedApps"].is_array() {
-        return affected(part).any(sees);
+        return affected(part).any(is_visible);
     }
     // A group is visible if it contains anything that the caller may see.
     let inner = ["apps", "pods", "groups"]
         .into_iter()
         .filter_map(|key| part[key].as_array());
-    about(part).is_none_or(sees) || inner.flatten().any(|inner| self::sees(caller, inner))
+    app_of_part(part).is_none_or(sees) || inner.flatten().any(|inner| self::sees(caller, inner))
 }
 
 /// Removes the apps that the caller may not view, and the environments of those that it may not
 /// run.
-fn hide(caller: &Caller, value: &mut Value) {
+fn redact(caller: &Caller, value: &mut Value) {
     match value {
         Value::Array(parts) => {
-            parts.retain(|part| sees(caller, part));
-            parts.iter_mut().for_each(|part| hide(caller, part));
+            parts.retain(|part| is_visible(caller, part));
+            parts.iter_mut().for_each(|part| redact(caller, part));
         }
         Value::Object(fields) => {
             let app = fields.get("id").and_then(Value::as_str);
@@ -359,7 +364,7 @@ fn hide(caller: &Caller, value: &mut Value) {
                     container.remove("environment");
                 }
             }
-            fields.values_mut().for_each(|field| hide(caller, field));
+            fields.values_mut().for_each(|field| redact(caller, field));
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
@@ -370,7 +375,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::core::request::read;
+    use crate::core::request::parse_request;
 
     fn alice(rights: &str) -> Caller {
         let rights = rights.split(' ').map(|right| right.parse().unwrap());
@@ -382,7 +387,7 @@ mod tests {
     }
 
     fn status(caller: &Caller, method: &str, path: &str, body: Value) -> u16 {
-        let request = read(method, path, "", body.to_string().as_bytes()).unwrap();
+        let request = parse_request(method, path, "", body.to_string().as_bytes()).unwrap();
         let checked = check(caller, &request).and_then(|_| check_roles(caller, &request, "*"));
         checked.map_or_else(|refused| refused.status, |()| 200)
     }
@@ -479,7 +484,7 @@ mod tests {
             {"id": id("db"), "appId": "/db"},
         ]}));
         let kill = |id: &str| {
-            let request = read(
+            let request = parse_request(
                 "POST",
                 "/v2/tasks/delete",
                 "",

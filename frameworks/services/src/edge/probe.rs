@@ -57,7 +57,7 @@ async fn attempt(probe: &InstanceProbe) -> HealthProbeOutcome {
     if !probe.tls {
         return send_request(stream, &request).await;
     }
-    match super::tls::begin(stream).await {
+    match super::tls::handshake(stream).await {
         Ok(stream) => send_request(stream, &request).await,
         Err(error) => {
             HealthProbeOutcome::Failed(format!("TLS handshake with port {port} failed: {error}"))

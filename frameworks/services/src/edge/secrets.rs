@@ -47,14 +47,16 @@ impl TaskSecretFiller {
             let is_pod = matches!(operation, Operation::LaunchGroup { .. });
             if let Operation::Launch(tasks) | Operation::LaunchGroup { tasks, .. } = &mut operation
             {
-                let own = self.fill(agent, tasks).await;
-                let why = own.first().and_then(|first| first.message.clone());
-                failed.extend(own);
-                if let Some(why) = why.filter(|_| is_pod) {
+                let task_failures = self.fill(agent, tasks).await;
+                let reason = task_failures
+                    .first()
+                    .and_then(|first| first.message.clone());
+                failed.extend(task_failures);
+                if let Some(reason) = reason.filter(|_| is_pod) {
                     failed.extend(
                         tasks
                             .drain(..)
-                            .map(|task| failure(agent, &task, why.clone())),
+                            .map(|task| failure(agent, &task, reason.clone())),
                     );
                 }
                 if tasks.is_empty() {
@@ -69,20 +71,20 @@ impl TaskSecretFiller {
     /// Fills in the tasks' secrets. Tasks whose secrets cannot be read are removed, and each gets a
     /// failure update as if from its agent.
     async fn fill(&self, agent: &AgentId, tasks: &mut Vec<Task>) -> Vec<Update> {
-        let needs = |task: &mut Task| {
+        let needs_secrets = |task: &mut Task| {
             env(task)
                 .values()
                 .any(|value| placeholder_source(value).is_some())
                 || container(task).is_some_and(|container| secrets(container).next().is_some())
         };
-        if !tasks.iter_mut().any(needs) {
+        if !tasks.iter_mut().any(needs_secrets) {
             return Vec::new();
         }
         let (mut filled, mut failed) = (Vec::with_capacity(tasks.len()), Vec::new());
         for mut task in tasks.drain(..) {
             match self.fill_one(&mut task).await {
                 Ok(()) => filled.push(task),
-                Err(why) => failed.push(failure(agent, &task, why)),
+                Err(error) => failed.push(failure(agent, &task, error)),
             }
         }
         *tasks = filled;
@@ -123,7 +125,7 @@ impl TaskSecretFiller {
         if let Some(masters) = &self.masters {
             let stored = masters.lock().await.read(source).await;
             let stored =
-                stored.map_err(|why| format!("the secret {source} cannot be read: {why}"))?;
+                stored.map_err(|reason| format!("the secret {source} cannot be read: {reason}"))?;
             if let Some(value) = stored {
                 return Ok(value.into());
             }
@@ -163,8 +165,8 @@ impl TaskSecretFiller {
 async fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     let file = tokio::fs::File::open(path).await?;
     let mut data = Vec::new();
-    let most = u64::try_from(LEN_MAX).unwrap_or(u64::MAX);
-    file.take(most + 1).read_to_end(&mut data).await?;
+    let max = u64::try_from(LEN_MAX).unwrap_or(u64::MAX);
+    file.take(max + 1).read_to_end(&mut data).await?;
     Ok(data)
 }
 
@@ -179,7 +181,7 @@ fn env(task: &mut Task) -> &mut BTreeMap<String, String> {
 fn container(task: &mut Task) -> Option<&mut ContainerInfo> {
     let command = match &mut task.command {
         Command::InExecutor { executor, .. } => executor.command.as_mut()?,
-        own => own,
+        direct => direct,
     };
     match command {
         Command::InContainer { container, .. } => Some(container),
@@ -187,12 +189,12 @@ fn container(task: &mut Task) -> Option<&mut ContainerInfo> {
     }
 }
 
-fn failure(agent: &AgentId, task: &Task, why: String) -> Update {
+fn failure(agent: &AgentId, task: &Task, reason: String) -> Update {
     Update {
         task: task.id.clone(),
         agent: Some(agent.clone()),
         state: TaskState::TaskFailed,
-        message: Some(why),
+        message: Some(reason),
         reason: Some(Reason::ContainerLaunchFailed),
         source: Source::Executor,
         exit: None,
@@ -230,7 +232,10 @@ mod tests {
         let known = TaskSecretFiller::new(None, Some(directory.path().to_owned()));
         let agent = "a1".parse().unwrap();
         let mut tasks = vec![task()];
-        assert!(container_info::len(container(&mut tasks[0]).unwrap()) > 2 * LEN_MAX);
+        assert!(
+            container_info::encoded_len_with_secrets(container(&mut tasks[0]).unwrap())
+                > 2 * LEN_MAX
+        );
         assert!(known.fill(&agent, &mut tasks).await.is_empty());
         let values = secrets(container(&mut tasks[0]).unwrap());
         let values: Vec<_> = values.map(|s| s.value.clone().unwrap().data).collect();

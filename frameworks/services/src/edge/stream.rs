@@ -55,7 +55,7 @@ struct MarathonEventLog {
 #[derive(Debug, Clone)]
 pub(super) struct MarathonEventHub {
     /// Distinguishes this process's event numbers from those of another.
-    run: u64,
+    process_epoch: u64,
     log: Arc<Mutex<MarathonEventLog>>,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct MarathonEventSubscriber {
 impl MarathonEventHub {
     pub(super) fn new() -> Self {
         Self {
-            run: runtime::now().as_millis(),
+            process_epoch: runtime::now().as_millis(),
             log: Arc::new(Mutex::new(MarathonEventLog {
                 next: 1,
                 recent: VecDeque::new(),
@@ -127,7 +127,7 @@ impl MarathonEventHub {
             return (Vec::new(), true, live);
         };
         let last_received = last.split_once('-').and_then(|(run, number)| {
-            let same = run.parse() == Ok(self.run);
+            let same = run.parse() == Ok(self.process_epoch);
             number.parse::<u64>().ok().filter(|_| same)
         });
         let first = log.recent.front().map_or(log.next, |sent| sent.number);
@@ -144,13 +144,13 @@ impl MarathonEventHub {
     /// leadership.
     pub(super) fn listen(
         &self,
-        listener: MarathonEventSubscriber,
+        subscriber: MarathonEventSubscriber,
         mut status: watch::Receiver<Status>,
     ) -> Response<Body> {
         let (sender, receiver) = mpsc::channel::<Result<Bytes, std::convert::Infallible>>(2);
-        let (missed, is_complete, mut live) = self.follow(listener.last.as_deref());
+        let (missed, is_complete, mut live) = self.follow(subscriber.last.as_deref());
         let hub = self.clone();
-        let remote = json!({ "remoteAddress": listener.address });
+        let remote = json!({ "remoteAddress": subscriber.address });
         let subscriber_event = move |kind| MarathonEvent {
             kind,
             apps: Vec::new(),
@@ -167,7 +167,7 @@ impl MarathonEventHub {
                     .ok()?;
             }
             for sent in missed {
-                if let Some(text) = hub.text(&listener, &sent) {
+                if let Some(text) = hub.text(&subscriber, &sent) {
                     sender.send(Ok(text)).await.ok()?;
                 }
             }
@@ -180,7 +180,7 @@ impl MarathonEventHub {
                 };
                 let text = match received {
                     Err(_) => Some(Bytes::from_static(b":\n\n")),
-                    Ok(Ok(sent)) => hub.text(&listener, &sent),
+                    Ok(Ok(sent)) => hub.text(&subscriber, &sent),
                     // Too far behind.
                     Ok(Err(_)) => return None,
                 };
@@ -192,7 +192,7 @@ impl MarathonEventHub {
                             Err(_) => {}
                         }
                     };
-                    permit.send(Ok(hub.with_next(text, &listener, &mut live)?));
+                    permit.send(Ok(hub.batch_with_pending(text, &subscriber, &mut live)?));
                 }
             }
         };
@@ -211,17 +211,17 @@ impl MarathonEventHub {
     }
 
     /// Batches an event with those pending behind it. `None` if the subscriber is too far behind.
-    fn with_next(
+    fn batch_with_pending(
         &self,
         first: Bytes,
-        listener: &MarathonEventSubscriber,
+        subscriber: &MarathonEventSubscriber,
         live: &mut broadcast::Receiver<Arc<PublishedMarathonEvent>>,
     ) -> Option<Bytes> {
         let mut piece = first.to_vec();
         while piece.len() < BATCH_LEN {
             match live.try_recv() {
                 Ok(sent) => {
-                    piece.extend_from_slice(&self.text(listener, &sent).unwrap_or_default())
+                    piece.extend_from_slice(&self.text(subscriber, &sent).unwrap_or_default())
                 }
                 Err(broadcast::error::TryRecvError::Empty) => break,
                 Err(_) => return None,
@@ -231,22 +231,26 @@ impl MarathonEventHub {
     }
 
     fn frame(&self, number: u64, kind: &str, json: &str) -> Bytes {
-        format!("id: {}-{number}\nevent: {kind}\ndata: {json}\n\n", self.run).into()
+        format!(
+            "id: {}-{number}\nevent: {kind}\ndata: {json}\n\n",
+            self.process_epoch
+        )
+        .into()
     }
 
     /// The event as encoded for this subscriber, or `None` if it is filtered out.
     fn text(
         &self,
-        listener: &MarathonEventSubscriber,
+        subscriber: &MarathonEventSubscriber,
         sent: &PublishedMarathonEvent,
     ) -> Option<Bytes> {
         // Old clients fail on unknown types, so these are sent only to subscribers that name them.
         let is_opt_in = sent.event.kind.starts_with("scheduler_");
-        let wants = listener.kinds.contains(sent.event.kind);
-        if !wants && (is_opt_in || !listener.kinds.is_empty()) {
+        let wants = subscriber.kinds.contains(sent.event.kind);
+        if !wants && (is_opt_in || !subscriber.kinds.is_empty()) {
             return None;
         }
-        match permissions::event(&listener.caller, &sent.event) {
+        match permissions::event_visibility(&subscriber.caller, &sent.event) {
             EventVisibility::Hidden => None,
             EventVisibility::Whole => Some(sent.text.clone()),
             EventVisibility::Filtered(body) => {
@@ -281,15 +285,18 @@ mod tests {
                 is_whole,
             )
         };
-        assert_eq!(since(&format!("{}-1", hub.run)), (vec![2, 3], true));
-        assert_eq!(since(&format!("{}-3", hub.run)), (vec![], true));
+        assert_eq!(
+            since(&format!("{}-1", hub.process_epoch)),
+            (vec![2, 3], true)
+        );
+        assert_eq!(since(&format!("{}-3", hub.process_epoch)), (vec![], true));
         assert_eq!(since("1-1"), (vec![], false), "another process told that");
         assert_eq!(since("nonsense"), (vec![], false));
         for n in 0..10_000 {
             hub.publish(event(n));
         }
         assert!(
-            !since(&format!("{}-1", hub.run)).1,
+            !since(&format!("{}-1", hub.process_epoch)).1,
             "it is not kept for ever"
         );
         assert!(hub.follow(None).1);

@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Starts TLS with any server.
-pub(super) async fn begin(stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+pub(super) async fn handshake(stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
     let provider = crypto::ring::default_provider();
     let verifier = Arc::new(AcceptAnyCertificate(
         provider.signature_verification_algorithms,

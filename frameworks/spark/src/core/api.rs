@@ -34,8 +34,8 @@ impl SparkCore {
                 app
             }
         };
-        let shown = self.show(&app).map(|view| SparkResponse::ok(json!(view)));
-        shown.ok_or_else(|| {
+        let response = self.show(&app).map(|view| SparkResponse::ok(json!(view)));
+        response.ok_or_else(|| {
             SparkResponse::error(
                 404,
                 format!("application `{app:.80}` not found; see `allot spark list`"),

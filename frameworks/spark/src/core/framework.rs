@@ -58,10 +58,10 @@ impl Framework for SparkCore {
             apps.retain(|app| !app.headline.is_empty() && app.ended.is_none_or(is_recent));
             return apps.iter().map(summary).collect();
         };
-        let shown = select(apps, subject)
+        let selected = select(apps, subject)
             .into_iter()
             .filter_map(|app| self.show(&app.id));
-        let explained = shown.map(|app| Explanation {
+        let explained = selected.map(|app| Explanation {
             state: app.state.clone(),
             lines: app.lines.clone(),
             details: Some(json!(app)),

@@ -105,11 +105,11 @@ impl SparkCore {
         program: &PodProgram,
         run: &SparkPodRun,
     ) -> BTreeMap<String, String> {
-        let own = program
+        let program_env = program
             .env
             .iter()
             .map(|(name, value)| (name.clone(), in_sandbox(program, value)));
-        let mut env: BTreeMap<_, _> = own.collect();
+        let mut env: BTreeMap<_, _> = program_env.collect();
         for name in program
             .host_variables
             .iter()

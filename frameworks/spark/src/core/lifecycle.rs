@@ -172,29 +172,29 @@ impl SparkCore {
         }
     }
 
-    fn lose(&mut self, key: &str, why: &str) {
+    fn lose(&mut self, key: &str, reason: &str) {
         self.stats.lost += 1;
-        self.evict(key, why);
+        self.evict(key, reason);
     }
 
     /// Ends a pod through no fault of its own. A driver's pod is kept, so that `spark-submit` sees
     /// its end.
-    fn evict(&mut self, key: &str, why: &str) {
+    fn evict(&mut self, key: &str, cause: &str) {
         if self.pods.get(key).is_some_and(|pod| pod.is_driver) {
             let exit = SparkPodExit {
                 at: self.now,
                 code: 143,
                 reason: "Evicted".to_owned(),
-                message: why.to_owned(),
+                message: cause.to_owned(),
             };
             self.end_pod(key, exit);
         } else {
-            self.remove_pod(key, why);
+            self.remove_pod(key, cause);
         }
     }
 
     fn end_pod(&mut self, key: &str, exit: SparkPodExit) {
-        let (outcome, why) = match exit.code {
+        let (outcome, reason) = match exit.code {
             0 => (
                 SparkAppOutcome::Finished,
                 "its driver exited with code 0".to_owned(),
@@ -209,17 +209,17 @@ impl SparkCore {
             pod.state = SparkPodState::Ended(pod.run().cloned(), exit);
         });
         if let Some(driver) = self.pods.get(key).filter(|pod| pod.is_driver) {
-            self.end_app(&driver.app.clone(), outcome, &why);
+            self.end_app(&driver.app.clone(), outcome, &reason);
         }
     }
 
     /// Stops a pod. One with a task remains until the task has ended, or Spark would discard its
     /// shuffle files while they are being migrated.
-    pub(super) fn stop_pod(&mut self, key: &str, why: &str, grace_secs: Option<u64>) {
+    pub(super) fn stop_pod(&mut self, key: &str, reason: &str, grace_secs: Option<u64>) {
         match self.pods.get(key).map(|pod| &pod.state) {
             Some(SparkPodState::Launched(run)) if run.leaving.is_none() || grace_secs.is_some() => {
                 let leaving = Some(PodStopRequest {
-                    why: why.to_owned(),
+                    why: reason.to_owned(),
                     grace_secs,
                 });
                 let run = SparkPodRun {
@@ -229,8 +229,8 @@ impl SparkCore {
                 self.kill(&run);
                 self.change_pod(key, |pod| pod.state = SparkPodState::Launched(run));
             }
-            Some(SparkPodState::Incomplete | SparkPodState::Waiting) => self.evict(key, why),
-            Some(SparkPodState::Ended(..)) => self.remove_pod(key, why),
+            Some(SparkPodState::Incomplete | SparkPodState::Waiting) => self.evict(key, reason),
+            Some(SparkPodState::Ended(..)) => self.remove_pod(key, reason),
             Some(SparkPodState::Launched(_)) | None => {}
         }
     }
@@ -244,7 +244,7 @@ impl SparkCore {
         }
     }
 
-    pub(super) fn end_app(&mut self, id: &str, outcome: SparkAppOutcome, why: &str) {
+    pub(super) fn end_app(&mut self, id: &str, outcome: SparkAppOutcome, reason: &str) {
         let is_active = |app: &&mut SparkApp| {
             app.end
                 .as_ref()
@@ -256,7 +256,7 @@ impl SparkCore {
         app.end = Some(SparkAppEnd {
             at: self.now,
             outcome,
-            why: why.to_owned(),
+            why: reason.to_owned(),
             exit_code: None,
         });
         if outcome != SparkAppOutcome::Lost {
@@ -272,7 +272,7 @@ impl SparkCore {
             .pods_of(id)
             .filter(|pod| !(pod.is_driver && matches!(pod.state, SparkPodState::Ended(..))));
         for key in to_stop.map(SparkPod::key).collect::<Vec<_>>() {
-            self.stop_pod(&key, why, grace);
+            self.stop_pod(&key, reason, grace);
         }
     }
 

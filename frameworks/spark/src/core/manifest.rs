@@ -62,10 +62,10 @@ pub struct NewMap {
 
 /// A name that is empty, too long, or has a forbidden character.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} is `{given:.80}`; use 1 to {NAME_LEN_MAX} letters, digits, `-`, `_` or `.`")]
+#[error("{kind} is `{name:.80}`; use 1 to {NAME_LEN_MAX} letters, digits, `-`, `_` or `.`")]
 pub struct SparkNameError {
-    what: &'static str,
-    given: String,
+    kind: &'static str,
+    name: String,
 }
 
 /// Why a pod, a config map or a patch is rejected.
@@ -96,10 +96,10 @@ pub enum SparkManifestError {
     #[error("a pod must have exactly one container; remove sidecars from the pod template")]
     ContainerCount,
     /// The pod uses an unsupported Kubernetes feature.
-    #[error("{what} are not supported; {advice}")]
+    #[error("{feature} are not supported; {advice}")]
     UnsupportedFeature {
         /// The feature.
-        what: &'static str,
+        feature: &'static str,
         /// The alternative.
         advice: &'static str,
     },
@@ -141,14 +141,14 @@ pub enum SparkManifestError {
     },
     /// A resource's amount is invalid.
     #[error(
-        "the pod requests {name} `{given:.80}`; use a positive amount that a machine can \
+        "the pod requests {name} `{value:.80}`; use a positive amount that a machine can \
          provide, such as 2, 500m or 1408Mi"
     )]
     InvalidQuantity {
         /// The resource's name.
         name: &'static str,
         /// The requested amount.
-        given: String,
+        value: String,
     },
     /// A config map's file is binary or too large.
     #[error(
@@ -182,16 +182,16 @@ fn field<T: for<'a> Deserialize<'a> + Default>(
 }
 
 /// Validates a name. Names become keys, task IDs, file names and parts of URLs.
-pub(super) fn name(what: &'static str, given: &str) -> Result<String, SparkNameError> {
-    let is_plain = given
+pub(super) fn name(kind: &'static str, text: &str) -> Result<String, SparkNameError> {
+    let is_plain = text
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    if is_plain && given.len() <= NAME_LEN_MAX && given.contains(|c| c != '.') {
-        return Ok(given.to_owned());
+    if is_plain && text.len() <= NAME_LEN_MAX && text.contains(|c| c != '.') {
+        return Ok(text.to_owned());
     }
     Err(SparkNameError {
-        what,
-        given: given.to_owned(),
+        kind,
+        name: text.to_owned(),
     })
 }
 
@@ -230,7 +230,7 @@ impl NewPod {
         } else {
             &spec["nodeSelector"]
         };
-        for (found, what, advice) in [
+        for (found, feature, advice) in [
             (
                 &spec["initContainers"],
                 "init containers",
@@ -254,7 +254,7 @@ impl NewPod {
         ] {
             if !items(found).is_empty() || found.as_object().is_some_and(|found| !found.is_empty())
             {
-                return Err(SparkManifestError::UnsupportedFeature { what, advice });
+                return Err(SparkManifestError::UnsupportedFeature { feature, advice });
             }
         }
         let mut program = PodProgram {
@@ -380,14 +380,17 @@ fn shape(
         });
     }
     let amount = |name: &'static str, unit: f64| {
-        let given = both
+        let quantity_text = both
             .iter()
             .find_map(|amounts| amounts.get(name))
             .unwrap_or(&Value::Null);
-        let given = given
+        let quantity_text = quantity_text
             .as_str()
-            .map_or_else(|| given.to_string(), str::to_owned);
-        quantity(&given, unit).ok_or(SparkManifestError::InvalidQuantity { name, given })
+            .map_or_else(|| quantity_text.to_string(), str::to_owned);
+        quantity(&quantity_text, unit).ok_or(SparkManifestError::InvalidQuantity {
+            name,
+            value: quantity_text,
+        })
     };
     Ok(SparkPodShape {
         milli_cpus: amount("cpu", 1e-3)?,

@@ -24,7 +24,7 @@ impl SparkCore {
     }
 
     /// Removes a pod. If it still has a task, that task is killed at its next status update.
-    pub(super) fn remove_pod(&mut self, key: &str, why: &str) {
+    pub(super) fn remove_pod(&mut self, key: &str, reason: &str) {
         let Some(mut pod) = self.unindex_pod(key) else {
             return;
         };
@@ -43,7 +43,7 @@ impl SparkCore {
             if app.gone.len() >= GONE_MAX {
                 app.gone.pop_front();
             }
-            app.gone.push_back(PodView::gone(&pod, self.now, why));
+            app.gone.push_back(PodView::gone(&pod, self.now, reason));
             self.persist_app(&pod.app);
         }
     }

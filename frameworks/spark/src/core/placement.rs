@@ -93,8 +93,8 @@ impl Workload for SparkCore {
             if is_driver {
                 reply = VacateReply::Decline;
             } else if request.is_due {
-                let why = "its agent is about to enter a maintenance window";
-                self.stop_pod(&key, why, None);
+                let reason = "its agent is about to enter a maintenance window";
+                self.stop_pod(&key, reason, None);
             }
         }
         reply
@@ -162,7 +162,7 @@ impl SparkCore {
             .agent_url
             .strip_prefix("http://")
             .filter(|_| !is_relayed(offer))
-            .and_then(|place| place.rsplit_once(':'));
+            .and_then(|authority| authority.rsplit_once(':'));
         let run = SparkPodRun {
             task: TaskId::parse(&id).ok()?,
             agent: offer.agent.clone(),

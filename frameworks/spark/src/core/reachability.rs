@@ -12,8 +12,8 @@ use super::pod::SparkPodShape;
 
 /// Permanent agents do not count: there, a firewall may close only the agent's own port.
 pub(super) fn is_relayed(agent: &Offer) -> bool {
-    let has = |name: &str| agent.attributes.iter().any(|it| it.name == name);
-    has(RELAY) && has(EPHEMERAL)
+    let has_attribute = |name: &str| agent.attributes.iter().any(|it| it.name == name);
+    has_attribute(RELAY) && has_attribute(EPHEMERAL)
 }
 
 /// Whether a pod's `nodeSelector` is the one that is supported.

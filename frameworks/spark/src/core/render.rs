@@ -51,7 +51,7 @@ pub(super) fn pod(pod: &SparkPod) -> Value {
     };
     status["containerStatuses"] =
         json!([{"name": pod.container, "image": pod.image, "state": state}]);
-    let mut whole = json!({"apiVersion": "v1", "kind": "Pod"});
-    (whole["metadata"], whole["spec"], whole["status"]) = (metadata, spec, status);
-    whole
+    let mut document = json!({"apiVersion": "v1", "kind": "Pod"});
+    (document["metadata"], document["spec"], document["status"]) = (metadata, spec, status);
+    document
 }

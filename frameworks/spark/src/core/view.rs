@@ -111,13 +111,13 @@ impl PodView {
         }
     }
 
-    pub(super) fn gone(pod: &SparkPod, now: Timestamp, why: &str) -> Self {
+    pub(super) fn gone(pod: &SparkPod, now: Timestamp, reason: &str) -> Self {
         match pod.state {
             SparkPodState::Ended(..) => Self::of(pod),
             _ => Self {
                 state: "gone".to_owned(),
                 since: now.as_secs_f64(),
-                message: why.to_owned(),
+                message: reason.to_owned(),
                 ..Self::of(pod)
             },
         }
@@ -142,7 +142,7 @@ impl SparkCore {
         let mut pods: Vec<_> = self.pods_of(id).collect();
         pods.sort_by_key(|pod| pod.number);
         Some(AppView {
-            lines: self.why(id, app),
+            lines: self.explain_app(id, app),
             pods: app
                 .gone
                 .iter()

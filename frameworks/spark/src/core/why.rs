@@ -40,7 +40,7 @@ impl SparkCore {
         {
             return Some(failure.clone());
         }
-        let who = match self.driver_of(app) {
+        let subject = match self.driver_of(app) {
             Some(SparkPodState::Incomplete) => {
                 return Some(
                     "its driver is waiting for spark-submit to send its settings".to_owned(),
@@ -54,29 +54,29 @@ impl SparkCore {
         };
         let shape = app.live.waiting.keys().next()?;
         Some(format!(
-            "{who} for {shape}: {}",
+            "{subject} for {shape}: {}",
             self.obstacle(app, *shape).cause
         ))
     }
 
-    pub(super) fn why(&self, id: &str, app: &SparkApp) -> Vec<String> {
+    pub(super) fn explain_app(&self, id: &str, app: &SparkApp) -> Vec<String> {
         let mut lines = Vec::new();
         match &app.end {
             Some(end) => lines.push(format!("it ended at {}: {}", end.at.utc(), end.why)),
             None => {
                 lines.extend(self.headline(app));
-                let has = format!(
+                let usage = format!(
                     "it has {} in role {}",
                     executors(app.live.n_executors),
                     app.role
                 );
                 lines.push(if lines.is_empty() {
                     format!(
-                        "{has} and is not requesting more; Spark requests executors when tasks \
+                        "{usage} and is not requesting more; Spark requests executors when tasks \
                          queue up"
                     )
                 } else {
-                    has
+                    usage
                 });
             }
         }
@@ -252,12 +252,12 @@ impl SparkCore {
 
 /// Describes the roles that hold the most, those below their guarantee, and the application's own
 /// role.
-fn holders(survey: &SparkClusterSurvey, own: &Role) -> Vec<String> {
+fn holders(survey: &SparkClusterSurvey, app_role: &Role) -> Vec<String> {
     let is_owed = |share: &Share| !share.consumed.contains(&share.guarantees);
-    let (own, mut others): (Vec<_>, Vec<_>) = survey
+    let (app_role, mut others): (Vec<_>, Vec<_>) = survey
         .shares
         .iter()
-        .partition(|share| share.role == own.as_str());
+        .partition(|share| share.role == app_role.as_str());
     others.retain(|share| !share.consumed.is_empty() || is_owed(share));
     others.sort_by(|a, b| {
         is_owed(b)
@@ -265,13 +265,13 @@ fn holders(survey: &SparkClusterSurvey, own: &Role) -> Vec<String> {
             .then(b.dominant.total_cmp(&a.dominant))
     });
     let sentence = |share: &Share| {
-        let owed = if is_owed(share) {
+        let guarantee_note = if is_owed(share) {
             format!(", and is guaranteed {}", share.guarantees)
         } else {
             String::new()
         };
         format!(
-            "role {} holds {} (dominant share {:.1} %, weight {}){owed}",
+            "role {} holds {} (dominant share {:.1} %, weight {}){guarantee_note}",
             share.role,
             brief(&share.consumed),
             share.dominant * 100.0,
@@ -281,7 +281,7 @@ fn holders(survey: &SparkClusterSurvey, own: &Role) -> Vec<String> {
     others
         .into_iter()
         .take(NAMED_MAX)
-        .chain(own)
+        .chain(app_role)
         .map(sentence)
         .collect()
 }

@@ -59,20 +59,24 @@ pub(super) fn authenticate(
     auth: AuthContext,
 ) -> Result<AuthContext, Failure> {
     let token = bearer(request).filter(|token| token.starts_with(PREFIX) && !auth.is_certified());
-    let (Some(token), Some(signer), Some(own), Some(peer)) =
+    let (Some(token), Some(signer), Some(framework_identity), Some(peer)) =
         (token, signer, own_identity(process), peer(request))
     else {
         return Ok(auth);
     };
     let (kind, name) = signer.verify(token, runtime::now()).ok_or_else(|| {
-        let why =
+        let reason =
             "the token has expired or belongs to another cluster; run `allot spark conf` again";
-        Failure::new(StatusCode::UNAUTHORIZED, why)
+        Failure::new(StatusCode::UNAUTHORIZED, reason)
     })?;
     Ok(auth_context_of(
         process,
         peer,
-        Identity { kind, name, ..own },
+        Identity {
+            kind,
+            name,
+            ..framework_identity
+        },
     ))
 }
 
@@ -128,13 +132,13 @@ impl SparkVisitor {
     pub(super) fn may(&self, right: Right, object: Object<'_>) -> Result<(), SparkResponse> {
         self.caller
             .may(right, object)
-            .map_err(|why| self.refusal(&why))
+            .map_err(|error| self.refusal(&error))
     }
 
     pub(super) fn may_run_as(&self, user: &str) -> Result<(), SparkResponse> {
         self.caller
             .may_run_as(user)
-            .map_err(|why| self.refusal(&why))
+            .map_err(|error| self.refusal(&error))
     }
 
     /// Whether the framework itself may work in a role. If not, the master would reject all its roles.
@@ -143,18 +147,19 @@ impl SparkVisitor {
         process: &Process<SparkService>,
         role: &Role,
     ) -> Result<(), SparkResponse> {
-        let Some(own) = own_identity(process) else {
+        let Some(framework_identity) = own_identity(process) else {
             return Ok(());
         };
-        let own = auth_context_of(process, &self.peer, own)
+        let framework_identity = auth_context_of(process, &self.peer, framework_identity)
             .caller()
             .await
             .map_err(Failure::from)?;
-        own.may(Right::Run, Object::Role(role.as_str()))
-            .map_err(|why| SparkResponse::error(403, why.to_string()))
+        framework_identity
+            .may(Right::Run, Object::Role(role.as_str()))
+            .map_err(|error| SparkResponse::error(403, error.to_string()))
     }
 
-    fn refusal(&self, why: &Denied) -> SparkResponse {
-        Failure::denied(&self.caller, why).into()
+    fn refusal(&self, reason: &Denied) -> SparkResponse {
+        Failure::denied(&self.caller, reason).into()
     }
 }

@@ -44,8 +44,8 @@ impl SparkTokenSigner {
         let (claim, tag) = token.strip_prefix(PREFIX)?.split_once('.')?;
         let claim = BASE64.decode(claim).ok()?;
         hmac::verify(&self.0, &claim, &BASE64.decode(tag).ok()?).ok()?;
-        let (until, who) = str::from_utf8(&claim).ok()?.split_once(' ')?;
-        let (kind, name) = who.split_once(' ')?;
+        let (until, principal) = str::from_utf8(&claim).ok()?.split_once(' ')?;
+        let (kind, name) = principal.split_once(' ')?;
         (now.as_millis() < until.parse().ok()?).then_some((kind.parse().ok()?, name.to_owned()))
     }
 }

@@ -302,15 +302,15 @@ impl StackSession<'_> {
                 .get(id)
                 .is_some_and(|it| it.batch_name == record.resource.name)
         };
-        let own: Vec<u32> = record.clusters.iter().copied().filter(is_own).collect();
-        if own.is_empty() {
+        let stack_clusters: Vec<u32> = record.clusters.iter().copied().filter(is_own).collect();
+        if stack_clusters.is_empty() {
             return Ok(());
         }
         let reason = Some(format!("by stack {}", self.name));
         let removed = batch
             .client
             .remove_jobs(JobActionRequest {
-                selection: selection(own),
+                selection: selection(stack_clusters),
                 reason,
                 ..JobActionRequest::default()
             })

@@ -41,19 +41,23 @@ pub async fn holder(store: &Store, key: &str) -> Result<Option<StoreKeyEntry>, S
 
 impl StackLease {
     /// Fails if another command renews the lease, and waits if it only has to expire.
-    pub async fn acquire(ctx: &ClusterClient, name: &StackName, who: &str) -> anyhow::Result<Self> {
+    pub async fn acquire(
+        ctx: &ClusterClient,
+        name: &StackName,
+        user: &str,
+    ) -> anyhow::Result<Self> {
         let store = super::session::store(ctx)?;
         let host = nix::unistd::gethostname().unwrap_or_default();
         let since = jiff::Timestamp::now().strftime("%FT%T%.3fZ");
-        let own = format!(
-            "{who} on {} (process {}, since {since})",
+        let holder_label = format!(
+            "{user} on {} (process {}, since {since})",
             host.to_string_lossy(),
             std::process::id()
         );
         let (key, started_at, mut seen) = (lease_key(name), clock::now(), None);
         loop {
             let (claim, renewed) = (
-                StoreOp::put(&key, own.clone()).leased(LEASE),
+                StoreOp::put(&key, holder_label.clone()).leased(LEASE),
                 clock::now().into(),
             );
             match store.commit(&[claim.expecting(Expected::Absent)]).await {
@@ -61,7 +65,7 @@ impl StackLease {
                     return Ok(Self {
                         store,
                         key,
-                        holder: own,
+                        holder: holder_label,
                         version: version.into(),
                         renewed,
                     });
@@ -93,8 +97,8 @@ impl StackLease {
             None => StoreOp::delete(key),
         };
         let (mut ops, started_at): (Vec<_>, _) = (ops.into_iter().map(op).collect(), clock::now());
-        let lost = |why: &dyn std::fmt::Display| {
-            StackFault::Aborted(format!("{why}; run the command again to resume"))
+        let lost = |reason: &dyn std::fmt::Display| {
+            StackFault::Aborted(format!("{reason}; run the command again to resume"))
         };
         loop {
             let sent = clock::now();

@@ -182,7 +182,7 @@ impl StackSession<'_> {
                         .bucket(name)?
                         .exists()
                         .await
-                        .map_err(|why| anyhow!(why))?;
+                        .map_err(|error| anyhow!(error))?;
                     anyhow::Ok(exists.then(|| {
                         (
                             (*name).to_owned(),
@@ -264,19 +264,19 @@ impl StackSession<'_> {
                 .map(|(name, value)| (name.to_owned(), value.clone()))
                 .into(),
         )
-        .map_err(|why| anyhow!(why))
+        .map_err(|error| anyhow!(error))
     }
 
     pub(super) async fn put(
         &mut self,
-        how: ResourceWriteMode,
+        mode: ResourceWriteMode,
         record: &StackRecord,
         spec: &Value,
     ) -> anyhow::Result<()> {
         let (kind, name, is_new) = (
             record.resource.kind,
             &record.resource.name,
-            how == ResourceWriteMode::Create,
+            mode == ResourceWriteMode::Create,
         );
         let (method, target, spec) = match kind {
             StackResourceKind::Team => {
@@ -291,7 +291,7 @@ impl StackSession<'_> {
                     .bucket(name)?
                     .create()
                     .await
-                    .map_err(|why| anyhow!(why));
+                    .map_err(|error| anyhow!(error));
             }
             StackResourceKind::Pool => (
                 Method::PUT,
@@ -311,7 +311,7 @@ impl StackSession<'_> {
             }
             // Forced, because the deployment being replaced is often stuck.
             StackResourceKind::App => {
-                let (request, spec) = match how {
+                let (request, spec) = match mode {
                     ResourceWriteMode::Create => (AppsRequest::create().force(true), spec),
                     ResourceWriteMode::Update => {
                         (AppsRequest::put(name).force(true).replace(), spec)

@@ -195,18 +195,18 @@ impl StackCluster for StackSession<'_> {
 
     async fn write(
         &mut self,
-        how: ResourceWriteMode,
+        mode: ResourceWriteMode,
         record: &StackRecord,
         spec: &Value,
     ) -> Result<(), StackFault> {
         // The first attempt may have created the resource.
         let request = async |session: &mut Self, is_repeated| {
-            let how = if is_repeated && how == ResourceWriteMode::Create {
+            let mode = if is_repeated && mode == ResourceWriteMode::Create {
                 ResourceWriteMode::Update
             } else {
-                how
+                mode
             };
-            session.put(how, record, spec).await
+            session.put(mode, record, spec).await
         };
         self.send(record.resource.kind, request).await
     }

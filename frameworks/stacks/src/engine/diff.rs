@@ -141,11 +141,11 @@ fn compare(
 /// The paths and sizes of an app's persistent volumes, which are destroyed with it.
 pub(super) fn volumes(app: &Value) -> Vec<(&Value, &Value)> {
     let all = app["container"]["volumes"].as_array().into_iter().flatten();
-    let mut kept: Vec<_> = all
+    let mut persistent: Vec<_> = all
         .filter_map(|it| Some((&it["containerPath"], it.get("persistent")?)))
         .collect();
-    kept.sort_by_key(|(path, _)| path.as_str());
-    kept
+    persistent.sort_by_key(|(path, _)| path.as_str());
+    persistent
 }
 
 /// The claims and external volumes that a resource must release before another can use them.

@@ -113,10 +113,10 @@ pub(super) fn obstacle(
             && caller.can(Right::Run, Object::Cluster)
     });
     denied
-        .map(|why| why.to_string())
+        .map(|reason| reason.to_string())
         .or_else(|| runtime.map(|it| format!("the runtime {it} is not built in; an operator can add it with `allot functions --runtime {it}=image:IMAGE`")))
         .or_else(|| {
-            let what = privilege(restored?, resource)?;
-            Some(format!("the stored {kind} {name} {what}, and the team can edit its revisions; let a member roll back, or apply a template that you have read"))
+            let privilege_use = privilege(restored?, resource)?;
+            Some(format!("the stored {kind} {name} {privilege_use}, and the team can edit its revisions; let a member roll back, or apply a template that you have read"))
         })
 }

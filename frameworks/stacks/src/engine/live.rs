@@ -64,23 +64,23 @@ impl Observed {
     /// An entry of `GET /v2/apps`, with its counts, deployments and last failure.
     pub fn app(app: &Value) -> Self {
         let count = |key: &str| app[key].as_u64().unwrap_or(0);
-        let has = |key: &str| app[key].as_array().is_some_and(|all| !all.is_empty());
+        let has_entries = |key: &str| app[key].as_array().is_some_and(|all| !all.is_empty());
         let wanted = count("instances");
-        let (good, word) = match has("healthChecks") {
+        let (n_ready, word) = match has_entries("healthChecks") {
             true => (count("tasksHealthy"), "healthy"),
             false => (count("tasksRunning"), "running"),
         };
         let failure = Some(&app["lastTaskFailure"]).filter(|it| it["version"] == app["version"]);
         let health = match failure.and_then(|it| it["message"].as_str()) {
-            _ if good >= wanted && !has("deployments") => StackResourceHealth::Ready,
-            Some(why) => StackResourceHealth::Waiting(format!(
-                "{good} of {wanted} instances are {word}; the last failure: {why}"
+            _ if n_ready >= wanted && !has_entries("deployments") => StackResourceHealth::Ready,
+            Some(reason) => StackResourceHealth::Waiting(format!(
+                "{n_ready} of {wanted} instances are {word}; the last failure: {reason}"
             )),
-            None if good >= wanted => {
+            None if n_ready >= wanted => {
                 StackResourceHealth::Waiting("its deployment has not finished".to_owned())
             }
             None => {
-                StackResourceHealth::Waiting(format!("{good} of {wanted} instances are {word}"))
+                StackResourceHealth::Waiting(format!("{n_ready} of {wanted} instances are {word}"))
             }
         };
         Self {

@@ -185,12 +185,12 @@ pub fn plan(
     plan.blockers.extend(
         reasons
             .into_iter()
-            .map(|why| (String::new(), values.scrub(why))),
+            .map(|reason| (String::new(), values.scrub(reason))),
     );
     if goal.source != StackGoalSource::Nothing {
         let damaged = state.damaged.iter().map(|key| format!("the stored key {key} cannot be read; use the version of allot that wrote it, or remove the stack"));
         plan.blockers
-            .extend(damaged.map(|why| (String::new(), why)));
+            .extend(damaged.map(|reason| (String::new(), reason)));
     }
     plan
 }
@@ -218,8 +218,8 @@ impl StackPlanner<'_> {
             .push((work, record));
     }
 
-    fn block(&mut self, resource: &Resource, why: String) {
-        self.plan.blockers.push((resource.id.clone(), why));
+    fn block(&mut self, resource: &Resource, reason: String) {
+        self.plan.blockers.push((resource.id.clone(), reason));
     }
 
     /// Whether a resource that exists is the stack's.
@@ -241,8 +241,8 @@ impl StackPlanner<'_> {
     fn wanted(&mut self, resource: &Resource) -> StackPlanStep {
         let (state, all, key) = (self.state, self.live, resource.key());
         let record = state.records.get(&key);
-        if let Some(why) = guard::outside(&state.name, resource) {
-            self.block(resource, why);
+        if let Some(reason) = guard::outside(&state.name, resource) {
+            self.block(resource, reason);
             return self.step(StackPlanAction::Create, resource, &resource.summary());
         }
         let live = all
@@ -278,10 +278,10 @@ impl StackPlanner<'_> {
             }
         };
         if step.action != StackPlanAction::Unchanged
-            && let Some(why) =
+            && let Some(reason) =
                 guard::obstacle(&state.name, self.goal, &self.options.caller, all, resource)
         {
-            self.block(resource, why);
+            self.block(resource, reason);
         }
         step
     }

@@ -38,8 +38,8 @@ pub enum StackFault {
 
 impl std::fmt::Display for StackFault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Self::Failed(why) | Self::Aborted(why)) = self;
-        f.write_str(why)
+        let (Self::Failed(reason) | Self::Aborted(reason)) = self;
+        f.write_str(reason)
     }
 }
 
@@ -188,8 +188,8 @@ impl<C: StackCluster> StackRun<'_, C> {
         goal: &StackGoal,
         plan: StackPlan,
     ) -> Result<StackOutcome, StackFault> {
-        if let Some((_, why)) = plan.blockers.first() {
-            return Err(StackFault::Failed(why.clone()));
+        if let Some((_, reason)) = plan.blockers.first() {
+            return Err(StackFault::Failed(reason.clone()));
         }
         let is_complete = self
             .state
@@ -219,7 +219,7 @@ impl<C: StackCluster> StackRun<'_, C> {
             .into_iter()
             .partition(|(stage, _)| matches!(stage, StackPlanStage::Clean(_)));
         match self.perform(build).await {
-            Err(StackFault::Failed(why)) => return Err(self.undo(goal, why).await),
+            Err(StackFault::Failed(reason)) => return Err(self.undo(goal, reason).await),
             other => other?,
         }
         let is_empty = matches!(
@@ -232,11 +232,13 @@ impl<C: StackCluster> StackRun<'_, C> {
         }
         // Deleted resources cannot be restored, so a failure from here on undoes nothing.
         if let Err(fault) = self.perform(clean).await {
-            if let StackFault::Failed(why) = &fault {
-                let op = self.state.set_head(|head| head.error = Some(why.clone()));
+            if let StackFault::Failed(reason) = &fault {
+                let op = self
+                    .state
+                    .set_head(|head| head.error = Some(reason.clone()));
                 self.cluster.commit(vec![op]).await?;
                 return Err(StackFault::Failed(format!(
-                    "{why}\nonly deletions are left; run the command again to finish them"
+                    "{reason}\nonly deletions are left; run the command again to finish them"
                 )));
             }
             return Err(fault);
@@ -309,7 +311,7 @@ impl<C: StackCluster> StackRun<'_, C> {
         status: StackStatus,
         error: Option<&str>,
     ) -> Result<(), StackFault> {
-        let error = error.map(|why| format!("{why:.4000}"));
+        let error = error.map(|reason| format!("{reason:.4000}"));
         let op = self
             .state
             .set_head(|head| (head.status, head.target, head.error) = (status, None, error));
@@ -380,9 +382,9 @@ impl<C: StackCluster> StackRun<'_, C> {
     }
 
     /// Returns to the latest revision after a failure, and says what became of the stack.
-    async fn undo(&mut self, goal: &StackGoal, why: String) -> StackFault {
+    async fn undo(&mut self, goal: &StackGoal, reason: String) -> StackFault {
         let undone = match self.rolls_back && goal.source == StackGoalSource::Template {
-            true => self.roll_back(&why).await.map(Some),
+            true => self.roll_back(&reason).await.map(Some),
             false => Ok(None),
         };
         let (status, sequel) = match undone {
@@ -406,20 +408,21 @@ impl<C: StackCluster> StackRun<'_, C> {
             ),
             Err(StackFault::Aborted(second)) => {
                 return StackFault::Aborted(format!(
-                    "{why}\nthe rollback was interrupted: {second}"
+                    "{reason}\nthe rollback was interrupted: {second}"
                 ));
             }
         };
-        match self.set_status(status, Some(&why)).await {
-            Ok(()) => StackFault::Failed(format!("{why}\n{sequel}")),
-            Err(second) => StackFault::Aborted(format!("{why}\n{second}")),
+        match self.set_status(status, Some(&reason)).await {
+            Ok(()) => StackFault::Failed(format!("{reason}\n{sequel}")),
+            Err(second) => StackFault::Aborted(format!("{reason}\n{second}")),
         }
     }
 
-    async fn roll_back(&mut self, why: &str) -> Result<u32, StackFault> {
+    async fn roll_back(&mut self, reason: &str) -> Result<u32, StackFault> {
         self.cluster
-            .report_progress(&format!("{why}; rolling back"));
-        self.set_status(StackStatus::RollingBack, Some(why)).await?;
+            .report_progress(&format!("{reason}; rolling back"));
+        self.set_status(StackStatus::RollingBack, Some(reason))
+            .await?;
         let number = self.state.current().map_or(0, |it| it.number);
         let goal = StackGoal {
             stack: self.state.revision(self.cluster, number).await?,
@@ -428,8 +431,8 @@ impl<C: StackCluster> StackRun<'_, C> {
         // These flags were given for the template's plan, which the user has seen.
         (self.options.adopt, self.options.delete_volumes) = (false, false);
         let plan = self.plan(&goal).await;
-        if let Some((_, why)) = plan.blockers.first() {
-            return Err(StackFault::Failed(why.clone()));
+        if let Some((_, reason)) = plan.blockers.first() {
+            return Err(StackFault::Failed(reason.clone()));
         }
         self.perform(plan.work).await.map(|()| number)
     }
@@ -454,10 +457,10 @@ impl<C: StackCluster> StackRun<'_, C> {
     fn failed(&self, record: &StackRecord, fault: StackFault) -> StackFault {
         let Resource { kind, name, .. } = &record.resource;
         match fault {
-            StackFault::Failed(why) => {
-                StackFault::Failed(format!("{kind} {name}: {}", self.values.scrub(&why)))
+            StackFault::Failed(reason) => {
+                StackFault::Failed(format!("{kind} {name}: {}", self.values.scrub(&reason)))
             }
-            StackFault::Aborted(why) => StackFault::Aborted(self.values.scrub(&why)),
+            StackFault::Aborted(reason) => StackFault::Aborted(self.values.scrub(&reason)),
         }
     }
 
@@ -465,7 +468,7 @@ impl<C: StackCluster> StackRun<'_, C> {
     fn resolved(&self, record: &StackRecord) -> Result<Value, StackFault> {
         let spec = &record.resource.spec;
         let is_fact = |it: &Placeholder<'_>| matches!(it, Placeholder::Fact(_));
-        let why = match placeholder::all(spec)
+        let reason = match placeholder::all(spec)
             .into_iter()
             .find(|it| self.values.get(*it).is_none())
         {
@@ -475,7 +478,7 @@ impl<C: StackCluster> StackRun<'_, C> {
             }
             Some(found) => format!("{found} has no value; apply the template with its inputs"),
         };
-        Err(self.failed(record, StackFault::Failed(why)))
+        Err(self.failed(record, StackFault::Failed(reason)))
     }
 
     async fn stage(
@@ -515,9 +518,9 @@ impl<C: StackCluster> StackRun<'_, C> {
                         .write(ResourceWriteMode::Suspend, record, &Value::Null)
                         .await
                 }
-                StackPlanWork::Write(how) => {
+                StackPlanWork::Write(mode) => {
                     self.cluster
-                        .write(*how, record, &self.resolved(record)?)
+                        .write(*mode, record, &self.resolved(record)?)
                         .await
                 }
                 StackPlanWork::Remove => self.cluster.remove(record).await,
@@ -544,14 +547,14 @@ impl<C: StackCluster> StackRun<'_, C> {
                 .observe(&work.iter().map(|(_, it)| it).collect::<Vec<_>>())
                 .await;
             let (mut ops, mut waiting, mut fault) = (Vec::new(), Vec::new(), None);
-            for (what, record) in work {
+            for (action, record) in work {
                 let (key, is_suspended) = (
                     record.resource.key(),
-                    what == StackPlanWork::Write(ResourceWriteMode::Suspend),
+                    action == StackPlanWork::Write(ResourceWriteMode::Suspend),
                 );
                 let is_removed = record.phase == StackResourcePhase::Removing && !is_suspended;
                 let health = match (live.unavailable.get(&key.0), live.resources.get(&key)) {
-                    (Some(why), _) => StackResourceHealth::Waiting(why.clone()),
+                    (Some(reason), _) => StackResourceHealth::Waiting(reason.clone()),
                     (None, None) if is_removed || is_suspended => StackResourceHealth::Ready,
                     (None, None) => StackResourceHealth::Failed(
                         "it was deleted outside the stack; apply again".to_owned(),
@@ -583,10 +586,12 @@ impl<C: StackCluster> StackRun<'_, C> {
                             self.state.set(StackRecord { phase, ..record })
                         });
                     }
-                    StackResourceHealth::Waiting(why) => waiting.push((why, (what, record))),
-                    StackResourceHealth::Failed(why) => {
+                    StackResourceHealth::Waiting(reason) => {
+                        waiting.push((reason, (action, record)))
+                    }
+                    StackResourceHealth::Failed(reason) => {
                         fault =
-                            fault.or_else(|| Some(self.failed(&record, StackFault::Failed(why))))
+                            fault.or_else(|| Some(self.failed(&record, StackFault::Failed(reason))))
                     }
                 }
             }
@@ -594,21 +599,21 @@ impl<C: StackCluster> StackRun<'_, C> {
                 self.cluster.commit(ops).await?;
             }
             fault.map_or(Ok(()), Err)?;
-            if let Some((why, (_, record))) = waiting.first() {
+            if let Some((reason, (_, record))) = waiting.first() {
                 if waited >= self.timeout {
-                    let why = self.explained(record, why).await;
-                    let why = format!(
-                        "gave up after {} s (--timeout): {why}",
+                    let reason = self.explained(record, reason).await;
+                    let reason = format!(
+                        "gave up after {} s (--timeout): {reason}",
                         self.timeout.as_secs()
                     );
-                    return Err(self.failed(record, StackFault::Failed(why)));
+                    return Err(self.failed(record, StackFault::Failed(reason)));
                 }
                 if waited >= explain_at {
                     explain_at *= 4;
-                    let why = StackFault::Failed(self.explained(record, why).await);
+                    let reason = StackFault::Failed(self.explained(record, reason).await);
                     self.cluster.report_progress(&format!(
                         "still waiting for {}",
-                        self.failed(record, why)
+                        self.failed(record, reason)
                     ));
                 }
                 let others = if waiting.len() > 1 {
@@ -620,7 +625,7 @@ impl<C: StackCluster> StackRun<'_, C> {
                     .cluster
                     .pause(&format!(
                         "{}{others}",
-                        self.failed(record, StackFault::Failed(why.clone()))
+                        self.failed(record, StackFault::Failed(reason.clone()))
                     ))
                     .await;
             }
@@ -630,9 +635,9 @@ impl<C: StackCluster> StackRun<'_, C> {
     }
 
     /// After a rollback it is too late to ask why.
-    async fn explained(&mut self, record: &StackRecord, why: &str) -> String {
+    async fn explained(&mut self, record: &StackRecord, reason: &str) -> String {
         let lines = self.cluster.explain(record).await;
-        [vec![why.to_owned()], lines].concat().join("\n  ")
+        [vec![reason.to_owned()], lines].concat().join("\n  ")
     }
 
     fn health(
@@ -654,8 +659,8 @@ impl<C: StackCluster> StackRun<'_, C> {
             watch.ready_since = None;
         }
         match &live.health {
-            StackResourceHealth::Waiting(why) if watch.failures.len() >= FAILURES_MAX => {
-                StackResourceHealth::Failed(format!("{FAILURES_MAX} tasks have failed: {why}"))
+            StackResourceHealth::Waiting(reason) if watch.failures.len() >= FAILURES_MAX => {
+                StackResourceHealth::Failed(format!("{FAILURES_MAX} tasks have failed: {reason}"))
             }
             StackResourceHealth::Ready
                 if waited < *watch.ready_since.get_or_insert(waited) + SETTLE_TIME
@@ -687,8 +692,8 @@ fn leaving(kind: StackResourceKind, live: &Observed) -> StackResourceHealth {
         {
             StackResourceHealth::Ready
         }
-        StackResourceHealth::Waiting(why) | StackResourceHealth::Failed(why) => {
-            StackResourceHealth::Waiting(why.clone())
+        StackResourceHealth::Waiting(reason) | StackResourceHealth::Failed(reason) => {
+            StackResourceHealth::Waiting(reason.clone())
         }
         StackResourceHealth::Ready => StackResourceHealth::Waiting("it is stopping".to_owned()),
     }

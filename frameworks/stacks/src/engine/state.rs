@@ -216,11 +216,11 @@ impl StackState {
         }
         let all = self.head.iter().flat_map(|head| &head.revisions);
         let Some(revision) = all.clone().find(|it| it.number == number) else {
-            let kept: Vec<_> = all.map(|it| it.number.to_string()).collect();
+            let stored: Vec<_> = all.map(|it| it.number.to_string()).collect();
             return Err(StackFault::Failed(format!(
                 "stack {} has no revision {number}; it has [{}]",
                 self.name,
-                kept.join(", ")
+                stored.join(", ")
             )));
         };
         let mut resources = BTreeMap::new();

@@ -173,16 +173,16 @@ pub fn read_text(path: &Path, len_max: usize) -> Result<String, TemplateFileErro
 
 impl TemplateContext {
     /// A path of the template's machine. Anything else blocks the apply.
-    pub(super) fn local(&self, line: usize, place: &str) -> Option<PathBuf> {
-        if place.contains("://") {
+    pub(super) fn local(&self, line: usize, location: &str) -> Option<PathBuf> {
+        if location.contains("://") {
             self.block(
                 line,
-                format!("the code is at {place:.200}; download it, and give its local path"),
+                format!("the code is at {location:.200}; download it, and give its local path"),
             );
-        } else if placeholder::has_secret(place) {
+        } else if placeholder::has_secret(location) {
             self.refuse(line, "a path cannot be secret");
-        } else if !placeholder::is_missing(place) {
-            return Some(self.settings.directory.join(place));
+        } else if !placeholder::is_missing(location) {
+            return Some(self.settings.directory.join(location));
         }
         None
     }

@@ -51,10 +51,10 @@ impl<'a> TemplateFields<'a> {
     /// `path` names the map in messages. Null is an empty map.
     pub(super) fn of(cx: &'a TemplateContext, path: &str, node: &TemplateNode) -> Self {
         if node.as_map().is_none() && !node.is_null() && !is_unknown(node) {
-            let what = if path.is_empty() { "this" } else { path };
+            let display_path = if path.is_empty() { "this" } else { path };
             cx.refuse(
                 node.line,
-                format!("{what} must be a map of names and values"),
+                format!("{display_path} must be a map of names and values"),
             );
         }
         let path = if path.is_empty() {
@@ -72,7 +72,7 @@ impl<'a> TemplateFields<'a> {
         }
     }
 
-    pub(super) fn has(&self, key: &str) -> bool {
+    pub(super) fn contains(&self, key: &str) -> bool {
         self.map.get(key).is_some_and(|value| !value.is_null())
     }
 
@@ -114,13 +114,13 @@ impl<'a> TemplateFields<'a> {
     ) -> Option<T> {
         let value = read(node);
         if value.is_none() && !is_unknown(node) {
-            let given = node.as_str().map_or_else(
+            let actual = node.as_str().map_or_else(
                 || "a list or map".to_owned(),
                 |text| format!("\"{text:.100}\""),
             );
             self.cx.refuse(
                 node.line,
-                format!("{}{key} is {given}; use {wanted}", self.path),
+                format!("{}{key} is {actual}; use {wanted}", self.path),
             );
         }
         value
@@ -141,7 +141,7 @@ impl<'a> TemplateFields<'a> {
     }
 
     pub(super) fn require(&self, key: &str) {
-        if !self.has(key) {
+        if !self.contains(key) {
             self.cx
                 .refuse(self.line, format!("{}{key} is missing; add it", self.path));
         }
@@ -160,7 +160,7 @@ impl<'a> TemplateFields<'a> {
         self.typed(key, "a number, 0 or more", |node| number_in(node.as_str()?))
     }
 
-    pub(super) fn whole(&mut self, key: &str) -> Option<u32> {
+    pub(super) fn integer(&mut self, key: &str) -> Option<u32> {
         self.typed(key, "a whole number, 0 or more", |node| {
             whole_in(number_in(node.as_str()?)?)
         })
@@ -213,29 +213,29 @@ impl<'a> TemplateFields<'a> {
     }
 
     /// Reports these properties as without effect.
-    pub(super) fn ignore(&mut self, keys: &[&str], why: &str) {
-        let mut given: Vec<_> = keys
+    pub(super) fn ignore(&mut self, keys: &[&str], reason: &str) {
+        let mut present: Vec<_> = keys
             .iter()
             .filter_map(|key| Some((self.take(key)?.line, *key)))
             .collect();
-        given.sort_unstable();
-        let names: Vec<_> = given
+        present.sort_unstable();
+        let names: Vec<_> = present
             .iter()
             .map(|(_, key)| format!("{}{key:.100}", self.path))
             .collect();
-        if let Some((line, _)) = given.first() {
+        if let Some((line, _)) = present.first() {
             self.cx
-                .no_effect(*line, format!("{}: {why}", names.join(", ")));
+                .no_effect(*line, format!("{}: {reason}", names.join(", ")));
         }
     }
 
-    pub(super) fn ignore_rest(&mut self, why: &str) {
+    pub(super) fn ignore_rest(&mut self, reason: &str) {
         let keys: Vec<_> = self.map.keys().cloned().collect();
-        self.ignore(&keys.iter().map(|key| &**key).collect::<Vec<_>>(), why);
+        self.ignore(&keys.iter().map(|key| &**key).collect::<Vec<_>>(), reason);
     }
 
     /// Refuses these properties with a reason, unless they are empty or false.
-    pub(super) fn reject(&mut self, keys: &[&str], why: &str) {
+    pub(super) fn reject(&mut self, keys: &[&str], reason: &str) {
         for key in keys {
             let value = self.node(key);
             let is_empty =
@@ -243,7 +243,7 @@ impl<'a> TemplateFields<'a> {
             if !is_empty && value.as_flag() != Some(false) {
                 self.cx.refuse(
                     value.line,
-                    format!("{}{key} is not supported: {why}", self.path),
+                    format!("{}{key} is not supported: {reason}", self.path),
                 );
             }
         }

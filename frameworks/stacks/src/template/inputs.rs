@@ -75,7 +75,7 @@ impl TemplateInputs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TemplateInputType {
     Text,
-    Whole,
+    Integer,
     Number,
     Flag,
     Size,
@@ -100,11 +100,11 @@ pub(super) struct TemplateInput<'a> {
 
 impl TemplateContext {
     /// The value that the user supplied for this name.
-    pub(super) fn given(&self, name: &str) -> Option<TemplateNode> {
+    pub(super) fn supplied_input(&self, name: &str) -> Option<TemplateNode> {
         self.requested_inputs.borrow_mut().insert(name.to_owned());
         let value = self.settings.inputs.0.get(name)?;
-        if let Some(why) = value.as_str().and_then(crate::placeholder::reserved) {
-            return Some(self.invalid(0, why));
+        if let Some(reason) = value.as_str().and_then(crate::placeholder::reserved) {
+            return Some(self.invalid(0, reason));
         }
         Some(value).filter(|value| !value.is_null()).cloned()
     }
@@ -113,9 +113,9 @@ impl TemplateContext {
 impl TemplateInput<'_> {
     pub(super) fn value(&self, cx: &TemplateContext) -> TemplateNode {
         let (name, line) = (self.name, self.line);
-        let given = cx.given(name);
-        let is_given = given.is_some();
-        let Some(raw) = given.or_else(|| self.default.clone()) else {
+        let supplied = cx.supplied_input(name);
+        let is_given = supplied.is_some();
+        let Some(raw) = supplied.or_else(|| self.default.clone()) else {
             if !self.is_required {
                 return TemplateNode::default();
             }
@@ -127,7 +127,7 @@ impl TemplateInput<'_> {
             );
             return TemplateNode::text(line, Placeholder::Input(name).to_string());
         };
-        let shown = match raw.as_str() {
+        let description = match raw.as_str() {
             Some(text) if !self.is_secret => format!("the value \"{text:.100}\""),
             _ => "the value".to_owned(),
         };
@@ -136,7 +136,7 @@ impl TemplateInput<'_> {
             Err(wanted) => {
                 return cx.invalid(
                     line,
-                    format!("{shown} is not {wanted}; pass --input {name}=VALUE"),
+                    format!("{description} is not {wanted}; pass --input {name}=VALUE"),
                 );
             }
         };
@@ -163,7 +163,9 @@ impl TemplateInput<'_> {
                     cx.report(
                         severity,
                         line,
-                        format!("{shown} violates {rule}{allowed}; pass --input {name}=VALUE"),
+                        format!(
+                            "{description} violates {rule}{allowed}; pass --input {name}=VALUE"
+                        ),
                     );
                 }
                 None => cx.no_effect(
@@ -191,7 +193,7 @@ impl TemplateInput<'_> {
             (TemplateInputType::Text, text) => text
                 .map(|text| TemplateNode::text(line, text))
                 .ok_or("a text"),
-            (TemplateInputType::Whole, _) => {
+            (TemplateInputType::Integer, _) => {
                 checked(|text| text.parse::<i64>().is_ok()).ok_or("a whole number")
             }
             (TemplateInputType::Number, _) => {

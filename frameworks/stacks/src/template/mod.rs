@@ -182,17 +182,17 @@ fn document(cx: &TemplateContext, text: &str) -> Option<Front> {
     warnings
         .into_iter()
         .for_each(|(line, warning)| cx.note(line, warning.to_string()));
-    let has = |key: &str| root.as_map().and_then(|map| map.get(key));
-    let front = if let Some(version) = has("heat_template_version") {
+    let section = |key: &str| root.as_map().and_then(|map| map.get(key));
+    let front = if let Some(version) = section("heat_template_version") {
         cx.refuse(version.line, "this is a Heat template, whose resources are OpenStack's servers, networks and volumes. Allotment provisions no virtual machines: describe workloads in TOSCA or CloudFormation, and get machines from a pool with the provider openstack");
         return None;
-    } else if has("tosca_definitions_version")
-        .or_else(|| has("topology_template"))
+    } else if section("tosca_definitions_version")
+        .or_else(|| section("topology_template"))
         .is_some()
     {
         tosca::read(cx, &root)
-    } else if has("Resources")
-        .or_else(|| has("AWSTemplateFormatVersion"))
+    } else if section("Resources")
+        .or_else(|| section("AWSTemplateFormatVersion"))
         .is_some()
     {
         cloudformation::read(cx, &root)
@@ -201,14 +201,14 @@ fn document(cx: &TemplateContext, text: &str) -> Option<Front> {
         return None;
     };
     cx.enter("");
-    let asked = cx.requested_inputs.borrow();
+    let requested = cx.requested_inputs.borrow();
     for name in cx
         .settings
         .inputs
         .names()
-        .filter(|name| !asked.contains(*name))
+        .filter(|name| !requested.contains(*name))
     {
-        let known: Vec<&str> = asked.iter().map(String::as_str).collect();
+        let known: Vec<&str> = requested.iter().map(String::as_str).collect();
         let known = if known.is_empty() {
             "none".to_owned()
         } else {
@@ -267,7 +267,7 @@ fn check(cx: &TemplateContext, resources: &[Resource]) {
         secrets.extend(resource.secrets(&path));
     }
     cx.enter("");
-    for (what, n, limit) in [
+    for (noun, n, limit) in [
         ("resources", resources.len(), RESOURCES_MAX),
         ("bytes of definitions", total, STACK_LEN_MAX),
         ("secret values", secrets.len(), SECRETS_MAX),
@@ -275,7 +275,7 @@ fn check(cx: &TemplateContext, resources: &[Resource]) {
         if n > limit {
             cx.refuse(
                 0,
-                format!("the stack has {n} {what}, and the limit is {limit}; split it"),
+                format!("the stack has {n} {noun}, and the limit is {limit}; split it"),
             );
         }
     }

@@ -47,29 +47,33 @@ pub(super) fn name(
     cx: &TemplateContext,
     kind: StackResourceKind,
     id: &str,
-    given: Option<&TemplateNode>,
+    explicit_name: Option<&TemplateNode>,
 ) -> String {
     let stack = &cx.settings.stack;
-    let line = given.map_or(0, |node| node.line);
-    let given = given.filter(|node| !node.is_null()).and_then(|node| {
-        let text = node
-            .as_str()
-            .filter(|text| placeholder::within(text).next().is_none());
-        if text.is_none() && !node.as_str().is_some_and(placeholder::is_missing) {
-            cx.refuse(
-                line,
-                "a name must be a text that is neither secret nor known only after apply",
-            );
-        }
-        text
-    });
-    match (kind, given) {
+    let line = explicit_name.map_or(0, |node| node.line);
+    let explicit_name = explicit_name
+        .filter(|node| !node.is_null())
+        .and_then(|node| {
+            let text = node
+                .as_str()
+                .filter(|text| placeholder::within(text).next().is_none());
+            if text.is_none() && !node.as_str().is_some_and(placeholder::is_missing) {
+                cx.refuse(
+                    line,
+                    "a name must be a text that is neither secret nor known only after apply",
+                );
+            }
+            text
+        });
+    match (kind, explicit_name) {
         (StackResourceKind::App, Some(path)) if path.starts_with('/') => {
             path.trim_end_matches('/').to_owned()
         }
         (StackResourceKind::App, Some(path)) => format!("/{stack}/{}", path.trim_end_matches('/')),
         (StackResourceKind::App, None) => format!("/{stack}/{}", slug(id)),
-        (StackResourceKind::Job, given) => format!("{stack}/{}", given.unwrap_or(id)),
+        (StackResourceKind::Job, explicit_name) => {
+            format!("{stack}/{}", explicit_name.unwrap_or(id))
+        }
         (_, Some(name)) => name.to_owned(),
         (StackResourceKind::Team | StackResourceKind::Quota, None) => slug(id),
         (StackResourceKind::Pool, None) => stack.derive(&slug(id), 32),
@@ -106,8 +110,8 @@ pub(super) fn attribute(kind: StackResourceKind, name: &str, attribute: &str) ->
 /// Creates the resource that is being read, from its evaluated properties.
 pub(super) fn read(cx: &TemplateContext, kind: StackResourceKind, properties: &TemplateNode) {
     let mut f = TemplateFields::of(cx, "", properties);
-    let (line, given) = (f.line, f.take(name_key(kind)));
-    let name = name(cx, kind, &cx.subject(), given.as_ref());
+    let (line, explicit_name) = (f.line, f.take(name_key(kind)));
+    let name = name(cx, kind, &cx.subject(), explicit_name.as_ref());
     match kind {
         StackResourceKind::Team => team(cx, name, f),
         StackResourceKind::Quota => {
@@ -236,7 +240,7 @@ fn typed<T: DeserializeOwned>(cx: &TemplateContext, f: &mut TemplateFields<'_>) 
 
 fn team(cx: &TemplateContext, name: String, mut f: TemplateFields<'_>) {
     let members = f
-        .has("members")
+        .contains("members")
         .then(|| f.texts("members").into_iter().collect());
     let is_plain = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '-');
     if !name.starts_with(|c: char| c.is_ascii_lowercase())
@@ -259,7 +263,7 @@ fn team(cx: &TemplateContext, name: String, mut f: TemplateFields<'_>) {
 fn quota(cx: &TemplateContext, role: String, f: &mut TemplateFields<'_>) -> bool {
     let is_set = ["limit", "guarantee", "weight"]
         .iter()
-        .any(|key| f.has(key));
+        .any(|key| f.contains(key));
     let thousandths = |amount: f64| (amount * 1000.0).round() / 1000.0;
     let [limit, guarantee] = ["limit", "guarantee"].map(|key| {
         let node = f.node(key);
@@ -304,15 +308,15 @@ fn quota(cx: &TemplateContext, role: String, f: &mut TemplateFields<'_>) -> bool
 }
 
 pub(super) fn pool(cx: &TemplateContext, line: usize, name: String, spec: &PoolSpec) {
-    let valid = spec.validate().or_else(|why| {
+    let valid = spec.validate().or_else(|error| {
         if cx.has_missing_inputs.get() {
             Ok(())
         } else {
-            Err(why)
+            Err(error)
         }
     });
-    if let Err(why) = pools::check_name("pool", &name).and(valid) {
-        cx.refuse(line, why.to_string());
+    if let Err(error) = pools::check_name("pool", &name).and(valid) {
+        cx.refuse(line, error.to_string());
     }
     cx.create(StackResourceKind::Pool, name, json!(spec));
 }
@@ -391,11 +395,15 @@ pub(super) fn function(cx: &TemplateContext, line: usize, name: String, mut func
         .insert(OWNER_LABEL.to_owned(), stack.to_string());
     function.role = function.role.or_else(|| stack.team().map(str::to_owned));
     let spec = json!(function);
-    let valid = function
-        .validate()
-        .or_else(|why| if lacks_input(&spec) { Ok(()) } else { Err(why) });
-    if let Err(why) = definition::check_name(&name).and(valid) {
-        cx.refuse(line, why.to_string());
+    let valid = function.validate().or_else(|error| {
+        if lacks_input(&spec) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    });
+    if let Err(error) = definition::check_name(&name).and(valid) {
+        cx.refuse(line, error.to_string());
     }
     cx.create(StackResourceKind::Function, name, spec);
 }
@@ -424,7 +432,7 @@ fn job(cx: &TemplateContext, f: &mut TemplateFields<'_>) -> StackJob {
             ..StackJob::default()
         };
     }
-    if !f.has("image") {
+    if !f.contains("image") {
         f.require("command");
     }
     let command = f.node("command");
@@ -443,11 +451,11 @@ fn job(cx: &TemplateContext, f: &mut TemplateFields<'_>) -> StackJob {
         force_pull: f.flag("force_pull").unwrap_or(false),
         cpus: f.number("cpus"),
         mem: f.size("mem"),
-        gpus: f.whole("gpus"),
+        gpus: f.integer("gpus"),
         env: f.pairs("env"),
         uris: f.texts("uris"),
-        retries: f.whole("retries"),
-        count: f.whole("count"),
+        retries: f.integer("retries"),
+        count: f.integer("count"),
     };
     check_job(cx, f.line, &job);
     job

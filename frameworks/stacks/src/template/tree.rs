@@ -340,14 +340,14 @@ pub(super) fn parse(text: &str) -> Result<(TemplateNode, Vec<Remark>), Remark> {
     let too_deep = |line| (line, TemplateYamlError::TooDeep);
     for event in Parser::new_from_str_with_options(&with_quoted_hyphens(text), options) {
         let (event, span) = event.map_err(|error| {
-            let place = error.marker();
+            let position = error.marker();
             let no_break_space = text.lines().position(|line| line.contains('\u{a0}'));
             let syntax = TemplateYamlError::Syntax {
-                column: place.col() + 1,
+                column: position.col() + 1,
                 detail: error.info().to_string(),
                 no_break_space_line: no_break_space.map(|at| at + 1),
             };
-            (place.line(), syntax)
+            (position.line(), syntax)
         })?;
         let (line, is_map) = (span.start.line(), matches!(event, Event::MappingStart(..)));
         let (node, anchor) = match event {

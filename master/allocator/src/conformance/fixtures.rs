@@ -35,8 +35,8 @@ pub(super) fn resources(text: &str) -> Resources {
     text.parse().expect(VALID)
 }
 
-pub(super) fn amounts(of: &[(ResourceName, u64)]) -> Amounts {
-    let positive = of.iter().filter(|(_, units)| *units > 0);
+pub(super) fn amounts(entries: &[(ResourceName, u64)]) -> Amounts {
+    let positive = entries.iter().filter(|(_, units)| *units > 0);
     positive
         .map(|(name, units)| (name.clone(), Fixed::units(*units)))
         .collect()
@@ -215,14 +215,14 @@ pub(super) fn framework(
     }
 }
 
-/// Selects a part of `of`. Indivisible resources are taken whole or not at all.
-pub(super) fn part(of: &Resources, part: u8) -> Resources {
-    let in_both = |asked: Resources| of.minus(&of.minus(&asked));
+/// Selects a part of `resources_held`. Indivisible resources are taken whole or not at all.
+pub(super) fn part(resources_held: &Resources, part: u8) -> Resources {
+    let in_both = |requested: Resources| resources_held.minus(&resources_held.minus(&requested));
     match part {
-        0 => of.clone(),
+        0 => resources_held.clone(),
         1 => in_both(resources("cpus:1; mem:512")),
         2 => in_both(resources("mem:700; ports:[31000-31003, 2-2]; tags:{b}")),
-        3 => of
+        3 => resources_held
             .iter()
             .filter(|(_, lot, _)| !lot.is_unchoppable() && !lot.is_shared())
             .fold(Resources::EMPTY, |half, (name, lot, value)| match value {
@@ -232,15 +232,15 @@ pub(super) fn part(of: &Resources, part: u8) -> Resources {
                 }
                 ResourceValue::Ranges(_) | ResourceValue::Set(_) => half,
             }),
-        4 => of.filter(|_, lot| !lot.is_plain()),
+        4 => resources_held.filter(|_, lot| !lot.is_plain()),
         // Far more than any agent has.
         _ => resources("cpus:100; mem:100000; disk:99; gpus:9; ports:[1-65535]; tags:{a,z}"),
     }
 }
 
-pub(super) fn recovery(how: u8) -> Recovery {
+pub(super) fn recovery(choice: u8) -> Recovery {
     let secs = |n| Duration::from_secs(n);
-    let refuse_for = match how / 8 % 8 {
+    let refuse_for = match choice / 8 % 8 {
         0 | 1 => Duration::ZERO,
         2 => secs(1),
         3 => secs(2),
@@ -248,7 +248,7 @@ pub(super) fn recovery(how: u8) -> Recovery {
         6 => secs(60),
         _ => Duration::MAX,
     };
-    match how % 8 {
+    match choice % 8 {
         0 | 1 => Recovery::Ended,
         2 => Recovery::Rescinded,
         n => Recovery::Declined {

@@ -79,11 +79,11 @@ impl ConformanceModel {
         }
         let capabilities = framework.spec.capabilities;
         for (name, lot, value) in granted.iter() {
-            let whole = free.get(name, lot) == Some(value);
+            let is_entire = free.get(name, lot) == Some(value);
             let allowed = lot.is_open_to(&client.1)
                 && (!lot.is_revocable() || capabilities.revocable)
-                && (!lot.is_shared() || (capabilities.shared && whole))
-                && (!lot.is_unchoppable() || whole)
+                && (!lot.is_shared() || (capabilities.shared && is_entire))
+                && (!lot.is_unchoppable() || is_entire)
                 && (lot.reservations().len() < 2 || capabilities.reservation_refinement);
             if !allowed {
                 return refuse(format!(

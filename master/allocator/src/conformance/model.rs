@@ -320,14 +320,14 @@ impl ConformanceModel {
         };
         for grant in &spec.used {
             let total = &spec.total;
-            let mut there = intersection(
+            let mut available = intersection(
                 &agent.free(),
                 &grant.resources.filter(|_, lot| !lot.is_shared()),
             );
             let copies = |name: &_, lot: &_| total.get(name, lot).is_some();
             let shared = grant.resources.filter(|_, lot| lot.is_shared());
-            there.add(&shared.filter(copies));
-            agent.hold((grant.framework.clone(), grant.role.clone()), &there);
+            available.add(&shared.filter(copies));
+            agent.hold((grant.framework.clone(), grant.role.clone()), &available);
         }
         self.agents.insert(id.clone(), agent);
     }
@@ -353,14 +353,14 @@ impl ConformanceModel {
                 refused,
                 until: now + refuse_for,
             });
-            let ours = |f: &ModelFilter| f.client == client && f.agent == *id;
-            let same = self.filters.iter().filter(|f| ours(f));
+            let is_matching = |f: &ModelFilter| f.client == client && f.agent == *id;
+            let same = self.filters.iter().filter(|f| is_matching(f));
             let soonest = same.clone().map(|f| f.until).min();
             if same.count() > FILTERS_MAX {
                 let at = self
                     .filters
                     .iter()
-                    .position(|f| ours(f) && Some(f.until) == soonest);
+                    .position(|f| is_matching(f) && Some(f.until) == soonest);
                 at.map(|at| self.filters.remove(at));
             }
         }
@@ -429,16 +429,16 @@ pub(super) fn bundles_of(resources: &Resources, bundle: &Amounts) -> Option<u32>
             ResourceValue::Set(_) => return None,
         };
     }
-    let asked = bundle.iter().filter(|(_, each)| !each.is_zero());
-    let asked: BTreeMap<&str, u64> = asked
+    let requested = bundle.iter().filter(|(_, each)| !each.is_zero());
+    let requested: BTreeMap<&str, u64> = requested
         .map(|(n, each)| (n.as_str(), each.thousandths()))
         .collect();
-    let (first, each) = asked.iter().next()?;
+    let (first, each) = requested.iter().next()?;
     let bundles = sums.get(first)? / each;
     let product = |each: &u64| each.checked_mul(bundles);
-    let whole = sums.len() == asked.len()
+    let is_complete = sums.len() == requested.len()
         && sums
             .iter()
-            .all(|(name, sum)| asked.get(name).and_then(product) == Some(*sum));
-    u32::try_from(bundles).ok().filter(|_| whole)
+            .all(|(name, sum)| requested.get(name).and_then(product) == Some(*sum));
+    u32::try_from(bundles).ok().filter(|_| is_complete)
 }

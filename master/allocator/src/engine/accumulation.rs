@@ -47,7 +47,7 @@ struct AccumulationUnderReview {
     /// Its index among its client's accumulations, oldest first.
     index: usize,
     /// The total size of the client's newer accumulations.
-    later_total: ScalarSums,
+    newer_total: ScalarSums,
 }
 
 /// The current accumulations, and the clients that may need one.
@@ -88,7 +88,7 @@ impl Accumulations {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
-        self.expiries.first().map(|(at, _)| *at)
+        self.expiries.first().map(|(until, _)| *until)
     }
 }
 
@@ -109,35 +109,37 @@ impl AllocatorState {
         agent: SlabSlot,
         size: SharedTaskSize,
     ) {
-        let before = self.accumulations.under_review.take();
-        let before = before.filter(|r| (r.agent, r.entry.client) == (agent, client));
+        let previous = self.accumulations.under_review.take();
+        let previous = previous.filter(|r| (r.agent, r.entry.client) == (agent, client));
         let entry = AccumulationEntry {
             client,
             size,
             free_when_decided: InternedBundle::clone(&self.agents[agent].free),
-            since: before.as_ref().map_or(now, |reviewed| reviewed.entry.since),
+            since: previous
+                .as_ref()
+                .map_or(now, |reviewed| reviewed.entry.since),
             until: now + self.settings.hole_timeout,
         };
-        self.insert_accumulation(agent, entry, before.map(|reviewed| reviewed.index));
+        self.insert_accumulation(agent, entry, previous.map(|reviewed| reviewed.index));
     }
 
-    /// Inserts an accumulation at index `at` among its client's, or last if `None`.
+    /// Inserts an accumulation at index `index` among its client's, or last if `None`.
     fn insert_accumulation(
         &mut self,
         agent: SlabSlot,
         entry: AccumulationEntry,
-        at: Option<usize>,
+        index: Option<usize>,
     ) {
         let size = &entry.size;
-        let state = &mut self.clients[entry.client];
-        if let Some(subscription) = &mut state.subscription {
-            let at = at
+        let client_state = &mut self.clients[entry.client];
+        if let Some(subscription) = &mut client_state.subscription {
+            let index = index
                 .unwrap_or(subscription.accumulation_agents.len())
                 .min(subscription.accumulation_agents.len());
-            subscription.accumulation_agents.insert(at, agent);
+            subscription.accumulation_agents.insert(index, agent);
         }
-        state.accumulating.add(&size.scalars);
-        let role = state.role;
+        client_state.accumulating.add(&size.scalars);
+        let role = client_state.role;
         self.roles.update_accumulating(role, &size.scalars, true);
         *self.accumulations.by_role.entry(role).or_default() += 1;
         self.accumulations.expiries.insert((entry.until, agent));
@@ -161,12 +163,14 @@ impl AllocatorState {
     fn remove_accumulation(&mut self, agent: SlabSlot) -> Option<AccumulationEntry> {
         let entry = self.accumulations.by_agent.remove(&agent)?;
         self.accumulations.expiries.remove(&(entry.until, agent));
-        let state = &mut self.clients[entry.client];
-        if let Some(subscription) = &mut state.subscription {
-            subscription.accumulation_agents.retain(|at| *at != agent);
+        let client_state = &mut self.clients[entry.client];
+        if let Some(subscription) = &mut client_state.subscription {
+            subscription
+                .accumulation_agents
+                .retain(|other_agent| *other_agent != agent);
         }
-        state.accumulating.subtract(&entry.size.scalars);
-        let role = state.role;
+        client_state.accumulating.subtract(&entry.size.scalars);
+        let role = client_state.role;
         self.roles
             .update_accumulating(role, &entry.size.scalars, false);
         if let Some(n) = self.accumulations.by_role.get_mut(&role) {
@@ -204,7 +208,7 @@ impl AllocatorState {
         if subscription.accumulation_agents.is_empty() {
             return;
         }
-        let mut left: Vec<(&SharedTaskSize, usize)> =
+        let mut unmatched_tasks: Vec<(&SharedTaskSize, usize)> =
             match (&subscription.demand, &subscription.pending) {
                 (Some(demand), _) if demand.demand.hole => {
                     vec![(&demand.size, demand.remaining as usize)]
@@ -216,8 +220,8 @@ impl AllocatorState {
         let mut surplus = subscription.accumulation_agents.clone();
         surplus.retain(|agent| {
             let size = self.accumulation_size(*agent);
-            let mut places = left.iter_mut();
-            match places.find(|(of, n)| *n > 0 && size == Some(*of)) {
+            let mut vacancies = unmatched_tasks.iter_mut();
+            match vacancies.find(|(task_size, n)| *n > 0 && size == Some(*task_size)) {
                 Some((_, n)) => {
                     *n -= 1;
                     false
@@ -256,29 +260,29 @@ impl AllocatorState {
         if entry.free_when_decided.contains(&free.resources) {
             return false;
         }
-        let case = self.candidate(now, AllocationPhase::FairShare, agent, entry.client);
-        let fits = case.is_some_and(|case| {
-            self.eligible_resources(&case, &mut QuotaCut::default())
+        let candidate = self.candidate(now, AllocationPhase::FairShare, agent, entry.client);
+        let fits = candidate.is_some_and(|candidate| {
+            self.eligible_resources(&candidate, &mut QuotaCut::default())
                 .is_ok()
         });
         // No review is needed: the accumulation stays, so that its client gets the grant.
         if fits {
-            let seen = InternedBundle::clone(free);
+            let current_free = InternedBundle::clone(free);
             if let Some(entry) = self.accumulations.by_agent.get_mut(&agent) {
-                entry.free_when_decided = seen;
+                entry.free_when_decided = current_free;
             }
             return false;
         }
         let agents = self.clients[entry.client]
             .subscription
             .as_ref()
-            .map(|w| &w.accumulation_agents);
+            .map(|subscription| &subscription.accumulation_agents);
         let mut others = agents.into_iter().flatten();
         let index = others.by_ref().take_while(|index| **index != agent).count();
-        let mut later_total = ScalarSums::default();
+        let mut newer_total = ScalarSums::default();
         for other in others {
             if let Some(size) = self.accumulation_size(*other) {
-                later_total.add(&size.scalars);
+                newer_total.add(&size.scalars);
             }
         }
         let entry = self.remove_accumulation(agent);
@@ -286,7 +290,7 @@ impl AllocatorState {
             agent,
             entry,
             index,
-            later_total,
+            newer_total,
         });
         true
     }
@@ -328,17 +332,20 @@ impl AllocatorState {
 
     /// Updates the client's membership in the set of waiting clients.
     pub(crate) fn update_waiting(&mut self, client: SlabSlot) {
-        let state = &self.clients[client];
-        let waits =
-            state.sort_key.is_some() && state.subscription.as_ref().is_some_and(|w| w.may_wait());
-        let list = &mut self.accumulations;
-        list.waiting.grow(client as usize + 1);
-        if list.waiting.contains(client as usize) != waits {
-            list.waiting.set(client as usize, waits);
-            list.n_waiting = if waits {
-                list.n_waiting + 1
+        let client_state = &self.clients[client];
+        let waits = client_state.sort_key.is_some()
+            && client_state
+                .subscription
+                .as_ref()
+                .is_some_and(|subscription| subscription.may_wait());
+        let accumulations = &mut self.accumulations;
+        accumulations.waiting.grow(client as usize + 1);
+        if accumulations.waiting.contains(client as usize) != waits {
+            accumulations.waiting.set(client as usize, waits);
+            accumulations.n_waiting = if waits {
+                accumulations.n_waiting + 1
             } else {
-                list.n_waiting - 1
+                accumulations.n_waiting - 1
             };
         }
     }
@@ -358,10 +365,10 @@ impl AllocatorState {
         agent: SlabSlot,
         client: SlabSlot,
     ) -> Option<&SharedTaskSize> {
-        let list = &self.accumulations;
-        let entry = match &list.under_review {
+        let accumulations = &self.accumulations;
+        let entry = match &accumulations.under_review {
             Some(reviewed) if reviewed.agent == agent => Some(&reviewed.entry),
-            _ => list.by_agent.get(&agent),
+            _ => accumulations.by_agent.get(&agent),
         };
         let entry = entry.filter(|entry| entry.client == client);
         entry.map(|entry| &entry.size)
@@ -372,7 +379,7 @@ impl AllocatorState {
     pub(crate) fn accumulating_after_reviewed(&self, client: SlabSlot) -> Option<&ScalarSums> {
         let reviewed = self.accumulations.under_review.as_ref();
         let reviewed = reviewed.filter(|reviewed| reviewed.entry.client == client);
-        reviewed.map(|reviewed| &reviewed.later_total)
+        reviewed.map(|reviewed| &reviewed.newer_total)
     }
 
     pub(crate) const fn is_under_review(&self) -> bool {
@@ -387,19 +394,20 @@ impl AllocatorState {
     /// The current accumulations, sorted by agent.
     pub(crate) fn all_accumulations(&self) -> Vec<AccumulationProgress> {
         let agents = self.accumulations.by_agent.keys();
-        let mut all: Vec<AccumulationProgress> = agents
+        let mut accumulations: Vec<AccumulationProgress> = agents
             .filter_map(|agent| self.accumulation_on(*agent))
             .collect();
-        all.sort_by(|a, b| a.accumulation.agent.cmp(&b.accumulation.agent));
-        all
+        accumulations.sort_by(|a, b| a.accumulation.agent.cmp(&b.accumulation.agent));
+        accumulations
     }
 
     /// The accumulation on an agent, if any.
     pub(crate) fn accumulation_on(&self, agent: SlabSlot) -> Option<AccumulationProgress> {
         let entry = self.accumulations.by_agent.get(&agent)?;
-        let state = &self.clients[entry.client];
-        let case = self.candidate(entry.since, AllocationPhase::FairShare, agent, entry.client)?;
-        let free = self.accumulable_part(&case, &case.agent.free.resources);
+        let client_state = &self.clients[entry.client];
+        let candidate =
+            self.candidate(entry.since, AllocationPhase::FairShare, agent, entry.client)?;
+        let free = self.accumulable_part(&candidate, &candidate.agent.free.resources);
         let gathered_amounts = entry.size.amounts.iter().map(|(name, amount)| {
             let free = fixed(divisible_amount(&free, name));
             (name.clone(), free.min(*amount))
@@ -409,7 +417,7 @@ impl AllocatorState {
             since: entry.since,
             accumulation: Accumulation {
                 agent: self.agents[agent].id.clone(),
-                framework: self.frameworks[state.framework].id.clone(),
+                framework: self.frameworks[client_state.framework].id.clone(),
                 role: self.role_of(entry.client)?.clone(),
                 bundle: entry.size.amounts.clone(),
                 until: entry.until,

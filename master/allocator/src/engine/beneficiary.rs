@@ -77,17 +77,20 @@ impl AllocatorState {
 
     /// The waiting clients that may take precedence over `client`.
     fn waiting_rivals(&self, client: SlabSlot) -> Vec<SlabSlot> {
-        let list = &self.accumulations;
-        if list.n_waiting() <= COMPARED_MAX {
-            return list.waiting().filter(|other| *other != client).collect();
+        let accumulations = &self.accumulations;
+        if accumulations.n_waiting() <= COMPARED_MAX {
+            return accumulations
+                .waiting()
+                .filter(|other| *other != client)
+                .collect();
         }
         let mut compared = Vec::new();
-        self.walk(ChildFilter::All, &mut |other, _| {
+        self.walk_clients(ChildFilter::All, &mut |other, _| {
             // Clients after it in the order cannot take precedence.
             if other == client || compared.len() == COMPARED_MAX {
                 return WalkControl::Stop;
             }
-            if list.is_waiting(other) {
+            if accumulations.is_waiting(other) {
                 compared.push(other);
             }
             WalkControl::Next
@@ -128,10 +131,11 @@ impl AllocatorState {
         {
             return false;
         }
-        let state = &self.agents[agent];
-        let filtered_until = state
-            .filters
-            .blocked_until(now, client, &state.free.resources);
+        let agent_state = &self.agents[agent];
+        let filtered_until =
+            agent_state
+                .filters
+                .blocked_until(now, client, &agent_state.free.resources);
         if filtered_until.is_some_and(|until| until > now + self.settings.hole_timeout) {
             // The client's filter on this agent outlasts any accumulation.
             return false;
@@ -140,7 +144,7 @@ impl AllocatorState {
         // than twice as much here, the accumulation is unlikely to complete soon and gets a smaller
         // budget.
         let mut divisor = 1;
-        let others = self.held_by_higher_shares(agent, client);
+        let held_by_others = self.held_by_higher_shares(agent, client);
         for (name, missing) in missing {
             let Some(kind) = self
                 .bundles
@@ -150,7 +154,7 @@ impl AllocatorState {
             else {
                 continue;
             };
-            let reclaimable = others.get(kind);
+            let reclaimable = held_by_others.get(kind);
             if reclaimable == 0 {
                 return false;
             }
@@ -184,8 +188,8 @@ impl AllocatorState {
         }
         let percent = u128::from(self.settings.kept_percent);
         let fits = |(kind, amount): &(ResourceKind, u128)| {
-            let all = (accumulating.get(*kind) + amount) * 100 * divisor;
-            all <= self.totals.all(*kind) * percent
+            let scaled_total = (accumulating.get(*kind) + amount) * 100 * divisor;
+            scaled_total <= self.totals.all(*kind) * percent
         };
         size.iter().all(fits)
     }

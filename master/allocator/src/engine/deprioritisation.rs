@@ -92,9 +92,10 @@ impl ClientSubscription {
         });
         self.declined.push((InternedBundle::clone(declined), until));
         if self.declined.len() > DECLINED_MAX {
-            let first = (0..self.declined.len()).min_by_key(|at| (self.declined[*at].1, *at));
-            if let Some(at) = first {
-                self.declined.remove(at);
+            let first =
+                (0..self.declined.len()).min_by_key(|index| (self.declined[*index].1, *index));
+            if let Some(index) = first {
+                self.declined.remove(index);
             }
         }
     }
@@ -171,7 +172,7 @@ impl AllocatorState {
     }
 
     /// The time until which the client is deprioritized for these amounts, if it is.
-    pub(crate) fn deprioritised_from(
+    pub(crate) fn deprioritised_for(
         &self,
         now: Timestamp,
         client: SlabSlot,
@@ -185,7 +186,7 @@ impl AllocatorState {
     }
 
     /// The time until which the client is deprioritized for this offer on the agent, if it is.
-    pub(crate) fn deprioritised_from_offer(
+    pub(crate) fn deprioritised_for_offer(
         &self,
         now: Timestamp,
         agent: SlabSlot,
@@ -194,34 +195,34 @@ impl AllocatorState {
     ) -> Option<Timestamp> {
         match offer {
             EligibleResources::Whole => {
-                self.deprioritised_from(now, client, self.agents[agent].free.scalars())
+                self.deprioritised_for(now, client, self.agents[agent].free.scalars())
             }
             EligibleResources::Part { resources, .. } => {
-                self.deprioritised_from(now, client, &self.scalars_of(resources))
+                self.deprioritised_for(now, client, &self.scalars_of(resources))
             }
         }
     }
 
     /// Whether all deprioritized clients are deprioritized for these amounts. May return a false
     /// negative.
-    pub(crate) fn all_deprioritised_from(&mut self, now: Timestamp, scalars: &Scalars) -> bool {
+    pub(crate) fn all_deprioritised_for(&mut self, now: Timestamp, scalars: &Scalars) -> bool {
         let cached = self
             .deprioritised
             .common
             .take()
             .filter(|(until, _)| now < *until);
         let common = cached.unwrap_or_else(|| self.common_deprioritised());
-        let all = now < common.0 && contains_amounts(&common.1, scalars);
+        let covers_scalars = now < common.0 && contains_amounts(&common.1, scalars);
         self.deprioritised.common = Some(common);
-        all
+        covers_scalars
     }
 
     /// The per-kind minimum of each client's most recently declined bundle, with the earliest
     /// expiry.
     fn common_deprioritised(&self) -> (Timestamp, Vec<(ResourceKind, u128)>) {
         let mut common: Option<(Timestamp, Vec<(ResourceKind, u128)>)> = None;
-        for at in self.deprioritised.clients.ones() {
-            let subscription = self.clients[super::changes::slot_from_index(at)]
+        for index in self.deprioritised.clients.ones() {
+            let subscription = self.clients[super::changes::slot_from_index(index)]
                 .subscription
                 .as_ref();
             let Some((bundle, until)) =

@@ -62,9 +62,9 @@ pub(crate) enum Ineligible {
     /// The resources are needed for other roles' guarantees.
     Headroom,
     /// The resources are being accumulated for another client, or the planner withholds them.
-    Accumulation,
+    HeldForOther,
     /// The client's own accumulation is not complete yet.
-    Accumulating,
+    OwnAccumulationIncomplete,
     /// No bundle of its demand fits.
     Demand,
     /// The resources are below its minimum offer size.
@@ -130,34 +130,34 @@ impl AllocatorState {
         self.check_agent(candidate)?;
         let free = &candidate.agent.free;
         let withheld = self.restrictions.agents.get(&candidate.agent.id);
-        let whole = free.plain
+        let is_all_eligible = free.plain
             && withheld.is_none()
             && !self.roles.any_quota()
             && candidate.agent.accumulation.is_none()
             && !self.is_under_review()
             && candidate.subscription.demand.is_none();
         // Fast path: rules 2 to 5 would remove nothing.
-        if whole {
+        if is_all_eligible {
             self.check_size_and_filters(candidate, &free.resources, free.scalars())?;
             return Ok(EligibleResources::Whole);
         }
-        // `reason` is the last rule that reduced `rest`. It is reported if too little remains.
-        let (mut rest, mut reason) = (free.resources.clone(), Ineligible::TooSmall);
+        // `reason` is the last rule that reduced `eligible`. It is reported if too little remains.
+        let (mut eligible, mut reason) = (free.resources.clone(), Ineligible::TooSmall);
         // Rule 2: usable lots.
         if !free.plain {
-            rest = rest.filter(|_, lot| may_use_lot(lot, candidate));
-            if rest.is_empty() {
+            eligible = eligible.filter(|_, lot| may_use_lot(lot, candidate));
+            if eligible.is_empty() {
                 return Err(Ineligible::NoUsableLots);
             }
         }
         // The resources that the master's planner holds for waiting tasks.
         if let Some(withheld) = withheld {
-            rest.subtract(withheld);
-            reason = Ineligible::Accumulation;
+            eligible.subtract(withheld);
+            reason = Ineligible::HeldForOther;
         }
         // Rule 3: quota.
-        if let Some(allowed) = self.quota_allowance(candidate, &rest, cut) {
-            rest = chop(&rest, &allowed, |name| self.bundles.kinds.find(name));
+        if let Some(allowed) = self.quota_allowance(candidate, &eligible, cut) {
+            eligible = cap_unreserved(&eligible, &allowed, |name| self.bundles.kinds.find(name));
             reason = if cut.by_limit {
                 Ineligible::Limit
             } else {
@@ -169,39 +169,39 @@ impl AllocatorState {
             if let Some(size) =
                 self.accumulation_size_for(candidate.agent_slot, candidate.client_slot)
             {
-                if !contains_bundle(&rest, &size.amounts) {
-                    return Err(Ineligible::Accumulating);
+                if !contains_bundle(&eligible, &size.amounts) {
+                    return Err(Ineligible::OwnAccumulationIncomplete);
                 }
             } else if candidate.agent.accumulation.is_some()
-                || self.is_under_review() && self.needs_more(candidate, &rest)
+                || self.is_under_review() && self.would_decline_as_too_small(candidate, &eligible)
             {
                 // The accumulation is for another client. While it is under review, only the
                 // clients that would probably decline these resources are excluded.
-                rest = without_unreserved(&rest);
-                reason = Ineligible::Accumulation;
+                eligible = without_unreserved(&eligible);
+                reason = Ineligible::HeldForOther;
             }
         }
-        if rest.is_empty() {
+        if eligible.is_empty() {
             return Err(reason);
         }
         // Rule 5: whole bundles of the demand.
-        let mut bundles = 0;
+        let mut n_bundles = 0;
         if let Some(demand) = &candidate.subscription.demand {
-            let before = rest;
-            (rest, bundles) = take_demand_bundles(&before, demand).ok_or(match reason {
+            let before = eligible;
+            (eligible, n_bundles) = take_demand_bundles(&before, demand).ok_or(match reason {
                 Ineligible::TooSmall => Ineligible::Demand,
                 other => other,
             })?;
         }
         let sums;
-        let scalars = if rest.is_same(&free.resources) {
+        let scalars = if eligible.is_same(&free.resources) {
             free.scalars()
         } else {
-            sums = self.sum_where(&rest, |_| true);
+            sums = self.sum_where(&eligible, |_| true);
             &sums
         };
         // Rules 6 and 7: minimum size and filters.
-        self.check_size_and_filters(candidate, &rest, scalars)
+        self.check_size_and_filters(candidate, &eligible, scalars)
             .map_err(|rejection| {
                 if rejection == Ineligible::TooSmall {
                     reason
@@ -209,17 +209,23 @@ impl AllocatorState {
                     rejection
                 }
             })?;
-        if candidate.phase == AllocationPhase::Guarantees && !self.is_guaranteed(candidate, &rest) {
+        if candidate.phase == AllocationPhase::Guarantees
+            && !self.is_guaranteed(candidate, &eligible)
+        {
             return Err(Ineligible::NotGuaranteed);
         }
         Ok(EligibleResources::Part {
-            resources: rest,
-            n_demand_bundles: bundles,
+            resources: eligible,
+            n_demand_bundles: n_bundles,
         })
     }
 
     /// Whether the client's known task sizes suggest that it would decline these resources.
-    fn needs_more(&self, candidate: &OfferCandidate<'_>, resources: &Resources) -> bool {
+    fn would_decline_as_too_small(
+        &self,
+        candidate: &OfferCandidate<'_>,
+        resources: &Resources,
+    ) -> bool {
         if let Some(pending) = &candidate.subscription.pending {
             let mut sizes = pending.iter().map(|(size, _)| size);
             return !sizes.any(|size| contains_bundle(resources, &size.amounts));
@@ -239,8 +245,9 @@ impl AllocatorState {
         if common.filter_gpus && candidate.agent.total.gpus && !candidate.capabilities.gpu {
             return Err(Ineligible::Gpus);
         }
-        if let (Some(here), Some(available)) = (&common.domain, &candidate.agent.metadata.domain)
-            && here.region != available.region
+        if let (Some(master_domain), Some(agent_domain)) =
+            (&common.domain, &candidate.agent.metadata.domain)
+            && master_domain.region != agent_domain.region
             && !candidate.capabilities.region_aware
         {
             return Err(Ineligible::Region);
@@ -281,13 +288,13 @@ impl AllocatorState {
         }
         let role = candidate.client.role;
         let mut allowed = Vec::new();
-        for (kind, available) in self.unreserved_of(candidate, usable) {
-            let room = self.limit_room(role, kind).unwrap_or(u128::MAX);
+        for (kind, available) in self.unreserved_amounts(candidate, usable) {
+            let below_limit = self.limit_room(role, kind).unwrap_or(u128::MAX);
             let headroom = self.headroom(candidate, kind);
-            cut.by_limit |= room < available;
+            cut.by_limit |= below_limit < available;
             cut.by_headroom |= headroom < available;
-            if room.min(headroom) < available {
-                allowed.push((kind, room.min(headroom)));
+            if below_limit.min(headroom) < available {
+                allowed.push((kind, below_limit.min(headroom)));
             }
         }
         (!allowed.is_empty()).then_some(allowed)
@@ -311,7 +318,7 @@ impl AllocatorState {
     ///
     /// Every client may use unreserved lots, so these equal the agent's unreserved free amounts
     /// unless some unreserved lot is revocable or shared.
-    fn unreserved_of(
+    fn unreserved_amounts(
         &self,
         candidate: &OfferCandidate<'_>,
         usable: &Resources,
@@ -359,9 +366,9 @@ impl AllocatorState {
     pub(crate) fn accumulable_part(
         &self,
         candidate: &OfferCandidate<'_>,
-        of: &Resources,
+        resources: &Resources,
     ) -> Resources {
-        of.filter(|_, lot| {
+        resources.filter(|_, lot| {
             may_use_lot(lot, candidate) && lot.disk().is_none() && !lot.is_revocable()
         })
     }
@@ -370,20 +377,22 @@ impl AllocatorState {
     pub(crate) fn within_limits(
         &self,
         candidate: &OfferCandidate<'_>,
-        of: &Resources,
+        resources: &Resources,
     ) -> Resources {
-        let cut: Vec<(ResourceKind, u128)> = self
-            .sum_where(of, is_unreserved)
+        let caps: Vec<(ResourceKind, u128)> = self
+            .sum_where(resources, is_unreserved)
             .into_iter()
             .filter_map(|(kind, available)| {
-                let room = self.roles.room(candidate.client.role, kind)?;
-                (room < available).then_some((kind, room))
+                let below_limit = self
+                    .roles
+                    .amount_below_limits(candidate.client.role, kind)?;
+                (below_limit < available).then_some((kind, below_limit))
             })
             .collect();
-        if cut.is_empty() {
-            return of.clone();
+        if caps.is_empty() {
+            return resources.clone();
         }
-        chop(of, &cut, |name| self.bundles.kinds.find(name))
+        cap_unreserved(resources, &caps, |name| self.bundles.kinds.find(name))
     }
 }
 
@@ -408,53 +417,53 @@ pub(crate) fn meets_minimum(minimum: &MinimumRequest, scalars: &Scalars) -> bool
 
 /// Rule 4: removes unreserved amounts and unreserved non-scalars.
 fn without_unreserved(resources: &Resources) -> Resources {
-    let mut left = Resources::EMPTY;
+    let mut remaining = Resources::EMPTY;
     for (name, lot, value) in resources.iter() {
         let is_amount = matches!(value, ResourceValue::Scalar(_));
         if !lot.reservations().is_empty() || (is_amount && lot.is_revocable()) {
-            left = left.with(name.clone(), lot.clone(), value.clone());
+            remaining = remaining.with(name.clone(), lot.clone(), value.clone());
         }
     }
-    left
+    remaining
 }
 
 /// Reduces unreserved amounts to `allowed`, name by name. Lots are taken in order until the
 /// allowance is used up; an indivisible lot is taken whole or skipped.
-fn chop(
+fn cap_unreserved(
     resources: &Resources,
     allowed: &[(ResourceKind, u128)],
     kind_of: impl Fn(&ResourceName) -> Option<ResourceKind>,
 ) -> Resources {
-    let mut left: BTreeMap<ResourceKind, u128> = allowed.iter().copied().collect();
-    let mut chopped = resources.clone();
+    let mut allowance: BTreeMap<ResourceKind, u128> = allowed.iter().copied().collect();
+    let mut capped = resources.clone();
     for (name, lot, value) in resources.iter() {
         let ResourceValue::Scalar(available) = value else {
             continue;
         };
-        let Some(left) = kind_of(name).and_then(|kind| left.get_mut(&kind)) else {
+        let Some(allowance) = kind_of(name).and_then(|kind| allowance.get_mut(&kind)) else {
             continue;
         };
         if !is_unreserved(lot) {
             continue;
         }
         let available = u128::from(available.thousandths());
-        let taken = if available <= *left {
+        let portion = if available <= *allowance {
             available
         } else if lot.is_unchoppable() {
             0
         } else {
-            *left
+            *allowance
         };
-        *left -= taken;
-        if taken < available {
-            chopped = chopped.with(
+        *allowance -= portion;
+        if portion < available {
+            capped = capped.with(
                 name.clone(),
                 lot.clone(),
-                ResourceValue::Scalar(fixed(taken)),
+                ResourceValue::Scalar(fixed(portion)),
             );
         }
     }
-    chopped
+    capped
 }
 
 /// Rule 5: takes as many bundles of the demand as fit, and returns them with their number. `None`
@@ -474,9 +483,9 @@ fn take_demand_bundles(resources: &Resources, demand: &ActiveDemand) -> Option<(
             if wanted == 0 {
                 break;
             }
-            let (taken, amount) = take(value, wanted);
+            let (portion, amount) = take_up_to(value, wanted);
             wanted = wanted.saturating_sub(amount);
-            filled = filled.with(name.clone(), lot.clone(), taken);
+            filled = filled.with(name.clone(), lot.clone(), portion);
         }
     }
     Some((filled, n))
@@ -524,34 +533,34 @@ fn lots_in_demand_order<'a>(
 
 /// Takes up to `wanted` thousandths of a value, rounded up to whole ports. Returns the part taken
 /// and its amount.
-fn take(value: &ResourceValue, wanted: u128) -> (ResourceValue, u128) {
+fn take_up_to(value: &ResourceValue, wanted: u128) -> (ResourceValue, u128) {
     match value {
         ResourceValue::Scalar(available) => {
-            let taken = wanted.min(u128::from(available.thousandths()));
-            (ResourceValue::Scalar(fixed(taken)), taken)
+            let portion = wanted.min(u128::from(available.thousandths()));
+            (ResourceValue::Scalar(fixed(portion)), portion)
         }
         ResourceValue::Ranges(ranges) => {
             let ports = wanted.div_ceil(1000);
-            let (taken, n) = lowest(ranges, ports);
-            (ResourceValue::Ranges(taken), n * 1000)
+            let (portion, n) = lowest_numbers(ranges, ports);
+            (ResourceValue::Ranges(portion), n * 1000)
         }
         ResourceValue::Set(_) => (ResourceValue::Set(std::collections::BTreeSet::new()), 0),
     }
 }
 
 /// The lowest `n` numbers of the ranges (or all, if there are fewer), and their count.
-fn lowest(ranges: &Ranges, n: u128) -> (Ranges, u128) {
-    let mut left = n;
-    let mut taken = Vec::new();
+fn lowest_numbers(ranges: &Ranges, n: u128) -> (Ranges, u128) {
+    let mut remaining = n;
+    let mut selected = Vec::new();
     for (begin, end) in ranges.iter() {
-        if left == 0 {
+        if remaining == 0 {
             break;
         }
-        let here = u128::from(end - begin) + 1;
-        let cut = here.min(left);
-        let last = u128::from(begin) + cut - 1;
-        taken.push((begin, u64::try_from(last).unwrap_or(end)));
-        left -= cut;
+        let range_len = u128::from(end - begin) + 1;
+        let n_selected = range_len.min(remaining);
+        let last = u128::from(begin) + n_selected - 1;
+        selected.push((begin, u64::try_from(last).unwrap_or(end)));
+        remaining -= n_selected;
     }
-    (Ranges::new(taken), n - left)
+    (Ranges::new(selected), n - remaining)
 }

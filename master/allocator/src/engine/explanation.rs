@@ -136,8 +136,8 @@ impl AllocatorState {
             Err(Ineligible::NoUsableLots) => (5, explain_unusable_lots(&candidate)),
             Err(Ineligible::Limit) => (7, self.explain_limit(&candidate)),
             Err(Ineligible::Headroom) => (8, self.explain_headroom(&candidate)),
-            Err(Ineligible::Accumulation) => (9, self.explain_accumulation(slot, agent)),
-            Err(Ineligible::Demand | Ineligible::Accumulating) => {
+            Err(Ineligible::HeldForOther) => (9, self.explain_accumulation(slot, agent)),
+            Err(Ineligible::Demand | Ineligible::OwnAccumulationIncomplete) => {
                 let requested = candidate
                     .subscription
                     .demand
@@ -187,7 +187,7 @@ impl AllocatorState {
     ) -> Unoffered {
         let (agent, role) = (candidate.agent.id.clone(), candidate.role.clone());
         let until = |client: SlabSlot, offer: &EligibleResources| {
-            self.deprioritised_from_offer(candidate.now, candidate.agent_slot, client, offer)
+            self.deprioritised_for_offer(candidate.now, candidate.agent_slot, client, offer)
         };
         let eligible = |client: SlabSlot| -> Option<EligibleResources> {
             let other = self.candidate(
@@ -324,7 +324,7 @@ impl AllocatorState {
     }
 
     fn explain_accumulation(&self, slot: SlabSlot, agent: &AllocatorAgent) -> Unoffered {
-        match self.accumulation_on(slot).map(|kept| kept.accumulation) {
+        match self.accumulation_on(slot).map(|held| held.accumulation) {
             Some(accumulation) => Unoffered::HoleKept {
                 agent: accumulation.agent,
                 framework: accumulation.framework,
@@ -410,7 +410,7 @@ impl AllocatorState {
     pub(crate) fn report_role(&self, role: &Role) -> Option<RoleReport> {
         let slot = self.roles.find(role)?;
         let node = self.roles.node(slot);
-        let place = node.sort_key(&self.totals);
+        let sort_key = node.sort_key(&self.totals);
         let mut before: Vec<_> = self
             .roles
             .nodes
@@ -422,9 +422,9 @@ impl AllocatorState {
                     && other.n_active_clients() > 0
             })
             .map(|(_, other)| (other.sort_key(&self.totals), other))
-            .filter(|(other, _)| *other < place)
+            .filter(|(other, _)| *other < sort_key)
             .collect();
-        before.sort_by_key(|(place, _)| *place);
+        before.sort_by_key(|(sort_key, _)| *sort_key);
         let n_before = before.len();
         let named = before
             .into_iter()
@@ -440,14 +440,14 @@ impl AllocatorState {
             .map(|(at, _)| self.report_client(at))
             .collect();
         clients.sort_by(|a, b| a.framework.cmp(&b.framework));
-        let kept = self.all_accumulations().into_iter();
-        let accumulations = kept.map(|kept| kept.accumulation);
+        let all_held = self.all_accumulations().into_iter();
+        let accumulations = all_held.map(|all_held| all_held.accumulation);
         let accumulations = accumulations.filter(|accumulation| accumulation.role == *role);
         Some(RoleReport {
             role: role.clone(),
             weight: node.weight(),
             share: self.role_share(role),
-            count: place.0.count,
+            count: sort_key.0.count,
             quota: self.quota(role),
             consumed: self.consumed(role),
             unsatisfied: self.bundles.kinds.named_amounts(&unsatisfied),
@@ -471,7 +471,7 @@ impl AllocatorState {
             .subscription
             .as_ref()
             .and_then(|subscription| subscription.demand.as_ref());
-        let standing = match &client.subscription {
+        let eligibility = match &client.subscription {
             None => OfferEligibility::Left,
             Some(_) if !framework.active => OfferEligibility::Inactive,
             Some(subscription) if subscription.suppressed => OfferEligibility::Suppressed,
@@ -490,7 +490,7 @@ impl AllocatorState {
                 .subscription
                 .as_ref()
                 .map_or(0, |subscription| subscription.n_grants),
-            standing,
+            standing: eligibility,
             bundles_left: requested.map(|requested| requested.remaining),
         }
     }
@@ -529,7 +529,7 @@ impl AllocatorState {
             active: agent.active,
             free: self.free(id),
             held: self.held(id),
-            hole: self.accumulation_on(slot).map(|kept| kept.accumulation),
+            hole: self.accumulation_on(slot).map(|entry| entry.accumulation),
             unavailability: maintenance.map(|maintenance| maintenance.unavailability),
             asked: unanswered_frameworks.unwrap_or_default(),
             unoffered: unoffered.collect(),

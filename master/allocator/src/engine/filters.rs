@@ -63,7 +63,7 @@ impl AgentFilters {
     }
 
     /// Whether the client has a filter here.
-    fn has(&self, client: SlabSlot) -> bool {
+    fn contains_client(&self, client: SlabSlot) -> bool {
         !self.for_client(client).is_empty()
     }
 
@@ -74,17 +74,17 @@ impl AgentFilters {
             .any(|entry| entry.until == until)
     }
 
-    /// The latest expiry among the client's filters that cover `what` at `now`.
+    /// The latest expiry among the client's filters that cover `offered` at `now`.
     pub(crate) fn blocked_until(
         &self,
         now: Timestamp,
         client: SlabSlot,
-        what: &Resources,
+        offered: &Resources,
     ) -> Option<Timestamp> {
         let own_filters = self.for_client(client).iter();
         own_filters
             .filter(|e| now < e.until)
-            .filter(|e| self.refused[e.refused as usize].0.contains(what))
+            .filter(|e| self.refused[e.refused as usize].0.contains(offered))
             .map(|e| e.until)
             .max()
     }
@@ -110,9 +110,9 @@ impl AgentFilters {
         clients.difference(but).all(masked)
     }
 
-    /// Builds the mask for `what`. `n_clients` bounds the client slots. Expired filters must
+    /// Builds the mask for `offered`. `n_clients` bounds the client slots. Expired filters must
     /// already have been removed.
-    pub(crate) fn prepare_mask(&mut self, what: &InternedBundle, n_clients: usize) {
+    pub(crate) fn prepare_mask(&mut self, offered: &InternedBundle, n_clients: usize) {
         // A mask must not cost more than the filters themselves.
         if self.entries.len() < MASK_THRESHOLD || self.entries.len() * 64 < n_clients {
             self.mask = None;
@@ -121,19 +121,23 @@ impl AgentFilters {
         if self
             .mask
             .as_ref()
-            .is_some_and(|mask| Arc::ptr_eq(&mask.bundle, what))
+            .is_some_and(|mask| Arc::ptr_eq(&mask.bundle, offered))
         {
             return;
         }
         let mut clients = FixedBitSet::with_capacity(n_clients);
-        let covers: Vec<bool> = self.refused.iter().map(|(b, _)| covers(b, what)).collect();
+        let covers: Vec<bool> = self
+            .refused
+            .iter()
+            .map(|(b, _)| covers(b, offered))
+            .collect();
         for entry in &self.entries {
             if covers[entry.refused as usize] {
                 clients.grow_and_insert(entry.client as usize);
             }
         }
         self.mask = Some(Box::new(FilterMask {
-            bundle: Arc::clone(what),
+            bundle: Arc::clone(offered),
             clients,
         }));
     }
@@ -247,8 +251,8 @@ impl AgentFilters {
 }
 
 /// A filter covers whatever is contained in what was declined.
-fn covers(refused: &InternedBundle, what: &InternedBundle) -> bool {
-    Arc::ptr_eq(refused, what) || refused.contains(&what.resources)
+fn covers(refused: &InternedBundle, offered: &InternedBundle) -> bool {
+    Arc::ptr_eq(refused, offered) || refused.contains(&offered.resources)
 }
 
 /// The agents on which a client has filters.
@@ -292,7 +296,7 @@ impl FilterExpiries {
         refused: &InternedBundle,
         until: Timestamp,
     ) {
-        let had_filter = agent_filters.has(client);
+        let had_filter = agent_filters.contains_client(client);
         let added = agent_filters.add(client, refused, until);
         client_filters.n += added;
         self.n += added as usize;
@@ -316,12 +320,12 @@ impl FilterExpiries {
         self.next().is_some_and(|until| until <= now)
     }
 
-    /// Pops up to `most` expiries due by `now` and returns their distinct (agent, client) pairs.
-    pub(crate) fn due(&mut self, now: Timestamp, most: u64) -> Vec<(SlabSlot, SlabSlot)> {
+    /// Pops up to `max` expiries due by `now` and returns their distinct (agent, client) pairs.
+    pub(crate) fn due(&mut self, now: Timestamp, max: u64) -> Vec<(SlabSlot, SlabSlot)> {
         let mut due = Vec::new();
         while let Some(Reverse(expiry)) = self.heap.peek()
             && expiry.until <= now
-            && (due.len() as u64) < most
+            && (due.len() as u64) < max
         {
             due.push((expiry.agent, expiry.client));
             self.heap.pop();

@@ -253,8 +253,10 @@ impl<P: AllocationPolicy> Allocator for AllocatorEngine<P> {
     }
 
     fn holes(&self) -> Vec<Accumulation> {
-        let kept = self.state.all_accumulations().into_iter();
-        kept.map(|kept| kept.accumulation).collect()
+        let accumulations = self.state.all_accumulations().into_iter();
+        accumulations
+            .map(|accumulations| accumulations.accumulation)
+            .collect()
     }
 
     fn kept(&self) -> Vec<AccumulationProgress> {

@@ -201,15 +201,15 @@ impl RoleChildren {
     }
 
     /// Replaces all children, given in any order.
-    pub(crate) fn fill(&mut self, places: &[ChildPosition]) {
+    pub(crate) fn fill(&mut self, positions: &[ChildPosition]) {
         let keys = |pick: &dyn Fn(&ChildPosition) -> bool| -> Vec<SiblingKey> {
-            let picked = places.iter().filter(|place| pick(place));
-            picked.map(|place| place.key).collect()
+            let picked = positions.iter().filter(|position| pick(position));
+            picked.map(|position| position.key).collect()
         };
-        self.below_limit.fill(keys(&|place| !place.at_limit));
-        self.at_limit.fill(keys(&|place| place.at_limit));
+        self.below_limit.fill(keys(&|position| !position.at_limit));
+        self.at_limit.fill(keys(&|position| position.at_limit));
         self.with_unmet_guarantee
-            .fill(keys(&|place| place.has_unmet_guarantee));
+            .fill(keys(&|position| position.has_unmet_guarantee));
     }
 
     const fn partition_mut(&mut self, at_limit: bool) -> &mut SortedKeys {

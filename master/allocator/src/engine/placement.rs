@@ -19,7 +19,7 @@ impl AllocatorState {
                     agents.sort_unstable_by_key(registration);
                 }
                 let start =
-                    agents.partition_point(|slot| registration(slot) < self.next_registration);
+                    agents.partition_point(|slot| registration(slot) < self.rotation_cursor);
                 agents.rotate_left(start);
             }
             Placement::Spread => agents.sort_by_cached_key(|slot| {

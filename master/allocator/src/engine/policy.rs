@@ -63,7 +63,7 @@ pub(crate) trait AllocationPolicy: fmt::Debug + Send + Sized {
 /// Queries for policies.
 impl AllocatorState {
     /// Visits the active clients, lowest share first.
-    pub(crate) fn walk(
+    pub(crate) fn walk_clients(
         &self,
         filter: ChildFilter,
         visit: &mut impl FnMut(SlabSlot, SlabSlot) -> WalkControl,
@@ -126,7 +126,7 @@ impl AllocatorState {
     }
 
     /// The client's framework id and role.
-    pub(crate) fn names(&self, client: SlabSlot) -> (&FrameworkId, Option<&Role>) {
+    pub(crate) fn client_names(&self, client: SlabSlot) -> (&FrameworkId, Option<&Role>) {
         let framework = &self.frameworks[self.clients[client].framework];
         (&framework.id, self.role_of(client))
     }

@@ -59,7 +59,7 @@ pub(crate) enum ClientScope {
 
 /// An agent that a round visits, and the clients to evaluate there.
 #[derive(Debug)]
-pub(crate) struct AgentEvaluation {
+pub(crate) struct AgentVisit {
     pub(crate) agent: SlabSlot,
     pub(crate) scope: ClientScope,
 }
@@ -68,14 +68,14 @@ pub(crate) struct AgentEvaluation {
 #[derive(Debug)]
 pub(crate) struct RoundState {
     /// The current phase. `Holes` means that the round has nothing to do.
-    pub(crate) stage: RoundPhase,
+    pub(crate) phase: RoundPhase,
     /// The number of calls spent on it.
     pub(crate) calls: u64,
     /// The index of the next item in `evaluations`, or in `client_queue` during the demand phase.
     pub(crate) position: usize,
     /// The agents to examine, in placement order: the changed ones, and those with an accumulation,
     /// which may end.
-    pub(crate) evaluations: Vec<AgentEvaluation>,
+    pub(crate) visits: Vec<AgentVisit>,
     /// The clients that may have become eligible on any agent.
     pub(crate) changed_clients: Vec<SlabSlot>,
     /// The (agent, client) pairs whose filter expired, sorted.
@@ -114,7 +114,7 @@ impl RoundState {
         let with_accumulation = state.accumulations.agents();
         order.extend(with_accumulation.filter(|agent| !agents.contains(*agent as usize)));
         state.sort_by_placement(&mut order);
-        let evaluations: Vec<AgentEvaluation> = order
+        let visits: Vec<AgentVisit> = order
             .into_iter()
             .map(|agent| {
                 let scope = if !agents.contains(agent as usize) {
@@ -126,19 +126,19 @@ impl RoundState {
                     let end = expired_filters.partition_point(|(a, _)| *a <= agent);
                     ClientScope::Changed { begin, end }
                 };
-                AgentEvaluation { agent, scope }
+                AgentVisit { agent, scope }
             })
             .collect();
-        let stage = if agents.is_clear() {
+        let phase = if agents.is_clear() {
             RoundPhase::Holes
         } else {
             RoundPhase::Guarantees
         };
         Self {
-            stage,
+            phase,
             calls: 0,
             position: 0,
-            evaluations,
+            visits,
             changed_clients,
             expired_filters,
             client_queue: Vec::new(),
@@ -151,17 +151,17 @@ impl RoundState {
 impl AllocatorState {
     /// The progress of the round that the last call left unfinished.
     pub(crate) fn report_round_progress(&self) -> Option<RoundProgress> {
-        let progress = self.unfinished_round.as_ref()?;
-        let of = match progress.stage {
-            RoundPhase::Guarantees | RoundPhase::FairShare => progress.evaluations.len(),
-            RoundPhase::Demands | RoundPhase::Holes => progress.client_queue.len(),
+        let round = self.unfinished_round.as_ref()?;
+        let n_items = match round.phase {
+            RoundPhase::Guarantees | RoundPhase::FairShare => round.visits.len(),
+            RoundPhase::Demands | RoundPhase::Holes => round.client_queue.len(),
         };
         Some(RoundProgress {
-            calls: progress.calls,
+            calls: round.calls,
             looks_per_call: self.settings.round_looks,
-            part: progress.stage,
-            done: progress.position,
-            of,
+            part: round.phase,
+            done: round.position,
+            of: n_items,
         })
     }
 }

@@ -57,7 +57,7 @@ impl RoleNode {
 
 impl RoleTree {
     /// The room under the limits of the role and its ancestors; `None` if there is no limit.
-    pub(crate) fn room(&self, slot: SlabSlot, kind: ResourceKind) -> Option<u128> {
+    pub(crate) fn amount_below_limits(&self, slot: SlabSlot, kind: ResourceKind) -> Option<u128> {
         if self.n_limited == 0 {
             return None;
         }

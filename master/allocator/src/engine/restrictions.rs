@@ -64,7 +64,7 @@ impl AllocatorState {
     /// there is no limit.
     pub(crate) fn limit_room(&self, role: SlabSlot, kind: ResourceKind) -> Option<u128> {
         if self.restrictions.limits.is_empty() {
-            return self.roles.room(role, kind);
+            return self.roles.amount_below_limits(role, kind);
         }
         let rooms = self.roles.path(role).filter_map(|at| {
             let node = self.roles.node(at);

@@ -88,15 +88,14 @@ impl AllocatorState {
         if has_changes || self.unfinished_round.is_none() {
             self.queue_quota_changes();
         }
-        if let Some(progress) = self.unfinished_round.take() {
-            let progress = *progress;
+        if let Some(round) = self.unfinished_round.take() {
+            let round = *round;
             // Changes that arrived between calls wait until this round ends, and then get a new
             // round immediately.
-            let agents = self.pending_changes.take_agents();
-            self.pending_changes
-                .restore_agents(&progress.changed_agents);
-            self.run_round(now, progress, policy, &mut budget, &mut result);
-            self.pending_changes.restore_agents(&agents);
+            let deferred_agents = self.pending_changes.take_agents();
+            self.pending_changes.restore_agents(&round.changed_agents);
+            self.run_round(now, round, policy, &mut budget, &mut result);
+            self.pending_changes.restore_agents(&deferred_agents);
             if self.unfinished_round.is_none() && has_changes {
                 self.begin_round(now, policy, &mut budget, &mut result);
             }
@@ -121,15 +120,15 @@ impl AllocatorState {
             return;
         }
         self.rounds += 1;
-        let progress = RoundState::new(self);
-        self.run_round(now, progress, policy, budget, result);
+        let round = RoundState::new(self);
+        self.run_round(now, round, policy, budget, result);
     }
 
     /// Runs a round until it completes or the budget is spent.
     fn run_round(
         &mut self,
         now: Timestamp,
-        progress: RoundState,
+        round: RoundState,
         policy: &mut impl AllocationPolicy,
         budget: &mut EvaluationBudget,
         result: &mut Round,
@@ -138,17 +137,17 @@ impl AllocatorState {
             state: self,
             now,
             round: RoundState {
-                calls: progress.calls + 1,
-                ..progress
+                calls: round.calls + 1,
+                ..round
             },
             budget,
             allocations: &mut result.allocations,
         };
         if !runner.advance(policy) {
-            let mut progress = runner.round;
-            progress.ended_accumulations = std::mem::take(&mut self.accumulations.ended);
-            progress.changed_agents = self.pending_changes.take_agents();
-            self.unfinished_round = Some(Box::new(progress));
+            let mut round = runner.round;
+            round.ended_accumulations = std::mem::take(&mut self.accumulations.ended);
+            round.changed_agents = self.pending_changes.take_agents();
+            self.unfinished_round = Some(Box::new(round));
             return;
         }
         result.inverse.extend(self.make_inverse_offers(now));
@@ -201,13 +200,13 @@ impl RoundRunner<'_> {
     /// Advances the round as far as the budget allows. Returns whether it is complete.
     fn advance(&mut self, policy: &mut impl AllocationPolicy) -> bool {
         // A round with nothing to do (`Holes`) does not need the client order.
-        if self.round.stage != RoundPhase::Holes {
+        if self.round.phase != RoundPhase::Holes {
             self.state.sort();
         }
         self.state.accumulations.ended = std::mem::take(&mut self.round.ended_accumulations);
         loop {
-            let stage = self.round.stage;
-            let done = match stage {
+            let phase = self.round.phase;
+            let done = match phase {
                 RoundPhase::Guarantees => {
                     self.skips_guarantees() || self.run_phase(policy, AllocationPhase::Guarantees)
                 }
@@ -220,7 +219,7 @@ impl RoundRunner<'_> {
                 return false;
             }
             self.round.position = 0;
-            self.round.stage = match stage {
+            self.round.phase = match phase {
                 RoundPhase::Guarantees => {
                     self.round.client_queue = policy.priority_demands(self.state);
                     RoundPhase::Demands
@@ -241,8 +240,8 @@ impl RoundRunner<'_> {
 
     /// Visits each remaining agent in order. Returns whether the phase is complete.
     fn run_phase(&mut self, policy: &mut impl AllocationPolicy, phase: AllocationPhase) -> bool {
-        while self.round.position < self.round.evaluations.len() {
-            if !self.evaluate(policy, phase, self.round.position) {
+        while self.round.position < self.round.visits.len() {
+            if !self.visit_agent(policy, phase, self.round.position) {
                 return false;
             }
             self.round.position += 1;
@@ -271,18 +270,17 @@ impl RoundRunner<'_> {
             return false;
         }
         let mut best: Option<BestFitChoice> = None;
-        for (at, evaluation) in self.round.evaluations.iter().enumerate() {
+        for (index, visit) in self.round.visits.iter().enumerate() {
             self.budget.spend(1);
-            let open = &self.state.pending_changes.agents_with_free_resources;
-            if evaluation.scope == ClientScope::Skip || !open.contains(evaluation.agent as usize) {
+            let with_free_resources = &self.state.pending_changes.agents_with_free_resources;
+            if visit.scope == ClientScope::Skip
+                || !with_free_resources.contains(visit.agent as usize)
+            {
                 continue;
             }
-            let candidate = self.state.candidate(
-                self.now,
-                AllocationPhase::FairShare,
-                evaluation.agent,
-                client,
-            );
+            let candidate =
+                self.state
+                    .candidate(self.now, AllocationPhase::FairShare, visit.agent, client);
             let Some(candidate) = candidate else {
                 return false;
             };
@@ -299,26 +297,26 @@ impl RoundRunner<'_> {
                     best = Some(BestFitChoice {
                         leftover,
                         registration,
-                        visit_index: at,
+                        visit_index: index,
                         offer,
                     });
                 }
             }
         }
         let Some(BestFitChoice {
-            visit_index: at,
+            visit_index: index,
             offer,
             ..
         }) = best
         else {
             return false;
         };
-        let agent = self.round.evaluations[at].agent;
+        let agent = self.round.visits[index].agent;
         if !self.try_accumulate_for_other(policy, agent, client, &offer) {
             self.grant(agent, client, offer);
         }
         // Any client may be eligible for the remainder.
-        self.round.evaluations[at].scope = ClientScope::All;
+        self.round.visits[index].scope = ClientScope::All;
         true
     }
 
@@ -329,9 +327,9 @@ impl RoundRunner<'_> {
             return false;
         }
         self.state.accumulations.ended.clear();
-        for evaluation in &mut self.round.evaluations {
-            let ended = self.state.pending_changes.take_agent(evaluation.agent);
-            evaluation.scope = if ended {
+        for visit in &mut self.round.visits {
+            let ended = self.state.pending_changes.take_agent(visit.agent);
+            visit.scope = if ended {
                 ClientScope::All
             } else {
                 ClientScope::Skip
@@ -342,22 +340,22 @@ impl RoundRunner<'_> {
 
     /// Visits one agent: makes all its grants and, in the fair-share phase, reviews its
     /// accumulation if that is due. Returns false if the budget ran out first.
-    fn evaluate(
+    fn visit_agent(
         &mut self,
         policy: &mut impl AllocationPolicy,
         phase: AllocationPhase,
-        at: usize,
+        index: usize,
     ) -> bool {
-        let evaluation = &mut self.round.evaluations[at];
-        let has_changes = evaluation.scope != ClientScope::Skip;
+        let visit = &mut self.round.visits[index];
+        let has_changes = visit.scope != ClientScope::Skip;
         if phase == AllocationPhase::Guarantees || !has_changes {
-            return self.grant_all(policy, phase, at);
+            return self.grant_while_eligible(policy, phase, index);
         }
         // A review suspends the agent's accumulation, so every client competes for the resources.
-        if self.state.begin_review(self.now, evaluation.agent) {
-            evaluation.scope = ClientScope::All;
+        if self.state.begin_review(self.now, visit.agent) {
+            visit.scope = ClientScope::All;
         }
-        let done = self.grant_all(policy, phase, at);
+        let done = self.grant_while_eligible(policy, phase, index);
         // Restores a suspended accumulation that no grant or new accumulation has replaced.
         self.state.end_review(self.now, done);
         done
@@ -365,13 +363,13 @@ impl RoundRunner<'_> {
 
     /// Picks a client and grants to it, until nothing is free on the agent or no client is
     /// eligible. Returns false if the budget ran out first.
-    fn grant_all(
+    fn grant_while_eligible(
         &mut self,
         policy: &mut impl AllocationPolicy,
         phase: AllocationPhase,
-        at: usize,
+        index: usize,
     ) -> bool {
-        let agent = self.round.evaluations[at].agent;
+        let agent = self.round.visits[index].agent;
         while self
             .state
             .pending_changes
@@ -381,7 +379,7 @@ impl RoundRunner<'_> {
             if self.budget.is_spent() {
                 return false;
             }
-            let scope = self.round.evaluations[at].scope;
+            let scope = self.round.visits[index].scope;
             let pick = match scope {
                 // During a round, an agent is marked as changed only when its accumulation ends.
                 ClientScope::Skip
@@ -412,7 +410,7 @@ impl RoundRunner<'_> {
                 self.grant(agent, client, offer);
             }
             // Any client may be eligible for the remainder.
-            self.round.evaluations[at].scope = ClientScope::All;
+            self.round.visits[index].scope = ClientScope::All;
         }
         true
     }
@@ -434,10 +432,11 @@ impl RoundRunner<'_> {
         let beneficiary = self
             .state
             .find_beneficiary(self.now, policy, agent, client, self.budget);
-        let Some((other, size)) = beneficiary else {
+        let Some((beneficiary_client, size)) = beneficiary else {
             return false;
         };
-        self.state.start_accumulation(self.now, other, agent, size);
+        self.state
+            .start_accumulation(self.now, beneficiary_client, agent, size);
         true
     }
 
@@ -476,7 +475,7 @@ impl RoundRunner<'_> {
             if is_deprioritised
                 && fallback.is_some()
                 && allocator
-                    .deprioritised_from(now, client, free.scalars())
+                    .deprioritised_for(now, client, free.scalars())
                     .is_some()
             {
                 // This client is deprioritized for any offer here, so the fallback already found
@@ -494,7 +493,7 @@ impl RoundRunner<'_> {
                 Ok(offer)
                     if is_deprioritised
                         && allocator
-                            .deprioritised_from_offer(now, agent, client, &offer)
+                            .deprioritised_for_offer(now, agent, client, &offer)
                             .is_some() =>
                 {
                     fallback.get_or_insert((client, offer));
@@ -507,7 +506,7 @@ impl RoundRunner<'_> {
                 Err(_) => WalkControl::Next,
             }
         });
-        self.record_cuts(agent, &cuts);
+        self.record_quota_cuts(agent, &cuts);
         pick.or(fallback)
     }
 
@@ -520,16 +519,16 @@ impl RoundRunner<'_> {
             return false;
         }
         let free = std::sync::Arc::clone(&allocator.agents[agent].free);
-        allocator.all_deprioritised_from(self.now, free.scalars())
+        allocator.all_deprioritised_for(self.now, free.scalars())
     }
 
     /// A quick check that no client can be granted anything on the agent.
     fn has_no_eligible_client(&self, agent: SlabSlot) -> bool {
-        let state = &self.state.agents[agent];
-        if state.filters.masks_all(&self.state.active_clients) {
+        let agent_state = &self.state.agents[agent];
+        if agent_state.filters.masks_all(&self.state.active_clients) {
             return true;
         }
-        let free = state.free.scalars();
+        let free = agent_state.free.scalars();
         let mut minimums = self.state.roles.node(ROOT).minimum_requests();
         !minimums.any(|minimum| meets_minimum(minimum, free))
     }
@@ -548,9 +547,9 @@ impl RoundRunner<'_> {
         let unfiltered = self.round.expired_filters[expired_range]
             .iter()
             .map(|(_, client)| *client);
-        let evaluations = 1 + allocator.agents[agent].free.extra_evaluations();
+        let cost_per_client = 1 + allocator.agents[agent].free.extra_evaluations();
         for client in self.round.changed_clients.iter().copied().chain(unfiltered) {
-            self.budget.spend(evaluations);
+            self.budget.spend(cost_per_client);
             let Some(client_state) = allocator
                 .clients
                 .get(client)
@@ -568,7 +567,7 @@ impl RoundRunner<'_> {
                 continue;
             };
             let is_deprioritized = allocator
-                .deprioritised_from_offer(now, agent, client, &offer)
+                .deprioritised_for_offer(now, agent, client, &offer)
                 .is_some();
             let is_before = |best: &ChangedClientPick| {
                 let order = is_deprioritized.cmp(&best.is_deprioritized);
@@ -582,13 +581,13 @@ impl RoundRunner<'_> {
                 });
             }
         }
-        self.record_cuts(agent, &cuts);
+        self.record_quota_cuts(agent, &cuts);
         best.map(|best| (best.client, best.offer))
     }
 
     /// Records where quotas reduced offers, so that a quota change triggers another evaluation
     /// there.
-    fn record_cuts(&mut self, agent: SlabSlot, cuts: &AgentQuotaCuts) {
+    fn record_quota_cuts(&mut self, agent: SlabSlot, cuts: &AgentQuotaCuts) {
         for role in &cuts.roles {
             self.state.roles.mark_limit_applied(*role);
         }
@@ -614,7 +613,7 @@ impl RoundRunner<'_> {
     fn grant(&mut self, agent: SlabSlot, client: SlabSlot, offer: EligibleResources) {
         self.budget.spend(1);
         let allocator = &mut *self.state;
-        let (mut bundle, n_bundles) = match offer {
+        let (mut granted, n_granted_bundles) = match offer {
             EligibleResources::Whole => (std::sync::Arc::clone(&allocator.agents[agent].free), 0),
             EligibleResources::Part {
                 resources,
@@ -622,10 +621,10 @@ impl RoundRunner<'_> {
             } => (allocator.bundles.intern(&resources), n_demand_bundles),
         };
         // A client without a demand also gets the shared volumes that it may use.
-        if n_bundles == 0 && allocator.agents[agent].total.shared {
+        if n_granted_bundles == 0 && allocator.agents[agent].total.shared {
             let shared = allocator.take_shared_lots(self.now, agent, client);
-            let all = bundle.resources.plus(&shared);
-            bundle = allocator.bundles.intern(&all);
+            let with_shared = granted.resources.plus(&shared);
+            granted = allocator.bundles.intern(&with_shared);
         }
         if let (Some(framework), Some(role)) = (
             allocator
@@ -637,29 +636,30 @@ impl RoundRunner<'_> {
                 framework: framework.id.clone(),
                 role: role.clone(),
                 agent: allocator.agents[agent].id.clone(),
-                resources: bundle.resources.clone(),
+                resources: granted.resources.clone(),
             });
         }
-        allocator.hold(agent, client, &bundle);
+        allocator.hold(agent, client, &granted);
         allocator.grants += 1;
         let (grants, role) = (allocator.grants, allocator.clients[client].role);
         if let Some(subscription) = &mut allocator.clients[client].subscription {
             subscription.n_grants += 1;
             subscription.last_grant = grants;
             if let Some(demand) = &mut subscription.demand {
-                demand.remaining = demand.remaining.saturating_sub(n_bundles);
+                demand.remaining = demand.remaining.saturating_sub(n_granted_bundles);
             }
         }
         allocator.roles.count_grant(role);
-        let size = allocator.accumulation_size(agent).cloned();
+        let awaited_size = allocator.accumulation_size(agent).cloned();
         let completes_accumulation = allocator.agents[agent].accumulation == Some(client)
-            && size
-                .as_ref()
-                .is_some_and(|size| contains_bundle(&bundle.resources, &size.amounts));
+            && awaited_size.as_ref().is_some_and(|awaited_size| {
+                contains_bundle(&granted.resources, &awaited_size.amounts)
+            });
         let agent_state = &mut allocator.agents[agent];
         if completes_accumulation {
             // Remembered until the client responds, because declining it may start a cool-down.
-            agent_state.granted_accumulation = size.map(|size| (client, size));
+            agent_state.granted_accumulation =
+                awaited_size.map(|awaited_size| (client, awaited_size));
             agent_state.accumulation_backoff.n_failures = 0;
             allocator.end_accumulation(agent);
         } else if agent_state
@@ -670,7 +670,7 @@ impl RoundRunner<'_> {
             agent_state.granted_accumulation = None;
         }
         allocator.refresh_client(client);
-        allocator.next_registration = allocator.agents[agent].registration + 1;
+        allocator.rotation_cursor = allocator.agents[agent].registration + 1;
     }
 }
 
@@ -683,23 +683,23 @@ impl AllocatorState {
     ) -> ShareRatio {
         let (
             EligibleResources::Part {
-                resources: taken, ..
+                resources: portion, ..
             },
             Some(demand),
         ) = (offer, &candidate.subscription.demand)
         else {
             return ShareRatio::ZERO;
         };
-        let names = demand.demand.bundle.keys().map(|name| {
+        let fractions = demand.demand.bundle.keys().map(|name| {
             let free = divisible_amount(&candidate.agent.free.resources, name);
-            let left = free.saturating_sub(divisible_amount(taken, name));
+            let leftover = free.saturating_sub(divisible_amount(portion, name));
             ShareRatio::new(
-                left,
+                leftover,
                 divisible_amount(&candidate.agent.total.resources, name).max(1),
                 1,
             )
         });
-        names.max().unwrap_or(ShareRatio::ZERO)
+        fractions.max().unwrap_or(ShareRatio::ZERO)
     }
 
     /// Takes the agent's shared lots that the client may use and that have not been offered in this
@@ -715,13 +715,13 @@ impl AllocatorState {
             .map(|offered| offered.lots.clone());
         let offered = offered.unwrap_or_default();
         let shared = candidate.agent.shared();
-        let open = shared
+        let offerable = shared
             .filter(|name, lot| may_use_lot(lot, &candidate) && offered.get(name, lot).is_none());
         self.agents[agent].shared_offered = Some(Box::new(OfferedSharedLots {
             round,
-            lots: offered.plus(&open),
+            lots: offered.plus(&offerable),
         }));
-        open
+        offerable
     }
 }
 

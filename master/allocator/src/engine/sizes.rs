@@ -218,13 +218,13 @@ impl AllocatorState {
         } else {
             let next = &mut subscription.inferred_sizes.next_guess;
             let declined = released.scalars();
-            let tried = next.as_ref().is_none_or(|next| {
+            let guess_was_offered = next.as_ref().is_none_or(|next| {
                 let known = |(kind, _): &(ResourceKind, u128)| {
                     super::sums::amount(&next.scalars, *kind) > 0
                 };
                 contains_amounts(declined, &next.scalars) || !declined.iter().all(known)
             });
-            if tried {
+            if guess_was_offered {
                 *next =
                     doubled(released.scalars(), total).map(|s| size_of(&s, &self.bundles.kinds));
             }

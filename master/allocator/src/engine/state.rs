@@ -60,7 +60,7 @@ pub(crate) struct AllocatorState {
     pub(crate) restrictions: crate::Restrictions,
     /// The registration number after that of the most recently granted agent. Round-robin placement
     /// resumes here.
-    pub(crate) next_registration: u64,
+    pub(crate) rotation_cursor: u64,
     /// The number of grants so far.
     pub(crate) grants: u64,
     /// The number of demands stated so far.
@@ -105,7 +105,7 @@ impl AllocatorState {
             unfinished_round: None,
             paused: false,
             restrictions: crate::Restrictions::default(),
-            next_registration: 0,
+            rotation_cursor: 0,
             grants: 0,
             demands: 0,
             accumulations: super::accumulation::Accumulations::default(),
@@ -289,10 +289,10 @@ impl AllocatorState {
     fn sort_key_unless_only_client(&self, slot: SlabSlot) -> SiblingKey {
         let client = &self.clients[slot];
         match &client.sort_key {
-            Some(place)
+            Some(sort_key)
                 if !self.is_stale() && self.roles.only_client(client.role) == Some(slot) =>
             {
-                *place
+                *sort_key
             }
             _ => self.client_sort_key(slot),
         }
@@ -300,9 +300,9 @@ impl AllocatorState {
 
     /// Updates the key of a role's only client before a second one is added.
     fn refresh_only_client(&mut self, role: SlabSlot) {
-        if let Some(lone) = self.roles.only_client(role) {
-            let new = self.client_sort_key(lone);
-            let old = self.clients[lone].sort_key.replace(new);
+        if let Some(only_client) = self.roles.only_client(role) {
+            let new = self.client_sort_key(only_client);
+            let old = self.clients[only_client].sort_key.replace(new);
             self.roles
                 .replace_client(role, old.as_ref(), Some(&new), true);
         }
@@ -374,8 +374,9 @@ impl AllocatorState {
     ) {
         let bundles = &mut self.bundles;
         let agent = &mut self.agents[agent_slot];
-        let at = agent.held.iter().position(|(holder, _)| *holder == client);
-        let before = at.map_or_else(|| bundles.empty(), |at| Arc::clone(&agent.held[at].1));
+        let index = agent.held.iter().position(|(holder, _)| *holder == client);
+        let before =
+            index.map_or_else(|| bundles.empty(), |index| Arc::clone(&agent.held[index].1));
         let (after, unshared) = if add {
             (
                 bundles.plus(&before, bundle),
@@ -392,12 +393,12 @@ impl AllocatorState {
         } else {
             bundles.plus(&agent.free, &unshared)
         };
-        match (at, after.is_empty()) {
-            (Some(at), true) => {
-                agent.held.swap_remove(at);
+        match (index, after.is_empty()) {
+            (Some(index), true) => {
+                agent.held.swap_remove(index);
                 self.clients[client].n_agents_held -= 1;
             }
-            (Some(at), false) => agent.held[at].1 = Arc::clone(&after),
+            (Some(index), false) => agent.held[index].1 = Arc::clone(&after),
             (None, _) => {
                 agent.held.push((client, Arc::clone(&after)));
                 self.clients[client].n_agents_held += 1;
@@ -407,9 +408,9 @@ impl AllocatorState {
             self.maintenance.needs_check = true;
         }
         let active = agent.active;
-        let open = agent.is_offerable();
+        let is_offerable = agent.is_offerable();
         self.pending_changes
-            .set_has_free_resources(agent_slot, open);
+            .set_has_free_resources(agent_slot, is_offerable);
         self.charge(agent_slot, client, (&before, &after), bundle, add);
         if active {
             let change = if add {

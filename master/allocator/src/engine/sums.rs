@@ -82,8 +82,7 @@ pub(crate) fn amount(scalars: &Scalars, kind: ResourceKind) -> u128 {
 
 /// Whether there is as much of every kind in `all` as in `some`.
 pub(crate) fn contains_amounts(all: &Scalars, some: &Scalars) -> bool {
-    some.iter()
-        .all(|(kind, least)| amount(all, *kind) >= *least)
+    some.iter().all(|(kind, min)| amount(all, *kind) >= *min)
 }
 
 /// A sum over many bundles.

@@ -29,12 +29,12 @@ impl RaftMember {
             });
         let change = match change {
             Ok(change) => change,
-            Err(what) => return self.fail(MemberError::Entry { index, what }, out),
+            Err(reason) => return self.fail(MemberError::Entry { index, reason }, out),
         };
         if entry.get_entry_type() == EntryType::EntryConfChange {
             let Some(for_raft) = conf_change(&change) else {
-                let what = "a voter change that changes no voter".to_owned();
-                return self.fail(MemberError::Entry { index, what }, out);
+                let reason = "a voter change that changes no voter".to_owned();
+                return self.fail(MemberError::Entry { index, reason }, out);
             };
             let alone = self.is_sole_voter();
             match self.node.apply_conf_change(&for_raft) {
@@ -67,8 +67,8 @@ impl RaftMember {
         let state = match allot::RaftState::decode(snapshot.data.clone()) {
             Ok(state) => state,
             Err(error) => {
-                let what = error.to_string();
-                return self.fail(MemberError::Entry { index, what }, out);
+                let reason = error.to_string();
+                return self.fail(MemberError::Entry { index, reason }, out);
             }
         };
         self.voters = meta.get_conf_state().clone();

@@ -125,12 +125,12 @@ pub enum MemberError {
         had: u64,
     },
     /// An entry was written by a later version.
-    #[error("cannot decode entry {index}: {what}; run the newer version again")]
+    #[error("cannot decode entry {index}: {reason}; run the newer version again")]
     Entry {
         /// The entry's index.
         index: u64,
         /// The decoding error.
-        what: String,
+        reason: String,
     },
     /// raft-rs returned an error, which indicates a bug.
     #[error("the replicated log is inconsistent: {0}")]

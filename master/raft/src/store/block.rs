@@ -17,7 +17,7 @@ const SECTOR_LEN: usize = 512;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct BlockCorruption {
     pub(super) offset: usize,
-    pub(super) what: String,
+    pub(super) reason: String,
 }
 
 /// Appends the bytes of block `number` to `out`.
@@ -32,8 +32,8 @@ pub(super) fn encode(out: &mut Vec<u8>, number: u64, block: &allot::RaftBlock) {
     // Encoding fails only for lack of space, and a `Vec` grows as needed.
     let _ = block.encode(out);
     let sum = checksum(number, out.get(at + HEADER_LEN..).unwrap_or_default());
-    if let Some(place) = out.get_mut(at + 16..at + HEADER_LEN) {
-        place.copy_from_slice(&sum.to_le_bytes());
+    if let Some(checksum_field) = out.get_mut(at + 16..at + HEADER_LEN) {
+        checksum_field.copy_from_slice(&sum.to_le_bytes());
     }
 }
 
@@ -81,12 +81,12 @@ pub(super) fn scan(bytes: &Bytes) -> Result<(Vec<allot::RaftBlock>, usize), Bloc
         let number = u64::try_from(blocks.len()).unwrap_or(u64::MAX);
         let Some((found, payload)) = read_intact_block(bytes, offset) else {
             return match damage(bytes, offset) {
-                Some(what) => Err(BlockCorruption { offset, what }),
+                Some(reason) => Err(BlockCorruption { offset, reason }),
                 None => Ok((blocks, offset)),
             };
         };
         let len = HEADER_LEN + payload.len();
-        let wrong = |what| BlockCorruption { offset, what };
+        let wrong = |reason| BlockCorruption { offset, reason };
         if found != number {
             return Err(wrong(format!(
                 "expected block {number}, found block {found}"
@@ -103,13 +103,13 @@ pub(super) fn scan(bytes: &Bytes) -> Result<(Vec<allot::RaftBlock>, usize), Bloc
 /// Explains why the bytes at `offset` cannot be a torn write. `None` if they can be.
 fn damage(bytes: &Bytes, offset: usize) -> Option<String> {
     let mut later = offset + 1;
-    while let Some(place) = find_magic(bytes, later) {
-        if read_intact_block(bytes, place).is_some() {
+    while let Some(position) = find_magic(bytes, later) {
+        if read_intact_block(bytes, position).is_some() {
             return Some(format!(
-                "checksum mismatch, although a valid block follows at byte {place}"
+                "checksum mismatch, although a valid block follows at byte {position}"
             ));
         }
-        later = place + 1;
+        later = position + 1;
     }
     let rest = bytes.get(offset..).unwrap_or_default();
     if rest.len() < HEADER_LEN {
@@ -138,8 +138,8 @@ fn damage(bytes: &Bytes, offset: usize) -> Option<String> {
 fn find_magic(bytes: &[u8], from: usize) -> Option<usize> {
     let magic = MAGIC.to_le_bytes();
     let rest = bytes.get(from..)?;
-    let place = rest.windows(magic.len()).position(|w| w == magic)?;
-    Some(from + place)
+    let position = rest.windows(magic.len()).position(|w| w == magic)?;
+    Some(from + position)
 }
 
 #[cfg(test)]

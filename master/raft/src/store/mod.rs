@@ -44,10 +44,10 @@ pub enum SnapshotDecodeError {
 #[derive(Debug, thiserror::Error)]
 pub enum RaftStoreError {
     /// Reading or writing failed.
-    #[error("cannot {what} the log file {file}")]
+    #[error("cannot {action} the log file {file}")]
     Io {
         /// The operation that failed.
-        what: &'static str,
+        action: &'static str,
         /// The file's name.
         file: String,
         /// The operating system's error.
@@ -56,7 +56,7 @@ pub enum RaftStoreError {
     },
     /// The bytes differ from those written, so it is unsafe to serve from them.
     #[error(
-        "{file} is damaged at byte {offset}: {what}; if other masters are running, move the data \
+        "{file} is damaged at byte {offset}: {reason}; if other masters are running, move the data \
          directory aside and rejoin the cluster, otherwise restore a backup"
     )]
     Damaged {
@@ -65,16 +65,16 @@ pub enum RaftStoreError {
         /// The byte offset of the damage.
         offset: usize,
         /// A description of the damage.
-        what: String,
+        reason: String,
     },
 }
 
 fn io_error<'a>(
-    what: &'static str,
+    action: &'static str,
     file: &'a str,
 ) -> impl FnOnce(io::Error) -> RaftStoreError + 'a {
     move |source| RaftStoreError::Io {
-        what,
+        action,
         file: file.to_owned(),
         source,
     }
@@ -131,7 +131,7 @@ impl RaftStore {
             block::scan(&bytes.into()).map_err(|damage| RaftStoreError::Damaged {
                 file: name.clone(),
                 offset: damage.offset,
-                what: damage.what,
+                reason: damage.reason,
             })?;
         let n_blocks = u64::try_from(blocks.len()).unwrap_or(u64::MAX);
         let snapshot = match base {
@@ -288,10 +288,10 @@ fn recover(
     snapshot: Option<Snapshot>,
     blocks: Vec<allot::RaftBlock>,
 ) -> Result<RecoveredRaftState, RaftStoreError> {
-    let damaged = |what: String| RaftStoreError::Damaged {
+    let damaged = |reason: String| RaftStoreError::Damaged {
         file: name.to_owned(),
         offset: 0,
-        what,
+        reason,
     };
     if blocks.first().and_then(|block| block.base_index) != Some(base) {
         return Err(damaged(
@@ -335,8 +335,8 @@ pub(crate) fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     // Encoding fails only for lack of space, and a `Vec` grows as needed.
     let _ = body.encode(&mut bytes);
     let sum = crc32fast::hash(bytes.get(SNAPSHOT_HEADER_LEN..).unwrap_or_default());
-    if let Some(place) = bytes.get_mut(8..SNAPSHOT_HEADER_LEN) {
-        place.copy_from_slice(&sum.to_le_bytes());
+    if let Some(header_fields) = bytes.get_mut(8..SNAPSHOT_HEADER_LEN) {
+        header_fields.copy_from_slice(&sum.to_le_bytes());
     }
     bytes
 }
@@ -365,10 +365,10 @@ fn read_snapshot(
     base: u64,
 ) -> Result<Snapshot, RaftStoreError> {
     let name = snapshot_name(base);
-    let damaged = |what| RaftStoreError::Damaged {
+    let damaged = |reason| RaftStoreError::Damaged {
         file: name.clone(),
         offset: 0,
-        what,
+        reason,
     };
     let bytes = directory.read(&name).map_err(io_error("read", &name))?;
     let snapshot = decode_snapshot(bytes).map_err(|error| damaged(error.to_string()))?;

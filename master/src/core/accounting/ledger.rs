@@ -30,7 +30,7 @@ const BATCH_KEYS: usize = 2000;
 
 #[derive(Debug)]
 pub(super) struct UsageLedger {
-    tiers: [TierSizes; 2],
+    tiers: [TierWriter; 2],
     batch: UsageBatch,
     /// When to look for expired cursors next.
     sweep_at: u64,
@@ -39,7 +39,7 @@ pub(super) struct UsageLedger {
 /// Adds to and expires the sums of one tier, and tracks the size of each period, including the
 /// uncommitted batch.
 #[derive(Debug)]
-struct TierSizes {
+struct TierWriter {
     tier: UsageTier,
     bytes_by_start: BTreeMap<u64, usize>,
     /// The time before which sums were deleted. Usage from before it is ignored.
@@ -53,7 +53,7 @@ struct UsageBatch(BTreeMap<String, Option<Bytes>>);
 impl UsageLedger {
     pub(super) fn load(stored: &StoreNamespace) -> Self {
         Self {
-            tiers: [HOURLY, DAILY].map(|tier| TierSizes::load(tier, stored)),
+            tiers: [HOURLY, DAILY].map(|tier| TierWriter::load(tier, stored)),
             batch: UsageBatch::default(),
             sweep_at: 0,
         }
@@ -99,8 +99,8 @@ impl UsageLedger {
                 framework,
             } = &line.account;
             let account = UsageAccount::new(role, user, framework);
-            for sums in &mut self.tiers {
-                sums.add(stored, &mut self.batch, time, &account, line.amounts);
+            for tier_writer in &mut self.tiers {
+                tier_writer.add(stored, &mut self.batch, time, &account, line.amounts);
             }
         }
     }
@@ -111,8 +111,8 @@ impl UsageLedger {
 
     /// The operations to commit, including deletions. Load the ledger again if the commit fails.
     pub(super) fn take_batch(&mut self, now: u64, stored: &StoreNamespace) -> Vec<StoreOperation> {
-        for sums in &mut self.tiers {
-            sums.expire(now, stored, &mut self.batch);
+        for tier_writer in &mut self.tiers {
+            tier_writer.expire(now, stored, &mut self.batch);
         }
         if self.sweep_at <= now {
             self.sweep_at = now + HOUR / 6;
@@ -145,7 +145,7 @@ fn is_plausible(amounts: &UsageAmounts) -> bool {
     values.iter().all(|value| (0.0..1e18).contains(value))
 }
 
-impl TierSizes {
+impl TierWriter {
     fn load(tier: UsageTier, stored: &StoreNamespace) -> Self {
         let mut bytes_by_start = BTreeMap::new();
         for (key, _) in tier.rows(stored, 0..TIME_MAX) {

@@ -53,7 +53,7 @@ pub(in super::super) struct MasterAgent {
     pub(in super::super) offered: Resources,
     /// Copies of shared volumes that tasks hold beyond those that the allocation module handed
     /// out: an offer brings one copy, and any number of tasks may use it.
-    pub(in super::super) unbacked: BTreeMap<(FrameworkId, Role), Resources>,
+    pub(in super::super) extra_shared_copies: BTreeMap<(FrameworkId, Role), Resources>,
     /// The maintenance settings made by operators.
     pub(in super::super) maintenance: MaintenanceState,
     /// The frameworks' responses to inverse offers.
@@ -95,7 +95,7 @@ impl MasterAgent {
             offers: BTreeSet::new(),
             allocated: Resources::EMPTY,
             offered: Resources::EMPTY,
-            unbacked: BTreeMap::new(),
+            extra_shared_copies: BTreeMap::new(),
             maintenance: MaintenanceState::default(),
             inverse_responses: BTreeMap::new(),
             attempts: ConnectionAttempts::default(),
@@ -156,33 +156,33 @@ impl MasterAgent {
 
     /// Deducts the extra copies of shared volumes from released resources, and returns the part to
     /// recover in the allocation module.
-    pub(in super::super) fn release_unbacked(
+    pub(in super::super) fn release_extra_shared_copies(
         &mut self,
         framework: &FrameworkId,
         role: &Role,
         released: &Resources,
     ) -> Resources {
         let key = (framework.clone(), role.clone());
-        let Some(unbacked) = self.unbacked.get_mut(&key) else {
+        let Some(extra_copies) = self.extra_shared_copies.get_mut(&key) else {
             return released.clone();
         };
-        let mut backed = released.clone();
-        backed.subtract(&unbacked.clone());
-        unbacked.subtract(released);
-        if unbacked.is_empty() {
-            self.unbacked.remove(&key);
+        let mut recoverable = released.clone();
+        recoverable.subtract(&extra_copies.clone());
+        extra_copies.subtract(released);
+        if extra_copies.is_empty() {
+            self.extra_shared_copies.remove(&key);
         }
-        backed
+        recoverable
     }
 
     /// Its attributes. Malformed ones were rejected at registration.
     pub(in super::super) fn attributes(&self) -> Vec<Attribute> {
-        let read = self
+        let parsed = self
             .info
             .attributes
             .iter()
             .map(convert::attribute_from_wire);
-        read.filter_map(Result::ok).collect()
+        parsed.filter_map(Result::ok).collect()
     }
 
     pub(in super::super) fn domain(&self) -> Option<FaultDomain> {

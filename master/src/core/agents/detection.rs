@@ -12,7 +12,7 @@ use allotment_types::{AgentId, Timestamp};
 
 use super::super::MasterCore;
 use super::super::io::ConnId;
-use super::super::output::{EventSubject, event_of};
+use super::super::output::{EventSubject, empty_event};
 use super::super::text::format_span;
 use super::super::timers::MasterTimer;
 use super::agent::{AgentState, MasterAgent};
@@ -240,7 +240,7 @@ impl MasterCore {
             let suspects = current.get(conn);
             if suspects != self.failure_detector.announced.get(conn) {
                 let agent_ids = suspects.into_iter().flatten().map(Into::into).collect();
-                let mut event = event_of(scheduler::event::Type::Heartbeat);
+                let mut event = empty_event(scheduler::event::Type::Heartbeat);
                 event.suspect_agents =
                     Some(Box::new(scheduler::event::SuspectAgents { agent_ids }));
                 self.out.send_framework(*conn, event);
@@ -275,7 +275,7 @@ impl MasterCore {
                 format_span(now, release_at)
             ));
         }
-        let heard = || {
+        let last_contact = || {
             Some(
                 self.agent_conns
                     .get(&agent.session()?)?
@@ -285,8 +285,10 @@ impl MasterCore {
         };
         let deadline = agent
             .deadline()
-            .or_else(|| Some(heard()? + self.config.agent_timeout))?;
-        let left = format_span(now, deadline.max(self.failure_detector.held_until));
-        Some(format!("{cause}; it will be marked unreachable in {left}"))
+            .or_else(|| Some(last_contact()? + self.config.agent_timeout))?;
+        let remaining = format_span(now, deadline.max(self.failure_detector.held_until));
+        Some(format!(
+            "{cause}; it will be marked unreachable in {remaining}"
+        ))
     }
 }

@@ -82,8 +82,8 @@ impl MasterAgent {
     }
 
     /// Whether a registration comes from another boot or address than the admitted one.
-    pub(super) fn is_elsewhere(&self, new: &AgentRegistration, boot_id: &str) -> bool {
-        self.machine.boot_id.as_deref() != Some(boot_id) || *self.url != *new.url
+    pub(super) fn is_elsewhere(&self, registration: &AgentRegistration, boot_id: &str) -> bool {
+        self.machine.boot_id.as_deref() != Some(boot_id) || *self.url != *registration.url
     }
 }
 
@@ -98,46 +98,51 @@ impl MasterCore {
     pub(super) fn check_for_copy(
         &mut self,
         id: &AgentId,
-        new: &AgentRegistration,
+        registration: &AgentRegistration,
         boot_id: &str,
     ) -> Option<CopyVerdict> {
         let agent = self
             .agents
             .get(id)
-            .filter(|agent| agent.is_elsewhere(new, boot_id))?;
-        let (known, name) = (agent.hostname.clone(), truncated(&new.info.hostname));
+            .filter(|agent| agent.is_elsewhere(registration, boot_id))?;
+        let (registered_hostname, name) = (
+            agent.hostname.clone(),
+            truncated(&registration.info.hostname),
+        );
         let verdict = if let Some(session) = agent.session().filter(|_| !agent.unresponsive) {
             if !self.has_answered_since_claim(
                 id,
                 session,
-                new.attempt.map(|attempt| attempt.process),
+                registration.attempt.map(|attempt| attempt.process),
             )? {
                 return Some(CopyVerdict::Undecided);
             }
             CopyVerdict::Proven(format!(
                 "{name} at {} was rejected, because its work directory is a copy of that of the running \
-                 agent {known} ({id}); give the copy an empty work directory and join it again",
-                truncated(&new.url)
+                 agent {registered_hostname} ({id}); give the copy an empty work directory and join it again",
+                truncated(&registration.url)
             ))
         } else {
             // The original may only be cut off, or be about to register with a new leader.
             let has_state = agent.total.volumes().next().is_some()
                 || !matches!(agent.state, AgentState::Unreachable { .. });
-            let is_same_host = *known == *new.info.hostname
+            let is_same_host = *registered_hostname == *registration.info.hostname
                 || agent.machine.boot_id.as_deref() == Some(boot_id)
-                || new.url.contains("://127.");
+                || registration.url.contains("://127.");
             if is_same_host || !has_state {
                 return None;
             }
             CopyVerdict::Suspected(format!(
-                "{name} was rejected, because it has the work directory of agent {known} ({id}); if it \
-                 is a copy, give it an empty work directory, and if it replaces {known}, run `allot node remove {id}`"
+                "{name} was rejected, because it has the work directory of agent {registered_hostname} ({id}); if it \
+                 is a copy, give it an empty work directory, and if it replaces {registered_hostname}, run `allot node remove {id}`"
             ))
         };
         if let CopyVerdict::Proven(message) | CopyVerdict::Suspected(message) = &verdict {
-            self.agents
-                .get_mut(id)?
-                .report_copy(self.out.now, &new.info.hostname, message);
+            self.agents.get_mut(id)?.report_copy(
+                self.out.now,
+                &registration.info.hostname,
+                message,
+            );
         }
         Some(verdict)
     }

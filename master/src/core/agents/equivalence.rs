@@ -26,7 +26,7 @@ type FieldComparison = Result<(), DifferingField>;
 
 /// Ignores the framework id and the allocation role, which the master fills in.
 pub(in super::super) fn compare(a: &ExecutorInfo, b: &ExecutorInfo) -> FieldComparison {
-    let is_default = |it: &ExecutorInfo| it.r#type() == mesos::executor_info::Type::Default;
+    let is_default = |info: &ExecutorInfo| info.r#type() == mesos::executor_info::Type::Default;
     let has_same_resources = a.resources == b.resources
         || matches!(
             (resources_from_wire(&a.resources), resources_from_wire(&b.resources)),
@@ -50,15 +50,15 @@ pub(in super::super) fn compare(a: &ExecutorInfo, b: &ExecutorInfo) -> FieldComp
         r#type: Type::Mesos.into(),
         ..Default::default()
     };
-    let [of_a, of_b] = [a, b].map(|it| it.container.as_ref().or(Some(&plain)));
-    within("container", of_a, of_b, container)?;
-    let [of_a, of_b] = [a, b].map(|it| it.discovery.as_deref());
-    within("discovery", of_a, of_b, discovery)
+    let [field_a, field_b] = [a, b].map(|info| info.container.as_ref().or(Some(&plain)));
+    within("container", field_a, field_b, container)?;
+    let [field_a, field_b] = [a, b].map(|info| info.discovery.as_deref());
+    within("discovery", field_a, field_b, discovery)
 }
 
 fn command(a: &CommandInfo, b: &CommandInfo) -> FieldComparison {
-    let uris = |it: &CommandInfo| {
-        unordered(it.uris.iter().map(|uri| Uri {
+    let uris = |info: &CommandInfo| {
+        unordered(info.uris.iter().map(|uri| Uri {
             value: uri.value.clone(),
             executable: Some(uri.executable()),
             extract: Some(uri.extract()),
@@ -85,8 +85,8 @@ fn command(a: &CommandInfo, b: &CommandInfo) -> FieldComparison {
 
 /// The name and the encoded definition of each variable, sorted.
 fn variables(command: &CommandInfo) -> Vec<(&str, Vec<u8>)> {
-    let given = command.environment.iter().flat_map(|all| &all.variables);
-    let mut sorted: Vec<_> = given
+    let declared = command.environment.iter().flat_map(|all| &all.variables);
+    let mut sorted: Vec<_> = declared
         .map(|variable| {
             let complete = Variable {
                 name: String::new(),
@@ -102,19 +102,20 @@ fn variables(command: &CommandInfo) -> Vec<(&str, Vec<u8>)> {
 }
 
 fn container(a: &ContainerInfo, b: &ContainerInfo) -> FieldComparison {
-    let [of_a, of_b] = [a, b].map(|it| {
-        let image = it.mesos.as_ref()?.image.as_ref()?;
+    let [field_a, field_b] = [a, b].map(|info| {
+        let image = info.mesos.as_ref()?.image.as_ref()?;
         Some((image.r#type, image.docker.clone(), image.cached()))
     });
-    let volumes = |it: &ContainerInfo| unordered(it.volumes.iter().cloned());
-    let mounts = |it: &ContainerInfo| unordered(it.shared_mounts.iter().cloned());
-    let networks = |it: &ContainerInfo| unordered(it.network_infos.iter().map(network));
-    let rlimits =
-        |it: &ContainerInfo| unordered(it.rlimit_info.iter().flat_map(|all| all.rlimits.clone()));
+    let volumes = |info: &ContainerInfo| unordered(info.volumes.iter().cloned());
+    let mounts = |info: &ContainerInfo| unordered(info.shared_mounts.iter().cloned());
+    let networks = |info: &ContainerInfo| unordered(info.network_infos.iter().map(network));
+    let rlimits = |info: &ContainerInfo| {
+        unordered(info.rlimit_info.iter().flat_map(|all| all.rlimits.clone()))
+    };
     fields([
         ("type", a.r#type == b.r#type),
         ("hostname", a.hostname() == b.hostname()),
-        ("mesos.image", of_a == of_b),
+        ("mesos.image", field_a == field_b),
         ("volumes", volumes(a) == volumes(b)),
         ("network_infos", networks(a) == networks(b)),
         ("rlimit_info", rlimits(a) == rlimits(b)),
@@ -135,14 +136,14 @@ fn container(a: &ContainerInfo, b: &ContainerInfo) -> FieldComparison {
         ),
     ])?;
     within("docker", a.docker.as_ref(), b.docker.as_ref(), docker)?;
-    let [of_a, of_b] = [a, b].map(|it| it.linux_info.as_ref());
-    within("linux_info", of_a, of_b, linux)
+    let [field_a, field_b] = [a, b].map(|info| info.linux_info.as_ref());
+    within("linux_info", field_a, field_b, linux)
 }
 
 fn docker(a: &DockerInfo, b: &DockerInfo) -> FieldComparison {
-    let parameters = |it: &DockerInfo| unordered(it.parameters.iter().cloned());
-    let ports = |it: &DockerInfo| {
-        unordered(it.port_mappings.iter().cloned().map(|mut port| {
+    let parameters = |info: &DockerInfo| unordered(info.parameters.iter().cloned());
+    let ports = |info: &DockerInfo| {
+        unordered(info.port_mappings.iter().cloned().map(|mut port| {
             port.protocol = Some(protocol(port.protocol()));
             port
         }))
@@ -163,12 +164,12 @@ fn docker(a: &DockerInfo, b: &DockerInfo) -> FieldComparison {
 
 fn linux(a: &LinuxInfo, b: &LinuxInfo) -> FieldComparison {
     // An empty set drops all capabilities, whereas an absent one keeps the default.
-    let set = |it: &Option<CapabilityInfo>| {
-        let all = it.as_ref()?.capabilities.iter().copied();
+    let set = |info: &Option<CapabilityInfo>| {
+        let all = info.as_ref()?.capabilities.iter().copied();
         Some(all.collect::<std::collections::BTreeSet<i32>>())
     };
-    let seccomp = |it: &LinuxInfo| {
-        let seccomp = it.seccomp.clone().unwrap_or_default();
+    let seccomp = |info: &LinuxInfo| {
+        let seccomp = info.seccomp.clone().unwrap_or_default();
         (seccomp.profile_name().to_owned(), seccomp.unconfined())
     };
     fields([
@@ -196,9 +197,9 @@ fn linux(a: &LinuxInfo, b: &LinuxInfo) -> FieldComparison {
 }
 
 fn discovery(a: &DiscoveryInfo, b: &DiscoveryInfo) -> FieldComparison {
-    let ports = |it: &DiscoveryInfo| {
-        let given = it.ports.iter().flat_map(|all| &all.ports);
-        unordered(given.map(|port| Port {
+    let ports = |info: &DiscoveryInfo| {
+        let declared = info.ports.iter().flat_map(|all| &all.ports);
+        unordered(declared.map(|port| Port {
             number: port.number,
             name: Some(port.name().to_owned()),
             protocol: Some(protocol(port.protocol())),
@@ -218,10 +219,10 @@ fn discovery(a: &DiscoveryInfo, b: &DiscoveryInfo) -> FieldComparison {
 }
 
 /// With its defaults filled in and its lists sorted.
-fn network(given: &NetworkInfo) -> NetworkInfo {
-    let mut network = given.clone();
-    network.name = Some(given.name().to_owned());
-    network.labels = Some(labels(&given.labels));
+fn network(info: &NetworkInfo) -> NetworkInfo {
+    let mut network = info.clone();
+    network.name = Some(info.name().to_owned());
+    network.labels = Some(labels(&info.labels));
     network.groups.sort_unstable();
     for address in &mut network.ip_addresses {
         address.set_protocol(address.protocol());
@@ -235,19 +236,19 @@ fn network(given: &NetworkInfo) -> NetworkInfo {
 }
 
 /// Sorted, with an empty value where there is none.
-fn labels(given: &Option<Labels>) -> Labels {
-    let mut all = given.clone().unwrap_or_default();
-    for label in &mut all.labels {
+fn labels(original: &Option<Labels>) -> Labels {
+    let mut normalized = original.clone().unwrap_or_default();
+    for label in &mut normalized.labels {
         label.value.get_or_insert_default();
     }
-    all.labels.sort_by_cached_key(Message::encode_to_vec);
-    all
+    normalized.labels.sort_by_cached_key(Message::encode_to_vec);
+    normalized
 }
 
-fn protocol(given: &str) -> String {
-    match given {
+fn protocol(name: &str) -> String {
+    match name {
         "" => "tcp".to_owned(),
-        given => given.to_ascii_lowercase(),
+        name => name.to_ascii_lowercase(),
     }
 }
 

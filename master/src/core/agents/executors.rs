@@ -15,7 +15,7 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources};
 use super::super::MasterCore;
 use super::super::frameworks::accept::AcceptedResources;
 use super::super::frameworks::framework::MasterFramework;
-use super::super::output::{EventSubject, event_of};
+use super::super::output::{EventSubject, empty_event};
 use super::super::text::format_holders;
 use super::agent::MasterAgent;
 use crate::core::frameworks::error::SchedulerCallError;
@@ -59,7 +59,10 @@ fn track_executor(
 ) {
     let grant = &executor.grant;
     agent.allocated.add(&grant.resources);
-    let held = framework.held.entry(grant.role.clone()).or_default();
+    let held = framework
+        .role_allocations
+        .entry(grant.role.clone())
+        .or_default();
     held.allocated.add(&grant.resources);
     framework.n_executors += 1;
     agent
@@ -91,8 +94,8 @@ impl MasterCore {
             return live;
         }
         for (framework, task) in &agent.tasks {
-            let known = self.frameworks.get(framework);
-            let task = known.and_then(|f| f.tasks.get(task));
+            let framework_state = self.frameworks.get(framework);
+            let task = framework_state.and_then(|f| f.tasks.get(task));
             let executor = task
                 .filter(|task| !task.is_terminal())
                 .and_then(|task| task.executor.as_ref());
@@ -140,11 +143,15 @@ impl MasterCore {
         ) else {
             return;
         };
-        let backed = pool.take(&executor.grant.resources);
-        let unbacked = executor.grant.resources.minus(&backed);
-        if !unbacked.is_empty() {
+        let from_offer = pool.take(&executor.grant.resources);
+        let extra_copies = executor.grant.resources.minus(&from_offer);
+        if !extra_copies.is_empty() {
             let holder = (key.clone(), pool.role.clone());
-            agent.unbacked.entry(holder).or_default().add(&unbacked);
+            agent
+                .extra_shared_copies
+                .entry(holder)
+                .or_default()
+                .add(&extra_copies);
         }
         pool.used.add(&executor.grant.resources);
         let message = format!(
@@ -173,11 +180,11 @@ impl MasterCore {
         agent.allocated.subtract(&grant.resources);
         if let Some(framework) = self.frameworks.get_mut(&key.0) {
             framework.n_executors = framework.n_executors.saturating_sub(1);
-            if let Some(held) = framework.held.get_mut(&grant.role) {
+            if let Some(held) = framework.role_allocations.get_mut(&grant.role) {
                 held.allocated.subtract(&grant.resources);
             }
         }
-        grant.resources = agent.release_unbacked(&key.0, &grant.role, &grant.resources);
+        grant.resources = agent.release_extra_shared_copies(&key.0, &grant.role, &grant.resources);
         if agent.is_allocatable() && !grant.resources.is_empty() {
             let now = self.out.now;
             self.allocator
@@ -190,8 +197,8 @@ impl MasterCore {
 
     /// Releases all executors of an agent that is unreachable or removed.
     pub(super) fn release_executors(&mut self, agent: &AgentId) {
-        let known = self.agents.get(agent).map(|a| &a.executors);
-        let keys: Vec<MasterExecutorKey> = known
+        let executors = self.agents.get(agent).map(|a| &a.executors);
+        let keys: Vec<MasterExecutorKey> = executors
             .into_iter()
             .flatten()
             .map(|(k, _)| k.clone())
@@ -239,7 +246,7 @@ impl MasterCore {
         let message = format!("executor {} of {name} exited", key.1);
         self.out.publish("executor-removed", subject, message);
         if let Some(conn) = self.frameworks.get(&key.0).and_then(MasterFramework::conn) {
-            let mut event = event_of(event::Type::Failure);
+            let mut event = empty_event(event::Type::Failure);
             event.failure = Some(Box::new(event::Failure {
                 agent_id: Some(agent.into()),
                 executor_id: Some((&key.1).into()),
@@ -265,7 +272,7 @@ impl MasterCore {
         let conn = conn.filter(|_| incoming.data.len() <= MESSAGE_DATA_MAX);
         self.out.activity.from_executors.count(conn.is_some());
         if let Some(conn) = conn {
-            let mut event = event_of(event::Type::Message);
+            let mut event = empty_event(event::Type::Message);
             event.message = Some(Box::new(event::Message {
                 agent_id: agent.into(),
                 executor_id: incoming.executor_id,
@@ -362,8 +369,8 @@ impl MasterCore {
     pub(in super::super) fn shut_down_executors_of(&mut self, id: &FrameworkId) {
         let agents = self.agents.iter();
         let own_executors: Vec<(AgentId, MasterExecutorKey)> = agents
-            .flat_map(|(agent, held)| {
-                let keys = held.executors.keys().filter(|key| key.0 == *id);
+            .flat_map(|(agent, agent_state)| {
+                let keys = agent_state.executors.keys().filter(|key| key.0 == *id);
                 keys.map(|key| (agent.clone(), key.clone()))
             })
             .collect();
@@ -378,13 +385,13 @@ impl MasterCore {
         id: &AgentId,
         reported: BTreeMap<MasterExecutorKey, MasterExecutor>,
     ) {
-        let known = self.agents.get(id).map(|a| &a.executors);
-        let known: Vec<MasterExecutorKey> = known
+        let tracked = self.agents.get(id).map(|a| &a.executors);
+        let tracked: Vec<MasterExecutorKey> = tracked
             .into_iter()
             .flatten()
             .map(|(k, _)| k.clone())
             .collect();
-        for key in known {
+        for key in tracked {
             // Executors that still exist are added again below, as the agent reports them.
             self.release_executor(id, &key);
             if !reported.contains_key(&key) {

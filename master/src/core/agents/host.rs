@@ -32,9 +32,9 @@ impl MasterCore {
         agent.host = report.filter(|report| report.encoded_len() <= REPORT_LEN_MAX);
         let hostname = &agent.hostname;
         let (kind, message) = match (was_full, agent.disk_full()) {
-            (false, Some(why)) => (
+            (false, Some(reason)) => (
                 "agent-disk-full",
-                format!("agent {hostname} is excluded from offers: {why}"),
+                format!("agent {hostname} is excluded from offers: {reason}"),
             ),
             (true, None) => (
                 "agent-disk-freed",

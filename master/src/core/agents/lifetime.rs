@@ -32,7 +32,7 @@ impl MasterCore {
         };
         let before = agent.maintenance;
         let ends_at = remaining.map(|remaining| self.out.now + remaining);
-        agent.maintenance.plan(before.window, ends_at);
+        agent.maintenance.set_unavailability(before.window, ends_at);
         agent.maintenance.is_ending =
             remaining.is_some_and(|remaining| remaining <= INVERSE_OFFER_NOTICE);
         if agent.maintenance.announced_unavailability() != before.announced_unavailability() {
@@ -55,11 +55,11 @@ impl MasterCore {
             return;
         }
         agent.maintenance.is_ending = true;
-        let absence = agent.maintenance.announced_unavailability();
-        if absence != before.announced_unavailability() {
+        let unavailability = agent.maintenance.announced_unavailability();
+        if unavailability != before.announced_unavailability() {
             agent.inverse_responses.clear();
             self.rescind_inverse_offers_of_agent(id);
-            self.allocator.set_unavailability(id, absence);
+            self.allocator.set_unavailability(id, unavailability);
             self.offers.request_round();
         }
     }

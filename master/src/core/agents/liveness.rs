@@ -8,7 +8,7 @@ use allotment_proto::scheduler;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
 use super::super::io::ConnId;
-use super::super::output::{EventSubject, event_of};
+use super::super::output::{EventSubject, empty_event};
 use super::super::registry::RegistryRecord;
 use super::super::state::MasterStateChange;
 use super::super::tasks::reconcile::time_info;
@@ -48,12 +48,12 @@ impl MasterCore {
             return;
         };
         if session.pings_unanswered >= misses_max {
-            let (agent, heard) = (session.agent.clone(), session.last_heard);
+            let (agent, last_heard) = (session.agent.clone(), session.last_heard);
             let misses = session.pings_unanswered;
             self.agent_conns.remove(&conn);
             self.out
                 .close_agent(conn, format!("{misses} pings were not answered"));
-            self.disconnect_agent(&agent, heard);
+            self.disconnect_agent(&agent, last_heard);
             return;
         }
         session.pings_unanswered += 1;
@@ -223,7 +223,7 @@ impl MasterCore {
     pub(in super::super) fn send_agent_failure(&mut self, agent: &AgentId) {
         for framework in self.frameworks.values() {
             if let Some(conn) = framework.conn() {
-                let mut event = event_of(scheduler::event::Type::Failure);
+                let mut event = empty_event(scheduler::event::Type::Failure);
                 event.failure = Some(Box::new(scheduler::event::Failure {
                     agent_id: Some(agent.into()),
                     ..Default::default()
@@ -272,7 +272,7 @@ impl MasterCore {
         &mut self,
         id: &AgentId,
         (state, reason): (TaskState, Reason),
-        why: &str,
+        cause: &str,
     ) {
         self.out.counters.agents_removed += 1;
         // A new leader does not wait for it any longer.
@@ -293,7 +293,7 @@ impl MasterCore {
                     "the agent reported this state, but left the cluster before sending the \
                      details",
                 ),
-                Some(_) | None => (state, why),
+                Some(_) | None => (state, cause),
             };
             self.end_task(&framework_id, &task_id, state, reason, message.to_owned());
         }

@@ -170,7 +170,10 @@ impl MasterCore {
         let returned = task.state == TaskState::TaskUnreachable;
         if task.grant.resources != reported.resources {
             // The agent's record of the task's resources is authoritative.
-            let held = framework.held.entry(task.grant.role.clone()).or_default();
+            let held = framework
+                .role_allocations
+                .entry(task.grant.role.clone())
+                .or_default();
             if task.holds_resources {
                 held.allocated.subtract(&task.grant.resources);
                 held.allocated.add(&reported.resources);
@@ -192,7 +195,10 @@ impl MasterCore {
             return;
         }
         task.holds_resources = true;
-        let held = framework.held.entry(task.grant.role.clone()).or_default();
+        let held = framework
+            .role_allocations
+            .entry(task.grant.role.clone())
+            .or_default();
         held.allocated.add(&task.grant.resources);
         if let Some(agent) = self.agents.get_mut(agent_id) {
             agent.allocated.add(&task.grant.resources);
@@ -255,7 +261,7 @@ impl MasterCore {
             .or_else(|| framework.roles.first().cloned())
             .unwrap_or_else(Role::star);
         if holds_resources {
-            let held = framework.held.entry(role.clone()).or_default();
+            let held = framework.role_allocations.entry(role.clone()).or_default();
             held.allocated.add(&reported.resources);
             agent.allocated.add(&reported.resources);
         }

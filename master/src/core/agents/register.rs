@@ -166,8 +166,8 @@ impl MasterCore {
         }
         let is_renamed =
             (self.agents.get(&id)).is_some_and(|it| *it.hostname != *registration.info.hostname);
-        let known = self.agents.contains_key(&id);
-        let was_listed = self
+        let is_known = self.agents.contains_key(&id);
+        let was_allocatable = self
             .agents
             .get(&id)
             .is_some_and(MasterAgent::is_allocatable);
@@ -176,9 +176,9 @@ impl MasterCore {
             registration.total = master_total.clone();
             registration.info.resources = convert::resources_to_wire(master_total, None);
         }
-        let mut returned = false;
-        if known {
-            returned = self.close_previous_session(&id);
+        let mut must_report_tasks = false;
+        if is_known {
+            must_report_tasks = self.close_previous_session(&id);
             self.update_network(|network, cluster| network.unsubscribe_peer(cluster, &id));
             self.rescind_offers_of_agent(&id);
             self.end_missing_tasks(&id, &registration.tasks);
@@ -202,13 +202,13 @@ impl MasterCore {
         self.reconcile_frameworks(frameworks, &tasks, &executors);
         // Frameworks were told that its tasks are unreachable or gone, and no other update would
         // tell them that one is alive.
-        let removed = self.gone_agents.remove(&id);
-        let returned = returned || (!known && !removed);
+        let was_gone = self.gone_agents.remove(&id);
+        let must_report_tasks = must_report_tasks || (!is_known && !was_gone);
         let details = tasks
             .iter()
             .map(|(key, task)| (key.clone(), task.details.clone()));
         let details = Vec::from_iter(details);
-        let unknown = self.reconcile_tasks(&id, tasks, returned);
+        let unknown_tasks = self.reconcile_tasks(&id, tasks, must_report_tasks);
         self.reconcile_executors(&id, executors);
         for (key, details) in details {
             self.update_network(|network, cluster| {
@@ -225,13 +225,13 @@ impl MasterCore {
             .machine
             .on_admitted(boot_id, is_renamed.then_some(&agent.hostname));
         agent.registered_at.get_or_insert(self.out.now);
-        if !was_listed {
+        if !was_allocatable {
             agent.idle_since = self.out.now;
         }
-        if changed || returned {
+        if changed || must_report_tasks {
             self.out.persist(agent.record());
         }
-        let (kind, verb) = if known {
+        let (kind, verb) = if is_known {
             self.out.counters.agent_reregistrations += 1;
             ("agent-reregistered", "re-registered")
         } else {
@@ -241,24 +241,24 @@ impl MasterCore {
         let (hostname, total, n_tasks) = (&agent.hostname, &agent.total, agent.tasks.len());
         let message = format!("agent {hostname} {verb} with {total} and {n_tasks} tasks");
         self.out.publish(kind, EventSubject::agent(&id), message);
-        let silence = self.config.agent_ping_interval * self.config.agent_ping_misses;
+        let ping_timeout = self.config.agent_ping_interval * self.config.agent_ping_misses;
         let registered = allot::Registered {
             agent_id: (&id).into(),
             master_id: self.config.info.id.clone(),
-            ping_timeout_seconds: silence.as_secs_f64(),
+            ping_timeout_seconds: ping_timeout.as_secs_f64(),
         };
         self.out.send_agent(conn, Message::Registered(registered));
         if master_total.is_some() {
             self.apply_resources(&id);
         }
-        if removed {
+        if was_gone {
             self.mark_tasks_for_kill(&id);
         }
-        self.kill_unwanted(&id, unknown);
+        self.kill_unwanted(&id, unknown_tasks);
         self.apply_schedule_at_registration(&id);
         self.drain(&id);
         self.note_agent_reregistered(&id);
-        if !was_listed {
+        if !was_allocatable {
             self.agent_added(&id);
         }
         let session = AgentSession {
@@ -279,13 +279,13 @@ impl MasterCore {
     /// An agent without a known certificate is bound to the first one presented, because the
     /// cluster was secured after it registered.
     fn certificate_mismatch(&self, id: &AgentId, certificate: Option<&str>) -> Option<String> {
-        let known = self.agents.get(id)?.info.certificate.as_deref()?;
-        if certificate == Some(known) {
+        let registered_name = self.agents.get(id)?.info.certificate.as_deref()?;
+        if certificate == Some(registered_name) {
             return None;
         }
         Some(format!(
-            "agent {id} is registered with the certificate of {known}, but presented {}; if its \
-             credentials are lost, create a token with `allot token add agent {known}` and start \
+            "agent {id} is registered with the certificate of {registered_name}, but presented {}; if its \
+             credentials are lost, create a token with `allot token add agent {registered_name}` and start \
              the agent with --join and that token",
             certificate.map_or_else(|| "none".to_owned(), truncated)
         ))
@@ -300,8 +300,8 @@ impl MasterCore {
     ) -> Option<String> {
         // An agent locks its work directory, so a replaced process has exited. Its report is
         // outdated even while its successor has no stream.
-        let taken = true;
-        match self.agents.get(id)?.attempts.check(attempt, taken) {
+        let is_accepted = true;
+        match self.agents.get(id)?.attempts.check(attempt, is_accepted) {
             Ok(()) => None,
             Err(StaleAttempt::Older { newest }) => Some(format!(
                 "stale registration: attempt number {} of agent {id} arrived after attempt \
@@ -436,7 +436,7 @@ impl MasterCore {
             return;
         };
         // Every copy of a shared volume is reported to the allocator below.
-        agent.unbacked.clear();
+        agent.extra_shared_copies.clear();
         let used = agent
             .tasks
             .iter()

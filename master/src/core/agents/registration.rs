@@ -148,13 +148,13 @@ pub(super) struct AgentRegistration {
 impl AgentRegistration {
     pub(in super::super) fn new(register: allot::Register) -> Result<Self, AgentRegistrationError> {
         let info = register.agent;
-        let bounded = |what: &'static str, text: &str, max: usize| {
+        let bounded = |field: &'static str, text: &str, max: usize| {
             if text.is_empty() {
-                return Err(AgentRegistrationError::EmptyField { field: what });
+                return Err(AgentRegistrationError::EmptyField { field });
             }
             if text.len() > max || text.chars().any(char::is_control) {
                 return Err(AgentRegistrationError::InvalidField {
-                    field: what,
+                    field,
                     value: truncated(text),
                     max,
                 });

@@ -194,9 +194,11 @@ impl ClusterDemand {
                     .frameworks
                     .get(&hold.entry.framework)
                     .is_some_and(|framework| {
-                        hold.claims
-                            .iter()
-                            .any(|claim| framework.silences.withholds(cluster.now, &claim.agent))
+                        hold.claims.iter().any(|claim| {
+                            framework
+                                .expiry_backoffs
+                                .withholds(cluster.now, &claim.agent)
+                        })
                     });
             if is_silent {
                 // It let an offer expire there. The next plan counts this one as declined.

@@ -41,7 +41,7 @@ impl ValidStatement {
 
 impl ClusterDemand {
     /// Replaces the demand of a framework in one role. The caller must request a round.
-    pub(in crate::core) fn on_statement(
+    pub(in crate::core) fn apply_statement(
         &mut self,
         cluster: ClusterTables<'_>,
         allocator: &mut dyn Allocator,
@@ -95,7 +95,7 @@ impl ClusterDemand {
     }
 
     /// Validates a statement without changing anything.
-    pub(in crate::core) fn read_statement(
+    pub(in crate::core) fn validate_statement(
         &self,
         cluster: ClusterTables<'_>,
         allocator: &dyn Allocator,
@@ -150,7 +150,7 @@ impl ClusterDemand {
                 .find(|entry| *entry.key == wire.key);
             waiting.push(WaitingUnits {
                 preemption_only,
-                ..WaitingUnits::read(wire, previous)?
+                ..WaitingUnits::from_wire(wire, previous)?
             });
         }
         Ok(ValidStatement {
@@ -161,7 +161,7 @@ impl ClusterDemand {
     }
 
     /// Records a `Pending` or a `Demand`, for preemption.
-    pub(in crate::core) fn state_bundles(
+    pub(in crate::core) fn record_bundle_demand(
         &mut self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,

@@ -62,7 +62,7 @@ impl ClusterDemand {
 }
 
 impl PoolAgentModel {
-    fn read(wire: allot::PoolModel, now: Timestamp) -> Result<Self, String> {
+    fn from_wire(wire: allot::PoolModel, now: Timestamp) -> Result<Self, String> {
         let name = format!("{MODEL_PREFIX}{}", wire.name);
         let id = AgentId::parse(&name).map_err(|error| error.to_string())?;
         convert::resources_from_wire(&wire.resources).map_err(|error| error.to_string())?;
@@ -117,14 +117,18 @@ impl ClusterDemand {
                 request.pools.len()
             )));
         }
-        if request.notes.iter().any(|it| it.text.len() > NOTE_LEN_MAX) {
-            let why = format!("a note is too long; use at most {NOTE_LEN_MAX} bytes");
-            return Err(MasterRequestError::Invalid(why));
+        if request
+            .notes
+            .iter()
+            .any(|note| note.text.len() > NOTE_LEN_MAX)
+        {
+            let reason = format!("a note is too long; use at most {NOTE_LEN_MAX} bytes");
+            return Err(MasterRequestError::Invalid(reason));
         }
         let models = request.pools.drain(..).map(|wire| {
             let pool = format!("{:.100}", wire.name);
-            PoolAgentModel::read(wire, now).map_err(|why| {
-                MasterRequestError::Invalid(format!("pool {pool:?} is invalid: {why}"))
+            PoolAgentModel::from_wire(wire, now).map_err(|reason| {
+                MasterRequestError::Invalid(format!("pool {pool:?} is invalid: {reason}"))
             })
         });
         let models = models.collect::<Result<_, _>>()?;

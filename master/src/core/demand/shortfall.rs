@@ -49,7 +49,7 @@ impl IdleCapacity<'_> {
         role: &Role,
         mut wanted: u32,
         is_open: impl Fn(&MasterAgent) -> bool,
-        taken: &mut TakenCapacity,
+        used: &mut TakenCapacity,
     ) -> u32 {
         for (at, (agent, idle)) in self.hosts.iter_mut().enumerate() {
             if wanted == 0 || self.work >= WORK_MAX {
@@ -59,15 +59,15 @@ impl IdleCapacity<'_> {
             let Some((group, capacity)) = group_of(shape, agent) else {
                 continue;
             };
-            let placed = taken.in_group.entry((index, group)).or_default();
+            let placed = used.in_group.entry((index, group)).or_default();
             while wanted > 0
                 && *placed < capacity
                 && self.work < WORK_MAX
-                && let Some(claim) = shape.take(idle, role).filter(|_| is_open(agent))
+                && let Some(claim) = shape.claim_from(idle, role).filter(|_| is_open(agent))
             {
                 idle.subtract(&claim);
-                taken.hosts.insert(at);
-                taken.claims.push((at, claim));
+                used.hosts.insert(at);
+                used.claims.push((at, claim));
                 (*placed, wanted, self.work) = (*placed + 1, wanted - 1, self.work + 10);
             }
         }
@@ -93,7 +93,7 @@ fn verdict(
     let times = model.wire.lifetime_seconds.zip(waiting.required_lifetime());
     if !model.roles.is_empty() && !model.roles.iter().any(|it| super::is_within(role, it)) {
         Verdict::Role
-    } else if shape.take(&model.agent.total, role).is_none() {
+    } else if shape.claim_from(&model.agent.total, role).is_none() {
         Verdict::Size
     } else if group_of(shape, &model.agent).is_none() {
         Verdict::Constraints
@@ -120,8 +120,8 @@ fn within_limits(ledger: &QuotaLedger<'_>, role: &Role, charge: &Resources) -> u
             left.thousandths().checked_div(amount.thousandths())
         })
     });
-    let least = counts.min().and_then(|n| u32::try_from(n).ok());
-    least.unwrap_or(u32::MAX)
+    let min = counts.min().and_then(|n| u32::try_from(n).ok());
+    min.unwrap_or(u32::MAX)
 }
 
 /// The quota charge of one unit.
@@ -230,17 +230,17 @@ impl ClusterDemand {
         // A unit of several tasks is placed at a time, and the first incomplete one is reported.
         let is_gang = waiting.n_tasks() > 1;
         let (rounds, per_round) = if is_gang { (units, 1) } else { (1, units) };
-        let mut taken = TakenCapacity::default();
+        let mut consumed = TakenCapacity::default();
         for _ in 0..rounds {
-            taken.claims.clear();
+            consumed.claims.clear();
             for (index, shape) in waiting.hardest_first() {
                 let wanted = shape.copies * per_round;
                 row.shapes[index].missing =
-                    room.place((index, shape), role, wanted, is_open, &mut taken);
+                    room.place((index, shape), role, wanted, is_open, &mut consumed);
             }
             if row.shapes.iter().any(|shape| shape.missing > 0) || room.work >= WORK_MAX {
                 // An incomplete unit may never start, so later entries can use its room.
-                for (at, claim) in taken.claims.iter().filter(|_| is_gang) {
+                for (at, claim) in consumed.claims.iter().filter(|_| is_gang) {
                     room.hosts[*at].1.add(claim);
                 }
                 break;
@@ -249,13 +249,13 @@ impl ClusterDemand {
         for (index, shape) in waiting.shapes.iter().enumerate() {
             let models = self.pools.models.values();
             for (fit, model) in row.shapes[index].pools.iter_mut().zip(models) {
-                let group = group_of(shape, &model.agent).filter(|(_, most)| *most < u32::MAX);
-                fit.capacity = group.map(|(group, most)| {
-                    most.saturating_sub(*taken.in_group.get(&(index, group)).unwrap_or(&0))
+                let group = group_of(shape, &model.agent).filter(|(_, limit)| *limit < u32::MAX);
+                fit.capacity = group.map(|(group, limit)| {
+                    limit.saturating_sub(*consumed.in_group.get(&(index, group)).unwrap_or(&0))
                 });
             }
         }
-        let used = taken.hosts.iter().map(|at| room.hosts[*at].0);
+        let used = consumed.hosts.iter().map(|at| room.hosts[*at].0);
         let used = used.filter(|agent| membership(agent).is_some());
         row.agents = used.map(|agent| agent.id.to_string()).collect();
         row.together = Some(is_gang);

@@ -114,7 +114,7 @@ impl ClusterDemand {
         );
         let mut unstated = Vec::new();
         for (id, framework) in view.cluster.frameworks {
-            for (role, held) in &framework.held {
+            for (role, held) in &framework.role_allocations {
                 shares.add(id, role, &held.allocated.to_resources());
             }
             if framework.conn().is_some()

@@ -64,7 +64,7 @@ pub(super) struct EligibleAgentGroups {
 
 impl WaitingUnits {
     /// Reads an entry; `previous` is the one with the same key in the last statement.
-    pub(super) fn read(
+    pub(super) fn from_wire(
         wire: &allot::WaitingTasks,
         previous: Option<&Self>,
     ) -> Result<Self, DemandStatementError> {
@@ -89,7 +89,7 @@ impl WaitingUnits {
             }));
         }
         let shapes = wire.tasks.iter().enumerate().map(|(at, shape)| {
-            WaitingShape::read(shape, previous.and_then(|previous| previous.shapes.get(at)))
+            WaitingShape::from_wire(shape, previous.and_then(|previous| previous.shapes.get(at)))
         });
         let replaces = wire
             .replaces
@@ -171,7 +171,10 @@ impl WaitingUnits {
 }
 
 impl WaitingShape {
-    fn read(wire: &allot::TaskShape, previous: Option<&Self>) -> Result<Self, DemandEntryError> {
+    fn from_wire(
+        wire: &allot::TaskShape,
+        previous: Option<&Self>,
+    ) -> Result<Self, DemandEntryError> {
         let resources = convert::resources_from_wire(&wire.resources)?;
         if resources.is_empty() || resources != resources.plain() {
             return Err(DemandEntryError::NotPlainResources {
@@ -185,7 +188,7 @@ impl WaitingShape {
                 // A statement made for an earlier connection; a complete one follows it.
                 Some(previous.unwrap_or_default())
             }
-            Some(eligible) => Some(Arc::new(EligibleAgentGroups::read(eligible)?)),
+            Some(eligible) => Some(Arc::new(EligibleAgentGroups::from_wire(eligible)?)),
         };
         Ok(Self {
             resources,
@@ -197,7 +200,7 @@ impl WaitingShape {
     }
 
     /// The resources that one task would take from `pool` in `role`. `None` if it does not fit.
-    pub(super) fn take(&self, pool: &Resources, role: &Role) -> Option<Resources> {
+    pub(super) fn claim_from(&self, pool: &Resources, role: &Role) -> Option<Resources> {
         if self
             .resources
             .scalars()
@@ -205,7 +208,7 @@ impl WaitingShape {
         {
             return None;
         }
-        let mut open = pool.filter(|_, lot| {
+        let mut allowed_lots = pool.filter(|_, lot| {
             lot.is_open_to(role)
                 && self
                     .reserved
@@ -214,22 +217,22 @@ impl WaitingShape {
         let mut needed = self.resources.clone();
         if self.any_ports > 0 {
             let usable = Ranges::new([(1, u16::MAX.into())]).difference(&needed.ports());
-            let free = usable.difference(&usable.difference(&open.ports()));
+            let free = usable.difference(&usable.difference(&allowed_lots.ports()));
             if free.count() < self.any_ports as u64 {
                 return None;
             }
             let chosen = Ranges::new(free.numbers().take(self.any_ports).map(|port| (port, port)));
             needed.add(&Resources::EMPTY.with_ranges(ResourceName::PORTS, chosen));
         }
-        if open.iter().all(|(_, lot, _)| lot.is_plain()) {
-            return open.contains(&needed).then_some(needed);
+        if allowed_lots.iter().all(|(_, lot, _)| lot.is_plain()) {
+            return allowed_lots.contains(&needed).then_some(needed);
         }
-        carve(&mut open, &needed)
+        carve(&mut allowed_lots, &needed)
     }
 }
 
 impl EligibleAgentGroups {
-    fn read(wire: &allot::EligibleAgents) -> Result<Self, DemandEntryError> {
+    fn from_wire(wire: &allot::EligibleAgents) -> Result<Self, DemandEntryError> {
         let mut eligible = Self::default();
         for (at, group) in wire.groups.iter().enumerate() {
             eligible

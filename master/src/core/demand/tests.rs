@@ -45,9 +45,9 @@ impl DemandFixture {
         let (cluster, id) = (self.cluster.tables(), &self.cluster.framework);
         let statement = self
             .demand
-            .read_statement(cluster, &*self.allocator, id, statement)?;
+            .validate_statement(cluster, &*self.allocator, id, statement)?;
         self.demand
-            .on_statement(cluster, &mut *self.allocator, id, statement);
+            .apply_statement(cluster, &mut *self.allocator, id, statement);
         Ok(())
     }
 

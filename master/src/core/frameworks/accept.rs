@@ -19,7 +19,7 @@ use super::super::offers::{operations, refuse_for};
 use super::super::output::EventSubject;
 use super::super::tasks::task::master_status;
 use super::super::text::truncated;
-use super::precheck::{OperationPrecheck, RejectedTaskIndex, unsupported};
+use super::precheck::{OperationPrecheck, RejectedTaskIndex, unsupported_reason};
 
 /// The combined resources of the accepted offers, and the part that is still unused.
 #[derive(Debug)]
@@ -52,70 +52,76 @@ impl MasterCore {
         let framework = self.frameworks.get(id);
         let has_mesos_semantics = framework.is_some_and(|f| f.has_mesos_semantics);
         if !has_mesos_semantics
-            && let Some(message) = accept.operations.iter().find_map(unsupported)
+            && let Some(message) = accept.operations.iter().find_map(unsupported_reason)
         {
             let message = format!("{message}; the offers remain valid");
             return self.reject_call(conn, scheduler::call::Type::Accept, message);
         }
-        let mut pool = match self.combine_offers(id, &accept.offer_ids) {
-            Ok(pool) => pool,
+        let mut accepted = match self.combine_offers(id, &accept.offer_ids) {
+            Ok(accepted) => accepted,
             Err(message) => return self.drop_operations(id, accept, &message),
         };
         self.on_offer_response(id);
         let rejected = RejectedTaskIndex::new(rejected);
-        for (at, mut operation) in accept.operations.into_iter().enumerate() {
-            match self.precheck_operation(id, &pool, &mut operation, &rejected) {
+        for (index, mut operation) in accept.operations.into_iter().enumerate() {
+            match self.precheck_operation(id, &accepted, &mut operation, &rejected) {
                 OperationPrecheck::Valid => {}
                 OperationPrecheck::Skipped => continue,
                 OperationPrecheck::Invalid(message) => {
-                    self.report_operation(conn, (id, &pool), at, operation, Err(message));
+                    self.report_operation(conn, (id, &accepted), index, operation, Err(message));
                     continue;
                 }
             }
             if operation.r#type() == operation::Type::Launch {
-                self.flush_agent_resources(&mut pool);
+                self.flush_agent_resources(&mut accepted);
                 let tasks = operation.launch.unwrap_or_default().task_infos;
-                self.launch(id, &mut pool, tasks);
+                self.launch(id, &mut accepted, tasks);
             } else if operation.r#type() == operation::Type::LaunchGroup
                 && let Some(group) = operation.launch_group.take()
             {
-                self.flush_agent_resources(&mut pool);
-                if let Err(fault) = self.launch_group(id, &mut pool, group) {
-                    self.report_operation(conn, (id, &pool), at, operation, Err(fault));
+                self.flush_agent_resources(&mut accepted);
+                if let Err(fault) = self.launch_group(id, &mut accepted, group) {
+                    self.report_operation(conn, (id, &accepted), index, operation, Err(fault));
                 }
             } else {
-                let outcome = self.apply_offer_operation(id, &mut pool, &operation);
+                let outcome = self.apply_offer_operation(id, &mut accepted, &operation);
                 // Otherwise a new volume with the same id would keep the files.
                 if operation.r#type() == operation::Type::Destroy {
-                    self.flush_agent_resources(&mut pool);
+                    self.flush_agent_resources(&mut accepted);
                 }
-                self.report_operation(conn, (id, &pool), at, operation, outcome);
+                self.report_operation(conn, (id, &accepted), index, operation, outcome);
             }
         }
-        self.flush_agent_resources(&mut pool);
-        if pool.converted {
+        self.flush_agent_resources(&mut accepted);
+        if accepted.converted {
             for number in accept
                 .offer_ids
                 .iter()
-                .filter_map(|offer| self.offers.number(&offer.value))
+                .filter_map(|offer| self.offers.parse_number(&offer.value))
             {
                 self.demand.keep_room(number);
             }
         }
         let left_over = Recovery::Declined {
             refuse_for: refuse_for(accept.filters.as_ref()),
-            used_some: pool.converted || pool.n_launched > 0,
+            used_some: accepted.converted || accepted.n_launched > 0,
         };
-        let fate = OfferOutcome::Accepted {
-            n_tasks: pool.n_launched,
+        let offer_outcome = OfferOutcome::Accepted {
+            n_tasks: accepted.n_launched,
         };
-        self.note_offers(id, &pool.agent, fate, pool.n_offers, &pool.used);
+        self.record_offer_outcome(
+            id,
+            &accepted.agent,
+            offer_outcome,
+            accepted.n_offers,
+            &accepted.used,
+        );
         let rest = Grant {
             framework: id.clone(),
-            role: pool.role,
-            resources: pool.remaining,
+            role: accepted.role,
+            resources: accepted.remaining,
         };
-        self.recover(&pool.agent, &rest, left_over);
+        self.recover_resources(&accepted.agent, &rest, left_over);
     }
 
     /// Drops the operations of an ACCEPT with invalid offers. As in Mesos, the valid offers in its
@@ -127,7 +133,7 @@ impl MasterCore {
         message: &str,
     ) {
         for offer in &accept.offer_ids {
-            let number = self.offers.number(&offer.value);
+            let number = self.offers.parse_number(&offer.value);
             if let Some(number) = number.filter(|n| self.owns_offer(id, *n)) {
                 self.withdraw_offer(number);
             }
@@ -180,40 +186,40 @@ impl MasterCore {
     fn apply_offer_operation(
         &mut self,
         id: &FrameworkId,
-        pool: &mut AcceptedResources,
+        accepted: &mut AcceptedResources,
         operation: &Operation,
     ) -> Result<Resources, OperationFault> {
         let gone =
             || OperationFault::Allocator("the agent or framework no longer exists".to_owned());
         let framework = self.frameworks.get(id).ok_or_else(gone)?;
-        let agent = self.agents.get(&pool.agent).ok_or_else(gone)?;
+        let agent = self.agents.get(&accepted.agent).ok_or_else(gone)?;
         let requester = OperationRequester {
-            role: Some(&pool.role),
+            role: Some(&accepted.role),
             principal: framework.info.principal.as_deref(),
-            refinement: framework.capabilities.offers.reservation_refinement,
-            shared: framework.capabilities.offers.shared,
+            can_refine: framework.capabilities.offers.reservation_refinement,
+            can_share: framework.capabilities.offers.shared,
         };
         operations::check_agent(operation, agent.can_resize_volumes())?;
         let change = operations::conversion(operation, requester, &agent.total)?;
-        let shortfalls = pool.remaining.shortfalls(&change.from);
+        let shortfalls = accepted.remaining.shortfalls(&change.from);
         if !shortfalls.is_empty() {
             return Err(OperationFault::insufficient(&shortfalls));
         }
         if !change.from.shared().is_empty() {
-            self.claim_shared(id, pool, &change.from)?;
+            self.claim_shared(id, accepted, &change.from)?;
         }
-        let holder = Some((id, &pool.role));
+        let holder = Some((id, &accepted.role));
         self.allocator
-            .convert(&pool.agent, holder, &change.from, &change.to)
+            .convert(&accepted.agent, holder, &change.from, &change.to)
             .map_err(|error| OperationFault::Allocator(error.to_string()))?;
         let Conversion { from, to } = change;
-        pool.remaining.subtract(&from);
-        pool.remaining.add(&to);
-        pool.shared.subtract(&from.shared());
-        pool.shared.add(&to.shared());
-        pool.converted = true;
-        pool.needs_agent_update = true;
-        self.convert_agent(&pool.agent, &from, &to, Some(id));
+        accepted.remaining.subtract(&from);
+        accepted.remaining.add(&to);
+        accepted.shared.subtract(&from.shared());
+        accepted.shared.add(&to.shared());
+        accepted.converted = true;
+        accepted.needs_agent_update = true;
+        self.convert_agent(&accepted.agent, &from, &to, Some(id));
         Ok(to)
     }
 
@@ -222,7 +228,7 @@ impl MasterCore {
     fn claim_shared(
         &mut self,
         id: &FrameworkId,
-        pool: &mut AcceptedResources,
+        accepted: &mut AcceptedResources,
         from: &Resources,
     ) -> Result<(), OperationFault> {
         let destroyed = from.shared();
@@ -230,7 +236,7 @@ impl MasterCore {
             held.iter()
                 .any(|(name, lot, _)| destroyed.get(name, lot).is_some())
         };
-        let Some(agent) = self.agents.get(&pool.agent) else {
+        let Some(agent) = self.agents.get(&accepted.agent) else {
             return Ok(());
         };
         if touches(&agent.allocated) {
@@ -245,16 +251,16 @@ impl MasterCore {
             }
         }
         // Each of several offers may have contained a copy.
-        let copies = pool
+        let copies = accepted
             .remaining
             .filter(|name, lot| destroyed.get(name, lot).is_some());
         let spare = Grant {
             framework: id.clone(),
-            role: pool.role.clone(),
+            role: accepted.role.clone(),
             resources: copies.minus(&destroyed),
         };
-        pool.remaining.subtract(&spare.resources);
-        self.recover(&pool.agent, &spare, Recovery::Rescinded);
+        accepted.remaining.subtract(&spare.resources);
+        self.recover_resources(&accepted.agent, &spare, Recovery::Rescinded);
         Ok(())
     }
 
@@ -272,17 +278,17 @@ impl MasterCore {
         agent.convert(from, to);
         self.out.persist(agent.record());
         let message = format!("converted {from} on agent {} to {to}", agent.hostname);
-        let about = EventSubject {
+        let subject = EventSubject {
             agent: Some(id),
             framework: by,
             task: None,
         };
-        self.out.publish("resources-converted", about, message);
+        self.out.publish("resources-converted", subject, message);
     }
 
-    fn flush_agent_resources(&mut self, pool: &mut AcceptedResources) {
-        if std::mem::take(&mut pool.needs_agent_update) {
-            self.apply_resources(&pool.agent);
+    fn flush_agent_resources(&mut self, accepted: &mut AcceptedResources) {
+        if std::mem::take(&mut accepted.needs_agent_update) {
+            self.apply_resources(&accepted.agent);
         }
     }
 
@@ -307,7 +313,7 @@ impl MasterCore {
         let refuse = refuse_for(decline.filters.as_ref());
         for offer in &decline.offer_ids {
             // An unknown offer was rescinded while the decline was in flight.
-            let number = self.offers.number(&offer.value);
+            let number = self.offers.parse_number(&offer.value);
             if let Some(number) = number.filter(|n| self.owns_offer(id, *n))
                 && let Some(offer) = self.take_offer(number)
             {
@@ -317,13 +323,13 @@ impl MasterCore {
                     ..
                 } = &offer.grant;
                 self.on_offer_response(id);
-                let fate = OfferOutcome::Declined { refuse_for: refuse };
-                self.note_offers(framework, &offer.agent, fate, 1, resources);
+                let offer_outcome = OfferOutcome::Declined { refuse_for: refuse };
+                self.record_offer_outcome(framework, &offer.agent, offer_outcome, 1, resources);
                 let declined = Recovery::Declined {
                     refuse_for: refuse,
                     used_some: false,
                 };
-                self.recover(&offer.agent, &offer.grant, declined);
+                self.recover_resources(&offer.agent, &offer.grant, declined);
             }
         }
     }
@@ -344,7 +350,7 @@ impl MasterCore {
         let mut first: Option<(&AgentId, &Role)> = None;
         for offer_id in ids {
             let name = truncated(&offer_id.value);
-            let number = self.offers.number(&offer_id.value);
+            let number = self.offers.parse_number(&offer_id.value);
             let offer = number
                 .and_then(|number| self.offers.get(number))
                 .filter(|offer| offer.grant.framework == *id);

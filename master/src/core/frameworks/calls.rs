@@ -13,7 +13,7 @@ use super::super::tasks::task::PendingTaskKill;
 use super::super::text::truncated;
 use super::super::views::rows::CpuMemSize;
 use super::error::SchedulerCallError;
-use super::framework::own_roles;
+use super::framework::parse_subscribed_roles;
 
 impl MasterCore {
     /// Identifies the framework of a connection and handles its call. The first call must be
@@ -75,7 +75,10 @@ impl MasterCore {
     }
 
     fn count_call(&mut self, call: &scheduler::Call) -> Type {
-        let subscriber = call.subscribe.as_ref().map(|it| &it.framework_info);
+        let subscriber = call
+            .subscribe
+            .as_ref()
+            .map(|subscribe| &subscribe.framework_info);
         let has_id = |info: &mesos::FrameworkInfo| {
             let mut ids = info.id.iter().chain(&call.framework_id);
             ids.any(|id| !id.value.is_empty())
@@ -95,8 +98,8 @@ impl MasterCore {
         let id = self.framework_conns.get(&conn).and_then(Option::as_ref);
         let framework = id.and_then(|id| self.frameworks.get_mut(id));
         if let Some(framework) = framework.filter(|f| f.has_mesos_semantics) {
-            let what = format!("its call {} was dropped: {message}", kind.as_str_name());
-            framework.last_dropped_call = Some((self.out.now, what));
+            let description = format!("its call {} was dropped: {message}", kind.as_str_name());
+            framework.last_dropped_call = Some((self.out.now, description));
         }
         self.out.reject_call(conn, kind, message);
     }
@@ -178,7 +181,7 @@ impl MasterCore {
             framework.suppressed.clear();
         }
         framework.suppressed.retain(|role| !roles.contains(role));
-        framework.silences.lift(now);
+        framework.expiry_backoffs.end_backoffs(now);
         self.allocator.revive(id, &roles);
         self.offers.request_round();
         Ok(())
@@ -208,7 +211,7 @@ impl MasterCore {
             .frameworks
             .get_mut(id)
             .ok_or_else(|| SchedulerCallError::FrameworkGone { id: id.clone() })?;
-        let roles = own_roles(&framework.roles, names)?;
+        let roles = parse_subscribed_roles(&framework.roles, names)?;
         Ok((framework, roles))
     }
 

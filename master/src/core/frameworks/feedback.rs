@@ -18,7 +18,7 @@ use prost::Message as _;
 use super::super::MasterCore;
 use super::super::agents::agent::AgentState;
 use super::super::io::ConnId;
-use super::super::output::event_of;
+use super::super::output::empty_event;
 use super::super::text::truncated;
 use super::super::timers::MasterTimer;
 use super::accept::AcceptedResources;
@@ -44,18 +44,18 @@ fn belongs_to(operation: &mesos::Operation, framework: &FrameworkId) -> bool {
     owner.is_some_and(|owner| owner.value == framework.as_str())
 }
 
-fn id_of(operation: &mesos::Operation) -> &str {
+fn operation_id(operation: &mesos::Operation) -> &str {
     operation.info.id.as_ref().map_or("", |id| &id.value)
 }
 
 impl MasterCore {
-    /// Reports how the operation at position `at` of an ACCEPT ended. Without an id, only a failure
-    /// is reported.
+    /// Reports how the operation at position `index` of an ACCEPT ended. Without an id, only a
+    /// failure is reported.
     pub(super) fn report_operation(
         &mut self,
         conn: ConnId,
-        (id, pool): (&FrameworkId, &AcceptedResources),
-        at: usize,
+        (id, accepted): (&FrameworkId, &AcceptedResources),
+        index: usize,
         operation: Operation,
         outcome: Result<Resources, impl std::fmt::Display>,
     ) {
@@ -64,24 +64,27 @@ impl MasterCore {
         };
         let mut status = mesos::OperationStatus {
             operation_id: operation.id.clone(),
-            agent_id: framework.has_mesos_semantics.then(|| (&pool.agent).into()),
+            agent_id: framework
+                .has_mesos_semantics
+                .then(|| (&accepted.agent).into()),
             ..Default::default()
         };
         match outcome {
             Ok(_) if operation.id.is_none() => return,
             Ok(converted) => {
                 status.set_state(OperationState::OperationFinished);
-                status.converted_resources = framework.resources_to_wire(&converted, &pool.role);
+                status.converted_resources =
+                    framework.resources_to_wire(&converted, &accepted.role);
                 if framework.has_mesos_semantics {
                     status.uuid = Some(self.new_uuid());
-                    self.persist_operation(id, &pool.agent, operation, status.clone());
+                    self.persist_operation(id, &accepted.agent, operation, status.clone());
                 }
             }
             Err(fault) => {
                 let kind = operation.r#type().as_str_name();
                 let message = format!(
                     "operation {} of the ACCEPT, {kind}, failed: {fault}",
-                    at + 1
+                    index + 1
                 );
                 if operation.id.is_none() {
                     return self.reject_call(conn, scheduler::call::Type::Accept, message);
@@ -99,7 +102,7 @@ impl MasterCore {
         status: mesos::OperationStatus,
     ) {
         if let Some(conn) = self.frameworks.get(id).and_then(|f| f.conn()) {
-            let mut event = event_of(scheduler::event::Type::UpdateOperationStatus);
+            let mut event = empty_event(scheduler::event::Type::UpdateOperationStatus);
             event.update_operation_status =
                 Some(Box::new(scheduler::event::UpdateOperationStatus { status }));
             self.out.send_framework(conn, event);
@@ -137,8 +140,10 @@ impl MasterCore {
             statuses: Vec::new(),
             uuid,
         };
-        let own = agent.operations.iter().filter(|o| belongs_to(o, id));
-        let len = own.chain([&operation]).map(|o| o.encoded_len());
+        let framework_operations = agent.operations.iter().filter(|o| belongs_to(o, id));
+        let len = framework_operations
+            .chain([&operation])
+            .map(|o| o.encoded_len());
         let mut excess = len.sum::<usize>().saturating_sub(PENDING_BYTES_MAX);
         let index = self
             .operation_feedback
@@ -150,13 +155,13 @@ impl MasterCore {
                 return true;
             }
             excess = excess.saturating_sub(older.encoded_len());
-            index.remove(id_of(older));
+            index.remove(operation_id(older));
             false
         });
-        index.insert(id_of(&operation).to_owned(), agent_id.clone());
+        index.insert(operation_id(&operation).to_owned(), agent_id.clone());
         agent.operations.push(operation);
         self.out.persist(agent.record());
-        self.repeat_operations_later();
+        self.schedule_operation_resend();
     }
 
     /// Indexes the operations in an agent's record.
@@ -164,10 +169,10 @@ impl MasterCore {
         for operation in self.agents.get(agent).iter().flat_map(|a| &a.operations) {
             if let Some(Ok(owner)) = operation.framework_id.as_ref().map(FrameworkId::try_from) {
                 let index = self.operation_feedback.agents.entry(owner).or_default();
-                index.insert(id_of(operation).to_owned(), agent.clone());
+                index.insert(operation_id(operation).to_owned(), agent.clone());
             }
         }
-        self.repeat_operations_later();
+        self.schedule_operation_resend();
     }
 
     pub(super) fn pending_operation(
@@ -177,7 +182,8 @@ impl MasterCore {
     ) -> Option<&mesos::Operation> {
         let agent = self.operation_feedback.agents.get(framework)?.get(id)?;
         let mut operations = self.agents.get(agent)?.operations.iter();
-        operations.find(|operation| belongs_to(operation, framework) && id_of(operation) == id)
+        operations
+            .find(|operation| belongs_to(operation, framework) && operation_id(operation) == id)
     }
 
     fn pending_statuses(&self, framework: &FrameworkId) -> Vec<mesos::OperationStatus> {
@@ -192,13 +198,13 @@ impl MasterCore {
     }
 
     /// Sends a framework its unacknowledged statuses again.
-    pub(in super::super) fn repeat_operations(&mut self, framework: &FrameworkId) {
+    pub(in super::super) fn resend_operation_statuses(&mut self, framework: &FrameworkId) {
         for status in self.pending_statuses(framework) {
             self.send_operation_status(framework, status);
         }
     }
 
-    fn repeat_operations_later(&mut self) {
+    fn schedule_operation_resend(&mut self) {
         if !self.operation_feedback.agents.is_empty() && !self.operation_feedback.is_timer_set {
             self.operation_feedback.is_timer_set = true;
             let at = self.out.now + REPEAT_INTERVAL;
@@ -206,16 +212,16 @@ impl MasterCore {
         }
     }
 
-    pub(in super::super) fn on_repeat_operations(&mut self) {
+    pub(in super::super) fn on_operation_resend_due(&mut self) {
         self.operation_feedback.is_timer_set = false;
         self.operation_feedback.agents.retain(|_, index| {
             index.retain(|_, agent| self.agents.contains_key(agent));
             !index.is_empty()
         });
         for framework in Vec::from_iter(self.operation_feedback.agents.keys().cloned()) {
-            self.repeat_operations(&framework);
+            self.resend_operation_statuses(&framework);
         }
-        self.repeat_operations_later();
+        self.schedule_operation_resend();
     }
 
     pub(in super::super) fn on_acknowledge_operation(
@@ -238,7 +244,9 @@ impl MasterCore {
         }
         let index = self.operation_feedback.agents.get_mut(framework);
         if let Some(agent) = index.and_then(|index| index.remove(id)) {
-            self.remove_operations(&agent, |o| belongs_to(o, framework) && id_of(o) == id);
+            self.remove_operations(&agent, |o| {
+                belongs_to(o, framework) && operation_id(o) == id
+            });
         }
         Ok(())
     }
@@ -299,8 +307,8 @@ impl MasterCore {
             .agent_id
             .as_ref()
             .and_then(|a| AgentId::try_from(a).ok());
-        let known = agent.as_ref().and_then(|agent| self.agents.get(agent));
-        let (state, message) = match known.map(|agent| agent.state) {
+        let known_agent = agent.as_ref().and_then(|agent| self.agents.get(agent));
+        let (state, message) = match known_agent.map(|agent| agent.state) {
             Some(AgentState::Recovering { .. }) => (
                 OperationState::OperationRecovering,
                 "the agent has not re-registered yet",

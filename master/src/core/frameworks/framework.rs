@@ -90,12 +90,12 @@ pub(in super::super) struct MasterFramework {
     /// Numbers of its outstanding offers.
     pub(in super::super) offers: BTreeSet<u64>,
     pub(in super::super) offer_summary: PendingOfferEvents,
-    pub(in super::super) silences: OfferExpiryBackoffs,
+    pub(in super::super) expiry_backoffs: OfferExpiryBackoffs,
     pub(in super::super) backlog: FrameworkBacklog,
     /// Its last answer to an offer launched a task, so it probably wants more.
     pub(in super::super) used_last_offer: bool,
     /// Its allocated and offered resources, by role.
-    pub(in super::super) held: BTreeMap<Role, RoleAllocation>,
+    pub(in super::super) role_allocations: BTreeMap<Role, RoleAllocation>,
     /// Its most recently completed tasks, oldest first.
     pub(in super::super) ended: VecDeque<EndedTask>,
 }
@@ -206,7 +206,7 @@ impl ValidatedFrameworkInfo {
 
     /// Like [`Self::new`], with the rules in which Mesos and the native API differ. A Mesos framework
     /// may have no roles, and add them later.
-    pub(super) fn of_call(
+    pub(super) fn for_call(
         info: &mesos::FrameworkInfo,
         has_mesos_semantics: bool,
     ) -> Result<Self, FrameworkInfoError> {
@@ -226,12 +226,12 @@ impl ValidatedFrameworkInfo {
         &self,
         names: &[String],
     ) -> Result<BTreeSet<Role>, FrameworkInfoError> {
-        own_roles(&self.roles, names)
+        parse_subscribed_roles(&self.roles, names)
     }
 }
 
 /// The named roles, each of which must be in `roles`.
-pub(super) fn own_roles(
+pub(super) fn parse_subscribed_roles(
     roles: &BTreeSet<Role>,
     names: &[String],
 ) -> Result<BTreeSet<Role>, FrameworkInfoError> {
@@ -249,17 +249,17 @@ pub(super) fn own_roles(
 }
 
 fn capabilities(info: &mesos::FrameworkInfo) -> FrameworkCapabilities {
-    let has = |wanted| info.capabilities.iter().any(|c| c.r#type() == wanted);
+    let has_capability = |wanted| info.capabilities.iter().any(|c| c.r#type() == wanted);
     FrameworkCapabilities {
-        partition_aware: has(capability::Type::PartitionAware),
-        task_killing_state: has(capability::Type::TaskKillingState),
-        multi_role: has(capability::Type::MultiRole),
+        partition_aware: has_capability(capability::Type::PartitionAware),
+        task_killing_state: has_capability(capability::Type::TaskKillingState),
+        multi_role: has_capability(capability::Type::MultiRole),
         offers: allotment_allocator::Capabilities {
-            revocable: has(capability::Type::RevocableResources),
-            shared: has(capability::Type::SharedResources),
-            gpu: has(capability::Type::GpuResources),
-            region_aware: has(capability::Type::RegionAware),
-            reservation_refinement: has(capability::Type::ReservationRefinement),
+            revocable: has_capability(capability::Type::RevocableResources),
+            shared: has_capability(capability::Type::SharedResources),
+            gpu: has_capability(capability::Type::GpuResources),
+            region_aware: has_capability(capability::Type::RegionAware),
+            reservation_refinement: has_capability(capability::Type::ReservationRefinement),
         },
     }
 }
@@ -292,23 +292,27 @@ impl MasterFramework {
             n_executors: 0,
             offers: BTreeSet::new(),
             offer_summary: PendingOfferEvents::default(),
-            silences: OfferExpiryBackoffs::default(),
+            expiry_backoffs: OfferExpiryBackoffs::default(),
             backlog: FrameworkBacklog::default(),
             used_last_offer: false,
-            held: BTreeMap::new(),
+            role_allocations: BTreeMap::new(),
             ended: VecDeque::new(),
         }
     }
 
     /// The framework as the allocation module sees it.
     pub(in super::super) fn spec(&self) -> FrameworkSpec {
-        let wanted = |role: &Role| RoleSpec {
+        let role_spec = |role: &Role| RoleSpec {
             suppressed: self.suppressed.contains(role),
             min_allocatable: self.min_allocatable.get(role).cloned(),
             constraints: self.constraints.get(role).cloned(),
         };
         FrameworkSpec {
-            roles: self.roles.iter().map(|r| (r.clone(), wanted(r))).collect(),
+            roles: self
+                .roles
+                .iter()
+                .map(|r| (r.clone(), role_spec(r)))
+                .collect(),
             capabilities: self.capabilities.offers,
         }
     }
@@ -324,14 +328,14 @@ impl MasterFramework {
         if self.capabilities.offers.reservation_refinement {
             return convert::resources_to_wire(resources, role);
         }
-        let mut written = convert::resources_to_old_wire(resources, role);
+        let mut wire = convert::resources_to_old_wire(resources, role);
         if self.has_mesos_semantics {
             // JSON clients read `role` without knowing its default.
-            for resource in &mut written {
+            for resource in &mut wire {
                 resource.role.get_or_insert_with(|| "*".to_owned());
             }
         }
-        written
+        wire
     }
 
     pub(in super::super) fn conn(&self) -> Option<ConnId> {
@@ -388,11 +392,11 @@ impl MasterFramework {
     }
 
     /// Its sums over all roles: allocated, offered.
-    pub(in super::super) fn held_sums(&self) -> (ScalarTotals, ScalarTotals) {
+    pub(in super::super) fn allocated_and_offered(&self) -> (ScalarTotals, ScalarTotals) {
         let (mut allocated, mut offered) = (ScalarTotals::default(), ScalarTotals::default());
-        for held in self.held.values() {
-            allocated.merge(&held.allocated);
-            offered.merge(&held.offered);
+        for allocation in self.role_allocations.values() {
+            allocated.merge(&allocation.allocated);
+            offered.merge(&allocation.offered);
         }
         (allocated, offered)
     }

@@ -41,7 +41,7 @@ pub(super) enum OperationPrecheck {
 }
 
 /// Why an operation cannot be applied to any offer.
-pub(super) fn unsupported(operation: &Operation) -> Option<String> {
+pub(super) fn unsupported_reason(operation: &Operation) -> Option<String> {
     use operation::Type;
     let kind = operation.r#type();
     match kind {
@@ -77,17 +77,17 @@ impl MasterCore {
     pub(super) fn precheck_operation(
         &mut self,
         id: &FrameworkId,
-        pool: &AcceptedResources,
+        accepted: &AcceptedResources,
         operation: &mut Operation,
         rejected: &RejectedTaskIndex,
     ) -> OperationPrecheck {
-        if let Some(message) = unsupported(operation) {
+        if let Some(message) = unsupported_reason(operation) {
             return OperationPrecheck::Invalid(message);
         }
         let id_fault = self.operation_id_fault(id, operation);
         let mut fail = |task: &TaskInfo, reason, message: &str| {
             let end = (TaskState::TaskError, reason);
-            self.reject_task(id, &pool.agent, task.task_id.clone(), end, message);
+            self.reject_task(id, &accepted.agent, task.task_id.clone(), end, message);
         };
         if let Some(message) = id_fault {
             let single = operation.launch.iter().flat_map(|l| &l.task_infos);

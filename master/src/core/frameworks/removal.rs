@@ -72,7 +72,7 @@ impl MasterCore {
 
     /// Removes a framework permanently: recovers its offers, kills its tasks and bars its id. Its
     /// tasks keep their resources until they have ended.
-    pub(in super::super) fn remove_framework(&mut self, id: &FrameworkId, why: &str) {
+    pub(in super::super) fn remove_framework(&mut self, id: &FrameworkId, reason: &str) {
         let Some(framework) = self.frameworks.get_mut(id) else {
             return;
         };
@@ -87,13 +87,13 @@ impl MasterCore {
         self.out.publish(
             "framework-removed",
             EventSubject::framework(id),
-            format!("framework {name} was removed: {why}"),
+            format!("framework {name} was removed: {reason}"),
         );
         match previous {
             FrameworkState::Connected { conn, .. } => {
                 self.framework_conns.remove(&conn);
                 self.out
-                    .close_framework(conn, format!("the framework was removed: {why}"));
+                    .close_framework(conn, format!("the framework was removed: {reason}"));
             }
             FrameworkState::Disconnected { until, .. }
             | FrameworkState::Recovered { until, .. } => {
@@ -108,7 +108,7 @@ impl MasterCore {
         self.withdraw_inverse_offers_of_framework(id);
         self.forget_operations(id);
         self.framework_removed(id);
-        self.update_network(|network, cluster| network.review_declarer(cluster, id));
+        self.update_network(|network, cluster| network.review_framework_zone(cluster, id));
         self.shut_down_executors_of(id);
         self.kill_all_tasks(id);
     }

@@ -31,8 +31,8 @@ const PENDING_MAX: usize = 100;
 pub(in super::super) enum OfferRequirementError {
     #[error(transparent)]
     Role(#[from] RoleError),
-    #[error("{what} refer to role {role}, which is not among the framework's roles; add the role")]
-    RoleNotSubscribed { what: &'static str, role: Role },
+    #[error("{field} refer to role {role}, which is not among the framework's roles; add the role")]
+    RoleNotSubscribed { field: &'static str, role: Role },
     #[error(
         "the offer constraints of role {0} have no group, or a group without constraints; omit \
          the role to accept every agent"
@@ -71,13 +71,13 @@ pub(in super::super) enum OfferRequirementError {
 fn subscribed_role(
     roles: &BTreeSet<Role>,
     name: &str,
-    what: &'static str,
+    field: &'static str,
 ) -> Result<Role, OfferRequirementError> {
     let role = Role::parse(name)?;
     if roles.contains(&role) {
         Ok(role)
     } else {
-        Err(OfferRequirementError::RoleNotSubscribed { what, role })
+        Err(OfferRequirementError::RoleNotSubscribed { field, role })
     }
 }
 
@@ -121,26 +121,26 @@ pub(in super::super) fn min_allocatable(
 /// Reads `offer_constraints` of SUBSCRIBE and UPDATE_FRAMEWORK.
 pub(super) fn constraints(
     roles: &BTreeSet<Role>,
-    offered: Option<&scheduler::OfferConstraints>,
+    wire: Option<&scheduler::OfferConstraints>,
 ) -> Result<BTreeMap<Role, Constraints>, OfferRequirementError> {
-    let Some(offered) = offered else {
+    let Some(wire) = wire else {
         return Ok(BTreeMap::new());
     };
-    let groups = offered.role_constraints.values().flat_map(|r| &r.groups);
+    let groups = wire.role_constraints.values().flat_map(|r| &r.groups);
     let n: usize = groups.map(|g| g.attribute_constraints.len()).sum();
     if n > CONSTRAINTS_MAX {
         return Err(OfferRequirementError::TooMany(n));
     }
     let mut parsed = BTreeMap::new();
-    for (name, wanted) in &offered.role_constraints {
+    for (name, role_constraints) in &wire.role_constraints {
         let role = subscribed_role(roles, name, "the offer constraints")?;
         let empty = |g: &scheduler::offer_constraints::role_constraints::Group| {
             g.attribute_constraints.is_empty()
         };
-        if wanted.groups.is_empty() || wanted.groups.iter().any(empty) {
+        if role_constraints.groups.is_empty() || role_constraints.groups.iter().any(empty) {
             return Err(OfferRequirementError::Empty(role));
         }
-        let groups = wanted.groups.iter().map(|group| {
+        let groups = role_constraints.groups.iter().map(|group| {
             let constraints = group.attribute_constraints.iter();
             constraints.map(|c| constraint(&role, c)).collect()
         });
@@ -154,7 +154,7 @@ fn constraint(
     role: &Role,
     wire: &scheduler::AttributeConstraint,
 ) -> Result<Constraint, OfferRequirementError> {
-    let refuse = |problem| OfferRequirementError::Constraint {
+    let invalid = |problem| OfferRequirementError::Constraint {
         role: role.clone(),
         problem,
     };
@@ -163,17 +163,19 @@ fn constraint(
             Selector::Attribute(name.clone())
         }
         Some(selector::Selector::AttributeName(_)) => {
-            return Err(refuse("has an attribute name longer than 4096 bytes"));
+            return Err(invalid("has an attribute name longer than 4096 bytes"));
         }
-        Some(selector::Selector::PseudoattributeType(kind)) => match selector_of(*kind) {
-            Some(selector) => selector,
-            None => return Err(refuse("selects an unknown pseudo attribute")),
-        },
-        None => return Err(refuse("has no selector; specify an attribute")),
+        Some(selector::Selector::PseudoattributeType(kind)) => {
+            match pseudo_attribute_selector(*kind) {
+                Some(selector) => selector,
+                None => return Err(invalid("selects an unknown pseudo attribute")),
+            }
+        }
+        None => return Err(invalid("has no selector; specify an attribute")),
     };
     let bounded = |text: &String| {
         if text.len() > TEXT_MAX {
-            return Err(refuse("has a text value longer than 4096 bytes"));
+            return Err(invalid("has a text value longer than 4096 bytes"));
         }
         Ok(text.clone())
     };
@@ -191,7 +193,7 @@ fn constraint(
         Some(Wire::TextNotEquals(text)) => Predicate::NotEquals(bounded(&text.value)?),
         Some(Wire::TextMatches(text)) => Predicate::Matches(compiled(&text.regex)?),
         Some(Wire::TextNotMatches(text)) => Predicate::NotMatches(compiled(&text.regex)?),
-        None => return Err(refuse("has a missing or unsupported predicate")),
+        None => return Err(invalid("has a missing or unsupported predicate")),
     };
     Ok(Constraint {
         selector,
@@ -199,7 +201,7 @@ fn constraint(
     })
 }
 
-fn selector_of(kind: i32) -> Option<Selector> {
+fn pseudo_attribute_selector(kind: i32) -> Option<Selector> {
     match wire::selector::PseudoattributeType::try_from(kind).ok()? {
         wire::selector::PseudoattributeType::Hostname => Some(Selector::Hostname),
         wire::selector::PseudoattributeType::Region => Some(Selector::Region),
@@ -222,13 +224,13 @@ pub(in super::super) fn demand(
     if bundle.is_empty() && count > 0 {
         return Err(OfferRequirementError::EmptyDemand(role));
     }
-    let hole = demand.hole();
+    let accumulates = demand.hole();
     Ok((
         role,
         Some(Demand {
             bundle,
             count,
-            hole,
+            hole: accumulates,
         }),
     ))
 }

@@ -8,7 +8,7 @@ use allotment_types::FrameworkId;
 use super::super::attempts::StaleAttempt;
 use super::super::io::ConnId;
 use super::super::offers::expiry::OfferExpiryBackoffs;
-use super::super::output::{EventSubject, event_of};
+use super::super::output::{EventSubject, empty_event};
 use super::super::state::MasterStateChange;
 use super::super::timers::MasterTimer;
 use super::super::{HANDSHAKE_TIMEOUT, MasterCore};
@@ -73,7 +73,7 @@ impl MasterCore {
             .map(|id| FrameworkId::try_from(&id).map_err(|e| e.to_string()))
             .transpose()?
             .or_else(|| self.previously_assigned_id(attempt.as_ref()?));
-        let checked = ValidatedFrameworkInfo::of_call(&info, has_mesos_semantics)
+        let checked = ValidatedFrameworkInfo::for_call(&info, has_mesos_semantics)
             .map_err(|e| e.to_string())?;
         let suppressed = checked
             .suppressed(&subscribe.suppressed_roles)
@@ -103,8 +103,8 @@ impl MasterCore {
                 self.resubscribe(conn, &id, info, checked, attempt.as_ref())?;
                 id
             }
-            given => {
-                let id = match given {
+            requested_id => {
+                let id = match requested_id {
                     // The framework predates this registry; its agents will report its tasks.
                     Some(id) => id,
                     None => self.new_framework_id()?,
@@ -135,7 +135,7 @@ impl MasterCore {
         framework.registered = true;
         self.allocator.add_framework(&id, framework.spec());
         self.out.persist(framework.record());
-        let mut event = event_of(scheduler::event::Type::Subscribed);
+        let mut event = empty_event(scheduler::event::Type::Subscribed);
         event.plan = self.first_plan_update();
         event.subscribed = Some(Box::new(scheduler::event::Subscribed {
             framework_id: (&id).into(),
@@ -146,7 +146,7 @@ impl MasterCore {
         let at = self.out.now + self.config.heartbeat_interval;
         self.timers.set(at, MasterTimer::Heartbeat(conn));
         self.resend_unacknowledged(&id);
-        self.repeat_operations(&id);
+        self.resend_operation_statuses(&id);
         let change = match is_known {
             true => MasterStateChange::FrameworkUpdated,
             false => MasterStateChange::FrameworkAdded,
@@ -219,7 +219,7 @@ impl MasterCore {
         framework.min_allocatable = checked.min_allocatable;
         framework.capabilities = checked.capabilities;
         framework.failover_timeout = checked.failover_timeout;
-        framework.silences = OfferExpiryBackoffs::default();
+        framework.expiry_backoffs = OfferExpiryBackoffs::default();
         framework.state = FrameworkState::Connected {
             conn,
             since: self.out.now,
@@ -263,7 +263,7 @@ impl MasterCore {
             .frameworks
             .get(id)
             .is_some_and(|f| f.has_mesos_semantics);
-        let checked = ValidatedFrameworkInfo::of_call(&info, has_mesos_semantics)?;
+        let checked = ValidatedFrameworkInfo::for_call(&info, has_mesos_semantics)?;
         let suppressed = checked.suppressed(&update.suppressed_roles)?;
         let constraints =
             super::requirements::constraints(&checked.roles, update.offer_constraints.as_ref())?;
@@ -278,12 +278,12 @@ impl MasterCore {
             });
         }
         let old = &framework.info;
-        for (field, same) in [
+        for (field, is_unchanged) in [
             ("user", old.user == info.user),
             ("principal", old.principal == info.principal),
             ("checkpoint", old.checkpoint() == info.checkpoint()),
         ] {
-            if !same {
+            if !is_unchanged {
                 return Err(SchedulerCallError::ImmutableField { field });
             }
         }
@@ -354,7 +354,7 @@ impl MasterCore {
     pub(in super::super) fn on_heartbeat(&mut self, conn: ConnId) {
         if self.framework_conns.contains_key(&conn) {
             self.out
-                .send_framework(conn, event_of(scheduler::event::Type::Heartbeat));
+                .send_framework(conn, empty_event(scheduler::event::Type::Heartbeat));
             let at = self.out.now + self.config.heartbeat_interval;
             self.timers.set(at, MasterTimer::Heartbeat(conn));
         }

@@ -49,23 +49,26 @@ impl MasterNetworkState {
         cluster: ClusterTables<'_>,
         port: FrontendPort,
     ) -> Option<PortClashError> {
-        let taken = |by: &str| PortClashError::InUse {
+        let in_use_error = |by: &str| PortClashError::InUse {
             port,
             user: by.to_owned(),
         };
         if port.is_udp && port.port == u32::from(self.config.tunnel_port) {
-            return Some(taken("the tunnel between agents"));
+            return Some(in_use_error("the tunnel between agents"));
         }
         if !port.is_udp && port.port == self.master_port {
-            return Some(taken("the masters"));
+            return Some(in_use_error("the masters"));
         }
         if let Some(clash) = self.domains.component_clash(port) {
             return Some(clash);
         }
         let clash = |agent: &MasterAgent| {
-            let own = agent.wire_url.as_ref().map(|url| url.address.port);
-            if !port.is_udp && own.is_some_and(|own| i64::from(own) == i64::from(port.port)) {
-                return Some(taken(&format!("agent {}", agent.hostname)));
+            let agent_port = agent.wire_url.as_ref().map(|url| url.address.port);
+            if !port.is_udp
+                && agent_port
+                    .is_some_and(|agent_port| i64::from(agent_port) == i64::from(port.port))
+            {
+                return Some(in_use_error(&format!("agent {}", agent.hostname)));
             }
             let offered = agent.total.ports();
             let mut ranges = offered.iter();

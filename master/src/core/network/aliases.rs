@@ -25,7 +25,7 @@ impl ServiceNameIndex {
     ) -> BTreeSet<String> {
         let mut affected = BTreeSet::new();
         for name in BTreeSet::from_iter(old.keys().chain(new.keys())) {
-            let before = self.best(name);
+            let before = self.best_rank(name);
             let candidates = self.0.entry(name.clone()).or_default();
             if let Some(rank) = old.get(name) {
                 candidates.remove(&(*rank, service.to_owned()));
@@ -47,11 +47,11 @@ impl ServiceNameIndex {
     pub(super) fn granted(&self, requested: &BTreeMap<String, ServiceNameRank>) -> Vec<String> {
         let granted = requested
             .iter()
-            .filter(|(name, rank)| self.best(name) == Some(**rank));
+            .filter(|(name, rank)| self.best_rank(name) == Some(**rank));
         granted.map(|(name, _)| name.clone()).collect()
     }
 
-    fn best(&self, name: &str) -> Option<ServiceNameRank> {
+    fn best_rank(&self, name: &str) -> Option<ServiceNameRank> {
         self.0.get(name)?.first().map(|(rank, _)| *rank)
     }
 }

@@ -58,14 +58,15 @@ struct Domain {
 
 impl FrameworkDomainRequest {
     fn new(info: &FrameworkInfo) -> Self {
-        let own = dns_label(&info.name);
-        let also = (own == "services").then(|| "marathon".to_owned());
-        let own = Some(own).filter(|own| !RESERVED.contains(&own.as_str()));
+        let framework_label = dns_label(&info.name);
+        let alias = (framework_label == "services").then(|| "marathon".to_owned());
+        let framework_label = Some(framework_label)
+            .filter(|framework_label| !RESERVED.contains(&framework_label.as_str()));
         let hosts = [&info.hostname, &info.webui_url].into_iter().flatten();
         Self {
             principal: info.principal.clone(),
-            domains: own.into_iter().chain(also).collect(),
-            host: hosts.filter_map(|text| host_of(text)).next(),
+            domains: framework_label.into_iter().chain(alias).collect(),
+            host: hosts.filter_map(|text| parse_host(text)).next(),
             port: (info.webui_url().rsplit_once(':'))
                 .and_then(|(_, rest)| rest.split('/').next()?.parse().ok()),
         }
@@ -73,7 +74,7 @@ impl FrameworkDomainRequest {
 }
 
 /// The host name or IPv4 address in a URL, in `host:port`, or by itself.
-pub(super) fn host_of(text: &str) -> Option<String> {
+pub(super) fn parse_host(text: &str) -> Option<String> {
     let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
     let host = rest.split([':', '/']).next()?;
     is_dns_name(host).then(|| host.to_ascii_lowercase())
@@ -85,14 +86,23 @@ impl Domains {
         let is_user = |(name, n_below): &&(&str, u32)| {
             let domain = self.domains.get(*name);
             let ids = domain
-                .and_then(|it| it.frameworks.get(&it.owner))
+                .and_then(|entry| entry.frameworks.get(&entry.owner))
                 .into_iter()
                 .flatten();
             let entries = ids.filter_map(|id| self.frameworks.get(id));
-            let trusted = entries.filter(|it| it.principal.as_deref().is_none_or(|it| it == *name));
+            let trusted = entries.filter(|entry| {
+                entry
+                    .principal
+                    .as_deref()
+                    .is_none_or(|entry| entry == *name)
+            });
             // A privileged port in its URL is that of a proxy.
-            let mut ports = trusted.filter_map(|it| it.port).filter(|own| *own >= 1024);
-            ports.any(|own| (own - n_below..=own).contains(&port.port))
+            let mut ports = trusted
+                .filter_map(|entry| entry.port)
+                .filter(|component_port| *component_port >= 1024);
+            ports.any(|component_port| {
+                (component_port - n_below..=component_port).contains(&port.port)
+            })
         };
         let (name, _) = COMPONENTS
             .iter()
@@ -102,17 +112,17 @@ impl Domains {
     }
 
     pub(super) fn load(stored: &StoreNamespace) -> Self {
-        let mut all = Self::default();
+        let mut domains = Self::default();
         for (name, claim) in durable::load::<DomainClaim>(stored) {
             let domain = Domain {
                 owner: claim.principal.clone(),
                 frameworks: BTreeMap::new(),
                 saved: Some(claim),
             };
-            all.domains.insert(name.to_owned(), domain);
-            all.dirty.insert(name.to_owned());
+            domains.domains.insert(name.to_owned(), domain);
+            domains.dirty.insert(name.to_owned());
         }
-        all
+        domains
     }
 
     /// Adds the frameworks of the registry. Without a stored owner, a primary domain takes
@@ -149,9 +159,9 @@ impl Domains {
         };
         for name in &new.domains {
             // A framework gets a principal when its cluster is secured, and keeps its domain.
-            let takes = owned.contains(name) || !self.domains.contains_key(name);
+            let becomes_owner = owned.contains(name) || !self.domains.contains_key(name);
             let domain = self.domains.entry(name.clone()).or_default();
-            if takes && domain.owner != new.principal {
+            if becomes_owner && domain.owner != new.principal {
                 let losers = domain.frameworks.get(&domain.owner).into_iter().flatten();
                 self.renamed.extend(losers.cloned());
                 domain.owner.clone_from(&new.principal);
@@ -202,7 +212,7 @@ impl Domains {
     }
 
     /// Updates owners and records, and returns the frameworks whose tasks need new names.
-    pub(super) fn settle(
+    pub(super) fn apply_changes(
         &mut self,
         table: &mut MasterEndpointTable,
         writes: &mut PendingNetworkWrites,

@@ -60,8 +60,8 @@ pub(super) fn row(
                 domains.first().copied().unwrap_or_default(),
             )
         };
-        for (frontend, inside, host_port) in routes {
-            let port = inside.filter(|_| member.address.is_some());
+        for (frontend, container_port, host_port) in routes {
+            let port = container_port.filter(|_| member.address.is_some());
             let is_reachable = frontend.port == 0 || port.or(host_port).is_some();
             if let Some(frontend) = frontend.to_wire(service.claim.vip).filter(|_| is_reachable)
                 && row
@@ -105,7 +105,11 @@ fn service_routes(member: &NetworkMember, membership: &Membership) -> Vec<Route>
     for publish in published.filter(|publish| membership.ports.contains(&publish.frontend)) {
         let (frontend, target) = (publish.frontend, publish.target);
         routes.push(if spec.has_own_network {
-            (frontend, Some(target), spec.mapped(target, frontend.is_udp))
+            (
+                frontend,
+                Some(target),
+                spec.host_port_for(target, frontend.is_udp),
+            )
         } else {
             let find_port = |number_of: fn(&TaskNetworkPort) -> Option<u32>| {
                 let mut ports = spec.ports.iter();
@@ -159,12 +163,12 @@ fn add_srv(row: &mut NetworkEndpoint, port: &TaskNetworkPort, bases: &[(&str, &s
     let mut on_agent = names("slave.mesos");
     match port.container.filter(|_| row.address.is_some()) {
         None => on_agent.extend(names("mesos")),
-        Some(inside) => {
-            let mark = if port.host.is_some() { "" } else { "-c" };
+        Some(container_port) => {
+            let suffix = if port.host.is_some() { "" } else { "-c" };
             row.srv.push(NetworkSrv {
                 names: names("mesos"),
-                target: format!("{label}{mark}.{domain}.mesos"),
-                port: Some(inside),
+                target: format!("{label}{suffix}.{domain}.mesos"),
+                port: Some(container_port),
                 host_port: port.host,
             });
         }

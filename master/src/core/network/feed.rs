@@ -127,7 +127,7 @@ impl MasterNetworkState {
         let revision = feed.revision;
         let config = &self.config;
         let mut send = |id: &AgentId,
-                        to: &mut Subscriber,
+                        recipient: &mut Subscriber,
                         updates: &[allot::NetworkUpdate],
                         configure: bool| {
             let mut settings = configure.then(|| allot::NetworkSettings {
@@ -143,9 +143,9 @@ impl MasterNetworkState {
                 let mut update = update.clone();
                 update.settings = settings.take();
                 self.actions
-                    .push_back(NetworkAction::SendUpdate(to.conn, Box::new(update)));
+                    .push_back(NetworkAction::SendUpdate(recipient.conn, Box::new(update)));
             }
-            to.sent = revision;
+            recipient.sent = revision;
         };
         let is_for_all = table.has_changes();
         let changes = table.take_changes(revision);

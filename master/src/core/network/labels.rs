@@ -112,9 +112,10 @@ pub(super) fn service(
     };
     let mut published: Vec<PublishLabelEntry> = Vec::new();
     for entry in entries {
-        let publish = publish(entry).ok_or_else(|| ServiceLabelError::InvalidPublishEntry {
-            entry: truncated(entry),
-        })?;
+        let publish =
+            parse_publish_entry(entry).ok_or_else(|| ServiceLabelError::InvalidPublishEntry {
+                entry: truncated(entry),
+            })?;
         if published.iter().any(|p| p.frontend == publish.frontend) {
             let port = publish.frontend;
             return Err(ServiceLabelError::DuplicatePort { port });
@@ -177,7 +178,7 @@ pub(super) fn is_dns_name(name: &str) -> bool {
     name.len() <= NAME_LEN_MAX && name.split('.').all(is_label)
 }
 
-fn publish(entry: &str) -> Option<PublishLabelEntry> {
+fn parse_publish_entry(entry: &str) -> Option<PublishLabelEntry> {
     let (ports, is_udp) = match entry.split_once('/') {
         None => (entry, false),
         Some((ports, "tcp")) => (ports, false),
@@ -211,7 +212,7 @@ pub(super) fn vip(label: &mesos::Label) -> Result<(Vip, u32), ServiceLabelError>
     let parsed = label.value().rsplit_once(':').and_then(|(host, number)| {
         let vip = match host.parse() {
             Ok(address) => Vip::Literal(address),
-            Err(_) => Vip::Named(dotted(host).filter(|name| name.len() <= 150)?),
+            Err(_) => Vip::Named(to_dns_name(host).filter(|name| name.len() <= 150)?),
         };
         Some((vip, port(number)?))
     });
@@ -222,7 +223,7 @@ pub(super) fn vip(label: &mesos::Label) -> Result<(Vip, u32), ServiceLabelError>
 }
 
 /// Converts each part of a name to a DNS label. `None` if the result is empty or too long.
-pub(super) fn dotted(name: &str) -> Option<String> {
+pub(super) fn to_dns_name(name: &str) -> Option<String> {
     let parts = name.split('.').take(NAME_LEN_MAX).map(dns_label);
     let name = Vec::from_iter(parts.filter(|part| !part.is_empty())).join(".");
     (1..=NAME_LEN_MAX).contains(&name.len()).then_some(name)
@@ -234,7 +235,8 @@ mod tests {
 
     #[test]
     fn published_ports_need_two_ports_and_at_most_a_loopback_address() {
-        let shown = |entry| publish(entry).map(|p| format!("{} {}", p.frontend, p.target));
+        let shown =
+            |entry| parse_publish_entry(entry).map(|p| format!("{} {}", p.frontend, p.target));
         assert_eq!(shown("8082:80").unwrap(), "8082/tcp 80");
         assert_eq!(
             shown("127.0.0.2:53:5353/udp").unwrap(),
@@ -257,7 +259,7 @@ mod tests {
     fn names_are_sanitised_as_by_mesos_dns() {
         assert_eq!(dns_label("-My_App.v2 (new)!"), "my-app-v2new");
         assert_eq!(dns_label(&format!("{}-b", "a".repeat(62))), "a".repeat(62));
-        assert_eq!(dotted("/Shop/web..v_1").unwrap(), "shopweb.v-1");
-        assert_eq!(dotted("é.!"), None);
+        assert_eq!(to_dns_name("/Shop/web..v_1").unwrap(), "shopweb.v-1");
+        assert_eq!(to_dns_name("é.!"), None);
     }
 }

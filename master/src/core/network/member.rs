@@ -83,7 +83,7 @@ impl MemberTable {
     }
 
     /// The tasks of a framework that are members.
-    pub(super) fn tasks_of(&self, framework: &FrameworkId) -> impl Iterator<Item = &TaskId> {
+    pub(super) fn framework_tasks(&self, framework: &FrameworkId) -> impl Iterator<Item = &TaskId> {
         self.0.get(framework).into_iter().flat_map(BTreeMap::keys)
     }
 }
@@ -204,15 +204,16 @@ impl NetworkMember {
                         membership.ports.retain(|port| {
                             let clash = domains.component_clash(*port);
                             clash
-                                .map(|why| {
-                                    problems.push(NetworkDiagnostic::new("port", why.to_string()))
+                                .map(|reason| {
+                                    problems
+                                        .push(NetworkDiagnostic::new("port", reason.to_string()))
                                 })
                                 .is_none()
                         });
                         requested.push(membership);
                     }
-                    Some(Err(why)) => {
-                        problems.push(NetworkDiagnostic::new("label", why.to_string()))
+                    Some(Err(reason)) => {
+                        problems.push(NetworkDiagnostic::new("label", reason.to_string()))
                     }
                     None => {}
                 }
@@ -221,8 +222,8 @@ impl NetworkMember {
                     memberships.extend(services.join(task, requested, &mut problems));
                 }
             }
-            Err(why) if self.spec.has_discovery || self.spec.service.is_some() => {
-                problems.push(NetworkDiagnostic::new("domain", why.to_string()));
+            Err(reason) if self.spec.has_discovery || self.spec.service.is_some() => {
+                problems.push(NetworkDiagnostic::new("domain", reason.to_string()));
             }
             // Many users run a framework of the same name, and never look up its tasks.
             Err(_) => {}

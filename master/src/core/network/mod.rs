@@ -13,8 +13,8 @@
 //! [`MasterNetworkState`] reads agents, frameworks and tasks through [`ClusterTables`], and queues
 //! a [`NetworkAction`] for everything that must happen outside it.
 //!
-//! Handlers only mark what they changed, and `MasterCore::settle_network` derives the rest at the
-//! end of each step. See `docs/design/service-network.md`.
+//! Handlers only mark what they changed, and `MasterCore::apply_network_changes` derives the rest
+//! at the end of each step. See `docs/design/service-network.md`.
 //!
 //! Terms:
 //!
@@ -196,7 +196,7 @@ impl MasterNetworkState {
         self.actions.pop_front()
     }
 
-    /// When `MasterCore::on_network_time` next has work.
+    /// When `MasterCore::run_due_network_work` next has work.
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let due = [
             self.feed.next_flush(&self.table),
@@ -223,7 +223,7 @@ impl MasterNetworkState {
             }
         }
         if self.awaited_agents.is_empty() {
-            self.table.complete();
+            self.table.mark_complete();
             self.services.on_complete();
         }
         // An older leader may have removed agents, and left their subnets.
@@ -239,7 +239,9 @@ impl MasterNetworkState {
 
     /// Sets the DNS record `master.mesos`. `addresses` has the `host:port` of each master.
     pub(super) fn on_masters(&mut self, addresses: &[String]) {
-        let hosts = addresses.iter().filter_map(|at| domains::host_of(at));
+        let hosts = addresses
+            .iter()
+            .filter_map(|address| domains::parse_host(address));
         let hosts = Vec::from_iter(BTreeSet::from_iter(hosts));
         self.table.set_record("master.mesos", hosts);
     }
@@ -248,20 +250,22 @@ impl MasterNetworkState {
     pub(super) fn note_framework_names(&mut self, cluster: ClusterTables<'_>, id: &FrameworkId) {
         let info = cluster.frameworks.get(id).map(|framework| &framework.info);
         self.domains.set(id, info);
-        self.review_declarer(cluster, id);
+        self.review_framework_zone(cluster, id);
     }
 
     /// Names the plain tasks that are due, and releases expired services.
-    pub(super) fn on_network_time(&mut self, cluster: ClusterTables<'_>) {
+    pub(super) fn run_due_network_work(&mut self, cluster: ClusterTables<'_>) {
         self.run_plain_task_queue(cluster);
         self.services.expire(cluster.now);
     }
 
     /// Updates the table after changes. [`Self::take_commit`] then returns the writes to persist.
-    pub(super) fn settle_network(&mut self, cluster: ClusterTables<'_>) {
-        let renamed = self.domains.settle(&mut self.table, &mut self.writes);
+    pub(super) fn apply_network_changes(&mut self, cluster: ClusterTables<'_>) {
+        let renamed = self
+            .domains
+            .apply_changes(&mut self.table, &mut self.writes);
         for id in renamed {
-            for task in Vec::from_iter(self.members.tasks_of(&id).cloned()) {
+            for task in Vec::from_iter(self.members.framework_tasks(&id).cloned()) {
                 self.rejoin(cluster, &id, &task);
             }
         }
@@ -270,18 +274,18 @@ impl MasterNetworkState {
         }
         // Tasks that retry can change services but release nothing, so this loop ends within two
         // rounds.
-        while self.services.is_unsettled() {
-            let settled = self
-                .services
-                .settle(cluster.now, &mut self.table, &mut self.writes);
-            for (framework, task) in settled.outdated {
+        while self.services.has_pending_changes() {
+            let changes =
+                self.services
+                    .apply_changes(cluster.now, &mut self.table, &mut self.writes);
+            for (framework, task) in changes.outdated {
                 self.refresh_endpoint(cluster, &framework, &task);
             }
-            if settled.has_released {
+            if changes.has_released {
                 self.retry_after_release(cluster);
             }
         }
-        self.settle_peers(cluster);
+        self.apply_peer_changes(cluster);
     }
 
     /// Retries declarations and tasks with problems after a port or virtual IP is released.

@@ -70,7 +70,7 @@ impl MasterNetworkState {
 
     fn stop_awaiting(&mut self, cluster: ClusterTables<'_>, id: &AgentId) {
         if self.awaited_agents.remove(id) && self.awaited_agents.is_empty() {
-            self.table.complete();
+            self.table.mark_complete();
             self.services.on_complete();
             if cluster.agents.values().all(MasterAgent::is_allocatable) {
                 self.early_readiness.clear();
@@ -92,11 +92,11 @@ impl MasterNetworkState {
                 .map(|entry| entry.report.problems.clone())
                 .unwrap_or_default()
         };
-        let known = problems(self);
+        let known_problems = problems(self);
         self.subnets.on_report(id, report);
         for problem in problems(self)
             .iter()
-            .filter(|problem| !known.contains(problem))
+            .filter(|problem| !known_problems.contains(problem))
         {
             self.announce_agent_problem(cluster, id, problem);
         }
@@ -123,8 +123,8 @@ impl MasterNetworkState {
         }
     }
 
-    pub(super) fn settle_peers(&mut self, cluster: ClusterTables<'_>) {
-        while let Some(change) = self.subnets.settle_next(&mut self.writes) {
+    pub(super) fn apply_peer_changes(&mut self, cluster: ClusterTables<'_>) {
+        while let Some(change) = self.subnets.apply_next_change(&mut self.writes) {
             let id = change.agent;
             self.refresh_peer(cluster, &id);
             if change.has_new_subnet {

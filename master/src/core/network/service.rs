@@ -88,14 +88,14 @@ impl NetworkServiceState {
 
     /// Starts or stops the expiry timers of the service and its ports.
     pub(super) fn update_unused_since(&mut self, now: Timestamp, is_complete: bool) {
-        let note = |since: &mut Option<u64>, is_used: bool| {
+        let update = |since: &mut Option<u64>, is_used: bool| {
             let unused = since.or_else(|| is_complete.then(|| now.as_nanos()));
             *since = unused.filter(|_| !is_used);
         };
         let (claim, has_members) = (&mut self.claim, !self.members.is_empty());
-        note(&mut claim.unused_since, has_members);
+        update(&mut claim.unused_since, has_members);
         for port in &mut claim.ports {
-            note(
+            update(
                 &mut port.unused_since,
                 self.port_uses.contains_key(&port.frontend),
             );
@@ -118,11 +118,11 @@ impl NetworkServiceState {
             .aliases
             .iter()
             .map(|alias| (alias.clone(), rank(true)));
-        let own = name
+        let primary_name = name
             .parse::<Ipv4Addr>()
             .is_err()
             .then(|| (name.to_owned(), rank(false)));
-        aliases.chain(own).collect()
+        aliases.chain(primary_name).collect()
     }
 
     pub(super) fn published(&self) -> impl Iterator<Item = FrontendPort> + '_ {
@@ -144,7 +144,7 @@ impl NetworkServiceState {
 }
 
 /// The port number and protocol, which only one service may publish, whatever the address.
-pub(super) const fn slot(port: FrontendPort) -> (u32, bool) {
+pub(super) const fn port_and_protocol(port: FrontendPort) -> (u32, bool) {
     (port.port, port.is_udp)
 }
 

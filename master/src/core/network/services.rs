@@ -12,7 +12,7 @@ use super::error::ServiceClaimError;
 use super::labels::FrontendPort;
 use super::service::{
     JoiningTask, Membership, NetworkServiceState, VIP_RETENTION, decrement_uses, expiry_after,
-    port_expiry, slot, team,
+    port_and_protocol, port_expiry, team,
 };
 use super::table::MasterEndpointTable;
 use super::vips::VirtualIpAllocator;
@@ -25,7 +25,7 @@ const PORTS_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct NetworkServiceRegistry {
-    all: BTreeMap<String, NetworkServiceState>,
+    by_name: BTreeMap<String, NetworkServiceState>,
     vips: VirtualIpAllocator,
     names: ServiceNameIndex,
     /// The service of each published port and protocol, whatever its address.
@@ -39,7 +39,7 @@ pub(super) struct NetworkServiceRegistry {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct SettledServices {
+pub(super) struct NetworkServiceChanges {
     /// Tasks whose service's names or virtual IP have changed.
     pub(super) outdated: Vec<NetworkTaskKey>,
     pub(super) has_released: bool,
@@ -48,7 +48,7 @@ pub(super) struct SettledServices {
 impl NetworkServiceRegistry {
     pub(super) fn load(config: &NetworkConfig, stored: &StoreNamespace) -> Self {
         let mut services = Self {
-            all: BTreeMap::new(),
+            by_name: BTreeMap::new(),
             vips: VirtualIpAllocator::new(config),
             names: ServiceNameIndex::default(),
             publishers: BTreeMap::new(),
@@ -60,34 +60,38 @@ impl NetworkServiceRegistry {
         for (name, mut claim) in durable::load::<ServiceClaim>(stored) {
             let saved = Some(claim.clone());
             // The ranges may have changed. Its next task then allocates another address.
-            claim.vip = claim.vip.and_then(|vip| services.vips.take(vip, name).ok());
+            claim.vip = claim
+                .vip
+                .and_then(|vip| services.vips.assign(vip, name).ok());
             for port in claim.ports.iter().filter(|port| port.frontend.is_published) {
                 services
                     .publishers
-                    .insert(slot(port.frontend), name.to_owned());
+                    .insert(port_and_protocol(port.frontend), name.to_owned());
             }
             let service = NetworkServiceState {
                 claim,
                 saved,
                 ..NetworkServiceState::default()
             };
-            services.all.insert(name.to_owned(), service);
+            services.by_name.insert(name.to_owned(), service);
             services.dirty.insert(name.to_owned());
         }
         services
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&NetworkServiceState> {
-        self.all.get(name)
+        self.by_name.get(name)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &NetworkServiceState)> {
-        self.all.iter()
+        self.by_name.iter()
     }
 
     /// The service that publishes this port.
     pub(super) fn publisher(&self, port: FrontendPort) -> Option<&str> {
-        self.publishers.get(&slot(port)).map(String::as_str)
+        self.publishers
+            .get(&port_and_protocol(port))
+            .map(String::as_str)
     }
 
     /// Whether a service of a framework's domain may publish a port.
@@ -97,19 +101,21 @@ impl NetworkServiceRegistry {
         name: &str,
         domain: &str,
     ) -> Result<(), ServiceClaimError> {
-        if let Some(holder) = self.declared.get(&slot(port)) {
+        if let Some(holder) = self.declared.get(&port_and_protocol(port)) {
             return Err(ServiceClaimError::PortDeclared {
                 port,
                 holder: holder.to_owned(),
             });
         }
         let holder = self.publisher(port).filter(|holder| *holder != name);
-        let Some((holder, service)) = holder.and_then(|holder| self.all.get_key_value(holder))
+        let Some((holder, service)) = holder.and_then(|holder| self.by_name.get_key_value(holder))
         else {
             return Ok(());
         };
-        let mut claims = (service.claim.ports.iter())
-            .filter(|claim| claim.frontend.is_published && slot(claim.frontend) == slot(port));
+        let mut claims = (service.claim.ports.iter()).filter(|claim| {
+            claim.frontend.is_published
+                && port_and_protocol(claim.frontend) == port_and_protocol(port)
+        });
         let is_unused = claims.all(|claim| {
             !service.port_uses.contains_key(&claim.frontend)
                 && (self.is_complete || claim.unused_since.is_some())
@@ -142,25 +148,28 @@ impl NetworkServiceRegistry {
         requested.ports.retain(|port| {
             let checked = self.may_serve(*port, &name, task);
             checked
-                .map_err(|why| problems.push(NetworkDiagnostic::new("port", why.to_string())))
+                .map_err(|error| problems.push(NetworkDiagnostic::new("port", error.to_string())))
                 .is_ok()
         });
         if needs_port && requested.ports.is_empty() {
             return None;
         }
-        if let Err(why) = self.check_limits(&requested) {
-            problems.push(NetworkDiagnostic::new("label", why.to_string()));
+        if let Err(error) = self.check_limits(&requested) {
+            problems.push(NetworkDiagnostic::new("label", error.to_string()));
             return None;
         }
-        let mut vip = self.all.get(&name).and_then(|service| service.claim.vip);
+        let mut vip = self
+            .by_name
+            .get(&name)
+            .and_then(|service| service.claim.vip);
         if vip.is_none() {
             let literal = name.parse::<Ipv4Addr>().ok();
-            let taken = match literal {
-                Some(address) => self.vips.take(address.into(), &name),
+            let assigned = match literal {
+                Some(address) => self.vips.assign(address.into(), &name),
                 None => self.vips.allocate(&name),
             };
-            vip = taken
-                .map_err(|why| problems.push(NetworkDiagnostic::new("vip", why.to_string())))
+            vip = assigned
+                .map_err(|error| problems.push(NetworkDiagnostic::new("vip", error.to_string())))
                 .ok();
             if vip.is_none() && literal.is_some() {
                 return None;
@@ -169,7 +178,7 @@ impl NetworkServiceRegistry {
         for port in requested.ports.iter().filter(|port| port.is_published) {
             self.take_published(*port, &name);
         }
-        let service = self.all.entry(name.clone()).or_default();
+        let service = self.by_name.entry(name.clone()).or_default();
         service.claim.vip = vip;
         service.add(task, &requested);
         self.dirty.insert(name);
@@ -185,7 +194,11 @@ impl NetworkServiceRegistry {
         if port.is_published {
             return self.may_publish(port, name, task.domain);
         }
-        let mut claims = self.all.get(name).into_iter().flat_map(|s| &s.claim.ports);
+        let mut claims = self
+            .by_name
+            .get(name)
+            .into_iter()
+            .flat_map(|s| &s.claim.ports);
         match claims.find(|claim| claim.frontend == port) {
             Some(claim) if claim.domain != task.domain || claim.team != team(task.role) => {
                 Err(ServiceClaimError::PortOfOtherTeam {
@@ -201,8 +214,8 @@ impl NetworkServiceRegistry {
 
     fn check_limits(&self, requested: &Membership) -> Result<(), ServiceClaimError> {
         let name = &requested.service;
-        let Some(NetworkServiceState { claim, .. }) = self.all.get(name) else {
-            if self.all.len() < SERVICES_MAX {
+        let Some(NetworkServiceState { claim, .. }) = self.by_name.get(name) else {
+            if self.by_name.len() < SERVICES_MAX {
                 return Ok(());
             }
             return Err(ServiceClaimError::TooManyServices {
@@ -230,11 +243,14 @@ impl NetworkServiceRegistry {
 
     /// Moves a port to a service, after [`Self::may_publish`].
     fn take_published(&mut self, port: FrontendPort, name: &str) {
-        let previous = self.publishers.insert(slot(port), name.to_owned());
+        let previous = self
+            .publishers
+            .insert(port_and_protocol(port), name.to_owned());
         if let Some(previous) = previous.filter(|previous| previous != name)
-            && let Some(service) = self.all.get_mut(&previous)
+            && let Some(service) = self.by_name.get_mut(&previous)
         {
-            (service.claim.ports).retain(|claim| slot(claim.frontend) != slot(port));
+            (service.claim.ports)
+                .retain(|claim| port_and_protocol(claim.frontend) != port_and_protocol(port));
             self.dirty.insert(previous);
         }
     }
@@ -242,16 +258,17 @@ impl NetworkServiceRegistry {
     /// Gives a port to a declared service, after [`Self::may_publish`].
     pub(super) fn hold_declared(&mut self, port: FrontendPort, key: &str) {
         self.take_published(port, key);
-        self.publishers.remove(&slot(port));
-        self.declared.insert(slot(port), key.to_owned());
+        self.publishers.remove(&port_and_protocol(port));
+        self.declared
+            .insert(port_and_protocol(port), key.to_owned());
     }
 
     pub(super) fn release_declared(&mut self, port: FrontendPort) {
-        self.declared.remove(&slot(port));
+        self.declared.remove(&port_and_protocol(port));
     }
 
     pub(super) fn leave(&mut self, key: &NetworkTaskKey, membership: Membership) {
-        if let Some(service) = self.all.get_mut(&membership.service) {
+        if let Some(service) = self.by_name.get_mut(&membership.service) {
             service.members.remove(key);
             decrement_uses(&mut service.alias_uses, &membership.aliases);
             decrement_uses(&mut service.port_uses, &membership.ports);
@@ -262,7 +279,7 @@ impl NetworkServiceRegistry {
     /// Records that all tasks are known, so that services without tasks can start to expire.
     pub(super) fn on_complete(&mut self) {
         self.is_complete = true;
-        self.dirty.extend(self.all.keys().cloned());
+        self.dirty.extend(self.by_name.keys().cloned());
     }
 
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
@@ -276,21 +293,21 @@ impl NetworkServiceRegistry {
         }
     }
 
-    pub(super) fn is_unsettled(&self) -> bool {
+    pub(super) fn has_pending_changes(&self) -> bool {
         !self.dirty.is_empty()
     }
 
     /// Releases expired ports and services, and writes the changed services to the table and the
     /// store.
-    pub(super) fn settle(
+    pub(super) fn apply_changes(
         &mut self,
         now: Timestamp,
         table: &mut MasterEndpointTable,
         writes: &mut PendingNetworkWrites,
-    ) -> SettledServices {
-        let mut settled = SettledServices::default();
+    ) -> NetworkServiceChanges {
+        let mut changes = NetworkServiceChanges::default();
         while let Some(name) = self.dirty.pop_first() {
-            let Some(service) = self.all.get_mut(&name) else {
+            let Some(service) = self.by_name.get_mut(&name) else {
                 continue;
             };
             if let Some(at) = service.expiry.take() {
@@ -300,32 +317,39 @@ impl NetworkServiceRegistry {
             let ports = &mut service.claim.ports;
             let is_expired = |port: &mut PortClaim| port_expiry(port).is_some_and(|at| at <= now);
             for port in Vec::from_iter(ports.extract_if(.., is_expired)) {
-                settled.has_released = true;
+                changes.has_released = true;
                 let port = port.frontend;
-                if port.is_published && !ports.iter().any(|c| slot(c.frontend) == slot(port)) {
-                    self.publishers.remove(&slot(port));
+                if port.is_published
+                    && !ports
+                        .iter()
+                        .any(|c| port_and_protocol(c.frontend) == port_and_protocol(port))
+                {
+                    self.publishers.remove(&port_and_protocol(port));
                 }
             }
             let end = expiry_after(service.claim.unused_since, VIP_RETENTION);
             let is_expired = end.is_some_and(|at| at <= now) && ports.is_empty();
-            let wanted = if is_expired {
+            let requested_names = if is_expired {
                 BTreeMap::new()
             } else {
                 service.ranked_names(&name)
             };
-            if wanted != service.requested_names {
-                self.dirty
-                    .extend(self.names.replace(&name, &service.requested_names, &wanted));
-                service.requested_names = wanted;
+            if requested_names != service.requested_names {
+                self.dirty.extend(self.names.replace(
+                    &name,
+                    &service.requested_names,
+                    &requested_names,
+                ));
+                service.requested_names = requested_names;
             }
             if is_expired {
                 if let Some(vip) = service.claim.vip {
                     self.vips.release(vip);
                 }
-                settled.has_released = true;
+                changes.has_released = true;
                 table.set_service(&name, None);
                 writes.put::<ServiceClaim>(&name, None);
-                self.all.remove(&name);
+                self.by_name.remove(&name);
                 continue;
             }
             let port_expiries = service.claim.ports.iter().filter_map(port_expiry);
@@ -334,13 +358,13 @@ impl NetworkServiceRegistry {
                 .extend(service.expiry.map(|at| (at, name.clone())));
             service.names = self.names.granted(&service.requested_names);
             if table.set_service(&name, Some(service.row(&name))) {
-                settled.outdated.extend(service.members.iter().cloned());
+                changes.outdated.extend(service.members.iter().cloned());
             }
             if service.saved.as_ref() != Some(&service.claim) {
                 writes.put(&name, Some(&service.claim));
                 service.saved = Some(service.claim.clone());
             }
         }
-        settled
+        changes
     }
 }

@@ -42,9 +42,9 @@ impl<'a> TaskNetworkDescription<'a> {
         self.containers.into_iter().flatten().find(|container| {
             let named = container.network_infos.first().map(|info| info.name());
             let mut parameters = container.docker.iter().flat_map(|d| &d.parameters);
-            let given = parameters.rfind(|p| matches!(p.key.as_str(), "net" | "network"));
-            let name = match (given, &container.docker) {
-                (Some(given), _) => Some(given.value.as_str()),
+            let parameter = parameters.rfind(|p| matches!(p.key.as_str(), "net" | "network"));
+            let name = match (parameter, &container.docker) {
+                (Some(parameter), _) => Some(parameter.value.as_str()),
                 (None, Some(docker)) if docker.network.is_some() => match docker.network() {
                     DockerNetwork::Host | DockerNetwork::None => None,
                     DockerNetwork::Bridge => Some("bridge"),
@@ -105,7 +105,7 @@ impl TaskNetworkSpec {
             .filter(|name| !name.is_empty())
             .unwrap_or(task.name);
         let mut stems = Vec::from_iter(Some(dns_label(name)).filter(|stem| !stem.is_empty()));
-        stems.extend(labels::dotted(name));
+        stems.extend(labels::to_dns_name(name));
         stems.dedup();
         let container = task.own_network();
         let mut spec = Self {
@@ -133,9 +133,9 @@ impl TaskNetworkSpec {
     }
 
     /// The host port that is mapped to this container port.
-    pub(super) fn mapped(&self, inside: u32, is_udp: bool) -> Option<u32> {
+    pub(super) fn host_port_for(&self, container_port: u32, is_udp: bool) -> Option<u32> {
         let mut mappings = self.mappings.iter();
-        let found = mappings.find(|m| m.container == inside && m.is_udp == is_udp);
+        let found = mappings.find(|m| m.container == container_port && m.is_udp == is_udp);
         found.map(|mapping| mapping.host)
     }
 
@@ -174,8 +174,8 @@ impl TaskNetworkSpec {
                     ..TaskNetworkPort::default()
                 }));
         } else if discovered.is_empty() {
-            let held = task.resources.ports();
-            let numbers = held.numbers().take(PORTS_MAX);
+            let port_resources = task.resources.ports();
+            let numbers = port_resources.numbers().take(PORTS_MAX);
             let numbers = numbers.filter_map(|number| u32::try_from(number).ok());
             for host in numbers.filter(|number| is_port(*number)) {
                 self.ports
@@ -200,12 +200,12 @@ impl TaskNetworkSpec {
         let mapping = to_host.clone().find(|m| m.is_udp == is_udp);
         let (container, host) = match (scope, mapping) {
             _ if !self.has_own_network => (None, Some(number)),
-            (Some("container"), _) => (Some(number), self.mapped(number, is_udp)),
+            (Some("container"), _) => (Some(number), self.host_port_for(number, is_udp)),
             (_, Some(mapping)) => (Some(mapping.container), Some(number)),
             // It is mapped for the other protocol only.
             (_, None) if to_host.next().is_some() => return,
             (Some("host"), None) => (None, Some(number)),
-            (_, None) => (Some(number), self.mapped(number, is_udp)),
+            (_, None) => (Some(number), self.host_port_for(number, is_udp)),
         };
         let declared = labels::value(port_labels, SERVICE_PORT).map(labels::port);
         if declared == Some(None) {
@@ -241,17 +241,17 @@ fn is_port(number: u32) -> bool {
 }
 
 fn mappings(container: &mesos::ContainerInfo) -> Vec<TaskPortMapping> {
-    let of_docker = container.docker.iter().flat_map(|d| &d.port_mappings);
-    let of_docker = of_docker.map(|m| (m.host_port, m.container_port, m.protocol()));
-    let of_mesos = container
+    let docker_mappings = container.docker.iter().flat_map(|d| &d.port_mappings);
+    let docker_mappings = docker_mappings.map(|m| (m.host_port, m.container_port, m.protocol()));
+    let mesos_mappings = container
         .network_infos
         .iter()
         .flat_map(|n| &n.port_mappings);
-    let of_mesos = of_mesos.map(|m| (m.host_port, m.container_port, m.protocol()));
-    let valid = (of_docker.chain(of_mesos)).filter(|m| is_port(m.0) && is_port(m.1));
-    let mapping = |(host, inside, protocol): (u32, u32, &str)| TaskPortMapping {
+    let mesos_mappings = mesos_mappings.map(|m| (m.host_port, m.container_port, m.protocol()));
+    let valid = (docker_mappings.chain(mesos_mappings)).filter(|m| is_port(m.0) && is_port(m.1));
+    let mapping = |(host, container_port, protocol): (u32, u32, &str)| TaskPortMapping {
         host,
-        container: inside,
+        container: container_port,
         is_udp: protocol.eq_ignore_ascii_case("udp"),
     };
     valid.map(mapping).take(8 * PORTS_MAX).collect()

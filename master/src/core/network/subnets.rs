@@ -141,7 +141,7 @@ impl Subnets {
     }
 
     /// Re-evaluates one changed agent. Returns `None` if there is none.
-    pub(super) fn settle_next(
+    pub(super) fn apply_next_change(
         &mut self,
         writes: &mut PendingNetworkWrites,
     ) -> Option<AgentSubnetChange> {
@@ -154,7 +154,7 @@ impl Subnets {
                 has_fault_changed: false,
             });
         };
-        let (subnet, fault) = self.choose(&id, entry);
+        let (subnet, fault) = self.choose_subnet(&id, entry);
         // An agent that had the subnet reserved, but has not configured it, gets another.
         for rival in Vec::from_iter(
             subnet
@@ -195,7 +195,7 @@ impl Subnets {
 
     /// Keeps the configured subnet if no other agent has configured it, and otherwise the assigned
     /// one.
-    fn choose(
+    fn choose_subnet(
         &self,
         id: &AgentId,
         entry: &AgentSubnetState,
@@ -231,8 +231,8 @@ impl Subnets {
                 && in_vips(*subnet).is_none()
                 && !routed.iter().any(|range| overlap(*range, *subnet))
         };
-        let all = pool.subnets(PREFIX_LEN).into_iter().flatten().take(1 << 16);
-        match entry.assigned.into_iter().chain(all).find(is_usable) {
+        let candidates = pool.subnets(PREFIX_LEN).into_iter().flatten().take(1 << 16);
+        match entry.assigned.into_iter().chain(candidates).find(is_usable) {
             Some(subnet) => (Some(subnet), fault),
             None => (None, fault.or(Some(SubnetFault::Exhausted { pool }))),
         }

@@ -76,7 +76,7 @@ impl MasterEndpointTable {
     }
 
     /// Marks the table as complete: no more agents are awaited after the failover.
-    pub(super) fn complete(&mut self) {
+    pub(super) fn mark_complete(&mut self) {
         self.is_complete = true;
         self.has_become_complete = self.is_watched;
         self.departed.clear();
@@ -182,7 +182,7 @@ impl MasterEndpointTable {
     /// The whole table, in at least one message.
     pub(super) fn snapshot(&self, revision: u64) -> Vec<NetworkUpdate> {
         let mut chunks = NetworkUpdateChunker::new(revision);
-        chunks.open.reset = Some(true);
+        chunks.current.reset = Some(true);
         chunks.add(self.departed.iter(), |u| &mut u.removed_peers);
         chunks.add(self.peers.rows.values(), |u| &mut u.peers);
         chunks.add(self.endpoints.rows.values(), |u| &mut u.endpoints);
@@ -203,7 +203,7 @@ impl MasterEndpointTable {
 /// Splits one update into several messages.
 struct NetworkUpdateChunker {
     full: Vec<NetworkUpdate>,
-    open: NetworkUpdate,
+    current: NetworkUpdate,
     len: usize,
 }
 
@@ -211,7 +211,7 @@ impl NetworkUpdateChunker {
     fn new(revision: u64) -> Self {
         Self {
             full: Vec::new(),
-            open: NetworkUpdate {
+            current: NetworkUpdate {
                 revision,
                 ..Default::default()
             },
@@ -226,19 +226,19 @@ impl NetworkUpdateChunker {
     ) {
         for row in rows {
             if self.len >= CHUNK_LEN {
-                let next = Self::new(self.open.revision).open;
-                self.open.more = Some(true);
-                self.full.push(std::mem::replace(&mut self.open, next));
+                let next = Self::new(self.current.revision).current;
+                self.current.more = Some(true);
+                self.full.push(std::mem::replace(&mut self.current, next));
                 self.len = 0;
             }
             self.len += row.encoded_len();
-            field(&mut self.open).push(row.clone());
+            field(&mut self.current).push(row.clone());
         }
     }
 
     fn finish(mut self, is_complete: bool) -> Vec<NetworkUpdate> {
-        self.open.complete = is_complete.then_some(true);
-        self.full.push(self.open);
+        self.current.complete = is_complete.then_some(true);
+        self.full.push(self.current);
         self.full
     }
 }

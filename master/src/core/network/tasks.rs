@@ -70,9 +70,9 @@ fn describe_task<'a>(
 
 impl NetworkMember {
     /// The member for a task that is being launched. `None` if the task is plain.
-    fn of_launch(id: &TaskId, task: &MasterTask, info: &mesos::TaskInfo) -> Option<Box<Self>> {
+    fn for_launch(id: &TaskId, task: &MasterTask, info: &mesos::TaskInfo) -> Option<Box<Self>> {
         let executor = info.executor.as_ref().and_then(|e| e.container.as_ref());
-        let described = TaskNetworkDescription {
+        let description = TaskNetworkDescription {
             name: &info.name,
             labels: info.labels.as_ref(),
             discovery: info.discovery.as_deref(),
@@ -80,9 +80,9 @@ impl NetworkMember {
             has_health_check: info.health_check.is_some(),
             resources: &task.grant.resources,
         };
-        (!described.is_plain()).then(|| {
+        (!description.is_plain()).then(|| {
             let key = (task.grant.framework.clone(), id.clone());
-            Box::new(Self::new(&key, TaskNetworkSpec::new(&described)))
+            Box::new(Self::new(&key, TaskNetworkSpec::new(&description)))
         })
     }
 }
@@ -102,7 +102,7 @@ impl MasterNetworkState {
         info: &mesos::TaskInfo,
     ) {
         let task = cluster.task(id, task_id);
-        if let Some(member) = task.and_then(|task| NetworkMember::of_launch(task_id, task, info)) {
+        if let Some(member) = task.and_then(|task| NetworkMember::for_launch(task_id, task, info)) {
             self.members.insert((id.clone(), task_id.clone()), member);
             self.refresh_endpoint(cluster, id, task_id);
         }
@@ -164,7 +164,7 @@ impl MasterNetworkState {
         let is_needed = verdict.is_some()
             || self.declared.has_task(&key.0, &key.1)
             || self.has_room_for_plain() && self.table.is_watched();
-        if let Some(member) = self.member(cluster, key, Some(&details), is_needed) {
+        if let Some(member) = self.get_or_create_member(cluster, key, Some(&details), is_needed) {
             member.framework_readiness = verdict.or(member.framework_readiness);
             match details.statuses.last() {
                 Some(status) => self.observe_status(cluster, &key.0, &key.1, status),
@@ -174,7 +174,7 @@ impl MasterNetworkState {
     }
 
     /// The member of a task. One is created if the task is not plain, or if it `is_needed` anyway.
-    fn member(
+    fn get_or_create_member(
         &mut self,
         cluster: ClusterTables<'_>,
         key: &NetworkTaskKey,
@@ -191,9 +191,9 @@ impl MasterNetworkState {
                     &stored
                 }
             };
-            let described = describe_task(task, details, cluster.agents.get(&task.agent)?);
-            if is_needed || !described.is_plain() {
-                let mut member = NetworkMember::new(key, TaskNetworkSpec::new(&described));
+            let description = describe_task(task, details, cluster.agents.get(&task.agent)?);
+            if is_needed || !description.is_plain() {
+                let mut member = NetworkMember::new(key, TaskNetworkSpec::new(&description));
                 member.is_recovered = true;
                 self.members.insert(key.clone(), Box::new(member));
             }
@@ -205,7 +205,7 @@ impl MasterNetworkState {
     pub(super) fn require_member(&mut self, cluster: ClusterTables<'_>, key: &NetworkTaskKey) {
         let task = cluster.task(&key.0, &key.1);
         if task.is_some_and(|task| task.holds_resources) && !self.is_member(&key.0, &key.1) {
-            self.member(cluster, key, None, true);
+            self.get_or_create_member(cluster, key, None, true);
             self.refresh_endpoint(cluster, &key.0, &key.1);
         }
     }
@@ -220,7 +220,7 @@ impl MasterNetworkState {
             task.state == TaskState::TaskRunning && !self.is_member(&key.0, &key.1)
         };
         if task.is_some_and(is_waiting) && self.has_room_for_plain() {
-            self.member(cluster, key, None, true);
+            self.get_or_create_member(cluster, key, None, true);
             self.refresh_endpoint(cluster, &key.0, &key.1);
         }
     }
@@ -270,7 +270,7 @@ impl MasterNetworkState {
             }
         }
         for (key, is_ready) in verdicts {
-            if let Some(member) = self.member(cluster, &key, None, true) {
+            if let Some(member) = self.get_or_create_member(cluster, &key, None, true) {
                 member.framework_readiness = Some(is_ready);
                 self.refresh_endpoint(cluster, &key.0, &key.1);
                 continue;
@@ -317,7 +317,7 @@ impl MasterNetworkState {
         member.is_probed_ready = task
             .latest_lifecycle
             .as_ref()
-            .map(|own| own.lifecycle.ready());
+            .map(|extension| extension.lifecycle.ready());
         let is_live = task.holds_resources && member.stage != NetworkMemberStage::Ended;
         if !is_live {
             member.leave(&key, &mut self.services);

@@ -19,7 +19,7 @@ fn subscribed(cluster: &ClusterFixture) -> MasterNetworkState {
     network.recover_network(cluster.tables(), Some("master"));
     let (conn, report) = (ClusterFixture::AGENT_CONN, allot::NetworkReport::default());
     network.on_network_report(cluster.tables(), conn, &cluster.agent, report);
-    network.settle_network(cluster.tables());
+    network.apply_network_changes(cluster.tables());
     network
 }
 
@@ -60,11 +60,11 @@ fn a_plain_task_is_a_member_from_its_first_second_until_it_is_forgotten() {
     let task = cluster.run(&info);
     network.on_task_launched(cluster.tables(), &id, &task, &info);
     network.schedule_task_naming(cluster.tables(), &id, &task);
-    network.on_network_time(cluster.tables());
+    network.run_due_network_work(cluster.tables());
     assert!(!network.is_member(&id, &task));
 
     cluster.now = cluster.now + Duration::from_secs(1);
-    network.on_network_time(cluster.tables());
+    network.run_due_network_work(cluster.tables());
     assert!(network.is_member(&id, &task));
     assert_eq!(network.network_metrics(cluster.tables()).endpoints, 1);
 

@@ -38,20 +38,24 @@ impl MasterNetworkState {
             Some(_) => BTreeSet::new(),
         };
         for (name, service) in self.services.iter() {
-            let mut shown = self.service_view(cluster, name, service);
+            let mut rendered = self.service_view(cluster, name, service);
             if let Some(query) = query {
-                if !matches_query(&shown, query) {
+                if !matches_query(&rendered, query) {
                     continue;
                 }
                 let members = self.members(cluster, service);
-                shown.endpoints = members
-                    .map(|found| self.endpoint_view(cluster, service, found))
+                rendered.endpoints = members
+                    .map(|member_ref| self.endpoint_view(cluster, service, member_ref))
                     .collect();
                 tasks_with_problems.extend(&service.members);
             }
-            view.problems
-                .extend(self.service_problems(cluster, &shown, service, query.is_some()));
-            view.services.push(shown);
+            view.problems.extend(self.service_problems(
+                cluster,
+                &rendered,
+                service,
+                query.is_some(),
+            ));
+            view.services.push(rendered);
         }
         view.problems
             .extend(self.task_problems(cluster, tasks_with_problems));
@@ -113,7 +117,7 @@ impl MasterNetworkState {
         NetworkAgentView {
             id: agent.id.to_string(),
             hostname: agent.hostname.to_string(),
-            address: row.and_then(|row| row.address).map(dotted),
+            address: row.and_then(|row| row.address).map(format_ipv4),
             subnet: subnet
                 .or_else(|| self.subnets.get(&agent.id)?.subnet())
                 .map(|s| s.to_string()),
@@ -135,7 +139,7 @@ impl MasterNetworkState {
         NetworkServiceView {
             name: name.to_owned(),
             names: service.names.clone(),
-            vip: claim.vip.map(dotted),
+            vip: claim.vip.map(format_ipv4),
             published: service.published().map(|port| port.to_string()).collect(),
             framework: claim.domain.clone(),
             role: claim.role.clone(),
@@ -175,24 +179,24 @@ impl MasterNetworkState {
             address: member.address.map(|address| address.to_string()),
             ports: backends
                 .filter(|b| is_own(&b.frontend))
-                .map(route)
+                .map(format_route)
                 .collect(),
             ready: readiness.is_ok(),
-            reason: readiness.err().map(|why| why.as_str().to_owned()),
+            reason: readiness.err().map(|cause| cause.as_str().to_owned()),
         }
     }
 
     fn service_problems(
         &self,
         cluster: ClusterTables<'_>,
-        shown: &NetworkServiceView,
+        view: &NetworkServiceView,
         service: &NetworkServiceState,
         is_queried: bool,
     ) -> Vec<NetworkProblem> {
         let problem = |kind: &str, message| NetworkProblem {
-            role: Some(shown.role.clone()),
-            task_id: Some(shown.task_id.clone()),
-            ..public_problem(kind, &shown.name, message)
+            role: Some(view.role.clone()),
+            task_id: Some(view.task_id.clone()),
+            ..public_problem(kind, &view.name, message)
         };
         let clashes = service
             .published()
@@ -206,15 +210,15 @@ impl MasterNetworkState {
         }
         let mut reasons = BTreeMap::new();
         for (key, task, member) in self.members(cluster, service) {
-            if let Err(why) = member.readiness(task.kill.is_some()) {
-                reasons.entry(why).or_insert((0_usize, &key.1)).0 += 1;
+            if let Err(error) = member.readiness(task.kill.is_some()) {
+                reasons.entry(error).or_insert((0_usize, &key.1)).0 += 1;
             }
         }
         let message = match (reasons.values().next_back(), service.claim.unused_since) {
             (Some((_, task)), _) => {
                 let each = reasons
                     .iter()
-                    .map(|(why, (n, _))| format!("{n} {}", why.as_str()));
+                    .map(|(error, (n, _))| format!("{n} {}", error.as_str()));
                 format!(
                     "no ready backends, so connections are refused ({}); see `allot why {task}`",
                     Vec::from_iter(each).join(", ")
@@ -313,11 +317,11 @@ pub(super) fn matches_query(service: &NetworkServiceView, query: &str) -> bool {
         || names.any(|name| name.strip_prefix(query).is_some_and(is_start))
 }
 
-pub(super) fn dotted(address: u32) -> String {
+pub(super) fn format_ipv4(address: u32) -> String {
     Ipv4Addr::from(address).to_string()
 }
 
-pub(super) fn route(backend: &allot::NetworkBackend) -> String {
+pub(super) fn format_route(backend: &allot::NetworkBackend) -> String {
     let frontend = &backend.frontend;
     let to = match (backend.port, backend.host_port) {
         (Some(port), _) => port.to_string(),

@@ -41,14 +41,18 @@ impl VirtualIpAllocator {
     }
 
     /// Gives this address to a service.
-    pub(super) fn take(&mut self, address: u32, service: &str) -> Result<u32, VipAssignmentError> {
-        let shown = Ipv4Addr::from(address);
-        if !self.ranges.iter().any(|range| range.contains(&shown)) {
-            return Err(VipAssignmentError::OutOfRange { address: shown });
+    pub(super) fn assign(
+        &mut self,
+        address: u32,
+        service: &str,
+    ) -> Result<u32, VipAssignmentError> {
+        let ip = Ipv4Addr::from(address);
+        if !self.ranges.iter().any(|range| range.contains(&ip)) {
+            return Err(VipAssignmentError::OutOfRange { address: ip });
         }
         if let Some(holder) = self.holders.get(&address) {
             return Err(VipAssignmentError::Taken {
-                address: shown,
+                address: ip,
                 holder: holder.to_owned(),
             });
         }
@@ -69,7 +73,7 @@ impl VirtualIpAllocator {
             });
         };
         self.next = address + 1;
-        self.take(address, service)
+        self.assign(address, service)
     }
 
     pub(super) fn release(&mut self, address: u32) {

@@ -67,8 +67,8 @@ impl PendingOfferEvents {
         hostname: impl FnOnce() -> String,
     ) -> Option<Timestamp> {
         let kind = outcome.kind();
-        let at = self.outcomes.iter().position(|one| one.kind == kind);
-        let at = at.unwrap_or_else(|| {
+        let index = self.outcomes.iter().position(|slot| slot.kind == kind);
+        let index = index.unwrap_or_else(|| {
             self.outcomes.push(OfferOutcomeSlot {
                 kind,
                 next_event_at: Timestamp::ZERO,
@@ -76,36 +76,36 @@ impl PendingOfferEvents {
             });
             self.outcomes.len() - 1
         });
-        let one = self.outcomes.get_mut(at)?;
-        if let Some(sum) = &mut one.summary {
-            sum.add(outcome, n_offers, resources, agent);
+        let slot = self.outcomes.get_mut(index)?;
+        if let Some(summary) = &mut slot.summary {
+            summary.add(outcome, n_offers, resources, agent);
             return None;
         }
-        one.summary = Some(OfferEventSummary {
+        slot.summary = Some(OfferEventSummary {
             outcome,
             n_offers,
             amount: SummarizedResources::One(resources.clone()),
             agent: Some((agent.clone(), hostname())),
         });
-        Some(one.next_event_at.max(now))
+        Some(slot.next_event_at.max(now))
     }
 
     /// Removes the summaries that are due, and formats them for the framework called `name`.
     pub(in super::super) fn take_due(&mut self, now: Timestamp, name: &str) -> Vec<OfferSummary> {
         let mut due = Vec::new();
-        for one in &mut self.outcomes {
+        for slot in &mut self.outcomes {
             // Outcomes that are not due yet have their own timers.
-            if one.next_event_at > now {
+            if slot.next_event_at > now {
                 continue;
             }
-            let Some(sum) = one.summary.take() else {
+            let Some(summary) = slot.summary.take() else {
                 continue;
             };
-            one.next_event_at = now + OFFER_EVENT_INTERVAL;
+            slot.next_event_at = now + OFFER_EVENT_INTERVAL;
             due.push(OfferSummary {
-                kind: one.kind,
-                message: sum.message(name),
-                agent: sum.agent.map(|(id, _)| id),
+                kind: slot.kind,
+                message: summary.message(name),
+                agent: summary.agent.map(|(id, _)| id),
             });
         }
         due
@@ -132,7 +132,7 @@ enum SummarizedResources {
 }
 
 impl SummarizedResources {
-    fn and(&self, more: &Resources) -> Self {
+    fn plus(&self, more: &Resources) -> Self {
         let (cpus, mem) = match self {
             Self::One(first) => (first.cpus(), first.mem()),
             Self::Several { cpus, mem } => (*cpus, *mem),
@@ -152,7 +152,7 @@ impl SummarizedResources {
 }
 
 impl OfferOutcome {
-    fn and(self, other: Self) -> Self {
+    fn merge(self, other: Self) -> Self {
         match (self, other) {
             (Self::Accepted { n_tasks }, Self::Accepted { n_tasks: more }) => Self::Accepted {
                 n_tasks: n_tasks + more,
@@ -188,9 +188,9 @@ impl OfferEventSummary {
         resources: &Resources,
         agent: &AgentId,
     ) {
-        self.outcome = self.outcome.and(outcome);
+        self.outcome = self.outcome.merge(outcome);
         self.n_offers += n_offers;
-        self.amount = self.amount.and(resources);
+        self.amount = self.amount.plus(resources);
         if self.agent.as_ref().is_some_and(|(known, _)| known != agent) {
             self.agent = None;
         }
@@ -202,7 +202,7 @@ impl OfferEventSummary {
             &self.n_offers,
             format_resources_brief(&self.amount.resources()),
         );
-        let place = match &self.agent {
+        let host_suffix = match &self.agent {
             Some((_, hostname)) => format!(" on {hostname}"),
             None => String::new(),
         };
@@ -211,28 +211,30 @@ impl OfferEventSummary {
             n => format!("{n} offers"),
         };
         match self.outcome {
-            OfferOutcome::Sent if *n_offers == 1 => format!("{name} is offered {resources}{place}"),
+            OfferOutcome::Sent if *n_offers == 1 => {
+                format!("{name} is offered {resources}{host_suffix}")
+            }
             OfferOutcome::Sent => {
-                format!("{name} gets {offers}{place} with a total of {resources}")
+                format!("{name} gets {offers}{host_suffix} with a total of {resources}")
             }
             OfferOutcome::Accepted { n_tasks: 0 } => {
-                format!("{name} accepts {offers}{place} and launches nothing")
+                format!("{name} accepts {offers}{host_suffix} and launches nothing")
             }
             OfferOutcome::Accepted { n_tasks } => {
                 let tasks = if n_tasks == 1 { "task" } else { "tasks" };
                 format!(
-                    "{name} accepts {offers}{place} and launches {n_tasks} {tasks} with {resources}"
+                    "{name} accepts {offers}{host_suffix} and launches {n_tasks} {tasks} with {resources}"
                 )
             }
             OfferOutcome::Declined { refuse_for } => format!(
-                "{name} declines {offers}{place} with {resources} for {} s",
+                "{name} declines {offers}{host_suffix} with {resources} for {} s",
                 refuse_for.as_secs_f64()
             ),
             OfferOutcome::Rescinded => {
-                format!("rescinded {offers}{place} with {resources} from {name}")
+                format!("rescinded {offers}{host_suffix} with {resources} from {name}")
             }
             OfferOutcome::Expired { refuse_for } => format!(
-                "{name} did not respond in time to {offers}{place} with {resources}; the \
+                "{name} did not respond in time to {offers}{host_suffix} with {resources}; the \
                  resources are rescinded and withheld from it for {} s",
                 refuse_for.as_secs_f64()
             ),

@@ -45,25 +45,25 @@ impl OfferExpiryBackoffs {
         timeout: Duration,
     ) -> Duration {
         self.0
-            .retain(|_, silence| silence.n_expiries > 0 || silence.until > now);
-        let silence = self.0.entry(agent.clone()).or_insert(AgentExpiryBackoff {
+            .retain(|_, agent_backoff| agent_backoff.n_expiries > 0 || agent_backoff.until > now);
+        let agent_backoff = self.0.entry(agent.clone()).or_insert(AgentExpiryBackoff {
             n_expiries: 0,
             until: now,
         });
         // Several offers of one agent that expire together count as one expiry.
-        if silence.n_expiries == 0 || silence.until <= now {
+        if agent_backoff.n_expiries == 0 || agent_backoff.until <= now {
             let backoff = ExponentialBackoff::new(timeout, BACKOFF_MAX.max(timeout));
-            silence.until = now + backoff.delay(silence.n_expiries);
-            silence.n_expiries += 1;
+            agent_backoff.until = now + backoff.delay(agent_backoff.n_expiries);
+            agent_backoff.n_expiries += 1;
         }
         // An offer that was made during the backoff also held its resources for the full timeout.
-        silence.until = silence.until.max(now + timeout);
-        silence.until.since(now)
+        agent_backoff.until = agent_backoff.until.max(now + timeout);
+        agent_backoff.until.since(now)
     }
 
     /// Ends the current backoffs but keeps their counts, so further expiries still lengthen the
     /// next one.
-    pub(in super::super) fn lift(&mut self, now: Timestamp) {
+    pub(in super::super) fn end_backoffs(&mut self, now: Timestamp) {
         for backoff in self.0.values_mut() {
             backoff.until = backoff.until.min(now);
         }

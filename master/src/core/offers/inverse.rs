@@ -12,14 +12,14 @@ use allotment_types::{AgentId, FrameworkId, Timestamp};
 
 use super::OfferTracker;
 use crate::core::agents::agent::MasterAgent;
-use crate::core::output::event_of;
+use crate::core::output::empty_event;
 use crate::core::tables::ClusterTables;
 
 /// A framework's decision on an inverse offer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum InverseOfferDecision {
     /// The framework has not responded yet.
-    Asked,
+    Pending,
     /// The framework will vacate the agent in time.
     Accepted,
     /// The framework prefers to stay on the agent.
@@ -42,13 +42,13 @@ impl InverseOfferResponse {
         Self { decision, since }
     }
 
-    pub(in super::super) const fn said(self) -> InverseOfferDecision {
+    pub(in super::super) const fn decision(self) -> InverseOfferDecision {
         self.decision
     }
 
     pub(in super::super) fn status(self, framework: &FrameworkId) -> InverseOfferStatus {
         let status = match self.decision {
-            InverseOfferDecision::Asked => inverse_offer_status::Status::Unknown,
+            InverseOfferDecision::Pending => inverse_offer_status::Status::Unknown,
             InverseOfferDecision::Accepted => inverse_offer_status::Status::Accept,
             InverseOfferDecision::Declined => inverse_offer_status::Status::Decline,
         };
@@ -65,24 +65,24 @@ impl OfferTracker {
     pub(in super::super) fn make_inverse(
         &mut self,
         now: Timestamp,
-        asked: InverseAllocation,
+        allocation: InverseAllocation,
         agent: &MasterAgent,
     ) -> (mesos::InverseOffer, InverseOfferResponse) {
         let number = self.next_number();
         let wire = mesos::InverseOffer {
             id: self.wire_id(number),
             url: agent.wire_url.clone(),
-            framework_id: (&asked.framework).into(),
-            agent_id: Some((&asked.agent).into()),
-            unavailability: unavailability_to_wire(asked.unavailability),
+            framework_id: (&allocation.framework).into(),
+            agent_id: Some((&allocation.agent).into()),
+            unavailability: unavailability_to_wire(allocation.unavailability),
             resources: Vec::new(),
         };
         self.inverse
             .0
-            .insert(number, (asked.framework, asked.agent));
+            .insert(number, (allocation.framework, allocation.agent));
         (
             wire,
-            InverseOfferResponse::new(InverseOfferDecision::Asked, now),
+            InverseOfferResponse::new(InverseOfferDecision::Pending, now),
         )
     }
 
@@ -92,7 +92,7 @@ impl OfferTracker {
         framework: &FrameworkId,
         offer: &mesos::OfferId,
     ) -> Option<AgentId> {
-        let number = self.number(&offer.value)?;
+        let number = self.parse_number(&offer.value)?;
         self.inverse
             .0
             .get(&number)
@@ -117,7 +117,7 @@ impl OfferTracker {
     }
 
     pub(in super::super) fn rescind_inverse_event(&self, number: u64) -> scheduler::Event {
-        let mut event = event_of(scheduler::event::Type::RescindInverseOffer);
+        let mut event = empty_event(scheduler::event::Type::RescindInverseOffer);
         event.rescind_inverse_offer = Some(scheduler::event::RescindInverseOffer {
             inverse_offer_id: self.wire_id(number),
         });
@@ -154,7 +154,7 @@ pub(in super::super) fn answer_views(
         framework_id: id.to_string(),
         framework_name: cluster.framework_name(id),
         answer: match answer.decision {
-            InverseOfferDecision::Asked => "asked",
+            InverseOfferDecision::Pending => "asked",
             InverseOfferDecision::Accepted => "accepted",
             InverseOfferDecision::Declined => "declined",
         }

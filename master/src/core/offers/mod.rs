@@ -27,7 +27,7 @@ use prost::Message;
 use super::agents::agent::MasterAgent;
 use super::frameworks::framework::MasterFramework;
 
-use super::output::event_of;
+use super::output::empty_event;
 use inverse::{InverseOffers, unavailability_to_wire};
 
 /// The approximate maximum size of the offers in one OFFERS event; clients reject records above 4
@@ -76,7 +76,7 @@ pub(super) struct OfferTracker {
     prefix: String,
     next: u64,
     /// The first offer number that the current step may assign.
-    first_fresh: u64,
+    first_in_step: u64,
     /// All offers have the same timeout, so the first one expires first.
     outstanding: BTreeMap<u64, OutstandingOffer>,
     inverse: InverseOffers,
@@ -98,7 +98,7 @@ impl OfferTracker {
         Self {
             prefix: format!("{master_id}-O"),
             next: 0,
-            first_fresh: 0,
+            first_in_step: 0,
             outstanding: BTreeMap::new(),
             inverse: InverseOffers::default(),
             timeout: timing.timeout,
@@ -147,7 +147,7 @@ impl OfferTracker {
     }
 
     /// The number of an offer id of this master run.
-    pub(super) fn number(&self, id: &str) -> Option<u64> {
+    pub(super) fn parse_number(&self, id: &str) -> Option<u64> {
         let digits = id.strip_prefix(&self.prefix)?;
         // An id has only one valid spelling: `+7` and `007` are not offers.
         if !digits.starts_with(|c: char| c.is_ascii_digit())
@@ -168,7 +168,7 @@ impl OfferTracker {
 
     /// Marks the start of a step.
     pub(super) fn begin_step(&mut self) {
-        self.first_fresh = self.next;
+        self.first_in_step = self.next;
     }
 
     pub(super) fn end_step(&mut self, now: Timestamp) {
@@ -178,8 +178,8 @@ impl OfferTracker {
     }
 
     /// The offers made in the latest step.
-    pub(super) fn fresh(&self) -> impl Iterator<Item = (u64, &OutstandingOffer)> {
-        let fresh = self.outstanding.range(self.first_fresh..);
+    pub(super) fn made_in_step(&self) -> impl Iterator<Item = (u64, &OutstandingOffer)> {
+        let fresh = self.outstanding.range(self.first_in_step..);
         fresh.map(|(number, offer)| (*number, offer))
     }
 
@@ -241,7 +241,7 @@ impl OfferTracker {
     }
 
     /// Turns an allocation into an outstanding offer, and adds its wire form to `outgoing`.
-    pub(super) fn make(
+    pub(super) fn create_offer(
         &mut self,
         now: Timestamp,
         allocation: Allocation,
@@ -280,7 +280,7 @@ impl OfferTracker {
     }
 
     pub(super) fn rescind_event(&self, number: u64) -> scheduler::Event {
-        let mut event = event_of(scheduler::event::Type::Rescind);
+        let mut event = empty_event(scheduler::event::Type::Rescind);
         event.rescind = Some(scheduler::event::Rescind {
             offer_id: self.wire_id(number),
         });
@@ -331,7 +331,7 @@ pub(super) fn offers_event(
     offers: Vec<mesos::Offer>,
     plan: Option<Box<allot::PlanUpdate>>,
 ) -> scheduler::Event {
-    let mut event = event_of(scheduler::event::Type::Offers);
+    let mut event = empty_event(scheduler::event::Type::Offers);
     event.plan = plan;
     event.offers = Some(scheduler::event::Offers { offers });
     event

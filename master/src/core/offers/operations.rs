@@ -32,9 +32,9 @@ pub(in super::super) struct OperationRequester<'a> {
     pub(in super::super) role: Option<&'a Role>,
     pub(in super::super) principal: Option<&'a str>,
     /// Whether it has the `RESERVATION_REFINEMENT` capability.
-    pub(in super::super) refinement: bool,
+    pub(in super::super) can_refine: bool,
     /// Whether it has the `SHARED_RESOURCES` capability.
-    pub(in super::super) shared: bool,
+    pub(in super::super) can_share: bool,
 }
 
 impl OperationRequester<'_> {
@@ -42,8 +42,8 @@ impl OperationRequester<'_> {
     pub(in super::super) const OPERATOR: Self = Self {
         role: None,
         principal: None,
-        refinement: true,
-        shared: true,
+        can_refine: true,
+        can_share: true,
     };
 }
 
@@ -58,7 +58,7 @@ pub(in super::super) enum OperationFault {
     )]
     TooLong(usize),
     #[error("it has no resources; specify at least one")]
-    Nothing,
+    NoResources,
     #[error("its group has no tasks; specify at least one")]
     EmptyGroup,
     #[error("it has no body; set `{0}`")]
@@ -73,7 +73,7 @@ pub(in super::super) enum OperationFault {
         "{resource} would be reserved for role {wanted}, but it is offered to role {offered}; \
          reserve for that role or one below it"
     )]
-    Foreign {
+    ForeignRole {
         resource: String,
         wanted: Role,
         offered: Role,
@@ -81,13 +81,13 @@ pub(in super::super) enum OperationFault {
     #[error("{0} has a refined reservation, which requires the RESERVATION_REFINEMENT capability")]
     Refinement(String),
     #[error(
-        "{resource} specifies principal {named:?}, but the framework's is {own:?}; use the \
+        "{resource} specifies principal {named:?}, but the framework's is {framework_principal:?}; use the \
          framework's principal"
     )]
     Principal {
         resource: String,
         named: Option<String>,
-        own: String,
+        framework_principal: String,
     },
     #[error("{0} is a persistent volume; destroy it first")]
     Volume(String),
@@ -104,15 +104,15 @@ pub(in super::super) enum OperationFault {
     #[error("volume {0} is read-only; create it writable and mount it read-only where needed")]
     ReadOnly(String),
     #[error("volume {0} uses part of a disk that cannot be split; use the whole disk")]
-    Part(String),
+    PartOfDisk(String),
     #[error(transparent)]
     Partial(#[from] PartialDiskError),
     #[error(transparent)]
     Resize(#[from] resize::ResizeFault),
     #[error("the source and the result differ in more than their reservations")]
-    Source,
+    SourceMismatch,
     #[error("insufficient resources: {0}")]
-    Lacking(String),
+    Insufficient(String),
     #[error("volume {0} is used by a task; stop the task first")]
     InUse(String),
     #[error("{0}")]
@@ -164,7 +164,7 @@ pub(in super::super) fn check_agent(
 impl OperationFault {
     pub(in super::super) fn insufficient(shortfalls: &[Shortfall]) -> Self {
         let lacking: Vec<String> = shortfalls.iter().map(Shortfall::to_string).collect();
-        Self::Lacking(lacking.join(", "))
+        Self::Insufficient(lacking.join(", "))
     }
 }
 
@@ -183,27 +183,27 @@ pub(in super::super) fn conversion(
     match operation.r#type() {
         operation::Type::Reserve => {
             let body = operation.reserve.as_ref().ok_or(Fault::NoBody("reserve"))?;
-            let to = read(&body.resources)?;
+            let to = parse_resources(&body.resources)?;
             let from = match body.source.as_slice() {
                 [] => without_innermost_reservation(&to),
-                source => read(source)?,
+                source => parse_resources(source)?,
             };
             check_whole_disks(&from, total)?;
             reserve(requester, from, to)
         }
         operation::Type::Unreserve => {
             let body = operation.unreserve.as_ref();
-            let from = read(&body.ok_or(Fault::NoBody("unreserve"))?.resources)?;
+            let from = parse_resources(&body.ok_or(Fault::NoBody("unreserve"))?.resources)?;
             check_whole_disks(&from, total)?;
             unreserve(from)
         }
         operation::Type::Create => {
             let body = operation.create.as_ref().ok_or(Fault::NoBody("create"))?;
-            create(requester, read(&body.volumes)?, total)
+            create(requester, parse_resources(&body.volumes)?, total)
         }
         operation::Type::Destroy => {
             let body = operation.destroy.as_ref();
-            let from = read(&body.ok_or(Fault::NoBody("destroy"))?.volumes)?;
+            let from = parse_resources(&body.ok_or(Fault::NoBody("destroy"))?.volumes)?;
             let from = from.naming_volumes_of(total);
             check_whole_disks(&from, total)?;
             destroy(&from, total)
@@ -220,14 +220,14 @@ pub(in super::super) fn conversion(
         | operation::Type::Launch
         | operation::Type::LaunchGroup
         | operation::Type::CreateDisk
-        | operation::Type::DestroyDisk => Err(Fault::Nothing),
+        | operation::Type::DestroyDisk => Err(Fault::NoResources),
     }
 }
 
-fn read(wire: &[allotment_proto::mesos::Resource]) -> Result<Resources, OperationFault> {
+fn parse_resources(wire: &[allotment_proto::mesos::Resource]) -> Result<Resources, OperationFault> {
     let resources = convert::resources_from_wire(wire)?;
     if resources.is_empty() {
-        return Err(OperationFault::Nothing);
+        return Err(OperationFault::NoResources);
     }
     Ok(resources)
 }
@@ -267,7 +267,7 @@ fn reserve(
         resources.relotted(|lot| lot.with(|info| info.reservations.clear()))
     };
     if bare(&from) != bare(&to) {
-        return Err(Fault::Source);
+        return Err(Fault::SourceMismatch);
     }
     for (name, lot, _) in from.iter().chain(to.iter()) {
         let resource = format!("{name}{lot}");
@@ -282,14 +282,14 @@ fn reserve(
         let resource = format!("{name}{lot}");
         let hint = "set its reservation type to DYNAMIC";
         let reservation = innermost(name, lot, hint)?;
-        if lot.reservations().len() > 1 && !requester.refinement {
+        if lot.reservations().len() > 1 && !requester.can_refine {
             return Err(Fault::Refinement(resource));
         }
         if let Some(offered) = requester.role
             && *offered != reservation.role
             && !offered.is_ancestor_of(&reservation.role)
         {
-            return Err(Fault::Foreign {
+            return Err(Fault::ForeignRole {
                 resource,
                 wanted: reservation.role.clone(),
                 offered: offered.clone(),
@@ -310,11 +310,13 @@ fn check_principal(
     named: Option<&str>,
 ) -> Result<(), OperationFault> {
     match requester.principal {
-        Some(own) if named.is_some_and(|named| named != own) => Err(OperationFault::Principal {
-            resource,
-            named: named.map(super::super::text::truncated),
-            own: own.to_owned(),
-        }),
+        Some(framework_principal) if named.is_some_and(|named| named != framework_principal) => {
+            Err(OperationFault::Principal {
+                resource,
+                named: named.map(super::super::text::truncated),
+                framework_principal: framework_principal.to_owned(),
+            })
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -343,7 +345,7 @@ fn create(
             return Err(Fault::NoVolume(resource));
         };
         let id = volume.id.clone();
-        if lot.is_shared() && !requester.shared {
+        if lot.is_shared() && !requester.can_share {
             return Err(Fault::Shared(id));
         }
         if volume.read_only {
@@ -353,16 +355,16 @@ fn create(
         let Some(role) = lot.reserved_for() else {
             return Err(Fault::NoVolume(resource));
         };
-        let taken = total
+        let is_duplicate = total
             .volumes()
-            .any(|(there, v)| v.id == id && there.reserved_for() == Some(role));
-        if taken || !named.insert((role, id.clone())) {
+            .any(|(existing_lot, v)| v.id == id && existing_lot.reserved_for() == Some(role));
+        if is_duplicate || !named.insert((role, id.clone())) {
             let role = role.clone();
             return Err(Fault::Exists { id, role });
         }
         let plain = lot.without_volume();
         if plain.is_unchoppable() && total.get(name, &plain).is_some_and(|all| all != value) {
-            return Err(Fault::Part(id));
+            return Err(Fault::PartOfDisk(id));
         }
         check_principal(requester, resource, volume.principal.as_deref())?;
     }
@@ -439,13 +441,13 @@ mod tests {
         let eng = role("eng");
         let plain = OperationRequester {
             role: Some(&eng),
-            refinement: false,
+            can_refine: false,
             ..OperationRequester::OPERATOR
         };
         let refined = reserve_operation(&reserved("cpus:1", &["eng", "eng/web"], None));
         assert!(error_message(&refined, plain).contains("RESERVATION_REFINEMENT"));
         let able = OperationRequester {
-            refinement: true,
+            can_refine: true,
             ..plain
         };
         let made = conversion(&refined, able, &Resources::EMPTY).unwrap();

@@ -23,7 +23,7 @@ fn offer_one_cpu(
     let agent = &tables.agents[&cluster.agent];
     let framework = &tables.frameworks[&cluster.framework];
     offers
-        .make(cluster.now, allocation, agent, framework, outgoing)
+        .create_offer(cluster.now, allocation, agent, framework, outgoing)
         .0
 }
 
@@ -45,9 +45,9 @@ fn offers_expire_oldest_first() {
 #[test]
 fn an_offer_id_has_one_spelling() {
     let offers = ClusterFixture::offers();
-    assert_eq!(offers.number(&offers.id(7)), Some(7));
+    assert_eq!(offers.parse_number(&offers.id(7)), Some(7));
     for id in ["m-O007", "m-O+7", "m-O", "other-O7"] {
-        assert_eq!(offers.number(id), None, "{id}");
+        assert_eq!(offers.parse_number(id), None, "{id}");
     }
 }
 

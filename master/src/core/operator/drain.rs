@@ -22,15 +22,16 @@ impl MasterAgent {
 }
 
 /// The kill policy that replaces the task's own, if any.
-fn policy(
+fn drain_kill_policy(
     task: &MasterTask,
     grace: Option<Duration>,
     drain: DrainOptions,
 ) -> Option<mesos::KillPolicy> {
     let grace = convert::duration_to_wire(grace?);
-    let is_shorter = |own: mesos::KillPolicy| {
-        own.grace_period
-            .is_some_and(|own| own.nanoseconds <= grace.nanoseconds)
+    let is_shorter = |task_policy: mesos::KillPolicy| {
+        task_policy
+            .grace_period
+            .is_some_and(|task_policy| task_policy.nanoseconds <= grace.nanoseconds)
     };
     if drain.is_grace_a_limit
         && details::decode(&task.details)
@@ -47,8 +48,9 @@ fn policy(
 /// Whether a drain leaves the task to its framework until the deadline.
 fn migrates(task: &MasterTask, framework: &mesos::FrameworkInfo) -> bool {
     let labels = details::decode(&task.details).labels;
-    let own = label_value(labels.as_ref(), network::DRAIN);
-    own.or_else(|| label_value(framework.labels.as_ref(), network::DRAIN)) == Some("migrate")
+    let drain_label = label_value(labels.as_ref(), network::DRAIN);
+    drain_label.or_else(|| label_value(framework.labels.as_ref(), network::DRAIN))
+        == Some("migrate")
 }
 
 impl MasterCore {
@@ -75,7 +77,12 @@ impl MasterCore {
             if has_time && migrates(task, &framework.info) {
                 return None;
             }
-            let kill = || (key.clone(), policy(task, grace, agent.maintenance.drain));
+            let kill = || {
+                (
+                    key.clone(),
+                    drain_kill_policy(task, grace, agent.maintenance.drain),
+                )
+            };
             (!task.is_terminal()).then(kill)
         });
         for ((framework, task), policy) in Vec::from_iter(kills) {

@@ -45,7 +45,7 @@ fn display_key((hostname, ip): &MaintenanceMachineKey) -> String {
     truncated(format!("{hostname} {ip}").trim())
 }
 
-fn machine_of(agent: &MasterAgent) -> MachineId {
+fn agent_machine_id(agent: &MasterAgent) -> MachineId {
     // The URL of a relayed agent has the master's address.
     let mut attributes = agent.info.attributes.iter();
     let is_relayed = attributes.any(|attribute| attribute.name == allotment_proto::pools::RELAY);
@@ -78,7 +78,7 @@ impl MachineMaintenanceSchedule {
         if self.windows.is_empty() {
             return None;
         }
-        let (hostname, ip) = key(&machine_of(agent));
+        let (hostname, ip) = key(&agent_machine_id(agent));
         let named = self.windows.range((hostname.clone(), String::new())..);
         let mut named = named.take_while(|((name, _), _)| *name == hostname);
         let found = named.find(|((_, other), _)| ip.is_empty() || other.is_empty() || *other == ip);
@@ -102,7 +102,7 @@ impl MachineMaintenanceSchedule {
 }
 
 /// Checks a list of machines, and adds them to `seen`.
-fn check(
+fn check_machines(
     machines: &[MachineId],
     field: &str,
     seen: &mut BTreeSet<MaintenanceMachineKey>,
@@ -126,10 +126,10 @@ fn check(
                 truncated(&ip)
             ));
         }
-        if let Some(twice) = seen.replace((hostname, ip)) {
+        if let Some(duplicate) = seen.replace((hostname, ip)) {
             return invalid(format!(
                 "repeats machine {}; list it once",
-                display_key(&twice)
+                display_key(&duplicate)
             ));
         }
     }
@@ -144,10 +144,10 @@ impl MasterCore {
         for agent in self.agents.values() {
             if let Some(window) = agent.maintenance.window
                 && self.machines.find(agent).is_none()
-                && listed.insert(key(&machine_of(agent)))
+                && listed.insert(key(&agent_machine_id(agent)))
             {
                 windows.push(Window {
-                    machine_ids: vec![machine_of(agent)],
+                    machine_ids: vec![agent_machine_id(agent)],
                     unavailability: unavailability_to_wire(window),
                 });
             }
@@ -164,7 +164,7 @@ impl MasterCore {
             .filter(|a| !a.inverse_responses.is_empty())
         {
             let scheduled = self.machines.find(agent).map(|(key, _)| key.clone());
-            let machine = scheduled.unwrap_or_else(|| key(&machine_of(agent)));
+            let machine = scheduled.unwrap_or_else(|| key(&agent_machine_id(agent)));
             let statuses = agent
                 .inverse_responses
                 .iter()
@@ -187,7 +187,7 @@ impl MasterCore {
     pub(super) fn set_schedule(&mut self, windows: Vec<Window>) -> Result<(), MasterRequestError> {
         let mut scheduled = BTreeSet::new();
         for window in &windows {
-            check(&window.machine_ids, "windows.machine_ids", &mut scheduled)?;
+            check_machines(&window.machine_ids, "windows.machine_ids", &mut scheduled)?;
             if window
                 .unavailability
                 .duration
@@ -212,7 +212,7 @@ impl MasterCore {
         machines: Vec<MachineId>,
     ) -> Result<(), MasterRequestError> {
         let mut requested = BTreeSet::new();
-        check(&machines, "machines", &mut requested)?;
+        check_machines(&machines, "machines", &mut requested)?;
         let windows = self.whole_schedule();
         let scheduled = windows.iter().flat_map(|window| &window.machine_ids);
         let scheduled: BTreeSet<MaintenanceMachineKey> = scheduled.map(key).collect();
@@ -235,7 +235,7 @@ impl MasterCore {
         machines: Vec<MachineId>,
     ) -> Result<(), MasterRequestError> {
         let mut requested = BTreeSet::new();
-        check(&machines, "machines", &mut requested)?;
+        check_machines(&machines, "machines", &mut requested)?;
         if let Some(up) = requested.difference(&self.machines.down).next() {
             return Err(MasterRequestError::Invalid(format!(
                 "machine {} is not down; see GET_MAINTENANCE_STATUS",

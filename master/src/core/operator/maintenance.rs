@@ -110,7 +110,7 @@ impl MaintenanceState {
     }
 
     /// Sets the operator's window and the end of the lifetime.
-    pub(in super::super) fn plan(
+    pub(in super::super) fn set_unavailability(
         &mut self,
         window: Option<Unavailability>,
         ends_at: Option<Timestamp>,
@@ -201,7 +201,7 @@ impl MasterCore {
         request: &allot::SetAgentRequest,
     ) -> Result<allot::AgentView, MasterRequestError> {
         let id = self.find_agent(&request.agent)?;
-        let grace = request.grace_seconds.map(seconds).transpose()?;
+        let grace = request.grace_seconds.map(parse_seconds).transpose()?;
         let activity = match request.activity() {
             Asked::Active => Activity::Active,
             Asked::Deactivated => Activity::Deactivated,
@@ -217,7 +217,7 @@ impl MasterCore {
                 "a grace period applies only to a drain; omit it".to_owned(),
             ));
         }
-        let deadline = request.deadline_seconds.map(seconds).transpose()?;
+        let deadline = request.deadline_seconds.map(parse_seconds).transpose()?;
         if deadline.is_some() && !matches!(activity, Activity::Draining { .. }) {
             return Err(MasterRequestError::Invalid(
                 "a deadline applies only to a drain; omit it".to_owned(),
@@ -257,7 +257,7 @@ impl MasterCore {
         agent.maintenance.activity = activity;
         agent.maintenance.drain = DrainOptions { since, ..drain };
         let record = agent.maintenance.record(id);
-        let (kind, doing) = match activity {
+        let (kind, description) = match activity {
             Activity::Active => ("agent-activated", "is active again"),
             Activity::Deactivated => (
                 "agent-deactivated",
@@ -271,7 +271,7 @@ impl MasterCore {
                 ("agent-draining", "is draining: its tasks are being killed")
             }
         };
-        let message = format!("agent {} {doing}", agent.hostname);
+        let message = format!("agent {} {description}", agent.hostname);
         let (offerable, announced) = (
             agent.is_offerable(),
             agent.maintenance.announced_unavailability(),
@@ -298,11 +298,11 @@ impl MasterCore {
         request: &allot::SetMaintenanceRequest,
     ) -> Result<allot::AgentView, MasterRequestError> {
         let id = self.find_agent(&request.agent)?;
-        let duration = request.duration_seconds.map(seconds).transpose()?;
+        let duration = request.duration_seconds.map(parse_seconds).transpose()?;
         let unavailability = match (request.start, duration) {
             (Some(start), duration) => Some(Unavailability {
                 start: Timestamp::from_nanos(
-                    u64::try_from(seconds(start)?.as_nanos()).unwrap_or(u64::MAX),
+                    u64::try_from(parse_seconds(start)?.as_nanos()).unwrap_or(u64::MAX),
                 ),
                 duration,
             }),
@@ -342,7 +342,9 @@ impl MasterCore {
                 .cancel(at, MasterTimer::MaintenanceOver(id.clone()));
         }
         let ends_at = agent.maintenance.ends_at;
-        agent.maintenance.plan(unavailability, ends_at);
+        agent
+            .maintenance
+            .set_unavailability(unavailability, ends_at);
         agent.inverse_responses.clear();
         let announced = agent.maintenance.announced_unavailability();
         let record = agent.maintenance.record(id);
@@ -401,7 +403,7 @@ pub(in super::super) fn describe_duration(duration: Option<Duration>) -> String 
     )
 }
 
-fn seconds(seconds: f64) -> Result<Duration, MasterRequestError> {
+fn parse_seconds(seconds: f64) -> Result<Duration, MasterRequestError> {
     let duration = Duration::try_from_secs_f64(seconds).ok();
     duration
         .filter(|duration| *duration <= DURATION_MAX)

@@ -84,13 +84,13 @@ impl MasterCore {
         }
     }
 
-    fn end_recovery(&mut self, why: &str) {
+    fn end_recovery(&mut self, reason: &str) {
         if let Some(recovery) = self.recovery.take() {
             self.timers
                 .cancel(recovery.until, MasterTimer::RecoveryOver);
             self.allocator.resume();
             self.offers.request_round();
-            let message = format!("offers resumed: {why}");
+            let message = format!("offers resumed: {reason}");
             self.out
                 .publish("allocation-resumed", EventSubject::default(), message);
         }

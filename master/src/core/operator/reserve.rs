@@ -101,10 +101,10 @@ impl MasterCore {
             if !has_shared && self.allocator.free(id).contains(&change.from) {
                 return;
             }
-            let wanted = |name, lot: &_| change.from.get(name, lot).is_some();
+            let is_converted = |name, lot: &_| change.from.get(name, lot).is_some();
             let helps = self.offers.get(number).is_some_and(|offer| {
-                let held = &offer.grant.resources;
-                held.iter().any(|(name, lot, _)| wanted(name, lot))
+                let offered = &offer.grant.resources;
+                offered.iter().any(|(name, lot, _)| is_converted(name, lot))
             });
             if helps {
                 self.rescind_offer(number);

@@ -36,14 +36,14 @@ impl MasterCore {
 
     /// Handles a REQUEST with a demand statement, in which a framework lists its waiting tasks. An
     /// invalid statement changes nothing.
-    pub(in crate::core) fn on_statement(
+    pub(in crate::core) fn on_demand_statement(
         &mut self,
         id: &FrameworkId,
         statement: allot::DemandStatement,
     ) -> Result<(), DemandStatementError> {
         let statement =
             self.demand
-                .read_statement(self.tables(), &*self.allocator, id, statement)?;
+                .validate_statement(self.tables(), &*self.allocator, id, statement)?;
         if let Some(framework) = self.frameworks.get_mut(id) {
             framework
                 .backlog
@@ -51,7 +51,7 @@ impl MasterCore {
         }
         let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
         self.demand
-            .on_statement(cluster, &mut *self.allocator, id, statement);
+            .apply_statement(cluster, &mut *self.allocator, id, statement);
         self.offers.request_round();
         Ok(())
     }
@@ -65,7 +65,7 @@ impl MasterCore {
     ) {
         let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
         self.demand
-            .state_bundles(cluster, id, role, tasks, is_demand);
+            .record_bundle_demand(cluster, id, role, tasks, is_demand);
         self.offers.request_round();
     }
 
@@ -105,27 +105,30 @@ impl MasterCore {
             for_size,
         } = victim;
         // The plan relies on the resources currently offered on this agent.
-        let is_there = |offered: &AgentId, _: &Grant| offered == agent;
+        let is_on_agent = |offered: &AgentId, _: &Grant| offered == agent;
         for number in
             self.demand
-                .ordinary_offers(self.out.now, &self.offers, is_there, Duration::ZERO)
+                .ordinary_offers(self.out.now, &self.offers, is_on_agent, Duration::ZERO)
         {
             self.rescind_offer(number);
         }
-        let why =
+        let reason =
             format!("preempted for role {for_role}, which needs {for_size} within its guarantee");
-        let about = EventSubject {
+        let subject = EventSubject {
             agent: Some(agent),
             framework: Some(framework),
             task: Some(task),
         };
-        self.out
-            .publish("task-preempted", about, format!("task {task} is {why}"));
+        self.out.publish(
+            "task-preempted",
+            subject,
+            format!("task {task} is {reason}"),
+        );
         self.kill_task(
             framework,
             task,
             PendingTaskKill {
-                preemption_reason: Some(why.into()),
+                preemption_reason: Some(reason.into()),
                 ..PendingTaskKill::default()
             },
         );

@@ -32,12 +32,12 @@ impl MasterCore {
                 task,
                 message,
             } => {
-                let about = EventSubject {
+                let subject = EventSubject {
                     agent: agent.as_ref(),
                     framework: task.as_ref().map(|(framework, _)| framework),
                     task: task.as_ref().map(|(_, task)| task),
                 };
-                self.out.publish(PROBLEM_EVENT, about, message);
+                self.out.publish(PROBLEM_EVENT, subject, message);
             }
             NetworkAction::SendKill(framework, task) => self.send_kill(&framework, &task),
             NetworkAction::SetTimer(at, timer) => self.timers.set(at, timer),
@@ -50,12 +50,12 @@ impl MasterCore {
         self.update_network(|network, cluster| {
             network.recover_network(cluster, hostname.as_deref())
         });
-        self.settle_network();
+        self.apply_network_changes();
     }
 
-    pub(in crate::core) fn on_network_time(&mut self) {
-        self.update_network(MasterNetworkState::on_network_time);
-        self.settle_network();
+    pub(in crate::core) fn run_due_network_work(&mut self) {
+        self.update_network(MasterNetworkState::run_due_network_work);
+        self.apply_network_changes();
         self.update_network(MasterNetworkState::flush_network);
         self.update_network(MasterNetworkState::send_due_kills);
     }
@@ -67,8 +67,8 @@ impl MasterCore {
     }
 
     /// Updates the state derived from this step's changes, and persists it.
-    pub(in crate::core) fn settle_network(&mut self) {
-        self.update_network(MasterNetworkState::settle_network);
+    pub(in crate::core) fn apply_network_changes(&mut self) {
+        self.update_network(MasterNetworkState::apply_network_changes);
         self.commit_network();
         self.update_network(MasterNetworkState::report_declared);
     }

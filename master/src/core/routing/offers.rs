@@ -10,7 +10,7 @@ use crate::core::MasterCore;
 use crate::core::offers::events::OfferOutcome;
 use crate::core::offers::inverse::{InverseOfferDecision, InverseOfferResponse};
 use crate::core::offers::{FrameworkOfferBatch, OfferBatches, OutstandingOffer, refuse_for};
-use crate::core::output::{EventSubject, event_of};
+use crate::core::output::{EventSubject, empty_event};
 use crate::core::timers::MasterTimer;
 
 impl MasterCore {
@@ -52,8 +52,8 @@ impl MasterCore {
             self.make_offer(allocation, &mut outgoing);
         }
         self.report_plan(&mut outgoing);
-        for (id, news) in outgoing {
-            self.send_offers(&id, news);
+        for (id, batch) in outgoing {
+            self.send_offers(&id, batch);
         }
         self.send_inverse_offers(round.inverse);
     }
@@ -69,7 +69,7 @@ impl MasterCore {
         let agent = self.agents.get_mut(&allocation.agent)?;
         let (number, offer) = self
             .offers
-            .make(now, allocation, agent, framework, outgoing);
+            .create_offer(now, allocation, agent, framework, outgoing);
         let Grant {
             framework: id,
             role,
@@ -78,11 +78,11 @@ impl MasterCore {
         agent.offered.add(resources);
         agent.offers.insert(number);
         framework.offers.insert(number);
-        let held = framework.held.entry(role.clone()).or_default();
-        held.offered.add(resources);
+        let role_allocation = framework.role_allocations.entry(role.clone()).or_default();
+        role_allocation.offered.add(resources);
         let hostname = || agent.hostname.to_string();
-        let news = &mut framework.offer_summary;
-        if let Some(due) = news.add(
+        let summary = &mut framework.offer_summary;
+        if let Some(due) = summary.add(
             now,
             OfferOutcome::Sent,
             1,
@@ -95,12 +95,12 @@ impl MasterCore {
         Some(number)
     }
 
-    fn send_offers(&mut self, framework: &FrameworkId, news: FrameworkOfferBatch) {
+    fn send_offers(&mut self, framework: &FrameworkId, batch: FrameworkOfferBatch) {
         let Some(conn) = self.frameworks.get(framework).and_then(|f| f.conn()) else {
             return;
         };
-        self.out.counters.offers_sent += news.n_offers();
-        for event in news.into_events() {
+        self.out.counters.offers_sent += batch.n_offers();
+        for event in batch.into_events() {
             self.out.send_framework(conn, event);
         }
     }
@@ -115,15 +115,20 @@ impl MasterCore {
         }
         if let Some(framework) = self.frameworks.get_mut(&offer.grant.framework) {
             framework.offers.remove(&number);
-            if let Some(held) = framework.held.get_mut(&offer.grant.role) {
-                held.offered.subtract(&offer.grant.resources);
+            if let Some(role_allocation) = framework.role_allocations.get_mut(&offer.grant.role) {
+                role_allocation.offered.subtract(&offer.grant.resources);
             }
         }
         Some(offer)
     }
 
     /// Returns resources to the allocator.
-    pub(in crate::core) fn recover(&mut self, agent: &AgentId, grant: &Grant, recovery: Recovery) {
+    pub(in crate::core) fn recover_resources(
+        &mut self,
+        agent: &AgentId,
+        grant: &Grant,
+        recovery: Recovery,
+    ) {
         if grant.resources.is_empty() {
             return;
         }
@@ -134,7 +139,7 @@ impl MasterCore {
     /// Withdraws an offer without notifying its framework.
     pub(in crate::core) fn withdraw_offer(&mut self, number: u64) {
         if let Some(offer) = self.take_offer(number) {
-            self.recover(&offer.agent, &offer.grant, Recovery::Rescinded);
+            self.recover_resources(&offer.agent, &offer.grant, Recovery::Rescinded);
         }
     }
 
@@ -144,13 +149,13 @@ impl MasterCore {
         let Some(offer) = self.take_offer(number) else {
             return;
         };
-        self.recover(&offer.agent, &offer.grant, Recovery::Rescinded);
+        self.recover_resources(&offer.agent, &offer.grant, Recovery::Rescinded);
         let Grant {
             framework,
             resources,
             ..
         } = &offer.grant;
-        self.note_offers(
+        self.record_offer_outcome(
             framework,
             &offer.agent,
             OfferOutcome::Rescinded,
@@ -197,41 +202,43 @@ impl MasterCore {
                 continue;
             };
             let timeout = self.config.offer_timeout;
-            let refuse_for = framework.silences.record_expiry(now, &offer.agent, timeout);
+            let refuse_for = framework
+                .expiry_backoffs
+                .record_expiry(now, &offer.agent, timeout);
             let declined = Recovery::Declined {
                 refuse_for,
                 used_some: false,
             };
-            self.recover(&offer.agent, &offer.grant, declined);
-            let fate = OfferOutcome::Expired { refuse_for };
-            self.note_offers(id, &offer.agent, fate, 1, &offer.grant.resources);
+            self.recover_resources(&offer.agent, &offer.grant, declined);
+            let outcome = OfferOutcome::Expired { refuse_for };
+            self.record_offer_outcome(id, &offer.agent, outcome, 1, &offer.grant.resources);
             self.send_rescind(id, number);
         }
     }
 
     pub(in crate::core) fn on_offer_response(&mut self, id: &FrameworkId) {
         if let Some(framework) = self.frameworks.get_mut(id) {
-            framework.silences.reset();
+            framework.expiry_backoffs.reset();
             framework.used_last_offer = false;
         }
     }
 
     /// Records the outcome of `n_offers` offers of one agent, and schedules its event.
-    pub(in crate::core) fn note_offers(
+    pub(in crate::core) fn record_offer_outcome(
         &mut self,
         framework: &FrameworkId,
         agent: &AgentId,
-        fate: OfferOutcome,
+        outcome: OfferOutcome,
         n_offers: usize,
         resources: &Resources,
     ) {
-        let Some(known) = self.frameworks.get_mut(framework) else {
+        let Some(entry) = self.frameworks.get_mut(framework) else {
             return;
         };
-        let news = &mut known.offer_summary;
-        if let Some(due) = news.add(self.out.now, fate, n_offers, resources, agent, || {
-            let known = self.agents.get(agent);
-            known.map_or_else(|| agent.to_string(), |known| known.hostname.to_string())
+        let summary = &mut entry.offer_summary;
+        if let Some(due) = summary.add(self.out.now, outcome, n_offers, resources, agent, || {
+            let entry = self.agents.get(agent);
+            entry.map_or_else(|| agent.to_string(), |entry| entry.hostname.to_string())
         }) {
             self.timers
                 .set(due, MasterTimer::OfferSummary(framework.clone()));
@@ -244,13 +251,13 @@ impl MasterCore {
             return;
         };
         for summary in framework.offer_summary.take_due(now, &framework.info.name) {
-            let about = EventSubject {
+            let subject = EventSubject {
                 agent: summary.agent.as_ref(),
                 framework: Some(id),
                 task: None,
             };
             self.out
-                .publish_offers(summary.kind, about, summary.message);
+                .publish_offers(summary.kind, subject, summary.message);
         }
     }
 
@@ -258,18 +265,18 @@ impl MasterCore {
     fn send_inverse_offers(&mut self, round: Vec<InverseAllocation>) {
         let since = self.out.now;
         let mut by_framework: BTreeMap<FrameworkId, Vec<mesos::InverseOffer>> = BTreeMap::new();
-        for asked in round {
-            let Some(agent) = self.agents.get_mut(&asked.agent) else {
+        for allocation in round {
+            let Some(agent) = self.agents.get_mut(&allocation.agent) else {
                 continue;
             };
-            let framework = asked.framework.clone();
-            let (wire, answer) = self.offers.make_inverse(since, asked, agent);
+            let framework = allocation.framework.clone();
+            let (wire, answer) = self.offers.make_inverse(since, allocation, agent);
             agent.inverse_responses.insert(framework.clone(), answer);
             by_framework.entry(framework).or_default().push(wire);
         }
         for (id, inverse_offers) in by_framework {
             if let Some(conn) = self.frameworks.get(&id).and_then(|f| f.conn()) {
-                let mut event = event_of(scheduler::event::Type::InverseOffers);
+                let mut event = empty_event(scheduler::event::Type::InverseOffers);
                 event.inverse_offers = Some(scheduler::event::InverseOffers { inverse_offers });
                 self.out.send_framework(conn, event);
             }
@@ -283,10 +290,10 @@ impl MasterCore {
         id: &FrameworkId,
         offers: &[mesos::OfferId],
         filters: Option<&mesos::Filters>,
-        said: InverseOfferDecision,
+        decision: InverseOfferDecision,
     ) {
         let since = self.out.now;
-        let again = since + refuse_for(filters);
+        let refused_until = since + refuse_for(filters);
         for offer in offers {
             let Some(agent_id) = self.offers.take_inverse(id, offer) else {
                 continue;
@@ -294,23 +301,24 @@ impl MasterCore {
             let Some(agent) = self.agents.get_mut(&agent_id) else {
                 continue;
             };
-            let answer = InverseOfferResponse::new(said, since);
+            let answer = InverseOfferResponse::new(decision, since);
             let before = agent.inverse_responses.insert(id.clone(), answer);
-            self.allocator.answer_inverse(&agent_id, id, Some(again));
-            if before.is_none_or(|before| before.said() != said) {
-                let verb = match said {
+            self.allocator
+                .answer_inverse(&agent_id, id, Some(refused_until));
+            if before.is_none_or(|before| before.decision() != decision) {
+                let verb = match decision {
                     InverseOfferDecision::Accepted => "agreed to vacate",
                     InverseOfferDecision::Declined => "declined to vacate",
-                    InverseOfferDecision::Asked => "was asked to vacate",
+                    InverseOfferDecision::Pending => "was asked to vacate",
                 };
                 let name = self.frameworks.get(id).map_or("", |f| &f.info.name);
-                let about = EventSubject {
+                let subject = EventSubject {
                     agent: Some(&agent_id),
                     framework: Some(id),
                     task: None,
                 };
                 let message = format!("framework {name} {verb} agent {}", agent.hostname);
-                self.out.publish("inverse-offer-answered", about, message);
+                self.out.publish("inverse-offer-answered", subject, message);
             }
         }
     }

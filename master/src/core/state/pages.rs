@@ -77,7 +77,9 @@ impl MasterCore {
     ) -> MasterStateCursor {
         let first = after.map_or(Unbounded, |(framework, _)| Included(framework));
         for (id, framework) in self.frameworks.range::<FrameworkId, _>((first, Unbounded)) {
-            let after = after.filter(|(of, _)| of == id).map(|(_, task)| task);
+            let after = after
+                .filter(|(cursor_framework, _)| cursor_framework == id)
+                .map(|(_, task)| task);
             for (task_id, task) in framework.tasks.range::<TaskId, _>(range_after(after)) {
                 page.tasks.push(task_row(framework, task_id, task));
                 if is_full(page) {

@@ -60,7 +60,10 @@ impl MasterTaskRow {
     /// of TASK_RUNNING if that was earlier.
     pub fn to_task(&self) -> mesos::Task {
         let mut task = details::decode(&self.details);
-        let reported = task.statuses.pop().map(|own| details::status(&own));
+        let reported = task
+            .statuses
+            .pop()
+            .map(|last_status| details::status(&last_status));
         task.statuses.clear();
         let latest = self.status.as_deref().cloned().or(reported);
         let latest = latest.or_else(|| {
@@ -336,10 +339,16 @@ pub(in super::super) fn framework_row(framework: &MasterFramework) -> MasterFram
         FrameworkState::Recovered { since, .. } => (LeaderConnectionState::Recovered, since),
         FrameworkState::Removed { since } => (LeaderConnectionState::Ended, since),
     };
-    let held = framework.held.iter().map(|(role, held)| {
-        let (used, offered) = (held.allocated.to_resources(), held.offered.to_resources());
-        (role.clone(), used, offered)
-    });
+    let allocations = framework
+        .role_allocations
+        .iter()
+        .map(|(role, allocations)| {
+            let (used, offered) = (
+                allocations.allocated.to_resources(),
+                allocations.offered.to_resources(),
+            );
+            (role.clone(), used, offered)
+        });
     MasterFrameworkRow {
         id: framework.id.clone(),
         info: framework.info.clone(),
@@ -347,7 +356,7 @@ pub(in super::super) fn framework_row(framework: &MasterFramework) -> MasterFram
         link,
         since,
         subscribed_at: framework.subscribed_at,
-        held: held.collect(),
+        held: allocations.collect(),
         offer_constraints: framework.offer_constraints.clone(),
     }
 }

@@ -89,9 +89,9 @@ impl RegistryKvStore {
     ) -> Result<(u64, Option<StoreRecord>), MasterRequestError> {
         let namespace = request.namespace;
         check_name("namespace", &namespace)?;
-        let space = self.namespaces.get(namespace.as_str());
+        let namespace_state = self.namespaces.get(namespace.as_str());
         let mut keys = BTreeSet::new();
-        let mut bytes = space.map_or(0, |space| space.bytes);
+        let mut bytes = namespace_state.map_or(0, |namespace_state| namespace_state.bytes);
         for operation in &request.operations {
             let key = operation.key.as_str();
             check_name("key", key)?;
@@ -100,7 +100,8 @@ impl RegistryKvStore {
                     "key {key:?} appears twice in one commit; remove the duplicate"
                 )));
             }
-            let existing = space.and_then(|space| space.entries.get(key));
+            let existing =
+                namespace_state.and_then(|namespace_state| namespace_state.entries.get(key));
             let version = existing.map_or(0, |entry| entry.version);
             if let Some(expected) = operation.expected_version
                 && expected != version
@@ -131,7 +132,7 @@ impl RegistryKvStore {
         }
         let is_internal =
             [access::SECRETS_NAMESPACE, super::network::NAMESPACE].contains(&namespace.as_str());
-        if space.is_none() && self.namespaces.len() >= NAMESPACES_MAX && !is_internal {
+        if namespace_state.is_none() && self.namespaces.len() >= NAMESPACES_MAX && !is_internal {
             return Err(MasterRequestError::Exhausted(format!(
                 "the limit of {NAMESPACES_MAX} namespaces is reached; empty one before creating \
                  {namespace:?}"
@@ -163,11 +164,12 @@ impl RegistryKvStore {
             let mut bytes = self
                 .namespaces
                 .get(&namespace)
-                .map_or(0, |space| space.bytes);
+                .map_or(0, |namespace_state| namespace_state.bytes);
             let mut changes = Vec::with_capacity(keys.len());
             for key in keys {
-                let space = self.namespaces.get(&namespace);
-                let entry = space.and_then(|space| space.entries.get(&key));
+                let namespace_state = self.namespaces.get(&namespace);
+                let entry =
+                    namespace_state.and_then(|namespace_state| namespace_state.entries.get(&key));
                 bytes -= entry.map_or(0, |entry| size(&key, &entry.value));
                 changes.push(StoreChange {
                     key: key.to_string(),
@@ -198,8 +200,8 @@ impl RegistryKvStore {
             Some((name, _)) => Arc::clone(name),
             None => namespace.into(),
         };
-        let space = self.namespaces.entry(Arc::clone(&name)).or_default();
-        space.bytes = bytes;
+        let namespace_state = self.namespaces.entry(Arc::clone(&name)).or_default();
+        namespace_state.bytes = bytes;
         for change in &record.changes {
             let key: Arc<str> = change.key.as_str().into();
             self.leases.set(&name, &key, change.lease_ms, now);
@@ -210,14 +212,14 @@ impl RegistryKvStore {
                         value: value.clone(),
                         lease_ms: change.lease_ms,
                     };
-                    space.entries.insert(key, entry);
+                    namespace_state.entries.insert(key, entry);
                 }
                 None => {
-                    space.entries.remove(&key);
+                    namespace_state.entries.remove(&key);
                 }
             }
         }
-        if space.entries.is_empty() {
+        if namespace_state.entries.is_empty() {
             self.namespaces.remove(&name);
         }
     }
@@ -240,7 +242,7 @@ impl RegistryKvStore {
         static EMPTY: StoreNamespace = StoreNamespace::new();
         self.namespaces
             .get(namespace)
-            .map_or(&EMPTY, |space| &space.entries)
+            .map_or(&EMPTY, |namespace_state| &namespace_state.entries)
     }
 
     /// The names of the teams in the access table.
@@ -264,11 +266,11 @@ impl RegistryKvStore {
                 .map(|name| (Arc::clone(name), entry.clone()))
                 .collect();
         }
-        let Some(space) = self.namespaces.get(request.namespace.as_str()) else {
+        let Some(namespace_state) = self.namespaces.get(request.namespace.as_str()) else {
             return Vec::new();
         };
         let from = Bound::Included(request.prefix.as_str());
-        space
+        namespace_state
             .entries
             .range::<str, _>((from, Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(&request.prefix))
@@ -296,21 +298,21 @@ fn check_lease(operation: &allot::StoreOperation) -> Result<(), MasterRequestErr
     Ok(())
 }
 
-fn check_name(what: &str, name: &str) -> Result<(), MasterRequestError> {
+fn check_name(field: &str, name: &str) -> Result<(), MasterRequestError> {
     if name.is_empty() {
         return Err(MasterRequestError::Invalid(format!(
-            "the {what} is empty; use at least one character"
+            "the {field} is empty; use at least one character"
         )));
     }
     if name.len() > KEY_MAX {
         return Err(MasterRequestError::Invalid(format!(
-            "the {what} has {} bytes; the limit is {KEY_MAX}",
+            "the {field} has {} bytes; the limit is {KEY_MAX}",
             name.len()
         )));
     }
     if name.contains('\0') {
         return Err(MasterRequestError::Invalid(format!(
-            "the {what} {name:?} contains a NUL character; remove it"
+            "the {field} {name:?} contains a NUL character; remove it"
         )));
     }
     Ok(())

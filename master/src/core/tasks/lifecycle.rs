@@ -23,11 +23,11 @@ impl MasterTask {
         let Some(lifecycle) = status.lifecycle.as_deref() else {
             return;
         };
-        let known = self
+        let known_sequence = self
             .latest_lifecycle
             .as_ref()
-            .map(|own| own.lifecycle.sequence);
-        if lifecycle.phase() != Phase::Ended && known <= Some(lifecycle.sequence) {
+            .map(|extension| extension.lifecycle.sequence);
+        if lifecycle.phase() != Phase::Ended && known_sequence <= Some(lifecycle.sequence) {
             self.latest_lifecycle = Some(Box::new(LatestTaskLifecycle {
                 lifecycle: lifecycle.clone(),
                 container: status.container_status.clone(),

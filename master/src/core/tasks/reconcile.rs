@@ -57,10 +57,10 @@ impl MasterCore {
         let Some(framework) = self.frameworks.get(id) else {
             return;
         };
-        let known = TaskId::try_from(&wire_id)
+        let known_task = TaskId::try_from(&wire_id)
             .ok()
             .and_then(|task_id| framework.tasks.get(&task_id));
-        let status = match known {
+        let status = match known_task {
             Some(task) => self.latest_status(wire_id, task),
             None => self.unknown_status(wire_id, agent),
         };

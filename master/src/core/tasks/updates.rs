@@ -111,7 +111,7 @@ impl MasterCore {
                 .send_agent(session, Message::ShutdownFramework(shutdown));
             return;
         };
-        let removed = framework.is_removed();
+        let is_framework_removed = framework.is_removed();
         let conn = framework.conn();
         let reported_state = status.state();
         let Some(task) = framework
@@ -123,7 +123,7 @@ impl MasterCore {
             // task does not belong to this agent: it is an old run of an id that was abandoned and
             // reused.
             let is_on_other_agent = framework.tasks.contains_key(&task_id);
-            if removed || is_on_other_agent || !convert::is_terminal(reported_state) {
+            if is_framework_removed || is_on_other_agent || !convert::is_terminal(reported_state) {
                 acknowledge(&mut self.out);
                 if !convert::is_terminal(latest) {
                     let kill = allot::Kill {
@@ -138,7 +138,7 @@ impl MasterCore {
             }
             return;
         };
-        if let Some(why) = task
+        if let Some(reason) = task
             .kill
             .as_ref()
             .and_then(|kill| kill.preemption_reason.as_ref())
@@ -148,7 +148,7 @@ impl MasterCore {
             )
         {
             status.set_reason(Reason::ContainerPreempted);
-            status.message = Some(why.to_string());
+            status.message = Some(reason.to_string());
         }
         // A resent older update must not revive a terminal task.
         if !task.is_terminal() && task.state != latest {
@@ -177,14 +177,14 @@ impl MasterCore {
                 message,
             );
         }
-        task.unacknowledged = !removed;
+        task.unacknowledged = !is_framework_removed;
         task.note_lifecycle(&status);
         task.status = Some(Box::new(status.clone()));
-        let observed = self
+        let member_status = self
             .network
             .is_member(&framework_id, &task_id)
             .then(|| status.clone());
-        if removed {
+        if is_framework_removed {
             acknowledge(&mut self.out);
         } else {
             framework.send_update(&mut self.out, status);
@@ -192,7 +192,7 @@ impl MasterCore {
         if is_new_state {
             self.task_changed(MasterStateChange::TaskUpdated, &framework_id, &task_id);
         }
-        match observed {
+        match member_status {
             Some(status) => self.update_network(|network, cluster| {
                 network.observe_status(cluster, &framework_id, &task_id, &status)
             }),
@@ -204,7 +204,7 @@ impl MasterCore {
         if ended {
             self.release_task(&framework_id, &task_id);
         }
-        if removed && convert::is_terminal(reported_state) {
+        if is_framework_removed && convert::is_terminal(reported_state) {
             self.archive_task(&framework_id, &task_id);
         }
     }
@@ -242,12 +242,13 @@ impl MasterCore {
         task.holds_resources = false;
 
         let grant = &task.grant;
-        if let Some(held) = framework.held.get_mut(&grant.role) {
-            held.allocated.subtract(&grant.resources);
+        if let Some(role_allocation) = framework.role_allocations.get_mut(&grant.role) {
+            role_allocation.allocated.subtract(&grant.resources);
         }
         if let Some(agent) = self.agents.get_mut(&task.agent) {
             agent.allocated.subtract(&grant.resources);
-            let resources = agent.release_unbacked(framework_id, &grant.role, &grant.resources);
+            let resources =
+                agent.release_extra_shared_copies(framework_id, &grant.role, &grant.resources);
             if agent.is_allocatable() {
                 let released = Grant {
                     resources,
@@ -278,7 +279,7 @@ impl MasterCore {
             return;
         };
         self.network.on_task_forgotten(framework_id, task_id);
-        let removed = framework.is_removed();
+        let is_framework_removed = framework.is_removed();
         let (mut hostname, mut url) = ("".into(), "".into());
         if let Some(agent) = self.agents.get_mut(&task.agent) {
             let key = (framework_id.clone(), task_id.clone());
@@ -290,13 +291,13 @@ impl MasterCore {
             }
             hostname = agent.hostname.clone();
             url = agent.url.clone();
-            let others = agent
+            let has_other_tasks = agent
                 .tasks
                 .range((framework_id.clone(), first_task_id(task_id))..)
                 .next()
                 .is_some_and(|(framework, _)| framework == framework_id);
-            if removed
-                && !others
+            if is_framework_removed
+                && !has_other_tasks
                 && let Some(session) = agent.session()
             {
                 let shutdown = allot::ShutdownFramework {
@@ -413,11 +414,11 @@ fn status_event_message(
         TaskState::TaskGone | TaskState::TaskGoneByOperator => "is gone",
         TaskState::TaskUnknown => "is unknown",
     };
-    let why = status.message.as_deref().filter(|m| !m.is_empty());
-    match why {
-        Some(why) => format!(
+    let reason = status.message.as_deref().filter(|m| !m.is_empty());
+    match reason {
+        Some(reason) => format!(
             "task {task} of {framework} {verb} on {host}: {}",
-            first_line(why)
+            first_line(reason)
         ),
         None => format!("task {task} of {framework} {verb} on {host}"),
     }

@@ -34,21 +34,21 @@ impl MasterCore {
                 )
             });
         }
-        for room in &report.rooms {
-            let unit = room.name.unit();
-            let quota_name = if room.role == *role {
+        for limit_usage in &report.rooms {
+            let unit = limit_usage.name.unit();
+            let quota_name = if limit_usage.role == *role {
                 "its quota".to_owned()
             } else {
-                format!("the quota of role {}", room.role)
+                format!("the quota of role {}", limit_usage.role)
             };
-            let state = if room.consumed >= room.limit {
+            let state = if limit_usage.consumed >= limit_usage.limit {
                 ", so it gets no more"
             } else {
                 ""
             };
             lines.push(format!(
                 "{quota_name} limits {} to {}{unit}, and {}{unit} are consumed{state}",
-                room.name, room.limit, room.consumed
+                limit_usage.name, limit_usage.limit, limit_usage.consumed
             ));
         }
         if let Some((next, share)) = report.before.last() {
@@ -62,7 +62,7 @@ impl MasterCore {
         for client in &report.clients {
             lines.extend(self.describe_eligibility(client));
         }
-        lines.extend(self.explain_accumulations(|kept| kept.role == *role));
+        lines.extend(self.explain_accumulations(|held| held.role == *role));
         lines.extend(self.explain_round_in_progress());
         lines
     }
@@ -74,18 +74,18 @@ impl MasterCore {
         include: impl Fn(&Accumulation) -> bool,
     ) -> Vec<String> {
         let mut by_framework: BTreeMap<FrameworkId, Vec<AccumulationProgress>> = BTreeMap::new();
-        for kept in self.allocator.kept() {
-            if include(&kept.accumulation) {
-                let framework = kept.accumulation.framework.clone();
-                by_framework.entry(framework).or_default().push(kept);
+        for held in self.allocator.kept() {
+            if include(&held.accumulation) {
+                let framework = held.accumulation.framework.clone();
+                by_framework.entry(framework).or_default().push(held);
             }
         }
-        let lines = by_framework.iter_mut().map(|(framework, kept)| {
-            kept.sort_by_key(|kept| kept.since);
-            let named = kept.iter().take(LISTED_NAMES_MAX).map(|kept| {
-                let bundle = kept.accumulation.bundle.iter();
+        let lines = by_framework.iter_mut().map(|(framework, held)| {
+            held.sort_by_key(|held| held.since);
+            let named = held.iter().take(LISTED_NAMES_MAX).map(|held| {
+                let bundle = held.accumulation.bundle.iter();
                 let parts = bundle.filter_map(|(name, amount)| {
-                    let gathered = kept.gathered.get(name).copied().unwrap_or_default();
+                    let gathered = held.gathered.get(name).copied().unwrap_or_default();
                     let unit = name.unit();
                     (gathered < *amount).then(|| format!("{gathered} of {amount}{unit} {name}"))
                 });
@@ -93,16 +93,16 @@ impl MasterCore {
                 format!(
                     "{} on {}, held for {}",
                     parts.join(", "),
-                    self.hostname(&kept.accumulation.agent),
-                    format_span(kept.since, self.out.now)
+                    self.hostname(&held.accumulation.agent),
+                    format_span(held.since, self.out.now)
                 )
             });
             let named: Vec<String> = named.collect();
-            let agents = match kept.len() {
+            let agents = match held.len() {
                 1 => "1 agent".to_owned(),
                 n => format!("{n} agents"),
             };
-            let more = if kept.len() > LISTED_NAMES_MAX {
+            let more = if held.len() > LISTED_NAMES_MAX {
                 "; …"
             } else {
                 ""
@@ -130,8 +130,8 @@ impl MasterCore {
                 "the demand of {name} has been met; it must send a new demand"
             )),
             OfferEligibility::Takes => {
-                let left = client.bundles_left?;
-                Some(format!("{name} requests {left} more bundles"))
+                let n_bundles = client.bundles_left?;
+                Some(format!("{name} requests {n_bundles} more bundles"))
             }
             OfferEligibility::Inactive | OfferEligibility::Suppressed | OfferEligibility::Left => {
                 None
@@ -240,7 +240,7 @@ impl MasterCore {
         let Some(report) = self.allocator.explain_agent(now, id) else {
             return lines;
         };
-        lines.extend(self.explain_accumulations(|kept| kept.agent == *id));
+        lines.extend(self.explain_accumulations(|held| held.agent == *id));
         let mut reasons: Vec<(String, Vec<String>)> = Vec::new();
         for (framework, _, reason) in &report.unoffered {
             // An earlier line already reports that nothing is free.
@@ -255,7 +255,7 @@ impl MasterCore {
             }
         }
         for (sentence, names) in reasons {
-            let shown: Vec<&str> = names
+            let listed: Vec<&str> = names
                 .iter()
                 .take(LISTED_NAMES_MAX)
                 .map(String::as_str)
@@ -267,7 +267,7 @@ impl MasterCore {
             };
             lines.push(format!(
                 "not offered to {}{more}: {sentence}",
-                shown.join(", ")
+                listed.join(", ")
             ));
         }
         lines.extend(self.explain_round_in_progress());

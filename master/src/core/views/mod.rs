@@ -164,7 +164,7 @@ impl MasterCore {
 
     fn framework_view(&self, framework: &MasterFramework) -> allot::FrameworkView {
         let (state, since) = framework_state(framework);
-        let (allocated, offered) = framework.held_sums();
+        let (allocated, offered) = framework.allocated_and_offered();
         allot::FrameworkView {
             id: framework.id.to_string(),
             name: framework.info.name.clone(),
@@ -214,18 +214,18 @@ impl MasterCore {
                     row.frameworks.push(framework.id.to_string());
                 }
             }
-            for (role, held) in &framework.held {
-                if !held.allocated.is_empty() || !held.offered.is_empty() {
+            for (role, allocation) in &framework.role_allocations {
+                if !allocation.allocated.is_empty() || !allocation.offered.is_empty() {
                     let row = rows.entry(role).or_default();
-                    row.allocated.merge(&held.allocated);
-                    row.offered.merge(&held.offered);
+                    row.allocated.merge(&allocation.allocated);
+                    row.offered.merge(&allocation.offered);
                 }
             }
         }
         rows.into_iter()
             .map(|(role, row)| allot::RoleView {
                 name: role.to_string(),
-                weight: thousandths(self.allocator.weight(role)),
+                weight: from_thousandths(self.allocator.weight(role)),
                 frameworks: row.frameworks,
                 allocated: resources_view(&row.allocated.to_resources()),
                 offered: resources_view(&row.offered.to_resources()),
@@ -244,7 +244,7 @@ impl MasterCore {
             .find(|view| view.name == role.as_str())
             .unwrap_or_else(|| allot::RoleView {
                 name: role.to_string(),
-                weight: thousandths(self.allocator.weight(role)),
+                weight: from_thousandths(self.allocator.weight(role)),
                 ..Default::default()
             })
     }
@@ -272,7 +272,11 @@ impl MasterCore {
                 }
             }
             if request.ended {
-                ended.extend(filter.ended(&framework.id, &framework.info.name, &framework.ended));
+                ended.extend(filter.ended_views(
+                    &framework.id,
+                    &framework.info.name,
+                    &framework.ended,
+                ));
             }
             if rows.len() + ended.len() > ROWS_MAX {
                 return Err(MasterRequestError::Exhausted(format!(
@@ -289,7 +293,7 @@ impl MasterCore {
             } in &self.completed_frameworks
             {
                 if filter.framework(id) {
-                    ended.extend(filter.ended(id, name, tasks));
+                    ended.extend(filter.ended_views(id, name, tasks));
                 }
             }
         }
@@ -407,7 +411,7 @@ impl MasterCore {
             .to_resources()
             .scalars()
             .map(|(name, amount)| {
-                let used = thousandths(allocated.get(name));
+                let used = from_thousandths(allocated.get(name));
                 (name.as_str().to_owned(), amount.as_f64(), used)
             })
             .collect();
@@ -416,7 +420,7 @@ impl MasterCore {
 }
 
 /// Converts an amount in thousandths to whole units.
-fn thousandths(amount: u64) -> f64 {
+fn from_thousandths(amount: u64) -> f64 {
     allotment_types::Fixed::from_thousandths(amount).as_f64()
 }
 
@@ -479,7 +483,7 @@ impl<'a> TaskListFilter<'a> {
                 .is_none_or(|wanted| wanted == id.as_str())
     }
 
-    fn ended(
+    fn ended_views(
         &self,
         framework: &FrameworkId,
         framework_name: &str,
@@ -521,8 +525,8 @@ pub(super) fn ended_view(
 }
 
 /// Keeps only the scalar resources, as sums over agents do.
-pub(super) fn scalars_of(resources: &Resources) -> Resources {
-    let mut tally = ScalarTotals::default();
-    tally.add(resources);
-    tally.to_resources()
+pub(super) fn only_scalars(resources: &Resources) -> Resources {
+    let mut totals = ScalarTotals::default();
+    totals.add(resources);
+    totals.to_resources()
 }

@@ -74,11 +74,12 @@ impl MasterCore {
             framework.backlog.oldest(role).filter(|_| wants)
         };
         let competes = |role: &&Role| {
-            let held = framework.held.get(*role);
-            waits(role).is_some() || held.is_some_and(|held| !held.allocated.is_empty())
+            let allocation = framework.role_allocations.get(*role);
+            waits(role).is_some()
+                || allocation.is_some_and(|allocation| !allocation.allocated.is_empty())
         };
         let roles = || framework.roles.iter();
-        let (allocated, _) = framework.held_sums();
+        let (allocated, _) = framework.allocated_and_offered();
         UiFrameworkRow {
             id: framework.id.clone(),
             name: framework.info.name.clone(),
@@ -100,7 +101,9 @@ impl MasterCore {
         let frameworks = self.frameworks.range::<FrameworkId, _>((from, Unbounded));
         let rows = frameworks.flat_map(|(id, framework)| {
             let name: Arc<str> = framework.info.name.as_str().into();
-            let after = after.filter(|(of, _)| of == id).map(|(_, task)| task);
+            let after = after
+                .filter(|(cursor_framework, _)| cursor_framework == id)
+                .map(|(_, task)| task);
             let tasks = framework.tasks.range::<TaskId, _>(range_after(after));
             tasks.map(move |(id, task)| {
                 let agent = self.agents.get(&task.agent);
@@ -157,11 +160,11 @@ impl MasterCore {
             Some((view, task.running_at, &task.agent))
         });
         let found = live.or_else(|| {
-            let mut all = self
+            let mut by_framework = self
                 .ended_tasks_by_framework()
                 .into_iter()
                 .filter(|(f, _)| is_selected(f));
-            all.find_map(|(framework, (name, ended))| {
+            by_framework.find_map(|(framework, (name, ended))| {
                 let task = ended.iter().rev().find(|task| task.id == *id)?;
                 let view = ended_view(framework, name, task);
                 Some((view, task.running_at, &task.agent))
@@ -174,7 +177,7 @@ impl MasterCore {
         })?;
         let agent = self.agents.get(agent);
         Ok(TaskDetail {
-            events: self.out.events_of(&view),
+            events: self.out.task_events(&view),
             view,
             running_at,
             agent_certificate: agent.and_then(|agent| agent.info.certificate.clone()),

@@ -13,7 +13,7 @@ use super::super::io::MasterRequestError;
 use super::super::text::{
     LISTED_NAMES_MAX, format_holders, format_resources_brief, format_span, truncated,
 };
-use super::{agent_state, ended_view, scalars_of};
+use super::{agent_state, ended_view, only_scalars};
 
 /// The kinds of subject. Subjects of different kinds can share a name.
 const SUBJECT_KINDS: [&str; 4] = ["framework", "agent", "task", "role"];
@@ -88,7 +88,7 @@ impl MasterCore {
 
     fn why_framework(&self, framework: &MasterFramework) -> Vec<String> {
         let now = self.out.now;
-        let (allocated, offered) = framework.held_sums();
+        let (allocated, offered) = framework.allocated_and_offered();
         let share = self.allocator.framework_share(&framework.id).as_f64() * 100.0;
         let name = &framework.info.name;
         let mut lines = vec![match framework.state {
@@ -115,8 +115,8 @@ impl MasterCore {
             format_resources_brief(&allocated.to_resources())
         ));
         lines.extend(self.why_executors(framework));
-        if let Some((at, what)) = &framework.last_dropped_call {
-            lines.push(format!("{} ago, {what}", format_span(*at, now)));
+        if let Some((at, description)) = &framework.last_dropped_call {
+            lines.push(format!("{} ago, {description}", format_span(*at, now)));
         }
         if !framework.offers.is_empty() {
             lines.push(format!(
@@ -126,12 +126,12 @@ impl MasterCore {
                 self.oldest_offer(framework)
             ));
         }
-        lines.extend(framework.silences.why_withheld(self.tables()));
+        lines.extend(framework.expiry_backoffs.why_withheld(self.tables()));
         lines.extend(
             self.demand
                 .why_waiting(self.planning_view(), |id, _| *id == framework.id),
         );
-        lines.extend(self.explain_accumulations(|kept| kept.framework == framework.id));
+        lines.extend(self.explain_accumulations(|held| held.framework == framework.id));
         lines.extend(self.describe_grouped_reasons(self.allocator.explain(now, &framework.id)));
         lines.extend(self.explain_round_in_progress());
         lines
@@ -261,15 +261,15 @@ impl MasterCore {
             format_span(since, now),
             agent.total
         );
-        if let Some(why) = self.why_suspect(agent) {
-            first.push_str(&format!("; it is suspect: {why}"));
+        if let Some(reason) = self.why_suspect(agent) {
+            first.push_str(&format!("; it is suspect: {reason}"));
         } else if let AgentState::Recovering { until, .. } = agent.state {
             first.push_str(&format!(
                 "; it will be marked unreachable in {}",
                 format_span(now, until)
             ));
-        } else if let Some(why) = agent.disk_full() {
-            first.push_str(&format!("; it is excluded from offers: {why}"));
+        } else if let Some(reason) = agent.disk_full() {
+            first.push_str(&format!("; it is excluded from offers: {reason}"));
         }
         let mut lines = vec![
             first,
@@ -298,12 +298,12 @@ impl MasterCore {
                 view.framework_name, view.id, view.holds
             ));
         }
-        for (framework, (tasks, held)) in by_framework {
+        for (framework, (tasks, held_resources)) in by_framework {
             let name = self.framework_name(framework);
             lines.push(format!(
                 "{name}: {} {}",
                 format_holders(tasks, "task"),
-                format_resources_brief(&held)
+                format_resources_brief(&held_resources)
             ));
         }
         for number in &agent.offers {
@@ -369,7 +369,7 @@ impl MasterCore {
                 .agents
                 .get(&task.agent)
                 .and_then(|a| self.why_suspect(a));
-            lines.extend(suspect.map(|why| format!("its agent is suspect: {why}")));
+            lines.extend(suspect.map(|cause| format!("its agent is suspect: {cause}")));
             if task.kill.is_some() && !task.is_terminal() {
                 lines.push("a kill is in progress".to_owned());
             }
@@ -398,8 +398,8 @@ impl MasterCore {
             let Some(role) = framework.roles.iter().find(|r| r.as_str() == view.name) else {
                 continue;
             };
-            let held = framework.held.get(role);
-            let (allocated, offered) = held
+            let allocation = framework.role_allocations.get(role);
+            let (allocated, offered) = allocation
                 .map(|h| (h.allocated.to_resources(), h.offered.to_resources()))
                 .unwrap_or_default();
             let suppressed_note = if framework.suppressed.contains(role) {
@@ -410,8 +410,8 @@ impl MasterCore {
             lines.push(format!(
                 "{} holds {} and is offered {}{suppressed_note}",
                 framework.info.name,
-                scalars_of(&allocated),
-                scalars_of(&offered)
+                only_scalars(&allocated),
+                only_scalars(&offered)
             ));
         }
         lines

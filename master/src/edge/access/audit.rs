@@ -123,7 +123,12 @@ impl MasterAuditLog {
     /// The newest records that match, oldest first. Blocks.
     pub(super) fn read(&self, request: &ReadAuditRequest) -> io::Result<Vec<AuditRecord>> {
         let since = Timestamp::from_secs(request.since().min(u64::from(u32::MAX))).utc();
-        let is_by = |who: &str, user: &str| who.split_once(' ').map_or(who, |who| who.1) == user;
+        let is_by = |principal: &str, user: &str| {
+            principal
+                .split_once(' ')
+                .map_or(principal, |principal| principal.1)
+                == user
+        };
         let matches = |record: &AuditRecord| {
             record.time >= since
                 && record.object.contains(request.object())

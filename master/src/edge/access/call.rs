@@ -60,7 +60,7 @@ impl AuthenticatedCall {
     }
 
     /// The call that the gate attached to this request.
-    pub(in super::super) fn of<T>(request: &tonic::Request<T>) -> Arc<Self> {
+    pub(in super::super) fn from_request<T>(request: &tonic::Request<T>) -> Arc<Self> {
         let found = request.extensions().get::<Arc<Self>>();
         found.map_or_else(
             || Self::new(Caller::anonymous(Vec::new()), None),
@@ -98,11 +98,14 @@ impl AuthenticatedCall {
 
     /// Writes an audit record, for example of one message on this call's stream.
     pub(super) fn record(&self, call: String, object: String, outcome: String) {
-        let Some(proof) = &self.credentials else {
+        let Some(credentials) = &self.credentials else {
             return;
         };
-        let from = proof.peer.as_ref().map(|peer| peer.address.to_string());
-        proof.security.audit.write(AuditRecord {
+        let from = credentials
+            .peer
+            .as_ref()
+            .map(|peer| peer.address.to_string());
+        credentials.security.audit.write(AuditRecord {
             who: self.caller.to_string(),
             from: from.unwrap_or_default(),
             call,
@@ -127,19 +130,22 @@ impl AuthenticatedCall {
         &self,
         allows: impl Fn(&Caller) -> Result<(), Denied>,
     ) -> Status {
-        let Some(proof) = &self.credentials else {
+        let Some(credentials) = &self.credentials else {
             return std::future::pending().await;
         };
-        let (peer, authorization) = (proof.peer.as_ref(), proof.authorization.as_deref());
-        let mut table = proof.security.table.clone();
+        let (peer, authorization) = (
+            credentials.peer.as_ref(),
+            credentials.authorization.as_deref(),
+        );
+        let mut table = credentials.security.table.clone();
         loop {
             if table.borrow_and_update().access.is_secured() {
-                let caller = match proof.security.authenticate(peer, authorization).await {
+                let caller = match credentials.security.authenticate(peer, authorization).await {
                     Ok(caller) => caller,
-                    Err(why) => return Status::unauthenticated(why.to_string()),
+                    Err(error) => return Status::unauthenticated(error.to_string()),
                 };
-                if let Err(why) = allows(&caller) {
-                    return denied(why);
+                if let Err(error) = allows(&caller) {
+                    return denied(error);
                 }
                 *self.latest.lock().unwrap_or_else(PoisonError::into_inner) =
                     (caller != self.caller).then(|| Arc::new(caller));

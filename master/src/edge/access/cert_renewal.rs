@@ -70,10 +70,10 @@ impl MasterSealingKeys {
     /// As [`Self::seal`], but a master without a secret creates one.
     pub(super) async fn seal_or_create_secret(&self) -> Result<Seal, ClusterKeyError> {
         if self.secret.is_none() {
-            let (directory, made) = &*self.generated_secret;
+            let (directory, generated) = &*self.generated_secret;
             let make = async || super::super::data_dir::create_secret(directory);
-            let made = made.get_or_try_init(make).await;
-            made.map_err(|error| ClusterKeyError::CreateSecret {
+            let generated = generated.get_or_try_init(make).await;
+            generated.map_err(|error| ClusterKeyError::CreateSecret {
                 error: Box::new(error),
             })?;
         }
@@ -158,12 +158,12 @@ impl MasterCertificateRenewer {
         let mut view = self.view.clone();
         loop {
             let published = Arc::clone(&table.borrow_and_update());
-            let leads = view.borrow_and_update().leading;
+            let is_leader = view.borrow_and_update().leading;
             if published.access.is_secured() {
                 if let Err(reason) = self.renew_if_needed(&published.access).await {
                     warn!(%reason, "this master has no certificate");
                 }
-                if leads {
+                if is_leader {
                     let expire =
                         |access: &mut AccessControl| Ok(((), access.end_sessions(None, now())));
                     // The next check retries.
@@ -172,7 +172,7 @@ impl MasterCertificateRenewer {
                 let allows_plaintext = published.access.allows_anonymous_admin();
                 self.allows_plaintext
                     .store(allows_plaintext, Ordering::Relaxed);
-            } else if self.should_create_ca && leads {
+            } else if self.should_create_ca && is_leader {
                 match self.secure_cluster().await {
                     Ok(()) => self.should_create_ca = false,
                     Err(status) => {
@@ -196,14 +196,14 @@ impl MasterCertificateRenewer {
     async fn secure_cluster(&self) -> Result<(), Status> {
         let is_new_cluster = self.view.borrow().n_agents == 0;
         let keys = &self.service.keys;
-        let begun = self.service.core.update(|access| {
+        let started = self.service.core.update(|access| {
             if access.is_secured() {
                 return Ok(((), false));
             }
             *access = service::initial_table(keys, !is_new_cluster).map_err(failed_precondition)?;
             Ok(((), true))
         });
-        begun.await?;
+        started.await?;
         info!("the cluster has a CA");
         Ok(())
     }
@@ -218,15 +218,17 @@ impl MasterCertificateRenewer {
         let masters = self.view.borrow().masters.clone();
         let intermediates = access.intermediates();
         let is_up_to_date = |credentials: &Credentials| {
-            let held = credentials.material();
-            let matches_cluster = held.is_some_and(|held| {
+            let current = credentials.material();
+            let matches_cluster = current.is_some_and(|current| {
                 // A holder that has lost all other state uses these addresses to find the cluster.
-                let lists_all_masters = masters.iter().all(|master| held.masters.contains(master));
-                let held_intermediates = held.chain.iter().skip(1).map(|c| c.as_ref());
+                let lists_all_masters = masters
+                    .iter()
+                    .all(|master| current.masters.contains(master));
+                let held_intermediates = current.chain.iter().skip(1).map(|c| c.as_ref());
                 lists_all_masters
-                    && held.identity().is_some()
+                    && current.identity().is_some()
                     && held_intermediates.eq(intermediates.iter().map(AsRef::as_ref))
-                    && held
+                    && current
                         .roots
                         .iter()
                         .map(|root| root.to_vec())
@@ -237,18 +239,18 @@ impl MasterCertificateRenewer {
         if !is_up_to_date(&security.certificates) {
             let material =
                 self.issue_certificate(access, PrincipalKind::Master, &self.name, &self.hosts)?;
-            write(security.certificates.clone(), material).await?;
+            write_credentials(security.certificates.clone(), material).await?;
         }
         let file = self.directory.join(ADMIN_FILE);
-        let held = read(&file).await;
+        let current = read_credentials(&file).await;
         let admin = access.certificate_name(ADMIN);
-        let is_admin = |held: &Credentials| {
-            let identity = held.material().and_then(|held| held.identity());
+        let is_admin = |current: &Credentials| {
+            let identity = current.material().and_then(|current| current.identity());
             identity.is_some_and(|identity| identity.name == admin)
         };
-        if !held.is_some_and(|held| is_up_to_date(&held) && is_admin(&held)) {
+        if !current.is_some_and(|current| is_up_to_date(&current) && is_admin(&current)) {
             let material = self.issue_certificate(access, PrincipalKind::User, &admin, &[])?;
-            write(Credentials::kept_in(&file), material).await?;
+            write_credentials(Credentials::kept_in(&file), material).await?;
         }
         Ok(())
     }
@@ -295,13 +297,13 @@ impl MasterCertificateRenewer {
     }
 }
 
-async fn read(file: &Path) -> Option<Credentials> {
+async fn read_credentials(file: &Path) -> Option<Credentials> {
     let file = file.to_owned();
     let read = tokio::task::spawn_blocking(move || Credentials::read(&file).ok());
     read.await.ok().flatten()
 }
 
-async fn write(credentials: Credentials, material: Material) -> Result<(), String> {
+async fn write_credentials(credentials: Credentials, material: Material) -> Result<(), String> {
     tokio::task::spawn_blocking(move || credentials.renew(material))
         .await
         .map_err(|died| died.to_string())?

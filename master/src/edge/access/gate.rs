@@ -23,15 +23,15 @@ use super::{Security, sign_in};
 /// The path under which the web UI is mounted.
 const WEB_UI_PATH: &str = "/ui/";
 
-pub(in super::super) fn denied(why: Denied) -> Status {
-    Status::permission_denied(why.to_string())
+pub(in super::super) fn denied(reason: Denied) -> Status {
+    Status::permission_denied(reason.to_string())
 }
 
 /// The access requirement of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PathRequirement {
     /// No requirement, so that any client can discover the cluster.
-    Nothing,
+    Public,
     /// A secret or token in the request itself, over an encrypted connection.
     Secret,
     /// The caller must be this kind of principal.
@@ -63,7 +63,7 @@ fn path_requirement(path: &str) -> (PathRequirement, AuditRule) {
             return (
                 endpoint
                     .required_permission()
-                    .map_or(PathRequirement::Nothing, PathRequirement::AnyObject),
+                    .map_or(PathRequirement::Public, PathRequirement::AnyObject),
                 AuditRule::OnDenial,
             );
         }
@@ -76,14 +76,14 @@ fn path_requirement(path: &str) -> (PathRequirement, AuditRule) {
                 (PathRequirement::AnyObject(Right::View), AuditRule::OnDenial)
             }
             // Answered with 404.
-            _ => (PathRequirement::Nothing, AuditRule::OnDenial),
+            _ => (PathRequirement::Public, AuditRule::OnDenial),
         };
     };
     match (service, method) {
         // Masters of other clusters request the status to find out which cluster a master belongs
         // to.
         ("Masters", "GetLeader" | "GetStatus") | ("Access", "WhoAmI") => {
-            (PathRequirement::Nothing, AuditRule::OnDenial)
+            (PathRequirement::Public, AuditRule::OnDenial)
         }
         ("Masters", "Deliver") | ("Access", "Login") => {
             (PathRequirement::Secret, AuditRule::OnDenial)
@@ -149,7 +149,7 @@ fn path_requirement(path: &str) -> (PathRequirement, AuditRule) {
 /// never rejects such callers.
 fn unauthenticated_kind(requirement: PathRequirement) -> Option<&'static str> {
     match requirement {
-        PathRequirement::Nothing | PathRequirement::Secret => None,
+        PathRequirement::Public | PathRequirement::Secret => None,
         PathRequirement::Kind(kind) => Some(kind.as_str()),
         PathRequirement::AnyObject(Right::Run) => Some("program"),
         PathRequirement::AnyObject(_)
@@ -181,7 +181,7 @@ impl Security {
         }
         if matches!(
             requirement,
-            PathRequirement::Nothing | PathRequirement::Secret
+            PathRequirement::Public | PathRequirement::Secret
         ) {
             let caller = self.authenticate(peer, authorization).await;
             // Invalid credentials are harmless here.
@@ -194,14 +194,14 @@ impl Security {
             return Ok(Caller::anonymous(Vec::new()));
         }
         let caller = self.authenticate(peer, authorization).await;
-        let caller = caller.map_err(|why| AccessRejection::Unauthenticated(why.to_string()))?;
+        let caller = caller.map_err(|error| AccessRejection::Unauthenticated(error.to_string()))?;
         if caller.name().is_none()
             && let (Some(kind), Some(peer)) = (unauthenticated_kind(requirement), peer)
         {
             self.record_unauthenticated(kind, peer);
         }
         let checked = match requirement {
-            PathRequirement::Nothing | PathRequirement::Secret => Ok(()),
+            PathRequirement::Public | PathRequirement::Secret => Ok(()),
             PathRequirement::Certificate => caller.may(Right::Administer, Object::Cluster),
             PathRequirement::AnyObject(right) => caller.may(right, Object::Something),
             PathRequirement::WholeCluster(right) => caller.may(right, Object::Cluster),
@@ -214,10 +214,10 @@ impl Security {
         };
         match checked {
             Ok(()) => Ok(caller),
-            Err(why) if caller.name().is_none() => {
-                Err(AccessRejection::Unauthenticated(why.to_string()))
+            Err(error) if caller.name().is_none() => {
+                Err(AccessRejection::Unauthenticated(error.to_string()))
             }
-            Err(why) => Err(AccessRejection::Denied(caller, why.to_string())),
+            Err(error) => Err(AccessRejection::Denied(caller, error.to_string())),
         }
     }
 }
@@ -232,14 +232,16 @@ enum AccessRejection {
 
 impl AccessRejection {
     fn into_response(self, is_grpc: bool) -> Response {
-        let (code, status, why) = match self {
-            Self::Unauthenticated(why) => (Code::Unauthenticated, StatusCode::UNAUTHORIZED, why),
-            Self::Denied(_, why) => (Code::PermissionDenied, StatusCode::FORBIDDEN, why),
+        let (code, status, reason) = match self {
+            Self::Unauthenticated(reason) => {
+                (Code::Unauthenticated, StatusCode::UNAUTHORIZED, reason)
+            }
+            Self::Denied(_, reason) => (Code::PermissionDenied, StatusCode::FORBIDDEN, reason),
         };
         if is_grpc {
-            return Status::new(code, why).into_http();
+            return Status::new(code, reason).into_http();
         }
-        let mut response = (status, format!("{why}\n")).into_response();
+        let mut response = (status, format!("{reason}\n")).into_response();
         if status == StatusCode::UNAUTHORIZED {
             let realm = http::HeaderValue::from_static("Basic realm=\"Allotment\"");
             response
@@ -270,26 +272,26 @@ pub(in super::super) async fn gate(
     if path.starts_with(WEB_UI_PATH) && is_encrypted {
         sign_in::use_cookie(&published.access, request.headers_mut());
     }
-    let proof = CallerCredentials {
+    let credentials = CallerCredentials {
         authorization: authorization(request.headers()).map(ToOwned::to_owned),
         security,
         peer,
     };
     if !published.access.is_secured() {
-        let call = AuthenticatedCall::new(Caller::anybody(), Some(proof));
+        let call = AuthenticatedCall::new(Caller::anybody(), Some(credentials));
         request.extensions_mut().insert(call);
         return next.run(request).await;
     }
     let (requirement, audit_rule) = path_requirement(&path);
     let name = path.rsplit("allot.v1.").next().unwrap_or(&path).to_owned();
-    let admitted = (proof.security).admit(
+    let admitted = (credentials.security).admit(
         requirement,
-        proof.peer.as_ref(),
-        proof.authorization.as_deref(),
+        credentials.peer.as_ref(),
+        credentials.authorization.as_deref(),
     );
-    let refused = match admitted.await {
+    let rejection = match admitted.await {
         Ok(caller) => {
-            let call = AuthenticatedCall::new(caller, Some(proof));
+            let call = AuthenticatedCall::new(caller, Some(credentials));
             request.extensions_mut().insert(Arc::clone(&call));
             let (outcome, response) = audit::outcome(next.run(request).await).await;
             if audit_rule == AuditRule::Always || call.is_audited() || outcome.starts_with("denied")
@@ -304,28 +306,31 @@ pub(in super::super) async fn gate(
         }
         // The browser would prompt for a password and send it in plaintext.
         Err(_) if path.starts_with(WEB_UI_PATH) && !is_encrypted => return to_https(&request),
-        Err(refused) => refused,
+        Err(rejection) => rejection,
     };
-    let (caller, why) = match &refused {
-        AccessRejection::Unauthenticated(why) => (Caller::anonymous(Vec::new()), why),
-        AccessRejection::Denied(caller, why) => (caller.clone(), why),
+    let (caller, reason) = match &rejection {
+        AccessRejection::Unauthenticated(reason) => (Caller::anonymous(Vec::new()), reason),
+        AccessRejection::Denied(caller, reason) => (caller.clone(), reason),
     };
     // A revoked certificate still identifies its owner.
-    let revoked = proof.peer.as_ref().and_then(super::certificate_identity);
+    let revoked = credentials
+        .peer
+        .as_ref()
+        .and_then(super::certificate_identity);
     let revoked = revoked.filter(|_| caller.name().is_none());
     let caller = revoked.map_or(caller, |identity| Caller::of(identity, Vec::new()));
-    let is_unknown = matches!(refused, AccessRejection::Unauthenticated(_));
-    AuthenticatedCall::new(caller, Some(proof)).record(
+    let is_unknown = matches!(rejection, AccessRejection::Unauthenticated(_));
+    AuthenticatedCall::new(caller, Some(credentials)).record(
         name,
         String::new(),
-        format!("denied: {why}"),
+        format!("denied: {reason}"),
     );
     if let Some(choices) =
         sign_in::sign_in_page(&published.access).filter(|_| is_unknown && path == WEB_UI_PATH)
     {
         return choices;
     }
-    let mut response = refused.into_response(cutoff::is_grpc(request.headers()));
+    let mut response = rejection.into_response(cutoff::is_grpc(request.headers()));
     if path.starts_with("/ui/api/") && sign_in::has_cookie(request.headers()) {
         // The session has ended. A password prompt would be the wrong way to sign in again.
         response.headers_mut().remove(header::WWW_AUTHENTICATE);
@@ -350,28 +355,28 @@ fn is_stream(path: &str) -> bool {
 
 /// Returns when the caller of an open stream loses its credentials or a permission.
 async fn revoked(call: Arc<AuthenticatedCall>) -> Status {
-    let keeps_all = |now: &Caller| {
-        if now.has_less_than(&call.caller) {
-            return Err(Denied::because(lost_permission(now).message()));
+    let keeps_all = |caller: &Caller| {
+        if caller.has_less_than(&call.caller) {
+            return Err(Denied::because(lost_permission(caller).message()));
         }
         // A stream from before the cluster was secured had no permissions to compare with.
         match call.caller.is_limited() {
             true => Ok(()),
-            false => now.may(Right::View, Object::Cluster),
+            false => caller.may(Right::View, Object::Cluster),
         }
     };
     call.until_revoked(keeps_all).await
 }
 
 fn to_https(request: &Request) -> Response {
-    let why =
+    let reason =
         "this cluster requires TLS and authentication: use https or run `allot login TOKEN`\n";
     match origin::addressed(request) {
         Some(host) => {
             let location = [(header::LOCATION, format!("https://{host}{WEB_UI_PATH}"))];
-            (StatusCode::TEMPORARY_REDIRECT, location, why).into_response()
+            (StatusCode::TEMPORARY_REDIRECT, location, reason).into_response()
         }
-        None => (StatusCode::BAD_REQUEST, why).into_response(),
+        None => (StatusCode::BAD_REQUEST, reason).into_response(),
     }
 }
 
@@ -387,7 +392,7 @@ mod tests {
         assert_eq!(path_requirement("/allot.v1.New/Thing").0, all);
         assert_eq!(
             path_requirement("/allot.v1.Masters/GetLeader").0,
-            PathRequirement::Nothing
+            PathRequirement::Public
         );
         assert_eq!(
             path_requirement("/allot.v1.Agent/Connect").0,

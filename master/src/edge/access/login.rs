@@ -92,9 +92,9 @@ struct LoginProvider {
 
 impl LoginProvider {
     fn scopes(&self) -> Vec<Scope> {
-        let more = jwt::options(&self.record).scopes.iter().map(String::as_str);
-        let all = std::iter::once("openid").chain(more.filter(|scope| *scope != "openid"));
-        all.map(|scope| Scope::new(scope.to_owned())).collect()
+        let configured = jwt::options(&self.record).scopes.iter().map(String::as_str);
+        let names = std::iter::once("openid").chain(configured.filter(|scope| *scope != "openid"));
+        names.map(|scope| Scope::new(scope.to_owned())).collect()
     }
 }
 
@@ -146,16 +146,16 @@ impl AccessService {
     /// The provider to log in with. It must be named if several allow logins.
     fn login_issuer(&self, named: Option<&str>) -> Result<IssuerRecord, Status> {
         let published = self.security.published();
-        let all = published.access.issuers().iter();
-        let all: Vec<_> = all
+        let issuers = published.access.issuers().iter();
+        let issuers: Vec<_> = issuers
             .filter(|i| jwt::options(i).client_id.is_some())
             .collect();
-        let found = match (named, all.as_slice()) {
-            (None, [one]) => Some(one),
-            _ => all.iter().find(|one| Some(&*one.issuer) == named),
+        let found = match (named, issuers.as_slice()) {
+            (None, [issuer]) => Some(issuer),
+            _ => issuers.iter().find(|issuer| Some(&*issuer.issuer) == named),
         };
         found.map(|found| (*found).clone()).ok_or_else(|| {
-            let names: Vec<&str> = all.iter().map(|one| &*one.issuer).collect();
+            let names: Vec<&str> = issuers.iter().map(|issuer| &*issuer.issuer).collect();
             Status::failed_precondition(if names.is_empty() {
                 "this cluster has no OpenID provider for logins; an administrator can add one with \
                  `allot user trust URL --client-id ID`"
@@ -174,11 +174,11 @@ impl AccessService {
         })?;
         let options = jwt::options(&record);
         let http = ProviderHttpClient::new(options).map_err(failed_precondition)?;
-        let found = http.discover(&record.issuer).await;
-        let found = found.map_err(failed_precondition)?;
-        let token = TokenUrl::new(found.token_endpoint.unwrap_or_default());
-        let browser = found.authorization_endpoint.map(AuthUrl::new);
-        let device = (found.device_authorization_endpoint).map(DeviceAuthorizationUrl::new);
+        let discovery = http.discover(&record.issuer).await;
+        let discovery = discovery.map_err(failed_precondition)?;
+        let token = TokenUrl::new(discovery.token_endpoint.unwrap_or_default());
+        let browser = discovery.authorization_endpoint.map(AuthUrl::new);
+        let device = (discovery.device_authorization_endpoint).map(DeviceAuthorizationUrl::new);
         let mut client = oauth2::Client::new(ClientId::new(options.client_id().to_owned()))
             .set_token_uri(token.map_err(|error| login_error(&error))?)
             .set_auth_uri_option(browser.and_then(Result::ok))
@@ -220,7 +220,7 @@ impl AccessService {
         let claims = providers
             .validate(token, issuer, OidcTokenPurpose::Login(nonce))
             .await;
-        let claims = claims.map_err(|why| Status::unauthenticated(why.to_string()))?;
+        let claims = claims.map_err(|error| Status::unauthenticated(error.to_string()))?;
         let id = random(8)?;
         let started = self.core.update(|access| {
             let started = access.start_session((issuer, &claims), (&id, cookie), now());
@@ -279,10 +279,10 @@ impl AccessService {
             let tokens = tokens.await.map_err(|error| login_error(&error))?;
             let session = service.start_session((&provider.record, &tokens), None, &from);
             let (id, name, ends_at) = session.await?;
-            let who = (PrincipalKind::User, format!("{SESSION}{id}"));
+            let subject = (PrincipalKind::User, format!("{SESSION}{id}"));
             let access = &service.security.published().access;
             Ok(LoginStep {
-                enrolled: Some(service.sign(access, who, &login_request.public_key, &[])?),
+                enrolled: Some(service.sign(access, subject, &login_request.public_key, &[])?),
                 name: Some(name),
                 ends_at: Some(ends_at),
                 ..LoginStep::default()

@@ -127,7 +127,9 @@ impl Security {
         let access = &published.access;
         match peer.map(|peer| &peer.certified) {
             Some(PeerCertificate::Somebody(identity)) => return access.by_certificate(identity),
-            Some(PeerCertificate::Worthless(why)) => return Err(Denied::because(why.to_string())),
+            Some(PeerCertificate::Worthless(reason)) => {
+                return Err(Denied::because(reason.to_string()));
+            }
             Some(PeerCertificate::Nobody) | None => {}
         }
         let Some(header_value) = authorization else {
@@ -169,7 +171,7 @@ impl Security {
                 let caller = access.by_token(None, value);
                 return caller.or_else(|| access.by_cookie(value)).ok_or_else(wrong);
             }
-            let invalid = |why: jwt::OidcTokenError| Denied::because(why.to_string());
+            let invalid = |reason: jwt::OidcTokenError| Denied::because(reason.to_string());
             let issuer = jwt::issuer_of(value, access.issuers()).map_err(invalid)?;
             let claims = self
                 .providers
@@ -237,7 +239,7 @@ impl Security {
 pub(super) fn certificate_identity(peer: &Peer) -> Option<&Identity> {
     match &peer.certified {
         PeerCertificate::Somebody(identity) => Some(identity),
-        PeerCertificate::Worthless(why) => match &**why {
+        PeerCertificate::Worthless(reason) => match &**reason {
             allotment_security::verify::InvalidCertificate::Expired { identity, .. } => {
                 Some(identity)
             }

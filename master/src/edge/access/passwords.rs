@@ -92,8 +92,8 @@ impl PasswordVerifier {
         hash: Option<String>,
     ) -> PasswordVerdict {
         let PasswordAttempt { name, password, .. } = attempt;
-        let of = hash.as_deref().unwrap_or_default();
-        let cache_key = sealed::hash(&[name, password, of].join("\0"));
+        let stored_hash = hash.as_deref().unwrap_or_default();
+        let cache_key = sealed::hash(&[name, password, stored_hash].join("\0"));
         {
             let mut cache = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
             cache.retain(|_, since| since.elapsed() < CACHE_TTL);

@@ -22,9 +22,9 @@ impl Provisioning for AccessService {
         &self,
         request: Request<allot::SyncPoolsRequest>,
     ) -> Result<Response<allot::SyncPoolsResponse>, Status> {
-        AuthenticatedCall::of(&request).may(Right::Administer, Object::App(SCOPE))?;
-        let asked = Asked::SyncPools(Box::new(request.into_inner()));
-        let MasterReply::Pools(mut view) = self.core.request(asked).await? else {
+        AuthenticatedCall::from_request(&request).may(Right::Administer, Object::App(SCOPE))?;
+        let core_request = Asked::SyncPools(Box::new(request.into_inner()));
+        let MasterReply::Pools(mut view) = self.core.request(core_request).await? else {
             return Err(reply_mismatch());
         };
         view.masters.clone_from(&self.view.borrow().masters);
@@ -35,7 +35,7 @@ impl Provisioning for AccessService {
         &self,
         request: Request<allot::AdmitMachineRequest>,
     ) -> Result<Response<allot::AdmitMachineResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let allot::AdmitMachineRequest { machine, seconds } = request.into_inner();
         call.set_audit_object(format!("machine {machine:.100}"));
         call.may(Right::Administer, Object::App(SCOPE))?;
@@ -44,13 +44,13 @@ impl Provisioning for AccessService {
             return Ok(Response::new(allot::AdmitMachineResponse { token: None }));
         }
         let change = Change::MakeToken(allot::MakeToken::default());
-        let (fresh, by) = (self.change_inputs(&change).await?, call.caller.to_string());
+        let (inputs, by) = (self.change_inputs(&change).await?, call.caller.to_string());
         let admitted = self.core.update(|access| {
-            let admitted = access.admit_machine(&machine, seconds, &by, now(), fresh.clone());
+            let admitted = access.admit_machine(&machine, seconds, &by, now(), inputs.clone());
             Ok((admitted.map_err(failed_precondition)?, true))
         });
         admitted.await?;
-        let token = Some(self.token(&change, fresh.token));
+        let token = Some(self.token(&change, inputs.token));
         Ok(Response::new(allot::AdmitMachineResponse { token }))
     }
 
@@ -58,7 +58,7 @@ impl Provisioning for AccessService {
         &self,
         request: Request<allot::ReleaseMachinesRequest>,
     ) -> Result<Response<allot::ReleaseMachinesResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let machines = request.into_inner().machines;
         call.set_audit_object(format!("machines {:.500}", machines.join(", ")));
         call.may(Right::Administer, Object::App(SCOPE))?;

@@ -62,7 +62,7 @@ impl AccessService {
         let allowed = request.with_current(|caller| caller.may(Right::Run, Object::App(&path)));
         let value = match allowed {
             Ok(()) => self.reveal(&path).await,
-            Err(why) => Err(denied(why)),
+            Err(error) => Err(denied(error)),
         };
         let caller = &request.caller;
         if caller.is_limited() && (value.is_err() || caller.kind() != Some(PrincipalKind::Program))

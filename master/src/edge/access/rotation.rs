@@ -178,7 +178,7 @@ impl AccessService {
 }
 
 /// Applies the part of a change that concerns the holders of certificates.
-pub(super) fn prepare(
+pub(super) fn prepare_ca_retirement(
     access: &mut AccessControl,
     change: &Change,
     census: &CertificateCensus,

@@ -131,7 +131,7 @@ impl Secrets for AccessService {
         &self,
         request: Request<PutSecretRequest>,
     ) -> Result<Response<SecretView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let PutSecretRequest { path, value } = request.into_inner();
         let path = permitted(&call, &path)?;
         if value.len() > VALUE_MAX {
@@ -163,7 +163,7 @@ impl Secrets for AccessService {
     }
 
     async fn get(&self, request: Request<SecretPath>) -> Result<Response<SecretValue>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         // Frameworks read a secret at every launch, which follows from an audited deployment.
         if call.caller.kind() != Some(PrincipalKind::Program) {
             call.audit();
@@ -177,7 +177,7 @@ impl Secrets for AccessService {
         &self,
         request: Request<SecretPath>,
     ) -> Result<Response<ListSecretsResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let prefix = match request.get_ref().path.trim_end_matches('/') {
             "" => String::new(),
             path => normalized(path)?,
@@ -196,7 +196,10 @@ impl Secrets for AccessService {
         &self,
         request: Request<SecretPath>,
     ) -> Result<Response<DeleteSecretResponse>, Status> {
-        let path = permitted(&AuthenticatedCall::of(&request), &request.get_ref().path)?;
+        let path = permitted(
+            &AuthenticatedCall::from_request(&request),
+            &request.get_ref().path,
+        )?;
         self.secret(&path).await?;
         self.store_secret(path, None).await?;
         Ok(Response::new(DeleteSecretResponse {}))

@@ -98,19 +98,19 @@ impl AccessService {
     /// Filters the hosts that a certificate may name. Only a master may name a master's host.
     fn permitted_hosts(&self, kind: PrincipalKind, hosts: &[String]) -> Vec<String> {
         let masters = self.view.borrow().masters.clone();
-        let of_a_master = |host: &String| {
-            let mut places = masters.iter().filter_map(|m| m.rsplit_once(':'));
-            places.any(|(name, _)| name == host)
+        let names_a_master = |host: &String| {
+            let mut addresses = masters.iter().filter_map(|m| m.rsplit_once(':'));
+            addresses.any(|(name, _)| name == host)
         };
-        let own = |host: &&String| {
+        let is_permitted = |host: &&String| {
             let is_local = matches!(host.as_str(), "localhost" | "127.0.0.1" | "::1");
-            kind == PrincipalKind::Master || is_local || !of_a_master(host)
+            kind == PrincipalKind::Master || is_local || !names_a_master(host)
         };
         let plain = |host: &&String| {
             let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-:[]".contains(c);
             !host.is_empty() && host.len() <= 253 && host.chars().all(is_plain)
         };
-        let hosts = hosts.iter().filter(plain).filter(own);
+        let hosts = hosts.iter().filter(plain).filter(is_permitted);
         hosts.take(HOSTS_MAX).cloned().collect()
     }
 
@@ -120,7 +120,7 @@ impl AccessService {
         change: &Change,
     ) -> Result<AccessChangeInputs, Status> {
         let random = |bytes| random_hex(bytes).map_err(|e| Status::internal(e.to_string()));
-        let mut fresh = AccessChangeInputs {
+        let mut inputs = AccessChangeInputs {
             token: (random(4)?, random(16)?),
             ..AccessChangeInputs::default()
         };
@@ -134,26 +134,26 @@ impl AccessService {
                         ));
                     }
                     let hashed = tokio::task::spawn_blocking(move || hash_password(&password));
-                    fresh.password = hashed.await.ok().flatten();
+                    inputs.password = hashed.await.ok().flatten();
                 }
             }
             Change::Secure(_) | Change::Rotate(_) => {
                 let access = &self.security.published().access;
-                let made = self
+                let created = self
                     .keys
                     .create_authority(access)
                     .map_err(failed_precondition)?;
-                fresh.authority = Some(made);
+                inputs.authority = Some(created);
             }
             Change::Require(_) => {
                 let seen = self.plaintext_peers().await?.into_iter();
                 let seen = seen.filter(|seen| seen.kind != "client");
                 let seen = seen.map(|s| format!("{} {} at {}", s.kind, s.name, s.address));
-                fresh.plaintext_clients = seen.collect();
+                inputs.plaintext_clients = seen.collect();
             }
             _ => {}
         }
-        Ok(fresh)
+        Ok(inputs)
     }
 
     /// Lists recent plaintext clients, and the agents and frameworks connected in plaintext. Agents
@@ -182,11 +182,11 @@ impl AccessService {
             _ => return Err(reply_mismatch()),
         }
         match self.core.request(Asked::ListFrameworks).await? {
-            MasterReply::Frameworks(all) => {
-                let all = all
+            MasterReply::Frameworks(frameworks) => {
+                let frameworks = frameworks
                     .into_iter()
                     .filter(|framework| framework.principal.is_none());
-                for framework in all.filter(|framework| framework.state == "connected") {
+                for framework in frameworks.filter(|framework| framework.state == "connected") {
                     add(PrincipalKind::Program, framework.name, framework.webui_url);
                 }
             }
@@ -201,9 +201,9 @@ impl AccessService {
             return secret;
         }
         let published = self.security.published();
-        let signs = published.access.authorities().first();
+        let signing_ca = published.access.authorities().first();
         let invitation = Invitation {
-            fingerprint: signs.map(access::fingerprint).unwrap_or_default(),
+            fingerprint: signing_ca.map(access::fingerprint).unwrap_or_default(),
             id,
             secret,
             masters: self.view.borrow().masters.clone(),
@@ -241,7 +241,7 @@ impl AccessService {
             }
             _ => Ok(access.anonymous()),
         };
-        let caller = caller.map_err(|why| Status::unauthenticated(why.to_string()))?;
+        let caller = caller.map_err(|error| Status::unauthenticated(error.to_string()))?;
         let mut view = caller_view(&caller);
         view.signing_key = signing_key.flatten();
         if let Some(framework) = &request.framework_id {
@@ -261,7 +261,7 @@ impl AccessService {
         framework: &str,
         task: Option<&str>,
     ) -> Result<(TaskOwnership, Option<String>), Status> {
-        let found = match self.core.request(Asked::ListFrameworks).await? {
+        let framework_view = match self.core.request(Asked::ListFrameworks).await? {
             MasterReply::Frameworks(all) => all.into_iter().find(|f| f.id == framework),
             _ => return Err(reply_mismatch()),
         };
@@ -276,25 +276,30 @@ impl AccessService {
         } else {
             Ok(MasterReply::Tasks(Vec::new()))
         };
-        let known = match listed {
+        let task_view = match listed {
             // The list also has tasks whose ids only start with this one.
-            Ok(MasterReply::Tasks(tasks)) => {
-                tasks.into_iter().find(|known| Some(&*known.id) == task)
-            }
+            Ok(MasterReply::Tasks(tasks)) => tasks
+                .into_iter()
+                .find(|task_view| Some(&*task_view.id) == task),
             Ok(_) => return Err(reply_mismatch()),
             // The task is no longer retained, or never existed.
             Err(_) => None,
         };
         // The custom executor of the app /a has the same id form as a task of the app /marathon-a.
-        let named = task.filter(|id| known.is_some() || !id.starts_with("marathon-"));
-        let (role, owner) = known.map(|known| (known.role, known.owner)).unzip();
-        let one = |roles: &Vec<String>| (roles.len() == 1).then(|| roles[0].clone());
-        let facts = TaskOwnership {
-            role: role.or_else(|| one(&found.as_ref()?.roles)),
+        let named = task.filter(|id| task_view.is_some() || !id.starts_with("marathon-"));
+        let (role, owner) = task_view
+            .map(|task_view| (task_view.role, task_view.owner))
+            .unzip();
+        let sole_role = |roles: &Vec<String>| (roles.len() == 1).then(|| roles[0].clone());
+        let ownership = TaskOwnership {
+            role: role.or_else(|| sole_role(&framework_view.as_ref()?.roles)),
             app: named.and_then(allotment_security::teams::app_of_task),
             owner: owner.flatten(),
         };
-        Ok((facts, found.and_then(|framework| framework.principal)))
+        Ok((
+            ownership,
+            framework_view.and_then(|framework| framework.principal),
+        ))
     }
 
     /// The agent or framework that sent a request, if it has a certificate.
@@ -363,7 +368,7 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::EnrollRequest>,
     ) -> Result<Response<allot::Enrolled>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let enrollment = request.into_inner();
         call.set_audit_object(format!(
             "token {}",
@@ -387,14 +392,14 @@ impl AccessApi for AccessService {
         let (kind, name) = self.core.update(redeem).await?;
         let name = name.map_or_else(|| unique_name(enrollment.name.as_deref(), kind), Ok)?;
         let published = self.security.published();
-        let who = (kind, published.access.certificate_name(&name));
+        let subject = (kind, published.access.certificate_name(&name));
         let mut enrolled = self.sign(
             &published.access,
-            who.clone(),
+            subject.clone(),
             &enrollment.public_key,
             &enrollment.hosts,
         )?;
-        self.record_issued(&published.access, &who, enrollment.machine.as_deref())
+        self.record_issued(&published.access, &subject, enrollment.machine.as_deref())
             .await;
         if kind == PrincipalKind::Master {
             enrolled.secret = self.keys.secret.clone();
@@ -417,14 +422,14 @@ impl AccessApi for AccessService {
         let published = self.security.published();
         published.access.by_certificate(&identity).map_err(denied)?;
         let renewal = request.into_inner();
-        let who = (identity.kind, identity.name);
+        let subject = (identity.kind, identity.name);
         let enrolled = self.sign(
             &published.access,
-            who.clone(),
+            subject.clone(),
             &renewal.public_key,
             &renewal.hosts,
         )?;
-        self.record_issued(&published.access, &who, renewal.machine.as_deref())
+        self.record_issued(&published.access, &subject, renewal.machine.as_deref())
             .await;
         Ok(Response::new(enrolled))
     }
@@ -435,13 +440,13 @@ impl AccessApi for AccessService {
     ) -> Result<Response<allot::AccessView>, Status> {
         self.core.ensure_leader()?;
         let published = self.security.published();
-        let clear = if published.access.is_secured() {
+        let unauthenticated = if published.access.is_secured() {
             self.plaintext_peers().await?
         } else {
             Vec::new()
         };
         let masters = self.view.borrow().masters.join(",");
-        let mut view = view(&published.access, clear, &masters);
+        let mut view = view(&published.access, unauthenticated, &masters);
         view.holders = self.holders(&published.access).await?;
         Ok(Response::new(view))
     }
@@ -450,7 +455,7 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::ChangeAccessRequest>,
     ) -> Result<Response<allot::ChangeAccessResponse>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let change = request.into_inner().change;
         let mut change =
             change.ok_or_else(|| Status::invalid_argument("the request specifies no change"))?;
@@ -469,25 +474,25 @@ impl AccessApi for AccessService {
             let certified = self.authority()?.is_certified_by(&chain, now());
             certified.map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
-        let mut fresh = self.change_inputs(&change).await?;
+        let mut inputs = self.change_inputs(&change).await?;
         if let Change::TrustIssuer(trust) = &mut change {
             let sealed = self.prepare_trust(trust).await;
-            fresh.client_secret = sealed.map_err(failed_precondition)?;
+            inputs.client_secret = sealed.map_err(failed_precondition)?;
         }
         let census = self.census_for(&change).await?;
         let by = call.caller.to_string();
-        let token = fresh.token.clone();
-        let done: AccessChangeOutcome = self
+        let token = inputs.token.clone();
+        let outcome: AccessChangeOutcome = self
             .core
             .update(|access| {
-                super::rotation::prepare(access, &change, &census)?;
-                let done = access.change(change.clone(), &by, now(), fresh.clone());
-                Ok((done.map_err(failed_precondition)?, true))
+                super::rotation::prepare_ca_retirement(access, &change, &census)?;
+                let outcome = access.change(change.clone(), &by, now(), inputs.clone());
+                Ok((outcome.map_err(failed_precondition)?, true))
             })
             .await?;
         Ok(Response::new(allot::ChangeAccessResponse {
-            message: done.message,
-            token: done.made_token.then(|| self.token(&change, token)),
+            message: outcome.message,
+            token: outcome.made_token.then(|| self.token(&change, token)),
         }))
     }
 
@@ -527,15 +532,15 @@ impl AccessApi for AccessService {
                         return;
                     },
                 }
-                let now = service.identify_caller(&requester, &request).await;
-                let is_final = now.is_err();
-                if now.as_ref().is_ok_and(|now| *now == last) {
+                let current = service.identify_caller(&requester, &request).await;
+                let is_final = current.is_err();
+                if current.as_ref().is_ok_and(|current| *current == last) {
                     continue;
                 }
-                if let Ok(now) = &now {
-                    last = now.clone();
+                if let Ok(current) = &current {
+                    last = current.clone();
                 }
-                if updates.send(now).await.is_err() || is_final {
+                if updates.send(current).await.is_err() || is_final {
                     return;
                 }
             }
@@ -562,11 +567,11 @@ impl AccessApi for AccessService {
         let component = component.map_or_else(|| "anonymous".to_owned(), |c| c.to_string());
         let records = request.into_inner().records;
         if records.len() > BATCH_MAX {
-            let why = format!(
+            let reason = format!(
                 "{} records in one call; send at most {BATCH_MAX}",
                 records.len()
             );
-            return Err(Status::invalid_argument(why));
+            return Err(Status::invalid_argument(reason));
         }
         for record in records {
             let time = time_of(&record, now());
@@ -603,7 +608,7 @@ impl AccessApi for AccessService {
         request: Request<allot::CreateAccessKeyRequest>,
     ) -> Result<Response<allot::CreatedAccessKey>, Status> {
         let (call, certified) = (
-            AuthenticatedCall::of(&request),
+            AuthenticatedCall::from_request(&request),
             peer(&request)?.certified.clone(),
         );
         let created = self.create_key(&call, &certified, request.into_inner().owner);
@@ -616,7 +621,7 @@ impl AccessApi for AccessService {
     ) -> Result<Response<allot::ListAccessKeysResponse>, Status> {
         self.core.ensure_leader()?;
         let access = &self.security.published().access;
-        let keys = access.access_keys(&AuthenticatedCall::of(&request).caller);
+        let keys = access.access_keys(&AuthenticatedCall::from_request(&request).caller);
         Ok(Response::new(allot::ListAccessKeysResponse { keys }))
     }
 
@@ -624,7 +629,7 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::DeleteAccessKeyRequest>,
     ) -> Result<Response<allot::AccessKeyView>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let deleted = self.delete_key(&call, &request.get_ref().id);
         deleted.await.map(Response::new)
     }
@@ -634,16 +639,16 @@ impl AccessApi for AccessService {
         request: Request<allot::WhoAmIRequest>,
     ) -> Result<Response<allot::CallerView>, Status> {
         Ok(Response::new(caller_view(
-            &AuthenticatedCall::of(&request).caller,
+            &AuthenticatedCall::from_request(&request).caller,
         )))
     }
 }
 
 /// Describes the object of a change for the audit log. Never includes a secret.
 fn describe_change(change: &Change) -> String {
-    let named = |what: &str, name: &str| {
+    let named = |action: &str, name: &str| {
         let name: String = name.chars().take(200).collect();
-        format!("{what} {name}")
+        format!("{action} {name}")
     };
     match change {
         Change::Secure(_) => "secure".to_owned(),
@@ -654,7 +659,10 @@ fn describe_change(change: &Change) -> String {
         ),
         Change::RemoveToken(id) => named("remove token", id),
         Change::Grant(to) => named("grant", &format!("{} {}", to.name, to.rights.join(" "))),
-        Change::Revoke(of) => named("revoke", &format!("{} {}", of.name, of.rights.join(" "))),
+        Change::Revoke(target) => named(
+            "revoke",
+            &format!("{} {}", target.name, target.rights.join(" ")),
+        ),
         Change::Remove(name) => named("remove", name),
         Change::SetPassword(set) => named("password of", &set.name),
         Change::Rotate(_) => "rotate authority".to_owned(),
@@ -666,15 +674,19 @@ fn describe_change(change: &Change) -> String {
         Change::TrustIssuer(trust) => named("trust", &trust.issuer),
         Change::ForgetIssuer(issuer) => named("forget", issuer),
         Change::AddTeam(to) => named("team", &format!("{} add {}", to.team, to.members.join(" "))),
-        Change::RemoveTeam(of) => named(
+        Change::RemoveTeam(target) => named(
             "team",
-            &format!("{} remove {}", of.team, of.members.join(" ")),
+            &format!("{} remove {}", target.team, target.members.join(" ")),
         ),
     }
 }
 
 /// The access table as shown to users, without secrets or hashes.
-fn view(access: &AccessControl, clear: Vec<allot::ClearView>, masters: &str) -> allot::AccessView {
+fn view(
+    access: &AccessControl,
+    unauthenticated: Vec<allot::ClearView>,
+    masters: &str,
+) -> allot::AccessView {
     #[expect(clippy::cast_precision_loss, reason = "seconds stay far below 2^53")]
     let seconds = |seconds: u64| seconds as f64;
     let authorities = access.authorities();
@@ -693,13 +705,13 @@ fn view(access: &AccessControl, clear: Vec<allot::ClearView>, masters: &str) -> 
         uses_left: t.uses_left,
         made_by: t.made_by.clone(),
     });
-    let shown = authorities
+    let views = authorities
         .iter()
         .zip(0..)
-        .map(|(a, at)| allot::AuthorityView {
+        .map(|(a, index)| allot::AuthorityView {
             id: a.id.clone(),
             fingerprint: access::fingerprint(a),
-            signs: at == 0,
+            signs: index == 0,
             made_at: seconds(a.made_at),
         });
     let fingerprint = authorities.first().map(access::fingerprint);
@@ -721,9 +733,9 @@ fn view(access: &AccessControl, clear: Vec<allot::ClearView>, masters: &str) -> 
         fingerprint,
         principals: principals.collect(),
         tokens: tokens.collect(),
-        authorities: shown.collect(),
+        authorities: views.collect(),
         holders: Vec::new(),
-        clear,
+        clear: unauthenticated,
         removed: access
             .removed()
             .into_iter()

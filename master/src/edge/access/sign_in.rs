@@ -64,11 +64,11 @@ pub(in super::super) fn has_cookie(headers: &HeaderMap) -> bool {
 }
 
 fn escaped(text: &str) -> String {
-    let one = |c: char| match c {
+    let escape_char = |c: char| match c {
         '<' | '>' | '&' | '"' | '\'' => format!("&#{};", u32::from(c)),
         _ => c.to_string(),
     };
-    text.chars().map(one).collect()
+    text.chars().map(escape_char).collect()
 }
 
 fn page(status: StatusCode, body: &str) -> Response {
@@ -123,8 +123,8 @@ async fn login(
         let query = request.uri().query().unwrap_or_default();
         return Redirect::temporary(&format!("https://{leader}/ui/login?{query}")).into_response();
     }
-    let here = origin::addressed(&request).map(|here| here.to_string());
-    let redirect = format!("https://{}/ui/login/callback", here.unwrap_or_default());
+    let host = origin::addressed(&request).map(|host| host.to_string());
+    let redirect = format!("https://{}/ui/login/callback", host.unwrap_or_default());
     let issuer = query.get("issuer").map(String::as_str);
     match service.browser_login(issuer, redirect).await {
         Ok((url, attempt)) => {
@@ -146,13 +146,13 @@ async fn callback(
         .and_then(|json| serde_json::from_slice::<BrowserLoginAttempt>(&json).ok())
         .filter(|attempt| query.get("state") == Some(&attempt.state));
     let Some(attempt) = attempt else {
-        let why = "this browser did not start the login, or it took too long; try again";
-        return failure(&Status::invalid_argument(why));
+        let reason = "this browser did not start the login, or it took too long; try again";
+        return failure(&Status::invalid_argument(reason));
     };
     let Some(code) = query.remove("code") else {
         let error = query.get("error").map_or("no code", String::as_str);
-        let why = format!("the provider responded with \"{error:.100}\"; try again");
-        return failure(&Status::permission_denied(why));
+        let reason = format!("the provider responded with \"{error:.100}\"; try again");
+        return failure(&Status::permission_denied(reason));
     };
     let from = request.extensions().get::<Peer>();
     let from = from

@@ -41,11 +41,11 @@ pub(in super::super) fn admit(
                 .map(|task| (format!("task {}", task.task_id), &task.message))
                 .collect();
             for object in audited_objects(&call) {
-                let why = call
+                let reason = call
                     .denied
                     .as_ref()
                     .or_else(|| rejected.get(&object).copied());
-                let outcome = why.map(|why| format!("denied: {why}"));
+                let outcome = reason.map(|reason| format!("denied: {reason}"));
                 let name = format!("Scheduler/{}", call.r#type().as_str_name());
                 stream.record(name, object, outcome.unwrap_or_else(|| "ok".to_owned()));
             }
@@ -120,8 +120,13 @@ fn roles(info: &FrameworkInfo) -> Vec<&str> {
         .capabilities
         .iter()
         .any(|c| c.r#type() == Type::MultiRole);
-    let old = (info.role.is_some() || !is_multi_role && info.roles.is_empty()).then(|| info.role());
-    info.roles.iter().map(String::as_str).chain(old).collect()
+    let legacy_role =
+        (info.role.is_some() || !is_multi_role && info.roles.is_empty()).then(|| info.role());
+    info.roles
+        .iter()
+        .map(String::as_str)
+        .chain(legacy_role)
+        .collect()
 }
 
 /// Replaces the call's `denied` and `rejected_tasks` by the results of authorizing it.
@@ -129,13 +134,13 @@ fn with_denials(caller: &Caller, mut call: scheduler::Call) -> scheduler::Call {
     call.denied = None;
     call.rejected_tasks.clear();
     if caller.is_limited() {
-        let checked = check(caller, &mut call);
-        call.denied = checked.err().map(|why| why.to_string());
+        let checked = authorize_call(caller, &mut call);
+        call.denied = checked.err().map(|reason| reason.to_string());
     }
     call
 }
 
-fn check(caller: &Caller, call: &mut scheduler::Call) -> Result<(), Denied> {
+fn authorize_call(caller: &Caller, call: &mut scheduler::Call) -> Result<(), Denied> {
     if let Some(subscribe) = &mut call.subscribe {
         authorize_framework_info(caller, &mut subscribe.framework_info)?;
     }
@@ -157,10 +162,10 @@ fn check(caller: &Caller, call: &mut scheduler::Call) -> Result<(), Denied> {
             _ => continue,
         };
         for task in tasks.into_iter().flatten() {
-            if let Err(why) = may_launch(caller, task, executor) {
+            if let Err(error) = may_launch(caller, task, executor) {
                 call.rejected_tasks.push(RejectedTask {
                     task_id: task.task_id.value.clone(),
-                    message: why.to_string(),
+                    message: error.to_string(),
                     unauthorized: true,
                 });
             }
@@ -192,9 +197,9 @@ fn authorize_framework_info(caller: &Caller, info: &mut FrameworkInfo) -> Result
     if let Some(name) = caller.name() {
         let named = info.principal.as_deref().filter(|named| !named.is_empty());
         if let Some(other) = named.filter(|named| *named != name) {
-            let shown: String = other.chars().take(100).collect();
+            let truncated: String = other.chars().take(100).collect();
             return Err(Denied::because(format!(
-                "the framework specifies principal {shown:?}, but the caller is {caller}; omit \
+                "the framework specifies principal {truncated:?}, but the caller is {caller}; omit \
                  `principal`, or log in as that principal"
             )));
         }
@@ -222,8 +227,8 @@ impl AuthorizedSubscription {
             .get_or_init(|| call.mesos_semantics());
         let subscribe = call.subscribe.as_ref().map(|call| &call.framework_info);
         let info = subscribe.or_else(|| Some(&call.update_framework.as_ref()?.framework_info));
-        if let (Some(info), None, Ok(mut noted)) = (info, &call.denied, self.info.lock()) {
-            *noted = Some(info.clone());
+        if let (Some(info), None, Ok(mut authorized)) = (info, &call.denied, self.info.lock()) {
+            *authorized = Some(info.clone());
         }
     }
 
@@ -242,8 +247,12 @@ impl AuthorizedSubscription {
     /// Whether the caller could still subscribe in the same way.
     pub(in super::super) fn allows(&self, caller: &Caller) -> Result<(), Denied> {
         caller.may(Right::Run, Object::Something)?;
-        let noted = self.info.lock().ok().and_then(|noted| noted.clone());
-        noted.map_or(Ok(()), |mut info| {
+        let authorized = self
+            .info
+            .lock()
+            .ok()
+            .and_then(|authorized| authorized.clone());
+        authorized.map_or(Ok(()), |mut info| {
             authorize_framework_info(caller, &mut info)
         })
     }

@@ -30,9 +30,9 @@ impl CoreService {
         for _ in 0..ATTEMPTS_MAX {
             let before = Arc::clone(&self.table.borrow());
             let mut access = before.access.clone();
-            let (done, is_changed) = change(&mut access)?;
+            let (result, is_changed) = change(&mut access)?;
             if !is_changed {
-                return Ok(done);
+                return Ok(result);
             }
             let operation = allot::StoreOperation {
                 key: KEY.to_owned(),
@@ -50,7 +50,7 @@ impl CoreService {
                     // The caller may rely on the change immediately.
                     let visible = table_watch.wait_for(newer);
                     let _ = tokio::time::timeout(VISIBLE_TIMEOUT, visible).await;
-                    return Ok(done);
+                    return Ok(result);
                 }
                 Ok(_) => return Err(reply_mismatch()),
                 Err(status) if status.code() == Code::Aborted => {

@@ -20,12 +20,14 @@ pub(super) fn validate(call: &Call, principal: Option<&str>) -> Result<(), Failu
     }
     match kind {
         Type::Subscribe => {
-            let info = &body(&call.subscribe, kind)?.framework_info;
-            same_id(call, info, kind)?;
+            let info = &required_body(&call.subscribe, kind)?.framework_info;
+            check_same_id(call, info, kind)?;
             match (info.principal.as_deref(), principal) {
-                (Some(named), Some(caller)) if !named.is_empty() && named != caller => {
+                (Some(claimed_principal), Some(caller))
+                    if !claimed_principal.is_empty() && claimed_principal != caller =>
+                {
                     Err(Failure::bad_request(format!(
-                        "field `subscribe.framework_info.principal` is \"{named:.100}\", but the \
+                        "field `subscribe.framework_info.principal` is \"{claimed_principal:.100}\", but the \
                          authenticated principal is \"{caller}\"; omit it, or use that one's password"
                     )))
                 }
@@ -33,27 +35,27 @@ pub(super) fn validate(call: &Call, principal: Option<&str>) -> Result<(), Failu
             }
         }
         Type::UpdateFramework => {
-            let info = &body(&call.update_framework, kind)?.framework_info;
-            same_id(call, info, kind)
+            let info = &required_body(&call.update_framework, kind)?.framework_info;
+            check_same_id(call, info, kind)
         }
-        Type::Acknowledge => uuid(&body(&call.acknowledge, kind)?.uuid, kind),
+        Type::Acknowledge => check_uuid(&required_body(&call.acknowledge, kind)?.uuid, kind),
         Type::AcknowledgeOperationStatus => {
-            let acknowledged = body(&call.acknowledge_operation_status, kind)?;
+            let acknowledged = required_body(&call.acknowledge_operation_status, kind)?;
             if acknowledged.agent_id.is_none() {
                 return Err(Failure::missing("acknowledge_operation_status.agent_id"));
             }
-            uuid(&acknowledged.uuid, kind)
+            check_uuid(&acknowledged.uuid, kind)
         }
-        Type::Accept => body(&call.accept, kind).map(drop),
-        Type::Decline => body(&call.decline, kind).map(drop),
-        Type::AcceptInverseOffers => body(&call.accept_inverse_offers, kind).map(drop),
-        Type::DeclineInverseOffers => body(&call.decline_inverse_offers, kind).map(drop),
-        Type::Kill => body(&call.kill, kind).map(drop),
-        Type::Shutdown => body(&call.shutdown, kind).map(drop),
-        Type::Reconcile => body(&call.reconcile, kind).map(drop),
-        Type::ReconcileOperations => body(&call.reconcile_operations, kind).map(drop),
-        Type::Message => body(&call.message, kind).map(drop),
-        Type::Request => body(&call.request, kind).map(drop),
+        Type::Accept => required_body(&call.accept, kind).map(drop),
+        Type::Decline => required_body(&call.decline, kind).map(drop),
+        Type::AcceptInverseOffers => required_body(&call.accept_inverse_offers, kind).map(drop),
+        Type::DeclineInverseOffers => required_body(&call.decline_inverse_offers, kind).map(drop),
+        Type::Kill => required_body(&call.kill, kind).map(drop),
+        Type::Shutdown => required_body(&call.shutdown, kind).map(drop),
+        Type::Reconcile => required_body(&call.reconcile, kind).map(drop),
+        Type::ReconcileOperations => required_body(&call.reconcile_operations, kind).map(drop),
+        Type::Message => required_body(&call.message, kind).map(drop),
+        Type::Request => required_body(&call.request, kind).map(drop),
         Type::Teardown | Type::Revive | Type::Suppress => Ok(()),
         Type::Unknown => Err(Failure::new(
             StatusCode::NOT_IMPLEMENTED,
@@ -63,15 +65,16 @@ pub(super) fn validate(call: &Call, principal: Option<&str>) -> Result<(), Failu
 }
 
 /// The field that has the name of the call's type.
-fn field(kind: Type) -> String {
+fn field_name(kind: Type) -> String {
     kind.as_str_name().to_ascii_lowercase()
 }
 
-fn body<T>(body: &Option<T>, kind: Type) -> Result<&T, Failure> {
-    body.as_ref().ok_or_else(|| Failure::missing(&field(kind)))
+fn required_body<T>(body: &Option<T>, kind: Type) -> Result<&T, Failure> {
+    body.as_ref()
+        .ok_or_else(|| Failure::missing(&field_name(kind)))
 }
 
-fn same_id(call: &Call, info: &FrameworkInfo, kind: Type) -> Result<(), Failure> {
+fn check_same_id(call: &Call, info: &FrameworkInfo, kind: Type) -> Result<(), Failure> {
     let outer = call.framework_id.as_ref().map_or("", |id| &id.value);
     let inner = info.id.as_ref().map_or("", |id| &id.value);
     if outer == inner {
@@ -80,17 +83,17 @@ fn same_id(call: &Call, info: &FrameworkInfo, kind: Type) -> Result<(), Failure>
     Err(Failure::bad_request(format!(
         "field `framework_id` is \"{outer:.100}\", but `{}.framework_info.id` is \"{inner:.100}\"; \
          use the same id in both",
-        field(kind)
+        field_name(kind)
     )))
 }
 
-fn uuid(uuid: &[u8], kind: Type) -> Result<(), Failure> {
+fn check_uuid(uuid: &[u8], kind: Type) -> Result<(), Failure> {
     if uuid.len() == 16 {
         return Ok(());
     }
     Err(Failure::bad_request(format!(
         "field `{}.uuid` has {} bytes; send the 16 bytes of the status' uuid",
-        field(kind),
+        field_name(kind),
         uuid.len()
     )))
 }

@@ -47,10 +47,10 @@ pub(super) async fn apply(
                 .map_err(failure)?;
             return Ok(StatusCode::OK);
         }
-        Type::UpdateWeights => weights(audit, call.update_weights.ok_or_else(missing)?)?,
+        Type::UpdateWeights => weights_command(audit, call.update_weights.ok_or_else(missing)?)?,
         Type::UpdateQuota => {
             let update = call.update_quota.ok_or_else(missing)?;
-            quotas(audit, update.force, update.quota_configs)?
+            quotas_command(audit, update.force, update.quota_configs)?
         }
         Type::SetQuota => {
             set_quota(
@@ -69,7 +69,7 @@ pub(super) async fn apply(
         | Type::DestroyVolumes
         | Type::GrowVolume
         | Type::ShrinkVolume => {
-            let (agent, operation) = operation_of(call).ok_or_else(missing)?;
+            let (agent, operation) = to_offer_operation(call).ok_or_else(missing)?;
             let agent = agent.ok_or_else(|| Failure::missing("agent_id"))?;
             audit.set_object(format!("agent {}", agent.value));
             may_convert(caller, &operation)?;
@@ -80,26 +80,26 @@ pub(super) async fn apply(
                 .update_maintenance_schedule
                 .ok_or_else(missing)?
                 .schedule;
-            audit.authorize_cluster(machines(
+            audit.authorize_cluster(describe_machines(
                 schedule.windows.iter().flat_map(|w| &w.machine_ids),
             ))?;
             MesosOperatorCommand::SetSchedule(schedule.windows)
         }
         Type::StartMaintenance => {
             let down = call.start_maintenance.ok_or_else(missing)?.machines;
-            audit.authorize_cluster(machines(down.iter()))?;
+            audit.authorize_cluster(describe_machines(down.iter()))?;
             MesosOperatorCommand::StartMaintenance(down)
         }
         Type::StopMaintenance => {
             let up = call.stop_maintenance.ok_or_else(missing)?.machines;
-            audit.authorize_cluster(machines(up.iter()))?;
+            audit.authorize_cluster(describe_machines(up.iter()))?;
             MesosOperatorCommand::StopMaintenance(up)
         }
         Type::DrainAgent => {
             let drain = call.drain_agent.ok_or_else(missing)?;
             MesosOperatorCommand::Drain {
                 agent: audit.authorize_agent(&drain.agent_id)?,
-                grace_max: drain.max_grace_period.map(duration).transpose()?,
+                grace_max: drain.max_grace_period.map(parse_grace_period).transpose()?,
                 mark_gone: drain.mark_gone(),
             }
         }
@@ -182,7 +182,7 @@ fn agent_id(id: &mesos::AgentId) -> Result<AgentId, Failure> {
         .map_err(|error| Failure::bad_request(format!("field `agent_id`: {error}")))
 }
 
-fn machines<'a>(machines: impl Iterator<Item = &'a mesos::MachineId>) -> String {
+fn describe_machines<'a>(machines: impl Iterator<Item = &'a mesos::MachineId>) -> String {
     let name =
         |machine: &'a mesos::MachineId| machine.hostname.as_deref().unwrap_or_else(|| machine.ip());
     format!(
@@ -191,7 +191,7 @@ fn machines<'a>(machines: impl Iterator<Item = &'a mesos::MachineId>) -> String 
     )
 }
 
-fn duration(wire: master::Duration) -> Result<Duration, Failure> {
+fn parse_grace_period(wire: master::Duration) -> Result<Duration, Failure> {
     match (u64::try_from(wire.seconds()), u32::try_from(wire.nanos())) {
         (Ok(seconds), Ok(nanos)) => Ok(Duration::new(seconds, nanos)),
         _ => Err(Failure::bad_request(
@@ -200,7 +200,7 @@ fn duration(wire: master::Duration) -> Result<Duration, Failure> {
     }
 }
 
-fn weights(
+fn weights_command(
     audit: OperatorCallAudit<'_>,
     update: call::UpdateWeights,
 ) -> Result<MesosOperatorCommand, Failure> {
@@ -213,7 +213,7 @@ fn weights(
     Ok(MesosOperatorCommand::SetWeights(requests))
 }
 
-fn quotas(
+fn quotas_command(
     audit: OperatorCallAudit<'_>,
     force: Option<bool>,
     configs: Vec<quota::QuotaConfig>,
@@ -282,7 +282,7 @@ async fn set_quota(
         limits: guarantees.clone(),
         guarantees,
     };
-    let command = quotas(audit, request.force, vec![config])?;
+    let command = quotas_command(audit, request.force, vec![config])?;
     if has_quota(api, audit.caller, &role).await? {
         let message = format!("role {role} already has a quota; use UPDATE_QUOTA");
         return Err(Failure::bad_request(message));
@@ -299,7 +299,7 @@ async fn remove_quota(
         role: role.clone(),
         ..Default::default()
     };
-    let command = quotas(audit, Some(true), vec![config])?;
+    let command = quotas_command(audit, Some(true), vec![config])?;
     if !has_quota(api, audit.caller, &role).await? {
         let message = format!("role \"{role:.100}\" has no quota; see GET_QUOTA");
         return Err(Failure::bad_request(message));
@@ -308,7 +308,7 @@ async fn remove_quota(
 }
 
 /// The agent and the offer operation of a call. `None` if the call lacks its body.
-fn operation_of(call: master::Call) -> Option<(Option<mesos::AgentId>, Operation)> {
+fn to_offer_operation(call: master::Call) -> Option<(Option<mesos::AgentId>, Operation)> {
     let mut out = Operation::default();
     let (kind, agent) = match call.r#type() {
         Type::ReserveResources => {

@@ -59,7 +59,7 @@ pub(super) async fn subscribe(
             heartbeat_interval_seconds: Some(interval.as_secs_f64()),
         };
         subscribed.extend(rest.encode_to_vec());
-        let head = event_of(event::Type::Subscribed);
+        let head = empty_event(event::Type::Subscribed);
         recordio::frame(&messages::encode_with(codec, &head, 2, subscribed))
     };
     let first = first_record(
@@ -67,22 +67,27 @@ pub(super) async fn subscribe(
             .await?,
     )?;
 
-    let changes = changes
-        .filter_map(move |change| ready(change.ok().and_then(|c| event(&caller.caller, &c))));
+    let changes = changes.filter_map(move |change| {
+        ready(
+            change
+                .ok()
+                .and_then(|c| event_for_change(&caller.caller, &c)),
+        )
+    });
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let heartbeats = IntervalStream::new(ticks).map(|_| Some(event_of(event::Type::Heartbeat)));
+    let heartbeats = IntervalStream::new(ticks).map(|_| Some(empty_event(event::Type::Heartbeat)));
     // Heartbeats never end, so `None` marks the end of the changes.
     let events = stream::select(changes.map(Some).chain(stream::iter([None])), heartbeats);
     let events = events
         .take_while(|event| ready(event.is_some()))
         .filter_map(ready);
-    let events = stream::iter([event_of(event::Type::Heartbeat)]).chain(events);
+    let events = stream::iter([empty_event(event::Type::Heartbeat)]).chain(events);
     let records = events.map(move |event| codec.record(&event));
     Ok(codec.stream(stream::iter([first]).chain(records)))
 }
 
-fn event_of(kind: event::Type) -> master::Event {
+fn empty_event(kind: event::Type) -> master::Event {
     master::Event {
         r#type: Some(kind.into()),
         ..Default::default()
@@ -90,7 +95,7 @@ fn event_of(kind: event::Type) -> master::Event {
 }
 
 /// The event for a change, if the caller may see it.
-fn event(caller: &Caller, change: &MasterStateChange) -> Option<master::Event> {
+fn event_for_change(caller: &Caller, change: &MasterStateChange) -> Option<master::Event> {
     let mut out = master::Event::default();
     let kind = match change {
         MasterStateChange::TaskAdded(row) | MasterStateChange::TaskUpdated(row)

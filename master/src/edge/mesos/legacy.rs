@@ -119,27 +119,27 @@ pub(super) async fn serve(
         return Err(Failure::method(&method, endpoint.methods()));
     }
     let query = Parameters::parse(head.uri.query().unwrap_or_default().as_bytes())?;
-    let has_both = matches!(
+    let is_read_write = matches!(
         endpoint,
         LegacyEndpoint::Weights | LegacyEndpoint::Quota | LegacyEndpoint::Schedule
     );
-    if (method == Method::GET || !has_both)
-        && let Some(response) = read(api, &caller, endpoint, &query).await?
+    if (method == Method::GET || !is_read_write)
+        && let Some(response) = serve_read(api, &caller, endpoint, &query).await?
     {
         return Ok(response);
     }
-    let call = change(endpoint, head.uri.path(), read_body(body).await?).await?;
+    let call = to_v1_call(endpoint, head.uri.path(), read_body(body).await?).await?;
     Ok(changes::apply(api, &caller, call).await?.into_response())
 }
 
 /// Serves a read. Returns `None` for an endpoint that only changes something.
-async fn read(
+async fn serve_read(
     api: &MesosApi,
     caller: &Arc<AuthenticatedCall>,
     endpoint: LegacyEndpoint,
     query: &Parameters,
 ) -> Result<Option<Response>, Failure> {
-    let only = |name| query.get(name).map(str::to_owned);
+    let parameter = |name| query.get(name).map(str::to_owned);
     let response = match endpoint {
         LegacyEndpoint::Health => process::respond_object(|object| {
             object.field("healthy", true);
@@ -148,8 +148,8 @@ async fn read(
             process::write_version(object.field("name", "allotment-master"));
         }),
         LegacyEndpoint::Redirect => {
-            let here = || Some(api.core().address.to_string());
-            match api.core().leader_elsewhere().unwrap_or_else(here) {
+            let own_address = || Some(api.core().address.to_string());
+            match api.core().leader_elsewhere().unwrap_or_else(own_address) {
                 // Without a path, because clients treat everything after `//` as the address.
                 Some(leader) => Redirect::temporary(&format!("//{leader}")).into_response(),
                 None => leader_redirect(None, &Uri::from_static("/")),
@@ -168,42 +168,42 @@ async fn read(
             }
             process::toggle_logging(query)?
         }
-        LegacyEndpoint::Files => return Err(operator::no_file(only("path").as_ref(), "path")),
+        LegacyEndpoint::Files => return Err(operator::no_file(parameter("path").as_ref(), "path")),
         LegacyEndpoint::State => {
             let may_see_flags = caller.caller.can(Right::View, Object::Cluster);
             let (flags, started_at) = (may_see_flags.then(|| api.flags.clone()), api.started_at);
             let write = move |o: &mut json::Object<'_>, s: &MasterStatePage| {
                 render::state(o, s, flags.as_deref(), started_at)
             };
-            page(api, caller, MasterStateParts::ALL, write).await?
+            respond_with_state(api, caller, MasterStateParts::ALL, write).await?
         }
         LegacyEndpoint::StateSummary => {
-            page(api, caller, MasterStateParts::ALL, render::summary).await?
+            respond_with_state(api, caller, MasterStateParts::ALL, render::summary).await?
         }
         LegacyEndpoint::Agents => {
-            let id = only("slave_id");
-            page(api, caller, MasterStateParts::AGENTS, move |o, s| {
+            let id = parameter("slave_id");
+            respond_with_state(api, caller, MasterStateParts::AGENTS, move |o, s| {
                 render::agents(o, s, id.as_deref())
             })
             .await?
         }
         LegacyEndpoint::Frameworks => {
-            let id = only("framework_id");
-            page(api, caller, MasterStateParts::ALL, move |o, s| {
+            let id = parameter("framework_id");
+            respond_with_state(api, caller, MasterStateParts::ALL, move |o, s| {
                 render::frameworks(o, s, id.as_deref())
             })
             .await?
         }
         LegacyEndpoint::Tasks => {
-            let wanted = TaskQuery::parse(query)?;
-            page(api, caller, MasterStateParts::TASKS, move |o, s| {
-                render::tasks(o, s, &wanted)
+            let task_query = TaskQuery::parse(query)?;
+            respond_with_state(api, caller, MasterStateParts::TASKS, move |o, s| {
+                render::tasks(o, s, &task_query)
             })
             .await?
         }
         LegacyEndpoint::Roles => {
             let roles = api.roles(caller).await?;
-            page(api, caller, MasterStateParts::AGENTS, move |o, s| {
+            respond_with_state(api, caller, MasterStateParts::AGENTS, move |o, s| {
                 render::roles(o, s, &roles)
             })
             .await?
@@ -229,7 +229,7 @@ async fn read(
 }
 
 /// A JSON object made from parts of the state.
-async fn page(
+async fn respond_with_state(
     api: &MesosApi,
     caller: &Arc<AuthenticatedCall>,
     parts: MasterStateParts,
@@ -244,7 +244,7 @@ async fn page(
 }
 
 /// The v1 call for a request that changes something.
-async fn change(
+async fn to_v1_call(
     endpoint: LegacyEndpoint,
     path: &str,
     body: Bytes,

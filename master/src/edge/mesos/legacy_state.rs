@@ -37,7 +37,9 @@ pub(super) fn state(
     started_at: Timestamp,
 ) {
     let master = &state.master;
-    let count = |is: fn(&MasterAgentRow) -> bool| state.agents.iter().filter(|row| is(row)).count();
+    let count = |predicate: fn(&MasterAgentRow) -> bool| {
+        state.agents.iter().filter(|row| predicate(row)).count()
+    };
     process::write_version(object);
     object
         .field("start_time", started_at.as_secs_f64())
@@ -108,17 +110,21 @@ fn agent_lists(
     id: Option<&str>,
     write: fn(&mut Object<'_>, &MasterAgentRow),
 ) {
-    let wanted = || {
+    let selected_agents = || {
         state
             .agents
             .iter()
             .filter(|row| id.is_none_or(|id| id == row.id.as_str()))
     };
     object
-        .objects("slaves", wanted().filter(|row| is_registered(row)), write)
+        .objects(
+            "slaves",
+            selected_agents().filter(|row| is_registered(row)),
+            write,
+        )
         .objects(
             "recovered_slaves",
-            wanted().filter(|row| row.link == LeaderConnectionState::Recovered),
+            selected_agents().filter(|row| row.link == LeaderConnectionState::Recovered),
             agent_info,
         );
 }
@@ -270,7 +276,7 @@ pub(super) fn summary(object: &mut Object<'_>, state: &MasterStatePage) {
     object.objects("slaves", agents, |object, row| {
         agent(object, row);
         let tasks = items_of(&by_agent, row.id.as_str());
-        tally(object, tasks, "framework_ids", |task| {
+        write_task_counts(object, tasks, "framework_ids", |task| {
             task.framework.as_str()
         });
     });
@@ -281,13 +287,13 @@ pub(super) fn summary(object: &mut Object<'_>, state: &MasterStatePage) {
     object.objects("frameworks", frameworks, |object, row| {
         framework(object, row);
         let tasks = items_of(&by_framework, row.id.as_str());
-        tally(object, tasks, "slave_ids", |task| task.agent.as_str());
+        write_task_counts(object, tasks, "slave_ids", |task| task.agent.as_str());
     });
 }
 
 /// Writes the number of tasks in each state, and the distinct results of `id_of` as the member
 /// `name`.
-fn tally<'a>(
+fn write_task_counts<'a>(
     object: &mut Object<'_>,
     tasks: impl Iterator<Item = &'a MasterTaskRow>,
     name: &str,
@@ -295,8 +301,8 @@ fn tally<'a>(
 ) {
     let (mut counts, mut ids) = ([0_usize; STATES.len()], BTreeSet::new());
     for task in tasks {
-        if let Some(at) = STATES.iter().position(|state| *state == task.state) {
-            counts[at] += 1;
+        if let Some(index) = STATES.iter().position(|state| *state == task.state) {
+            counts[index] += 1;
         }
         ids.insert(id_of(task));
     }
@@ -340,10 +346,12 @@ impl TaskQuery {
 
 /// `/tasks`, sorted by the time of the launch.
 pub(super) fn tasks(object: &mut Object<'_>, state: &MasterStatePage, query: &TaskQuery) {
-    let is = |wanted: &Option<String>, id: &str| wanted.as_ref().is_none_or(|wanted| wanted == id);
+    let matches_filter =
+        |wanted: &Option<String>, id: &str| wanted.as_ref().is_none_or(|wanted| wanted == id);
     let mut rows = Vec::from_iter(&state.tasks);
     rows.retain(|row| {
-        is(&query.framework, row.framework.as_str()) && is(&query.task, row.id.as_str())
+        matches_filter(&query.framework, row.framework.as_str())
+            && matches_filter(&query.task, row.id.as_str())
     });
     rows.sort_by_key(|row| row.launched_at);
     if !query.is_ascending {

@@ -60,26 +60,26 @@ pub(super) async fn read(api: &MesosApi, caller: &AuthenticatedCall) -> Result<M
             MasterReply::Metrics(reading) => reading,
             _ => return Err(reply_mismatch().into()),
         };
-        let asked = ask(events, CoreLoopEvent::Statistics).await;
-        statistics = asked.ok_or_else(|| failure(not_leading(None)))?;
+        let reply = query_loop(events, CoreLoopEvent::Statistics).await;
+        statistics = reply.ok_or_else(|| failure(not_leading(None)))?;
         let roles = api.roles(caller).await?;
         for role in &roles {
-            role_metrics(role, &roles, &mut metrics);
+            add_role_metrics(role, &roles, &mut metrics);
         }
     }
-    counts(&reading, &mut metrics);
-    activity(&reading, &statistics.activity, &mut metrics);
-    resources(&reading, &statistics, &mut metrics);
+    add_count_metrics(&reading, &mut metrics);
+    add_activity_metrics(&reading, &statistics.activity, &mut metrics);
+    add_resource_metrics(&reading, &statistics, &mut metrics);
     let timings = &statistics.timings;
     metrics.extend(timings.round.metrics("allocator/mesos/allocation_run_ms"));
     metrics.extend((timings.round_wait).metrics("allocator/mesos/allocation_run_latency_ms"));
-    registrar(api, &statistics, &mut metrics).await;
+    add_registrar_metrics(api, &statistics, &mut metrics).await;
     metrics.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(metrics)
 }
 
 /// Sends a query to a loop. Returns `None` if the loop drops it.
-async fn ask<E, T>(
+async fn query_loop<E, T>(
     queue: &mpsc::Sender<E>,
     query: impl FnOnce(oneshot::Sender<T>) -> E,
 ) -> Option<T> {
@@ -89,13 +89,20 @@ async fn ask<E, T>(
 }
 
 /// The Raft log is reported as Mesos' registrar.
-async fn registrar(api: &MesosApi, statistics: &Statistics, out: &mut Metrics) {
+async fn add_registrar_metrics(api: &MesosApi, statistics: &Statistics, out: &mut Metrics) {
     let data_dir = api.data_dir.clone();
     let bytes = tokio::task::spawn_blocking(move || data_dir::registry_bytes(&data_dir));
-    let members = ask(&api.replica, ToReplica::Inspect).await;
-    let voters = members.map(|it| it.status.peers.iter().filter(|peer| peer.voter).count());
+    let members = query_loop(&api.replica, ToReplica::Inspect).await;
+    let voters = members.map(|overview| {
+        overview
+            .status
+            .peers
+            .iter()
+            .filter(|peer| peer.voter)
+            .count()
+    });
     let recovery = statistics.timings.recovery.as_secs_f64() * 1e3;
-    let all = [
+    let values = [
         // A master serves only after it has read its log.
         ("log/recovered", Some(1.0)),
         ("log/ensemble_size", voters.map(|n| number(n as u64))),
@@ -106,7 +113,7 @@ async fn registrar(api: &MesosApi, statistics: &Statistics, out: &mut Metrics) {
         ),
         ("state_fetch_ms", Some(recovery)),
     ];
-    for (name, value) in all {
+    for (name, value) in values {
         out.extend(value.map(|value| (format!("registrar/{name}"), value)));
     }
     out.extend(
@@ -117,12 +124,12 @@ async fn registrar(api: &MesosApi, statistics: &Statistics, out: &mut Metrics) {
     );
 }
 
-fn activity(reading: &core::MasterMetrics, counts: &ActivityCounts, out: &mut Metrics) {
+fn add_activity_metrics(reading: &core::MasterMetrics, counts: &ActivityCounts, out: &mut Metrics) {
     let calls = |kind: Type| reading.counters.calls_by_type[kind as usize];
     let (to, from) = (counts.to_executors, counts.from_executors);
     // The two readings are not taken at the same instant.
     let subscriptions = calls(Type::Subscribe).saturating_sub(counts.resubscriptions);
-    let all = [
+    let values = [
         ("messages_register_framework", subscriptions),
         ("messages_reregister_framework", counts.resubscriptions),
         ("messages_executor_to_framework", from.valid + from.invalid),
@@ -141,7 +148,7 @@ fn activity(reading: &core::MasterMetrics, counts: &ActivityCounts, out: &mut Me
         ("slave_unreachable_canceled", counts.agent_timeouts_canceled),
         ("recovery_slave_removals", counts.agents_not_recovered),
     ];
-    out.extend(all.map(|(name, count)| (format!("master/{name}"), number(count))));
+    out.extend(values.map(|(name, count)| (format!("master/{name}"), number(count))));
     for ((state, source, reason), count) in &counts.task_ends {
         let parts = [
             state.as_str_name(),
@@ -154,11 +161,11 @@ fn activity(reading: &core::MasterMetrics, counts: &ActivityCounts, out: &mut Me
     }
 }
 
-fn counts(reading: &core::MasterMetrics, out: &mut Metrics) {
+fn add_count_metrics(reading: &core::MasterMetrics, out: &mut Metrics) {
     let counters = &reading.counters;
     let active = reading.agents_active - reading.agents_deactivated;
     let valid_updates = counters.updates_received - counters.updates_invalid;
-    let all = [
+    let values = [
         ("slaves_connected", reading.agents_active),
         ("slaves_disconnected", reading.agents_inactive),
         ("slaves_active", active),
@@ -210,7 +217,7 @@ fn counts(reading: &core::MasterMetrics, out: &mut Metrics) {
             counters.acknowledgements,
         ),
     ];
-    out.extend(all.map(|(name, count)| (format!("master/{name}"), number(count))));
+    out.extend(values.map(|(name, count)| (format!("master/{name}"), number(count))));
     for state in ["staging", "starting", "running", "killing", "unreachable"] {
         let found = reading.tasks.iter().find(|(name, _)| *name == state);
         let count = found.map_or(0, |(_, count)| *count);
@@ -224,7 +231,7 @@ fn counts(reading: &core::MasterMetrics, out: &mut Metrics) {
     out.push(("allocator/mesos/allocation_runs".to_owned(), runs));
 }
 
-fn resources(reading: &core::MasterMetrics, statistics: &Statistics, out: &mut Metrics) {
+fn add_resource_metrics(reading: &core::MasterMetrics, statistics: &Statistics, out: &mut Metrics) {
     let mut add = |name: &str, (total, used): (f64, f64)| {
         let fraction = if total > 0.0 { used / total } else { 0.0 };
         for (suffix, value) in [("total", total), ("used", used), ("percent", fraction)] {
@@ -246,10 +253,10 @@ fn resources(reading: &core::MasterMetrics, statistics: &Statistics, out: &mut M
         add(name, regular);
         add(&format!("{name}_revocable"), revocable);
     }
-    let mut all = BTreeMap::from(["cpus", "mem", "disk"].map(|name| (name, (0.0, 0.0))));
+    let mut usage_by_name = BTreeMap::from(["cpus", "mem", "disk"].map(|name| (name, (0.0, 0.0))));
     let known = reading.resources.iter();
-    all.extend(known.map(|(name, total, used)| (name.as_str(), (*total, *used))));
-    for (name, (total, used)) in all {
+    usage_by_name.extend(known.map(|(name, total, used)| (name.as_str(), (*total, *used))));
+    for (name, (total, used)) in usage_by_name {
         let held = used + statistics.offered.get(name).unwrap_or(&0.0);
         let prefix = format!("allocator/mesos/resources/{name}");
         out.push((format!("{prefix}/total"), total));
@@ -257,7 +264,7 @@ fn resources(reading: &core::MasterMetrics, statistics: &Statistics, out: &mut M
     }
 }
 
-fn role_metrics(role: &RoleView, roles: &[RoleView], out: &mut Metrics) {
+fn add_role_metrics(role: &RoleView, roles: &[RoleView], out: &mut Metrics) {
     let name = &role.name;
     out.push((
         format!("allocator/mesos/roles/{name}/shares/dominant"),
@@ -267,8 +274,15 @@ fn role_metrics(role: &RoleView, roles: &[RoleView], out: &mut Metrics) {
         return;
     }
     let children = format!("{name}/");
-    let subtree = (roles.iter()).filter(|it| it.name == *name || it.name.starts_with(&children));
-    let held = subtree.flat_map(|it| it.allocated.scalars.iter().chain(&it.offered.scalars));
+    let subtree = (roles.iter())
+        .filter(|other_role| other_role.name == *name || other_role.name.starts_with(&children));
+    let held = subtree.flat_map(|other_role| {
+        other_role
+            .allocated
+            .scalars
+            .iter()
+            .chain(&other_role.offered.scalars)
+    });
     let mut held = messages::amounts(held);
     for quota in role.guarantees.iter().chain(&role.limits) {
         held.entry(quota.name.clone()).or_default();

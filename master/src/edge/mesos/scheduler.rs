@@ -47,7 +47,10 @@ struct SchedulerStream {
 
 impl SchedulerStream {
     fn belongs_to(&self, framework: &str) -> bool {
-        self.framework.get().is_some_and(|own| own == framework) && self.events.is_open()
+        self.framework
+            .get()
+            .is_some_and(|subscribed| subscribed == framework)
+            && self.events.is_open()
     }
 }
 
@@ -70,8 +73,8 @@ pub(super) async fn serve(
     if kind == call::Type::ReconcileOperations {
         Codec::of_response(&head.headers)?;
     }
-    let from = connection_of(api, &caller, &head.headers, &call).await?;
-    if let Err(full) = api.schedulers.wait_for_turn(&from).await {
+    let connection = find_connection(api, &caller, &head.headers, &call).await?;
+    if let Err(full) = api.schedulers.wait_for_turn(&connection).await {
         let message = format!(
             "the principal's rate limit is exceeded, and {} calls are waiting; call less often",
             full.capacity
@@ -80,16 +83,16 @@ pub(super) async fn serve(
         return Ok((retry, Failure::new(StatusCode::TOO_MANY_REQUESTS, message)).into_response());
     }
     let (conn, call) = (
-        from.conn,
-        api.schedulers.prepare(&from, &caller, call).await,
+        connection.conn,
+        api.schedulers.prepare(&connection, &caller, call).await,
     );
     if let Some(denied) = call.denied {
         return Err(Failure::new(StatusCode::FORBIDDEN, denied));
     }
     // These two calls are persisted before the response is sent.
     if matches!(kind, call::Type::UpdateFramework | call::Type::Teardown) {
-        let asked = Asked::FrameworkCall(conn, Box::new(call));
-        api.core().request(asked).await.map_err(failure)?;
+        let core_request = Asked::FrameworkCall(conn, Box::new(call));
+        api.core().request(core_request).await.map_err(failure)?;
     } else {
         send(api, MasterInput::FrameworkCall { conn, call }).await?;
     }
@@ -110,19 +113,19 @@ async fn send(api: &MesosApi, input: MasterInput) -> Result<(), Failure> {
 }
 
 /// The subscription that a call belongs to.
-async fn connection_of(
+async fn find_connection(
     api: &MesosApi,
     caller: &AuthenticatedCall,
     headers: &HeaderMap,
     call: &scheduler::Call,
 ) -> Result<Arc<SchedulerConnection>, Failure> {
     let framework = call.framework_id.as_ref().map_or("", |id| &id.value);
-    let named = headers
+    let stream_id = headers
         .get(STREAM_ID)
         .map(|id| id.to_str().unwrap_or_default());
-    let stream = named.and_then(|id| api.streams.lock().get(id).cloned());
+    let stream = stream_id.and_then(|id| api.streams.lock().get(id).cloned());
     let Some(stream) = stream.filter(|stream| stream.belongs_to(framework)) else {
-        return Err(Box::pin(diagnose(api, caller, framework, named)).await);
+        return Err(Box::pin(diagnose(api, caller, framework, stream_id)).await);
     };
     if stream.connection.opener.caller.name() != caller.caller.name() {
         return Err(other_principal(caller, framework));
@@ -246,8 +249,9 @@ async fn subscribe(
         stream,
         n_dropped_calls: 0,
     };
-    let all = stream::iter([first].into_iter().chain(heartbeat)).chain(later);
-    let mut response = codec.stream(all.filter_map(move |e| std::future::ready(writer.record(e))));
+    let all_events = stream::iter([first].into_iter().chain(heartbeat)).chain(later);
+    let mut response =
+        codec.stream(all_events.filter_map(move |e| std::future::ready(writer.record(e))));
     if let Ok(id) = HeaderValue::try_from(id) {
         response.headers_mut().insert(STREAM_ID, id);
     }

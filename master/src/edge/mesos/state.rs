@@ -76,13 +76,15 @@ fn restrict(caller: &Caller, state: &mut MasterStatePage) {
                 .iter()
                 .all(|role| can_view_role(caller, role.as_str()))
     };
-    let own = state.frameworks.iter().filter(is_own);
-    let own: BTreeSet<&str> = own.map(|framework| framework.id.as_str()).collect();
+    let own_frameworks = state.frameworks.iter().filter(is_own);
+    let own_frameworks: BTreeSet<&str> = own_frameworks
+        .map(|framework| framework.id.as_str())
+        .collect();
     state.operations.retain(|operation| {
         operation
             .framework_id
             .as_ref()
-            .is_some_and(|id| own.contains(id.value.as_str()))
+            .is_some_and(|id| own_frameworks.contains(id.value.as_str()))
     });
 }
 
@@ -101,7 +103,7 @@ fn add_ancestors(roles: &mut Vec<RoleView>) {
     roles.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
-fn page_of(reply: Result<MasterReply, Status>) -> Result<MasterStatePage, Failure> {
+fn expect_state_page(reply: Result<MasterReply, Status>) -> Result<MasterStatePage, Failure> {
     match reply.map_err(failure)? {
         MasterReply::State(page) => Ok(*page),
         _ => Err(reply_mismatch().into()),
@@ -133,10 +135,10 @@ impl MesosApi {
     ) -> Result<T, Failure> {
         let permit = Arc::clone(&self.readers).acquire_owned().await;
         let cursor = MasterStateCursor::Start;
-        let mut state = page_of(first(StateQuery { parts, cursor }).await)?;
+        let mut state = expect_state_page(first(StateQuery { parts, cursor }).await)?;
         while let Some(cursor) = state.next.take() {
             let next = MasterRequest::State(StateQuery { parts, cursor });
-            let page = page_of(self.core().request(next).await)?;
+            let page = expect_state_page(self.core().request(next).await)?;
             if page.master.id != state.master.id {
                 return Err(unavailable(
                     "the leader changed during the request; try again",
@@ -151,10 +153,10 @@ impl MesosApi {
             restrict(&call.caller, &mut state);
             encode(state)
         });
-        let died = |error: tokio::task::JoinError| {
+        let to_failure = |error: tokio::task::JoinError| {
             Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
         };
-        encoded.await.map_err(died)
+        encoded.await.map_err(to_failure)
     }
 
     /// The roles that the caller may see, including the ancestors of those in use.

@@ -91,24 +91,25 @@ impl RelayService {
 
     /// Accepts clients forever. Those beyond the limits are disconnected.
     async fn accept(&self, listener: TcpListener, events: &RelaySender<RelayEvent>) {
-        let own = Arc::new(Semaphore::new(CONNECTIONS_PER_AGENT_MAX));
+        let agent_permits = Arc::new(Semaphore::new(CONNECTIONS_PER_AGENT_MAX));
         loop {
             let Ok((client, _)) = listener.accept().await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let permits = [&own, &self.0.connections].map(|it| Arc::clone(it).try_acquire_owned());
+            let permits = [&agent_permits, &self.0.connections]
+                .map(|semaphore| Arc::clone(semaphore).try_acquire_owned());
             if permits.iter().any(Result::is_err) {
                 tracing::debug!("closing a client of the relay, which has too many connections");
                 continue;
             }
             let id = uuid::Uuid::new_v4().to_string();
-            let (sender, picked_up) = oneshot::channel();
+            let (sender, carrier_receiver) = oneshot::channel();
             self.waiting().insert(id.clone(), sender);
             let announcement = event(Event::Connection(id.clone()));
             let service = self.clone();
             tokio::spawn(async move {
-                let carrier = tokio::time::timeout(PICKUP_TIMEOUT, picked_up).await;
+                let carrier = tokio::time::timeout(PICKUP_TIMEOUT, carrier_receiver).await;
                 service.waiting().remove(&id);
                 if let Ok(Ok(carrier)) = carrier {
                     carrier.carry(client).await;
@@ -130,9 +131,9 @@ const fn event(event: Event) -> RelayEvent {
 
 /// Returns when the caller may no longer be an agent, by the rule for an agent's session.
 async fn revoked(call: &AuthenticatedCall) {
-    let is_admitted = |now: &Caller| match now.kind() {
+    let is_admitted = |caller: &Caller| match caller.kind() {
         Some(PrincipalKind::Agent) => Ok(()),
-        _ => now.may(Right::Run, Object::Something),
+        _ => caller.may(Right::Run, Object::Something),
     };
     call.until_revoked(is_admitted).await;
 }
@@ -185,7 +186,7 @@ impl Relay for RelayService {
         request: Request<RelayRequest>,
     ) -> Result<Response<Self::ListenStream>, Status> {
         self.0.core.wait_for_leadership(request.metadata()).await?;
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         let probe = ReachabilityProbe::from_request(&request)?;
         let (events, stream) = mpsc::channel(16);
@@ -209,7 +210,7 @@ impl Relay for RelayService {
         let (url, listener) = self.0.ports.open(request.preferred_port)?;
         let _ = events.try_send(Ok(RelayEvent {
             event: Some(Event::Url(url)),
-            reason: probe.as_ref().map(ReachabilityProbe::failure),
+            reason: probe.as_ref().map(ReachabilityProbe::failure_message),
         }));
         let service = self.clone();
         tokio::spawn(async move {
@@ -235,7 +236,7 @@ impl Relay for RelayService {
         &self,
         request: Request<Streaming<RelayData>>,
     ) -> Result<Response<Self::CarryStream>, Status> {
-        let call = AuthenticatedCall::of(&request);
+        let call = AuthenticatedCall::from_request(&request);
         let mut incoming = request.into_inner();
         let first = tokio::time::timeout(PICKUP_TIMEOUT, incoming.message()).await;
         let first = first.unwrap_or(Ok(None))?.unwrap_or_default();

@@ -25,7 +25,7 @@ const RETRY: ExponentialBackoff =
 pub(super) struct ReachabilityProbe {
     /// `host:port`.
     address: String,
-    value: String,
+    expected_instance: String,
 }
 
 impl ReachabilityProbe {
@@ -42,20 +42,25 @@ impl ReachabilityProbe {
                 "the agent's url {url:.100} is not a valid address; use `http://host:port`"
             ))
         })?;
-        let value = request.probe().to_owned();
-        Ok(Some(Self { address, value }))
+        let expected_instance = request.probe().to_owned();
+        Ok(Some(Self {
+            address,
+            expected_instance,
+        }))
     }
 
     /// The failure message. It is identical for every cause, so that it reveals nothing about the
     /// address.
-    pub(super) fn failure(&self) -> String {
+    pub(super) fn failure_message(&self) -> String {
         format!("the master cannot reach this agent at {}", self.address)
     }
 
     pub(super) async fn succeeds(&self, slots: &Semaphore) -> bool {
         let _slot = slots.acquire().await;
-        let found = tokio::time::timeout(TIMEOUT, self.fetch()).await;
-        found.is_ok_and(|found| found.is_some_and(|found| found == self.value))
+        let instance = tokio::time::timeout(TIMEOUT, self.fetch_instance_header()).await;
+        instance.is_ok_and(|instance| {
+            instance.is_some_and(|instance| instance == self.expected_instance)
+        })
     }
 
     /// Returns once a probe succeeds, so that one failure does not keep an agent on the relay.
@@ -70,7 +75,7 @@ impl ReachabilityProbe {
         }
     }
 
-    async fn fetch(&self) -> Option<http::HeaderValue> {
+    async fn fetch_instance_header(&self) -> Option<http::HeaderValue> {
         let stream = TcpStream::connect(&self.address).await.ok()?;
         let request = http::Request::get("/health")
             .header(header::HOST, &self.address)

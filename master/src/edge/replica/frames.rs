@@ -46,7 +46,7 @@ impl FrameAssembler {
         if self.0.len() + frame.data.len() > wire::MESSAGE_LEN_MAX {
             return Err(Status::resource_exhausted("a Raft message is too large"));
         }
-        let whole = if self.0.is_empty() && frame.last {
+        let assembled = if self.0.is_empty() && frame.last {
             frame.data
         } else {
             self.0.extend_from_slice(&frame.data);
@@ -55,7 +55,7 @@ impl FrameAssembler {
             }
             self.0.split().freeze()
         };
-        let decoded = allot::RaftMessage::decode(whole);
+        let decoded = allot::RaftMessage::decode(assembled);
         let decoded = decoded
             .map_err(|error| Status::invalid_argument(format!("invalid Raft message: {error}")))?;
         Ok(Some(decoded))

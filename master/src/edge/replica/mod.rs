@@ -174,13 +174,15 @@ pub(super) struct LeadershipView {
 }
 
 impl LeadershipView {
-    /// The leader as reported to clients of the master at `me`. If that master was just elected, it
-    /// counts as the leader only once it has caught up.
-    pub(super) fn leader_seen_from<'a>(&'a self, me: &'a str) -> Option<&'a str> {
+    /// The leader as reported to clients of the master at `own_address`. If that master was just
+    /// elected, it counts as the leader only once it has caught up.
+    pub(super) fn leader_seen_from<'a>(&'a self, own_address: &'a str) -> Option<&'a str> {
         if self.leading {
-            return Some(me);
+            return Some(own_address);
         }
-        self.leader.as_deref().filter(|leader| *leader != me)
+        self.leader
+            .as_deref()
+            .filter(|leader| *leader != own_address)
     }
 
     /// The number of seconds over which agents spread their reregistration after a leader change.
@@ -196,7 +198,7 @@ impl LeadershipView {
 pub(super) struct ReplicaLoopParts {
     pub(super) clock: MasterClock,
     pub(super) directory: MasterDataDir,
-    pub(super) home: MemberDiskState,
+    pub(super) disk_state: MemberDiskState,
     pub(super) credentials: MasterCredentials,
     pub(super) election_timeout: Duration,
     /// This master may have been a member of another cluster.
@@ -237,7 +239,7 @@ pub(super) struct ReplicaLoop {
     lease: LeaderLease,
     writer: Option<RaftLogWriter>,
     peers: RaftPeers,
-    goals: Vec<PendingMembershipRequest>,
+    membership_requests: Vec<PendingMembershipRequest>,
     /// The time at which this master exits, if it was removed.
     exit_at: Option<Timestamp>,
     /// This master's leadership is not published before this time.
@@ -246,7 +248,7 @@ pub(super) struct ReplicaLoop {
     claimed_by: Vec<String>,
     /// The leader that was asked to record this master's new address.
     announced_to: Option<String>,
-    failed: Option<MasterRunError>,
+    failure: Option<MasterRunError>,
 }
 
 /// Creates the loop and performs its initial effects.
@@ -263,7 +265,7 @@ pub(super) fn prepare(
     let ReplicaLoopParts {
         clock,
         directory,
-        home,
+        disk_state,
         credentials,
         election_timeout,
         may_have_other_cluster,
@@ -273,7 +275,7 @@ pub(super) fn prepare(
     let (events, event_receiver) = mpsc::unbounded_channel();
     let (view, watcher) = watch::channel(LeadershipView::default());
     let (table, table_watcher) = watch::channel(Arc::default());
-    let id = home.identity.id();
+    let id = disk_state.identity.id();
     let (low, high) = uuid::Uuid::new_v4().as_u64_pair();
     let config = allotment_raft::RaftMemberConfig {
         id,
@@ -283,13 +285,13 @@ pub(super) fn prepare(
         compact_bytes: COMPACT_BYTES,
         keep_bytes: KEEP_BYTES,
     };
-    let seeds = home.identity.others();
-    let made = RegistryReplica::new(config, clock.now(), home.recovered);
-    let (replica, effects) = made.map_err(|error| RegistryError::Member { source: error })?;
-    let writer = RaftLogWriter::start(directory, home.store, sender.clone())
+    let seeds = disk_state.identity.others();
+    let created = RegistryReplica::new(config, clock.now(), disk_state.recovered);
+    let (replica, effects) = created.map_err(|error| RegistryError::Member { source: error })?;
+    let writer = RaftLogWriter::start(directory, disk_state.store, sender.clone())
         .map_err(|source| RegistryError::Thread { source })?;
     let lease = LeaderLease::default();
-    let mut made = ReplicaLoop {
+    let mut created = ReplicaLoop {
         clock,
         replica,
         seeds,
@@ -305,26 +307,26 @@ pub(super) fn prepare(
         is_core_leading: false,
         lease: lease.clone(),
         writer: Some(writer),
-        goals: Vec::new(),
+        membership_requests: Vec::new(),
         exit_at: None,
         quiet_until: None,
         claimed_by: Vec::new(),
         announced_to: None,
-        failed: None,
+        failure: None,
     };
-    if may_have_other_cluster && made.is_empty_cluster() {
-        made.quiet_until = Some(made.clock.now() + BOOTSTRAP_QUIET_PERIOD);
+    if may_have_other_cluster && created.is_empty_cluster() {
+        created.quiet_until = Some(created.clock.now() + BOOTSTRAP_QUIET_PERIOD);
     }
-    made.on_changed();
-    made.perform(effects);
-    made.publish_table();
+    created.publish_view();
+    created.perform(effects);
+    created.publish_table();
     let handle = ReplicaHandle {
         inbox: sender,
         view: watcher,
         table: table_watcher,
         lease,
     };
-    Ok((made, handle, event_receiver))
+    Ok((created, handle, event_receiver))
 }
 
 impl ReplicaLoop {
@@ -355,12 +357,12 @@ impl ReplicaLoop {
             self.publish_table();
             if self.quiet_until.is_some_and(|at| at <= now) {
                 self.quiet_until = None;
-                self.on_changed();
+                self.publish_view();
             }
             if self.exit_at.is_some_and(|at| at <= now) {
                 return Err(MasterRunError::Removed);
             }
-            if let Some(error) = self.failed.take() {
+            if let Some(error) = self.failure.take() {
                 if matches!(error, MasterRunError::Claimed { .. }) {
                     self.undo_bootstrap().await;
                 }
@@ -377,8 +379,8 @@ impl ReplicaLoop {
         if self.table.borrow().version == version {
             return;
         }
-        let read = entry.map(|entry| AccessControl::decode(entry.value.clone()));
-        match read.transpose() {
+        let decoded = entry.map(|entry| AccessControl::decode(entry.value.clone()));
+        match decoded.transpose() {
             Ok(access) => {
                 let access = access.unwrap_or_default();
                 let fingerprints = access.fingerprints();
@@ -426,18 +428,18 @@ impl ReplicaLoop {
     ///
     /// Once agents have registered here, an operator must decide which cluster is the right one.
     fn on_claimed(&mut self, claim: MembershipClaim) {
-        let ours = self.credentials.cluster_id.clone();
+        let local_cluster = self.credentials.cluster_id.clone();
         if self.is_empty_cluster() {
-            self.failed = Some(MasterRunError::Claimed {
-                ours,
-                here: claim.address,
-                theirs: claim.cluster,
+            self.failure = Some(MasterRunError::Claimed {
+                local_cluster,
+                local_address: claim.address,
+                remote_cluster: claim.cluster,
                 leader: claim.leader,
                 masters: claim.masters,
             });
         } else if !self.claimed_by.contains(&claim.cluster) {
             warn!(
-                %ours,
+                ours = %local_cluster,
                 theirs = %claim.cluster,
                 masters = %claim.masters,
                 "the masters of another cluster list this master as a member; stop them, or \
@@ -469,7 +471,7 @@ impl ReplicaLoop {
                 records,
             }),
             ToReplica::DiskFailed(source) => {
-                self.failed = Some(MasterRunError::Log(source));
+                self.failure = Some(MasterRunError::Log(source));
             }
             ToReplica::PeerConnected {
                 from,
@@ -484,10 +486,10 @@ impl ReplicaLoop {
                 };
                 let previous = self.advertised_addresses.insert(from, address.clone());
                 if previous.as_ref() != Some(&address) {
-                    self.on_changed();
+                    self.publish_view();
                 }
             }
-            ToReplica::Removed => self.failed = Some(MasterRunError::Removed),
+            ToReplica::Removed => self.failure = Some(MasterRunError::Removed),
             ToReplica::Claimed(claim) => self.on_claimed(claim),
             ToReplica::Resign => self.step(ReplicaInput::Raft(RaftInput::Resign)),
             ToReplica::Join {
@@ -520,7 +522,7 @@ impl ReplicaLoop {
                         writer.write(write);
                     }
                 }
-                ReplicaEffect::Encode(registry, time) => self.encode(*registry, time),
+                ReplicaEffect::Encode(registry, time) => self.encode_snapshot(*registry, time),
                 ReplicaEffect::Lead {
                     epoch,
                     term,
@@ -536,14 +538,14 @@ impl ReplicaLoop {
                         time: (time, self.clock.now()),
                     });
                     self.is_core_leading = true;
-                    self.on_changed();
+                    self.publish_view();
                 }
                 ReplicaEffect::Follow => {
                     info!("this master is no longer the leader");
                     self.lease.set(Timestamp::ZERO);
                     self.send_event(ReplicaEvent::Follow);
                     self.is_core_leading = false;
-                    self.on_changed();
+                    self.publish_view();
                 }
                 ReplicaEffect::Committed { epoch, sequence } => {
                     self.send_event(ReplicaEvent::Committed { epoch, sequence });
@@ -555,7 +557,7 @@ impl ReplicaLoop {
                         self.send_event(ReplicaEvent::LeaseRenewed);
                     }
                 }
-                ReplicaEffect::Changed => self.on_changed(),
+                ReplicaEffect::Changed => self.publish_view(),
                 ReplicaEffect::MessageRejected(reason) => {
                     warn!(%reason, "rejected a message from another master")
                 }
@@ -570,49 +572,49 @@ impl ReplicaLoop {
     }
 
     fn on_failed(&mut self, error: MemberError) {
-        self.failed = Some(MasterRunError::Member(error));
+        self.failure = Some(MasterRunError::Member(error));
     }
 
     /// Encodes a snapshot outside the loop.
-    fn encode(&self, registry: MasterRegistry, time: Timestamp) {
+    fn encode_snapshot(&self, registry: MasterRegistry, time: Timestamp) {
         let sender = self.sender.clone();
         tokio::task::spawn_blocking(move || {
             let state = entry::encode_registry(registry, time);
-            let made = ToReplica::Raft(RaftInput::SnapshotMade(state));
+            let snapshot_input = ToReplica::Raft(RaftInput::SnapshotMade(state));
             // The replica loop ends only when the master stops.
-            let _ = sender.blocking_send(made);
+            let _ = sender.blocking_send(snapshot_input);
         });
     }
 
     /// Publishes the current leader and membership.
-    fn on_changed(&mut self) {
+    fn publish_view(&mut self) {
         let status = self.replica.member().status();
         let members = self.replica.member().members();
-        let me = self.credentials.id;
-        let mut others: BTreeMap<u64, String> = members
+        let own_id = self.credentials.id;
+        let mut peer_addresses: BTreeMap<u64, String> = members
             .members
             .iter()
-            .filter(|(id, _)| **id != me)
+            .filter(|(id, _)| **id != own_id)
             .map(|(id, member)| (*id, member.address.clone()))
             .collect();
         if members.members.is_empty() {
-            others.clone_from(&self.seeds);
+            peer_addresses.clone_from(&self.seeds);
         }
         // Drops advertised addresses that the log has changed since.
         self.advertised_addresses
-            .retain(|id, _| self.logged_addresses.get(id) == others.get(id));
-        self.logged_addresses.clone_from(&others);
-        for (id, address) in &mut others {
+            .retain(|id, _| self.logged_addresses.get(id) == peer_addresses.get(id));
+        self.logged_addresses.clone_from(&peer_addresses);
+        for (id, address) in &mut peer_addresses {
             if let Some(advertised) = self.advertised_addresses.get(id) {
                 address.clone_from(advertised);
             }
         }
-        self.peers.set(&others);
+        self.peers.set_peers(&peer_addresses);
         let address_of = |id: u64| {
-            if id == me {
+            if id == own_id {
                 Some(self.credentials.address.clone())
             } else {
-                others.get(&id).cloned()
+                peer_addresses.get(&id).cloned()
             }
         };
         let leader = status.leader.and_then(address_of);
@@ -626,14 +628,14 @@ impl ReplicaLoop {
             n_agents: self.replica.registry().agents.len(),
             removed: members.removed.clone(),
             masters: std::iter::once(&self.credentials.address)
-                .chain(others.values())
+                .chain(peer_addresses.values())
                 .cloned()
                 .collect(),
         };
         if self.is_core_leading {
             self.send_event(ReplicaEvent::Masters(view.masters.clone()));
         }
-        if members.removed.contains(&me) && self.exit_at.is_none() {
+        if members.removed.contains(&own_id) && self.exit_at.is_none() {
             info!("this master was removed from the cluster");
             self.exit_at = Some(self.clock.now() + REMOVAL_GRACE);
         }

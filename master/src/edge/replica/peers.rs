@@ -90,7 +90,7 @@ pub(in super::super) type RaftResponseSender = mpsc::WeakSender<Result<allot::Ra
 
 impl MasterCredentials {
     /// Marks a request as coming from this master. `to` is the member that it is addressed to.
-    pub(in super::super) fn sign<T>(&self, request: &mut Request<T>, to: Option<u64>) {
+    pub(in super::super) fn add_headers<T>(&self, request: &mut Request<T>, to: Option<u64>) {
         let mut put = |name: &'static str, value: &str| {
             // Checked when they were made: hexadecimal digits and printable ASCII.
             if let Ok(value) = value.parse() {
@@ -181,20 +181,20 @@ impl RaftPeers {
     }
 
     /// Replaces the set of peers.
-    pub(super) fn set(&mut self, others: &BTreeMap<u64, String>) {
+    pub(super) fn set_peers(&mut self, others: &BTreeMap<u64, String>) {
         self.peers
             .retain(|id, peer| others.get(id) == Some(&peer.address));
         self.response_senders
             .retain(|id, _| others.contains_key(id));
         for (id, address) in others {
             if !self.peers.contains_key(id) {
-                let peer = self.start(*id, address.clone());
+                let peer = self.start_peer(*id, address.clone());
                 self.peers.insert(*id, peer);
             }
         }
     }
 
-    fn start(&self, id: u64, address: String) -> RaftPeer {
+    fn start_peer(&self, id: u64, address: String) -> RaftPeer {
         let (queue, messages) = mpsc::channel(QUEUE_MAX);
         let task = PeerTask {
             id,
@@ -309,7 +309,7 @@ impl PeerTask {
             })?;
         let (frames, outgoing) = mpsc::channel(64);
         let mut request = Request::new(ReceiverStream::new(outgoing));
-        self.credentials.sign(&mut request, Some(self.id));
+        self.credentials.add_headers(&mut request, Some(self.id));
         request
             .metadata_mut()
             .insert(ANSWERS, MetadataValue::from_static("1"));
@@ -329,18 +329,18 @@ impl PeerTask {
         request: Request<ReceiverStream<allot::RaftFrame>>,
     ) -> String {
         // An earlier version sends nothing before the stream ends.
-        let mut answers = match client.deliver(request).await {
+        let mut responses = match client.deliver(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => return self.end_reason(&status).await,
         };
         let mut assembler = FrameAssembler::default();
         loop {
-            let added = match answers.message().await {
+            let assembled = match responses.message().await {
                 Ok(Some(frame)) => assembler.add(frame),
                 Ok(None) => return "it closed the stream".to_owned(),
                 Err(status) => return self.end_reason(&status).await,
             };
-            match added {
+            match assembled {
                 Ok(None) => {}
                 Ok(Some(answer)) if answer.from == self.id && wire::is_response(&answer) => {
                     self.send_input(RaftMemberInput::Message(Box::new(answer)))
@@ -367,10 +367,10 @@ impl PeerTask {
                 .await
                 .map_err(|error| error.to_string())?;
             let mut request = Request::new(stream::iter(split_into_frames(&message)));
-            self.credentials.sign(&mut request, Some(self.id));
-            let refused = |status: Status| status.message().to_owned();
-            let response = client.deliver(request).await.map_err(refused)?;
-            match response.into_inner().message().await.map_err(refused)? {
+            self.credentials.add_headers(&mut request, Some(self.id));
+            let to_message = |status: Status| status.message().to_owned();
+            let response = client.deliver(request).await.map_err(to_message)?;
+            match response.into_inner().message().await.map_err(to_message)? {
                 Some(_) => Ok(()),
                 None => Err("it closed the stream".to_owned()),
             }

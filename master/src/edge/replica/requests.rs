@@ -88,7 +88,7 @@ impl ReplicaLoop {
                 // Its disk was replaced, so its former member must never vote again.
                 Some(old) => {
                     info!(%address, "a master rejoined with an empty data directory");
-                    return self.replace(old, answer);
+                    return self.remove_former_member(old, answer);
                 }
                 None => MembershipChange::Add {
                     id,
@@ -101,7 +101,7 @@ impl ReplicaLoop {
         };
         match self.replica.change(self.clock.now(), &change) {
             Ok(effects) => {
-                self.goals
+                self.membership_requests
                     .push(PendingMembershipRequest::Join { id, answer });
                 self.perform(effects);
             }
@@ -113,7 +113,11 @@ impl ReplicaLoop {
 
     /// Removes the former member of a master that lost its disk. The master retries and is then
     /// added.
-    fn replace(&mut self, old: u64, answer: oneshot::Sender<Result<JoinOutcome, ChangeError>>) {
+    fn remove_former_member(
+        &mut self,
+        old: u64,
+        answer: oneshot::Sender<Result<JoinOutcome, ChangeError>>,
+    ) {
         let error = match self
             .replica
             .change(self.clock.now(), &MembershipChange::Remove(old))
@@ -130,8 +134,9 @@ impl ReplicaLoop {
 
     fn has_never_responded(&self, id: u64) -> bool {
         let peers = self.replica.member().status().peers;
-        let mut found = peers.iter().filter(|peer| peer.id == id);
-        found.any(|peer| !peer.voter && peer.progress.is_some_and(|(matched, _)| matched == 0))
+        let mut matching_peers = peers.iter().filter(|peer| peer.id == id);
+        matching_peers
+            .any(|peer| !peer.voter && peer.progress.is_some_and(|(matched, _)| matched == 0))
     }
 
     pub(super) fn on_change(
@@ -141,7 +146,7 @@ impl ReplicaLoop {
     ) {
         match self.replica.change(self.clock.now(), &change) {
             Ok(effects) => {
-                self.goals
+                self.membership_requests
                     .push(PendingMembershipRequest::Change(change, answer));
                 self.perform(effects);
             }
@@ -158,9 +163,9 @@ impl ReplicaLoop {
         let leading = self.replica.is_leading();
         let members = self.replica.member().members();
         let status = self.replica.member().status();
-        let votes = |id: u64| status.peers.iter().any(|p| p.id == id && p.voter);
-        let mut open = Vec::new();
-        for request in std::mem::take(&mut self.goals) {
+        let is_voter = |id: u64| status.peers.iter().any(|p| p.id == id && p.voter);
+        let mut unresolved = Vec::new();
+        for request in std::mem::take(&mut self.membership_requests) {
             match request {
                 PendingMembershipRequest::Join { id, answer }
                     if members.members.contains_key(&id) =>
@@ -175,7 +180,7 @@ impl ReplicaLoop {
                 PendingMembershipRequest::Change(change, answer)
                     if match &change {
                         MembershipChange::Add { id, .. } => members.members.contains_key(id),
-                        MembershipChange::Promote(id) => votes(*id),
+                        MembershipChange::Promote(id) => is_voter(*id),
                         MembershipChange::Remove(id) => !members.members.contains_key(id),
                         MembershipChange::Move { id, address } => {
                             members.id_at(address) == Some(*id)
@@ -184,7 +189,7 @@ impl ReplicaLoop {
                 {
                     let _ = answer.send(Ok(()));
                 }
-                request if leading => open.push(request),
+                request if leading => unresolved.push(request),
                 PendingMembershipRequest::Join { answer, .. } => {
                     let _ = answer.send(Err(ChangeError::NotLeader));
                 }
@@ -193,25 +198,25 @@ impl ReplicaLoop {
                 }
             }
         }
-        self.goals = open;
+        self.membership_requests = unresolved;
     }
 
     /// If this master's address differs from the one in the log, reports the new address to the
     /// leader, or changes it directly as the leader.
     pub(super) fn announce_address(&mut self, leader: Option<String>) {
-        let me = self.credentials.id;
+        let own_id = self.credentials.id;
         let members = &self.replica.member().members().members;
-        let logged = members.get(&me).map(|member| &member.address);
+        let logged = members.get(&own_id).map(|member| &member.address);
         if logged.is_none_or(|logged| *logged == self.credentials.address) {
             self.announced_to = None;
             return;
         }
         // A leader at this master's old or new address is this master itself, whose leadership is
         // about to begin.
-        let ours = &self.credentials.address;
-        let leader = leader.filter(|leader| Some(leader) != logged && leader != ours);
+        let own_address = &self.credentials.address;
+        let leader = leader.filter(|leader| Some(leader) != logged && leader != own_address);
         if self.replica.is_leading() {
-            let (id, address) = (me, self.credentials.address.clone());
+            let (id, address) = (own_id, self.credentials.address.clone());
             let change = MembershipChange::Move { id, address };
             // Rejected while another change is in progress. This function runs again when that
             // change ends.
@@ -229,12 +234,12 @@ impl ReplicaLoop {
             let (leader, address) = (leader.unwrap_or_default(), self.credentials.address.clone());
             tokio::spawn(async move {
                 let request = allotment_proto::allot::JoinRequest {
-                    id: me,
+                    id: own_id,
                     address,
                     cluster_id: Some(credentials.cluster_id.clone()),
                 };
                 let mut request = tonic::Request::new(request);
-                credentials.sign(&mut request, None);
+                credentials.add_headers(&mut request, None);
                 let result = match connect(&leader, &credentials.transport).await {
                     Ok(mut client) => client.join(request).await.map_err(|s| s.to_string()),
                     Err(error) => Err(error.to_string()),

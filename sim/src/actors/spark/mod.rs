@@ -124,14 +124,14 @@ impl SparkActor {
     fn on_second(&mut self, now: Timestamp) {
         self.next_second = now + SECOND;
         self.drivers.retain(|number, driver| {
-            let Some(asks) = driver.on_second(now) else {
+            let Some(requests) = driver.on_second(now) else {
                 self.done.push((driver.job.at, now));
                 self.outbox
                     .extend((!driver.job.dies).then_some((*number, SparkDriverRequest::Stop)));
                 return false;
             };
             self.outbox
-                .extend(asks.into_iter().map(|ask| (*number, ask)));
+                .extend(requests.into_iter().map(|ask| (*number, ask)));
             true
         });
         self.watches.retain(|id, driver| {
@@ -265,8 +265,8 @@ impl SparkActor {
                 Ok(())
             }
             (_, 200 | 201) | (Some((_, SparkDriverRequest::Delete(_))), 404) => Ok(()),
-            (asked, _) => Err(broken!(
-                "Spark's requests succeed: {asked:?} got the response {}",
+            (request, _) => Err(broken!(
+                "Spark's requests succeed: {request:?} got the response {}",
                 answer.body
             )),
         }

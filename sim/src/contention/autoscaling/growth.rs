@@ -318,8 +318,11 @@ fn an_agent_with_a_persistent_volume_stays_until_its_removal_is_forced() {
     site.cluster.submit(&cautious);
     site.advance(30.0);
     assert_eq!(site.n_starts(""), 0);
-    let why = site.cluster.why(&cautious, None);
-    assert!(why.contains("avoids ephemeral agents"), "{why}");
+    let explanation = site.cluster.why(&cautious, None);
+    assert!(
+        explanation.contains("avoids ephemeral agents"),
+        "{explanation}"
+    );
     fields["constraints"] = json!([["allot.ephemeral", "UNLIKE", "false"]]);
     let app = UserWorkKind::App.of("db", 1, 1).with(fields);
     site.cluster.submit(&app);

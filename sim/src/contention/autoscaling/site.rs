@@ -256,8 +256,11 @@ impl AutoscalingSite {
             .runs
             .values()
             .filter_map(|run| Some(run.end? >= run.due));
-        ended.fold((0, 0), |(whole, cut), is_whole| {
-            (whole + usize::from(is_whole), cut + usize::from(!is_whole))
+        ended.fold((0, 0), |(completed, cut), is_whole| {
+            (
+                completed + usize::from(is_whole),
+                cut + usize::from(!is_whole),
+            )
         })
     }
 }

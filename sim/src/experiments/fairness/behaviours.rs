@@ -122,8 +122,8 @@ impl FrameworkBehaviour {
 
     /// Whether it would run a task there now, if it had these resources.
     pub(super) fn wants(&self, now: Timestamp, on_rack: bool, resources: &Resources) -> bool {
-        let there = on_rack || !matches!(self.kind, BehaviourKind::Picky);
-        there && self.tasks_wanted(now) > 0 && resources.contains(&self.task)
+        let is_acceptable = on_rack || !matches!(self.kind, BehaviourKind::Picky);
+        is_acceptable && self.tasks_wanted(now) > 0 && resources.contains(&self.task)
     }
 
     /// Starts a task, and returns its resources and duration.

@@ -260,12 +260,12 @@ impl LabScenario {
     }
 }
 
-fn bounded(what: &str, count: usize, max: usize) -> Result<(), ScenarioError> {
+fn bounded(noun: &str, count: usize, max: usize) -> Result<(), ScenarioError> {
     if count == 0 {
-        return Err(invalid(what, "there must be at least one"));
+        return Err(invalid(noun, "there must be at least one"));
     }
     if count > max {
-        return Err(invalid(what, format!("{count} exceeds the limit of {max}")));
+        return Err(invalid(noun, format!("{count} exceeds the limit of {max}")));
     }
     Ok(())
 }

@@ -255,7 +255,7 @@ impl RunningStats {
     fn add(&mut self, value: f64) {
         self.sum += value;
         self.n += 1.0;
-        self.min = Some(self.min.map_or(value, |least| least.min(value)));
+        self.min = Some(self.min.map_or(value, |min| min.min(value)));
         self.max = self.max.max(value);
     }
 

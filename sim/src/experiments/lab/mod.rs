@@ -162,8 +162,8 @@ fn run_to_end(
             now: at,
             time: scenario.time.0,
         });
-        let over = at >= end && world.tenants().all(ScenarioTenant::is_done);
-        if over || at >= end + drain_timeout {
+        let is_finished = at >= end && world.tenants().all(ScenarioTenant::is_done);
+        if is_finished || at >= end + drain_timeout {
             return Ok((world, measure, starved));
         }
     }

@@ -48,15 +48,15 @@ pub fn compare_with_partitions(
     let shared: Vec<Vec<TenantJobTimes>> = world.tenants().map(|t| t.jobs().to_vec()).collect();
     let mut alone = Vec::new();
     for part in 0..parts {
-        let mut own = scenario.clone();
-        for agents in &mut own.agents {
+        let mut partition = scenario.clone();
+        for agents in &mut partition.agents {
             agents.count /= parts;
         }
-        for group in &mut own.frameworks {
+        for group in &mut partition.frameworks {
             group.count = 1;
             group.first = part + 1;
         }
-        let (world, _, _) = run_to_end(&own, seed, |_| {})?;
+        let (world, _, _) = run_to_end(&partition, seed, |_| {})?;
         alone.extend(
             world
                 .tenants()

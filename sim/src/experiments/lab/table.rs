@@ -100,15 +100,15 @@ fn starved(text: &mut String, report: &LabReport) {
 }
 
 fn roles(text: &mut String, report: &LabReport) {
-    let shown = report.roles.iter().take(ROLES_SHOWN);
-    let width = shown.clone().map(|r| r.name.len()).max();
+    let listed = report.roles.iter().take(ROLES_SHOWN);
+    let width = listed.clone().map(|r| r.name.len()).max();
     let width = width.unwrap_or(0).max(10);
     let _ = writeln!(
         text,
         "\n{:<width$} {:>7} {:>11} {:>14} {:>8} {:>15}",
         "ROLES", "weight", "share mean", "while waiting", "peak", "offered unused"
     );
-    for role in shown {
+    for role in listed {
         let _ = writeln!(
             text,
             "{:<width$} {:>7} {:>11} {:>14} {:>8} {:>15}",
@@ -134,9 +134,9 @@ fn percent(part: f64) -> String {
     format!("{:.1} %", part * 100.0)
 }
 
-fn index(mean: Option<f64>, least: Option<f64>) -> String {
-    match (mean, least) {
-        (Some(mean), Some(least)) => format!("{mean:.3} (minimum {least:.3})"),
+fn index(mean: Option<f64>, min: Option<f64>) -> String {
+    match (mean, min) {
+        (Some(mean), Some(min)) => format!("{mean:.3} (minimum {min:.3})"),
         _ => "- (never two waiting at once)".to_owned(),
     }
 }

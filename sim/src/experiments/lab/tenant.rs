@@ -105,8 +105,8 @@ impl ScenarioTenant {
 
     /// Whether it would start a task on these resources, if it had them.
     pub(super) fn would_use(&self, resources: &Resources) -> bool {
-        let mut tried = self.waiting.iter().take(JOBS_TRIED);
-        resources.contains(&self.at_least) && tried.any(|job| resources.contains(&job.needs))
+        let mut candidates = self.waiting.iter().take(JOBS_TRIED);
+        resources.contains(&self.at_least) && candidates.any(|job| resources.contains(&job.needs))
     }
 
     /// Tasks that wait for an offer.

@@ -363,8 +363,8 @@ fn mean(values: &[f64]) -> f64 {
 /// The quantile of ascending values, or 0 for no values.
 pub(crate) fn quantile(ascending: &[f64], part: f64) -> f64 {
     let last = ascending.len().saturating_sub(1);
-    let place = count(size(last) * part).min(last);
-    ascending.get(place).copied().unwrap_or(0.0)
+    let index = count(size(last) * part).min(last);
+    ascending.get(index).copied().unwrap_or(0.0)
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub(super) fn svg(report: &SharingReport) -> String {
 }
 
 /// The distribution of ascending times, in the panel of this row.
-fn durations(svg: &mut String, row: f64, what: &str, configurations: [(&[f64], &str); 2]) {
+fn durations(svg: &mut String, row: f64, label: &str, configurations: [(&[f64], &str); 2]) {
     let longest = configurations
         .iter()
         .filter_map(|(times, _)| times.last().copied())
@@ -56,7 +56,7 @@ fn durations(svg: &mut String, row: f64, what: &str, configurations: [(&[f64], &
         x_max: (longest / step).ceil() * step,
         y_max: 100.0,
     };
-    let title = format!("{what} done within this time after submission");
+    let title = format!("{label} done within this time after submission");
     panel.axes(svg, &title, "s", (step, 25.0));
     for (times, colour) in configurations {
         let n = size(times.len()).max(1.0);

@@ -173,13 +173,13 @@ fn find<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords
     }
     let service = name.strip_prefix("tasks.").filter(|_| is_built_in(&name));
     let service = service.unwrap_or(&name).to_owned();
-    let is_parent = table.parents.has(&name) && is_own(table, &name);
+    let is_parent = table.parents.contains(&name) && is_own(table, &name);
     let exists = !found.addresses.is_empty()
         || is_parent
         || table.zones().contains(&name)
-        || table.by_name.has(&name)
+        || table.by_name.contains(&name)
         || table.records.contains_key(&name)
-        || table.services_by_name.has(&service);
+        || table.services_by_name.contains(&service);
     exists.then_some(found)
 }
 

@@ -201,11 +201,11 @@ async fn resolve(hosts: &[String]) -> BTreeSet<Ipv4Addr> {
 /// The first response of one of the host's name servers.
 async fn forward(query: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
     let mut servers = Resolver::servers_of_this_machine().into_iter();
-    let mut asked = FuturesUnordered::new();
+    let mut pending_queries = FuturesUnordered::new();
     loop {
         let next = servers.next().map(|server| SocketAddr::new(server, 53));
-        asked.extend(next.map(|server| ask(server, query, protocol)));
-        if let Ok(finished) = timeout(HEAD_START, asked.next()).await
+        pending_queries.extend(next.map(|server| ask(server, query, protocol)));
+        if let Ok(finished) = timeout(HEAD_START, pending_queries.next()).await
             && let Ok(response) = finished?
         {
             return Some(response);

@@ -103,7 +103,7 @@ impl DnsDataSource for PersistedDnsSource {
 pub fn standby_main(directory: &Path) -> io::Result<()> {
     let udp = UdpSocket::from(io::stdout().as_fd().try_clone_to_owned()?);
     let tcp = TcpListener::from(io::stderr().as_fd().try_clone_to_owned()?);
-    let SocketAddr::V4(own) = udp.local_addr()? else {
+    let SocketAddr::V4(local_address) = udp.local_addr()? else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     io::copy(&mut io::stdin(), &mut io::sink())?;
@@ -114,7 +114,8 @@ pub fn standby_main(directory: &Path) -> io::Result<()> {
     let names = AgentNetworkNames::of(directory);
     let is_needed = || {
         let named = std::fs::read_to_string(directory.join(FILE));
-        named.is_ok_and(|named| named == own.to_string()) && kernel::has_link(names.agent())
+        named.is_ok_and(|named| named == local_address.to_string())
+            && kernel::has_link(names.agent())
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(async {
@@ -125,6 +126,6 @@ pub fn standby_main(directory: &Path) -> io::Result<()> {
         // Let in-flight queries finish.
         tokio::time::sleep(CHECK_INTERVAL).await;
         // A client that keeps its socket would otherwise stay with this port.
-        Ok(Netfilter::default().forget_flows(*own.ip(), Some(own.port()))?)
+        Ok(Netfilter::default().forget_flows(*local_address.ip(), Some(local_address.port()))?)
     })
 }

@@ -27,17 +27,17 @@ pub(super) struct CreateOptions {
 pub(super) fn open_or_create(
     volume: BorrowedFd<'_>,
     path: &Path,
-    missing: CreateOptions,
+    create_options: CreateOptions,
 ) -> io::Result<OwnedFd> {
-    let mut opened = open(volume, Path::new("."))?;
-    let mut so_far = PathBuf::new();
+    let mut opened = open_beneath(volume, Path::new("."))?;
+    let mut prefix = PathBuf::new();
     for name in path {
-        so_far.push(name);
-        let found = match open(volume, &so_far) {
+        prefix.push(name);
+        let found = match open_beneath(volume, &prefix) {
             Err(Errno::NOENT) => {
-                let is_directory = missing.is_directory || so_far != path;
-                match create(opened.as_fd(), name.as_ref(), is_directory, missing) {
-                    Ok(()) | Err(Errno::EXIST) => open(volume, &so_far),
+                let is_directory = create_options.is_directory || prefix != path;
+                match create(opened.as_fd(), name.as_ref(), is_directory, create_options) {
+                    Ok(()) | Err(Errno::EXIST) => open_beneath(volume, &prefix),
                     Err(error) => Err(error),
                 }
             }
@@ -45,38 +45,38 @@ pub(super) fn open_or_create(
         };
         opened = found.map_err(|error| match error {
             Errno::XDEV => io::Error::other(format!(
-                "the symbolic link {so_far:?} leads out of the volume; remove it, or choose \
+                "the symbolic link {prefix:?} leads out of the volume; remove it, or choose \
                  another sub path"
             )),
-            other => io::Error::other(format!("{so_far:?}: {other}")),
+            other => io::Error::other(format!("{prefix:?}: {other}")),
         })?;
     }
     Ok(opened)
 }
 
-fn open(volume: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
+fn open_beneath(volume: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let attempts = (0..ATTEMPTS).map(|_| openat2(volume, path, flags, Mode::empty(), resolve));
-    let mut decided = attempts.filter(|opened| !matches!(opened, Err(Errno::AGAIN)));
-    decided.next().unwrap_or(Err(Errno::AGAIN))
+    let mut final_results = attempts.filter(|opened| !matches!(opened, Err(Errno::AGAIN)));
+    final_results.next().unwrap_or(Err(Errno::AGAIN))
 }
 
 fn create(
-    above: BorrowedFd<'_>,
+    parent: BorrowedFd<'_>,
     name: &Path,
     is_directory: bool,
-    missing: CreateOptions,
+    create_options: CreateOptions,
 ) -> Result<(), Errno> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let (flags, mode) = if is_directory {
-        mkdirat(above, name, Mode::from_raw_mode(missing.mode))?;
-        (flags | OFlags::DIRECTORY, missing.mode)
+        mkdirat(parent, name, Mode::from_raw_mode(create_options.mode))?;
+        (flags | OFlags::DIRECTORY, create_options.mode)
     } else {
         (flags | OFlags::CREATE | OFlags::EXCL, 0o644)
     };
-    let new = openat(above, name, flags, Mode::empty())?;
-    let VolumeFileOwner { uid, gid, .. } = missing.owner;
+    let new = openat(parent, name, flags, Mode::empty())?;
+    let VolumeFileOwner { uid, gid, .. } = create_options.owner;
     fchown(&new, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
     fchmod(&new, Mode::from_raw_mode(mode))
 }

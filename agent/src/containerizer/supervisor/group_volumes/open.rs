@@ -15,7 +15,7 @@ use super::super::rootless::is_rootless;
 use super::super::user::ContainerUser;
 use super::super::volume_owner::VolumeOwners;
 use super::beneath::{CreateOptions, open_or_create};
-use super::persistent::{self, Claimant};
+use super::persistent::{self, SharedVolumeUser};
 use super::{ExecutorVolumes, ExecutorVolumesState, VolumeFileOwner, lock, projection};
 use crate::core::ContainerLaunch;
 use crate::core::confinement::{ContainerVolume, MountSource};
@@ -26,17 +26,17 @@ use crate::core::shared::{SharedPart, SharedVolumeContents, SharedVolumeSet};
 pub(in super::super) struct OpenedSharedVolumes {
     /// One for each shared mount, in the order of the container's volumes. Each is a detached
     /// mount, or on an agent without root the file or directory itself.
-    pub(in super::super) trees: Vec<OwnedFd>,
+    pub(in super::super) mount_fds: Vec<OwnedFd>,
     /// The IPC namespace and the `/dev/shm` of the group.
     pub(in super::super) ipc: Option<[OwnedFd; 2]>,
 }
 
 /// The state for opening one container's volumes while its group is locked.
 struct SharedVolumeOpener<'a> {
-    group: &'a ExecutorVolumes,
+    executor_volumes: &'a ExecutorVolumes,
     state: &'a mut ExecutorVolumesState,
     owners: &'a VolumeOwners,
-    claimant: Claimant<'a>,
+    volume_user: SharedVolumeUser<'a>,
     task: &'a str,
     /// The directory for the task's copies of sub paths in `files` volumes, created on first use.
     snapshots: Option<PathBuf>,
@@ -63,23 +63,23 @@ impl ExecutorVolumes {
         if state.is_removed {
             return Err(VolumeProvisionError::ExecutorEnded);
         }
-        let root = root_of(user);
-        let owner = owner_of(user, &root, shared.fs_group)?;
+        let root_user = container_root_user(user);
+        let owner = volume_file_owner(user, &root_user, shared.fs_group)?;
         let failed = |error| VolumeProvisionError::PrepareShared { error };
-        let first = self.storage.owner(owner.uid).map_err(failed)?;
-        if first != owner.uid {
+        let volume_uid = self.storage.record_owner(owner.uid).map_err(failed)?;
+        if volume_uid != owner.uid {
             return Err(VolumeProvisionError::DifferentHostUser {
-                owner_uid: first,
+                owner_uid: volume_uid,
                 task_uid: owner.uid,
             });
         }
-        let mut opening = SharedVolumeOpener {
-            group: self,
+        let mut opener = SharedVolumeOpener {
+            executor_volumes: self,
             state,
             owners,
-            claimant: Claimant {
+            volume_user: SharedVolumeUser {
                 container: &launch.container,
-                root: &root,
+                root_user: &root_user,
                 owner,
                 fs_group: shared.fs_group,
             },
@@ -90,25 +90,25 @@ impl ExecutorVolumes {
         let mut opened = OpenedSharedVolumes::default();
         for (index, volume) in volumes.iter().enumerate() {
             if let Some(MountSource::Shared(part)) = &volume.source {
-                let source = opening.source(part, index, shared).map_err(|error| {
+                let source = opener.open_source(part, index, shared).map_err(|error| {
                     VolumeProvisionError::MountShared {
                         name: part.volume.clone(),
                         error,
                     }
                 })?;
-                opened.trees.push(source);
+                opened.mount_fds.push(source);
             }
         }
         {
-            let _files = lock(&self.replaced);
-            make_mount_points(volumes, &opened.trees, working_dir, owner);
+            let _guard = lock(&self.last_replacements);
+            make_mount_points(volumes, &opened.mount_fds, working_dir, owner);
         }
         if !is_rootless() {
-            let trees = opened.trees.iter().map(detach);
-            opened.trees = trees.collect::<Result<_, _>>().map_err(failed)?;
+            let mount_fds = opened.mount_fds.iter().map(detached_mount);
+            opened.mount_fds = mount_fds.collect::<Result<_, _>>().map_err(failed)?;
         }
         if launch.confinement.shares_ipc {
-            opened.ipc = opening.ipc().map_err(failed)?;
+            opened.ipc = opener.open_ipc().map_err(failed)?;
         }
         Ok(opened)
     }
@@ -116,25 +116,29 @@ impl ExecutorVolumes {
 
 impl SharedVolumeOpener<'_> {
     /// The file or directory to mount as the container's volume number `index`.
-    fn source(
+    fn open_source(
         &mut self,
         part: &SharedPart,
         index: usize,
         shared: &SharedVolumeSet,
     ) -> io::Result<OwnedFd> {
-        let (storage, owner, name) = (&self.group.storage, self.claimant.owner, &part.volume);
+        let (storage, owner, name) = (
+            &self.executor_volumes.storage,
+            self.volume_user.owner,
+            &part.volume,
+        );
         let volume = match shared.volumes.get(name).ok_or(io::ErrorKind::NotFound)? {
             SharedVolumeContents::Disk => storage.directory(name, owner)?,
             SharedVolumeContents::Memory(bytes) => storage.tmpfs(name, *bytes, owner)?,
             SharedVolumeContents::Persistent(path) => {
                 if !self.state.claimed.contains(path) {
-                    persistent::claim(path.as_ref(), self.owners, self.claimant)?;
+                    persistent::claim(path.as_ref(), self.owners, self.volume_user)?;
                     self.state.claimed.insert(path.clone());
                 }
                 path.into()
             }
             SharedVolumeContents::Files(files) => {
-                let _files = lock(&self.group.replaced);
+                let _guard = lock(&self.executor_volumes.last_replacements);
                 let volume = storage.files()?.join(name);
                 projection::ensure(&volume, files, owner)?;
                 if part.sub_path.is_empty() {
@@ -149,23 +153,30 @@ impl SharedVolumeOpener<'_> {
                 return open_path(&copy);
             }
         };
-        let missing = CreateOptions {
+        let create_options = CreateOptions {
             is_directory: true,
             mode: fs::metadata(&volume)?.mode() & 0o3777,
             owner,
         };
-        open_or_create(open_path(&volume)?.as_fd(), part.sub_path.as_ref(), missing)
+        open_or_create(
+            open_path(&volume)?.as_fd(),
+            part.sub_path.as_ref(),
+            create_options,
+        )
     }
 
     /// Opens the group's IPC namespace and `/dev/shm`. Returns `None` on an agent without root,
     /// where a single task uses its own namespace.
-    fn ipc(&mut self) -> io::Result<Option<[OwnedFd; 2]>> {
+    fn open_ipc(&mut self) -> io::Result<Option<[OwnedFd; 2]>> {
         if !is_rootless() {
-            let shm = open_path(&self.group.storage.shm(self.claimant.owner)?)?;
-            return Ok(Some([self.group.storage.ipc()?, detach(&shm)?]));
+            let shm = open_path(&self.executor_volumes.storage.shm(self.volume_user.owner)?)?;
+            return Ok(Some([
+                self.executor_volumes.storage.ipc()?,
+                detached_mount(&shm)?,
+            ]));
         }
-        let only = (self.state.ipc_task).get_or_insert_with(|| self.task.to_owned());
-        if only == self.task {
+        let ipc_task = (self.state.ipc_task).get_or_insert_with(|| self.task.to_owned());
+        if ipc_task == self.task {
             return Ok(None);
         }
         Err(io::Error::other(
@@ -182,7 +193,7 @@ fn open_path(path: &Path) -> io::Result<OwnedFd> {
 
 /// A detached copy of the mount. Its propagation is private; otherwise mounts made below it in the
 /// container would appear on the host.
-fn detach(source: &OwnedFd) -> io::Result<OwnedFd> {
+fn detached_mount(source: &OwnedFd) -> io::Result<OwnedFd> {
     let tree = sys::clone_tree(source.as_fd())?;
     sys::stop_propagation(tree.as_fd())?;
     Ok(tree)
@@ -190,14 +201,14 @@ fn detach(source: &OwnedFd) -> io::Result<OwnedFd> {
 
 /// The root user of a container whose main user is `user`, or `user` itself without an image. It is
 /// the same for all tasks of a group.
-fn root_of(user: &ContainerUser) -> ContainerUser {
+fn container_root_user(user: &ContainerUser) -> ContainerUser {
     if !user.has_image {
         return user.clone();
     }
-    let of_root = |mapping| IdMapping { main: 0, ..mapping };
+    let with_main_root = |mapping| IdMapping { main: 0, ..mapping };
     let id_map = user.id_map.clone().map(|id_map| IdMap {
-        uids: of_root(id_map.uids),
-        gids: of_root(id_map.gids),
+        uids: with_main_root(id_map.uids),
+        gids: with_main_root(id_map.gids),
         ..id_map
     });
     let (uid, gid, groups) = (0, 0, Vec::new());
@@ -206,20 +217,20 @@ fn root_of(user: &ContainerUser) -> ContainerUser {
 
 /// The host ids for new files in the volumes: those of the container's root user, with the group
 /// replaced by `fs_group` if the agent runs as root.
-fn owner_of(
+fn volume_file_owner(
     user: &ContainerUser,
-    root: &ContainerUser,
+    root_user: &ContainerUser,
     fs_group: Option<u32>,
 ) -> Result<VolumeFileOwner, VolumeProvisionError> {
-    let (uid, gid) = match root.on_host() {
+    let (uid, gid) = match root_user.host_credentials() {
         Some((uid, gid, _)) => (uid, gid),
         None => (geteuid().as_raw(), getegid().as_raw()),
     };
     // Without root, a container has one user, who owns everything.
     let fs_gid = match (fs_group.filter(|_| !is_rootless()), &user.id_map) {
-        (Some(inside), Some(id_map)) => {
-            let unmapped = VolumeProvisionError::UnmappedFsGroup { gid: inside };
-            Some(id_map.gids.host_id(inside).ok_or(unmapped)?)
+        (Some(container_gid), Some(id_map)) => {
+            let unmapped = VolumeProvisionError::UnmappedFsGroup { gid: container_gid };
+            Some(id_map.gids.host_id(container_gid).ok_or(unmapped)?)
         }
         (on_host, _) => on_host,
     };
@@ -249,7 +260,7 @@ fn make_mount_points(
     owner: VolumeFileOwner,
 ) {
     let is_directory = |source: &OwnedFd| {
-        rustix::fs::fstat(source).is_ok_and(|found| found.st_mode & libc::S_IFMT == libc::S_IFDIR)
+        rustix::fs::fstat(source).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFDIR)
     };
     let mut sources = sources.iter();
     let mut mounts = Vec::with_capacity(volumes.len());
@@ -273,24 +284,27 @@ fn make_mount_points(
         }
         mounts.push(mount);
     }
-    let wanted = mounts.iter().map(|mount| (mount.path, mount.is_directory));
+    let to_create = mounts.iter().map(|mount| (mount.path, mount.is_directory));
     let is_no_mount = |path: &&Path| mounts.iter().all(|mount| mount.path != *path);
     let working_dir = working_dir.map(Path::new).filter(is_no_mount);
-    for (path, is_directory) in wanted.chain(working_dir.map(|path| (path, true))) {
-        let around = mounts.iter().filter_map(|mount| {
-            let inside = path.strip_prefix(mount.path).ok();
-            Some((inside.filter(|_| path != mount.path)?, mount.shared_source))
+    for (path, is_directory) in to_create.chain(working_dir.map(|path| (path, true))) {
+        let enclosing = mounts.iter().filter_map(|mount| {
+            let relative_path = path.strip_prefix(mount.path).ok();
+            Some((
+                relative_path.filter(|_| path != mount.path)?,
+                mount.shared_source,
+            ))
         });
-        let nearest = around.min_by_key(|(inside, _)| inside.components().count());
-        if let Some((inside, Some(source))) = nearest {
-            let missing = CreateOptions {
+        let nearest = enclosing.min_by_key(|(relative_path, _)| relative_path.components().count());
+        if let Some((relative_path, Some(source))) = nearest {
+            let create_options = CreateOptions {
                 is_directory,
                 mode: 0o755,
                 owner,
             };
             // Errors are ignored, because a symlink may lead to a path that exists only in the
             // container. If the path is missing there too, the init reports the failure.
-            let _ = open_or_create(source.as_fd(), inside, missing);
+            let _ = open_or_create(source.as_fd(), relative_path, create_options);
         }
     }
 }

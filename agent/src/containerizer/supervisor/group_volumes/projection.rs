@@ -36,8 +36,8 @@ pub(super) fn ensure(
     if !volume.exists() {
         write(volume, files, owner.is_fs_group)?;
     }
-    let top = fs::metadata(volume)?;
-    if (top.uid(), top.gid()) == (owner.uid, owner.gid) {
+    let metadata = fs::metadata(volume)?;
+    if (metadata.uid(), metadata.gid()) == (owner.uid, owner.gid) {
         return Ok(());
     }
     // The volume's own directory comes last, so that an interrupted change is repeated.
@@ -65,8 +65,8 @@ fn replace(volume: &Path, files: &VolumeFileSet, group_reads: bool) -> io::Resul
     let current = fs::read_link(volume.join(DATA)).ok();
     let number = current.and_then(|name| name.to_str()?.strip_prefix("..")?.parse::<u64>().ok());
     let generation = format!("..{}", number.unwrap_or(0) + 1);
-    let top = fs::metadata(volume)?;
-    let owner = (top.uid(), top.gid());
+    let metadata = fs::metadata(volume)?;
+    let owner = (metadata.uid(), metadata.gid());
     // A replacement that was interrupted may have left it.
     remove_all(&volume.join(&generation))?;
     make_directory(&volume.join(&generation), owner)?;
@@ -138,11 +138,11 @@ pub(super) fn snapshot(
 
 /// The total size of all volumes in a directory, except for one.
 pub(super) fn size_of_others(
-    all: &Path,
+    files_directory: &Path,
     except: &str,
 ) -> Result<VolumeFilesSize, VolumeFilesReplaceError> {
     let mut size = VolumeFilesSize::default();
-    for volume in directories_in(all) {
+    for volume in directories_in(files_directory) {
         if volume.ends_with(except) || volume.extension().is_some() {
             continue;
         }
@@ -158,12 +158,12 @@ pub(super) fn size_of_others(
 
 /// Visits the files below a directory, which may be missing.
 fn each_file(top: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
-    let mut open = Vec::from_iter(top.is_dir().then(|| top.to_owned()));
-    while let Some(directory) = open.pop() {
+    let mut pending = Vec::from_iter(top.is_dir().then(|| top.to_owned()));
+    while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
             match entry.file_type()?.is_dir() {
-                true => open.push(entry.path()),
+                true => pending.push(entry.path()),
                 false => visit(&entry.path())?,
             }
         }

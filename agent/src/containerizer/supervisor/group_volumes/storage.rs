@@ -24,29 +24,32 @@ const SHM_BYTES: u64 = 64 << 20;
 
 #[derive(Debug)]
 pub(super) struct GroupVolumeStorage {
-    top: PathBuf,
+    run_directory: PathBuf,
     /// A tmpfs, or on an agent without root a directory in the host's.
     memory: PathBuf,
 }
 
 impl GroupVolumeStorage {
     pub(super) fn new(groups: &Path, run: &str) -> Self {
-        let top = groups.join(run);
+        let run_directory = groups.join(run);
         let memory = match is_rootless() {
             true => format!("/dev/shm/allotment-{run}").into(),
-            false => top.join("memory"),
+            false => run_directory.join("memory"),
         };
-        Self { top, memory }
+        Self {
+            run_directory,
+            memory,
+        }
     }
 
     /// Records the host uid of the first task, and returns the recorded one.
-    pub(super) fn owner(&self, uid: u32) -> io::Result<u32> {
-        let path = self.top.join("owner");
+    pub(super) fn record_owner(&self, uid: u32) -> io::Result<u32> {
+        let path = self.run_directory.join("owner");
         let recorded = fs::read_to_string(&path).ok();
         if let Some(recorded) = recorded.and_then(|text| text.parse().ok()) {
             return Ok(recorded);
         }
-        make_private(&self.top)?;
+        make_private(&self.run_directory)?;
         fs::write(path, uid.to_string()).map(|()| uid)
     }
 
@@ -64,27 +67,28 @@ impl GroupVolumeStorage {
     }
 
     fn memory(&self) -> io::Result<&Path> {
-        // `top` comes first, because it tells the next agent that there is something to remove.
-        make_private(&self.top)?;
+        // `run_directory` comes first, because it tells the next agent that there is something to
+        // remove.
+        make_private(&self.run_directory)?;
         make_private(&self.memory)?;
         if !is_rootless() {
             mount_tmpfs(&self.memory, FILES_BYTES, "mode=700")?;
         } else if fs::symlink_metadata(&self.memory)?.uid() != geteuid().as_raw() {
-            let why = format!("{} belongs to another user", self.memory.display());
-            return Err(io::Error::other(why));
+            let reason = format!("{} belongs to another user", self.memory.display());
+            return Err(io::Error::other(reason));
         }
         Ok(&self.memory)
     }
 
     /// An empty volume on disk.
     pub(super) fn directory(&self, name: &str, owner: VolumeFileOwner) -> io::Result<PathBuf> {
-        let volume = self.top.join("empty").join(name);
+        let volume = self.run_directory.join("empty").join(name);
         if !volume.exists() {
             // No volume's name has a dot.
             let draft = volume.with_extension("new");
             make_private(&draft)?;
             chown(&draft, Some(owner.uid), Some(owner.gid))?;
-            permissions::set_mode(&draft, owner.open_mode())?;
+            permissions::set_mode(&draft, owner.world_writable_mode())?;
             fs::rename(draft, &volume)?;
         }
         Ok(volume)
@@ -103,19 +107,19 @@ impl GroupVolumeStorage {
                  choose another agent",
             ));
         }
-        let volume = self.top.join("empty").join(name);
-        open_tmpfs(&volume, bytes, owner).map(|()| volume)
+        let volume = self.run_directory.join("empty").join(name);
+        mount_writable_tmpfs(&volume, bytes, owner).map(|()| volume)
     }
 
     /// The `/dev/shm` of the tasks.
     pub(super) fn shm(&self, owner: VolumeFileOwner) -> io::Result<PathBuf> {
-        let shm = self.top.join("shm");
-        open_tmpfs(&shm, SHM_BYTES, owner).map(|()| shm)
+        let shm = self.run_directory.join("shm");
+        mount_writable_tmpfs(&shm, SHM_BYTES, owner).map(|()| shm)
     }
 
     /// The IPC namespace of the tasks. A bind mount keeps it while none of them runs.
     pub(super) fn ipc(&self) -> io::Result<OwnedFd> {
-        let path = self.top.join("ipc");
+        let path = self.run_directory.join("ipc");
         if !path.exists() {
             File::create(&path)?;
         }
@@ -123,8 +127,8 @@ impl GroupVolumeStorage {
             // The thread that enters the new namespace ends here, so no other work runs in it.
             let create = || -> io::Result<()> {
                 unshare(CloneFlags::CLONE_NEWIPC)?;
-                let (own, none) = (Some("/proc/thread-self/ns/ipc"), None::<&str>);
-                Ok(mount(own, &path, none, MsFlags::MS_BIND, none)?)
+                let (namespace_path, none) = (Some("/proc/thread-self/ns/ipc"), None::<&str>);
+                Ok(mount(namespace_path, &path, none, MsFlags::MS_BIND, none)?)
             };
             std::thread::scope(|scope| {
                 let thread = std::thread::Builder::new().spawn_scoped(scope, create)?;
@@ -138,9 +142,9 @@ impl GroupVolumeStorage {
         if is_rootless() {
             remove_all(&self.memory)?;
         }
-        let empty = permissions::directories_in(&self.top.join("empty"));
-        let own = ["memory", "shm", "ipc"].map(|name| self.top.join(name));
-        for path in empty.iter().chain(&own) {
+        let empty = permissions::directories_in(&self.run_directory.join("empty"));
+        let group_mounts = ["memory", "shm", "ipc"].map(|name| self.run_directory.join(name));
+        for path in empty.iter().chain(&group_mounts) {
             if is_mount_point(path).unwrap_or(false) {
                 // A directory on btrfs may have another device without being a mount point.
                 match umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
@@ -149,7 +153,7 @@ impl GroupVolumeStorage {
                 }
             }
         }
-        remove_all(&self.top)
+        remove_all(&self.run_directory)
     }
 }
 
@@ -161,19 +165,19 @@ fn make_private(directory: &Path) -> io::Result<()> {
 /// Whether something is mounted at `path`. For a file, the file system types are compared, because
 /// on an overlay a file and its directory may have different devices.
 fn is_mount_point(path: &Path) -> io::Result<bool> {
-    let above = path.parent().ok_or(ErrorKind::InvalidInput)?;
-    let found = fs::symlink_metadata(path)?;
-    if found.is_dir() {
-        return Ok(found.dev() != fs::metadata(above)?.dev());
+    let parent = path.parent().ok_or(ErrorKind::InvalidInput)?;
+    let metadata = fs::symlink_metadata(path)?;
+    if metadata.is_dir() {
+        return Ok(metadata.dev() != fs::metadata(parent)?.dev());
     }
-    Ok(rustix::fs::statfs(path)?.f_type != rustix::fs::statfs(above)?.f_type)
+    Ok(rustix::fs::statfs(path)?.f_type != rustix::fs::statfs(parent)?.f_type)
 }
 
 /// Mounts a tmpfs that every user can write to.
-fn open_tmpfs(path: &Path, bytes: u64, owner: VolumeFileOwner) -> io::Result<()> {
+fn mount_writable_tmpfs(path: &Path, bytes: u64, owner: VolumeFileOwner) -> io::Result<()> {
     const STICKY: u32 = 0o1000;
     make_private(path)?;
-    let (VolumeFileOwner { uid, gid, .. }, mode) = (owner, owner.open_mode() | STICKY);
+    let (VolumeFileOwner { uid, gid, .. }, mode) = (owner, owner.world_writable_mode() | STICKY);
     mount_tmpfs(path, bytes, &format!("mode={mode:o},uid={uid},gid={gid}"))
 }
 

@@ -22,16 +22,16 @@ pub(in super::super) const LOST_AND_FOUND: &str = "lost+found";
 pub(crate) fn make_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
     // Keep the seal: a move seals its destination before the volume is created.
     delete_files(work_dir, directory)?;
-    prepare(work_dir, &work_dir.join(directory))
+    ensure_volume(work_dir, &work_dir.join(directory))
 }
 
 /// Ensures that a volume's directory and marker exist, even after a crash.
-pub(in super::super) fn prepare(work_dir: &Path, volume: &Path) -> io::Result<()> {
+pub(in super::super) fn ensure_volume(work_dir: &Path, volume: &Path) -> io::Result<()> {
     if !is_mount_root(volume) {
         volume.parent().map(permissions::make_private).transpose()?;
         return fs::create_dir_all(volume);
     }
-    let marker = marker(work_dir, volume);
+    let marker = in_use_marker(work_dir, volume);
     if !marker.exists() {
         marker.parent().map(fs::create_dir_all).transpose()?;
         fs::File::create(marker)?.sync_all()?;
@@ -43,15 +43,15 @@ pub(in super::super) fn prepare(work_dir: &Path, volume: &Path) -> io::Result<()
 /// that name never sees its files even if the deletion fails.
 pub(crate) fn destroy_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
     delete_files(work_dir, directory)?;
-    volume_seal::forget(work_dir, &work_dir.join(directory))
+    volume_seal::delete_seal(work_dir, &work_dir.join(directory))
 }
 
 fn delete_files(work_dir: &Path, directory: &str) -> io::Result<()> {
     let volume = work_dir.join(directory);
-    volume_owner::forget(work_dir, &volume)?;
+    volume_owner::delete_record(work_dir, &volume)?;
     if is_mount_root(&volume) {
-        reset(&volume)?;
-        return match fs::remove_file(marker(work_dir, &volume)) {
+        reset_mount_root(&volume)?;
+        return match fs::remove_file(in_use_marker(work_dir, &volume)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             other => other,
         };
@@ -71,19 +71,19 @@ fn delete_files(work_dir: &Path, directory: &str) -> io::Result<()> {
 
 /// Whether the root of a MOUNT disk has files that no volume of this agent put there.
 pub(crate) fn has_foreign_files(work_dir: &Path, root: &Path) -> io::Result<bool> {
-    if marker(work_dir, root).exists() {
+    if in_use_marker(work_dir, root).exists() {
         return Ok(false);
     }
     let mut entries = fs::read_dir(root)?.flatten();
     Ok(entries.any(|entry| entry.file_name() != LOST_AND_FOUND))
 }
 
-fn marker(work_dir: &Path, root: &Path) -> PathBuf {
+fn in_use_marker(work_dir: &Path, root: &Path) -> PathBuf {
     volume_owner::disk_records(work_dir, root).join("in-use")
 }
 
 /// Resets the owner and permissions of a MOUNT disk's root, and empties it.
-fn reset(root: &Path) -> io::Result<()> {
+fn reset_mount_root(root: &Path) -> io::Result<()> {
     let (uid, gid) = (geteuid(), getegid());
     let take_ownership = |directory: &Path| {
         std::os::unix::fs::chown(directory, Some(uid.as_raw()), Some(gid.as_raw()))?;
@@ -100,7 +100,7 @@ fn reset(root: &Path) -> io::Result<()> {
         if entry.file_name() != LOST_AND_FOUND || !entry.file_type()?.is_dir() {
             remove(&entry)?;
         } else if take_ownership(&entry.path()).is_ok() {
-            fs::read_dir(entry.path())?.try_for_each(|found| remove(&found?))?;
+            fs::read_dir(entry.path())?.try_for_each(|child| remove(&child?))?;
         }
     }
     Ok(())

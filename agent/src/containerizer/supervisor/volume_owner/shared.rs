@@ -20,7 +20,7 @@ use super::super::permissions::{
     self, ACL, ACL_LEN_MAX, AclEntry, DEFAULT_ACL, GROUP, MASK, OTHER, OWNER, USER,
 };
 use super::super::user::ContainerUser;
-use super::{VolumeUse, is_unused, read, record_path, walk, write};
+use super::{VolumeUse, is_unused, read_record, record_path, walk, write_record};
 use crate::core::ContainerId;
 
 /// The record of a shared volume. It takes the place of an unshared volume's.
@@ -33,18 +33,18 @@ struct SharedVolumeMembers {
 }
 
 /// Gives a user access. Returns `false` if the file system has no ACLs.
-pub(super) fn join(
+pub(super) fn add_user(
     work_dir: &Path,
-    used: &VolumeUse,
+    volume_use: &VolumeUse,
     container: &ContainerId,
     user: &ContainerUser,
 ) -> io::Result<bool> {
-    let volume = &used.volume;
+    let volume = &volume_use.volume;
     if getxattr(volume, ACL, &mut [0; ACL_LEN_MAX][..]) == Err(Errno::NOTSUP) {
         return Ok(false);
     }
     let Some((uid, gid)) = user
-        .on_host()
+        .host_credentials()
         .map(|(uid, gid, _)| (uid, gid))
         .or_else(|| geteuid().is_root().then(|| (0, getegid().as_raw())))
     else {
@@ -52,11 +52,11 @@ pub(super) fn join(
         return Ok(true);
     };
     let path = record_path(work_dir, volume);
-    let before: Option<SharedVolumeMembers> = read(&path);
+    let before: Option<SharedVolumeMembers> = read_record(&path);
     let mut members = match before.clone() {
         Some(members) => members,
         None => {
-            if is_unused(volume) && !used.read_only {
+            if is_unused(volume) && !volume_use.read_only {
                 std::os::unix::fs::chown(volume, Some(uid), Some(gid))?;
             }
             SharedVolumeMembers {
@@ -65,26 +65,30 @@ pub(super) fn join(
             }
         }
     };
-    *members.users.entry(uid).or_default() |= !used.read_only;
-    members.linked.extend(used.is_linked.then_some((uid, gid)));
+    *members.users.entry(uid).or_default() |= !volume_use.read_only;
+    members
+        .linked
+        .extend(volume_use.is_linked.then_some((uid, gid)));
     let is_new = before.as_ref().is_none_or(|old| old.users != members.users);
     if is_new && members.users.len() > 1 {
-        walk(volume, |file, found| grant(file, found, &members.users))?;
+        walk(volume, |file, stat| {
+            grant_acl_entries(file, stat, &members.users)
+        })?;
     }
     if before.as_ref() != Some(&members) {
-        write(&path, &members, container)?;
+        write_record(&path, &members, container)?;
     }
     Ok(true)
 }
 
 /// Closes a volume to all but its users, if it is a shared one with several. Mode 0700 would
 /// disable their ACL entries.
-pub(super) fn close(work_dir: &Path, volume: &Path) -> io::Result<bool> {
-    let members: Option<SharedVolumeMembers> = read(&record_path(work_dir, volume));
+pub(super) fn restrict_to_members(work_dir: &Path, volume: &Path) -> io::Result<bool> {
+    let members: Option<SharedVolumeMembers> = read_record(&record_path(work_dir, volume));
     if members.is_none_or(|members| members.users.len() < 2) {
         return Ok(false);
     }
-    let mut entries = entries(volume, ACL, fs::metadata(volume)?.mode())?;
+    let mut entries = acl_entries(volume, ACL, fs::metadata(volume)?.mode())?;
     for (tag, permissions, _) in &mut entries {
         if [GROUP, OTHER].contains(tag) {
             *permissions = 0;
@@ -100,11 +104,11 @@ pub(in super::super) fn linked_users(
     work_dir: &Path,
     volume: &Path,
 ) -> Option<BTreeSet<(u32, u32)>> {
-    read::<SharedVolumeMembers>(&record_path(work_dir, volume)).map(|members| members.linked)
+    read_record::<SharedVolumeMembers>(&record_path(work_dir, volume)).map(|members| members.linked)
 }
 
-fn grant(file: &OwnedFd, found: &Stat, users: &BTreeMap<u32, bool>) -> io::Result<()> {
-    let names: &[&str] = match FileType::from_raw_mode(found.st_mode) {
+fn grant_acl_entries(file: &OwnedFd, stat: &Stat, users: &BTreeMap<u32, bool>) -> io::Result<()> {
+    let names: &[&str] = match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => &[ACL, DEFAULT_ACL],
         FileType::Symlink => &[],
         _ => &[ACL],
@@ -112,12 +116,16 @@ fn grant(file: &OwnedFd, found: &Stat, users: &BTreeMap<u32, bool>) -> io::Resul
     // Attributes cannot be set through an `O_PATH` descriptor itself.
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     for name in names {
-        let mut entries = entries(path.as_ref(), name, found.st_mode)?;
+        let mut entries = acl_entries(path.as_ref(), name, stat.st_mode)?;
         entries.retain(|(tag, _, id)| *tag != MASK && (*tag != USER || !users.contains_key(id)));
         // Each writer can do what the owner can.
-        let owners = bits(found.st_mode, 6);
+        let owner_bits = permission_bits(stat.st_mode, 6);
         for (uid, writes) in users {
-            entries.push((USER, if *writes { owners } else { owners & 5 }, *uid));
+            entries.push((
+                USER,
+                if *writes { owner_bits } else { owner_bits & 5 },
+                *uid,
+            ));
         }
         let masked = entries
             .iter()
@@ -132,20 +140,20 @@ fn grant(file: &OwnedFd, found: &Stat, users: &BTreeMap<u32, bool>) -> io::Resul
 }
 
 /// The entries of an ACL, or those equivalent to the file's mode.
-fn entries(path: &Path, name: &str, mode: u32) -> io::Result<Vec<AclEntry>> {
+fn acl_entries(path: &Path, name: &str, mode: u32) -> io::Result<Vec<AclEntry>> {
     let mut buffer = [0; ACL_LEN_MAX];
     match getxattr(path, name, &mut buffer[..]) {
         Ok(len) => Ok(permissions::decode_acl(buffer.get(..len).unwrap_or_default()).collect()),
         Err(Errno::NODATA) => {
             let classes = [(OWNER, 6), (GROUP, 3), (OTHER, 0)].into_iter();
             Ok(classes
-                .map(|(tag, shift)| (tag, bits(mode, shift), u32::MAX))
+                .map(|(tag, shift)| (tag, permission_bits(mode, shift), u32::MAX))
                 .collect())
         }
         Err(error) => Err(error.into()),
     }
 }
 
-fn bits(mode: u32, shift: u32) -> u16 {
+fn permission_bits(mode: u32, shift: u32) -> u16 {
     u16::try_from((mode >> shift) & 7).unwrap_or(0)
 }

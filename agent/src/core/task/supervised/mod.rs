@@ -48,7 +48,7 @@ pub(super) struct LifecycleState {
     /// The task is being stopped, but its signal waits for `pre_stop` or for other tasks.
     is_signal_pending: bool,
     /// The step that the launch is waiting for, such as a pull.
-    waits_for: Option<String>,
+    waiting_reason: Option<String>,
     is_unreported: bool,
     first_update_at: Option<Timestamp>,
     /// The task died with the machine or with an earlier agent, as did the rest of its group.
@@ -63,7 +63,8 @@ impl AgentTask {
         };
         let has_network = self.info.container.as_deref().is_some_and(|container| {
             let options = docker::options(container).unwrap_or_default();
-            ContainerNetworkSpec::of(container, &options).is_ok_and(|network| network.own.is_some())
+            ContainerNetworkSpec::from_wire(container, &options)
+                .is_ok_and(|network| network.kind.is_some())
         });
         self.lifecycle = Some(Box::new(LifecycleState {
             spec,
@@ -75,7 +76,7 @@ impl AgentTask {
             n_attempts: 0,
             hook: None,
             is_signal_pending: false,
-            waits_for: None,
+            waiting_reason: None,
             is_unreported: true,
             first_update_at: Some(now + FIRST_UPDATE_DELAY),
             is_lost: false,
@@ -146,7 +147,9 @@ impl AgentTask {
     pub(in super::super) fn is_terminating(&self) -> bool {
         let is_killed = match self.phase {
             AgentTaskPhase::Starting { killed } => killed.is_some(),
-            AgentTaskPhase::Killing { why, .. } => why != super::TaskKillReason::ProbeFailed,
+            AgentTaskPhase::Killing { kill_reason, .. } => {
+                kill_reason != super::TaskKillReason::ProbeFailed
+            }
             AgentTaskPhase::Running { .. } | AgentTaskPhase::Hosted => false,
             AgentTaskPhase::Ended => true,
         };
@@ -182,8 +185,9 @@ impl AgentTask {
 
     /// The address of its group's network, if it runs there now.
     pub(in super::super) fn group_address(&self) -> Option<IpAddr> {
-        let is_there = self.lifecycle.as_ref()?.is_in_group_network && self.is_running();
-        self.address.filter(|_| is_there && !self.recovering)
+        let is_in_group_network = self.lifecycle.as_ref()?.is_in_group_network && self.is_running();
+        self.address
+            .filter(|_| is_in_group_network && !self.recovering)
     }
 
     pub(in super::super) fn learn_group_address(&mut self, address: IpAddr) {

@@ -32,7 +32,7 @@ impl PendingHook {
         Self { kind, state }
     }
 
-    const fn which(self) -> CheckKind {
+    const fn check_kind(self) -> CheckKind {
         match self.kind {
             Kind::PostStart => CheckKind::PostStart,
             Kind::PreStop => CheckKind::PreStop,
@@ -58,8 +58,11 @@ impl LifecycleState {
         }
     }
 
-    fn has_probe(&self, which: CheckKind) -> bool {
-        self.spec.probes.iter().any(|prober| prober.kind == which)
+    fn has_probe(&self, check_kind: CheckKind) -> bool {
+        self.spec
+            .probes
+            .iter()
+            .any(|prober| prober.kind == check_kind)
     }
 
     fn after_post_start(&mut self) {
@@ -79,8 +82,8 @@ impl LifecycleState {
         self.status.ready = Some(is_ready);
     }
 
-    fn note_failure(&mut self, which: CheckKind, why: &str) {
-        let subject = match which {
+    fn note_failure(&mut self, check_kind: CheckKind, reason: &str) {
+        let subject = match check_kind {
             CheckKind::Startup => "Startup probe",
             CheckKind::Liveness => "Liveness probe",
             CheckKind::Readiness => "Readiness probe",
@@ -88,7 +91,7 @@ impl LifecycleState {
             CheckKind::PreStop => "The pre_stop hook",
             CheckKind::Check | CheckKind::Health => "Check",
         };
-        let failure = Some(truncated(format!("{subject} failed: {why}")));
+        let failure = Some(truncated(format!("{subject} failed: {reason}")));
         self.is_unreported |= self.status.probe_failure != failure;
         self.status.probe_failure = failure;
     }
@@ -152,8 +155,8 @@ impl AgentTask {
         {
             let (action, timeout) = match (hook.kind, &self.phase) {
                 (Kind::PreStop, AgentTaskPhase::Killing { destroy_at, .. }) => {
-                    let left = destroy_at.unwrap_or(now).since(now);
-                    (lifecycle.spec.pre_stop.as_ref(), left)
+                    let remaining_grace = destroy_at.unwrap_or(now).since(now);
+                    (lifecycle.spec.pre_stop.as_ref(), remaining_grace)
                 }
                 _ => (lifecycle.spec.post_start.as_ref(), Duration::MAX),
             };
@@ -163,7 +166,7 @@ impl AgentTask {
                 }
                 (HookState::Due(_), Some(HookAction::Probe(probe))) => {
                     hook.state = HookState::Running;
-                    run(hook.which(), probe.clone(), timeout);
+                    run(hook.check_kind(), probe.clone(), timeout);
                 }
                 _ => {
                     lifecycle.finish_hook();
@@ -201,7 +204,7 @@ impl AgentTask {
     pub(in super::super) fn on_lifecycle_probed(
         &mut self,
         now: Timestamp,
-        (which, probed): (CheckKind, &CheckProbeResult),
+        (check_kind, result): (CheckKind, &CheckProbeResult),
         grace: Duration,
         effects: &mut Vec<AgentEffect>,
     ) {
@@ -209,76 +212,79 @@ impl AgentTask {
         let Some(lifecycle) = self.lifecycle.as_deref_mut() else {
             return;
         };
-        let stop_within = if lifecycle.hook.is_some_and(|hook| hook.which() == which) {
+        let stop_within = if lifecycle
+            .hook
+            .is_some_and(|hook| hook.check_kind() == check_kind)
+        {
             self.changed = true;
-            let is_explained = matches!(self.phase, AgentTaskPhase::Killing { why, .. } if why == TaskKillReason::ProbeFailed);
+            let keeps_failure = matches!(self.phase, AgentTaskPhase::Killing { kill_reason, .. } if kill_reason == TaskKillReason::ProbeFailed);
             lifecycle
-                .on_hook_done(now, (which, probed), is_explained)
+                .on_hook_done(now, (check_kind, result), keeps_failure)
                 .then_some(grace)
         } else if is_running {
-            lifecycle.on_probe_done(now, which, probed, grace)
+            lifecycle.on_probe_done(now, check_kind, result, grace)
         } else {
             None
         };
         if let Some(grace) = stop_within {
-            let order = TaskKillRequest {
+            let request = TaskKillRequest {
                 grace,
                 reason: TaskKillReason::ProbeFailed,
                 reports_killing: false,
             };
-            self.kill_supervised(now, &order, effects);
+            self.kill_supervised(now, &request, effects);
         }
     }
 }
 
 impl LifecycleState {
-    /// Returns whether the program must be stopped. With `is_explained`, `probe_failure` holds
-    /// the cause of the current stop and must be kept.
+    /// Returns whether the program must be stopped. With `keeps_failure`, `probe_failure` holds the
+    /// cause of the current stop and must be kept.
     fn on_hook_done(
         &mut self,
         now: Timestamp,
-        (which, probed): (CheckKind, &CheckProbeResult),
-        is_explained: bool,
+        (check_kind, result): (CheckKind, &CheckProbeResult),
+        keeps_failure: bool,
     ) -> bool {
-        if let (CheckProbeResult::NotAttempted(_), Some(hook)) = (probed, &mut self.hook) {
+        if let (CheckProbeResult::NotAttempted(_), Some(hook)) = (result, &mut self.hook) {
             hook.state = HookState::Due(now + NOT_ATTEMPTED_RETRY_DELAY);
             return false;
         }
-        let Some(why) = probed.fault() else {
+        let Some(reason) = result.failure_reason() else {
             self.finish_hook();
             return false;
         };
         self.hook = None;
-        if !is_explained {
-            self.note_failure(which, &why);
+        if !keeps_failure {
+            self.note_failure(check_kind, &reason);
         }
-        which == CheckKind::PostStart
+        check_kind == CheckKind::PostStart
     }
 
     /// Returns the grace period if the program must be stopped.
     fn on_probe_done(
         &mut self,
         now: Timestamp,
-        which: CheckKind,
-        probed: &CheckProbeResult,
+        check_kind: CheckKind,
+        result: &CheckProbeResult,
         grace: Duration,
     ) -> Option<Duration> {
-        let prober = self.spec.probes.iter_mut().find(|p| p.kind == which)?;
-        let finding = prober.on_probed(now, probed);
+        let prober = self.spec.probes.iter_mut().find(|p| p.kind == check_kind)?;
+        let evaluation = prober.on_probed(now, result);
         let (grace, is_first) = (prober.grace.unwrap_or(grace), prober.has_just_failed());
-        match (which, finding) {
+        match (check_kind, evaluation) {
             (CheckKind::Startup, ProbeEvaluation::Passes) => self.mark_started(),
             (CheckKind::Readiness, ProbeEvaluation::Passes) => self.set_ready(true),
             (_, ProbeEvaluation::Passes | ProbeEvaluation::Undecided) => {}
-            (_, ProbeEvaluation::Falters(why)) => self.note_failure(which, &why),
-            (CheckKind::Readiness, ProbeEvaluation::Fails(why)) => {
+            (_, ProbeEvaluation::FirstFailure(reason)) => self.note_failure(check_kind, &reason),
+            (CheckKind::Readiness, ProbeEvaluation::Fails(reason)) => {
                 if is_first || self.status.ready() {
-                    self.note_failure(which, &why);
+                    self.note_failure(check_kind, &reason);
                 }
                 self.set_ready(false);
             }
-            (_, ProbeEvaluation::Fails(why)) => {
-                self.note_failure(which, &why);
+            (_, ProbeEvaluation::Fails(reason)) => {
+                self.note_failure(check_kind, &reason);
                 return Some(grace);
             }
         }

@@ -61,7 +61,7 @@ impl AgentTask {
         if let Some(lifecycle) = &mut self.lifecycle
             && lifecycle.status.phase() == Shown::Creating
         {
-            lifecycle.waits_for = Some(message);
+            lifecycle.waiting_reason = Some(message);
             lifecycle.is_unreported |= self.pending.is_empty();
         }
     }
@@ -79,8 +79,8 @@ impl AgentTask {
         let run = status.run.as_ref();
         match (verdict.state, verdict.reason) {
             (TaskState::TaskFailed, Some(Reason::TaskHealthCheckStatusUpdated)) => {
-                let why = run.and_then(|run| run.message.clone());
-                verdict.message = why.unwrap_or_else(|| verdict.message.clone());
+                let reason = run.and_then(|run| run.message.clone());
+                verdict.message = reason.unwrap_or_else(|| verdict.message.clone());
             }
             (_, Some(Reason::TaskKilledDuringLaunch)) if run.is_some() => {
                 "Killed before its next restart".clone_into(&mut verdict.message);
@@ -147,9 +147,9 @@ impl LifecycleState {
             1 => Some("Restarted once".to_owned()),
             n => Some(format!("Restarted {n} times")),
         };
-        let now = match status.phase() {
+        let phase_message = match status.phase() {
             Shown::Waiting => Some("Waiting for earlier tasks of its group".to_owned()),
-            Shown::Creating => self.waits_for.clone(),
+            Shown::Creating => self.waiting_reason.clone(),
             Shown::Running => status.probe_failure.clone().filter(|_| !status.ready()),
             Shown::Backoff => {
                 let cause = status.launch_error.clone();
@@ -162,7 +162,7 @@ impl LifecycleState {
             }
             Shown::Ended => None,
         };
-        let parts: Vec<String> = restarts.into_iter().chain(now).collect();
+        let parts: Vec<String> = restarts.into_iter().chain(phase_message).collect();
         (!parts.is_empty()).then(|| parts.join(". "))
     }
 }

@@ -75,13 +75,16 @@ impl AgentTask {
         }
         let is_terminating = self.is_terminating();
         let kill = match self.phase {
-            AgentTaskPhase::Killing { why, .. } => Some(TaskKillInProgress::after_start(why)),
+            AgentTaskPhase::Killing {
+                kill_reason: reason,
+                ..
+            } => Some(TaskKillInProgress::after_start(reason)),
             _ => None,
         };
         let Some(lifecycle) = &mut self.lifecycle else {
             return false;
         };
-        let verdict = TaskVerdict::of("Command", kill, outcome, TaskState::TaskGone);
+        let verdict = TaskVerdict::from_outcome("Command", kill, outcome, TaskState::TaskGone);
         let is_killed_early = matches!(self.phase, AgentTaskPhase::Starting { killed: Some(_) });
         let has_exited = matches!(outcome, ContainerOutcome::Exited { .. });
         if lifecycle.status.phase() == Shown::Creating && has_exited && !is_killed_early {
@@ -102,7 +105,11 @@ impl AgentTask {
         // The sandbox stays, so another run would exceed its disk limit again.
         let is_final = matches!(
             outcome,
-            ContainerOutcome::Restarted { .. } | ContainerOutcome::Exited { disk: Some(_), .. }
+            ContainerOutcome::Restarted { .. }
+                | ContainerOutcome::Exited {
+                    disk_exceeded: Some(_),
+                    ..
+                }
         );
         let restarts = match (
             lifecycle.spec.restart,
@@ -117,7 +124,7 @@ impl AgentTask {
         if restarts {
             lifecycle.back_off(now, is_interrupted);
             self.phase = AgentTaskPhase::Starting { killed: None };
-            self.checks = check::checks(&self.info).unwrap_or_default();
+            self.checks = check::parse_checks(&self.info).unwrap_or_default();
             (self.healthy, self.recovering, self.changed) = (None, false, true);
         }
         restarts
@@ -142,14 +149,18 @@ impl LifecycleState {
         status.set_phase(Shown::Running);
         (status.launch_error, status.failed_step) = (None, None);
         status.probe_failure = None;
-        (self.waits_for, self.first_update_at, self.is_unreported) = (None, None, true);
+        (
+            self.waiting_reason,
+            self.first_update_at,
+            self.is_unreported,
+        ) = (None, None, true);
     }
 
     fn end_run(
         &mut self,
         now: Timestamp,
         outcome: &ContainerOutcome,
-        why: Option<TaskKillReason>,
+        reason: Option<TaskKillReason>,
         verdict: &TaskVerdict,
     ) {
         let status = &mut self.status;
@@ -157,12 +168,17 @@ impl LifecycleState {
         (self.hook, self.is_signal_pending) = (None, false);
         let run = status.run.get_or_insert_default();
         run.finished_at = Some(now.as_secs_f64());
-        if let ContainerOutcome::Exited { exit, memory, .. } = outcome {
+        if let ContainerOutcome::Exited {
+            exit,
+            out_of_memory,
+            ..
+        } = outcome
+        {
             run.exit = Some(*exit);
             let has_failed = verdict.state != TaskState::TaskFinished;
-            run.out_of_memory = (memory.is_some() && has_failed).then_some(true);
+            run.out_of_memory = (out_of_memory.is_some() && has_failed).then_some(true);
         }
-        run.message = match why {
+        run.message = match reason {
             Some(TaskKillReason::ProbeFailed) => status.probe_failure.clone(),
             None if verdict.reason.is_none() => None,
             _ => Some(truncated(verdict.message.clone())),
@@ -193,6 +209,10 @@ impl LifecycleState {
         self.restart_at = (!delay.is_zero()).then(|| now + delay);
         self.status.set_phase(Shown::Backoff);
         self.status.backoff_seconds = Some(delay.as_secs_f64());
-        (self.waits_for, self.first_update_at, self.is_unreported) = (None, None, true);
+        (
+            self.waiting_reason,
+            self.first_update_at,
+            self.is_unreported,
+        ) = (None, None, true);
     }
 }

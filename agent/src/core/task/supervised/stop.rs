@@ -17,41 +17,46 @@ impl AgentTask {
     pub(in super::super) fn kill_supervised(
         &mut self,
         now: Timestamp,
-        order: &TaskKillRequest,
+        request: &TaskKillRequest,
         effects: &mut Vec<AgentEffect>,
     ) {
         let is_idle = self.is_idle();
         let Some(lifecycle) = self.lifecycle.as_deref_mut() else {
             return;
         };
-        let deadline = now + order.grace;
+        let deadline = now + request.grace;
         match &mut self.phase {
             AgentTaskPhase::Starting { killed: Some(_) }
             | AgentTaskPhase::Hosted
             | AgentTaskPhase::Ended => return,
             AgentTaskPhase::Starting { killed } => {
-                *killed = Some(order.reason);
+                *killed = Some(request.reason);
                 effects.extend((!is_idle).then(|| AgentEffect::Destroy(self.container.clone())));
             }
             AgentTaskPhase::Running { pid, .. } => {
                 self.phase = AgentTaskPhase::Killing {
                     pid: *pid,
                     destroy_at: Some(deadline),
-                    why: order.reason,
+                    kill_reason: request.reason,
                 };
                 let has_hook = lifecycle.spec.pre_stop.is_some();
                 lifecycle.hook = has_hook.then(|| PendingHook::due(Kind::PreStop, now));
                 lifecycle.is_signal_pending = true;
                 lifecycle.set_ready(false);
-                lifecycle.is_unreported |= order.reports_killing;
+                lifecycle.is_unreported |= request.reports_killing;
             }
             AgentTaskPhase::Killing {
-                destroy_at, why, ..
+                destroy_at,
+                kill_reason,
+                ..
             } => {
                 // A framework kills a group task by task. The first kill may end the group before
                 // the others arrive with their own grace periods.
-                let overrules = order.reason == TaskKillReason::Requested
-                    && matches!(why, TaskKillReason::Group | TaskKillReason::MainTasksEnded);
+                let overrules = request.reason == TaskKillReason::Requested
+                    && matches!(
+                        kill_reason,
+                        TaskKillReason::Group | TaskKillReason::MainTasksEnded
+                    );
                 if let Some(at) = destroy_at {
                     *at = if overrules {
                         deadline
@@ -59,26 +64,26 @@ impl AgentTask {
                         deadline.min(*at)
                     };
                 }
-                if overrules || *why == TaskKillReason::ProbeFailed {
+                if overrules || *kill_reason == TaskKillReason::ProbeFailed {
                     lifecycle.is_unreported |=
-                        order.reports_killing && *why == TaskKillReason::ProbeFailed;
-                    *why = order.reason;
+                        request.reports_killing && *kill_reason == TaskKillReason::ProbeFailed;
+                    *kill_reason = request.reason;
                 }
             }
         }
         self.changed = true;
-        if order.grace.is_zero() || lifecycle.hook.is_none() && !self.waits_for_turn() {
+        if request.grace.is_zero() || lifecycle.hook.is_none() && !self.waits_for_turn() {
             self.signal(now, effects);
         }
     }
 
     /// A sidecar keeps serving until the tasks that started after it have ended.
     fn waits_for_turn(&self) -> bool {
-        let AgentTaskPhase::Killing { why, .. } = self.phase else {
+        let AgentTaskPhase::Killing { kill_reason, .. } = self.phase else {
             return false;
         };
         let is_with_group = matches!(
-            why,
+            kill_reason,
             TaskKillReason::Requested
                 | TaskKillReason::Group
                 | TaskKillReason::ExecutorShutdown

@@ -46,8 +46,8 @@ pub(super) fn call(
                 }
             })))
         }
-        ("anycompare" | "allcompare", [AdValue::Text(how), list, value]) => {
-            let operator = match how.to_ascii_lowercase().as_str() {
+        ("anycompare" | "allcompare", [AdValue::Text(comparison), list, value]) => {
+            let operator = match comparison.to_ascii_lowercase().as_str() {
                 "<" => Binary::Less,
                 "<=" => Binary::LessOrEqual,
                 "==" => Binary::Equal,
@@ -68,7 +68,7 @@ pub(super) fn call(
             let any = name == "anycompare";
             let compared = list.iter().map(|item| binary(operator, item, value));
             let decides = |found: AdValue| match found {
-                AdValue::Bool(is) => (is == any).then_some(is),
+                AdValue::Bool(flag) => (flag == any).then_some(flag),
                 _ => Some(false),
             };
             let mut decided = compared.filter_map(decides);

@@ -106,19 +106,19 @@ impl AdEvaluation<'_> {
     }
 
     fn call_strict(&mut self, name: &str, arguments: &[AdValue]) -> Option<AdValue> {
-        let is = |is: bool| Some(AdValue::Bool(is));
+        let boolean = |boolean: bool| Some(AdValue::Bool(boolean));
         match (name, arguments) {
             ("usermap", _) => return Some(self.environment.maps.call(arguments)),
-            ("isundefined", [value]) => return is(matches!(value, AdValue::Undefined)),
-            ("iserror", [value]) => return is(matches!(value, AdValue::Error)),
-            ("isstring", [value]) => return is(matches!(value, AdValue::Text(_))),
-            ("isinteger", [value]) => return is(matches!(value, AdValue::Int(_))),
-            ("isreal", [value]) => return is(matches!(value, AdValue::Real(_))),
-            ("isboolean", [value]) => return is(matches!(value, AdValue::Bool(_))),
-            ("islist", [value]) => return is(matches!(value, AdValue::List(_))),
-            ("isclassad", [value]) => return is(matches!(value, AdValue::Ad(_))),
-            ("isabstime", [value]) => return is(matches!(value, AdValue::Time(_))),
-            ("isreltime", [value]) => return is(matches!(value, AdValue::Span(_))),
+            ("isundefined", [value]) => return boolean(matches!(value, AdValue::Undefined)),
+            ("iserror", [value]) => return boolean(matches!(value, AdValue::Error)),
+            ("isstring", [value]) => return boolean(matches!(value, AdValue::Text(_))),
+            ("isinteger", [value]) => return boolean(matches!(value, AdValue::Int(_))),
+            ("isreal", [value]) => return boolean(matches!(value, AdValue::Real(_))),
+            ("isboolean", [value]) => return boolean(matches!(value, AdValue::Bool(_))),
+            ("islist", [value]) => return boolean(matches!(value, AdValue::List(_))),
+            ("isclassad", [value]) => return boolean(matches!(value, AdValue::Ad(_))),
+            ("isabstime", [value]) => return boolean(matches!(value, AdValue::Time(_))),
+            ("isreltime", [value]) => return boolean(matches!(value, AdValue::Span(_))),
             _ => {}
         }
         numbers::call(self, name, arguments)

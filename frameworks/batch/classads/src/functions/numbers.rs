@@ -106,10 +106,10 @@ pub(super) fn call(
     }
 }
 
-fn rounded(value: &AdValue, how: fn(f64) -> f64) -> Option<AdValue> {
+fn rounded(value: &AdValue, round: fn(f64) -> f64) -> Option<AdValue> {
     match value {
         AdValue::Int(n) => Some(AdValue::Int(*n)),
-        other => Some(AdValue::Int(truncate(how(real(other)?)))),
+        other => Some(AdValue::Int(truncate(round(real(other)?)))),
     }
 }
 
@@ -123,13 +123,13 @@ fn power(base: &AdValue, exponent: &AdValue) -> Option<AdValue> {
 
 /// Rounds up to the next multiple of `to`, or to the next item if it is a list.
 fn quantize(evaluation: &mut AdEvaluation<'_>, value: &AdValue, to: &AdValue) -> Option<AdValue> {
-    let least = real(value)?;
+    let minimum = real(value)?;
     let step = match to {
         AdValue::List(list) => {
             let steps = evaluation.items(list);
             let next = steps
                 .iter()
-                .find(|step| step.as_f64().is_some_and(|s| s >= least));
+                .find(|step| step.as_f64().is_some_and(|s| s >= minimum));
             if let Some(next) = next {
                 return Some(next.clone());
             }
@@ -145,7 +145,7 @@ fn quantize(evaluation: &mut AdEvaluation<'_>, value: &AdValue, to: &AdValue) ->
         return Some(AdValue::Int(steps.wrapping_mul(*step)));
     }
     let step = real(&step)?;
-    Some(AdValue::Real((least / step).ceil() * step))
+    Some(AdValue::Real((minimum / step).ceil() * step))
 }
 
 fn random(evaluation: &mut AdEvaluation<'_>, below: Option<&AdValue>) -> Option<AdValue> {

@@ -33,11 +33,11 @@ pub(crate) fn compiled(text: &str, options: &str) -> Option<Rc<Regex>> {
     thread_local! {
         static MADE: RefCell<BTreeMap<[String; 2], Option<Rc<Regex>>>> = RefCell::default();
     }
-    MADE.with_borrow_mut(|made| {
-        if made.len() > CACHE_SIZE {
-            made.clear();
+    MADE.with_borrow_mut(|cache| {
+        if cache.len() > CACHE_SIZE {
+            cache.clear();
         }
-        let known = made.entry([text, options].map(str::to_owned));
+        let known = cache.entry([text, options].map(str::to_owned));
         known
             .or_insert_with(|| compile(text, options).map(Rc::new))
             .clone()
@@ -45,15 +45,15 @@ pub(crate) fn compiled(text: &str, options: &str) -> Option<Rc<Regex>> {
 }
 
 fn compile(text: &str, options: &str) -> Option<Regex> {
-    let has = |letter: char| options.to_ascii_lowercase().contains(letter);
-    let made = RegexBuilder::new(text)
-        .case_insensitive(has('i'))
-        .multi_line(has('m'))
-        .dot_matches_new_line(has('s'))
-        .ignore_whitespace(has('x'))
+    let has_option = |letter: char| options.to_ascii_lowercase().contains(letter);
+    let built = RegexBuilder::new(text)
+        .case_insensitive(has_option('i'))
+        .multi_line(has_option('m'))
+        .dot_matches_new_line(has_option('s'))
+        .ignore_whitespace(has_option('x'))
         .size_limit(SIZE_MAX)
         .build();
-    made.ok()
+    built.ok()
 }
 
 /// Expands a replacement string, in which `\1` is the first capture group.
@@ -88,8 +88,8 @@ pub(super) fn call(
         "regexps" | "replace" | "replaceall" => 3,
         _ => return None,
     };
-    let (own, options) = arguments.split_at_checked(takes)?;
-    if let Some(nothing) = super::propagated(own) {
+    let (required, options) = arguments.split_at_checked(takes)?;
+    if let Some(nothing) = super::propagated(required) {
         return Some(nothing);
     }
     let options = match (name, options) {
@@ -100,8 +100,8 @@ pub(super) fn call(
         (_, [options]) => Some(options),
         _ => return None,
     };
-    let pattern = pattern(own.first()?, options)?;
-    let text = own.get(1)?;
+    let pattern = pattern(required.first()?, options)?;
+    let text = required.get(1)?;
     if let ("regexpmember", AdValue::List(list)) = (name, text) {
         let mut found = false;
         for item in evaluation.items(list) {
@@ -115,7 +115,7 @@ pub(super) fn call(
     let AdValue::Text(text) = text else {
         return None;
     };
-    let with = match own.get(2) {
+    let with = match required.get(2) {
         None => "",
         Some(AdValue::Text(with)) => with,
         Some(_) => return None,

@@ -10,28 +10,28 @@ use crate::value::AdValue;
 
 const TARGET: &str = "target.";
 
-fn is(expression: &AdExpression, scope: &str) -> bool {
+fn names_scope(expression: &AdExpression, scope: &str) -> bool {
     matches!(expression, AdExpression::Name(name) if name.eq_ignore_ascii_case(scope))
 }
 
-/// The names that `expression` refers to and `own` does not find, following the attributes that it
-/// does find.
+/// The names that `expression` refers to and `lookup` does not find, following the attributes that
+/// it does find.
 pub(crate) fn missing<'a>(
     expression: &'a AdExpression,
-    own: impl Fn(&str) -> Option<&'a AdExpression>,
+    lookup: impl Fn(&str) -> Option<&'a AdExpression>,
 ) -> Vec<String> {
     let (mut missing, mut followed) = (BTreeSet::new(), BTreeSet::new());
     // Each pending expression with its enclosing ads.
     let mut open: Vec<(&AdExpression, Vec<&ClassAd>)> = vec![(expression, Vec::new())];
     while let Some((expression, mut within)) = open.pop() {
         let is_inner = |name: &str| within.iter().any(|ad| ad.get(name).is_some());
-        let is_known = |name: &str| is_inner(name) || own(name).is_some();
+        let is_known = |name: &str| is_inner(name) || lookup(name).is_some();
         let (name, parts): (Option<&str>, Vec<&AdExpression>) = match expression {
             AdExpression::Literal(_) => continue,
             AdExpression::Name(name) if is_inner(name) => continue,
             AdExpression::Name(name) | AdExpression::Root(name) => (Some(name), Vec::new()),
-            AdExpression::Of(of, name) if is(of, "my") => (Some(name), Vec::new()),
-            AdExpression::Of(of, name) if is(of, "target") => {
+            AdExpression::Of(of, name) if names_scope(of, "my") => (Some(name), Vec::new()),
+            AdExpression::Of(of, name) if names_scope(of, "target") => {
                 missing.insert(AdAttributeName::from(format!("{TARGET}{name}").as_str()));
                 continue;
             }
@@ -61,7 +61,7 @@ pub(crate) fn missing<'a>(
         };
         open.extend(parts.into_iter().map(|part| (part, within.clone())));
         if let Some(name) = name.filter(|name| followed.insert(AdAttributeName::from(*name))) {
-            match own(name) {
+            match lookup(name) {
                 Some(found) => open.push((found, Vec::new())),
                 None => missing.extend([AdAttributeName::from(name)]),
             }
@@ -86,14 +86,14 @@ pub(super) fn unresolved(
 ) -> AdValue {
     let name = match attribute {
         AdExpression::Name(name) => name,
-        AdExpression::Of(of, name) if is(of, "my") => name,
+        AdExpression::Of(of, name) if names_scope(of, "my") => name,
         _ => return AdValue::Error,
     };
-    let own = |name: &str| scope?.find(name);
-    let Some(expression) = own(name) else {
+    let lookup = |name: &str| scope?.find(name);
+    let Some(expression) = lookup(name) else {
         return AdValue::Undefined;
     };
-    let missing = missing(expression, own);
+    let missing = missing(expression, lookup);
     let mut names = missing.iter().map(String::as_str);
     match pattern {
         None => AdValue::text(names.collect::<Vec<_>>().join(",")),

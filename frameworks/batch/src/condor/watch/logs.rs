@@ -113,63 +113,63 @@ impl WatchedLogCollector {
 pub(super) async fn find(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<Vec<WatchedLog>> {
-    if let Some(word) = words.positional.first() {
+    if let Some(word) = args.positional.first() {
         let text = format!("unexpected argument {word:?}; use -clusters, -users or -files");
         return Err(BatchClientError::Usage(text).into());
     }
-    let mut found = WatchedLogCollector::default();
-    for file in words.values("files") {
-        if !found.log(Path::new(file)).path.exists() {
+    let mut collector = WatchedLogCollector::default();
+    for file in args.values("files") {
+        if !collector.log(Path::new(file)).path.exists() {
             let warning = format!("WARNING: waiting for the event log {file} to be created\n");
             output.error_bytes(warning.as_bytes());
         }
     }
-    let clusters = words.values("clusters").map(|id| {
+    let clusters = args.values("clusters").map(|id| {
         id.parse()
             .map_err(|_| BatchClientError::Usage(format!("-clusters takes numbers, not {id:?}")))
     });
     let clusters: Vec<u32> = clusters.collect::<Result<_, _>>()?;
-    let batches: Vec<&str> = words.values("batches").collect();
-    let lowest = words.number("larger-than")?;
+    let batches: Vec<&str> = args.values("batches").collect();
+    let lowest = args.number("larger-than")?;
     let me = user();
-    let mut users: Vec<&str> = words.values("users").collect();
+    let mut users: Vec<&str> = args.values("users").collect();
     if users.is_empty() && clusters.is_empty() && batches.is_empty() && lowest.is_none() {
-        if !found.logs.is_empty() {
-            return Ok(found.logs.into_values().collect());
+        if !collector.logs.is_empty() {
+            return Ok(collector.logs.into_values().collect());
         }
         users.push(&me);
     }
-    let mut chosen = JobFilter::from_args(words, false)?;
-    chosen.limit_attributes(None);
+    let mut filter = JobFilter::from_args(args, false)?;
+    filter.limit_attributes(None);
     if users.is_empty() && batches.is_empty() && lowest.is_none() {
-        chosen.selection = Some(JobSelection {
+        filter.selection = Some(JobSelection {
             clusters: clusters.clone(),
             ..JobSelection::default()
         });
     }
-    for_each_page(&mut ctx.connect().await?, &chosen, |jobs| {
+    for_each_page(&mut ctx.connect().await?, &filter, |jobs| {
         for (job, _) in jobs {
             if users.contains(&job.owner.as_str())
                 || clusters.contains(&job.cluster)
                 || batches.contains(&job.batch_name.as_str())
                 || lowest.is_some_and(|lowest| job.cluster as usize >= lowest)
             {
-                found.add(&job);
+                collector.add(&job);
             }
         }
         Ok(true)
     })
     .await?;
-    for cluster in found.without_log {
+    for cluster in collector.without_log {
         let warning = format!(
             "WARNING: cluster {cluster} has no event log and is not shown; set `log` in its submit file\n"
         );
         output.error_bytes(warning.as_bytes());
     }
     // A DAG's end is read before its nodes' events, so that the last of them are not missed.
-    let mut logs: Vec<WatchedLog> = found.logs.into_values().collect();
+    let mut logs: Vec<WatchedLog> = collector.logs.into_values().collect();
     logs.sort_by_key(WatchedLog::is_shown);
     Ok(logs)
 }

@@ -51,8 +51,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PRINT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The value of an option that also has a `-no-` form.
-fn switch(words: &CondorArgs, name: &str, default: bool) -> bool {
-    !words.has(&format!("no-{name}")) && (default || words.has(name))
+fn switch(args: &CondorArgs, name: &str, default: bool) -> bool {
+    !args.has_option(&format!("no-{name}")) && (default || args.has_option(name))
 }
 
 fn now() -> String {
@@ -62,13 +62,13 @@ fn now() -> String {
 pub(super) async fn run(
     ctx: &dyn CondorPool,
     output: &dyn CommandOutput,
-    words: &CondorArgs,
+    args: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let conditions = words.values("exit").map(str::parse);
+    let conditions = args.values("exit").map(str::parse);
     let conditions: Vec<WatchExitCondition> = conditions.collect::<Result<_, _>>()?;
-    let screen = WatchScreen::of(output, words)?;
-    let refreshes = switch(words, "refresh", output.is_terminal());
-    let mut logs = logs::find(ctx, output, words).await?;
+    let screen = WatchScreen::from_args(output, args)?;
+    let refreshes = switch(args, "refresh", output.is_terminal());
+    let mut logs = logs::find(ctx, output, args).await?;
     if logs.is_empty() {
         output.error_bytes(b"WARNING: No jobs found, exiting...\n");
         return Ok(ExitCode::SUCCESS);

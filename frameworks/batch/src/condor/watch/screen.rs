@@ -38,40 +38,40 @@ struct WatchRow {
 
 pub(super) struct WatchScreen<'a> {
     output: &'a dyn CommandOutput,
-    words: &'a CondorArgs,
+    args: &'a CondorArgs,
     grouping: WatchGrouping,
     has_percentages: bool,
     has_color: bool,
 }
 
 impl<'a> WatchScreen<'a> {
-    pub(super) fn of(
+    pub(super) fn from_args(
         output: &'a dyn CommandOutput,
-        words: &'a CondorArgs,
+        args: &'a CondorArgs,
     ) -> Result<Self, BatchClientError> {
         let invalid = |option: &str, value: &str, valid: &str| {
             BatchClientError::Usage(format!("invalid -{option} {value:?}; use {valid}"))
         };
         Ok(Self {
             output,
-            words,
-            grouping: match words.value("groupby").unwrap_or("batch") {
+            args,
+            grouping: match args.value("groupby").unwrap_or("batch") {
                 "batch" => WatchGrouping::Batch,
                 "log" => WatchGrouping::Log,
                 "cluster" => WatchGrouping::Cluster,
                 other => return Err(invalid("groupby", other, "batch, log or cluster")),
             },
-            has_percentages: match words.value("summary-type").unwrap_or("totals") {
+            has_percentages: match args.value("summary-type").unwrap_or("totals") {
                 "totals" => false,
                 "percentages" => true,
                 other => return Err(invalid("summary-type", other, "totals or percentages")),
             },
-            has_color: switch(words, "color", output.colours_on_stdout()),
+            has_color: switch(args, "color", output.colours_on_stdout()),
         })
     }
 
     fn shows(&self, part: &str) -> bool {
-        switch(self.words, part, true)
+        switch(self.args, part, true)
     }
 
     pub(super) fn text(&self, logs: &[WatchedLog], counts: &JobStatusCounts) -> String {
@@ -86,11 +86,11 @@ impl<'a> WatchScreen<'a> {
     }
 
     fn rows(&self, logs: &[WatchedLog]) -> Vec<(String, WatchRow)> {
-        let here = std::env::current_dir().unwrap_or_default();
+        let current_dir = std::env::current_dir().unwrap_or_default();
         let mut rows: BTreeMap<String, WatchRow> = BTreeMap::new();
         for log in logs.iter().filter(|log| log.is_shown()) {
             for (id, cluster) in &log.state.clusters {
-                let name = match (self.grouping, log.path.strip_prefix(&here)) {
+                let name = match (self.grouping, log.path.strip_prefix(&current_dir)) {
                     (WatchGrouping::Batch, _) => log.batch_name(*id, self.output),
                     (WatchGrouping::Cluster, _) => id.to_string(),
                     (WatchGrouping::Log, Ok(relative)) => format!("./{}", relative.display()),
@@ -136,9 +136,9 @@ impl<'a> WatchScreen<'a> {
         let mut lines = aligned(&lines).into_iter();
         let mut text = format!("{}\n", lines.next().unwrap_or_default().trim_end());
         for (mut line, (_, row)) in lines.zip(&rows) {
-            let room = (WIDTH + 1).saturating_sub(line.chars().count());
-            if self.shows("row-progress") && room >= BAR_WIDTH_MIN {
-                line += &bar(&row.counts, room);
+            let bar_width = (WIDTH + 1).saturating_sub(line.chars().count());
+            if self.shows("row-progress") && bar_width >= BAR_WIDTH_MIN {
+                line += &bar(&row.counts, bar_width);
             }
             text += &self.output.paint(&line, tone(&row.counts), self.has_color);
             text.push('\n');

@@ -75,8 +75,8 @@ fn add_fact(ad: &mut ClassAd, key: &str, value: &str) {
                 ("HasSandboxImage", "dir"),
                 ("HasSIF", "sif"),
             ] {
-                let has = value.split(' ').any(|one| one == kind);
-                set(ad, name, AdValue::Bool(has));
+                let has_kind = value.split(' ').any(|one| one == kind);
+                set(ad, name, AdValue::Bool(has_kind));
             }
         }
         // From a newer agent.

@@ -42,7 +42,7 @@ impl JobstateLog {
     }
 
     /// Appends a line. Write errors are ignored.
-    fn line(&mut self, text: &str) {
+    fn append_line(&mut self, text: &str) {
         if let Some(file) = &mut self.file {
             let _unwritable =
                 file.write_all(format!("{} {text}\n", Timestamp::now().as_second()).as_bytes());
@@ -50,56 +50,59 @@ impl JobstateLog {
     }
 
     /// Logs an event of the whole DAG.
-    pub(super) fn internal(&mut self, event: &str) {
-        self.line(&format!("INTERNAL *** {event} ***"));
+    pub(super) fn log_dag_event(&mut self, event: &str) {
+        self.append_line(&format!("INTERNAL *** {event} ***"));
     }
 
     /// Starts a new attempt for the node's next event.
-    pub(super) fn start_attempt(&mut self, at: usize) {
-        self.attempts.remove(&at);
+    pub(super) fn start_attempt(&mut self, node_index: usize) {
+        self.attempts.remove(&node_index);
     }
 
-    fn attempt(&mut self, at: usize) -> &mut (u64, Option<u32>) {
-        self.attempts.entry(at).or_insert_with(|| {
+    fn attempt(&mut self, node_index: usize) -> &mut (u64, Option<u32>) {
+        self.attempts.entry(node_index).or_insert_with(|| {
             self.last += 1;
             (self.last, None)
         })
     }
 
-    pub(super) fn set_cluster(&mut self, at: usize, cluster: u32) {
-        self.attempt(at).1 = Some(cluster);
+    pub(super) fn set_cluster(&mut self, node_index: usize, cluster: u32) {
+        self.attempt(node_index).1 = Some(cluster);
     }
 
-    fn event(&mut self, graph: &Dag, at: usize, event: &str, value: Option<i32>) {
+    fn log_node_event(&mut self, graph: &Dag, node_index: usize, event: &str, value: Option<i32>) {
         if self.file.is_none() {
             return;
         }
-        let (number, cluster) = *self.attempt(at);
+        let (number, cluster) = *self.attempt(node_index);
         let job = || cluster.map_or_else(|| "-".to_owned(), |cluster| format!("{cluster}.0"));
         let about = value.map_or_else(job, |value| value.to_string());
-        self.line(&format!(
+        self.append_line(&format!(
             "{} {event} {about} - - {number}",
-            graph.nodes[at].name
+            graph.nodes[node_index].name
         ));
     }
 
     /// Logs an event of a node, with its job id if it has one.
-    pub(super) fn job(&mut self, graph: &Dag, at: usize, event: &str) {
-        self.event(graph, at, event, None);
+    pub(super) fn log_job_event(&mut self, graph: &Dag, node_index: usize, event: &str) {
+        self.log_node_event(graph, node_index, event, None);
     }
 
     pub(super) fn log_input(&mut self, graph: &Dag, input: DagInput) {
-        let how =
-            |what: &str, code| format!("{what}_{}", if code == 0 { "SUCCESS" } else { "FAILURE" });
+        let event_name = |stage: &str, code| {
+            format!("{stage}_{}", if code == 0 { "SUCCESS" } else { "FAILURE" })
+        };
         match input {
-            DagInput::Pre(at, code) => self.job(graph, at, &how("PRE_SCRIPT", code)),
-            DagInput::Jobs(at, code) => {
-                self.job(graph, at, "JOB_TERMINATED");
-                self.event(graph, at, &how("JOB", code), Some(code));
+            DagInput::Pre(node_index, code) => {
+                self.log_job_event(graph, node_index, &event_name("PRE_SCRIPT", code))
             }
-            DagInput::Post(at, code) => {
-                self.job(graph, at, "POST_SCRIPT_TERMINATED");
-                self.job(graph, at, &how("POST_SCRIPT", code));
+            DagInput::Jobs(node_index, code) => {
+                self.log_job_event(graph, node_index, "JOB_TERMINATED");
+                self.log_node_event(graph, node_index, &event_name("JOB", code), Some(code));
+            }
+            DagInput::Post(node_index, code) => {
+                self.log_job_event(graph, node_index, "POST_SCRIPT_TERMINATED");
+                self.log_job_event(graph, node_index, &event_name("POST_SCRIPT", code));
             }
             DagInput::Provisioned
             | DagInput::Stop

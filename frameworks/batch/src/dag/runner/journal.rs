@@ -42,13 +42,13 @@ pub(crate) struct DagJournal {
     buffer: String,
 }
 
-fn entries(text: &str) -> Vec<DagJournalEntry> {
+fn parse_entries(text: &str) -> Vec<DagJournalEntry> {
     let mut entries = Vec::new();
     // A crash may have left the last line incomplete.
-    let whole = text
+    let complete_lines = text
         .rfind('\n')
         .map_or("", |end| text.get(..end).unwrap_or(""));
-    for line in whole.lines() {
+    for line in complete_lines.lines() {
         let mut words = line.split(' ');
         let (Some(kind), Some(name)) = (words.next(), words.next()) else {
             continue;
@@ -57,12 +57,12 @@ fn entries(text: &str) -> Vec<DagJournalEntry> {
         let code = number.and_then(|n| i32::try_from(n).ok()).unwrap_or(0);
         let name = name.to_owned();
         let input: Box<dyn Fn(usize) -> DagInput> = match kind {
-            "pre" => Box::new(move |at| DagInput::Pre(at, code)),
+            "pre" => Box::new(move |node_index| DagInput::Pre(node_index, code)),
             "jobs" => {
                 entries.push(DagJournalEntry::Ended(name.clone()));
-                Box::new(move |at| DagInput::Jobs(at, code))
+                Box::new(move |node_index| DagInput::Jobs(node_index, code))
             }
-            "post" => Box::new(move |at| DagInput::Post(at, code)),
+            "post" => Box::new(move |node_index| DagInput::Post(node_index, code)),
             "provisioned" => Box::new(|_| DagInput::Provisioned),
             "stop" => Box::new(|_| DagInput::Stop),
             "halt" => Box::new(|_| DagInput::Halt),
@@ -121,26 +121,37 @@ impl DagJournal {
             path,
             buffer: String::new(),
         };
-        Ok((journal, entries(&text)))
+        Ok((journal, parse_entries(&text)))
     }
 
     pub(super) fn record_input(&mut self, graph: &Dag, input: DagInput) {
-        let (kind, at, code) = match input {
-            DagInput::Pre(at, code) => ("pre", at, code),
-            DagInput::Jobs(at, code) => ("jobs", at, code),
-            DagInput::Post(at, code) => ("post", at, code),
+        let (kind, node_index, code) = match input {
+            DagInput::Pre(node_index, code) => ("pre", node_index, code),
+            DagInput::Jobs(node_index, code) => ("jobs", node_index, code),
+            DagInput::Post(node_index, code) => ("post", node_index, code),
             DagInput::Provisioned => ("provisioned", 0, 0),
             DagInput::Stop => ("stop", 0, 0),
             DagInput::Halt => ("halt", 0, 0),
             DagInput::Resume => ("resume", 0, 0),
-            DagInput::Deferred(at) => ("deferred", at, 0),
+            DagInput::Deferred(node_index) => ("deferred", node_index, 0),
         };
-        let name = graph.nodes.get(at).map_or("", |node| node.name.as_str());
+        let name = graph
+            .nodes
+            .get(node_index)
+            .map_or("", |node| node.name.as_str());
         self.buffer.push_str(&format!("{kind} {name} {code}\n"));
     }
 
-    pub(super) fn record_submission(&mut self, graph: &Dag, at: usize, submitted: NodeSubmission) {
-        let name = graph.nodes.get(at).map_or("", |node| node.name.as_str());
+    pub(super) fn record_submission(
+        &mut self,
+        graph: &Dag,
+        node_index: usize,
+        submitted: NodeSubmission,
+    ) {
+        let name = graph
+            .nodes
+            .get(node_index)
+            .map_or("", |node| node.name.as_str());
         let cluster = submitted.cluster;
         self.buffer.push_str(&match submitted.factory_jobs {
             Some(n_jobs) => format!("submit {name} {cluster} {n_jobs}\n"),
@@ -171,7 +182,7 @@ mod tests {
 
     #[test]
     fn the_job_count_of_a_submission_is_optional() {
-        let submitted: Vec<_> = entries("submit a 7\nsubmit b 8 100\nsubmit c 9")
+        let submitted: Vec<_> = parse_entries("submit a 7\nsubmit b 8 100\nsubmit c 9")
             .into_iter()
             .filter_map(|entry| match entry {
                 DagJournalEntry::Submitted(_, one) => Some((one.cluster, one.factory_jobs)),

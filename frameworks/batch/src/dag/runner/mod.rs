@@ -138,7 +138,7 @@ struct DagRunner<'a> {
     to_submit: VecDeque<usize>,
     scripts: JoinSet<Option<DagInput>>,
     /// The history position at which the next poll starts.
-    since: u64,
+    history_cursor: u64,
     /// The last known number of the DAG's idle jobs.
     n_idle: usize,
     reported: ReportedDagState,
@@ -191,11 +191,11 @@ async fn run_dag(
             remove_if_present(&args.path(".halt"))?;
         }
     }
-    let mut reports = DagReports::begin(&args, &manager, rescue_read)?;
+    let mut reports = DagReports::open(&args, &manager, rescue_read)?;
     if is_replay {
         reports.log("Running in RECOVERY mode...");
     }
-    let mut driver = DagRunner {
+    let mut runner = DagRunner {
         queue,
         output: Arc::clone(&output),
         manager,
@@ -209,20 +209,20 @@ async fn run_dag(
         clusters,
         to_submit: VecDeque::new(),
         scripts: JoinSet::new(),
-        since: 0,
+        history_cursor: 0,
         n_idle: 0,
         reported: ReportedDagState::default(),
         rescue,
     };
-    driver.skip_history().await?;
-    driver.recover_outcomes(&actions).await?;
-    driver.execute(actions).await?;
-    driver.recover_submissions(in_flight).await?;
-    let Some(code) = driver.run_until_ended(is_job).await? else {
+    runner.skip_history().await?;
+    runner.recover_outcomes(&actions).await?;
+    runner.execute(actions).await?;
+    runner.recover_submissions(in_flight).await?;
+    let Some(code) = runner.run_until_ended(is_job).await? else {
         return Ok(ExitCode::from(INTERRUPTED));
     };
-    driver.report_progress().await;
-    driver.finish(code)?;
+    runner.report_progress().await;
+    runner.finish(code)?;
     Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)))
 }
 
@@ -258,7 +258,7 @@ impl DagRunner<'_> {
                 }
                 _ = interrupt.recv() => self.handle_inputs(vec![DagInput::Stop]).await?,
                 _ = report_timer.tick() => {
-                    self.reports.status(&self.manager, &self.active, false)?;
+                    self.reports.write_status(&self.manager, &self.active, false)?;
                     self.report_progress().await;
                 }
                 () = tokio::time::sleep(pause) => {
@@ -287,9 +287,9 @@ impl DagRunner<'_> {
         }
         if is_halted {
             let nodes = &self.manager.graph.nodes;
-            self.to_submit.retain(|at| {
-                let is_deferred = nodes[*at].kind == DagNodeKind::Job;
-                inputs.extend(is_deferred.then_some(DagInput::Deferred(*at)));
+            self.to_submit.retain(|node_index| {
+                let is_deferred = nodes[*node_index].kind == DagNodeKind::Job;
+                inputs.extend(is_deferred.then_some(DagInput::Deferred(*node_index)));
                 !is_deferred
             });
         }
@@ -306,11 +306,11 @@ impl DagRunner<'_> {
         for input in &inputs {
             self.journal.record_input(&self.manager.graph, *input);
             self.reports.on_input(&self.manager.graph, *input);
-            if let DagInput::Post(at, code) = *input
-                && let Some(cluster) = self.clusters.get(&at)
+            if let DagInput::Post(node_index, code) = *input
+                && let Some(cluster) = self.clusters.get(&node_index)
             {
                 self.reports
-                    .post_script_ended(&self.manager.graph, at, *cluster, code);
+                    .post_script_ended(&self.manager.graph, node_index, *cluster, code);
             }
         }
         self.journal.sync()?;
@@ -351,18 +351,22 @@ impl DagRunner<'_> {
             self.reports.on_action(&self.manager, action)?;
             let nodes = &self.manager.graph.nodes;
             match action {
-                DagAction::Jobs(at) => {
-                    self.outcomes.remove(&at);
-                    self.to_submit.push_back(at);
+                DagAction::Jobs(node_index) => {
+                    self.outcomes.remove(&node_index);
+                    self.to_submit.push_back(node_index);
                 }
-                DagAction::Pre(at) => {
-                    self.start_script(at, nodes[at].pre.clone(), Some(DagInput::Pre))
-                }
-                DagAction::Post(at) => {
-                    self.start_script(at, nodes[at].post.clone(), Some(DagInput::Post))
-                }
-                DagAction::Remove(at) => {
-                    if let Some(cluster) = self.clusters.get(&at) {
+                DagAction::Pre(node_index) => self.start_script(
+                    node_index,
+                    nodes[node_index].pre.clone(),
+                    Some(DagInput::Pre),
+                ),
+                DagAction::Post(node_index) => self.start_script(
+                    node_index,
+                    nodes[node_index].post.clone(),
+                    Some(DagInput::Post),
+                ),
+                DagAction::Remove(node_index) => {
+                    if let Some(cluster) = self.clusters.get(&node_index) {
                         self.active.remove(cluster);
                         self.queue.remove(*cluster).await?;
                     }
@@ -375,28 +379,38 @@ impl DagRunner<'_> {
     /// Starts a node's script. `input` builds the input that reports its exit code.
     fn start_script(
         &mut self,
-        at: usize,
+        node_index: usize,
         script: Option<DagScript>,
         input: Option<fn(usize, i32) -> DagInput>,
     ) {
         let Some(mut script) = script else {
             return;
         };
-        script.line = scripts::expand_macros(&script.line, &self.script_context(at));
+        script.line = scripts::expand_macros(&script.line, &self.script_context(node_index));
         let graph = &self.manager.graph;
-        let (dir, variables) = (graph.nodes[at].dir.clone(), graph.environment.clone());
+        let (dir, variables) = (
+            graph.nodes[node_index].dir.clone(),
+            graph.environment.clone(),
+        );
         let output = Arc::clone(&self.output);
         self.scripts.spawn(async move {
-            let code =
-                scripts::run(&script, &dir, &variables, |what| output.print_error(what)).await;
-            input.map(|input| input(at, code))
+            let code = scripts::run(&script, &dir, &variables, |message| {
+                output.print_error(message)
+            })
+            .await;
+            input.map(|input| input(node_index, code))
         });
     }
 
-    fn script_context(&self, at: usize) -> scripts::DagScriptContext {
+    fn script_context(&self, node_index: usize) -> scripts::DagScriptContext {
         let graph = &self.manager.graph;
-        let progress = self.manager.progress().get(at).cloned().unwrap_or_default();
-        let node = graph.nodes.get(at);
+        let progress = self
+            .manager
+            .progress()
+            .get(node_index)
+            .cloned()
+            .unwrap_or_default();
+        let node = graph.nodes.get(node_index);
         let parents = node.into_iter().flat_map(|node| &node.parents);
         let parents = parents.filter_map(|parent| graph.nodes.get(*parent));
         let (status, failed) = self.manager.status();
@@ -408,7 +422,7 @@ impl DagRunner<'_> {
             pre: progress.pre.unwrap_or(-1),
             cluster: self
                 .clusters
-                .get(&at)
+                .get(&node_index)
                 .copied()
                 .filter(|_| progress.value != Some(nodes::NOT_SUBMITTED)),
             is_pre: progress.stage == DagNodeStage::Pre,
@@ -420,16 +434,17 @@ impl DagRunner<'_> {
             queued: self.manager.count(&[DagNodeStage::Jobs]),
             done: self.manager.count(&[DagNodeStage::Done]),
             futile: self.manager.count(&[DagNodeStage::Futile]),
-            outcome: self.outcomes.get(&at).cloned().unwrap_or_default(),
+            outcome: self.outcomes.get(&node_index).cloned().unwrap_or_default(),
         }
     }
 
     fn finish(&mut self, code: i32) -> anyhow::Result<()> {
-        self.reports.status(&self.manager, &self.active, true)?;
+        self.reports
+            .write_status(&self.manager, &self.active, true)?;
         if self.manager.needs_rescue() {
             self.write_rescue()?;
         }
-        self.reports.end(&self.manager, code)?;
+        self.reports.write_summary(&self.manager, code)?;
         self.journal.remove()
     }
 }

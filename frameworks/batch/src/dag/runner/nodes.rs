@@ -53,52 +53,59 @@ impl DagRunner<'_> {
             while self.idle_capacity() > 0
                 && bytes < BYTES_PER_SUBMISSION_MAX
                 && let Some(id) = ids.next()
-                && let Some(at) = self.to_submit.pop_front()
+                && let Some(node_index) = self.to_submit.pop_front()
             {
                 // The DAG was stopped in the meantime.
-                if self.manager.progress()[at].stage != DagNodeStage::Jobs {
+                if self.manager.progress()[node_index].stage != DagNodeStage::Jobs {
                     continue;
                 }
-                match node_submission(self, at, id) {
+                match node_submission(self, node_index, id) {
                     Ok(cluster) => {
                         self.journal.record_submission(
                             &self.manager.graph,
-                            at,
-                            NodeSubmission::of(&cluster),
+                            node_index,
+                            NodeSubmission::from_cluster(&cluster),
                         );
-                        self.clusters.insert(at, id);
+                        self.clusters.insert(node_index, id);
                         self.n_idle += n_materialized(&cluster) as usize;
                         bytes += prost::Message::encoded_len(&cluster);
-                        nodes.push((at, cluster));
+                        nodes.push((node_index, cluster));
                     }
-                    Err(problem) => failed.push((at, format!("{problem:#}"))),
+                    Err(problem) => failed.push((node_index, format!("{problem:#}"))),
                 }
             }
             self.journal.sync()?;
-            let mut unsure = Vec::new();
+            let mut maybe_submitted = Vec::new();
             // If the batch is rejected, submit each node separately so that only the invalid ones
             // fail.
             if !nodes.is_empty() && self.send(&nodes).await?.is_some() {
-                for node @ (at, cluster) in &nodes {
+                for node @ (node_index, cluster) in &nodes {
                     match self.send(std::slice::from_ref(node)).await? {
                         // An earlier attempt succeeded, or the queue was restarted.
-                        Some(status) if SubmitRejection::of(&status) != SubmitRejection::Other => {
-                            unsure.push((*at, NodeSubmission::of(cluster)))
+                        Some(status)
+                            if SubmitRejection::from_status(&status) != SubmitRejection::Other =>
+                        {
+                            maybe_submitted
+                                .push((*node_index, NodeSubmission::from_cluster(cluster)))
                         }
-                        Some(status) => failed.push((*at, status.message().to_owned())),
+                        Some(status) => failed.push((*node_index, status.message().to_owned())),
                         None => {}
                     }
                 }
             }
-            self.recover_submissions(unsure).await?;
-            for (at, problem) in &failed {
-                self.reports
-                    .submission_failed(&self.manager.graph, *at, problem, &*self.output);
+            self.recover_submissions(maybe_submitted).await?;
+            for (node_index, problem) in &failed {
+                self.reports.submission_failed(
+                    &self.manager.graph,
+                    *node_index,
+                    problem,
+                    &*self.output,
+                );
             }
             self.handle_inputs(
                 failed
                     .iter()
-                    .map(|(at, _)| DagInput::Jobs(*at, NOT_SUBMITTED))
+                    .map(|(node_index, _)| DagInput::Jobs(*node_index, NOT_SUBMITTED))
                     .collect(),
             )
             .await?;
@@ -121,12 +128,16 @@ impl DagRunner<'_> {
         {
             return Ok(Some(status));
         }
-        for (at, cluster) in nodes {
+        for (node_index, cluster) in nodes {
             self.reports
-                .submitted(&self.manager.graph, *at, cluster.cluster());
+                .submitted(&self.manager.graph, *node_index, cluster.cluster());
             self.active.insert(
                 cluster.cluster(),
-                ActiveDagNode::new(*at, n_jobs(cluster), NodeSubmission::of(cluster)),
+                ActiveDagNode::new(
+                    *node_index,
+                    n_jobs(cluster),
+                    NodeSubmission::from_cluster(cluster),
+                ),
             );
         }
         Ok(None)
@@ -135,13 +146,13 @@ impl DagRunner<'_> {
 
 /// Builds the submission of a node's jobs as cluster `id`.
 fn node_submission(
-    driver: &DagRunner<'_>,
-    at: usize,
+    runner: &DagRunner<'_>,
+    node_index: usize,
     id: u32,
 ) -> anyhow::Result<ClusterSubmission> {
-    let (manager, args, own_job) = (&driver.manager, &driver.args, driver.own_job.as_ref());
+    let (manager, args, own_job) = (&runner.manager, &runner.args, runner.own_job.as_ref());
     let graph = &manager.graph;
-    let node = graph.nodes.get(at).context("node not found")?;
+    let node = graph.nodes.get(node_index).context("node not found")?;
     let base = args.file.file_name().unwrap_or_default().to_string_lossy();
     let batch_name = own_job.map(|job| job.batch_name.clone());
     let batch_name = batch_name.unwrap_or_else(|| format!("{base}+{}", args.id));
@@ -168,12 +179,19 @@ fn node_submission(
             (name.clone(), text)
         }
     };
-    let progress = manager.progress().get(at).cloned().unwrap_or_default();
-    let parents = node.parents.iter().filter_map(|at| graph.nodes.get(*at));
+    let progress = manager
+        .progress()
+        .get(node_index)
+        .cloned()
+        .unwrap_or_default();
+    let parents = node
+        .parents
+        .iter()
+        .filter_map(|node_index| graph.nodes.get(*node_index));
     let parents: Vec<&str> = parents.map(|node| node.name.as_str()).collect();
     let parents = parents.join(",");
     let (status, failed) = manager.status();
-    let mut before = vec![
+    let mut prepended_lines = vec![
         format!("JOB = {}", node.name),
         format!("RETRY = {}", progress.retry),
         format!("DAG_STATUS = {status}"),
@@ -190,13 +208,13 @@ fn node_submission(
     ];
     if parents.len() <= PARENT_NAMES_LEN_MAX {
         let names = AdValue::Text(parents.into());
-        before.push(format!("+DAGParentNodeNames = {names}"));
+        prepended_lines.push(format!("+DAGParentNodeNames = {names}"));
     }
     let priority = node
         .priority
         .saturating_add(own_job.map_or(0, |job| job.priority));
     if priority != 0 {
-        before.push(format!("priority = {priority}"));
+        prepended_lines.push(format!("priority = {priority}"));
     }
     let line = |variable: &DagVariable| format!("{} = {}", variable.name, variable.value);
     let (last, first): (Vec<&DagVariable>, Vec<&DagVariable>) =
@@ -205,12 +223,12 @@ fn node_submission(
                 .is_appended
                 .unwrap_or(manager.limits.appends_variables)
         });
-    before.extend(first.into_iter().map(line));
+    prepended_lines.extend(first.into_iter().map(line));
     let last: Vec<String> = last.into_iter().map(line).collect();
-    let text = assemble_submit_text(&before, &text, &last, true);
+    let text = assemble_submit_text(&prepended_lines, &text, &last, true);
     let machine = LocalSubmitEnvironment::new(directory, jiff::Timestamp::now())
         .with_variables(&graph.environment);
-    let submission = submit::expand(&text, &name, &driver.owner, id, &machine);
+    let submission = submit::expand(&text, &name, &runner.owner, id, &machine);
     let mut clusters = submission
         .map_err(|error| BatchClientError::Usage(format!("{name}, {error}")))?
         .clusters;
@@ -251,7 +269,7 @@ enum SubmitRejection {
 impl SubmitRejection {
     /// Classifies a rejection. In released versions of the queue, only the message text
     /// distinguishes an unknown reservation from other invalid submissions.
-    fn of(status: &tonic::Status) -> Self {
+    fn from_status(status: &tonic::Status) -> Self {
         let rest = status.message().strip_prefix("cluster ID ");
         match rest.and_then(|rest| rest.split_once(' ')) {
             _ if status.code() == Code::AlreadyExists => Self::Exists,

@@ -101,12 +101,13 @@ impl DagRunner<'_> {
         if self.reported.is_too_large {
             return;
         }
-        let before = std::mem::take(&mut self.reported.nodes);
-        let (whole, mut now, mut nodes) = (before.is_empty(), Vec::new(), Vec::new());
-        for ((at, progress), index) in self.manager.progress().iter().enumerate().zip(0..) {
-            let cluster = self.clusters.get(&at).copied();
-            now.push((progress.stage, cluster, progress.retry));
-            if before.get(at) == now.last() {
+        let previous = std::mem::take(&mut self.reported.nodes);
+        let (is_full_report, mut current, mut nodes) =
+            (previous.is_empty(), Vec::new(), Vec::new());
+        for ((node_index, progress), index) in self.manager.progress().iter().enumerate().zip(0..) {
+            let cluster = self.clusters.get(&node_index).copied();
+            current.push((progress.stage, cluster, progress.retry));
+            if previous.get(node_index) == current.last() {
                 continue;
             }
             let mut view = DagNodeView {
@@ -116,13 +117,13 @@ impl DagRunner<'_> {
                 retries: progress.retry,
                 ..DagNodeView::default()
             };
-            if whole {
-                let node = &self.manager.graph.nodes[at];
+            if is_full_report {
+                let node = &self.manager.graph.nodes[node_index];
                 view.name.clone_from(&node.name);
                 view.parents = node
                     .parents
                     .iter()
-                    .filter_map(|at| u32::try_from(*at).ok())
+                    .filter_map(|node_index| u32::try_from(*node_index).ok())
                     .collect();
             }
             nodes.push(view);
@@ -141,11 +142,14 @@ impl DagRunner<'_> {
                 .queue
                 .batch
                 .client
-                .report_dag(ReportDagRequest { dag, whole })
+                .report_dag(ReportDagRequest {
+                    dag,
+                    whole: is_full_report,
+                })
                 .await
                 .is_ok()
         {
-            self.reported.nodes = now;
+            self.reported.nodes = current;
         }
     }
 }

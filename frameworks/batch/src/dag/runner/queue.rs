@@ -112,15 +112,15 @@ impl<'a> DagQueueClient<'a> {
         &mut self,
         mut request: ListHistoryRequest,
     ) -> anyhow::Result<ListHistoryResponse> {
-        let mut all = ListHistoryResponse::default();
+        let mut merged = ListHistoryResponse::default();
         loop {
             let page = self
                 .call_or_fail(async |client| client.list_history(request.clone()).await)
                 .await?;
-            all.next_since = all.next_since.or(page.next_since);
-            all.jobs.extend(page.jobs);
+            merged.next_since = merged.next_since.or(page.next_since);
+            merged.jobs.extend(page.jobs);
             if !page.more || request.limit.is_some() {
-                return Ok(all);
+                return Ok(merged);
             }
             request.before = page.next_before;
         }

@@ -38,12 +38,15 @@ pub(super) fn with_suffix(file: &Path, ending: &str) -> PathBuf {
     name.into()
 }
 
-fn name(graph: &Dag, at: usize) -> &str {
-    graph.nodes.get(at).map_or("?", |node| node.name.as_str())
+fn name(graph: &Dag, node_index: usize) -> &str {
+    graph
+        .nodes
+        .get(node_index)
+        .map_or("?", |node| node.name.as_str())
 }
 
 impl DagReports {
-    pub(super) fn begin(
+    pub(super) fn open(
         args: &DagRunOptions,
         manager: &DagManager,
         rescue_read: u32,
@@ -60,7 +63,9 @@ impl DagReports {
             status_written_at: None,
             jobstate: JobstateLog::open(graph)?,
         };
-        reports.jobstate.internal(&format!("DAGMAN_STARTED {id}.0"));
+        reports
+            .jobstate
+            .log_dag_event(&format!("DAGMAN_STARTED {id}.0"));
         let (pid, n) = (std::process::id(), graph.nodes.len());
         reports.log(&format!(
             "** condor_dagman (CONDOR_DAGMAN) STARTING UP, PID = {pid}"
@@ -73,10 +78,10 @@ impl DagReports {
     }
 
     /// Appends one line to `.dagman.out`. Write errors are ignored.
-    pub(super) fn log(&mut self, what: &str) {
+    pub(super) fn log(&mut self, message: &str) {
         let now = Timestamp::now().to_zoned(TimeZone::system());
         let now = now.strftime("%m/%d/%y %H:%M:%S");
-        let _unwritable = self.log.write_all(format!("{now} {what}\n").as_bytes());
+        let _unwritable = self.log.write_all(format!("{now} {message}\n").as_bytes());
     }
 
     /// Records an action that is about to be executed. If it starts a node, writes the node's
@@ -87,21 +92,23 @@ impl DagReports {
         action: DagAction,
     ) -> anyhow::Result<()> {
         let graph = &manager.graph;
-        let at = match action {
-            DagAction::Pre(at) => at,
-            DagAction::Jobs(at) if graph.nodes[at].pre.is_none() => at,
-            DagAction::Post(at) => {
-                self.jobstate.job(graph, at, "POST_SCRIPT_STARTED");
+        let node_index = match action {
+            DagAction::Pre(node_index) => node_index,
+            DagAction::Jobs(node_index) if graph.nodes[node_index].pre.is_none() => node_index,
+            DagAction::Post(node_index) => {
+                self.jobstate
+                    .log_job_event(graph, node_index, "POST_SCRIPT_STARTED");
                 return Ok(());
             }
             DagAction::Jobs(_) | DagAction::Remove(_) => return Ok(()),
         };
-        self.jobstate.start_attempt(at);
-        if action == DagAction::Pre(at) {
-            self.jobstate.job(graph, at, "PRE_SCRIPT_STARTED");
+        self.jobstate.start_attempt(node_index);
+        if action == DagAction::Pre(node_index) {
+            self.jobstate
+                .log_job_event(graph, node_index, "PRE_SCRIPT_STARTED");
         }
-        if let Some(name) = &graph.nodes[at].save_point
-            && manager.progress()[at].retry == 0
+        if let Some(name) = &graph.nodes[node_index].save_point
+            && manager.progress()[node_index].retry == 0
         {
             let (path, text) = (
                 rescue::save_point(&self.file, name),
@@ -114,10 +121,10 @@ impl DagReports {
         Ok(())
     }
 
-    pub(super) fn submitted(&mut self, graph: &Dag, at: usize, cluster: u32) {
-        self.jobstate.set_cluster(at, cluster);
-        self.jobstate.job(graph, at, "SUBMIT");
-        let name = name(graph, at);
+    pub(super) fn submitted(&mut self, graph: &Dag, node_index: usize, cluster: u32) {
+        self.jobstate.set_cluster(node_index, cluster);
+        self.jobstate.log_job_event(graph, node_index, "SUBMIT");
+        let name = name(graph, node_index);
         self.log(&format!(
             "Submitted node {name}: assigned HTCondor ID ({cluster}.0.0)"
         ));
@@ -126,11 +133,11 @@ impl DagReports {
     pub(super) fn submission_failed(
         &mut self,
         graph: &Dag,
-        at: usize,
+        node_index: usize,
         problem: &str,
         output: &dyn CommandOutput,
     ) {
-        let name = name(graph, at);
+        let name = name(graph, node_index);
         let text = format!("ERROR: node {name} cannot be submitted: {problem}");
         self.log(&text.replace('\n', "; "));
         output.print_error(&text);
@@ -140,17 +147,29 @@ impl DagReports {
         self.jobstate.log_input(graph, input);
         let text = match input {
             DagInput::Provisioned => "The provisioner is ready".to_owned(),
-            DagInput::Pre(at, code) => {
-                format!("PRE Script of node {} returned {code}", name(graph, at))
+            DagInput::Pre(node_index, code) => {
+                format!(
+                    "PRE Script of node {} returned {code}",
+                    name(graph, node_index)
+                )
             }
-            DagInput::Post(at, code) => {
-                format!("POST Script of node {} returned {code}", name(graph, at))
+            DagInput::Post(node_index, code) => {
+                format!(
+                    "POST Script of node {} returned {code}",
+                    name(graph, node_index)
+                )
             }
-            DagInput::Jobs(at, 0) => {
-                format!("Node {} job(s) completed successfully", name(graph, at))
+            DagInput::Jobs(node_index, 0) => {
+                format!(
+                    "Node {} job(s) completed successfully",
+                    name(graph, node_index)
+                )
             }
-            DagInput::Jobs(at, code) => {
-                format!("Node {} job(s) failed with status {code}", name(graph, at))
+            DagInput::Jobs(node_index, code) => {
+                format!(
+                    "Node {} job(s) failed with status {code}",
+                    name(graph, node_index)
+                )
             }
             DagInput::Stop => "Received SIGTERM, removing the jobs of this DAG".to_owned(),
             DagInput::Halt => format!(
@@ -164,16 +183,22 @@ impl DagReports {
     }
 
     /// Adds event 016 to the log of the nodes.
-    pub(super) fn post_script_ended(&self, graph: &Dag, at: usize, cluster: u32, code: i32) {
+    pub(super) fn post_script_ended(
+        &self,
+        graph: &Dag,
+        node_index: usize,
+        cluster: u32,
+        code: i32,
+    ) {
         let now = Timestamp::now().to_zoned(TimeZone::system());
-        let how = match code {
+        let termination = match code {
             0.. => format!("(1) Normal termination (return value {code})"),
             _ => format!("(0) Abnormal termination (signal {})", code.unsigned_abs()),
         };
         let text = format!(
-            "016 ({cluster:03}.000.000) {} POST Script terminated.\n\t{how}\n    DAG Node: {}\n...\n",
+            "016 ({cluster:03}.000.000) {} POST Script terminated.\n\t{termination}\n    DAG Node: {}\n...\n",
             now.strftime("%Y-%m-%d %H:%M:%S"),
-            name(graph, at)
+            name(graph, node_index)
         );
         let log = OpenOptions::new()
             .create(true)
@@ -183,7 +208,7 @@ impl DagReports {
     }
 
     /// Updates `NODE_STATUS_FILE` and `DOT … UPDATE`.
-    pub(super) fn status(
+    pub(super) fn write_status(
         &mut self,
         manager: &DagManager,
         active: &BTreeMap<u32, ActiveDagNode>,
@@ -212,13 +237,13 @@ impl DagReports {
     }
 
     /// Writes the last line of the log and the metrics file of the whole run.
-    pub(super) fn end(&mut self, manager: &DagManager, code: i32) -> anyhow::Result<()> {
+    pub(super) fn write_summary(&mut self, manager: &DagManager, code: i32) -> anyhow::Result<()> {
         // By whether the node is a sub-DAG: how many there are, succeeded and failed.
         let mut counts = [[0_usize; 3]; 2];
         for (node, progress) in manager.graph.nodes.iter().zip(manager.progress()) {
             let is_dag = matches!(node.description, DagNodeDescription::SubDag(_));
-            let [all, succeeded, failed] = &mut counts[usize::from(is_dag)];
-            *all += 1;
+            let [total, succeeded, failed] = &mut counts[usize::from(is_dag)];
+            *total += 1;
             *succeeded += usize::from(progress.stage == DagNodeStage::Done);
             *failed += usize::from(progress.stage == DagNodeStage::Failed);
         }
@@ -247,7 +272,8 @@ impl DagReports {
             with_suffix(&self.file, ".metrics"),
             format!("{metrics:#}\n"),
         )?;
-        self.jobstate.internal(&format!("DAGMAN_FINISHED {code}"));
+        self.jobstate
+            .log_dag_event(&format!("DAGMAN_FINISHED {code}"));
         let pid = std::process::id();
         self.log(&format!(
             "**** condor_dagman (condor_DAGMAN) pid {pid} EXITING WITH STATUS {code}"
@@ -277,7 +303,11 @@ fn dot_text(manager: &DagManager) -> String {
         let _infallible = writeln!(text, "    {name} [shape=ellipse label={label}{style}];");
     }
     for node in &graph.nodes {
-        for child in node.children.iter().filter_map(|at| graph.nodes.get(*at)) {
+        for child in node
+            .children
+            .iter()
+            .filter_map(|node_index| graph.nodes.get(*node_index))
+        {
             let _infallible = writeln!(
                 text,
                 "    {} -> {};",

@@ -46,7 +46,8 @@ pub(super) fn replay(
         .map(|node| node.name.clone())
         .zip(0..)
         .collect();
-    let (mut clusters, mut open, mut actions) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let (mut clusters, mut unfinished_submissions, mut actions) =
+        (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for entry in entries {
         let (DagJournalEntry::Input(name, _)
         | DagJournalEntry::Submitted(name, _)
@@ -54,23 +55,23 @@ pub(super) fn replay(
         else {
             continue;
         };
-        let Some(&at) = names.get(name) else {
+        let Some(&node_index) = names.get(name) else {
             continue;
         };
         match entry {
             // The journal does not record whether a removal completed, so removals are repeated.
             DagJournalEntry::Input(_, input) => actions.extend(
                 manager
-                    .step(input(at))
+                    .step(input(node_index))
                     .into_iter()
                     .filter(|action| matches!(action, DagAction::Remove(_))),
             ),
             DagJournalEntry::Submitted(_, submitted) => {
-                clusters.insert(at, submitted.cluster);
-                open.insert(at, submitted);
+                clusters.insert(node_index, submitted.cluster);
+                unfinished_submissions.insert(node_index, submitted);
             }
             DagJournalEntry::Ended(_) => {
-                open.remove(&at);
+                unfinished_submissions.remove(&node_index);
             }
             DagJournalEntry::Rescue(_) => {}
         }
@@ -78,7 +79,9 @@ pub(super) fn replay(
     let mut in_flight = Vec::new();
     for action in manager.pending() {
         match action {
-            DagAction::Jobs(at) if open.contains_key(&at) => in_flight.push((at, open[&at])),
+            DagAction::Jobs(node_index) if unfinished_submissions.contains_key(&node_index) => {
+                in_flight.push((node_index, unfinished_submissions[&node_index]))
+            }
             action => actions.push(action),
         }
     }
@@ -118,7 +121,7 @@ fn load_dag(args: &DagRunOptions, has_journal: bool) -> anyhow::Result<(DagManag
         rescue::apply(&mut graph, &text)
             .map_err(|problem| BatchClientError::Usage(format!("{name}, {problem}")))?;
     }
-    let mut set = DagLimits {
+    let mut configured = DagLimits {
         pre: SCRIPTS_MAX,
         post: SCRIPTS_MAX,
         ..DagLimits::default()
@@ -126,9 +129,9 @@ fn load_dag(args: &DagRunOptions, has_journal: bool) -> anyhow::Result<(DagManag
     for (name, value) in std::env::vars_os() {
         let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
         if let Some(setting) = name.strip_prefix("_CONDOR_DAGMAN_") {
-            config::apply(&mut set, &format!("DAGMAN_{setting} = {value}")).map_err(|problem| {
-                BatchClientError::Usage(format!("the variable {name}, {problem}"))
-            })?;
+            config::apply(&mut configured, &format!("DAGMAN_{setting} = {value}")).map_err(
+                |problem| BatchClientError::Usage(format!("the variable {name}, {problem}")),
+            )?;
         }
     }
     if let Some(name) = args.settings.as_ref().or(graph.config.as_ref()) {
@@ -137,21 +140,21 @@ fn load_dag(args: &DagRunOptions, has_journal: bool) -> anyhow::Result<(DagManag
                 "cannot read the configuration file {name}: {error}"
             ))
         })?;
-        let others = config::apply(&mut set, &text)
+        let ignored = config::apply(&mut configured, &text)
             .map_err(|problem| BatchClientError::Usage(format!("{name}, {problem}")))?;
         graph.warnings.extend(
-            others
+            ignored
                 .iter()
                 .map(|other| format!("{name}: `{other}` has no effect")),
         );
     }
     let limits = DagLimits {
-        jobs: args.max_jobs.unwrap_or(set.jobs),
-        idle: args.max_idle.unwrap_or(set.idle),
-        pre: args.max_pre.unwrap_or(set.pre),
-        post: args.max_post.unwrap_or(set.post),
-        always_post: args.always_run_post || (set.always_post && !args.dont_always_run_post),
-        ..set
+        jobs: args.max_jobs.unwrap_or(configured.jobs),
+        idle: args.max_idle.unwrap_or(configured.idle),
+        pre: args.max_pre.unwrap_or(configured.pre),
+        post: args.max_post.unwrap_or(configured.post),
+        always_post: args.always_run_post || (configured.always_post && !args.dont_always_run_post),
+        ..configured
     };
     Ok((DagManager::new(graph, limits).0, number.unwrap_or(0)))
 }

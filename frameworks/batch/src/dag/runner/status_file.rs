@@ -63,11 +63,13 @@ pub(super) fn text(
         text,
         "  JobProcsHeld = {held};\n  JobProcsIdle = {idle}; /* includes held */\n]"
     );
-    let by_node: BTreeMap<usize, &ActiveDagNode> =
-        active.values().map(|jobs| (jobs.at, jobs)).collect();
+    let by_node: BTreeMap<usize, &ActiveDagNode> = active
+        .values()
+        .map(|jobs| (jobs.node_index, jobs))
+        .collect();
     let nodes = manager.graph.nodes.iter().zip(manager.progress());
-    for (at, (node, progress)) in nodes.enumerate() {
-        let jobs = by_node.get(&at);
+    for (node_index, (node, progress)) in nodes.enumerate() {
+        let jobs = by_node.get(&node_index);
         let details = match (progress.stage, progress.pre, progress.value) {
             (DagNodeStage::Futile, ..) => "Had an ancestor node fail".to_owned(),
             (DagNodeStage::Failed, Some(code), _) if code != 0 => {

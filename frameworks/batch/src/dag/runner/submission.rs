@@ -47,15 +47,15 @@ pub(crate) fn dag_submit_file(
         ("load-save", args.load_save.clone()),
         ("log-dir", args.log_dir.clone()),
     ]);
-    let mut more: String = options
+    let mut flags: String = options
         .chain(args.also.iter().map(|file| ("also", Some(file.clone()))))
         .filter_map(|(name, value)| Some(format!(" --{name} {}", value?)))
         .collect();
     if args.always_run_post {
-        more += " --always-run-post";
+        flags += " --always-run-post";
     }
     if args.dont_always_run_post {
-        more += " --dont-always-run-post";
+        flags += " --dont-always-run-post";
     }
     Ok(format!(
         "# Runs {file}; made by condor_submit_dag.\n\
@@ -63,7 +63,7 @@ pub(crate) fn dag_submit_file(
          transfer_executable = false\n\
          universe = scheduler\n\
          initialdir = {}\n\
-         arguments = \"job dag {file} --id $(ClusterId){more}\"\n\
+         arguments = \"job dag {file} --id $(ClusterId){flags}\"\n\
          getenv = {}\n\
          output = {file}.lib.out\n\
          error = {file}.lib.err\n\

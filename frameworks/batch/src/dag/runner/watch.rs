@@ -23,7 +23,7 @@ pub(crate) struct NodeSubmission {
 }
 
 impl NodeSubmission {
-    pub(super) fn of(cluster: &ClusterSubmission) -> Self {
+    pub(super) fn from_cluster(cluster: &ClusterSubmission) -> Self {
         Self {
             cluster: cluster.cluster(),
             factory_jobs: is_late_materialized(&cluster.template)
@@ -54,7 +54,7 @@ impl NodeJobsOutcome {
 /// A node's jobs in the queue.
 #[derive(Debug, Default)]
 pub(super) struct ActiveDagNode {
-    pub(super) at: usize,
+    pub(super) node_index: usize,
     outcome: NodeJobsOutcome,
     is_factory: bool,
     /// The proc numbers of the jobs that have ended. It is a set because an end may be seen twice
@@ -66,9 +66,9 @@ pub(super) struct ActiveDagNode {
 }
 
 impl ActiveDagNode {
-    pub(super) fn new(at: usize, n_jobs: u32, submitted: NodeSubmission) -> Self {
+    pub(super) fn new(node_index: usize, n_jobs: u32, submitted: NodeSubmission) -> Self {
         Self {
-            at,
+            node_index,
             outcome: NodeJobsOutcome {
                 n_jobs: submitted.factory_jobs.unwrap_or(n_jobs),
                 ..NodeJobsOutcome::default()
@@ -91,7 +91,7 @@ impl DagRunner<'_> {
             limit: Some(1),
             ..ListHistoryRequest::default()
         };
-        self.since = self.queue.history(request).await?.next_since();
+        self.history_cursor = self.queue.history(request).await?.next_since();
         Ok(())
     }
 
@@ -101,21 +101,22 @@ impl DagRunner<'_> {
         if let Some(cluster) = self
             .manager
             .pending_provisioner()
-            .and_then(|at| self.clusters.get(&at))
+            .and_then(|node_index| self.clusters.get(&node_index))
             && let Some(job) = self.queue.first_job(*cluster).await
-            && job.attributes.iter().any(|one| {
-                one.name.eq_ignore_ascii_case(PROVISIONED.0) && one.value == PROVISIONED.1
+            && job.attributes.iter().any(|attribute| {
+                attribute.name.eq_ignore_ascii_case(PROVISIONED.0)
+                    && attribute.value == PROVISIONED.1
             })
         {
             inputs.push(DagInput::Provisioned);
         }
         let gone = self.poll_job_counts().await?;
         let request = ListHistoryRequest {
-            since: Some(self.since),
+            since: Some(self.history_cursor),
             ..ListHistoryRequest::default()
         };
         let ends = self.queue.history(request).await?;
-        self.since = ends.next_since.unwrap_or(self.since);
+        self.history_cursor = ends.next_since.unwrap_or(self.history_cursor);
         inputs.extend(self.on_jobs_ended(&ends.jobs).await?);
         // Factories that left the queue but are still active here: their materialized jobs
         // succeeded, and the others were removed.
@@ -132,7 +133,7 @@ impl DagRunner<'_> {
         let has_script = self
             .active
             .values()
-            .any(|active| graph.nodes[active.at].hold.is_some());
+            .any(|active| graph.nodes[active.node_index].hold.is_some());
         let has_report = graph.jobstate_log.is_some() || graph.status_file.is_some();
         if self.manager.limits.idle == 0 && !has_report && !has_script && gone.is_empty() {
             return Ok(gone);
@@ -143,19 +144,25 @@ impl DagRunner<'_> {
                 continue;
             };
             gone.remove(&cluster.cluster);
-            let (at, graph) = (active.at, &self.manager.graph);
+            let (node_index, graph) = (active.node_index, &self.manager.graph);
             active.idle = cluster.idle.saturating_sub(cluster.unmaterialized());
             active.is_factory |= cluster.unmaterialized() > 0;
             self.n_idle += (active.idle + cluster.held) as usize;
             if cluster.running > 0 && !std::mem::replace(&mut active.has_run, true) {
-                self.reports.jobstate.job(graph, at, "EXECUTE");
+                self.reports
+                    .jobstate
+                    .log_job_event(graph, node_index, "EXECUTE");
             }
             let before = std::mem::replace(&mut active.held, cluster.held);
             if cluster.held < before {
-                self.reports.jobstate.job(graph, at, "JOB_RELEASED");
+                self.reports
+                    .jobstate
+                    .log_job_event(graph, node_index, "JOB_RELEASED");
             } else if cluster.held > before {
-                self.reports.jobstate.job(graph, at, "JOB_HELD");
-                self.start_script(at, graph.nodes[at].hold.clone(), None);
+                self.reports
+                    .jobstate
+                    .log_job_event(graph, node_index, "JOB_HELD");
+                self.start_script(node_index, graph.nodes[node_index].hold.clone(), None);
             }
         }
         Ok(gone)
@@ -164,11 +171,11 @@ impl DagRunner<'_> {
     /// Stops watching a cluster. Returns the input that ends its node's jobs with `value`.
     fn close(&mut self, cluster: u32, value: i32) -> Option<DagInput> {
         let mut active = self.active.remove(&cluster)?;
-        if self.manager.graph.nodes[active.at].post.is_some() {
+        if self.manager.graph.nodes[active.node_index].post.is_some() {
             active.outcome.n_aborted += u32::try_from(active.n_queued()).unwrap_or(0);
-            self.outcomes.insert(active.at, active.outcome);
+            self.outcomes.insert(active.node_index, active.outcome);
         }
-        Some(DagInput::Jobs(active.at, value))
+        Some(DagInput::Jobs(active.node_index, value))
     }
 
     /// The jobs of these clusters that have ended, the newest first.
@@ -185,8 +192,8 @@ impl DagRunner<'_> {
 
     /// Reads the outcomes for POST scripts that an interrupted run had started.
     pub(super) async fn recover_outcomes(&mut self, actions: &[DagAction]) -> anyhow::Result<()> {
-        let nodes = actions.iter().filter_map(|order| match order {
-            DagAction::Post(at) => Some((*self.clusters.get(at)?, *at)),
+        let nodes = actions.iter().filter_map(|action| match action {
+            DagAction::Post(node_index) => Some((*self.clusters.get(node_index)?, *node_index)),
             DagAction::Pre(_) | DagAction::Jobs(_) | DagAction::Remove(_) => None,
         });
         let nodes: BTreeMap<u32, usize> = nodes.collect();
@@ -194,8 +201,8 @@ impl DagRunner<'_> {
             return Ok(());
         }
         for job in self.finished_jobs(nodes.keys().copied().collect()).await? {
-            if let Some(at) = nodes.get(&job.cluster) {
-                let outcome = self.outcomes.entry(*at).or_default();
+            if let Some(node_index) = nodes.get(&job.cluster) {
+                let outcome = self.outcomes.entry(*node_index).or_default();
                 outcome.n_jobs += 1;
                 outcome.add(&job);
             }
@@ -214,11 +221,12 @@ impl DagRunner<'_> {
             if active.ended.insert(job.proc) {
                 active.outcome.add(job);
             }
-            let (at, value, is_last) = (active.at, exit_value(job), active.n_queued() == 0);
+            let (node_index, value, is_last) =
+                (active.node_index, exit_value(job), active.n_queued() == 0);
             if job.starts > 0 && !std::mem::replace(&mut active.has_run, true) {
                 self.reports
                     .jobstate
-                    .job(&self.manager.graph, at, "EXECUTE");
+                    .log_job_event(&self.manager.graph, node_index, "EXECUTE");
             }
             if is_last || value != 0 {
                 if !is_last {
@@ -242,9 +250,9 @@ impl DagRunner<'_> {
         // In this order a cluster that ends meanwhile is seen at least once.
         let unfinished = self.queue.clusters().await?;
         let clusters = nodes.iter().map(|(_, submitted)| submitted.cluster);
-        let past = self.finished_jobs(clusters.collect()).await?;
+        let finished = self.finished_jobs(clusters.collect()).await?;
         let mut totals: BTreeMap<u32, u32> = BTreeMap::new();
-        for job in &past {
+        for job in &finished {
             *totals.entry(job.cluster).or_default() += 1;
         }
         totals.extend(
@@ -252,18 +260,18 @@ impl DagRunner<'_> {
                 .iter()
                 .map(|cluster| (cluster.cluster, cluster.total)),
         );
-        for (at, submitted) in nodes {
+        for (node_index, submitted) in nodes {
             let cluster = submitted.cluster;
             match totals.get(&cluster) {
                 Some(total) => {
-                    self.reports.jobstate.set_cluster(at, cluster);
+                    self.reports.jobstate.set_cluster(node_index, cluster);
                     self.active
-                        .insert(cluster, ActiveDagNode::new(at, *total, submitted));
+                        .insert(cluster, ActiveDagNode::new(node_index, *total, submitted));
                 }
-                None => self.to_submit.push_back(at),
+                None => self.to_submit.push_back(node_index),
             }
         }
-        let inputs = self.on_jobs_ended(&past).await?;
+        let inputs = self.on_jobs_ended(&finished).await?;
         self.handle_inputs(inputs).await
     }
 }

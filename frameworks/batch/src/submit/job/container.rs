@@ -14,9 +14,9 @@ use super::super::lines::shorten;
 use super::super::submit_host::SubmitPathKind;
 use super::super::values::{boolean, integer, list, unquoted};
 use super::parallel::PARALLEL;
-use super::{JobSpecBuilder, SubmitCommandReader, require, text};
+use super::{JobSpecBuilder, SubmitCommandReader, add_requirement, path_text};
 use crate::core::container::{JobContainerError, check_mount_point, check_network, check_service};
-use crate::core::output_transfer::is_inside;
+use crate::core::output_transfer::is_inside_sandbox;
 
 /// The commands that only apply to containers.
 const CONTAINER_COMMANDS: [SubmitCommand; 6] = [
@@ -59,7 +59,7 @@ impl JobSpecBuilder<'_> {
         let network = reader.value(SubmitCommand::DockerNetworkType, network);
         let override_entrypoint = reader.value(SubmitCommand::DockerOverrideEntrypoint, boolean);
         let services = read_services(reader);
-        let is_apptainer = is_path(&image) || !names_by_command(reader);
+        let is_apptainer = is_path(&image) || !has_image_command(reader);
         let shares_network = is_apptainer && services.is_empty();
         Some(JobContainer {
             image,
@@ -78,7 +78,7 @@ impl JobSpecBuilder<'_> {
 
     /// Whether the job names an image, valid or not.
     pub(super) fn names_image(reader: &mut SubmitCommandReader<'_, '_>) -> bool {
-        names_by_command(reader) || singularity_image(reader).is_some()
+        has_image_command(reader) || singularity_image(reader).is_some()
     }
 
     /// Decides whether an image file is transferred, and requires agents that can run it.
@@ -101,25 +101,25 @@ impl JobSpecBuilder<'_> {
             return;
         }
         let path = container.image.clone();
-        let kind = self.world.kind(Path::new(&path));
+        let kind = self.environment.kind(Path::new(&path));
         let is_file = kind.map_or_else(|| is_sif(&path), |kind| kind == SubmitPathKind::File);
-        require(spec, if is_file { "HasSIF" } else { "HasSandboxImage" });
+        add_requirement(spec, if is_file { "HasSIF" } else { "HasSandboxImage" });
         if spec.executable.is_none() {
             reader.refuse(
                 SubmitCommand::Executable,
                 "a SIF or directory image has no entrypoint; specify the program",
             );
         }
-        let names = if names_by_command(reader) {
+        let names = if has_image_command(reader) {
             SubmitCommand::ContainerImage.names()
         } else {
             &SINGULARITY_IMAGE
         };
         // `+SingularityImage` names a path on the agent, unless it is relative.
-        let is_on_agent = !names_by_command(reader)
+        let is_on_agent = !has_image_command(reader)
             && singularity_image(reader).is_some_and(|value| value.starts_with("\"/"));
-        let stays = is_on_agent || path.starts_with("/cvmfs/");
-        if stays
+        let is_not_transferred = is_on_agent || path.starts_with("/cvmfs/");
+        if is_not_transferred
             || spec.file_transfer() == FileTransfer::No
             || kind == Some(SubmitPathKind::Directory)
         {
@@ -160,7 +160,7 @@ impl JobSpecBuilder<'_> {
         }
         let directory = reader.text(SubmitCommand::InitialDir).unwrap_or_default();
         let path: PathBuf = self
-            .world
+            .environment
             .working_dir()
             .join(directory)
             .join(value)
@@ -168,8 +168,8 @@ impl JobSpecBuilder<'_> {
             .collect();
         let looks_like_path =
             value.starts_with(['/', '.']) || value.ends_with('/') || is_sif(value);
-        if looks_like_path || self.world.kind(&path).is_some() {
-            return Ok(text(&path));
+        if looks_like_path || self.environment.kind(&path).is_some() {
+            return Ok(path_text(&path));
         }
         image(value)
     }
@@ -256,7 +256,7 @@ pub(super) fn is_in_image(spec: &JobSpec, executable: &str) -> bool {
         && unquoted(executable).starts_with('/')
 }
 
-fn names_by_command(reader: &mut SubmitCommandReader<'_, '_>) -> bool {
+fn has_image_command(reader: &mut SubmitCommandReader<'_, '_>) -> bool {
     let images = [SubmitCommand::ContainerImage, SubmitCommand::DockerImage];
     images.into_iter().any(|image| reader.text(image).is_some())
 }
@@ -279,17 +279,20 @@ fn use_transferred(spec: &mut JobSpec, path: &str) {
     let relative = Path::new(path)
         .strip_prefix(spec.initial_dir())
         .ok()
-        .map(text);
+        .map(path_text);
     let is_listed = spec
         .transfer_input
         .iter()
         .flat_map(|list| &list.items)
         .any(|input| input == path);
-    let kept = relative.filter(|name| is_listed && spec.preserve_paths() && is_inside(name));
+    let preserved_path =
+        relative.filter(|name| is_listed && spec.preserve_paths() && is_inside_sandbox(name));
     if let Some(container) = &mut spec.container {
         container.image = format!(
             "./{}",
-            kept.as_deref().unwrap_or_else(|| apptainer::name(path))
+            preserved_path
+                .as_deref()
+                .unwrap_or_else(|| apptainer::name(path))
         );
     }
 }

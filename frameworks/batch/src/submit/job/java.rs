@@ -7,7 +7,7 @@ use allotment_proto::allot::{JobJava, JobSpec};
 use super::super::commands::SubmitCommand;
 use super::super::quote;
 use super::super::values::unquoted;
-use super::{JobSpecBuilder, SubmitCommandReader, require, text};
+use super::{JobSpecBuilder, SubmitCommandReader, add_requirement, path_text};
 use crate::core::java::UNIVERSE;
 
 impl JobSpecBuilder<'_> {
@@ -26,7 +26,7 @@ impl JobSpecBuilder<'_> {
         let jar_files = reader.named(&["jar_files", "jarfiles"], |value| {
             let names = unquoted(value).split(|c: char| c == ',' || c.is_whitespace());
             let file = |name| {
-                let path = text(&Path::new(spec.initial_dir()).join(name));
+                let path = path_text(&Path::new(spec.initial_dir()).join(name));
                 self.files.check_file(&path).map(|()| path)
             };
             names.filter(|name| !name.is_empty()).map(file).collect()
@@ -41,7 +41,7 @@ impl JobSpecBuilder<'_> {
     /// A Java job without an image needs an agent with Java.
     pub(super) fn require_java(spec: &mut JobSpec) {
         if spec.java.is_some() && spec.container.is_none() {
-            require(spec, "TARGET.HasJava");
+            add_requirement(spec, "TARGET.HasJava");
         }
     }
 }

@@ -61,26 +61,30 @@ pub(in crate::submit) fn merge_nodes(
     if cluster.template.parallel.is_none() {
         return Ok(());
     }
-    let first = JobSpec {
+    let base_spec = JobSpec {
         parallel: None,
         ..cluster.template.clone()
     };
-    let mut all = JobParallel::default();
-    for run in std::mem::replace(
+    let mut merged = JobParallel::default();
+    for proc_range in std::mem::replace(
         &mut cluster.procs,
         vec![ProcRun {
             count: 1,
             changes: None,
         }],
     ) {
-        let mut spec = spec::of_proc(&cluster.template, run.changes.as_ref(), 0);
-        let own = spec.parallel.take().ok_or(MixedParallelCluster)?;
-        all.wait_for_all = all.wait_for_all.or(own.wait_for_all);
-        all.nodes.push(ProcRun {
-            count: own.nodes.iter().map(|nodes| nodes.count * run.count).sum(),
-            changes: spec::difference(&first, spec),
+        let mut spec = spec::of_proc(&cluster.template, proc_range.changes.as_ref(), 0);
+        let proc_parallel = spec.parallel.take().ok_or(MixedParallelCluster)?;
+        merged.wait_for_all = merged.wait_for_all.or(proc_parallel.wait_for_all);
+        merged.nodes.push(ProcRun {
+            count: proc_parallel
+                .nodes
+                .iter()
+                .map(|nodes| nodes.count * proc_range.count)
+                .sum(),
+            changes: spec::difference(&base_spec, spec),
         });
     }
-    cluster.template.parallel = Some(all);
+    cluster.template.parallel = Some(merged);
     Ok(())
 }

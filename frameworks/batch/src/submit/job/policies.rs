@@ -11,8 +11,10 @@ use super::super::lines::shorten;
 use super::super::values::{
     boolean, cpus, disk_kib, expression, integer, list, memory_mib, positive_amount, unquoted,
 };
-use super::{JobSpecBuilder, SubmitCommandReader, require, text, transfers, variables};
-use crate::core::output_transfer::is_inside;
+use super::{
+    JobSpecBuilder, SubmitCommandReader, add_requirement, path_text, transfers, variables,
+};
+use crate::core::output_transfer::is_inside_sandbox;
 
 /// A resource request: its command, its attribute and its parser.
 type ResourceRequestCommand = (
@@ -55,14 +57,14 @@ impl JobSpecBuilder<'_> {
         for policy in POLICIES {
             let attribute = policy.attribute.to_ascii_lowercase();
             let names = [policy.command, &*attribute];
-            let written = reader.macros.command(&names);
-            let Some(written) = reader.record_error(written).flatten() else {
+            let source_text = reader.macros.command(&names);
+            let Some(source_text) = reader.record_error(source_text).flatten() else {
                 continue;
             };
-            match expression(&written, &[policy.neutral_value, "undefined", "\"\""]) {
-                Ok(written) => {
-                    policies.extend(written.map(|written| (policy.attribute.to_owned(), written)))
-                }
+            match expression(&source_text, &[policy.neutral_value, "undefined", "\"\""]) {
+                Ok(source_text) => policies.extend(
+                    source_text.map(|source_text| (policy.attribute.to_owned(), source_text)),
+                ),
                 Err(problem) => reader.refuse_as(&names, &problem),
             }
         }
@@ -105,33 +107,35 @@ impl JobSpecBuilder<'_> {
         self.read_proxy(reader, spec);
         let nice = reader
             .value(SubmitCommand::NiceUser, boolean)
-            .filter(|is| *is);
+            .filter(|flag| *flag);
         let group = reader
             .text(SubmitCommand::AccountingGroup)
             .or_else(|| nice.map(|_| "nice-user".to_owned()));
         let user = reader.text(SubmitCommand::AccountingGroupUser);
-        let whole = reader.macros.command(&["my.accountinggroup"]);
-        spec.accounting_group = match (reader.record_error(whole).flatten(), group) {
+        let explicit_group = reader.macros.command(&["my.accountinggroup"]);
+        spec.accounting_group = match (reader.record_error(explicit_group).flatten(), group) {
             (None, Some(group)) => Some(format!(
                 "{}.{}",
                 unquoted(&group),
                 user.as_deref().map_or(self.owner, unquoted)
             )),
-            (whole, _) => whole.or(user).map(|name| unquoted(&name).to_owned()),
+            (explicit_group, _) => explicit_group
+                .or(user)
+                .map(|name| unquoted(&name).to_owned()),
         };
     }
 
     /// Reads the resource requests: numbers, or expressions that are evaluated for each run.
     pub(super) fn read_requests(reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
-        let mut own = ClassAd::default();
+        let mut custom_attributes = ClassAd::default();
         for attribute in spec.attributes.iter().flat_map(|list| &list.items) {
             if let Ok(expression) = attribute.value.parse() {
-                own.insert(&attribute.name, expression);
+                custom_attributes.insert(&attribute.name, expression);
             }
         }
-        let evaluate = |written: &str, own: &ClassAd| {
-            let value = written.parse::<AdExpression>().ok()?.evaluate(
-                own,
+        let evaluate = |source_text: &str, custom_attributes: &ClassAd| {
+            let value = source_text.parse::<AdExpression>().ok()?.evaluate(
+                custom_attributes,
                 None,
                 &AdEnvironment::default(),
             );
@@ -140,54 +144,55 @@ impl JobSpecBuilder<'_> {
         // Memory is often computed from the number of cores.
         let cores = reader
             .text(SubmitCommand::RequestCpus)
-            .and_then(|written| written.parse().ok());
-        own.insert(
+            .and_then(|source_text| source_text.parse().ok());
+        custom_attributes.insert(
             "RequestCpus",
             cores.unwrap_or(AdExpression::Literal(AdValue::Int(1))),
         );
         let mut requests = Vec::new();
         let mut amounts = REQUEST_COMMANDS.map(|(command, attribute, read)| {
-            let written = reader.text(command)?;
-            let problem = match read(&written) {
+            let source_text = reader.text(command)?;
+            let problem = match read(&source_text) {
                 Ok(amount) => return Some(amount),
                 Err(problem) => problem,
             };
-            let expression = written.parse::<AdExpression>().ok();
+            let expression = source_text.parse::<AdExpression>().ok();
             let is_known = |name: &&str| {
                 let of_runs = RUN_ATTRIBUTES
                     .iter()
                     .any(|known| known.eq_ignore_ascii_case(name));
-                of_runs || own.get(name).is_some()
+                of_runs || custom_attributes.get(name).is_some()
             };
             let uses_known_attribute = |e: &AdExpression| e.names().iter().any(is_known);
             let Some(expression) = expression.filter(uses_known_attribute) else {
-                let amount = evaluate(&written, &own).and_then(|number| read(&number).ok());
+                let amount = evaluate(&source_text, &custom_attributes)
+                    .and_then(|number| read(&number).ok());
                 if amount.is_none() {
                     reader.refuse(command, &problem);
                 }
                 return amount;
             };
-            let value = expression.evaluate(&own, None, &AdEnvironment::default());
-            requests.push((attribute.to_owned(), written));
+            let value = expression.evaluate(&custom_attributes, None, &AdEnvironment::default());
+            requests.push((attribute.to_owned(), source_text));
             value.as_f64().and_then(|n| read(&n.to_string()).ok())
         });
         spec.cpus_milli = amounts[0].take();
         spec.memory_mib = amounts[1].take();
         spec.disk_kib = amounts[2].take().filter(|kib| *kib > 0);
         spec.requests = variables(requests);
-        let mut others = Vec::new();
+        let mut custom_resources = Vec::new();
         for name in reader
             .macros
             .names_with_prefix("request_")
             .filter(|name| classify(name) == SubmitCommandSupport::Custom)
         {
-            let written = reader.macros.command(&[name]);
-            let Some(written) = reader.record_error(written).flatten() else {
+            let source_text = reader.macros.command(&[name]);
+            let Some(source_text) = reader.record_error(source_text).flatten() else {
                 continue;
             };
             match (
                 name.trim_start_matches("request_"),
-                evaluate(&written, &own),
+                evaluate(&source_text, &custom_attributes),
             ) {
                 ("cpu" | "gpu" | "mem", _) => reader.refuse_as(
                     &[name],
@@ -195,20 +200,26 @@ impl JobSpecBuilder<'_> {
                 ),
                 (_, Some(amount)) if amount == "0" => {}
                 (resource, Some(amount)) if positive_amount(&amount, 1000.0).is_some() => {
-                    others.push((resource.to_owned(), amount))
+                    custom_resources.push((resource.to_owned(), amount))
                 }
                 _ => reader.refuse_as(
                     &[name],
                     &format!(
                         "{:?} is not a valid amount; use a number",
-                        shorten(&written)
+                        shorten(&source_text)
                     ),
                 ),
             }
         }
-        spec.resources = variables(others);
+        spec.resources = variables(custom_resources);
         let gpus = reader.value(SubmitCommand::RequestGpus, |value| {
-            integer(evaluate(value, &own).as_deref().unwrap_or(value), 0, 10_000)
+            integer(
+                evaluate(value, &custom_attributes)
+                    .as_deref()
+                    .unwrap_or(value),
+                0,
+                10_000,
+            )
         });
         spec.gpus = gpus
             .and_then(|gpus| u32::try_from(gpus).ok())
@@ -218,29 +229,29 @@ impl JobSpecBuilder<'_> {
     /// Adds the GPU requirements, which are matched against agent attributes. An agent without
     /// these attributes is not excluded.
     pub(super) fn read_gpus(reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
-        for (name, before) in [
+        for (name, comparison) in [
             ("require_gpus", ""),
             ("gpus_minimum_capability", "Capability >= "),
             ("gpus_maximum_capability", "Capability <= "),
             ("gpus_minimum_memory", "GlobalMemoryMb >= "),
         ] {
-            let written = reader.macros.command(&[name]);
-            let Some(written) = reader
-                .record_error(written)
+            let source_text = reader.macros.command(&[name]);
+            let Some(source_text) = reader
+                .record_error(source_text)
                 .flatten()
                 .filter(|_| spec.gpus.is_some())
             else {
                 continue;
             };
-            let written = if name.ends_with("memory") {
-                memory_mib(&written).map(|mib| mib.to_string())
+            let source_text = if name.ends_with("memory") {
+                memory_mib(&source_text).map(|mib| mib.to_string())
             } else {
-                Ok(written)
+                Ok(source_text)
             };
-            match written
-                .and_then(|written| expression(&format!("({before}{written}) =!= false"), &[]))
-            {
-                Ok(condition) => require(spec, &condition.unwrap_or_default()),
+            match source_text.and_then(|source_text| {
+                expression(&format!("({comparison}{source_text}) =!= false"), &[])
+            }) {
+                Ok(condition) => add_requirement(spec, &condition.unwrap_or_default()),
                 Err(problem) => reader.refuse_as(&[name], &problem),
             }
         }
@@ -248,24 +259,24 @@ impl JobSpecBuilder<'_> {
 
     /// `transfer_output_remaps = "result.txt = out/7.txt; log = logs/7"`.
     fn read_remaps(&mut self, reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
-        let Some(written) = reader.text(SubmitCommand::TransferOutputRemaps) else {
+        let Some(source_text) = reader.text(SubmitCommand::TransferOutputRemaps) else {
             return;
         };
         let directory = spec.initial_dir.clone().unwrap_or_default();
         let mut items = Vec::new();
-        for pair in unquoted(&written).split(';').map(str::trim) {
+        for pair in unquoted(&source_text).split(';').map(str::trim) {
             let (name, destination) = pair.split_once('=').unwrap_or((pair, ""));
             let (name, destination) = (name.trim(), destination.trim());
             let problem = match (name, destination) {
                 ("", "") => continue,
-                _ if !is_inside(name) || destination.is_empty() => Some(format!(
+                _ if !is_inside_sandbox(name) || destination.is_empty() => Some(format!(
                     "{:?} is not of the form `name = destination`; specify a file in the sandbox \
                      and its destination",
                     shorten(pair)
                 )),
                 _ => {
                     let destination = transfers::resolve_location(&directory, destination);
-                    let file = text(&Path::new(&directory).join(name));
+                    let file = path_text(&Path::new(&directory).join(name));
                     let is_standard = matches!(name, "_condor_stdout" | "_condor_stderr")
                         || [spec.output(), spec.error()].contains(&file.as_str());
                     if is_standard && !destination.starts_with('/') {
@@ -294,14 +305,14 @@ impl JobSpecBuilder<'_> {
         let named = reader.text(SubmitCommand::X509UserProxy);
         let wanted = reader.value(SubmitCommand::UseX509UserProxy, boolean) == Some(true);
         let default = || {
-            let written = self.world.variable("X509_USER_PROXY");
-            written.unwrap_or_else(|| format!("/tmp/x509up_u{}", nix::unistd::getuid()))
+            let source_text = self.environment.variable("X509_USER_PROXY");
+            source_text.unwrap_or_else(|| format!("/tmp/x509up_u{}", nix::unistd::getuid()))
         };
         let Some(proxy) = named.or_else(|| wanted.then(default)) else {
             return;
         };
         let directory = spec.initial_dir.clone().unwrap_or_default();
-        let path = text(&Path::new(&directory).join(unquoted(&proxy)));
+        let path = path_text(&Path::new(&directory).join(unquoted(&proxy)));
         if let Err(problem) = self.files.check_file(&path) {
             let problem = format!("{problem}; create a proxy, for example with voms-proxy-init");
             return reader.refuse(SubmitCommand::X509UserProxy, &problem);
@@ -326,7 +337,7 @@ impl JobSpecBuilder<'_> {
 /// Adds `condition` to a policy with `||`.
 fn add_alternative(policies: &mut Vec<(String, String)>, attribute: &str, condition: String) {
     match policies.iter_mut().find(|(known, _)| known == attribute) {
-        Some((_, written)) => *written = format!("({written}) || ({condition})"),
+        Some((_, source_text)) => *source_text = format!("({source_text}) || ({condition})"),
         None => policies.push((attribute.to_owned(), condition)),
     }
 }
@@ -338,8 +349,8 @@ pub(in crate::submit) fn limits(value: &str) -> Result<Option<JobVariables>, Sub
     for item in list(unquoted(value)) {
         let (name, amount) = item.split_once(':').unwrap_or((item, "1"));
         let (name, amount) = (name.trim().to_ascii_lowercase(), amount.trim());
-        let proper = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
-        let is_name = !name.is_empty() && name.chars().all(proper);
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+        let is_name = !name.is_empty() && name.chars().all(is_name_char);
         if !is_name || positive_amount(amount, 1000.0).is_none() {
             return Err(SubmitValueError::InvalidConcurrencyLimit {
                 value: shorten(item),

@@ -8,15 +8,17 @@ use super::super::commands::SubmitCommand;
 use super::super::error::SubmitPathError;
 use super::super::lines::shorten;
 use super::super::values::{boolean, list, unquoted};
-use super::{JobSpecBuilder, SubmitCommandReader, in_sandbox, require, text, variables};
+use super::{
+    JobSpecBuilder, SubmitCommandReader, add_requirement, parse_sandbox_paths, path_text, variables,
+};
 use crate::core::plugins::{CURL, scheme};
 
 /// Keeps a URL as it is, and converts a path or a `file://` URL to an absolute path.
-pub(super) fn resolve_location(directory: &str, written: &str) -> String {
-    let written = written.strip_prefix("file://").unwrap_or(written);
-    scheme(written).map_or_else(
-        || text(&Path::new(directory).join(written)),
-        |_| written.to_owned(),
+pub(super) fn resolve_location(directory: &str, source_text: &str) -> String {
+    let source_text = source_text.strip_prefix("file://").unwrap_or(source_text);
+    scheme(source_text).map_or_else(
+        || path_text(&Path::new(directory).join(source_text)),
+        |_| source_text.to_owned(),
     )
 }
 
@@ -27,7 +29,8 @@ impl JobSpecBuilder<'_> {
         spec: &mut JobSpec,
     ) {
         spec.checkpoint_exit_code = reader.number(SubmitCommand::CheckpointExitCode, 0, 255);
-        spec.checkpoint_files = reader.value(SubmitCommand::TransferCheckpointFiles, in_sandbox);
+        spec.checkpoint_files =
+            reader.value(SubmitCommand::TransferCheckpointFiles, parse_sandbox_paths);
         if spec.checkpoint_exit_code.is_some() && spec.parallel.is_some() {
             reader.refuse(
                 SubmitCommand::CheckpointExitCode,
@@ -36,18 +39,18 @@ impl JobSpecBuilder<'_> {
         }
         spec.preserve_paths = reader
             .value(SubmitCommand::PreserveRelativePaths, boolean)
-            .filter(|is| *is);
-        spec.output_destination = reader.value(SubmitCommand::OutputDestination, |written| {
-            let to = resolve_location(spec.initial_dir(), unquoted(written));
+            .filter(|flag| *flag);
+        spec.output_destination = reader.value(SubmitCommand::OutputDestination, |source_text| {
+            let to = resolve_location(spec.initial_dir(), unquoted(source_text));
             if scheme(&to).is_none() {
                 self.files.check_directory(&to)?;
             }
             Ok::<_, SubmitPathError>(to)
         });
-        let own = reader.value(SubmitCommand::TransferPlugins, |written| {
-            self.own_plugins(written, spec)
+        let job_plugins = reader.value(SubmitCommand::TransferPlugins, |source_text| {
+            self.own_plugins(source_text, spec)
         });
-        let mut plugins = own.unwrap_or_default();
+        let mut plugins = job_plugins.unwrap_or_default();
         if spec.file_transfer() == FileTransfer::No {
             return;
         }
@@ -76,7 +79,7 @@ impl JobSpecBuilder<'_> {
                 "`transfer_plugins` has no plugin for {scheme}://, so the job waits for an agent \
                  with the attribute {attribute}"
             ));
-            require(spec, &format!("isString(TARGET.{attribute})"));
+            add_requirement(spec, &format!("isString(TARGET.{attribute})"));
             spec.machine_macros = Some(true);
             plugins.push((scheme, format!("$$({attribute})")));
         }
@@ -92,11 +95,11 @@ impl JobSpecBuilder<'_> {
     /// Parses `a,b = one.py; c = other`. The plugins are transferred with the job's inputs.
     fn own_plugins(
         &mut self,
-        written: &str,
+        source_text: &str,
         spec: &mut JobSpec,
     ) -> Result<Vec<(String, String)>, SubmitPathError> {
         let mut plugins = Vec::new();
-        for pair in unquoted(written)
+        for pair in unquoted(source_text)
             .split(';')
             .filter(|pair| !pair.trim().is_empty())
         {

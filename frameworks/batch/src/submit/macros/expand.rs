@@ -146,7 +146,7 @@ impl Macros<'_> {
 
     /// The value of a predefined macro, which applies unless the file defines it.
     pub(super) fn automatic(&self, key: &str) -> Option<String> {
-        let (year, month, day) = self.world.date();
+        let (year, month, day) = self.environment.date();
         match key {
             "arch" => Some(std::env::consts::ARCH.replace("x86", "X86")),
             "opsys" => Some("LINUX".to_owned()),
@@ -156,7 +156,7 @@ impl Macros<'_> {
             "node" if self.is_parallel.get() => Some(NODE_PLACEHOLDER.to_owned()),
             "dollar" => Some("$".to_owned()),
             "submit_file" => Some(self.submit_file.clone()),
-            "submit_time" => Some(self.world.time().to_string()),
+            "submit_time" => Some(self.environment.time().to_string()),
             "year" => Some(year.to_string()),
             "month" => Some(format!("{month:02}")),
             "day" => Some(format!("{day:02}")),
@@ -192,7 +192,7 @@ impl Macros<'_> {
                     Some((name, default)) => (name, Some(default)),
                     None => (inside.as_str(), None),
                 };
-                match (self.world.variable(name.trim()), default) {
+                match (self.environment.variable(name.trim()), default) {
                     (Some(value), _) => value,
                     (None, Some(default)) => default.to_owned(),
                     // The value that HTCondor uses.
@@ -206,14 +206,14 @@ impl Macros<'_> {
                         value: shorten(&text),
                     })
                 })?;
-                let shown = if name == "INT" {
+                let formatted = if name == "INT" {
                     number
                         .as_i64()
                         .and_then(|n| format_int(n, format.unwrap_or("%d")))
                 } else {
                     format_real(number, format)
                 };
-                shown.ok_or_else(|| bad(MacroFunctionError::UnsupportedNumberFormat))?
+                formatted.ok_or_else(|| bad(MacroFunctionError::UnsupportedNumberFormat))?
             }
             "STRING" => {
                 let text = self.value_or_text(first, depth)?;
@@ -245,7 +245,7 @@ impl Macros<'_> {
             "RANDOM_CHOICE" => {
                 self.live_used.set(true);
                 let choices = self.choices(&parts, depth)?;
-                let at = self.world.random(choices.len() as u64);
+                let at = self.environment.random(choices.len() as u64);
                 let chosen = usize::try_from(at).ok().and_then(|i| choices.get(i));
                 chosen
                     .cloned()
@@ -269,7 +269,7 @@ impl Macros<'_> {
                     .map(|span| span / step)
                     .and_then(|n| u64::try_from(n).ok()?.checked_add(1))
                     .ok_or_else(|| bad(MacroFunctionError::InvalidRange))?;
-                let at = i64::try_from(self.world.random(choices)).unwrap_or(0);
+                let at = i64::try_from(self.environment.random(choices)).unwrap_or(0);
                 low.saturating_add(at.saturating_mul(step)).to_string()
             }
             "SUBSTR" => {
@@ -348,7 +348,7 @@ impl Macros<'_> {
         let mut text = unquote(text).to_owned();
         if letters.contains('f') && !text.starts_with('/') && !text.is_empty() {
             text = self
-                .world
+                .environment
                 .working_dir()
                 .join(&text)
                 .to_string_lossy()

@@ -130,11 +130,11 @@ pub(super) fn format_real(number: ArithNumber, format: Option<&str>) -> Option<S
 
 pub(super) fn format_text(text: &str, format: &str) -> Option<String> {
     let format = PrintfSpec::parse(format).filter(|format| format.letter == 's')?;
-    let shown: String = text
+    let truncated: String = text
         .chars()
         .take(format.precision.unwrap_or(usize::MAX))
         .collect();
-    Some(format.pad(false, &shown))
+    Some(format.pad(false, &truncated))
 }
 
 /// The mantissa with `decimals` digits after its point, and the exponent.

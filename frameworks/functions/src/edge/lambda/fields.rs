@@ -72,14 +72,14 @@ impl LambdaRequestFields {
         Ok(self.take(name)?.map(Self))
     }
 
-    /// Sets `place` if the field is present.
+    /// Sets `target` if the field is present.
     pub(super) fn set<T: DeserializeOwned>(
         &mut self,
         name: &str,
-        place: &mut T,
+        target: &mut T,
     ) -> Result<(), Failure> {
         if let Some(value) = self.take(name)? {
-            *place = value;
+            *target = value;
         }
         Ok(())
     }

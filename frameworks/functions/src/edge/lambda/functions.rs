@@ -88,9 +88,9 @@ fn read_code(
             let archive = archive
                 .map_err(|error| Failure::invalid(format!("ZipFile is not Base64: {error}")))?;
             if archive.len() > ARCHIVE_LEN_MAX {
-                let why =
+                let reason =
                     format!("the archive is larger than {ARCHIVE_LEN_MAX} bytes; use an image");
-                return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+                return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, reason));
             }
             *hash = crate::archive::hash(&archive);
             Ok(Some(archive))
@@ -160,13 +160,15 @@ async fn current(
 ) -> Result<Arc<StoredFunction>, Failure> {
     let function = visit.find(name, Right::Run).await?;
     match fields.take::<String>("RevisionId")? {
-        Some(given) if given != function.revision.to_string() => Err(Failure::new(
-            StatusCode::PRECONDITION_FAILED,
-            format!(
-                "The Revision Id provided does not match the latest Revision Id, {}",
-                function.revision
-            ),
-        )),
+        Some(expected_revision) if expected_revision != function.revision.to_string() => {
+            Err(Failure::new(
+                StatusCode::PRECONDITION_FAILED,
+                format!(
+                    "The Revision Id provided does not match the latest Revision Id, {}",
+                    function.revision
+                ),
+            ))
+        }
         _ => Ok(function),
     }
 }
@@ -205,11 +207,11 @@ pub(super) async fn update_configuration(
 pub(super) async fn delete(
     visit: FunctionsApiCall,
     LambdaFunctionName(name): LambdaFunctionName,
-    Path(given): Path<String>,
+    Path(raw_name): Path<String>,
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Result<StatusCode, LambdaApiError> {
     // `LambdaFunctionName` has rejected all other qualifiers. The message is AWS's.
-    if given.ends_with(":$LATEST") || query.contains_key("Qualifier") {
+    if raw_name.ends_with(":$LATEST") || query.contains_key("Qualifier") {
         return Err(Failure::invalid(
             "$LATEST version cannot be deleted without deleting the function.",
         )

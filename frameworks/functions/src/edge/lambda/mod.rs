@@ -207,10 +207,10 @@ pub(super) fn render(failure: &Failure) -> Response {
 pub(super) struct LambdaFunctionName(pub(super) String);
 
 /// The name in `NAME`, `ACCOUNT:function:NAME` or an ARN, each with an optional `:$LATEST`.
-fn plain_name(given: &str) -> Result<String, Failure> {
-    let qualified = given
+fn plain_name(raw_name: &str) -> Result<String, Failure> {
+    let qualified = raw_name
         .split_once(":function:")
-        .map_or(given, |(_, name)| name);
+        .map_or(raw_name, |(_, name)| name);
     match qualified.split_once(':') {
         None => Ok(qualified.to_owned()),
         Some((name, "$LATEST")) => Ok(name.to_owned()),
@@ -225,11 +225,11 @@ impl<S: Send + Sync> FromRequestParts<S> for LambdaFunctionName {
 
     async fn from_request_parts(request: &mut Parts, state: &S) -> Result<Self, LambdaApiError> {
         let path = Path::<String>::from_request_parts(request, state).await;
-        let Path(given) = path.map_err(|error| Failure::invalid(error.body_text()))?;
+        let Path(raw_name) = path.map_err(|error| Failure::invalid(error.body_text()))?;
         let mut query = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
         if let Some((_, qualifier)) = query.find(|(name, _)| name == "Qualifier") {
             plain_name(&format!(":{qualifier}"))?;
         }
-        Ok(Self(plain_name(&given)?))
+        Ok(Self(plain_name(&raw_name)?))
     }
 }

@@ -9,21 +9,26 @@ use crate::core::app::AppDefinition;
 use crate::core::response::ServicesResponse;
 use crate::core::{ServicesCore, names, secret};
 
-fn refuse(caller: &Caller, why: &Denied) -> ServicesResponse {
+fn denied_response(caller: &Caller, reason: &Denied) -> ServicesResponse {
     let status = if caller.name().is_some() { 403 } else { 401 };
-    ServicesResponse::error(status, why.to_string())
+    ServicesResponse::error(status, reason.to_string())
 }
 
 /// The user of each of an app's tasks, and whether that task has an image.
 fn users(app: &AppDefinition) -> Vec<(Option<&str>, bool)> {
     let named = |user: &&str| !user.is_empty();
-    let own = app.user.as_deref().filter(named);
+    let app_user = app.user.as_deref().filter(named);
     let Some(pod) = &app.pod else {
-        return vec![(own, app.image().is_some())];
+        return vec![(app_user, app.image().is_some())];
     };
     let containers = pod.containers.iter();
     containers
-        .map(|c| (c.user.as_deref().filter(named).or(own), c.image.is_some()))
+        .map(|c| {
+            (
+                c.user.as_deref().filter(named).or(app_user),
+                c.image.is_some(),
+            )
+        })
         .collect()
 }
 
@@ -34,19 +39,21 @@ fn check_secrets(caller: &Caller, app: &AppDefinition) -> Result<(), Denied> {
     };
     used.into_iter().try_for_each(|(_, name)| {
         let path = format!("/{}", app.source_of(name).trim_start_matches('/'));
-        let may = caller.may(Right::Run, Object::App(&path));
-        may.map_err(|why| Denied::because(format!("the secret {path} cannot be used: {why}")))
+        let permission = caller.may(Right::Run, Object::App(&path));
+        permission
+            .map_err(|error| Denied::because(format!("the secret {path} cannot be used: {error}")))
     })
 }
 
 /// An alias requires the permission to create an app with that name.
 fn check_aliases(caller: &Caller, app: &AppDefinition) -> Result<(), Denied> {
     app.aliases().iter().try_for_each(|alias| {
-        let may = caller.may(
+        let permission = caller.may(
             Right::Run,
             Object::App(&names::path_of_alias(&app.id, alias)),
         );
-        may.map_err(|why| Denied::because(format!("the alias {alias} cannot be used: {why}")))
+        permission
+            .map_err(|error| Denied::because(format!("the alias {alias} cannot be used: {error}")))
     })
 }
 
@@ -66,24 +73,24 @@ impl ServicesCore {
     pub(in crate::core) fn authorize(
         &self,
         app: &mut AppDefinition,
-        present: Option<&AppDefinition>,
+        current: Option<&AppDefinition>,
     ) -> Result<(), ServicesResponse> {
-        app.host_user = present.and_then(|present| present.host_user.clone());
+        app.host_user = current.and_then(|current| current.host_user.clone());
         let Some(caller) = &self.caller else {
             return Ok(());
         };
         // Scaling keeps a definition that was already authorized.
-        if present.is_some_and(|present| app.same_config(present)) {
+        if current.is_some_and(|current| app.same_config(current)) {
             return Ok(());
         }
-        check_secrets(caller, app).map_err(|why| refuse(caller, &why))?;
-        check_aliases(caller, app).map_err(|why| refuse(caller, &why))?;
-        let keeps_users = present.is_some_and(|present| users(present) == users(app));
+        check_secrets(caller, app).map_err(|error| denied_response(caller, &error))?;
+        check_aliases(caller, app).map_err(|error| denied_response(caller, &error))?;
+        let keeps_users = current.is_some_and(|current| users(current) == users(app));
         let mut needs_team = keeps_users && app.host_user.is_some();
         for (user, has_image) in users(app) {
             match (caller.may_run_as(user.unwrap_or(&self.settings.user)), user) {
                 (Ok(()), _) => {}
-                (Err(why), Some(_)) if !has_image => return Err(refuse(caller, &why)),
+                (Err(error), Some(_)) if !has_image => return Err(denied_response(caller, &error)),
                 (Err(_), _) => needs_team = true,
             }
         }

@@ -109,13 +109,13 @@ impl ServicesCore {
             .instances
             .get(app)
             .and_then(|instances| instances.get(id));
-        let known = instance.and_then(|i| Some((i, i.task.as_ref()?)));
-        let Some((instance, task)) = known else {
+        let current = instance.and_then(|i| Some((i, i.task.as_ref()?)));
+        let Some((instance, task)) = current else {
             return;
         };
         let part = task.containers.iter().find(|part| part.id == update.task);
-        let known = part.map_or(task.state, |part| part.state);
-        if !is_state_change(task.has_update, known, update.state)
+        let current = part.map_or(task.state, |part| part.state);
+        if !is_state_change(task.has_update, current, update.state)
             || is_published_separately(task, update.state)
         {
             return;
@@ -140,7 +140,7 @@ impl ServicesCore {
         let Some((instance, task)) = instance.and_then(|i| Some((i, i.task.as_ref()?))) else {
             return;
         };
-        let state = task.shown_state();
+        let state = task.api_state();
         let statuses: Vec<Value> = task
             .live()
             .map(|(part, _)| status(instance, task, &part, state, message))
@@ -176,7 +176,8 @@ impl ServicesCore {
 
     /// Publishes the termination of a task whose instance is no longer known.
     pub(in crate::core) fn publish_unknown_termination(&mut self, update: &Update) {
-        let named = InstanceId::of_task(update.task.as_str()).filter(|_| update.is_terminal());
+        let named =
+            InstanceId::parse_task_id(update.task.as_str()).filter(|_| update.is_terminal());
         if let Some((app, id, _)) = named
             && self.instance_mut(&app, &id).is_none()
         {
@@ -199,7 +200,7 @@ impl ServicesCore {
         let task = executor
             .as_str()
             .strip_prefix("marathon-")
-            .and_then(InstanceId::of_task);
+            .and_then(InstanceId::parse_task_id);
         if let (ExecutorEvent::Message(data), Some((app, ..))) = (event, task) {
             let body = json!({
                 "executorId": executor.as_str(),

@@ -103,7 +103,7 @@ impl ServicesCore {
     }
 
     fn get(&self, id: &str, embed: Embed) -> Result<ServicesResponse, ServicesResponse> {
-        let id = self.existing(id)?;
+        let id = self.existing_app(id)?;
         let state = self
             .apps
             .get(&id)
@@ -124,12 +124,12 @@ impl ServicesCore {
             let tasks: Vec<Value> = below.flat_map(|app| self.tasks_of(app)).collect();
             return Ok(ServicesResponse::named("tasks", tasks));
         }
-        let id = self.existing(id)?;
+        let id = self.existing_app(id)?;
         Ok(ServicesResponse::ok(json!({ "tasks": self.tasks_of(&id) })))
     }
 
     fn versions(&self, id: &str) -> Result<ServicesResponse, ServicesResponse> {
-        let id = self.existing(id)?;
+        let id = self.existing_app(id)?;
         let versions = self
             .history
             .get(&id)
@@ -140,13 +140,13 @@ impl ServicesCore {
     }
 
     fn version(&self, id: &str, version: &str) -> Result<ServicesResponse, ServicesResponse> {
-        let id = self.existing(id)?;
+        let id = self.existing_app(id)?;
         let Some(wanted) = AppVersion::parse(version) else {
-            let shown: String = version.chars().take(60).collect();
+            let truncated: String = version.chars().take(60).collect();
             return Err(ServicesResponse::error(
                 400,
                 format!(
-                    "{shown:?} is not a valid ISO-8601 timestamp, such as \
+                    "{truncated:?} is not a valid ISO-8601 timestamp, such as \
                      2026-01-31T12:00:00.000Z"
                 ),
             ));
@@ -189,7 +189,7 @@ impl ServicesCore {
         id: &str,
     ) -> Result<ServicesResponse, ServicesResponse> {
         let app = format!("{id}/why");
-        if self.existing(&app).is_ok() {
+        if self.existing_app(&app).is_ok() {
             return self.get(&app, Embed::default());
         }
         let id = app_id(id)?;

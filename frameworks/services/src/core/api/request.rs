@@ -105,7 +105,7 @@ pub enum ServicesRequest {
         /// Kill only the tasks on this host.
         host: Option<String>,
         /// The kill options.
-        how: KillOptions,
+        options: KillOptions,
     },
     /// `DELETE /v2/apps/{id}/tasks/{task}`
     KillTask {
@@ -114,7 +114,7 @@ pub enum ServicesRequest {
         /// The task or instance id.
         task: String,
         /// The kill options.
-        how: KillOptions,
+        options: KillOptions,
     },
     /// `GET /v2/apps/{id}/versions`
     Versions {
@@ -145,7 +145,7 @@ pub enum ServicesRequest {
         /// The task or instance ids.
         ids: Vec<String>,
         /// The kill options.
-        how: KillOptions,
+        options: KillOptions,
     },
     /// `GET /v2/deployments`
     Deployments,
@@ -240,15 +240,15 @@ impl ServicesRequest {
 ///
 /// # Errors
 /// The response for an invalid path, method, query or body.
-pub fn read(
+pub fn parse_request(
     method: &str,
     path: &str,
     query: &str,
     body: &[u8],
 ) -> Result<ServicesRequest, ServicesResponse> {
-    let request = read_whole(method, path, query, body)?;
+    let request = parse_route(method, path, query, body)?;
     let query = RestQuery::parse(query);
-    let is_of_groups = matches!(request, ServicesRequest::Group(_));
+    let is_group_request = matches!(request, ServicesRequest::Group(_));
     let changes_apps = matches!(
         request,
         ServicesRequest::CreateApp { .. }
@@ -257,26 +257,26 @@ pub fn read(
             | ServicesRequest::DeleteApp { .. }
             | ServicesRequest::Restart { .. }
     ) || matches!(&request, ServicesRequest::Pod { operation, .. } if operation.deploys());
-    if !(is_of_groups && request.is_write() || changes_apps) || !query.flag("dryRun", false)? {
+    if !(is_group_request && request.is_write() || changes_apps) || !query.flag("dryRun", false)? {
         return Ok(request);
     }
     // Marathon supports dry runs for groups, and responds with the steps only.
-    let changes = !is_of_groups || query.all("embed").any(|part| part == "changes");
+    let changes = !is_group_request || query.all("embed").any(|part| part == "changes");
     let request = Box::new(request);
     Ok(ServicesRequest::DryRun { request, changes })
 }
 
-fn read_whole(
+fn parse_route(
     method: &str,
     path: &str,
     query: &str,
     body: &[u8],
 ) -> Result<ServicesRequest, ServicesResponse> {
     let no_route = || {
-        let shown: String = path.chars().take(200).collect();
+        let truncated: String = path.chars().take(200).collect();
         ServicesResponse::error(
             404,
-            format!("route {shown} not found; see docs/services.md for the API routes"),
+            format!("route {truncated} not found; see docs/services.md for the API routes"),
         )
     };
     let decoded = percent_decode(path).ok_or_else(no_route)?;
@@ -311,7 +311,7 @@ fn read_whole(
             must_exist: method == "PATCH",
         }),
         ("apps", [], _) => Err(not_allowed()),
-        ("apps", rest, _) => read_app(method, rest, &query, body)?.ok_or_else(not_allowed),
+        ("apps", rest, _) => parse_app_request(method, rest, &query, body)?.ok_or_else(not_allowed),
         ("tasks", [], "GET") => Ok(ServicesRequest::Tasks {
             status: query
                 .all("status")
@@ -320,8 +320,8 @@ fn read_whole(
                 .collect(),
         }),
         ("tasks", ["delete"], "POST") => Ok(ServicesRequest::DeleteTasks {
-            ids: read_ids(&json::read(body)?)?,
-            how: query.kill_options()?,
+            ids: parse_task_ids(&json::read(body)?)?,
+            options: query.kill_options()?,
         }),
         ("why", [], "GET") => Ok(ServicesRequest::Attention),
         ("deployments", [], "GET") => Ok(ServicesRequest::Deployments),
@@ -338,10 +338,12 @@ fn read_whole(
         ("tasks" | "deployments" | "queue" | "why", [], _)
         | ("tasks", ["delete"], _)
         | ("deployments", [_], _) => Err(not_allowed()),
-        ("groups", rest, _) => groups::read(method, rest, &query, body)?
+        ("groups", rest, _) => groups::parse_group_request(method, rest, &query, body)?
             .map(ServicesRequest::Group)
             .ok_or_else(not_allowed),
-        ("pods", rest, _) => pods::read(method, rest, &query, body)?.ok_or_else(not_allowed),
+        ("pods", rest, _) => {
+            pods::parse_pod_request(method, rest, &query, body)?.ok_or_else(not_allowed)
+        }
         ("events" | "plugins", [], _) => Err(not_allowed()),
         ("plugins", ..) => Err(ServicesResponse::error(
             404,
@@ -360,7 +362,7 @@ fn path_of(parts: &[&str]) -> String {
 }
 
 /// Parses requests below `/v2/apps/…`. Returns `None` if the path does not allow the method.
-fn read_app(
+fn parse_app_request(
     method: &str,
     rest: &[&str],
     query: &RestQuery,
@@ -374,12 +376,12 @@ fn read_app(
         ("DELETE", [app @ .., "tasks"]) if !app.is_empty() => ServicesRequest::KillAppTasks {
             id: path_of(app),
             host: query.get("host"),
-            how: query.kill_options()?,
+            options: query.kill_options()?,
         },
         ("DELETE", [app @ .., "tasks", task]) if !app.is_empty() => ServicesRequest::KillTask {
             id: path_of(app),
             task: (*task).to_owned(),
-            how: query.kill_options()?,
+            options: query.kill_options()?,
         },
         ("GET", [app @ .., "versions"]) if !app.is_empty() => {
             ServicesRequest::Versions { id: path_of(app) }
@@ -421,9 +423,9 @@ fn read_app(
     }))
 }
 
-fn read_ids(body: &Value) -> Result<Vec<String>, ServicesResponse> {
+fn parse_task_ids(body: &Value) -> Result<Vec<String>, ServicesResponse> {
     let mut problems = ValidationProblems::default();
-    let ids = json::JsonFieldReader::of("", body, &mut problems).and_then(|mut fields| {
+    let ids = json::JsonFieldReader::new("", body, &mut problems).and_then(|mut fields| {
         let ids = fields.texts("ids", &mut problems);
         fields.finish(&mut problems);
         ids
@@ -433,15 +435,15 @@ fn read_ids(body: &Value) -> Result<Vec<String>, ServicesResponse> {
     }
     let ids = ids.unwrap_or_default();
     let is_foreign = |id: &&String| {
-        crate::core::id::InstanceId::of_task(id).is_none()
+        crate::core::id::InstanceId::parse_task_id(id).is_none()
             && crate::core::id::InstanceId::parse(id).is_none()
     };
     match ids.iter().find(is_foreign) {
         Some(id) => {
-            let shown: String = id.chars().take(100).collect();
+            let truncated: String = id.chars().take(100).collect();
             Err(ServicesResponse::error(
                 400,
-                format!("{shown:?} is not a valid task id of this framework"),
+                format!("{truncated:?} is not a valid task id of this framework"),
             ))
         }
         None => Ok(ids),
@@ -488,7 +490,7 @@ mod tests {
     use super::*;
 
     fn get(path: &str, query: &str) -> Result<ServicesRequest, ServicesResponse> {
-        read("GET", path, query, b"")
+        parse_request("GET", path, query, b"")
     }
 
     #[test]
@@ -503,13 +505,13 @@ mod tests {
 
     #[test]
     fn booleans_are_read_in_any_case() {
-        let kill = |query: &str| read("DELETE", "/v2/apps/a/tasks", query, b"");
-        let how = |query: &str| match kill(query) {
-            Ok(ServicesRequest::KillAppTasks { how, .. }) => how,
+        let kill = |query: &str| parse_request("DELETE", "/v2/apps/a/tasks", query, b"");
+        let options = |query: &str| match kill(query) {
+            Ok(ServicesRequest::KillAppTasks { options, .. }) => options,
             other => panic!("{other:?}"),
         };
-        assert!(how("scale=True&wipe=False").scale);
-        assert!(how("wipe=TRUE").wipe);
+        assert!(options("scale=True&wipe=False").scale);
+        assert!(options("wipe=TRUE").wipe);
         assert_eq!(kill("scale=true&wipe=true").unwrap_err().status, 400);
         assert_eq!(kill("scale=maybe").unwrap_err().status, 400);
     }
@@ -534,7 +536,7 @@ mod tests {
             ("PUT", "/v2/apps/a/tasks"),
         ] {
             assert_eq!(
-                read(method, path, "", b"{}").unwrap_err().status,
+                parse_request(method, path, "", b"{}").unwrap_err().status,
                 405,
                 "{method} {path}"
             );
@@ -543,7 +545,7 @@ mod tests {
 
     #[test]
     fn deleting_an_app_overrides_locks_unless_told_otherwise() {
-        let force = |query: &str| match read("DELETE", "/v2/apps/a", query, b"") {
+        let force = |query: &str| match parse_request("DELETE", "/v2/apps/a", query, b"") {
             Ok(ServicesRequest::DeleteApp { force, .. }) => force,
             other => panic!("{other:?}"),
         };
@@ -555,14 +557,14 @@ mod tests {
     fn foreign_task_ids_are_rejected() {
         let body = br#"{"ids":["x y"]}"#;
         assert_eq!(
-            read("POST", "/v2/tasks/delete", "", body)
+            parse_request("POST", "/v2/tasks/delete", "", body)
                 .unwrap_err()
                 .status,
             400
         );
         let body = br#"{"ids":[1]}"#;
         assert_eq!(
-            read("POST", "/v2/tasks/delete", "", body)
+            parse_request("POST", "/v2/tasks/delete", "", body)
                 .unwrap_err()
                 .status,
             422

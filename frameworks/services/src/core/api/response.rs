@@ -67,28 +67,28 @@ impl ServicesResponse {
         self
     }
 
-    /// Adds the validation errors of one item in a list to `all`, with paths below `item`. Any
+    /// Adds the validation errors of one item in a list to `problems`, with paths below `item`. Any
     /// other response is returned as the error.
-    pub(in crate::core) fn problems_at(
+    pub(in crate::core) fn collect_problems(
         self,
         item: &str,
-        all: &mut ValidationProblems,
+        problems: &mut ValidationProblems,
     ) -> Result<(), Self> {
         let body = self.body.as_ref().filter(|_| self.status == 422);
         let details = body.and_then(|body| body.get("details")?.as_array());
         let Some(details) = details else {
             return Err(self);
         };
-        let is_shape = body.is_some_and(|body| body["message"] == INVALID_JSON);
+        let is_type_error = body.is_some_and(|body| body["message"] == INVALID_JSON);
         for detail in details {
             let path = detail.get("path").and_then(Value::as_str).unwrap_or("/");
             let at = format!("{item}{}", path.trim_end_matches('/'));
             let errors = detail.get("errors").and_then(Value::as_array);
             for error in errors.into_iter().flatten().filter_map(Value::as_str) {
-                if is_shape {
-                    all.type_error(at.clone(), error);
+                if is_type_error {
+                    problems.type_error(at.clone(), error);
                 } else {
-                    all.rule_error(at.clone(), error);
+                    problems.rule_error(at.clone(), error);
                 }
             }
         }

@@ -21,7 +21,7 @@ impl AppTaskCounts {
     pub(in crate::core) fn of<'a>(tasks: impl Iterator<Item = &'a InstanceTask>) -> Self {
         let mut counts = Self::default();
         for task in tasks {
-            match task.shown_state() {
+            match task.api_state() {
                 TaskState::TaskStaging | TaskState::TaskStarting => counts.staged += 1,
                 TaskState::TaskRunning => {
                     counts.running += 1;
@@ -38,10 +38,10 @@ impl AppTaskCounts {
 impl ServicesCore {
     pub(in crate::core) fn task_stats(&self, app: &AppDefinition) -> Value {
         let info = app.version_info;
-        let of = |which: &dyn Fn(&AppInstance) -> bool| {
+        let stats_for = |includes: &dyn Fn(&AppInstance) -> bool| {
             let tasks = || {
                 self.instances_of(&app.id)
-                    .filter(|i| which(i))
+                    .filter(|i| includes(i))
                     .filter_map(|i| i.task.as_ref())
             };
             tasks().next()?;
@@ -56,22 +56,23 @@ impl ServicesCore {
             }
             Some(json!({ "stats": stats }))
         };
-        let all = [
+        let categories = [
             (
                 "startedAfterLastScaling",
-                of(&|i| i.app.version >= info.last_scaling_at),
+                stats_for(&|i| i.app.version >= info.last_scaling_at),
             ),
             (
                 "withLatestConfig",
-                of(&|i| i.config() == info.last_config_change_at),
+                stats_for(&|i| i.config() == info.last_config_change_at),
             ),
             (
                 "withOutdatedConfig",
-                of(&|i| i.config() != info.last_config_change_at),
+                stats_for(&|i| i.config() != info.last_config_change_at),
             ),
-            ("totalSummary", of(&|_| true)),
+            ("totalSummary", stats_for(&|_| true)),
         ];
-        all.into_iter()
+        categories
+            .into_iter()
             .filter_map(|(key, stats)| Some((key, stats?)))
             .collect()
     }

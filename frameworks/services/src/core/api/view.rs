@@ -102,7 +102,7 @@ impl ServicesCore {
             let Some(task) = &instance.task else {
                 continue;
             };
-            if let Some(message) = &task.waits_for {
+            if let Some(message) = &task.starting_message {
                 results.push(result(
                     "start",
                     task.id.as_str(),
@@ -129,7 +129,7 @@ impl ServicesCore {
         if let Some(state) = self
             .apps
             .get(app)
-            .filter(|state| state.funnel.since.is_some())
+            .filter(|state| state.offer_stats.since.is_some())
             && let Some(failure) = &state.last_failure
             && (failure.state.as_str(), failure.version) == ("TASK_ERROR", state.spec.version)
         {
@@ -186,9 +186,9 @@ impl ServicesCore {
             changes.map(|c| &c.app).collect::<Vec<_>>()
         });
         let current = deployment.current().iter().map(|a| {
-            let mut shown = action_view(a, &deployment.changes);
-            shown["readinessCheckResults"] = json!(self.readiness_results(&a.app));
-            shown
+            let mut view = action_view(a, &deployment.changes);
+            view["readinessCheckResults"] = json!(self.readiness_results(&a.app));
+            view
         });
         json!({
             "id": deployment.id,
@@ -209,19 +209,19 @@ impl ServicesCore {
         state: &AppState,
         with_offers: bool,
     ) -> Option<Value> {
-        let since = state.funnel.since?;
+        let since = state.offer_stats.since?;
         let count = self
             .instances_of(&state.spec.id)
             .filter(|i| i.task.is_none())
             .count();
         let until = state.backoff.until(now);
         // Rounded up, so that a remaining delay is never shown as 0.
-        let left = until.map_or(0, |at| at.since(now).as_millis().div_ceil(1000));
+        let seconds_left = until.map_or(0, |at| at.since(now).as_millis().div_ceil(1000));
         let mut entry = json!({
             "count": count,
-            "delay": { "timeLeftSeconds": u64::try_from(left).unwrap_or(u64::MAX), "overdue": until.is_none() },
+            "delay": { "timeLeftSeconds": u64::try_from(seconds_left).unwrap_or(u64::MAX), "overdue": until.is_none() },
             "since": iso(since),
-            "processedOffersSummary": state.funnel.summary(),
+            "processedOffersSummary": state.offer_stats.summary(),
             (state.spec.kind()): definition(&state.spec),
         });
         if with_offers {
@@ -232,39 +232,39 @@ impl ServicesCore {
 
     /// The remaining resources of each agent's latest offer that an app could not use.
     fn unused_offers(&self, state: &AppState) -> Vec<Value> {
-        let offers = state.funnel.unused().filter_map(|(agent, reason)| {
-            let known = self.agents.get(agent)?;
-            let resources = known.unused.iter().map(|(name, lot, amount)| {
+        let offers = state.offer_stats.unused().filter_map(|(agent, reason)| {
+            let agent_state = self.agents.get(agent)?;
+            let resources = agent_state.unused.iter().map(|(name, lot, amount)| {
                 let role = lot.reserved_for().map_or("*", |role| role.as_str());
-                let mut shown =
+                let mut view =
                     json!({ "name": name.as_str(), "role": role, "ranges": [], "set": [] });
                 match amount {
-                    Amount::Scalar(n) => shown["scalar"] = json!(n.as_f64()),
+                    Amount::Scalar(n) => view["scalar"] = json!(n.as_f64()),
                     Amount::Ranges(all) => {
-                        shown["ranges"] = all
+                        view["ranges"] = all
                             .iter()
                             .map(|(begin, end)| json!({ "begin": begin, "end": end }))
                             .collect()
                     }
                     Amount::Set(all) => {
-                        shown["set"] = all.iter().map(|item| item.to_string()).collect()
+                        view["set"] = all.iter().map(|item| item.to_string()).collect()
                     }
                 }
-                shown
+                view
             });
-            let attributes = known
+            let attributes = agent_state
                 .fields
                 .fields()
                 .filter(|(name, _)| *name != "hostname" && !name.starts_with('@'));
             let attributes = attributes.map(|(name, text)| json!({ "name": name, "text": text }));
             let offer = json!({
-                "id": known.offer.as_str(),
+                "id": agent_state.offer.as_str(),
                 "agentId": agent.as_str(),
-                "hostname": known.fields.get("hostname"),
+                "hostname": agent_state.fields.get("hostname"),
                 "resources": resources.collect::<Value>(),
                 "attributes": attributes.collect::<Value>(),
             });
-            Some(json!({ "offer": offer, "reason": [reason.name()], "timestamp": iso(known.at) }))
+            Some(json!({ "offer": offer, "reason": [reason.name()], "timestamp": iso(agent_state.at) }))
         });
         offers.collect()
     }
@@ -320,7 +320,7 @@ pub(in crate::core) fn task_view(
         set("checkResult", json!(found));
     }
     set("slaveId", json!(task.agent.as_str()));
-    set("state", json!(task.shown_state().as_str_name()));
+    set("state", json!(task.api_state().as_str_name()));
     set("stagedAt", json!(iso(task.staged_at)));
     if let Some(at) = task.started_at {
         set("startedAt", json!(iso(at)));

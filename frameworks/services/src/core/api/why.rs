@@ -62,12 +62,12 @@ impl PlacementShortfall {
     fn of(
         app: &AppDefinition,
         capacity: &AgentCapacity,
-        held: &Resources,
+        available: &Resources,
         peers: &PeerInstances<'_>,
     ) -> Self {
-        let mut shortfalls = held.flattened().shortfalls(&app.scalars());
-        let usable = usable_ports(&held.ports());
-        let wanted = ports::count(app);
+        let mut shortfalls = available.flattened().shortfalls(&app.scalars());
+        let usable = usable_ports(&available.ports());
+        let n_ports = ports::count(app);
         let required = ports::required(app);
         if !usable.contains(&required) {
             shortfalls.push(Shortfall {
@@ -77,32 +77,32 @@ impl PlacementShortfall {
                 held: Some(Amount::Ranges(usable))
                     .filter(|p| *p != Amount::Ranges(Default::default())),
             });
-        } else if usable.count() < wanted {
+        } else if usable.count() < n_ports {
             shortfalls.push(Shortfall {
                 lot: Lot::PLAIN,
                 name: ResourceName::from("number of ports"),
-                asked: Amount::Scalar(Fixed::units(wanted)),
+                asked: Amount::Scalar(Fixed::units(n_ports)),
                 held: Some(Amount::Scalar(Fixed::units(usable.count()))),
             });
         }
-        let judged = app
+        let evaluations = app
             .constraints
             .iter()
             .map(|c| c.evaluate(&capacity.attributes, peers));
         Self {
             shortfalls,
-            constraint: judged
+            constraint: evaluations
                 .filter_map(Result::err)
                 .next()
                 .map(|violation| violation.to_string()),
         }
     }
 
-    fn is_none(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.shortfalls.is_empty() && self.constraint.is_none()
     }
 
-    fn is_ports_alone(&self) -> bool {
+    fn lacks_only_ports(&self) -> bool {
         let ports = |shortfall: &Shortfall| matches!(shortfall.asked, Amount::Ranges(_));
         !self.shortfalls.is_empty() && self.shortfalls.iter().all(ports)
     }
@@ -110,18 +110,18 @@ impl PlacementShortfall {
     /// The number of missing kinds, then the sum of the missing fractions of the request in
     /// thousandths.
     fn distance(&self) -> (usize, u64) {
-        let part = |s: &Shortfall| match (&s.asked, &s.held) {
-            (Amount::Scalar(asked), Some(Amount::Scalar(held))) => {
-                let missing = asked.saturating_sub(*held).thousandths();
+        let missing_thousandths = |s: &Shortfall| match (&s.asked, &s.held) {
+            (Amount::Scalar(requested), Some(Amount::Scalar(held))) => {
+                let missing = requested.saturating_sub(*held).thousandths();
                 missing
                     .saturating_mul(1000)
-                    .checked_div(asked.thousandths())
+                    .checked_div(requested.thousandths())
                     .unwrap_or(0)
             }
             _ => 1000,
         };
         let kinds = self.shortfalls.len() + usize::from(self.constraint.is_some());
-        (kinds, self.shortfalls.iter().map(part).sum())
+        (kinds, self.shortfalls.iter().map(missing_thousandths).sum())
     }
 
     fn text(&self) -> String {
@@ -131,7 +131,7 @@ impl PlacementShortfall {
     }
 
     fn json(&self, capacity: &AgentCapacity) -> Value {
-        let lacks: Vec<Value> = self
+        let shortfalls: Vec<Value> = self
             .shortfalls
             .iter()
             .map(|s| {
@@ -146,7 +146,7 @@ impl PlacementShortfall {
         json!({
             "agent": capacity.id,
             "hostname": capacity.hostname,
-            "lacks": lacks,
+            "lacks": shortfalls,
             "constraint": self.constraint,
             "free": capacity.free.to_string(),
             "total": capacity.total.to_string(),
@@ -194,7 +194,7 @@ impl ServicesCore {
         )];
         let mut verdict = if waiting > 0 { "waiting" } else { "running" };
         let (mut nearest, mut no_room) = (Value::Null, None);
-        if let Some(held) = self.held.get(id) {
+        if let Some(held) = self.held_apps.get(id) {
             verdict = "waiting";
             lines.push(self.explain_held(id, held.is_started()));
         } else if app.instances == 0 {
@@ -210,14 +210,14 @@ impl ServicesCore {
                     until.since(now).as_secs_f64()
                 ));
             }
-            if self.stored >= LAUNCH_STORED_MAX {
+            if self.stored_len >= LAUNCH_STORED_MAX {
                 lines.push(
                     "the masters' store is full, and each instance needs space in it; remove \
                      apps or reduce instances"
                         .to_owned(),
                 );
             }
-            if let MasterConnectionState::Disconnected { reason } = &self.link {
+            if let MasterConnectionState::Disconnected { reason } = &self.connection {
                 verdict = "disconnected";
                 lines.push(format!(
                     "no master is reachable at {}: {reason}",
@@ -247,14 +247,14 @@ impl ServicesCore {
                             .to_owned(),
                     );
                 }
-                let mut single = self
+                let mut single_user_agents = self
                     .scheduler
                     .plan()
                     .agents
                     .values()
                     .filter(|it| it.is_single_user());
-                if let Some(agent) =
-                    single.find(|it| !place::accepts_user(app, &ConstraintFields::of(it)))
+                if let Some(agent) = single_user_agents
+                    .find(|it| !place::accepts_user(app, &ConstraintFields::of(it)))
                 {
                     lines.push(format!(
                         "{} runs without root as another user, and refuses its tasks",
@@ -325,7 +325,7 @@ impl ServicesCore {
             "nearest": nearest,
             "network": self.network_view(app),
             "lastRollback": state.rollback,
-            "processedOffersSummary": state.funnel.summary(),
+            "processedOffersSummary": state.offer_stats.summary(),
         })))
     }
 
@@ -333,12 +333,12 @@ impl ServicesCore {
     fn explain_held(&self, id: &AppId, runs: bool) -> String {
         let mut all = self.deployments.values();
         let deployment = all.find(|deployment| deployment.locks(id));
-        let first = deployment.into_iter().flat_map(|d| d.current());
-        let first: Vec<&str> = first.map(|a| a.app.as_str()).take(NAMES_MAX).collect();
+        let awaited = deployment.into_iter().flat_map(|d| d.current());
+        let awaited: Vec<&str> = awaited.map(|a| a.app.as_str()).take(NAMES_MAX).collect();
         format!(
             "it {} once its dependencies are ready; waiting for {}",
             if runs { "changes" } else { "starts" },
-            first.join(", ")
+            awaited.join(", ")
         )
     }
 
@@ -379,8 +379,8 @@ impl ServicesCore {
             Ok(active) => active,
             Err(brief) => return ("fits-no-agent", Value::Null, Some(brief)),
         };
-        let open = match self.usable_capacities(app, &active) {
-            Ok(open) => open,
+        let usable = match self.usable_capacities(app, &active) {
+            Ok(usable) => usable,
             Err((cause, next)) => {
                 lines.push(format!("it {cause}; {next}"));
                 return (
@@ -390,13 +390,15 @@ impl ServicesCore {
                 );
             }
         };
-        let active: Vec<&AgentCapacity> = open.iter().map(AsRef::as_ref).collect();
+        let active: Vec<&AgentCapacity> = usable.iter().map(AsRef::as_ref).collect();
         let no_peers = PeerInstances::default();
-        let suits = |capacity: &&AgentCapacity| place::suits(app, &capacity.attributes, &no_peers);
+        let suits = |capacity: &&AgentCapacity| {
+            place::satisfies_constraints(app, &capacity.attributes, &no_peers)
+        };
         let suited: Vec<&AgentCapacity> = active.iter().copied().filter(suits).collect();
         let is_only_cut_off = |capacity: &&AgentCapacity| {
             let mut constraints = app.constraints.iter();
-            place::is_cut_off(app, &capacity.attributes)
+            place::blocks_inbound_connections(app, &capacity.attributes)
                 && constraints.all(|c| c.evaluate(&capacity.attributes, &no_peers).is_ok())
         };
         if suited.is_empty() && active.iter().any(is_only_cut_off) {
@@ -436,7 +438,7 @@ impl ServicesCore {
         };
         if let Some((shortfall, capacity)) = closest(&suited, |capacity| {
             PlacementShortfall::of(app, capacity, &capacity.total, &no_peers)
-        }) && !shortfall.is_none()
+        }) && !shortfall.is_empty()
         {
             lines.push(format!(
                 "it fits no agent, not even an empty one (checked {agents}); the closest match \
@@ -445,7 +447,7 @@ impl ServicesCore {
                 capacity.id,
                 shortfall.text()
             ));
-            let next = if shortfall.is_ports_alone() {
+            let next = if shortfall.lacks_only_ports() {
                 "request ports that agents offer (any port works without requirePorts), or add \
                  an agent with these ports (`--resources`)"
                     .to_owned()
@@ -457,7 +459,7 @@ impl ServicesCore {
             return ("fits-no-agent", shortfall.json(capacity), Some(brief));
         }
         let peers = self.peers_now(app, &suited);
-        let found = closest(&suited, |capacity| {
+        let best_match = closest(&suited, |capacity| {
             let mut shortfall = PlacementShortfall::of(app, capacity, &capacity.free, &peers);
             shortfall.constraint = self.maintenance_reason(capacity).or(shortfall.constraint);
             shortfall
@@ -466,8 +468,8 @@ impl ServicesCore {
         let reason = self
             .wait_reason(app.id.as_str())
             .filter(|reason| reason.kind != "no-agent" || app.is_resident());
-        if let Some((reason, (shortfall, capacity))) = reason.zip(found.as_ref())
-            && (shortfall.is_none() || app.is_resident() || reason.kind != "occupied")
+        if let Some((reason, (shortfall, capacity))) = reason.zip(best_match.as_ref())
+            && (shortfall.is_empty() || app.is_resident() || reason.kind != "occupied")
         {
             let has_data = self
                 .instances_of(&app.id)
@@ -495,8 +497,8 @@ impl ServicesCore {
                 Some(BriefExplanation::new(cause, advice)),
             );
         }
-        match found {
-            Some((shortfall, capacity)) if !shortfall.is_none() => {
+        match best_match {
+            Some((shortfall, capacity)) if !shortfall.is_empty() => {
                 lines.push(format!(
                     "it would fit an empty agent but fits none now (checked {agents}); the \
                      closest match is {} ({}), which is blocked by: {}",
@@ -535,15 +537,16 @@ impl ServicesCore {
                 "grant the framework permission to run in that role, and restart the app",
             ));
         }
-        let part = |all: &Resources| {
-            place::accepted(app, all).filter(|_, lot| lot.is_open_to(&role) && lot.disk().is_none())
+        let usable_part = |all: &Resources| {
+            place::accepted_resources(app, all)
+                .filter(|_, lot| lot.is_open_to(&role) && lot.disk().is_none())
         };
-        let near = capacities
+        let in_region = capacities
             .iter()
             .filter(|capacity| !self.is_in_remote_region(app, &capacity.attributes));
-        let open: Vec<_> = near
+        let usable: Vec<_> = in_region
             .map(
-                |&capacity| match (part(&capacity.total), part(&capacity.free)) {
+                |&capacity| match (usable_part(&capacity.total), usable_part(&capacity.free)) {
                     (total, free) if total == capacity.total && free == capacity.free => {
                         Cow::Borrowed(capacity)
                     }
@@ -555,34 +558,34 @@ impl ServicesCore {
                 },
             )
             .collect();
-        if open.is_empty() {
-            let home = self.region.as_deref().unwrap_or_default();
+        if usable.is_empty() {
+            let home_region = self.region.as_deref().unwrap_or_default();
             return Err((
-                format!("is restricted to the master's region {home}, which has no agents"),
+                format!("is restricted to the master's region {home_region}, which has no agents"),
                 "select another region with a constraint on @region",
             ));
         }
         let accepted = app.accepted_resource_roles.as_ref();
         if accepted.is_some_and(|roles| roles.iter().all(|role| role != "*"))
-            && open.iter().all(|capacity| capacity.total.is_empty())
+            && usable.iter().all(|capacity| capacity.total.is_empty())
         {
             return Err((
                 format!("accepts only resources reserved for role {role}, and there are none"),
                 "add \"*\" to acceptedResourceRoles, or reserve resources",
             ));
         }
-        Ok(open)
+        Ok(usable)
     }
 
     /// The app's other instances, for an app that could be placed on any of these agents.
     fn peers_now(&self, app: &AppDefinition, capacities: &[&AgentCapacity]) -> PeerInstances<'_> {
         let mut peers = self.peers(app);
-        let could = capacities.iter().filter(|capacity| {
+        let eligible = capacities.iter().filter(|capacity| {
             place::fits(app, &capacity.free, &capacity.attributes, &peers).is_ok()
                 && self.maintenance_reason(capacity).is_none()
         });
-        let candidates = could.map(|capacity| &capacity.attributes).collect();
-        peers.spread = Spread::new(&app.constraints, &peers.places, candidates, false);
+        let candidates = eligible.map(|capacity| &capacity.attributes).collect();
+        peers.spread = Spread::new(&app.constraints, &peers.agent_fields, candidates, false);
         peers
     }
 
@@ -621,21 +624,21 @@ impl ServicesCore {
     /// Adds the agents that resident instances wait for.
     fn explain_volume_agents(&self, id: &AppId, lines: &mut Vec<String>) {
         let waiting = self.instances_of(id).filter(|i| i.task.is_none());
-        let homes = waiting.filter_map(|i| {
+        let explanations = waiting.filter_map(|i| {
             let agent = &i.volume_location.as_ref()?.agent;
             Some(format!(
                 "{} has its persistent volumes on {agent} and can start only there; see `allot volume list`",
                 i.id
             ))
         });
-        lines.extend(homes.take(5));
+        lines.extend(explanations.take(5));
     }
 
     /// Adds what starting tasks wait for. Returns whether any task reported that.
     fn explain_starts(&self, id: &AppId, lines: &mut Vec<String>) -> bool {
         let tasks = self.instances_of(id).filter_map(|i| i.task.as_ref());
         let starts = tasks.filter_map(|task| {
-            let message = task.waits_for.as_ref()?;
+            let message = task.starting_message.as_ref()?;
             Some(format!(
                 "{} on {} is starting: {message}",
                 task.id, task.host
@@ -664,10 +667,10 @@ fn closest<'a>(
     capacities: &[&'a AgentCapacity],
     shortfall: impl Fn(&AgentCapacity) -> PlacementShortfall,
 ) -> Option<(PlacementShortfall, &'a AgentCapacity)> {
-    let judged = capacities
+    let candidates = capacities
         .iter()
         .map(|capacity| (shortfall(capacity), *capacity));
-    judged.min_by(|(a, x), (b, y)| a.distance().cmp(&b.distance()).then(x.id.cmp(&y.id)))
+    candidates.min_by(|(a, x), (b, y)| a.distance().cmp(&b.distance()).then(x.id.cmp(&y.id)))
 }
 
 /// The maximum number of names in one explanation.
@@ -716,8 +719,8 @@ fn unmet_constraints(app: &AppDefinition, capacities: &[&AgentCapacity]) -> Vec<
                 }
                 available => format!("agents have {field} {}", available.join(", ")),
             };
-            let asked = constraint.parts().join(" ");
-            format!("no agent satisfies the constraint {asked}: {available}")
+            let constraint_text = constraint.parts().join(" ");
+            format!("no agent satisfies the constraint {constraint_text}: {available}")
         })
         .collect();
     if lines.is_empty() {

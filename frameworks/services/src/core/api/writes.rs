@@ -20,7 +20,7 @@ impl ServicesCore {
         request: ServicesRequest,
     ) -> ServicesResponse {
         if request.is_write()
-            && let MasterConnectionState::Disconnected { reason } = &self.link
+            && let MasterConnectionState::Disconnected { reason } = &self.connection
         {
             return ServicesResponse::error(
                 503,
@@ -48,11 +48,13 @@ impl ServicesCore {
             } => self.put_one(now, &id, &body, force, partial, must_exist),
             ServicesRequest::DeleteApp { id, force } => self.remove(now, &id, force),
             ServicesRequest::Restart { id, force } => self.restart(now, &id, force),
-            ServicesRequest::KillAppTasks { id, host, how } => {
-                self.kill_app_tasks(now, &id, host.as_deref(), how)
+            ServicesRequest::KillAppTasks { id, host, options } => {
+                self.kill_app_tasks(now, &id, host.as_deref(), options)
             }
-            ServicesRequest::KillTask { id, task, how } => self.kill_one(now, &id, &task, how),
-            ServicesRequest::DeleteTasks { ids, how } => self.kill_listed(now, &ids, how),
+            ServicesRequest::KillTask { id, task, options } => {
+                self.kill_one(now, &id, &task, options)
+            }
+            ServicesRequest::DeleteTasks { ids, options } => self.kill_listed(now, &ids, options),
             ServicesRequest::CancelDeployment { id, force } => {
                 self.cancel_deployment(now, &id, force)
             }
@@ -97,7 +99,7 @@ impl ServicesCore {
         }
         self.check_path(&id)?;
         self.admit(&mut app, self.enforces_role(&id))?;
-        let started = self.change(now, vec![(id.clone(), AppTarget::defined(app))], force)?;
+        let started = self.deploy(now, vec![(id.clone(), AppTarget::defined(app))], force)?;
         let mut answer = ServicesResponse::json(201, self.created_view(&id, &started.id));
         answer.deployment = Some(started.id);
         answer.location = Some(format!("/v2/apps{id}"));
@@ -109,9 +111,9 @@ impl ServicesCore {
     pub(in crate::core) fn check_path(&self, id: &AppId) -> Result<(), ServicesResponse> {
         let mut above = id.group().ancestors();
         let above = above.find(|path| self.apps.contains_key(path.as_str()));
-        let here = GroupId::parse(id.as_str()).ok();
-        let here = here.filter(|path| self.has_group(path));
-        let Some(other) = above.or(here) else {
+        let same_path_group = GroupId::parse(id.as_str()).ok();
+        let same_path_group = same_path_group.filter(|path| self.has_group(path));
+        let Some(other) = above.or(same_path_group) else {
             return Ok(());
         };
         let below = self.apps_below(&other).next();
@@ -131,22 +133,22 @@ impl ServicesCore {
         must_exist: bool,
     ) -> Result<ServicesResponse, ServicesResponse> {
         let mut targets: Vec<(AppId, AppTarget)> = Vec::new();
-        let mut named = std::collections::BTreeSet::new();
+        let mut listed_ids = std::collections::BTreeSet::new();
         let (mut problems, mut warnings) = (ValidationProblems::default(), Vec::new());
         for (i, map) in objects(body)?.into_iter().enumerate() {
             let text = map.get("id").and_then(Value::as_str).unwrap_or_default();
-            let read = AppId::parse(text)
+            let parsed = AppId::parse(text)
                 .map_err(|e| ServicesResponse::invalid("/id", e.to_string()))
                 .and_then(|id| {
-                    if !named.insert(id.clone()) {
+                    if !listed_ids.insert(id.clone()) {
                         return Err(ServicesResponse::invalid(
                             "/id",
                             format!("{id} is listed twice"),
                         ));
                     }
-                    Ok((self.target(&id, map, partial, must_exist)?, id))
+                    Ok((self.app_target(&id, map, partial, must_exist)?, id))
                 });
-            match read {
+            match parsed {
                 Ok(((target, ignored), id)) => {
                     targets.push((id, target));
                     warnings.extend(ignored.into_iter().map(|warning| Warning {
@@ -154,14 +156,14 @@ impl ServicesCore {
                         ..warning
                     }));
                 }
-                Err(refusal) => refusal.problems_at(&format!("/({i})"), &mut problems)?,
+                Err(refusal) => refusal.collect_problems(&format!("/({i})"), &mut problems)?,
             }
         }
         if !problems.is_empty() {
             return Err(problems.into_response());
         }
         let apps: Vec<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
-        let started = self.change(now, targets, force)?;
+        let started = self.deploy(now, targets, force)?;
         warnings.extend(self.warnings_about(apps.iter()));
         Ok(started.response(200).with_warnings(&warnings))
     }
@@ -183,14 +185,14 @@ impl ServicesCore {
         let existed = self.apps.contains_key(&id);
         let empty = Map::new();
         let (target, mut warnings) = match body {
-            Value::Object(map) => self.target(&id, map, partial, must_exist)?,
+            Value::Object(map) => self.app_target(&id, map, partial, must_exist)?,
             // The parser rejects this with its message for a value that is not an object.
             other => {
                 parse::app(other, Some(&id), &self.settings.role)?;
-                self.target(&id, &empty, partial, must_exist)?
+                self.app_target(&id, &empty, partial, must_exist)?
             }
         };
-        let started = self.change(now, vec![(id.clone(), target)], force)?;
+        let started = self.deploy(now, vec![(id.clone(), target)], force)?;
         let mut answer = started.response(if existed { 200 } else { 201 });
         if !existed {
             answer.location = Some(format!("/v2/apps{id}"));
@@ -201,26 +203,26 @@ impl ServicesCore {
 
     /// The target state that a complete or partial definition gives an app, with warnings about
     /// ignored fields.
-    fn target(
+    fn app_target(
         &self,
         id: &AppId,
         map: &Map<String, Value>,
         partial: bool,
         must_exist: bool,
     ) -> Result<(AppTarget, Vec<Warning>), ServicesResponse> {
-        let present = self.apps.get(id).map(|state| &state.spec);
+        let current = self.apps.get(id).map(|state| &state.spec);
         self.check_kind(id, "app")?;
-        if present.is_none() {
+        if current.is_none() {
             if must_exist {
                 return Err(ServicesResponse::no_app(id.as_str()));
             }
             self.check_path(id)?;
         }
         if let Some(version) = map.get("version").filter(|v| !v.is_null()) {
-            let alone = map
+            let has_only_version = map
                 .iter()
                 .all(|(key, value)| matches!(key.as_str(), "version" | "id") || value.is_null());
-            if !alone {
+            if !has_only_version {
                 return Err(ServicesResponse::invalid(
                     "/version",
                     "The 'version' field may only be combined with the 'id' field.",
@@ -228,11 +230,11 @@ impl ServicesCore {
             }
             return Ok((self.rollback(id, version)?, Vec::new()));
         }
-        let whole = match present {
-            Some(present) if partial => parse::patched(present, map),
+        let full_definition = match current {
+            Some(current) if partial => parse::patched(current, map),
             _ => Value::Object(map.clone()),
         };
-        let (mut app, warnings) = parse::app(&whole, Some(id), &self.settings.role)?;
+        let (mut app, warnings) = parse::app(&full_definition, Some(id), &self.settings.role)?;
         self.admit(&mut app, self.enforces_role(id))?;
         Ok((AppTarget::defined(app), warnings))
     }
@@ -265,9 +267,9 @@ impl ServicesCore {
         id: &str,
         force: bool,
     ) -> Result<ServicesResponse, ServicesResponse> {
-        let id = self.existing(id)?;
+        let id = self.existing_app(id)?;
         Ok(self
-            .change(now, vec![(id, AppTarget::Deleted)], force)?
+            .deploy(now, vec![(id, AppTarget::Deleted)], force)?
             .response(200))
     }
 
@@ -277,7 +279,7 @@ impl ServicesCore {
         id: &str,
         force: bool,
     ) -> Result<ServicesResponse, ServicesResponse> {
-        let id = self.existing(id)?;
+        let id = self.existing_app(id)?;
         let Some(state) = self.apps.get(&id) else {
             return Err(ServicesResponse::no_app(id.as_str()));
         };
@@ -285,11 +287,11 @@ impl ServicesCore {
             app: Box::new(AppDefinition::clone(&state.spec)),
             restart: true,
         };
-        Ok(self.change(now, vec![(id, target)], force)?.response(200))
+        Ok(self.deploy(now, vec![(id, target)], force)?.response(200))
     }
 
     /// The id of an app that exists.
-    pub(in crate::core) fn existing(&self, text: &str) -> Result<AppId, ServicesResponse> {
+    pub(in crate::core) fn existing_app(&self, text: &str) -> Result<AppId, ServicesResponse> {
         let id = app_id(text)?;
         if self
             .apps
@@ -307,23 +309,24 @@ impl ServicesCore {
         now: Timestamp,
         id: &str,
         host: Option<&str>,
-        how: KillOptions,
+        options: KillOptions,
     ) -> Result<ServicesResponse, ServicesResponse> {
-        let app = self.existing(id)?;
+        let app = self.existing_app(id)?;
         let to_kill: Vec<InstanceId> = self
             .instances_of(&app)
             .filter(|i| i.goal == InstanceGoal::Run)
             .filter(|i| {
-                let on = i.task.as_ref().map(|task| task.host.as_str());
-                on.is_some() && host.is_none_or(|host| host == "*" || on == Some(host))
+                let task_host = i.task.as_ref().map(|task| task.host.as_str());
+                task_host.is_some()
+                    && host.is_none_or(|host| host == "*" || task_host == Some(host))
             })
             .map(|i| i.id.clone())
             .collect();
-        let shown = self.task_views(&app, &to_kill);
+        let views = self.task_views(&app, &to_kill);
         let to_kill = to_kill.into_iter().map(|id| (app.clone(), id)).collect();
-        match self.kill(now, to_kill, how)? {
+        match self.kill(now, to_kill, options)? {
             Some(answer) => Ok(answer),
-            None => Ok(ServicesResponse::ok(json!({ "tasks": shown }))),
+            None => Ok(ServicesResponse::ok(json!({ "tasks": views }))),
         }
     }
 
@@ -332,21 +335,21 @@ impl ServicesCore {
         now: Timestamp,
         id: &str,
         task: &str,
-        how: KillOptions,
+        options: KillOptions,
     ) -> Result<ServicesResponse, ServicesResponse> {
-        let app = self.existing(id)?;
+        let app = self.existing_app(id)?;
         let found = self
             .find_task(task)
-            .filter(|(of, _)| *of == app)
+            .filter(|(task_app, _)| *task_app == app)
             .ok_or_else(|| {
-                let shown: String = task.chars().take(300).collect();
-                ServicesResponse::error(404, format!("Task '{shown}' does not exist"))
+                let truncated: String = task.chars().take(300).collect();
+                ServicesResponse::error(404, format!("Task '{truncated}' does not exist"))
             })?;
-        let shown = self.task_views(&app, std::slice::from_ref(&found.1));
-        match self.kill(now, vec![found], how)? {
+        let truncated = self.task_views(&app, std::slice::from_ref(&found.1));
+        match self.kill(now, vec![found], options)? {
             Some(answer) => Ok(answer),
             None => Ok(ServicesResponse::ok(
-                json!({ "task": shown.into_iter().next() }),
+                json!({ "task": truncated.into_iter().next() }),
             )),
         }
     }
@@ -355,25 +358,25 @@ impl ServicesCore {
         &mut self,
         now: Timestamp,
         ids: &[String],
-        how: KillOptions,
+        options: KillOptions,
     ) -> Result<ServicesResponse, ServicesResponse> {
         let mut to_kill: Vec<(AppId, InstanceId)> =
             ids.iter().filter_map(|id| self.find_task(id)).collect();
         to_kill.sort();
         to_kill.dedup();
-        let mut shown = Vec::new();
+        let mut views = Vec::new();
         for (app, id) in &to_kill {
-            shown.extend(self.task_views(app, std::slice::from_ref(id)));
+            views.extend(self.task_views(app, std::slice::from_ref(id)));
         }
-        match self.kill(now, to_kill, how)? {
+        match self.kill(now, to_kill, options)? {
             Some(answer) => Ok(answer),
-            None => Ok(ServicesResponse::ok(json!({ "tasks": shown }))),
+            None => Ok(ServicesResponse::ok(json!({ "tasks": views }))),
         }
     }
 
     /// The instance with a live task that a task id or an instance id names.
     fn find_task(&self, text: &str) -> Option<(AppId, InstanceId)> {
-        let by_task = InstanceId::of_task(text);
+        let by_task = InstanceId::parse_task_id(text);
         let id = by_task.as_ref().map(|(_, id, _)| id.clone());
         let id = id.or_else(|| InstanceId::parse(text))?;
         let (app, instance) = self
@@ -384,8 +387,8 @@ impl ServicesCore {
             .task
             .as_ref()
             .filter(|task| task.containers.is_empty())?;
-        let right = by_task.is_none() || task.id.as_str() == text;
-        right.then(|| (app.clone(), id))
+        let is_current_task = by_task.is_none() || task.id.as_str() == text;
+        is_current_task.then(|| (app.clone(), id))
     }
 
     /// Kills instances. With `scale`, returns the response for the resulting deployment.
@@ -393,9 +396,9 @@ impl ServicesCore {
         &mut self,
         now: Timestamp,
         to_kill: Vec<(AppId, InstanceId)>,
-        how: KillOptions,
+        options: KillOptions,
     ) -> Result<Option<ServicesResponse>, ServicesResponse> {
-        if how.scale {
+        if options.scale {
             let mut targets: Vec<(AppId, AppTarget)> = Vec::new();
             for (app, _) in &to_kill {
                 if targets.iter().any(|(id, _)| id == app) {
@@ -410,18 +413,18 @@ impl ServicesCore {
                 spec.instances = spec.instances.saturating_sub(n);
                 targets.push((app.clone(), AppTarget::defined(spec)));
             }
-            let started = self.change(now, targets, how.force)?;
+            let started = self.deploy(now, targets, options.force)?;
             for (app, id) in to_kill {
                 self.stop_instance(now, &app, &id);
             }
             return Ok(Some(started.response(200)));
         }
         for (app, id) in to_kill {
-            if how.wipe {
+            if options.wipe {
                 self.abandon_volumes(&app, &id);
                 self.stop_instance(now, &app, &id);
             } else {
-                self.retire(now, &app, &id);
+                self.withdraw_and_kill(now, &app, &id);
                 self.save_instance(&app, &id);
             }
         }
@@ -440,10 +443,10 @@ impl ServicesCore {
             .find(|(_, deployment)| deployment.id == id)
             .map(|(number, _)| *number);
         let Some(number) = number else {
-            let shown: String = id.chars().take(100).collect();
+            let truncated: String = id.chars().take(100).collect();
             return Err(ServicesResponse::error(
                 404,
-                format!("DeploymentPlan {shown} does not exist"),
+                format!("DeploymentPlan {truncated} does not exist"),
             ));
         };
         if force {
@@ -453,7 +456,7 @@ impl ServicesCore {
         let undoing = self.undo_targets(number);
         let apps: Vec<AppId> = undoing.iter().map(|(app, _)| app.clone()).collect();
         let groups = self.groups_before(number);
-        let mut started = self.change_all(now, undoing, groups, true)?;
+        let mut started = self.deploy_with_groups(now, undoing, groups, true)?;
         // Undoing a deployment that changed nothing starts no deployment that would replace it.
         self.cancel(number);
         if started.id == id {

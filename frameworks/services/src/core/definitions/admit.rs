@@ -20,13 +20,13 @@ impl ServicesCore {
         app: &mut AppDefinition,
         enforces_role: bool,
     ) -> Result<(), ServicesResponse> {
-        let present = self.apps.get(&app.id).map(|state| &*state.spec);
+        let current = self.apps.get(&app.id).map(|state| &*state.spec);
         self.check_kind(&app.id, app.kind())?;
         let is_enforced = enforces_role || self.is_held_to_group_role(app);
-        self.settle_role(app, present, is_enforced)?;
+        self.resolve_role(app, current, is_enforced)?;
         // `with_closed` decides this later. A mere change of scale must compare as equal here.
-        app.closed = present.is_some_and(|present| present.closed);
-        self.authorize(app, present)?;
+        app.closed = current.is_some_and(|current| current.closed);
+        self.authorize(app, current)?;
         if let Some(text) = app
             .labels
             .get(PRIORITY)
@@ -37,7 +37,7 @@ impl ServicesCore {
                 format!("{PRIORITY} is \"{text:.100}\"; use an integer"),
             ));
         }
-        self.check_persistent_volumes(app, present)
+        self.check_persistent_volumes(app, current)
     }
 
     /// Warnings about accepted settings that may keep these apps from running.
@@ -79,16 +79,18 @@ impl ServicesCore {
     fn check_persistent_volumes(
         &self,
         app: &AppDefinition,
-        present: Option<&AppDefinition>,
+        current: Option<&AppDefinition>,
     ) -> Result<(), ServicesResponse> {
-        fn kept(app: &AppDefinition) -> BTreeMap<&str, &PersistentVolumeSpec> {
+        fn persistent_volumes(app: &AppDefinition) -> BTreeMap<&str, &PersistentVolumeSpec> {
             app.persistent_volumes().collect()
         }
         let message = if app.is_resident() && self.role_of(app) == Role::star() {
             "persistent volumes are reserved for a role, and this framework has none; start \
              allot services with --role NAME (allot local --services-role NAME), or set role to \
              the name of the top-level group"
-        } else if present.is_some_and(|present| kept(present) != kept(app)) {
+        } else if current
+            .is_some_and(|current| persistent_volumes(current) != persistent_volumes(app))
+        {
             "persistent volumes cannot be changed; remove the app, which deletes its data, and \
              add it again"
         } else {
@@ -104,7 +106,7 @@ impl ServicesCore {
 
     /// Rejects changes that are valid individually but conflict: an app below another, or two users
     /// of one exclusive volume.
-    pub(in crate::core) fn check_together(
+    pub(in crate::core) fn check_combined_changes(
         &self,
         changes: &[(AppId, AppTarget)],
     ) -> Result<(), ServicesResponse> {

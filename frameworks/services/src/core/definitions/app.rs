@@ -430,8 +430,8 @@ impl AppDefinition {
     /// published, because that may be unreachable from outside.
     pub fn agent_check_index(&self) -> Option<usize> {
         let checks = &self.health_checks;
-        let meant = checks.iter().position(|c| c.protocol.is_run_by_agent());
-        meant.or_else(|| checks.iter().position(|c| !self.publishes_port_of(c)))
+        let agent_check = checks.iter().position(|c| c.protocol.is_run_by_agent());
+        agent_check.or_else(|| checks.iter().position(|c| !self.publishes_port_of(c)))
     }
 
     /// Whether the agent performs the health check with this index. For a pod it performs all of
@@ -457,13 +457,14 @@ impl AppDefinition {
 
     /// The request of one instance, including its executor's, as separate amounts.
     pub fn amounts(&self) -> RequestedAmounts {
-        let own = RequestedAmounts {
+        let app_amounts = RequestedAmounts {
             cpus: self.cpus,
             mem: self.mem,
             disk: self.disk,
             gpus: Some(self.gpus),
         };
-        self.executor_resources.map_or(own, |more| own.plus(more))
+        self.executor_resources
+            .map_or(app_amounts, |more| app_amounts.plus(more))
     }
 
     /// `app` or `pod`, as responses name it.
@@ -473,8 +474,8 @@ impl AppDefinition {
 
     /// The source path of the secret with this name.
     pub fn source_of<'a>(&'a self, secret: &'a str) -> &'a str {
-        let kept = self.secrets.get(secret);
-        kept.map_or(secret, |kept| &kept.source)
+        let declared = self.secrets.get(secret);
+        declared.map_or(secret, |declared| &declared.source)
     }
 
     /// Whether the two definitions are equal except for the version.

@@ -11,7 +11,7 @@ use allotment_types::FaultDomain;
 use regex::Regex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::core::spread::{Spread, groups};
+use crate::core::spread::{Spread, counts_by_value};
 
 pub use error::{ConstraintParseError, ConstraintViolation};
 
@@ -174,7 +174,10 @@ impl AppConstraint {
 
     /// Whether LIKE or UNLIKE accepts a value.
     pub(in crate::core) fn allows(&self, value: &str) -> bool {
-        let matches = self.regex.as_ref().is_some_and(|own| own.is_match(value));
+        let matches = self
+            .regex
+            .as_ref()
+            .is_some_and(|regex| regex.is_match(value));
         matches == (self.operator == ConstraintOperator::Like)
     }
 
@@ -196,21 +199,21 @@ impl AppConstraint {
     /// The reason why the agent is rejected.
     pub fn evaluate<'a>(
         &'a self,
-        place: &'a ConstraintFields,
+        agent_fields: &'a ConstraintFields,
         peers: &'a PeerInstances<'_>,
     ) -> Result<(), ConstraintViolation<'a>> {
-        let value = place.get(&self.field);
+        let value = agent_fields.get(&self.field);
         let Some(value) = value else {
             return match self.operator {
                 ConstraintOperator::Unlike => Ok(()),
                 _ => Err(ConstraintViolation::MissingAttribute { field: &self.field }),
             };
         };
-        let groups = groups(&peers.places, &self.field);
-        let here = groups.get(value).copied().unwrap_or(0);
+        let groups = counts_by_value(&peers.agent_fields, &self.field);
+        let n_peers_with_value = groups.get(value).copied().unwrap_or(0);
         let field = &self.field;
         match self.operator {
-            ConstraintOperator::Unique if here > 0 => {
+            ConstraintOperator::Unique if n_peers_with_value > 0 => {
                 Err(ConstraintViolation::NotUnique { field, value })
             }
             ConstraintOperator::Unique => Ok(()),
@@ -227,22 +230,22 @@ impl AppConstraint {
                 }
             }
             ConstraintOperator::MaxPer => {
-                let most = self.number().unwrap_or(0);
-                if here < most {
+                let max = self.number().unwrap_or(0);
+                if n_peers_with_value < max {
                     Ok(())
                 } else {
                     Err(ConstraintViolation::MaxPerReached {
                         field,
                         value,
-                        n_instances: here,
-                        max: most,
+                        n_instances: n_peers_with_value,
+                        max,
                     })
                 }
             }
             ConstraintOperator::GroupBy if self.is_spread() => {
-                peers.spread.evaluate(field, value, here)
+                peers.spread.evaluate(field, value, n_peers_with_value)
             }
-            ConstraintOperator::GroupBy if here == 0 => Ok(()),
+            ConstraintOperator::GroupBy if n_peers_with_value == 0 => Ok(()),
             ConstraintOperator::GroupBy => Err(ConstraintViolation::ValueInUse { field, value }),
             ConstraintOperator::Like => match &self.regex {
                 Some(regex) if regex.is_match(value) => Ok(()),
@@ -384,8 +387,9 @@ impl ConstraintFields {
     /// A copy with only these fields.
     #[must_use]
     pub fn only<'a>(&self, fields: impl Iterator<Item = &'a str>) -> Self {
-        let kept = fields.filter_map(|field| Some((field.to_owned(), self.get(field)?.to_owned())));
-        Self(kept.collect())
+        let selected =
+            fields.filter_map(|field| Some((field.to_owned(), self.get(field)?.to_owned())));
+        Self(selected.collect())
     }
 
     /// The value of `field`.
@@ -423,7 +427,7 @@ fn attribute_text(value: &AttributeValue) -> String {
 #[derive(Debug, Default)]
 pub struct PeerInstances<'a> {
     /// The agents that they run on.
-    pub places: Vec<&'a ConstraintFields>,
+    pub agent_fields: Vec<&'a ConstraintFields>,
     /// The instance counts per value of the GROUP_BY fields. If empty, GROUP_BY is ignored.
     pub spread: Spread,
 }
@@ -446,7 +450,7 @@ mod tests {
     fn judged(parts: &[&str], peers: &[&str], here: &str) -> bool {
         let places: Vec<ConstraintFields> = peers.iter().map(|p| place(p)).collect();
         let peers = PeerInstances {
-            places: places.iter().collect(),
+            agent_fields: places.iter().collect(),
             spread: Spread::default(),
         };
         let (constraint, here) = (constraint(parts).unwrap(), place(here));

@@ -30,11 +30,15 @@ impl ServicesCore {
         });
         let mut added = Vec::new();
         for app in new.clone() {
-            let present = self.apps.get(&app.id).map(|state| state.spec.published());
-            let present: Vec<AppPublishedPort> = present.into_iter().flatten().collect();
+            let current_ports = self
+                .apps
+                .get(&app.id)
+                .map(|state| state.spec.published_ports());
+            let current_ports: Vec<AppPublishedPort> =
+                current_ports.into_iter().flatten().collect();
             added.extend(
-                app.published()
-                    .filter(|port| !present.contains(port))
+                app.published_ports()
+                    .filter(|port| !current_ports.contains(port))
                     .map(|port| (&app.id, port)),
             );
         }
@@ -42,14 +46,14 @@ impl ServicesCore {
             return Ok(());
         }
         let changed: BTreeSet<&AppId> = changes.iter().map(|(id, _)| id).collect();
-        let kept = self
+        let unchanged = self
             .apps
             .values()
             .map(|state| &*state.spec)
             .filter(|app| !changed.contains(&app.id));
         let mut users: BTreeMap<u16, Vec<(&AppId, AppPublishedPort)>> = BTreeMap::new();
-        for app in kept.chain(new) {
-            for port in app.published() {
+        for app in unchanged.chain(new) {
+            for port in app.published_ports() {
                 users.entry(port.port).or_default().push((&app.id, port));
             }
         }
@@ -157,7 +161,7 @@ impl ServicesCore {
     pub(in crate::core) fn network_view(&self, app: &AppDefinition) -> Value {
         json!({
             "names": app.names(&names::domain(&self.settings.name)),
-            "published": app.published().map(|port| port.to_string()).collect::<Value>(),
+            "published": app.published_ports().map(|port| port.to_string()).collect::<Value>(),
             "closed": app.closed,
         })
     }

@@ -75,7 +75,7 @@ impl ServicesCore {
         groups.retain(|id, _| {
             self.groups
                 .get(id)
-                .is_none_or(|now| now.version <= deployment.version)
+                .is_none_or(|current| current.version <= deployment.version)
         });
         groups
     }
@@ -85,22 +85,22 @@ impl ServicesCore {
     pub(in crate::core) fn put_groups(
         &mut self,
         groups: GroupChanges,
-        gone: &[AppId],
+        deleted_apps: &[AppId],
         version: AppVersion,
     ) {
         let mut changed: Vec<GroupId> = Vec::new();
         for (id, group) in groups {
-            let now = self.groups.get(&id);
+            let current = self.groups.get(&id);
             match group {
                 None => {
                     self.groups.remove(&id);
                 }
                 Some(group)
-                    if now.is_some_and(|now| {
-                        now.is_made == group.is_made
-                            && now.dependencies == group.dependencies
-                            && now.enforce_role == group.enforce_role
-                            && now.closed == group.closed
+                    if current.is_some_and(|current| {
+                        current.is_made == group.is_made
+                            && current.dependencies == group.dependencies
+                            && current.enforce_role == group.enforce_role
+                            && current.closed == group.closed
                     }) =>
                 {
                     continue;
@@ -112,7 +112,7 @@ impl ServicesCore {
             }
             changed.push(id);
         }
-        for id in gone
+        for id in deleted_apps
             .iter()
             .flat_map(|app| app.group().ancestors().collect::<Vec<_>>())
         {

@@ -24,7 +24,7 @@ impl ServicesCore {
         for deployment in self.deployments.values() {
             if let Some(change) = DeploymentAppChange::find(&deployment.changes, app) {
                 needed.extend(
-                    [&change.from, &change.to, &change.meanwhile]
+                    [&change.from, &change.to, &change.interim_definition]
                         .into_iter()
                         .flatten()
                         .map(|a| a.version),
@@ -43,7 +43,7 @@ impl ServicesCore {
             .enumerate()
             .take_while(|(i, version)| {
                 let key = version_key(app, **version);
-                len += self.sizes.get(&key).copied().unwrap_or(0);
+                len += self.stored_len_by_key.get(&key).copied().unwrap_or(0);
                 *i < 2 || len <= HISTORY_LEN_MAX
             })
             .map(|(_, version)| *version)

@@ -75,13 +75,13 @@ impl AppId {
     }
 
     /// The path with `_` between its parts, as the prefix of instance ids.
-    pub fn safe(&self) -> String {
+    pub fn with_underscores(&self) -> String {
         self.0.trim_start_matches('/').replace('/', "_")
     }
 
     /// Whether this app is below `group`, such as `/shop`. `/` contains all apps.
     pub fn is_below(&self, group: &str) -> bool {
-        lies_below(&self.0, group)
+        is_path_below(&self.0, group)
     }
 
     /// The path of the app's top-level group.
@@ -133,7 +133,7 @@ impl GroupId {
 
     /// Whether it is below `other` and not `other` itself.
     pub fn is_below(&self, other: &str) -> bool {
-        *self.0 != *other && lies_below(&self.0, other)
+        *self.0 != *other && is_path_below(&self.0, other)
     }
 
     /// The parent group. The root has none.
@@ -189,7 +189,7 @@ fn parent(path: &str) -> &str {
     }
 }
 
-fn lies_below(path: &str, group: &str) -> bool {
+fn is_path_below(path: &str, group: &str) -> bool {
     let rest = path.strip_prefix(group);
     group == "/" || rest.is_some_and(|rest| rest.starts_with('/'))
 }
@@ -213,10 +213,10 @@ fn check_path(path: &str) -> Result<(), AppPathError> {
 
 fn is_label(label: &str) -> bool {
     let bytes = label.as_bytes();
-    let plain = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    bytes.first().is_some_and(plain)
-        && bytes.last().is_some_and(plain)
-        && bytes.iter().all(|b| plain(b) || *b == b'-')
+    let is_alphanumeric = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+    bytes.first().is_some_and(is_alphanumeric)
+        && bytes.last().is_some_and(is_alphanumeric)
+        && bytes.iter().all(|b| is_alphanumeric(b) || *b == b'-')
 }
 
 impl fmt::Display for AppId {
@@ -248,17 +248,17 @@ impl<'de> Deserialize<'de> for AppId {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct InstanceId(Arc<str>);
 
-const MARK: &str = ".instance-";
+const INSTANCE_SEPARATOR: &str = ".instance-";
 
 impl InstanceId {
     /// The instance `uuid` of `app`.
     pub fn new(app: &AppId, uuid: &str) -> Self {
-        Self(format!("{}{MARK}{uuid}", app.safe()).into())
+        Self(format!("{}{INSTANCE_SEPARATOR}{uuid}", app.with_underscores()).into())
     }
 
     /// Reads an instance id.
     pub fn parse(text: &str) -> Option<Self> {
-        let (app, uuid) = text.rsplit_once(MARK)?;
+        let (app, uuid) = text.rsplit_once(INSTANCE_SEPARATOR)?;
         uuid::Uuid::parse_str(uuid).ok()?;
         AppId::parse(&app.replace('_', "/")).ok()?;
         Some(Self(text.into()))
@@ -266,21 +266,21 @@ impl InstanceId {
 
     /// The id of the instance's task with this incarnation.
     pub fn task(&self, incarnation: u32) -> Option<TaskId> {
-        self.task_of("_app", incarnation)
+        self.container_task("_app", incarnation)
     }
 
     /// The id of the task that runs one container of a pod in this incarnation.
-    pub fn task_of(&self, container: &str, incarnation: u32) -> Option<TaskId> {
+    pub fn container_task(&self, container: &str, incarnation: u32) -> Option<TaskId> {
         TaskId::parse(&format!("{}.{container}.{incarnation}", self.0)).ok()
     }
 
     /// The app, instance and incarnation in a task id, or `None` if this framework did not create
     /// the id.
-    pub fn of_task(task: &str) -> Option<(AppId, Self, u32)> {
+    pub fn parse_task_id(task: &str) -> Option<(AppId, Self, u32)> {
         let (rest, incarnation) = task.rsplit_once('.')?;
         let (instance, _container) = rest.rsplit_once('.')?;
         let id = Self::parse(instance)?;
-        let (app, _) = instance.rsplit_once(MARK)?;
+        let (app, _) = instance.rsplit_once(INSTANCE_SEPARATOR)?;
         let app = AppId::parse(&app.replace('_', "/")).ok()?;
         Some((app, id, incarnation.parse().ok()?))
     }
@@ -392,8 +392,11 @@ mod tests {
             task.as_str(),
             format!("shop_web.instance-x.instance-{uuid}._app.3")
         );
-        assert_eq!(InstanceId::of_task(task.as_str()), Some((app, instance, 3)));
-        assert_eq!(InstanceId::of_task("batch.1"), None);
+        assert_eq!(
+            InstanceId::parse_task_id(task.as_str()),
+            Some((app, instance, 3))
+        );
+        assert_eq!(InstanceId::parse_task_id("batch.1"), None);
     }
 
     #[test]

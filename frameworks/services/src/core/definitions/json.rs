@@ -73,17 +73,17 @@ pub fn parse(body: &[u8]) -> Result<Value, JsonBodyError> {
 
 /// How deep brackets nest outside of strings.
 fn depth(body: &[u8]) -> usize {
-    let (mut depth, mut deepest, mut text, mut escaped) = (0_usize, 0, false, false);
+    let (mut depth, mut deepest, mut in_string, mut escaped) = (0_usize, 0, false, false);
     for byte in body {
         match byte {
             _ if escaped => escaped = false,
-            b'\\' if text => escaped = true,
-            b'"' => text = !text,
-            b'[' | b'{' if !text => {
+            b'\\' if in_string => escaped = true,
+            b'"' => in_string = !in_string,
+            b'[' | b'{' if !in_string => {
                 depth += 1;
                 deepest = deepest.max(depth);
             }
-            b']' | b'}' if !text => depth = depth.saturating_sub(1),
+            b']' | b'}' if !in_string => depth = depth.saturating_sub(1),
             _ => {}
         }
     }
@@ -107,12 +107,12 @@ pub fn kind(value: &Value) -> &'static str {
 pub struct JsonFieldReader<'a> {
     path: String,
     map: &'a Map<String, Value>,
-    read: Vec<&'static str>,
+    known_keys: Vec<&'static str>,
 }
 
 impl<'a> JsonFieldReader<'a> {
     /// The fields of `value`, which must be an object.
-    pub fn of(
+    pub fn new(
         path: impl Into<String>,
         value: &'a Value,
         problems: &mut ValidationProblems,
@@ -122,7 +122,7 @@ impl<'a> JsonFieldReader<'a> {
             Value::Object(map) => Some(Self {
                 path,
                 map,
-                read: Vec::new(),
+                known_keys: Vec::new(),
             }),
             other => {
                 let at = if path.is_empty() { "/" } else { &path };
@@ -133,32 +133,32 @@ impl<'a> JsonFieldReader<'a> {
     }
 
     /// The path of one field.
-    pub fn at(&self, key: &str) -> String {
+    pub fn field_path(&self, key: &str) -> String {
         format!("{}/{key}", self.path)
     }
 
     /// A field of any type. `null` counts as absent.
-    pub fn any(&mut self, key: &'static str) -> Option<&'a Value> {
-        self.read.push(key);
+    pub fn value(&mut self, key: &'static str) -> Option<&'a Value> {
+        self.known_keys.push(key);
         self.map.get(key).filter(|value| !value.is_null())
     }
 
     fn typed<T>(
         &mut self,
         key: &'static str,
-        wanted: &str,
+        expected_type: &str,
         problems: &mut ValidationProblems,
         read: impl Fn(&'a Value) -> Option<T>,
     ) -> Option<T> {
-        let value = self.any(key)?;
-        let found = read(value);
-        if found.is_none() {
+        let value = self.value(key)?;
+        let parsed = read(value);
+        if parsed.is_none() {
             problems.type_error(
-                self.at(key),
-                format!("expected {wanted}, got {}", kind(value)),
+                self.field_path(key),
+                format!("expected {expected_type}, got {}", kind(value)),
             );
         }
-        found
+        parsed
     }
 
     /// A string.
@@ -173,11 +173,11 @@ impl<'a> JsonFieldReader<'a> {
 
     /// A number.
     pub fn number(&mut self, key: &'static str, problems: &mut ValidationProblems) -> Option<f64> {
-        if let Some(Value::String(text)) = self.any(key)
+        if let Some(Value::String(text)) = self.value(key)
             && text.parse::<f64>().is_ok()
         {
             let message = format!("expected a number, got a string; write {text} without quotes");
-            problems.type_error(self.at(key), message);
+            problems.type_error(self.field_path(key), message);
             return None;
         }
         self.typed(key, "a number", problems, Value::as_f64)
@@ -190,7 +190,7 @@ impl<'a> JsonFieldReader<'a> {
         clippy::cast_precision_loss,
         reason = "the range is checked first and lies far below 2^53"
     )]
-    pub fn whole(
+    pub fn integer(
         &mut self,
         key: &'static str,
         (min, max): (u64, u64),
@@ -199,14 +199,14 @@ impl<'a> JsonFieldReader<'a> {
         let number = self.number(key, problems)?;
         if number.fract() != 0.0 {
             problems.type_error(
-                self.at(key),
+                self.field_path(key),
                 format!("expected a whole number, got {number}"),
             );
             return None;
         }
         if number < min as f64 || number > max as f64 {
             problems.rule_error(
-                self.at(key),
+                self.field_path(key),
                 format!("must be between {min} and {max}, got {number}"),
             );
             return None;
@@ -215,32 +215,32 @@ impl<'a> JsonFieldReader<'a> {
     }
 
     /// A whole number within `range`, converted to a smaller integer type that must hold the range.
-    pub fn small<T: TryFrom<u64>>(
+    pub fn integer_as<T: TryFrom<u64>>(
         &mut self,
         key: &'static str,
         range: (u64, u64),
         problems: &mut ValidationProblems,
     ) -> Option<T> {
-        T::try_from(self.whole(key, range, problems)?).ok()
+        T::try_from(self.integer(key, range, problems)?).ok()
     }
 
     /// An array of objects, each parsed by `read`. Empty if the field is absent.
-    pub fn each<T>(
+    pub fn objects<T>(
         &mut self,
         key: &'static str,
         problems: &mut ValidationProblems,
         read: impl Fn(&mut JsonFieldReader<'_>, &mut ValidationProblems) -> T,
     ) -> Vec<T> {
-        let mut all = Vec::new();
+        let mut items = Vec::new();
         for (i, value) in self.list(key, problems).into_iter().flatten().enumerate() {
             if let Some(mut inner) =
-                JsonFieldReader::of(format!("{}({i})", self.at(key)), value, problems)
+                JsonFieldReader::new(format!("{}({i})", self.field_path(key)), value, problems)
             {
-                all.push(read(&mut inner, problems));
+                items.push(read(&mut inner, problems));
                 inner.finish(problems);
             }
         }
-        all
+        items
     }
 
     /// An array.
@@ -264,7 +264,7 @@ impl<'a> JsonFieldReader<'a> {
             match item.as_str() {
                 Some(text) => texts.push(text.to_owned()),
                 None => problems.type_error(
-                    format!("{}({i})", self.at(key)),
+                    format!("{}({i})", self.field_path(key)),
                     format!("expected a string, got {}", kind(item)),
                 ),
             }
@@ -282,27 +282,27 @@ impl<'a> JsonFieldReader<'a> {
     }
 
     /// A reader for a nested object.
-    pub fn inner(
+    pub fn nested(
         &mut self,
         key: &'static str,
         problems: &mut ValidationProblems,
     ) -> Option<JsonFieldReader<'a>> {
-        let value = self.any(key)?;
-        JsonFieldReader::of(self.at(key), value, problems)
+        let value = self.value(key)?;
+        JsonFieldReader::new(self.field_path(key), value, problems)
     }
 
     /// Rejects `key` unless it is absent or `harmless`.
-    pub fn unsupported(
+    pub fn reject_unsupported(
         &mut self,
         key: &'static str,
         harmless: impl Fn(&Value) -> bool,
         message: &str,
         problems: &mut ValidationProblems,
     ) {
-        if let Some(value) = self.any(key)
+        if let Some(value) = self.value(key)
             && !harmless(value)
         {
-            problems.rule_error(self.at(key), message);
+            problems.rule_error(self.field_path(key), message);
         }
     }
 
@@ -310,16 +310,19 @@ impl<'a> JsonFieldReader<'a> {
     /// notes for other tools in their definitions. `null` counts as absent here too.
     pub fn finish(self, problems: &mut ValidationProblems) {
         for (key, value) in self.map {
-            if value.is_null() || self.read.contains(&key.as_str()) {
+            if value.is_null() || self.known_keys.contains(&key.as_str()) {
                 continue;
             }
-            let shown: String = key.chars().take(80).collect();
-            let suggestion = self.read.iter().find(|known| is_typo(&shown, known));
+            let truncated: String = key.chars().take(80).collect();
+            let suggestion = self
+                .known_keys
+                .iter()
+                .find(|known| is_typo(&truncated, known));
             let suggestion =
                 suggestion.map_or_else(String::new, |known| format!("; did you mean {known:?}?"));
             problems.ignored(
-                format!("{}/{shown}", self.path),
-                format!("{shown:?} is not a known field and is ignored{suggestion}"),
+                format!("{}/{truncated}", self.path),
+                format!("{truncated:?} is not a known field and is ignored{suggestion}"),
             );
         }
     }
@@ -329,8 +332,8 @@ impl<'a> JsonFieldReader<'a> {
 /// character, or two transposed ones.
 fn is_typo(typed: &str, known: &str) -> bool {
     let [typed, known] = [typed, known].map(|text| text.to_ascii_lowercase().into_bytes());
-    let same = typed.iter().zip(&known).take_while(|(a, b)| a == b).count();
-    let (a, b) = (typed.split_at(same).1, known.split_at(same).1);
+    let prefix_len = typed.iter().zip(&known).take_while(|(a, b)| a == b).count();
+    let (a, b) = (typed.split_at(prefix_len).1, known.split_at(prefix_len).1);
     match (a, b) {
         ([], []) => true,
         ([x, y, a @ ..], [v, w, b @ ..]) if x == w && y == v && a == b => true,

@@ -22,17 +22,17 @@ impl std::fmt::Debug for AppLabelSelector {
 struct LabelSelectorParser<'a>(std::iter::Peekable<std::str::Chars<'a>>);
 
 impl LabelSelectorParser<'_> {
-    fn space(&mut self) {
+    fn skip_whitespace(&mut self) {
         while self.0.next_if(|c| c.is_whitespace()).is_some() {}
     }
 
     fn eat(&mut self, wanted: char) -> Option<()> {
-        self.space();
+        self.skip_whitespace();
         self.0.next_if_eq(&wanted).map(|_| ())
     }
 
     fn term(&mut self) -> Option<String> {
-        self.space();
+        self.skip_whitespace();
         let mut term = String::new();
         while let Some(c) = self.0.peek().copied() {
             if c.is_ascii_alphanumeric() || "-_.".contains(c) {
@@ -58,9 +58,9 @@ impl LabelSelectorParser<'_> {
         Some(terms)
     }
 
-    fn one(&mut self) -> Option<(String, LabelCondition)> {
+    fn selector(&mut self) -> Option<(String, LabelCondition)> {
         let name = self.term()?;
-        self.space();
+        self.skip_whitespace();
         let test = match self.0.peek() {
             Some('=') => {
                 self.0.next();
@@ -96,19 +96,19 @@ impl AppLabelSelector {
     /// # Errors
     /// `text` is not a valid list of selectors.
     pub fn parse(text: &str) -> Result<Self, LabelSelectorError> {
-        let refuse = || LabelSelectorError {
+        let syntax_error = || LabelSelectorError {
             text: text.to_owned(),
         };
         let mut reader = LabelSelectorParser(text.chars().peekable());
-        let mut all = vec![reader.one().ok_or_else(refuse)?];
+        let mut selectors = vec![reader.selector().ok_or_else(syntax_error)?];
         while reader.eat(',').is_some() {
-            all.push(reader.one().ok_or_else(refuse)?);
+            selectors.push(reader.selector().ok_or_else(syntax_error)?);
         }
-        reader.space();
+        reader.skip_whitespace();
         if reader.0.next().is_some() {
-            return Err(refuse());
+            return Err(syntax_error());
         }
-        Ok(Self(all))
+        Ok(Self(selectors))
     }
 
     /// Whether these labels satisfy every selector.
@@ -118,8 +118,8 @@ impl AppLabelSelector {
                 LabelCondition::Exists => true,
                 LabelCondition::Is(wanted) => value == wanted,
                 LabelCondition::IsNot(other) => value != other,
-                LabelCondition::In(some) => some.contains(value),
-                LabelCondition::NotIn(some) => !some.contains(value),
+                LabelCondition::In(values) => values.contains(value),
+                LabelCondition::NotIn(values) => !values.contains(value),
             })
         })
     }

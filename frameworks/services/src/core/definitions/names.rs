@@ -28,7 +28,7 @@ pub(in crate::core) fn domain(framework: &str) -> String {
 }
 
 /// The name of an app or group in `domain`: its path in reverse.
-pub(in crate::core) fn of_path(path: &str, domain: &str) -> String {
+pub(in crate::core) fn name_of_path(path: &str, domain: &str) -> String {
     let segments = path.rsplit('/').filter(|segment| !segment.is_empty());
     let labels: Vec<String> = segments.map(label).chain([domain.to_owned()]).collect();
     labels.join(".")
@@ -69,10 +69,10 @@ impl AppDefinition {
         let parameters = docker
             .flat_map(|docker| &docker.parameters)
             .filter(|parameter| ALIAS_PARAMETERS.contains(&parameter.key.as_str()));
-        let given = self
-            .items(ALIASES)
+        let declared = self
+            .label_items(ALIASES)
             .chain(parameters.map(|parameter| parameter.value.as_str()));
-        given.filter_map(alias).collect()
+        declared.filter_map(alias).collect()
     }
 
     /// Its name in `domain`, and then its aliases. An app without a network has none.
@@ -80,14 +80,14 @@ impl AppDefinition {
         if self.is_isolated() {
             return Vec::new();
         }
-        let own = of_path(self.id.as_str(), domain);
-        let group = of_path(self.id.group().as_str(), domain);
+        let app_name = name_of_path(self.id.as_str(), domain);
+        let group = name_of_path(self.id.group().as_str(), domain);
         let aliases = self
             .aliases()
             .into_iter()
             .map(|alias| format!("{alias}.{group}"));
-        std::iter::once(own.clone())
-            .chain(aliases.filter(|name| *name != own))
+        std::iter::once(app_name.clone())
+            .chain(aliases.filter(|name| *name != app_name))
             .collect()
     }
 
@@ -115,7 +115,10 @@ mod tests {
             &long("a"),
             &long("b"),
         ];
-        let names: BTreeSet<String> = ids.iter().map(|id| of_path(id, "services.allot")).collect();
+        let names: BTreeSet<String> = ids
+            .iter()
+            .map(|id| name_of_path(id, "services.allot"))
+            .collect();
         assert_eq!(names.len(), ids.len());
         assert!(
             names.iter().all(|name| alias(name).as_ref() == Some(name)),

@@ -50,7 +50,7 @@ impl AppPublishedPort {
     pub fn overlaps(&self, other: &Self) -> bool {
         let addresses = self.address.zip(other.address);
         (self.port, self.protocol) == (other.port, other.protocol)
-            && addresses.is_none_or(|(own, other)| own == other)
+            && addresses.is_none_or(|(this, other)| this == other)
     }
 }
 
@@ -133,7 +133,7 @@ pub fn duration(text: &str) -> Option<Duration> {
 
 impl AppDefinition {
     /// The items of a label with a comma-separated list.
-    pub(in crate::core) fn items(&self, label: &str) -> impl Iterator<Item = &str> + use<'_> {
+    pub(in crate::core) fn label_items(&self, label: &str) -> impl Iterator<Item = &str> + use<'_> {
         let items = self
             .labels
             .get(label)
@@ -142,37 +142,39 @@ impl AppDefinition {
         items.map(str::trim).filter(|item| !item.is_empty())
     }
 
-    fn flag(&self, label: &str) -> Option<bool> {
+    fn label_flag(&self, label: &str) -> Option<bool> {
         self.labels.get(label)?.parse().ok()
     }
 
     /// The ports that every agent forwards to it.
-    pub fn published(&self) -> impl Iterator<Item = AppPublishedPort> {
-        self.items(PUBLISH).filter_map(|item| item.parse().ok())
+    pub fn published_ports(&self) -> impl Iterator<Item = AppPublishedPort> {
+        self.label_items(PUBLISH)
+            .filter_map(|item| item.parse().ok())
     }
 
     /// Its own shutdown delay, or else `default`.
     pub fn shutdown_delay(&self, default: Duration) -> Duration {
-        let own = self
+        let from_label = self
             .labels
             .get(SHUTDOWN_DELAY)
             .and_then(|text| duration(text));
-        own.unwrap_or(default).min(SHUTDOWN_DELAY_MAX)
+        from_label.unwrap_or(default).min(SHUTDOWN_DELAY_MAX)
     }
 
     /// The value of [`WAIT_FOR_PORT`].
     pub fn waits_for_port(&self) -> Option<bool> {
-        self.flag(WAIT_FOR_PORT)
+        self.label_flag(WAIT_FOR_PORT)
     }
 
     /// Its progress deadline, if it is rolled back automatically.
     pub fn progress_deadline(&self) -> Option<Duration> {
-        self.flag(AUTO_ROLLBACK)?.then(|| {
-            let own = self
+        self.label_flag(AUTO_ROLLBACK)?.then(|| {
+            let from_label = self
                 .labels
                 .get(PROGRESS_DEADLINE)
                 .and_then(|text| duration(text));
-            own.unwrap_or(PROGRESS_DEADLINE_DEFAULT)
+            from_label
+                .unwrap_or(PROGRESS_DEADLINE_DEFAULT)
                 .min(PROGRESS_DEADLINE_MAX)
         })
     }

@@ -70,7 +70,7 @@ pub fn app(
     id: Option<&AppId>,
     role: &Role,
 ) -> Result<(AppDefinition, Vec<Warning>), ServicesResponse> {
-    if let Some((key, message)) = other_document(value) {
+    if let Some((key, message)) = detect_other_document(value) {
         return Err(ServicesResponse::invalid(&format!("/{key}"), message));
     }
     parse_definition(value, |fields, problems| {
@@ -97,7 +97,7 @@ fn parse_definition(
     read: impl FnOnce(JsonFieldReader<'_>, &mut ValidationProblems) -> Option<AppDefinition>,
 ) -> Result<(AppDefinition, Vec<Warning>), ServicesResponse> {
     let mut problems = ValidationProblems::default();
-    let parsed = JsonFieldReader::of("", value, &mut problems)
+    let parsed = JsonFieldReader::new("", value, &mut problems)
         .and_then(|fields| read(fields, &mut problems));
     match parsed {
         Some(app) if problems.is_empty() => {
@@ -119,7 +119,7 @@ fn parse_definition(
 
 /// Detects Marathon documents other than app definitions, by a field that no app has. Any other
 /// error for them would be misleading.
-fn other_document(value: &Value) -> Option<(&'static str, &'static str)> {
+fn detect_other_document(value: &Value) -> Option<(&'static str, &'static str)> {
     const GROUP: &str =
         "this is a group, not an app; send it to /v2/groups, or use `allot app add`";
     let known = [
@@ -140,7 +140,7 @@ fn other_document(value: &Value) -> Option<(&'static str, &'static str)> {
 
 /// The JSON of `current`, overridden by the fields of `patch`.
 pub fn patched(current: &AppDefinition, patch: &Map<String, Value>) -> Value {
-    let mut whole = match serde_json::to_value(current) {
+    let mut merged = match serde_json::to_value(current) {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
     };
@@ -151,9 +151,9 @@ pub fn patched(current: &AppDefinition, patch: &Map<String, Value>) -> Value {
         "hostUser",
         "closed",
     ] {
-        whole.remove(key);
+        merged.remove(key);
     }
-    let given = |key: &str| patch.get(key).is_some_and(|v| !v.is_null());
+    let is_set = |key: &str| patch.get(key).is_some_and(|v| !v.is_null());
     // Alternative fields: setting one replaces the other.
     for (new, old) in [
         ("cmd", "args"),
@@ -161,25 +161,25 @@ pub fn patched(current: &AppDefinition, patch: &Map<String, Value>) -> Value {
         ("ports", "portDefinitions"),
         ("uris", "fetch"),
     ] {
-        if given(new) {
-            whole.remove(old);
+        if is_set(new) {
+            merged.remove(old);
         }
     }
-    let older = patch.get("container").map(|c| &c["docker"]["network"]);
-    if given("ipAddress") || older.is_some_and(|network| !network.is_null()) {
-        whole.remove("networks");
+    let legacy_network = patch.get("container").map(|c| &c["docker"]["network"]);
+    if is_set("ipAddress") || legacy_network.is_some_and(|network| !network.is_null()) {
+        merged.remove("networks");
     }
     for (key, value) in patch {
         if !value.is_null() {
-            whole.insert(key.clone(), value.clone());
+            merged.insert(key.clone(), value.clone());
         }
     }
     // Port definitions of the host network do not carry over to or from a container network.
-    let is_own = current.has_own_network() || networks::is_own(&whole);
-    if is_own && !given("ports") && !given("portDefinitions") {
-        whole.remove("portDefinitions");
+    let has_own_network = current.has_own_network() || networks::requests_own_network(&merged);
+    if has_own_network && !is_set("ports") && !is_set("portDefinitions") {
+        merged.remove("portDefinitions");
     }
-    Value::Object(whole)
+    Value::Object(merged)
 }
 
 fn read_app(
@@ -189,21 +189,21 @@ fn read_app(
     p: &mut ValidationProblems,
 ) -> Option<AppDefinition> {
     for key in READ_ONLY {
-        f.any(key);
+        f.value(key);
     }
-    f.any("version");
-    f.any("versionInfo");
+    f.value("version");
+    f.value("versionInfo");
     let id = read_id(&mut f, id, p);
-    let instances = f.whole("instances", (0, INSTANCES_MAX), p).unwrap_or(1);
+    let instances = f.integer("instances", (0, INSTANCES_MAX), p).unwrap_or(1);
     let cpus = read_amount(&mut f, "cpus", 1.0, p);
     if cpus < Fixed::from_thousandths(1) {
         p.rule_error("/cpus", "must be at least 0.001");
     }
     let mem = read_amount(&mut f, "mem", 128.0, p);
     let disk = read_amount(&mut f, "disk", 0.0, p);
-    let gpus = f.whole("gpus", (0, GPUS_MAX), p).unwrap_or(0);
+    let gpus = f.integer("gpus", (0, GPUS_MAX), p).unwrap_or(0);
     let gpus = u32::try_from(gpus).unwrap_or(u32::MAX);
-    if f.any("storeUrls").is_some_and(|urls| !is_empty(urls)) {
+    if f.value("storeUrls").is_some_and(|urls| !is_empty(urls)) {
         p.ignored(
             "/storeUrls",
             "is ignored, as in Marathon 1.5 and later; use fetch",
@@ -211,13 +211,13 @@ fn read_app(
     }
     let executor_resources =
         amounts::read(&mut f, "executorResources", RequestedAmounts::EXECUTOR, p);
-    let all = RequestedAmounts {
+    let total = RequestedAmounts {
         cpus,
         mem,
         disk,
         gpus: None,
     };
-    let all = executor_resources.map_or(all, |more| all.plus(more));
+    let total = executor_resources.map_or(total, |executor_amounts| total.plus(executor_amounts));
     let definitions = ports::read(&mut f, p);
     let n_ports = definitions.as_ref().map_or(0, Vec::len);
     let (container, network) = container::read(&mut f, n_ports, p);
@@ -265,7 +265,7 @@ fn read_app(
     let mapped = mappings.into_iter().flatten();
     let names = defined.chain(mapped.filter_map(|m| m.name.as_deref()));
     let readiness_checks = readiness::read(&mut f, &names.collect::<Vec<_>>(), p);
-    f.unsupported(
+    f.reject_unsupported(
         "acceptedResourceRoles",
         |roles| !is_empty(roles),
         "must not be empty; omit it to accept all roles",
@@ -285,7 +285,9 @@ fn read_app(
             agent_check::CheckablePorts::Counted(n_ports),
             p,
         ),
-        backoff_seconds: f.whole("backoffSeconds", (0, SECONDS_MAX), p).unwrap_or(1),
+        backoff_seconds: f
+            .integer("backoffSeconds", (0, SECONDS_MAX), p)
+            .unwrap_or(1),
         cmd,
         constraints: read_constraints(&mut f, p),
         container,
@@ -303,7 +305,7 @@ fn read_app(
         kill_selection: read_kill_selection(&mut f, p),
         labels,
         max_launch_delay_seconds: f
-            .whole("maxLaunchDelaySeconds", (0, SECONDS_MAX), p)
+            .integer("maxLaunchDelaySeconds", (0, SECONDS_MAX), p)
             .unwrap_or(300),
         mem,
         networks: vec![network],
@@ -312,10 +314,14 @@ fn read_app(
         residency,
         require_ports,
         pod: None,
-        resource_limits: amounts::limits(&mut f, all.cpus, all.mem, p),
+        resource_limits: amounts::limits(&mut f, total.cpus, total.mem, p),
         role: read_role(&mut f, id.as_ref(), role, p),
         secrets,
-        task_kill_grace_period_seconds: f.whole("taskKillGracePeriodSeconds", (0, SECONDS_MAX), p),
+        task_kill_grace_period_seconds: f.integer(
+            "taskKillGracePeriodSeconds",
+            (0, SECONDS_MAX),
+            p,
+        ),
         tty: f.flag("tty", p).unwrap_or(false),
         unreachable_strategy: read_unreachable(&mut f, is_resident, p),
         upgrade_strategy: strategy,
@@ -333,8 +339,8 @@ fn read_id(
     from_path: Option<&AppId>,
     p: &mut ValidationProblems,
 ) -> Option<AppId> {
-    let given = f.text("id", p);
-    let given = match given.map(|text| AppId::parse(&text)) {
+    let declared_id = f.text("id", p);
+    let declared_id = match declared_id.map(|text| AppId::parse(&text)) {
         Some(Ok(id)) => Some(id),
         Some(Err(error)) => {
             p.rule_error("/id", error.to_string());
@@ -342,21 +348,21 @@ fn read_id(
         }
         None => None,
     };
-    match (given, from_path) {
-        (Some(given), Some(path)) if given != *path => {
+    match (declared_id, from_path) {
+        (Some(declared_id), Some(path)) if declared_id != *path => {
             p.rule_error(
                 "/id",
                 format!(
-                    "the id in the body is {given}, but the id in the URL is {path}; make them \
+                    "the id in the body is {declared_id}, but the id in the URL is {path}; make them \
                      equal or omit the id"
                 ),
             );
             None
         }
-        (Some(given), _) => Some(given),
+        (Some(declared_id), _) => Some(declared_id),
         (None, Some(path)) => Some(path.clone()),
         // An id of the wrong type was already reported.
-        (None, None) if f.any("id").is_some() => None,
+        (None, None) if f.value("id").is_some() => None,
         (None, None) => {
             p.rule_error(
                 "/id",
@@ -376,15 +382,15 @@ fn read_dependencies(
     id: Option<&AppId>,
     p: &mut ValidationProblems,
 ) -> Vec<String> {
-    let given = f.texts("dependencies", p).unwrap_or_default();
-    let (own, parent) = match id {
+    let paths = f.texts("dependencies", p).unwrap_or_default();
+    let (app_path, parent) = match id {
         Some(id) => (id.as_str(), id.group()),
         None => ("/", GroupId::root()),
     };
-    let mut dependencies = Vec::with_capacity(given.len());
-    for (i, text) in given.iter().enumerate() {
+    let mut dependencies = Vec::with_capacity(paths.len());
+    for (i, text) in paths.iter().enumerate() {
         let base = if text.starts_with('.') {
-            own
+            app_path
         } else {
             parent.as_str()
         };
@@ -407,7 +413,7 @@ fn read_amount(
     let number = f.number(key, p).unwrap_or(default);
     Fixed::from_f64(number).unwrap_or_else(|_| {
         p.rule_error(
-            f.at(key),
+            f.field_path(key),
             format!("must be between 0 and {}, got {number}", Fixed::MAX_UNITS),
         );
         Fixed::units(1)
@@ -418,7 +424,7 @@ fn read_backoff_factor(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) 
     let factor = f.number("backoffFactor", p).unwrap_or(1.15);
     if !(1.0..=1e6).contains(&factor) {
         p.rule_error(
-            f.at("backoffFactor"),
+            f.field_path("backoffFactor"),
             "must be at least 1 and at most 1000000",
         );
     }
@@ -426,8 +432,9 @@ fn read_backoff_factor(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) 
 }
 
 /// Whether an app may name this role: the framework's, or that of its top-level group.
-fn is_served(given: &str, id: Option<&AppId>, role: &Role) -> bool {
-    given == role.as_str() || id.and_then(|id| id.top_group()?.strip_prefix('/')) == Some(given)
+fn is_available_role(role_name: &str, id: Option<&AppId>, role: &Role) -> bool {
+    role_name == role.as_str()
+        || id.and_then(|id| id.top_group()?.strip_prefix('/')) == Some(role_name)
 }
 
 fn read_role(
@@ -436,22 +443,22 @@ fn read_role(
     role: &Role,
     p: &mut ValidationProblems,
 ) -> Option<String> {
-    let given = f.text("role", p)?;
+    let role_name = f.text("role", p)?;
     // Marathon's default role stands for the framework's.
-    if given == "*" {
+    if role_name == "*" {
         return Some(role.to_string());
     }
-    if !is_served(&given, id, role) {
+    if !is_available_role(&role_name, id, role) {
         p.rule_error(
             "/role",
             format!(
-                "role {given:?} is not available in this framework: apps run in {role} or in the \
+                "role {role_name:?} is not available in this framework: apps run in {role} or in the \
                  role named after their top-level group; start another framework with allot \
-                 services --name NAME --role {given}"
+                 services --name NAME --role {role_name}"
             ),
         );
     }
-    Some(given)
+    Some(role_name)
 }
 
 fn read_upgrade(
@@ -460,12 +467,12 @@ fn read_upgrade(
     is_resident: bool,
     p: &mut ValidationProblems,
 ) -> UpgradeStrategy {
-    let (minimum, over) = if is_resident { (0.5, 0.0) } else { (1.0, 1.0) };
+    let (minimum, over_capacity) = if is_resident { (0.5, 0.0) } else { (1.0, 1.0) };
     let mut strategy = UpgradeStrategy {
         minimum_health_capacity: minimum,
-        maximum_over_capacity: over,
+        maximum_over_capacity: over_capacity,
     };
-    let Some(mut inner) = f.inner(key, p) else {
+    let Some(mut inner) = f.nested(key, p) else {
         return strategy;
     };
     for (key, slot) in [
@@ -478,7 +485,7 @@ fn read_upgrade(
         if let Some(share) = inner.number(key, p) {
             if !(0.0..=1.0).contains(&share) {
                 p.rule_error(
-                    inner.at(key),
+                    inner.field_path(key),
                     format!("must be between 0.0 and 1.0, got {share}"),
                 );
             }
@@ -487,7 +494,7 @@ fn read_upgrade(
     }
     if is_resident && strategy.maximum_over_capacity > 0.0 {
         p.rule_error(
-            inner.at("maximumOverCapacity"),
+            inner.field_path("maximumOverCapacity"),
             "must be 0 with persistent or external volumes, because a second instance cannot \
              mount them",
         );
@@ -502,7 +509,7 @@ fn read_kill_selection(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) 
         Some("OLDEST_FIRST" | "OldestFirst") => KillSelection::OldestFirst,
         Some(other) => {
             p.rule_error(
-                f.at("killSelection"),
+                f.field_path("killSelection"),
                 format!("must be YOUNGEST_FIRST or OLDEST_FIRST, got {other:?}"),
             );
             KillSelection::default()
@@ -519,31 +526,33 @@ fn read_unreachable(
         inactive: 0,
         expunge: 0,
     };
-    match f.any("unreachableStrategy") {
+    match f.value("unreachableStrategy") {
         None if is_resident => UnreachableStrategy::Disabled,
         None => immediate,
         Some(Value::String(word)) => {
             if word != "disabled" {
                 p.rule_error(
-                    f.at("unreachableStrategy"),
+                    f.field_path("unreachableStrategy"),
                     format!("must be \"disabled\" or an object, got {word:?}"),
                 );
             }
             UnreachableStrategy::Disabled
         }
         Some(value) => {
-            let Some(mut inner) = JsonFieldReader::of(f.at("unreachableStrategy"), value, p) else {
+            let Some(mut inner) =
+                JsonFieldReader::new(f.field_path("unreachableStrategy"), value, p)
+            else {
                 return immediate;
             };
             let inactive = inner
-                .whole("inactiveAfterSeconds", (0, SECONDS_MAX), p)
+                .integer("inactiveAfterSeconds", (0, SECONDS_MAX), p)
                 .unwrap_or(0);
             let expunge = inner
-                .whole("expungeAfterSeconds", (0, SECONDS_MAX), p)
+                .integer("expungeAfterSeconds", (0, SECONDS_MAX), p)
                 .unwrap_or(0);
             if inactive > expunge {
                 p.rule_error(
-                    f.at("unreachableStrategy"),
+                    f.field_path("unreachableStrategy"),
                     format!(
                         "inactiveAfterSeconds ({inactive}) must not exceed expungeAfterSeconds ({expunge})"
                     ),
@@ -558,7 +567,7 @@ fn read_unreachable(
 fn read_constraints(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Vec<AppConstraint> {
     let mut constraints = Vec::new();
     for (i, item) in f.list("constraints", p).into_iter().flatten().enumerate() {
-        let at = format!("{}({i})", f.at("constraints"));
+        let at = format!("{}({i})", f.field_path("constraints"));
         let parts: Option<Vec<String>> = item.as_array().and_then(|parts| {
             parts
                 .iter()
@@ -596,17 +605,17 @@ fn read_accepted_roles(
     let mut roles = f
         .texts("acceptedResourceRoles", p)
         .filter(|roles| !roles.is_empty())?;
-    let is_known = |given: &String| given == "*" || is_served(given, id, role);
+    let is_known = |role_name: &String| role_name == "*" || is_available_role(role_name, id, role);
     let has_known = roles.iter().any(is_known);
-    for (i, given) in roles
+    for (i, role_name) in roles
         .iter()
         .enumerate()
-        .filter(|(_, given)| !is_known(given))
+        .filter(|(_, role_name)| !is_known(role_name))
     {
-        let at = f.at(&format!("acceptedResourceRoles({i})"));
+        let at = f.field_path(&format!("acceptedResourceRoles({i})"));
         let advice = format!(
-            "to use {given:?}, start it with allot services --role {given} or allot local \
-             --services-role {given}; it then still accepts unreserved resources"
+            "to use {role_name:?}, start it with allot services --role {role_name} or allot local \
+             --services-role {role_name}; it then still accepts unreserved resources"
         );
         if has_known {
             p.ignored(

@@ -23,7 +23,7 @@ use crate::core::check::{Exec, MarathonCheck};
 use crate::core::container::{LinuxInfo, PersistentVolumeSpec, PullConfig};
 use crate::core::secret::AppEnvValue;
 pub use container_tasks::PodContainerTask;
-pub(in crate::core) use tasks::group;
+pub(in crate::core) use tasks::task_group;
 
 /// The fields that only pods have.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -173,7 +173,7 @@ impl PodDefinition {
     /// The secrets in use, each with the path of the field that uses it. `env` is the pod's
     /// environment.
     pub fn secrets<'a>(&'a self, env: &'a BTreeMap<String, AppEnvValue>) -> Vec<(String, &'a str)> {
-        let of_env = |at: String, env: &'a BTreeMap<String, AppEnvValue>| {
+        let env_secrets = |at: String, env: &'a BTreeMap<String, AppEnvValue>| {
             env.iter().filter_map(move |(name, value)| match value {
                 AppEnvValue::Secret { secret } => {
                     Some((format!("{at}/environment/{name}/secret"), secret.as_str()))
@@ -181,9 +181,12 @@ impl PodDefinition {
                 AppEnvValue::Text(_) => None,
             })
         };
-        let mut used: Vec<_> = of_env(String::new(), env).collect();
+        let mut used: Vec<_> = env_secrets(String::new(), env).collect();
         for (i, container) in self.containers.iter().enumerate() {
-            used.extend(of_env(format!("/containers({i})"), &container.environment));
+            used.extend(env_secrets(
+                format!("/containers({i})"),
+                &container.environment,
+            ));
             if let Some(pull) = container
                 .image
                 .as_ref()
@@ -206,9 +209,9 @@ impl PodDefinition {
         used
     }
 
-    /// The definition as Marathon prints it. `whole` is the app that represents this pod.
-    pub(in crate::core) fn definition(&self, whole: &AppDefinition) -> Map<String, Value> {
-        let constraints = whole.constraints.iter().map(|c| {
+    /// The definition as Marathon prints it. `pod_app` is the app that represents this pod.
+    pub(in crate::core) fn definition(&self, pod_app: &AppDefinition) -> Map<String, Value> {
+        let constraints = pod_app.constraints.iter().map(|c| {
             Value::from_iter(
                 ["fieldName", "operator", "value"]
                     .into_iter()
@@ -216,35 +219,35 @@ impl PodDefinition {
             )
         });
         let mut placement = json!({ "constraints": constraints.collect::<Value>() });
-        if let Some(roles) = &whole.accepted_resource_roles {
+        if let Some(roles) = &pod_app.accepted_resource_roles {
             placement["acceptedResourceRoles"] = json!(roles);
         }
-        let shown = json!({
-            "id": whole.id,
-            "version": whole.version,
-            "labels": whole.labels,
-            "user": whole.user,
-            "role": whole.role,
-            "environment": whole.env,
-            "secrets": whole.secrets,
+        let view = json!({
+            "id": pod_app.id,
+            "version": pod_app.version,
+            "labels": pod_app.labels,
+            "user": pod_app.user,
+            "role": pod_app.role,
+            "environment": pod_app.env,
+            "secrets": pod_app.secrets,
             "containers": self.containers,
             "volumes": self.volumes,
-            "networks": whole.networks,
-            "executorResources": whole.executor_resources,
-            "scaling": { "kind": "fixed", "instances": whole.instances },
+            "networks": pod_app.networks,
+            "executorResources": pod_app.executor_resources,
+            "scaling": { "kind": "fixed", "instances": pod_app.instances },
             "scheduling": {
                 "backoff": {
-                    "backoff": whole.backoff_seconds,
-                    "backoffFactor": whole.backoff_factor,
-                    "maxLaunchDelay": whole.max_launch_delay_seconds,
+                    "backoff": pod_app.backoff_seconds,
+                    "backoffFactor": pod_app.backoff_factor,
+                    "maxLaunchDelay": pod_app.max_launch_delay_seconds,
                 },
-                "upgrade": whole.upgrade_strategy,
+                "upgrade": pod_app.upgrade_strategy,
                 "placement": placement,
-                "killSelection": whole.kill_selection,
-                "unreachableStrategy": whole.unreachable_strategy,
+                "killSelection": pod_app.kill_selection,
+                "unreachableStrategy": pod_app.unreachable_strategy,
             },
         });
-        without_nulls(shown)
+        without_nulls(view)
     }
 }
 

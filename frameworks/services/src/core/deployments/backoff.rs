@@ -21,8 +21,8 @@ impl LaunchBackoff {
     /// Records that a task of the current configuration failed or finished.
     pub fn on_failure(&mut self, now: Timestamp, app: &AppDefinition) {
         let reset_after = self.delay + app.backoff_max();
-        let first = self.until.is_none_or(|until| now > until + reset_after);
-        let next = if first {
+        let is_first_failure = self.until.is_none_or(|until| now > until + reset_after);
+        let next = if is_first_failure {
             self.failures = 0;
             app.backoff()
         } else {

@@ -66,7 +66,7 @@ struct ServicePorts {
 }
 
 impl ServicePorts {
-    fn count(&mut self, ports: Vec<u16>) {
+    fn add_uses(&mut self, ports: Vec<u16>) {
         for port in ports {
             *self.uses.entry(port).or_insert(0) += 1;
         }
@@ -77,14 +77,14 @@ impl ServicesCore {
     /// Starts a deployment that changes apps to their targets, and changes no group.
     ///
     /// # Errors
-    /// As for [`ServicesCore::change_all`].
-    pub(in crate::core) fn change(
+    /// As for [`ServicesCore::deploy_with_groups`].
+    pub(in crate::core) fn deploy(
         &mut self,
         now: Timestamp,
         targets: Vec<(AppId, AppTarget)>,
         force: bool,
     ) -> Result<StartedDeployment, ServicesResponse> {
-        self.change_all(now, targets, GroupChanges::new(), force)
+        self.deploy_with_groups(now, targets, GroupChanges::new(), force)
     }
 
     /// The targets that differ from the current state, with their service ports assigned.
@@ -94,21 +94,21 @@ impl ServicesCore {
     ) -> Result<Vec<(AppId, AppTarget)>, ServicesResponse> {
         let mut effective = Vec::new();
         let mut ports = ServicePorts::default();
-        let present = self.apps.values().map(|state| &*state.spec);
-        present.for_each(|app| ports.count(app.service_ports()));
+        let current = self.apps.values().map(|state| &*state.spec);
+        current.for_each(|app| ports.add_uses(app.service_ports()));
         for (_, target) in &targets {
             if let AppTarget::Defined { app, .. } = target {
-                ports.count(app.service_ports());
+                ports.add_uses(app.service_ports());
             }
         }
         for (id, target) in targets {
-            let present = self.apps.get(&id).map(|state| &state.spec);
+            let current = self.apps.get(&id).map(|state| &state.spec);
             let target = match target {
-                AppTarget::Deleted if present.is_none() => continue,
+                AppTarget::Deleted if current.is_none() => continue,
                 AppTarget::Deleted => AppTarget::Deleted,
                 AppTarget::Defined { mut app, restart } => {
                     self.assign_ports(&mut app, &mut ports)?;
-                    let same = present.is_some_and(|present| app.same_as(present));
+                    let same = current.is_some_and(|current| app.same_as(current));
                     if same && !restart {
                         continue;
                     }
@@ -122,35 +122,35 @@ impl ServicesCore {
     }
 
     /// The dependency layers of the apps once these changes are applied.
-    fn layers(
+    fn dependency_layers(
         &self,
         effective: &[(AppId, AppTarget)],
         groups: &GroupChanges,
     ) -> Result<Layers, ServicesResponse> {
-        let mut all = Dependencies::default();
+        let mut declared = Dependencies::default();
         for (id, state) in &self.apps {
-            all.apps.insert(id, &state.spec.dependencies);
+            declared.apps.insert(id, &state.spec.dependencies);
         }
         for (id, target) in effective {
             match target {
-                AppTarget::Deleted => all.apps.remove(id),
-                AppTarget::Defined { app, .. } => all.apps.insert(id, &app.dependencies),
+                AppTarget::Deleted => declared.apps.remove(id),
+                AppTarget::Defined { app, .. } => declared.apps.insert(id, &app.dependencies),
             };
         }
-        let kept = self
+        let unchanged = self
             .groups
             .iter()
             .filter(|(id, _)| !groups.contains_key(*id));
         let new = groups
             .iter()
             .filter_map(|(id, group)| Some((id, group.as_ref()?)));
-        let depend = kept
+        let dependent_groups = unchanged
             .chain(new)
             .filter(|(_, group)| !group.dependencies.is_empty());
-        all.groups = depend
+        declared.groups = dependent_groups
             .map(|(id, group)| (id, group.dependencies.as_slice()))
             .collect();
-        all.layers().map_err(|cycle| {
+        declared.layers().map_err(|cycle| {
             let first = cycle.first().cloned().unwrap_or_default();
             ServicesResponse::invalid(
                 "/dependencies",
@@ -169,16 +169,22 @@ impl ServicesCore {
         apps: impl Iterator<Item = &'a AppId>,
     ) -> Vec<Warning> {
         let states = apps.filter_map(|app| self.apps.get(app));
-        let all =
-            states.flat_map(|state| state.spec.dependencies.iter().map(move |on| (state, on)));
-        let unknown = all.filter(|(_, on)| {
-            let group = GroupId::parse(on);
-            !self.apps.contains_key(on.as_str()) && !group.is_ok_and(|id| self.has_group(&id))
+        let edges = states.flat_map(|state| {
+            state
+                .spec
+                .dependencies
+                .iter()
+                .map(move |dependency| (state, dependency))
         });
-        let warnings = unknown.map(|(state, on)| Warning {
+        let unknown = edges.filter(|(_, dependency)| {
+            let group = GroupId::parse(dependency);
+            !self.apps.contains_key(dependency.as_str())
+                && !group.is_ok_and(|id| self.has_group(&id))
+        });
+        let warnings = unknown.map(|(state, dependency)| Warning {
             path: "/dependencies".to_owned(),
             message: format!(
-                "app or group {on} does not exist, so {} does not wait for it",
+                "app or group {dependency} does not exist, so {} does not wait for it",
                 state.spec.id
             ),
         });
@@ -192,7 +198,7 @@ impl ServicesCore {
     /// 409 if an app is locked and `force` is not set, 403 above the limit on deployments, 422 if
     /// no service port is free or the dependencies form a cycle, and 507 if the store is full. A
     /// dry run also returns its response as the error.
-    pub(in crate::core) fn change_all(
+    pub(in crate::core) fn deploy_with_groups(
         &mut self,
         now: Timestamp,
         targets: Vec<(AppId, AppTarget)>,
@@ -202,14 +208,14 @@ impl ServicesCore {
         let targets = self.with_closed(targets, &groups);
         let named: BTreeSet<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
         let effective = self.effective_changes(targets)?;
-        self.check_together(&effective)?;
+        self.check_combined_changes(&effective)?;
         self.check_published(&effective)?;
-        let layers = self.layers(&effective, &groups)?;
+        let layers = self.dependency_layers(&effective, &groups)?;
         let Inherited {
             conflicts,
             joined,
             separate,
-        } = self.inherited(&named, &effective, &layers, force);
+        } = self.inherited_work(&named, &effective, &layers, force);
         if let Some(detail) = self.dry_run {
             return Err(self.dry_run_response(now, effective, joined, &layers, detail));
         }
@@ -217,9 +223,9 @@ impl ServicesCore {
         if effective.is_empty() && joined.is_empty() {
             self.put_groups(groups, &[], started.version);
             // A repeated request is complete when the original is.
-            let open = self.deployments_on(named.iter()).pop();
-            match open.and_then(|number| self.deployments.get(&number)) {
-                Some(open) => started.id.clone_from(&open.id),
+            let in_progress = self.deployments_on(named.iter()).pop();
+            match in_progress.and_then(|number| self.deployments.get(&number)) {
+                Some(in_progress) => started.id.clone_from(&in_progress.id),
                 None => self.complete_at_once(&started),
             }
             return Ok(started);
@@ -230,19 +236,21 @@ impl ServicesCore {
         let apps = effective.iter().map(|(id, _)| id.clone()).collect();
         self.publish_group_change(apps, started.version, admission.as_ref().err());
         admission?;
-        let superseded = conflicts.into_iter().flat_map(|number| self.fail(number));
+        let superseded = conflicts
+            .into_iter()
+            .flat_map(|number| self.fail_deployment(number));
         let superseded: Vec<AppId> = superseded.collect();
         let mut changes: Vec<DeploymentAppChange> = effective
             .into_iter()
             .map(|(id, target)| self.put_target(id, target, started.version))
             .collect();
-        let gone = changes.iter().filter(|change| change.to.is_none());
-        let gone: Vec<AppId> = gone.map(|change| change.app.clone()).collect();
-        let before = groups
+        let deleted = changes.iter().filter(|change| change.to.is_none());
+        let deleted: Vec<AppId> = deleted.map(|change| change.app.clone()).collect();
+        let previous_groups = groups
             .keys()
             .map(|id| (id.clone(), self.groups.get(id).cloned()))
             .collect();
-        self.put_groups(groups, &gone, started.version);
+        self.put_groups(groups, &deleted, started.version);
         changes
             .iter()
             .for_each(|change| self.publish_check_changes(change));
@@ -250,15 +258,15 @@ impl ServicesCore {
         changes.sort_by(|a, b| a.app.cmp(&b.app));
         for (version, changes) in separate {
             let id = id::uuid(&mut self.random);
-            self.begin(
+            self.begin_deployment(
                 &StartedDeployment { id, version },
                 changes,
                 GroupChanges::new(),
                 &layers,
             );
         }
-        self.begin(&started, changes, before, &layers);
-        self.release(superseded);
+        self.begin_deployment(&started, changes, previous_groups, &layers);
+        self.release_apps(superseded);
         Ok(started)
     }
 
@@ -272,7 +280,7 @@ impl ServicesCore {
 
     /// Reports success for a deployment without steps, because clients wait for the id they got.
     pub(in crate::core) fn complete_at_once(&mut self, started: &StartedDeployment) {
-        let nothing = Deployment {
+        let empty = Deployment {
             id: started.id.clone(),
             version: started.version,
             changes: Vec::new(),
@@ -280,22 +288,22 @@ impl ServicesCore {
             step: 0,
             groups: GroupChanges::new(),
         };
-        self.publish_deployment("deployment_success", &nothing);
+        self.publish_deployment("deployment_success", &empty);
     }
 
     /// Rejects a deployment that conflicts with others, or exceeds the limit on concurrent ones.
     fn check_conflicts(&self, conflicts: &[u64], force: bool) -> Result<(), ServicesResponse> {
         if !conflicts.is_empty() && !force {
-            return Err(self.locked(conflicts));
+            return Err(self.locked_response(conflicts));
         }
-        let (n, most) = (self.deployments.len(), self.settings.deployments_max);
-        if n - conflicts.len() < most {
+        let (n, max) = (self.deployments.len(), self.settings.deployments_max);
+        if n - conflicts.len() < max {
             return Ok(());
         }
         Err(ServicesResponse::error(
             403,
             format!(
-                "{n} deployments are running, and the limit is {most}; wait for one to finish, \
+                "{n} deployments are running, and the limit is {max}; wait for one to finish, \
                  or cancel one"
             ),
         ))
@@ -311,17 +319,17 @@ impl ServicesCore {
                 continue;
             };
             definitions += serde_json::to_vec(app).map_or(0, |bytes| bytes.len());
-            let present = self.apps.get(id).map(|state| &state.spec);
-            let restarts = present.is_some_and(|present| *restart || !app.same_config(present));
-            let most = if restarts {
+            let current = self.apps.get(id).map(|state| &state.spec);
+            let restarts = current.is_some_and(|current| *restart || !app.same_config(current));
+            let max = if restarts {
                 app.upgrade_strategy.capacity_max(app.instances)
             } else {
                 app.instances
             };
-            let most = usize::try_from(most).unwrap_or(usize::MAX);
-            instances += most.saturating_mul(instance_len(app));
+            let max = usize::try_from(max).unwrap_or(usize::MAX);
+            instances += max.saturating_mul(instance_len(app));
         }
-        let others = self.stored - before;
+        let others = self.stored_len - before;
         let grows = definitions + instances > before;
         if !grows || others + definitions + instances <= STORED_MAX {
             return Ok(());
@@ -346,7 +354,7 @@ impl ServicesCore {
         version: AppVersion,
     ) -> DeploymentAppChange {
         let from = self.apps.get(&id).map(|state| Arc::clone(&state.spec));
-        let meanwhile = self.current(&id);
+        let interim_definition = self.current_definition(&id);
         let AppTarget::Defined { mut app, restart } = target else {
             self.apps.remove(&id);
             self.delete_app(&id);
@@ -356,10 +364,10 @@ impl ServicesCore {
                 app: id,
                 from,
                 to: None,
-                meanwhile,
+                interim_definition,
             };
         };
-        self.keep_digest(&mut app, from.as_deref(), restart);
+        self.reuse_digest(&mut app, from.as_deref(), restart);
         let reverts = self.assign_version(&mut app, from.as_deref(), restart, version);
         self.save_app(&app);
         if let Some(role) = self.own_role(&app) {
@@ -370,12 +378,12 @@ impl ServicesCore {
         versions.insert(version, Arc::clone(&app));
         match self.apps.get_mut(&id) {
             Some(state) => {
-                let renewed = state.spec.version_info.last_config_change_at
+                let has_new_config = state.spec.version_info.last_config_change_at
                     != app.version_info.last_config_change_at;
-                if renewed {
+                if has_new_config {
                     state.backoff.reset();
                     state.crashes = None;
-                    state.no_room = None;
+                    state.fit_explanation = None;
                 }
                 state.spec = Arc::clone(&app);
             }
@@ -391,7 +399,7 @@ impl ServicesCore {
         {
             self.save_rollback(&id, None);
         }
-        self.untagged.insert(id.clone());
+        self.apps_to_resolve.insert(id.clone());
         if reverts {
             self.mark_as_current(&id);
         }
@@ -399,7 +407,7 @@ impl ServicesCore {
             app: id,
             from,
             to: Some(app),
-            meanwhile,
+            interim_definition,
         }
     }
 
@@ -415,19 +423,19 @@ impl ServicesCore {
         app.version = version;
         app.version_info.last_config_change_at = version;
         app.version_info.last_scaling_at = version;
-        let Some(present) = from else {
+        let Some(current) = from else {
             return false;
         };
-        let info = present.version_info;
+        let info = current.version_info;
         let mut reverts = false;
-        if !restart && app.same_config(present) {
+        if !restart && app.same_config(current) {
             app.version_info.last_config_change_at = info.last_config_change_at;
         } else if !restart && let Some(config) = self.running_config(app) {
             // Reverting to a configuration that some instances still run keeps those instances.
             app.version_info.last_config_change_at = config;
             reverts = true;
         }
-        if app.instances == present.instances {
+        if app.instances == current.instances {
             app.version_info.last_scaling_at = info.last_scaling_at;
         }
         reverts
@@ -438,12 +446,13 @@ impl ServicesCore {
         let mut configs: BTreeMap<AppVersion, (bool, usize)> = BTreeMap::new();
         let launched = self.instances_of(&app.id);
         for instance in launched.filter(|i| i.goal == InstanceGoal::Run && i.task.is_some()) {
-            let of = configs.entry(instance.config());
-            let (_, count) = of.or_insert_with(|| (instance.app.same_config(app), 0));
+            let entry = configs.entry(instance.config());
+            let (_, count) = entry.or_insert_with(|| (instance.app.same_config(app), 0));
             *count += 1;
         }
         let same = configs.into_iter().filter(|(_, (same, _))| *same);
-        same.max_by_key(|(_, (_, count))| *count).map(|(at, _)| at)
+        same.max_by_key(|(_, (_, count))| *count)
+            .map(|(version, _)| version)
     }
 
     /// Marks instances as current if they differ from the definition only by a cancelled restart,
@@ -452,35 +461,35 @@ impl ServicesCore {
         let Some(spec) = self.apps.get(id).map(|state| Arc::clone(&state.spec)) else {
             return;
         };
-        let mut judged: BTreeMap<AppVersion, bool> = BTreeMap::new();
-        judged.insert(spec.version_info.last_config_change_at, false);
-        let mut present = Vec::new();
+        let mut is_same_by_config: BTreeMap<AppVersion, bool> = BTreeMap::new();
+        is_same_by_config.insert(spec.version_info.last_config_change_at, false);
+        let mut updated = Vec::new();
         for instance in self
             .instances
             .get_mut(id)
             .into_iter()
             .flat_map(BTreeMap::values_mut)
         {
-            let same = judged.entry(instance.config());
+            let same = is_same_by_config.entry(instance.config());
             if *same.or_insert_with(|| instance.app.same_config(&spec)) {
                 instance.app = Arc::clone(&spec);
-                present.push(instance.id.clone());
+                updated.push(instance.id.clone());
             }
         }
-        for instance in present {
+        for instance in updated {
             self.save_instance(id, &instance);
         }
     }
 
     /// Plans the steps of a deployment, persists it, and marks its apps for convergence.
-    fn begin(
+    fn begin_deployment(
         &mut self,
         started: &StartedDeployment,
         changes: Vec<DeploymentAppChange>,
         groups: GroupChanges,
         layers: &Layers,
     ) {
-        let steps = deployment::plan(&changes, |app| self.has_stale(app), layers);
+        let steps = deployment::plan_steps(&changes, |app| self.has_stale_instances(app), layers);
         let number = self.next_deployment;
         self.next_deployment += 1;
         let apps: Vec<AppId> = changes.iter().map(|c| c.app.clone()).collect();
@@ -520,7 +529,7 @@ impl ServicesCore {
     }
 
     /// The 409 response for a request that conflicts with these deployments.
-    fn locked(&self, numbers: &[u64]) -> ServicesResponse {
+    fn locked_response(&self, numbers: &[u64]) -> ServicesResponse {
         let ids: Vec<Value> = numbers
             .iter()
             .filter_map(|number| self.deployments.get(number))
@@ -538,13 +547,13 @@ impl ServicesCore {
 
     /// Cancels a deployment without rolling it back.
     pub(in crate::core) fn cancel(&mut self, number: u64) {
-        let apps = self.fail(number);
-        self.release(apps);
+        let apps = self.fail_deployment(number);
+        self.release_apps(apps);
     }
 
     /// Removes a deployment and returns its apps. They stay held and keep their versions until
-    /// [`ServicesCore::release`], because a successor may need both.
-    fn fail(&mut self, number: u64) -> Vec<AppId> {
+    /// [`ServicesCore::release_apps`], because a successor may need both.
+    fn fail_deployment(&mut self, number: u64) -> Vec<AppId> {
         let Some(deployment) = self.deployments.remove(&number) else {
             return Vec::new();
         };
@@ -556,7 +565,7 @@ impl ServicesCore {
 
     /// Recomputes the held apps after deployments were removed. Collects the unneeded versions of
     /// their `apps`, and marks those for convergence.
-    fn release(&mut self, apps: Vec<AppId>) {
+    fn release_apps(&mut self, apps: Vec<AppId>) {
         self.update_held_apps();
         for app in apps {
             self.collect_versions(&app);
@@ -586,15 +595,15 @@ impl ServicesCore {
     fn assign_ports(
         &self,
         app: &mut AppDefinition,
-        taken: &mut ServicePorts,
+        used_ports: &mut ServicePorts,
     ) -> Result<(), ServicesResponse> {
         if app.require_ports || !app.service_ports().contains(&0) {
             return Ok(());
         }
         let (min, max) = self.settings.service_ports;
-        let before = self.apps.get(&app.id);
-        let before = before.map(|state| state.spec.service_ports());
-        let before = before.unwrap_or_default();
+        let previous_ports = self.apps.get(&app.id);
+        let previous_ports = previous_ports.map(|state| state.spec.service_ports());
+        let previous_ports = previous_ports.unwrap_or_default();
         let list = match app.has_own_network() {
             true => "/container/portMappings",
             false => "/portDefinitions",
@@ -604,14 +613,16 @@ impl ServicesCore {
             if *service_port != 0 {
                 continue;
             }
-            let kept = before.get(i).filter(|port| (min..=max).contains(port));
-            let port = kept
+            let previous_port = previous_ports
+                .get(i)
+                .filter(|port| (min..=max).contains(port));
+            let port = previous_port
                 .copied()
-                .filter(|port| taken.uses.get(port) == Some(&1))
+                .filter(|port| used_ports.uses.get(port) == Some(&1))
                 .or_else(|| {
-                    taken.lowest = (taken.lowest.max(min)..=max)
-                        .find(|port| !taken.uses.contains_key(port))?;
-                    Some(taken.lowest)
+                    used_ports.lowest = (used_ports.lowest.max(min)..=max)
+                        .find(|port| !used_ports.uses.contains_key(port))?;
+                    Some(used_ports.lowest)
                 });
             let Some(port) = port else {
                 return Err(ServicesResponse::invalid(
@@ -622,7 +633,7 @@ impl ServicesCore {
                     ),
                 ));
             };
-            taken.count(vec![port]);
+            used_ports.add_uses(vec![port]);
             *service_port = port;
         }
         Ok(())

@@ -21,7 +21,7 @@ use crate::core::{HeldApp, MasterConnectionState, ServicesCore};
 
 impl ServicesCore {
     /// Converges all changed apps, and tells the master whether offers are needed.
-    pub(in crate::core) fn settle(&mut self, now: Timestamp) {
+    pub(in crate::core) fn converge_changed_apps(&mut self, now: Timestamp) {
         self.advance_time(now);
         loop {
             while let Some(app) = self.dirty.pop_first() {
@@ -42,10 +42,10 @@ impl ServicesCore {
 
     /// Adds and stops instances of one app, so that they approach its current definition.
     fn converge(&mut self, now: Timestamp, app: &AppId) {
-        if matches!(self.held.get(app), Some(HeldApp::NotStarted)) {
+        if matches!(self.held_apps.get(app), Some(HeldApp::NotStarted)) {
             return;
         }
-        let Some(spec) = self.current(app) else {
+        let Some(spec) = self.current_definition(app) else {
             let to_stop: Vec<_> = self.instances_of(app).map(|i| i.id.clone()).collect();
             for id in to_stop {
                 self.stop_instance(now, app, &id);
@@ -63,10 +63,10 @@ impl ServicesCore {
         let waits = self.instances_of(app).any(|i| i.task.is_none());
         if let Some(state) = self.apps.get_mut(app) {
             if waits {
-                state.funnel.begin(now);
+                state.offer_stats.begin(now);
             } else {
-                state.funnel.end();
-                state.no_room = None;
+                state.offer_stats.end();
+                state.fit_explanation = None;
             }
         }
     }
@@ -95,14 +95,15 @@ impl ServicesCore {
         self.is_restarting(&spec.id).then_some(config)
     }
 
-    /// Whether an instance must be replaced: in a restart if its configuration is not `kept`, and
-    /// always if its agent is being vacated.
+    /// Whether an instance must be replaced: in a restart if its configuration is not
+    /// `restart_config`, and always if its agent is being vacated.
     pub(in crate::core) fn is_outgoing(
         &self,
         instance: &AppInstance,
-        kept: Option<AppVersion>,
+        restart_config: Option<AppVersion>,
     ) -> bool {
-        kept.is_some_and(|kept| instance.config() != kept) || self.is_on_vacating_agent(instance)
+        restart_config.is_some_and(|restart_config| instance.config() != restart_config)
+            || self.is_on_vacating_agent(instance)
     }
 
     /// Scales to the desired number of instances, regardless of their configuration.
@@ -129,43 +130,43 @@ impl ServicesCore {
 
     /// Replaces outgoing instances as fast as the upgrade strategy allows.
     fn converge_rolling(&mut self, now: Timestamp, spec: &Arc<AppDefinition>) {
-        let kept = self.restart_config(spec);
-        let mut census = RestartCounts::default();
-        let (mut unready, mut ready, mut fresh) = (Vec::new(), Vec::new(), Vec::new());
+        let restart_config = self.restart_config(spec);
+        let mut counts = RestartCounts::default();
+        let (mut unready, mut ready, mut replacements) = (Vec::new(), Vec::new(), Vec::new());
         let mut never_launched = Vec::new();
         for instance in self.instances_of(&spec.id) {
             let dying = instance.goal == InstanceGoal::Stop;
-            let old = self.is_outgoing(instance, kept);
+            let is_outgoing = self.is_outgoing(instance, restart_config);
             if dying {
-                census.dying += 1;
-            } else if old && instance.task.is_none() {
+                counts.dying += 1;
+            } else if is_outgoing && instance.task.is_none() {
                 never_launched.push(instance.id.clone());
-            } else if old && instance.is_ready() {
-                census.old_ready += 1;
+            } else if is_outgoing && instance.is_ready() {
+                counts.old_ready += 1;
                 ready.push(instance);
-            } else if old {
-                census.old_unready += 1;
+            } else if is_outgoing {
+                counts.old_unready += 1;
                 unready.push(instance);
             } else if !instance.is_inactive() {
-                census.new_all += 1;
-                census.new_ready += u32::from(self.is_stable(instance));
-                fresh.push(instance);
+                counts.new_all += 1;
+                counts.new_ready += u32::from(self.is_stable(instance));
+                replacements.push(instance);
             }
         }
         let mut strategy = spec.upgrade_strategy;
         // A drain frees no room for replacements, so they start first wherever the app allows it.
-        if kept.is_none()
+        if restart_config.is_none()
             && strategy.maximum_over_capacity > 0.0
             && self.draining_tasks(spec).next().is_some()
         {
             strategy.minimum_health_capacity = 1.0;
         }
-        let moves = rolling::moves(&strategy, spec.instances, census);
+        let moves = rolling::next_actions(&strategy, spec.instances, counts);
         let mut to_stop = never_launched;
         for (list, count) in [
             (unready, moves.kill_unready),
             (ready, moves.kill_ready),
-            (fresh, moves.drop),
+            (replacements, moves.stop_surplus),
         ] {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             to_stop.extend(spread::surplus(spec, list, count));
@@ -193,7 +194,7 @@ impl ServicesCore {
                 incarnation: parked.as_ref().map_or(1, |parked| parked.incarnation),
                 goal: InstanceGoal::Run,
                 task: None,
-                volume_location: parked.map(|parked| parked.home),
+                volume_location: parked.map(|parked| parked.volume_location),
             };
             let has_volumes = instance.volume_location.is_some();
             let instances = self.instances.entry(spec.id.clone()).or_default();
@@ -232,7 +233,7 @@ impl ServicesCore {
             Some(task) if task.state != TaskState::TaskUnreachable => {
                 if instance.goal == InstanceGoal::Run {
                     instance.goal = InstanceGoal::Stop;
-                    self.retire(now, app, id);
+                    self.withdraw_and_kill(now, app, id);
                     self.dirty.insert(app.clone());
                     self.save_instance(app, id);
                 }
@@ -266,7 +267,7 @@ impl ServicesCore {
     /// Asks the master to kill an instance's task, and schedules retries until it is terminal.
     pub(in crate::core) fn kill_task(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
         let retry = self.settings.kill_retry;
-        let up = self.link == MasterConnectionState::Connected;
+        let is_connected = self.connection == MasterConnectionState::Connected;
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
@@ -274,15 +275,15 @@ impl ServicesCore {
             return;
         };
         // `resume_kill` continues once the withdrawal can be sent to the master.
-        if task.is_lingering() && !up {
+        if task.is_lingering() && !is_connected {
             return;
         }
-        let first = !task.is_dying() || task.is_lingering();
+        let is_first_attempt = !task.is_dying() || task.is_lingering();
         task.traffic.is_signalled = true;
         task.kill_again_at = Some(now + retry);
         let live: Vec<_> = task.live().collect();
-        self.counters.killed += u64::from(first);
-        if up {
+        self.counters.killed += u64::from(is_first_attempt);
+        if is_connected {
             for (task, agent) in live {
                 self.call(Call::Kill {
                     task,
@@ -299,7 +300,11 @@ impl ServicesCore {
         let done: Vec<u64> = self
             .deployments
             .iter()
-            .filter(|(_, d)| d.current().iter().all(|a| self.is_done(a.kind, &a.app)))
+            .filter(|(_, d)| {
+                d.current()
+                    .iter()
+                    .all(|a| self.is_action_done(a.kind, &a.app))
+            })
             .map(|(number, _)| *number)
             .collect();
         for number in &done {
@@ -335,9 +340,9 @@ impl ServicesCore {
     /// Recomputes which apps wait for their dependencies.
     pub(in crate::core) fn update_held_apps(&mut self) {
         let held = self.deployments.values().flat_map(Deployment::held);
-        self.held = held
+        self.held_apps = held
             .map(|change| {
-                let state = match &change.meanwhile {
+                let state = match &change.interim_definition {
                     Some(definition) => HeldApp::Runs(Arc::clone(definition)),
                     None => HeldApp::NotStarted,
                 };
@@ -347,7 +352,7 @@ impl ServicesCore {
     }
 
     /// Whether a deployment's action on an app is complete.
-    fn is_done(&self, kind: DeploymentActionKind, app: &AppId) -> bool {
+    fn is_action_done(&self, kind: DeploymentActionKind, app: &AppId) -> bool {
         if kind == DeploymentActionKind::Start {
             return true;
         }
@@ -360,23 +365,24 @@ impl ServicesCore {
         let config = state.spec.version_info.last_config_change_at;
         // The replacement of an instance on an agent that is being vacated may wait for a long
         // time.
-        let leaving = self.has_vacating_instances(app);
+        let is_vacating = self.has_vacating_instances(app);
         let mut ready = 0;
         for instance in self.instances_of(app) {
-            if instance.is_inactive() || (leaving && instance.task.is_none()) {
+            if instance.is_inactive() || (is_vacating && instance.task.is_none()) {
                 continue;
             }
-            let right = kind != DeploymentActionKind::Restart || instance.config() == config;
-            if !right || !self.is_stable(instance) {
+            let has_target_config =
+                kind != DeploymentActionKind::Restart || instance.config() == config;
+            if !has_target_config || !self.is_stable(instance) {
                 return false;
             }
             ready += 1;
         }
-        ready == state.spec.instances || (leaving && ready > state.spec.instances)
+        ready == state.spec.instances || (is_vacating && ready > state.spec.instances)
     }
 
     /// Whether an app has instances that were launched with an outdated configuration.
-    pub(in crate::core) fn has_stale(&self, app: &AppId) -> bool {
+    pub(in crate::core) fn has_stale_instances(&self, app: &AppId) -> bool {
         self.apps.get(app).is_some_and(|state| {
             let config = state.spec.version_info.last_config_change_at;
             self.instances_of(app)

@@ -30,7 +30,7 @@ enum DependencyNodeKind {
 
 #[derive(Debug)]
 struct DependencyNode<'a> {
-    point: DependencyNodeKind,
+    kind: DependencyNodeKind,
     path: &'a str,
     /// The node's successors.
     next: Vec<usize>,
@@ -46,9 +46,9 @@ struct DependencyGraph<'a> {
 }
 
 impl<'a> DependencyGraph<'a> {
-    fn add(&mut self, point: DependencyNodeKind, path: &'a str) -> usize {
+    fn add(&mut self, kind: DependencyNodeKind, path: &'a str) -> usize {
         self.nodes.push(DependencyNode {
-            point,
+            kind,
             path,
             next: Vec::new(),
             waits_for: 0,
@@ -57,7 +57,7 @@ impl<'a> DependencyGraph<'a> {
         self.nodes.len() - 1
     }
 
-    fn order(&mut self, before: usize, after: usize) {
+    fn add_edge(&mut self, before: usize, after: usize) {
         if let Some(node) = self.nodes.get_mut(before) {
             node.next.push(after);
         }
@@ -78,8 +78,8 @@ impl<'a> DependencyGraph<'a> {
         self.groups.insert(id.clone(), (begin, end));
         if let Some(parent) = id.group() {
             let parent = self.group(&parent);
-            self.order(parent.0, begin);
-            self.order(end, parent.1);
+            self.add_edge(parent.0, begin);
+            self.add_edge(end, parent.1);
         }
         (begin, end)
     }
@@ -94,7 +94,7 @@ impl<'a> DependencyGraph<'a> {
             let Some(node) = self.nodes.get_mut(i) else {
                 continue;
             };
-            node.layer += usize::from(node.point == DependencyNodeKind::App);
+            node.layer += usize::from(node.kind == DependencyNodeKind::App);
             let layer = node.layer;
             for after in std::mem::take(&mut node.next) {
                 if let Some(node) = self.nodes.get_mut(after) {
@@ -112,32 +112,37 @@ impl<'a> DependencyGraph<'a> {
     /// The apps of one cycle among the nodes without a layer, each followed by one that it depends
     /// on.
     fn cycle(&self) -> Vec<String> {
-        let is_left = |i: &usize| self.nodes.get(*i).is_some_and(|node| node.waits_for > 0);
+        let is_unplaced = |i: &usize| self.nodes.get(*i).is_some_and(|node| node.waits_for > 0);
         // Every remaining node has a remaining predecessor, so walking backwards must reach a
         // cycle.
-        let mut before: BTreeMap<usize, usize> = BTreeMap::new();
-        for (i, node) in self.nodes.iter().enumerate().filter(|(i, _)| is_left(i)) {
-            before.extend(node.next.iter().map(|after| (*after, i)));
+        let mut predecessors: BTreeMap<usize, usize> = BTreeMap::new();
+        for (i, node) in self
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(|(i, _)| is_unplaced(i))
+        {
+            predecessors.extend(node.next.iter().map(|after| (*after, i)));
         }
-        let Some(mut at) = before.keys().copied().find(is_left) else {
+        let Some(mut current) = predecessors.keys().copied().find(is_unplaced) else {
             return Vec::new();
         };
         let mut seen: BTreeMap<usize, usize> = BTreeMap::new();
         let mut visited = Vec::new();
-        while !seen.contains_key(&at) {
-            seen.insert(at, visited.len());
-            visited.push(at);
-            let Some(earlier) = before.get(&at) else {
+        while !seen.contains_key(&current) {
+            seen.insert(current, visited.len());
+            visited.push(current);
+            let Some(earlier) = predecessors.get(&current) else {
                 break;
             };
-            at = *earlier;
+            current = *earlier;
         }
-        let first = seen.get(&at).copied().unwrap_or(0);
+        let first = seen.get(&current).copied().unwrap_or(0);
         let cycle = visited
             .iter()
             .skip(first)
             .filter_map(|i| self.nodes.get(*i));
-        let apps = cycle.filter(|node| node.point == DependencyNodeKind::App);
+        let apps = cycle.filter(|node| node.kind == DependencyNodeKind::App);
         apps.map(|node| node.path.to_owned()).collect()
     }
 }
@@ -148,7 +153,12 @@ impl Dependencies<'_> {
     /// # Errors
     /// The apps of a dependency cycle, each followed by one that it waits for.
     pub fn layers(&self) -> Result<Layers, Vec<String>> {
-        if self.groups.is_empty() && self.apps.values().all(|on| on.is_empty()) {
+        if self.groups.is_empty()
+            && self
+                .apps
+                .values()
+                .all(|dependencies| dependencies.is_empty())
+        {
             return Ok(Layers::new());
         }
         let mut graph = DependencyGraph::default();
@@ -156,24 +166,28 @@ impl Dependencies<'_> {
         for id in self.apps.keys() {
             let (begin, end) = graph.group(&id.group());
             let app = graph.add(DependencyNodeKind::App, id.as_str());
-            graph.order(begin, app);
-            graph.order(app, end);
+            graph.add_edge(begin, app);
+            graph.add_edge(app, end);
             apps.insert(id.as_str(), app);
         }
-        let of_apps = self.apps.iter().map(|(id, on)| (apps.get(id.as_str()), on));
+        let of_apps = self
+            .apps
+            .iter()
+            .map(|(id, dependencies)| (apps.get(id.as_str()), dependencies));
         let of_groups = self.groups.iter();
-        let of_groups =
-            of_groups.map(|(id, on)| (graph.groups.get(*id).map(|(begin, _)| begin), on));
+        let of_groups = of_groups.map(|(id, dependencies)| {
+            (graph.groups.get(*id).map(|(begin, _)| begin), dependencies)
+        });
         let mut edges = Vec::new();
-        for (after, on) in of_apps.chain(of_groups) {
-            for path in *on {
+        for (after, dependencies) in of_apps.chain(of_groups) {
+            for path in *dependencies {
                 let app = apps.get(path.as_str());
                 let before = app.or_else(|| Some(&graph.groups.get(path.as_str())?.1));
                 edges.extend(before.copied().zip(after.copied()));
             }
         }
         for (before, after) in edges {
-            graph.order(before, after);
+            graph.add_edge(before, after);
         }
         if !graph.assign_layers() {
             return Err(graph.cycle());
@@ -194,16 +208,27 @@ mod tests {
     fn layers(text: &str) -> Result<Vec<(String, usize)>, Vec<String>> {
         let (mut apps, mut groups) = (BTreeMap::new(), BTreeMap::new());
         for line in text.split(';') {
-            let (id, on) = line.split_once(':').unwrap();
-            let on: Vec<String> = on.split_whitespace().map(str::to_owned).collect();
+            let (id, dependencies) = line.split_once(':').unwrap();
+            let dependencies: Vec<String> =
+                dependencies.split_whitespace().map(str::to_owned).collect();
             match id.trim().strip_suffix('/') {
-                Some(group) => groups.insert(GroupId::parse(group).unwrap(), on).is_some(),
-                None => apps.insert(AppId::parse(id.trim()).unwrap(), on).is_some(),
+                Some(group) => groups
+                    .insert(GroupId::parse(group).unwrap(), dependencies)
+                    .is_some(),
+                None => apps
+                    .insert(AppId::parse(id.trim()).unwrap(), dependencies)
+                    .is_some(),
             };
         }
         let all = Dependencies {
-            apps: apps.iter().map(|(id, on)| (id, on.as_slice())).collect(),
-            groups: groups.iter().map(|(id, on)| (id, on.as_slice())).collect(),
+            apps: apps
+                .iter()
+                .map(|(id, dependencies)| (id, dependencies.as_slice()))
+                .collect(),
+            groups: groups
+                .iter()
+                .map(|(id, dependencies)| (id, dependencies.as_slice()))
+                .collect(),
         };
         let layers = all.layers()?;
         Ok(layers
@@ -253,10 +278,10 @@ mod tests {
         let apps: Vec<AppId> = (0..4000)
             .map(|i| AppId::parse(&format!("/{}/{i}", if i % 2 == 0 { "a" } else { "b" })).unwrap())
             .collect();
-        let (b, on) = (GroupId::parse("/b").unwrap(), ["/a".to_owned()]);
+        let (b, dependencies) = (GroupId::parse("/b").unwrap(), ["/a".to_owned()]);
         let all = Dependencies {
             apps: apps.iter().map(|id| (id, [].as_slice())).collect(),
-            groups: BTreeMap::from([(&b, on.as_slice())]),
+            groups: BTreeMap::from([(&b, dependencies.as_slice())]),
         };
         let layers = all.layers().unwrap();
         assert!(

@@ -63,7 +63,7 @@ pub struct DeploymentAppChange {
     pub to: Option<Arc<AppDefinition>>,
     /// The definition that the app runs while it waits for its dependencies, if any. This differs
     /// from `from` when a superseded deployment never reached the app.
-    pub meanwhile: Option<Arc<AppDefinition>>,
+    pub interim_definition: Option<Arc<AppDefinition>>,
 }
 
 impl DeploymentAppChange {
@@ -110,11 +110,11 @@ impl Deployment {
 
     /// The current action on this app.
     pub fn current_action(&self, app: &AppId) -> Option<DeploymentActionKind> {
-        let at = self
+        let index = self
             .current()
             .binary_search_by(|action| action.app.cmp(app))
             .ok()?;
-        self.current().get(at).map(|action| action.kind)
+        self.current().get(index).map(|action| action.kind)
     }
 
     /// The actions of the current step.
@@ -132,14 +132,19 @@ impl Deployment {
 
     /// The changes that still wait for changes of their dependencies.
     pub fn held(&self) -> Vec<&DeploymentAppChange> {
-        let works = |action: &&DeploymentAction| {
+        let changes_instances = |action: &&DeploymentAction| {
             matches!(
                 action.kind,
                 DeploymentActionKind::Scale | DeploymentActionKind::Restart
             )
         };
-        let left = self.steps.iter().skip(self.step);
-        let steps = left.map(|step| step.iter().filter(works).map(|a| &a.app).collect());
+        let remaining = self.steps.iter().skip(self.step);
+        let steps = remaining.map(|step| {
+            step.iter()
+                .filter(changes_instances)
+                .map(|a| &a.app)
+                .collect()
+        });
         let mut steps = steps.skip_while(BTreeSet::<&AppId>::is_empty).skip(1);
         let Some(mut held) = steps.next() else {
             return Vec::new();
@@ -155,7 +160,7 @@ impl Deployment {
 ///
 /// `stale` tells whether an app has instances of an outdated configuration, which scaling alone
 /// would not replace.
-pub fn plan(
+pub fn plan_steps(
     changes: &[DeploymentAppChange],
     stale: impl Fn(&AppId) -> bool,
     layers: &Layers,
@@ -164,7 +169,7 @@ pub fn plan(
     let mut layered: BTreeMap<usize, Vec<DeploymentAction>> = BTreeMap::new();
     for change in changes {
         let layer = layers.get(&change.app).copied().unwrap_or(0);
-        let rest = layered.entry(layer).or_default();
+        let layer_actions = layered.entry(layer).or_default();
         let action = |kind| DeploymentAction {
             kind,
             app: change.app.clone(),
@@ -177,14 +182,14 @@ pub fn plan(
                     start.push(action(DeploymentActionKind::Start));
                 }
                 let config = |app: &Arc<AppDefinition>| app.version_info.last_config_change_at;
-                let mut earlier = from.iter().chain(&change.meanwhile);
-                let renewed = earlier.any(|app| config(app) != config(to));
-                let kind = if (renewed || stale(&change.app)) && to.instances > 0 {
+                let mut earlier = from.iter().chain(&change.interim_definition);
+                let has_new_config = earlier.any(|app| config(app) != config(to));
+                let kind = if (has_new_config || stale(&change.app)) && to.instances > 0 {
                     DeploymentActionKind::Restart
                 } else {
                     DeploymentActionKind::Scale
                 };
-                rest.push(action(kind));
+                layer_actions.push(action(kind));
             }
         }
     }

@@ -39,7 +39,7 @@ impl ServicesCore {
                 }
             };
             DeploymentAppChange {
-                meanwhile: self.current(&app),
+                interim_definition: self.current_definition(&app),
                 app,
                 from,
                 to,
@@ -47,7 +47,7 @@ impl ServicesCore {
         });
         let mut effective: Vec<DeploymentAppChange> = effective.chain(joined).collect();
         effective.sort_by(|a, b| a.app.cmp(&b.app));
-        let steps = deployment::plan(&effective, |app| self.has_stale(app), layers);
+        let steps = deployment::plan_steps(&effective, |app| self.has_stale_instances(app), layers);
         let mut body = json!({ "steps": steps_view(&steps, &effective) });
         if detail == DryRunDetail::StepsAndChanges {
             let last: std::collections::BTreeMap<_, _> =
@@ -77,20 +77,20 @@ impl ServicesCore {
             json!({ "id": instance.id.as_str(), "host": task.host, "ends": ends })
         });
         let instances: Vec<Value> = instances.collect();
-        let stay = instances.iter().filter(|i| i["ends"] == false).count();
+        let n_staying = instances.iter().filter(|i| i["ends"] == false).count();
         let wanted = change.to.as_ref().map_or(0, |app| app.instances);
         let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
-        let what = match (&change.from, &change.to) {
+        let action = match (&change.from, &change.to) {
             (None, _) => "added",
             (_, None) => "removed",
             _ => "changed",
         };
         json!({
             "app": change.app,
-            "is": what,
-            "fields": fields(change.from.as_deref(), change.to.as_deref()),
+            "is": action,
+            "fields": changed_fields(change.from.as_deref(), change.to.as_deref()),
             "instances": instances,
-            "starts": wanted.saturating_sub(stay),
+            "starts": wanted.saturating_sub(n_staying),
         })
     }
 
@@ -110,24 +110,27 @@ impl ServicesCore {
             let old = all.filter(|i| dying(i.goal) || i.config() != config);
             return old.map(|instance| instance.id.clone()).collect();
         }
-        let (ends, runs): (Vec<_>, Vec<_>) = all.partition(|i| dying(i.goal));
-        let active: Vec<_> = runs.into_iter().filter(|i| !i.is_inactive()).collect();
+        let (stopping, running): (Vec<_>, Vec<_>) = all.partition(|i| dying(i.goal));
+        let active: Vec<_> = running.into_iter().filter(|i| !i.is_inactive()).collect();
         let wanted = usize::try_from(to.instances).unwrap_or(usize::MAX);
         let surplus = active.len().saturating_sub(wanted);
-        let ends = ends.into_iter().map(|instance| instance.id.clone());
-        ends.chain(spread::surplus(to, active, surplus)).collect()
+        let stopping = stopping.into_iter().map(|instance| instance.id.clone());
+        stopping
+            .chain(spread::surplus(to, active, surplus))
+            .collect()
     }
 }
 
 /// The fields in which two definitions of an app differ.
-fn fields(from: Option<&AppDefinition>, to: Option<&AppDefinition>) -> Vec<Value> {
+fn changed_fields(from: Option<&AppDefinition>, to: Option<&AppDefinition>) -> Vec<Value> {
     let (Some(from), Some(to)) = (from.map(definition), to.map(definition)) else {
         return Vec::new();
     };
     let mut keys: Vec<&String> = from.keys().chain(to.keys()).collect();
     keys.sort();
     keys.dedup();
-    let value = |of: &Map<String, Value>, key: &str| of.get(key).cloned().unwrap_or_default();
+    let value =
+        |object: &Map<String, Value>, key: &str| object.get(key).cloned().unwrap_or_default();
     let differ = keys
         .into_iter()
         .filter(|key| !VERSION_FIELDS.contains(&key.as_str()) && from.get(*key) != to.get(*key));

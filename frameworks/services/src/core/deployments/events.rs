@@ -14,7 +14,7 @@ use crate::core::{MasterConnectionState, ServicesCore, ServicesEffect, probes};
 impl ServicesCore {
     /// Persists a new framework id, and resumes launch timeouts, kills and progress deadlines.
     pub(in crate::core) fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
-        self.link = MasterConnectionState::Connected;
+        self.connection = MasterConnectionState::Connected;
         let body = json!({ "frameworkId": framework.as_str(), "master": self.settings.master });
         if self.framework.as_ref() == Some(&framework) {
             self.publish_event("scheduler_reregistered_event", Vec::new(), body);
@@ -23,8 +23,8 @@ impl ServicesCore {
             self.save_framework();
             self.publish_event("scheduler_registered_event", Vec::new(), body);
         }
-        let (timeout, fleets) = (self.settings.launch_timeout, self.instances.values_mut());
-        for instance in fleets.flat_map(|instances| instances.values_mut()) {
+        let (timeout, by_app) = (self.settings.launch_timeout, self.instances.values_mut());
+        for instance in by_app.flat_map(|instances| instances.values_mut()) {
             if let Some(task) = instance.task.as_mut().filter(|task| !task.has_update) {
                 // The master gets time to answer the reconciliation.
                 task.give_up_at = Some((task.staged_at + timeout).max(now + timeout / 10));
@@ -74,17 +74,17 @@ impl ServicesCore {
         }
     }
 
-    fn tasks_where(&self, which: impl Fn(&AppInstance) -> bool) -> Vec<(AppId, InstanceId)> {
+    fn tasks_where(&self, predicate: impl Fn(&AppInstance) -> bool) -> Vec<(AppId, InstanceId)> {
         let all = self.instances.iter();
         all.flat_map(|(app, instances)| instances.values().map(move |i| (app, i)))
-            .filter(|(_, instance)| which(instance))
+            .filter(|(_, instance)| predicate(instance))
             .map(|(app, instance)| (app.clone(), instance.id.clone()))
             .collect()
     }
 
     /// Acknowledges a status update and applies it to its task's instance.
     pub(in crate::core) fn on_update(&mut self, now: Timestamp, update: &Update) {
-        let known = InstanceId::of_task(update.task.as_str()).filter(|(app, id, _)| {
+        let known = InstanceId::parse_task_id(update.task.as_str()).filter(|(app, id, _)| {
             let instance = self
                 .instances
                 .get(app)
@@ -116,8 +116,8 @@ impl ServicesCore {
             // The master does not know the task. If it never had an update, it is not running.
             // Otherwise it may run on an agent that has not reregistered yet.
             S::TaskUnknown => {
-                let heard = self.instance_mut(&app, &id).and_then(|i| i.task.as_ref());
-                if heard.is_some_and(|task| task.has_update) {
+                let known_task = self.instance_mut(&app, &id).and_then(|i| i.task.as_ref());
+                if known_task.is_some_and(|task| task.has_update) {
                     self.on_unreachable(now, &app, &id);
                 } else {
                     self.on_ended(now, &app, &id, update);
@@ -144,13 +144,13 @@ impl ServicesCore {
         let Some(task) = instance.task.as_mut() else {
             return;
         };
-        let was = (task.state, task.has_update, task.unreachable_since);
+        let previous = (task.state, task.has_update, task.unreachable_since);
         task.has_update = true;
         task.give_up_at = None;
         task.unreachable_since = None;
         task.inactive = false;
         // A late STAGING after RUNNING comes from reconciliation and is ignored.
-        let was_running = was.0 == TaskState::TaskRunning && state != TaskState::TaskKilling;
+        let was_running = previous.0 == TaskState::TaskRunning && state != TaskState::TaskKilling;
         if !was_running {
             task.state = state;
         }
@@ -169,7 +169,7 @@ impl ServicesCore {
                 wait.due = Some(now);
             }
         }
-        if was != (task.state, true, None) {
+        if previous != (task.state, true, None) {
             self.save_instance(app, id);
             self.dirty.insert(app.clone());
         }
@@ -183,16 +183,16 @@ impl ServicesCore {
         let Some(task) = task else {
             return;
         };
-        task.waits_for = None;
+        task.starting_message = None;
         if task.state == TaskState::TaskStarting {
             let message = update.message.as_ref();
-            task.waits_for = message.filter(|message| !message.is_empty()).cloned();
+            task.starting_message = message.filter(|message| !message.is_empty()).cloned();
         }
     }
 
     /// Records the addresses of a task with its own network.
     pub(in crate::core) fn on_addresses(&mut self, task_id: &TaskId, addresses: Vec<IpAddr>) {
-        let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
+        let Some((app, id, _)) = InstanceId::parse_task_id(task_id.as_str()) else {
             return;
         };
         let instance = self.instance_mut(&app, &id);
@@ -263,7 +263,7 @@ impl ServicesCore {
             self.scheduler.wake();
         }
         // A remaining executor would keep its resources forever.
-        if let Some(executor) = crate::core::launch::executor_of(&spec, &task.id) {
+        if let Some(executor) = crate::core::launch::custom_executor_id(&spec, &task.id) {
             self.call(Call::ShutdownExecutor {
                 agent: task.agent.clone(),
                 executor,
@@ -275,17 +275,18 @@ impl ServicesCore {
         };
         state.note_termination(now, id, &task, update);
         // A launch that failed because its offer was rescinded is not the app's fault.
-        let by_offer = update.reason == Some(allotment_framework_sdk::api::Reason::InvalidOffers);
+        let is_invalid_offer =
+            update.reason == Some(allotment_framework_sdk::api::Reason::InvalidOffers);
         let config = state.spec.version_info.last_config_change_at;
-        if failed && !by_offer && spec.version_info.last_config_change_at == config {
-            let present = std::sync::Arc::clone(&state.spec);
-            state.backoff.on_failure(now, &present);
+        if failed && !is_invalid_offer && spec.version_info.last_config_change_at == config {
+            let current = std::sync::Arc::clone(&state.spec);
+            state.backoff.on_failure(now, &current);
         }
         let was_unhealthy = goal == InstanceGoal::Run
             && update.state == S::TaskKilled
             && (task.failed_check().is_some() || update.healthy == Some(false));
         if (failed || was_unhealthy)
-            && !by_offer
+            && !is_invalid_offer
             && spec.version_info.last_config_change_at == config
         {
             state.on_crash(now, &task, update);
@@ -322,21 +323,24 @@ impl ServicesCore {
     /// Performs the work that is due: revivals, probes, kills, and the replacement of unreachable
     /// instances.
     pub(in crate::core) fn on_tick(&mut self, now: Timestamp) {
-        let due = |at: Option<Timestamp>| at.is_some_and(|at| at <= now);
-        let up = self.link == MasterConnectionState::Connected;
+        let due = |key: Option<Timestamp>| key.is_some_and(|key| key <= now);
+        let is_connected = self.connection == MasterConnectionState::Connected;
         if due(self.revive_at) {
             self.revive_at = None;
             self.scheduler.wake();
         }
-        let watched = self.watches.iter().filter(|(_, watch)| due(watch.wake_at));
+        let watched = self
+            .rollback_watches
+            .iter()
+            .filter(|(_, watch)| due(watch.wake_at));
         self.dirty.extend(watched.map(|(app, _)| app.clone()));
         let mut probes = Vec::new();
-        let (mut kills, mut gone) = (Vec::new(), Vec::new());
+        let (mut kills, mut to_expunge) = (Vec::new(), Vec::new());
         for (app, instances) in &mut self.instances {
             for instance in instances.values_mut() {
-                let at = || (app.clone(), instance.id.clone());
+                let key = || (app.clone(), instance.id.clone());
                 if due(instance.expunge_at()) {
-                    gone.push(at());
+                    to_expunge.push(key());
                 } else if due(instance.inactive_at()) {
                     if let Some(task) = &mut instance.task {
                         task.inactive = true;
@@ -348,16 +352,16 @@ impl ServicesCore {
                     continue;
                 };
                 if due(task.kill_again_at) {
-                    kills.push(at());
+                    kills.push(key());
                 }
-                if due(task.give_up_at) && up {
+                if due(task.give_up_at) && is_connected {
                     task.give_up_at = None;
-                    kills.push(at());
+                    kills.push(key());
                 }
                 if task.state != TaskState::TaskRunning {
                     continue;
                 }
-                probes.extend(probes::due(spec, task, now));
+                probes.extend(probes::due_probes(spec, task, now));
             }
         }
         self.out
@@ -366,7 +370,7 @@ impl ServicesCore {
         for (app, id) in kills {
             self.kill_task(now, &app, &id);
         }
-        for (app, id) in gone {
+        for (app, id) in to_expunge {
             self.remove_instance(&app, &id);
         }
         // When a launch delay ends, offers must be revived past any filters.
@@ -386,19 +390,19 @@ impl ServicesCore {
 
     /// When [`crate::core::ServicesInput::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let up = self.link == MasterConnectionState::Connected;
+        let is_connected = self.connection == MasterConnectionState::Connected;
         let mut next = self.scheduler.next_deadline();
-        let mut at = |deadline: Option<Timestamp>| {
+        let mut include = |deadline: Option<Timestamp>| {
             next = [next, deadline].into_iter().flatten().min();
         };
-        at(self.revive_at.filter(|_| up));
-        at(self.cleanup_offers_until.filter(|_| up));
-        for watch in self.watches.values() {
-            at(watch.wake_at);
+        include(self.revive_at.filter(|_| is_connected));
+        include(self.cleanup_offers_until.filter(|_| is_connected));
+        for watch in self.rollback_watches.values() {
+            include(watch.wake_at);
         }
         for state in self.apps.values() {
-            if state.funnel.since.is_some() {
-                at(state.backoff.pending_end());
+            if state.offer_stats.since.is_some() {
+                include(state.backoff.pending_end());
             }
         }
         for instance in self
@@ -409,19 +413,19 @@ impl ServicesCore {
             let Some(task) = &instance.task else {
                 continue;
             };
-            if up {
-                at(task.kill_again_at);
-                at(task.give_up_at);
+            if is_connected {
+                include(task.kill_again_at);
+                include(task.give_up_at);
             }
             if task.unreachable_since.is_some() {
-                at(instance.expunge_at());
-                at(instance.inactive_at());
+                include(instance.expunge_at());
+                include(instance.inactive_at());
             }
             if task.state == TaskState::TaskRunning {
                 for check in task.health.iter().chain(&task.readiness) {
-                    at(check.due);
+                    include(check.due);
                 }
-                at(task.traffic.port_wait.as_ref().and_then(|wait| wait.due));
+                include(task.traffic.port_wait.as_ref().and_then(|wait| wait.due));
             }
         }
         next

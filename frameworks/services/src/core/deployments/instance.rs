@@ -64,7 +64,7 @@ pub struct InstanceTask {
     /// The addresses on its own network, once they are reported.
     pub own_addresses: Vec<IpAddr>,
     /// The agent's message about what the start is waiting for.
-    pub waits_for: Option<String>,
+    pub starting_message: Option<String>,
     /// The latest reported state. TASK_STAGING before the first update.
     pub state: TaskState,
     /// When it was launched.
@@ -92,19 +92,23 @@ pub struct InstanceTask {
 impl InstanceTask {
     /// Whether `id` is that of this task or of one of its containers.
     pub fn has_id(&self, id: &TaskId) -> bool {
-        self.id == *id || self.containers.iter().any(|part| part.id == *id)
+        self.id == *id
+            || self
+                .containers
+                .iter()
+                .any(|container_task| container_task.id == *id)
     }
 
     /// The non-terminal tasks with their agent, for reconciliation and kills.
     pub fn live(&self) -> impl Iterator<Item = (TaskId, Option<AgentId>)> {
-        let parts = self
+        let container_ids = self
             .containers
             .iter()
-            .filter(|part| !part.is_terminal())
-            .map(|part| &part.id);
-        let whole = self.containers.is_empty().then_some(&self.id);
-        parts
-            .chain(whole)
+            .filter(|container_task| !container_task.is_terminal())
+            .map(|container_task| &container_task.id);
+        let single_task = self.containers.is_empty().then_some(&self.id);
+        container_ids
+            .chain(single_task)
             .map(|id| (id.clone(), Some(self.agent.clone())))
     }
 

@@ -50,7 +50,7 @@ pub struct ParkedInstance {
     /// The number of its next task.
     pub incarnation: u32,
     /// Where its data is.
-    pub home: InstanceVolumeLocation,
+    pub volume_location: InstanceVolumeLocation,
 }
 
 impl AppDefinition {
@@ -97,18 +97,19 @@ impl ServicesCore {
     /// has its own size, and an operator may have resized the others.
     fn volumes_in(
         &self,
-        room: &CandidateOffer,
+        candidate: &CandidateOffer,
         app: &AppDefinition,
         instance: &InstanceId,
     ) -> Option<Resources> {
-        if room.volumes.is_empty() {
+        if candidate.volumes.is_empty() {
             return None;
         }
         let (role, mut volumes) = (self.role_of(app), Resources::EMPTY);
         for (path, _) in app.persistent_volumes() {
             let id = volume_id(&self.settings.name, instance, path);
-            let found = room.volumes.filter(|_, lot| {
-                lot.reserved_for() == Some(&role) && lot.volume().is_some_and(|own| own.id == id)
+            let found = candidate.volumes.filter(|_, lot| {
+                lot.reserved_for() == Some(&role)
+                    && lot.volume().is_some_and(|lot_volume| lot_volume.id == id)
             });
             if found.is_empty() {
                 return None;
@@ -121,21 +122,21 @@ impl ServicesCore {
     /// The volumes that a new instance would get from an offer, if its disks suffice.
     fn new_volumes(
         &self,
-        room: &CandidateOffer,
+        candidate: &CandidateOffer,
         app: &AppDefinition,
         instance: &InstanceId,
     ) -> Option<Resources> {
         let wanted = app.root_volume_size().saturating_add(app.amounts().disk);
-        if room.remaining.plain().disk() < wanted {
+        if candidate.remaining.plain().disk() < wanted {
             return None;
         }
         let role = self.role_of(app);
-        let dedicated = disks::choose(app, &role, &room.offer.resources).ok()?;
+        let dedicated = disks::choose(app, &role, &candidate.offer.resources).ok()?;
         let on_root = app
             .persistent_volumes()
-            .filter(|(_, own)| own.kind == DiskKind::Root)
-            .map(|(path, own)| {
-                let size = Fixed::units(own.size);
+            .filter(|(_, persistent)| persistent.kind == DiskKind::Root)
+            .map(|(path, persistent)| {
+                let size = Fixed::units(persistent.size);
                 (path, Resources::EMPTY.with_scalar(ResourceName::DISK, size))
             });
         let mut volumes = Resources::EMPTY;
@@ -156,7 +157,7 @@ impl ServicesCore {
         now: Timestamp,
         spec: &AppDefinition,
         id: &InstanceId,
-        rooms: &mut [CandidateOffer],
+        candidates: &mut [CandidateOffer],
         verdicts: &mut [Result<(), OfferDeclineReason>],
     ) {
         self.app_demands.remove(&spec.id);
@@ -164,27 +165,29 @@ impl ServicesCore {
             .instance_mut(&spec.id, id)
             .and_then(|i| i.volume_location.clone());
         let Some(location) = location else {
-            self.create_volumes(now, spec, id, rooms, verdicts);
+            self.create_volumes(now, spec, id, candidates, verdicts);
             for verdict in verdicts.iter_mut().filter(|verdict| verdict.is_ok()) {
                 *verdict = Err(OfferDeclineReason::InsufficientDisk);
             }
             return;
         };
-        let (mut is_here, mut is_missing) = (false, false);
-        for (room, verdict) in rooms.iter().zip(&mut *verdicts) {
+        let (mut is_offered, mut is_missing) = (false, false);
+        for (candidate, verdict) in candidates.iter().zip(&mut *verdicts) {
             // A volume with the same id on another agent is a copy, and may be stale.
-            if room.offer.agent == location.agent && self.volumes_in(room, spec, id).is_some() {
-                is_here = true;
+            if candidate.offer.agent == location.agent
+                && self.volumes_in(candidate, spec, id).is_some()
+            {
+                is_offered = true;
                 continue;
             }
-            is_missing |=
-                room.offer.agent == location.agent && room.offer.role == self.role_of(spec);
+            is_missing |= candidate.offer.agent == location.agent
+                && candidate.offer.role == self.role_of(spec);
             if verdict.is_ok() {
                 *verdict = Err(OfferDeclineReason::UnfulfilledConstraint);
             }
         }
         let is_refused =
-            is_missing && !is_here && !location.exists && now > location.since + CREATE_TIMEOUT;
+            is_missing && !is_offered && !location.exists && now > location.since + CREATE_TIMEOUT;
         if is_refused {
             // If the volumes were created after all, they will be destroyed.
             self.abandon_volumes(&spec.id, id);
@@ -204,7 +207,10 @@ impl ServicesCore {
         stuck: &InstanceId,
         others: &mut Vec<InstanceId>,
     ) -> bool {
-        let Some(spec) = self.current(app).filter(|spec| spec.is_resident()) else {
+        let Some(spec) = self
+            .current_definition(app)
+            .filter(|spec| spec.is_resident())
+        else {
             return false;
         };
         let location = |id: &InstanceId| self.instances.get(app)?.get(id)?.volume_location.as_ref();
@@ -221,29 +227,29 @@ impl ServicesCore {
         now: Timestamp,
         spec: &AppDefinition,
         id: &InstanceId,
-        rooms: &mut [CandidateOffer],
+        candidates: &mut [CandidateOffer],
         verdicts: &[Result<(), OfferDeclineReason>],
     ) {
-        let mut could = (rooms.iter_mut().zip(verdicts))
+        let mut eligible = (candidates.iter_mut().zip(verdicts))
             .filter(|(_, verdict)| verdict.is_ok())
-            .filter_map(|(room, _)| Some((self.new_volumes(room, spec, id)?, room)))
+            .filter_map(|(candidate, _)| Some((self.new_volumes(candidate, spec, id)?, candidate)))
             .peekable();
-        let is_possible = could.peek().is_some();
-        let found = could.find(|(_, room)| !room.offer.is_used());
+        let is_possible = eligible.peek().is_some();
+        let found = eligible.find(|(_, candidate)| !candidate.offer.is_used());
         // The rest of an offer with launches is declined for `decline_for`, so request it again.
         if is_possible {
             self.scheduler.wake();
         }
-        let Some((volumes, room)) = found else {
+        let Some((volumes, candidate)) = found else {
             return;
         };
         if let Some(disk) = reserved_for(&volumes) {
-            room.offer.operate(Operation::Reserve(disk));
+            candidate.offer.operate(Operation::Reserve(disk));
         }
-        room.offer.operate(Operation::Create(volumes));
+        candidate.offer.operate(Operation::Create(volumes));
         // The remaining resources are offered again with the volumes.
-        room.remaining = Resources::EMPTY;
-        let agent = room.offer.agent.clone();
+        candidate.remaining = Resources::EMPTY;
+        let agent = candidate.offer.agent.clone();
         let role = self.own_role(spec);
         if self
             .volumes_to_destroy
@@ -269,13 +275,13 @@ impl ServicesCore {
         &mut self,
         spec: &AppDefinition,
         id: &InstanceId,
-        room: &mut CandidateOffer,
+        candidate: &mut CandidateOffer,
     ) -> Resources {
         if !spec.is_resident() {
             return Resources::EMPTY;
         }
-        let volumes = self.volumes_in(room, spec, id).unwrap_or_default();
-        room.volumes.subtract(&volumes);
+        let volumes = self.volumes_in(candidate, spec, id).unwrap_or_default();
+        candidate.volumes.subtract(&volumes);
         if let Some(instance) = self.instance_mut(&spec.id, id)
             && let Some(location) = &mut instance.volume_location
         {
@@ -285,31 +291,33 @@ impl ServicesCore {
     }
 
     /// Destroys abandoned volumes, and forgets those that no longer exist.
-    pub(in crate::core) fn destroy_abandoned_volumes(&mut self, rooms: &mut [CandidateOffer]) {
+    pub(in crate::core) fn destroy_abandoned_volumes(&mut self, candidates: &mut [CandidateOffer]) {
         for (id, (agent, role)) in self.volumes_to_destroy.clone() {
             let role = role.unwrap_or_else(|| self.settings.role.clone());
-            let ends = volume_id("", &id, "");
-            let uuid = ends.trim_start_matches('#');
+            let id_suffix = volume_id("", &id, "");
+            let uuid = id_suffix.trim_start_matches('#');
             let is_own_volume = |_: &ResourceName, lot: &Lot| {
                 let volume = lot.volume().map(|volume| volume.id.as_str());
                 volume.is_some_and(|volume| volume.ends_with(uuid))
             };
-            let mut here = rooms
+            let mut on_agent = candidates
                 .iter_mut()
-                .filter(|room| room.offer.agent == agent && room.offer.role == role)
-                .filter(|room| room.earmark().is_none() || !room.volumes.is_empty());
-            let Some(first) = here.next() else {
+                .filter(|candidate| candidate.offer.agent == agent && candidate.offer.role == role)
+                .filter(|candidate| candidate.earmark().is_none() || !candidate.volumes.is_empty());
+            let Some(first) = on_agent.next() else {
                 continue;
             };
-            let holds = |room: &&mut CandidateOffer| !room.volumes.filter(is_own_volume).is_empty();
-            let found = std::iter::once(first).chain(here).find(holds);
+            let has_volumes = |candidate: &&mut CandidateOffer| {
+                !candidate.volumes.filter(is_own_volume).is_empty()
+            };
+            let found = std::iter::once(first).chain(on_agent).find(has_volumes);
             match found {
-                Some(room) if !room.offer.is_used() => {
-                    let volumes = room.volumes.filter(is_own_volume);
+                Some(candidate) if !candidate.offer.is_used() => {
+                    let volumes = candidate.volumes.filter(is_own_volume);
                     let unreserve = reserved_for(&volumes).map(Operation::Unreserve);
-                    room.offer.operate(Operation::Destroy(volumes));
+                    candidate.offer.operate(Operation::Destroy(volumes));
                     if let Some(unreserve) = unreserve {
-                        room.offer.operate(unreserve);
+                        candidate.offer.operate(unreserve);
                     }
                 }
                 // The offer is already used, so retry with the next one.
@@ -371,10 +379,10 @@ impl ServicesCore {
         }
         let parked = ParkedInstance {
             incarnation: instance.incarnation,
-            home: location,
+            volume_location: location,
         };
-        let of_app = self.parked.entry(app.clone()).or_default();
-        of_app.insert(instance.id.clone(), parked);
+        let app_parked = self.parked.entry(app.clone()).or_default();
+        app_parked.insert(instance.id.clone(), parked);
         self.save_parked(app, &instance.id);
     }
 
@@ -382,14 +390,14 @@ impl ServicesCore {
     pub(in crate::core) fn forget_parked(&mut self, app: &AppId) {
         for (id, parked) in self.parked.remove(app).into_iter().flatten() {
             self.save_parked(app, &id);
-            self.mark_for_destruction(&id, parked.home);
+            self.mark_for_destruction(&id, parked.volume_location);
         }
     }
 
     /// Takes the parked instance that returns first.
     pub(in crate::core) fn unpark(&mut self, app: &AppId) -> Option<(InstanceId, ParkedInstance)> {
-        let of_app = self.parked.get_mut(app)?;
-        let (id, parked) = of_app.pop_first()?;
+        let app_parked = self.parked.get_mut(app)?;
+        let (id, parked) = app_parked.pop_first()?;
         self.save_parked(app, &id);
         Some((id, parked))
     }
@@ -410,23 +418,23 @@ impl ServicesCore {
             .filter(|i| i.goal == InstanceGoal::Run);
         let (ready, unstable): (Vec<&AppInstance>, Vec<&AppInstance>) =
             wanted.partition(|i| self.is_stable(i));
-        let spared = spec.instances - spec.upgrade_strategy.healthy_min(spec.instances);
-        let spared = usize::try_from(spared.max(1)).unwrap_or(usize::MAX);
+        let n_replaceable = spec.instances - spec.upgrade_strategy.healthy_min(spec.instances);
+        let n_replaceable = usize::try_from(n_replaceable.max(1)).unwrap_or(usize::MAX);
         let old = |instance: &&AppInstance| instance.config() != target_config;
         let old_ready: Vec<&AppInstance> = ready.into_iter().filter(old).collect();
-        let more = spared.saturating_sub(unstable.len());
-        let mut to_kill = spread::surplus(spec, old_ready, more);
-        let idle = unstable.into_iter().filter(old).filter(|instance| {
+        let n_to_replace = n_replaceable.saturating_sub(unstable.len());
+        let mut to_kill = spread::surplus(spec, old_ready, n_to_replace);
+        let old_unstable = unstable.into_iter().filter(old).filter(|instance| {
             let task = instance.task.as_ref();
             task.is_some_and(|task| !task.is_dying())
         });
-        to_kill.extend(idle.map(|instance| instance.id.clone()));
+        to_kill.extend(old_unstable.map(|instance| instance.id.clone()));
         for id in to_kill {
             // Without another instance to take the traffic, a delay only prolongs the outage.
             if spec.instances == 1 {
                 self.kill_task(now, &spec.id, &id);
             } else {
-                self.retire(now, &spec.id, &id);
+                self.withdraw_and_kill(now, &spec.id, &id);
             }
             self.save_instance(&spec.id, &id);
         }

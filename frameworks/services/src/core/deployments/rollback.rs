@@ -61,7 +61,7 @@ pub(in crate::core) struct RollbackWatch {
 impl ServicesCore {
     /// Whether an instance is ready, and has been for long enough if its update is watched.
     pub(in crate::core) fn is_stable(&self, instance: &AppInstance) -> bool {
-        let watch = self.watches.get(&instance.app.id);
+        let watch = self.rollback_watches.get(&instance.app.id);
         instance.is_ready()
             && (watch.is_none_or(|watch| watch.config != instance.config())
                 || stable_at(instance).is_some_and(|at| at <= self.now))
@@ -70,7 +70,7 @@ impl ServicesCore {
     /// Starts, continues or ends the monitoring of an app's update, and rolls it back if it has
     /// failed.
     pub(in crate::core) fn watch_update(&mut self, now: Timestamp, app: &AppId) {
-        let watch = self.watches.remove(app);
+        let watch = self.rollback_watches.remove(app);
         let Some(spec) = self.apps.get(app).map(|state| Arc::clone(&state.spec)) else {
             return;
         };
@@ -82,21 +82,19 @@ impl ServicesCore {
         let Some(mut watch) = watch.or_else(|| self.new_watch(now, &spec)) else {
             return;
         };
-        self.judge_progress(now, &spec, deadline, &mut watch);
-        if let Some(reason) = watch
-            .failure
-            .clone()
-            .filter(|_| self.link == MasterConnectionState::Connected && watch.rejection.is_none())
-        {
+        self.check_progress(now, &spec, deadline, &mut watch);
+        if let Some(reason) = watch.failure.clone().filter(|_| {
+            self.connection == MasterConnectionState::Connected && watch.rejection.is_none()
+        }) {
             match self.roll_back(now, &spec, &watch.previous, reason) {
                 Ok(()) => return,
                 Err(rejection) => watch.rejection = Some(rejection),
             }
         }
-        self.watches.insert(app.clone(), watch);
+        self.rollback_watches.insert(app.clone(), watch);
     }
 
-    fn update_of(&self, app: &AppId) -> Option<(&Deployment, &DeploymentAppChange)> {
+    fn current_restart(&self, app: &AppId) -> Option<(&Deployment, &DeploymentAppChange)> {
         let mut deployments = self.deployments.values();
         let deployment =
             deployments.find(|d| d.current_action(app) == Some(DeploymentActionKind::Restart))?;
@@ -113,7 +111,7 @@ impl ServicesCore {
             return None;
         }
         let config = spec.version_info.last_config_change_at;
-        let from = self.update_of(&spec.id)?.1.from.as_ref()?;
+        let from = self.current_restart(&spec.id)?.1.from.as_ref()?;
         // The update reverts to a configuration that still runs.
         if config < from.version_info.last_config_change_at {
             return None;
@@ -145,7 +143,7 @@ impl ServicesCore {
     }
 
     /// Records an update's progress, and marks it as failed if it has made none within `deadline`.
-    fn judge_progress(
+    fn check_progress(
         &self,
         now: Timestamp,
         spec: &AppDefinition,
@@ -174,7 +172,7 @@ impl ServicesCore {
         watch.wake_at = maturing.into_iter().min();
         let is_overdue_possible =
             watch.wake_at.is_none() && n_stopping == 0 && stable.len() < spec.instances as usize;
-        if !is_overdue_possible || self.link != MasterConnectionState::Connected {
+        if !is_overdue_possible || self.connection != MasterConnectionState::Connected {
             return;
         }
         if now < watch.progress_at + deadline {
@@ -192,7 +190,7 @@ impl ServicesCore {
 
     /// Restarts all progress deadlines, because time without a master does not count towards them.
     pub(in crate::core) fn restart_deadlines(&mut self, now: Timestamp) {
-        for (app, watch) in &mut self.watches {
+        for (app, watch) in &mut self.rollback_watches {
             watch.progress_at = now;
             self.dirty.insert(app.clone());
         }
@@ -206,7 +204,7 @@ impl ServicesCore {
         task: &InstanceTask,
         update: &Update,
     ) {
-        let Some(watch) = self.watches.get_mut(app) else {
+        let Some(watch) = self.rollback_watches.get_mut(app) else {
             return;
         };
         watch.n_crashes += 1;
@@ -236,7 +234,7 @@ impl ServicesCore {
         previous: &AppDefinition,
         reason: String,
     ) -> Result<(), String> {
-        let Some((deployment, change)) = self.update_of(&spec.id) else {
+        let Some((deployment, change)) = self.current_restart(&spec.id) else {
             return Ok(());
         };
         let instances = change
@@ -257,7 +255,7 @@ impl ServicesCore {
             .chain([restored])
             .map(|app| (app.id.clone(), AppTarget::defined(app)));
         let (targets, deployment_id) = (targets.collect(), deployment.id.clone());
-        let started = self.change(now, targets, true).map_err(|answer| {
+        let started = self.deploy(now, targets, true).map_err(|answer| {
             let body = answer.body.unwrap_or_default();
             let message = body
                 .pointer("/details/0/errors/0")
@@ -285,7 +283,7 @@ impl ServicesCore {
 
     /// The line in `allot why` about an app's rollback.
     pub(in crate::core) fn explain_rollback(&self, app: &AppId) -> Option<String> {
-        if let Some(watch) = self.watches.get(app) {
+        if let Some(watch) = self.rollback_watches.get(app) {
             return Some(match (&watch.failure, &watch.rejection) {
                 (Some(failure), Some(rejection)) => format!(
                     "the update has failed ({failure}), but it cannot be rolled back: {rejection}"

@@ -31,40 +31,44 @@ pub struct RestartActions {
     /// New instances to add.
     pub launch: u32,
     /// Surplus new instances to stop.
-    pub drop: u32,
+    pub stop_surplus: u32,
 }
 
 /// Decides the next moves towards `target` instances of the new configuration.
 ///
 /// No kill of a ready instance takes the app below `minimumHealthCapacity`.
-pub fn moves(strategy: &UpgradeStrategy, target: u32, census: RestartCounts) -> RestartActions {
+pub fn next_actions(
+    strategy: &UpgradeStrategy,
+    target: u32,
+    counts: RestartCounts,
+) -> RestartActions {
     let healthy_min = strategy.healthy_min(target);
     let mut capacity = strategy.capacity_max(target);
-    let ready = census.old_ready + census.new_ready;
+    let ready = counts.old_ready + counts.new_ready;
     // If neither extra capacity nor reduced health is allowed, no progress is possible. As in
     // Marathon, one more instance may then run temporarily.
     if capacity == healthy_min && ready >= healthy_min {
         capacity += 1;
     }
-    let all = census.old_ready + census.old_unready + census.new_all + census.dying;
-    let missing = target.saturating_sub(census.new_all);
-    let launch = missing.min(capacity.saturating_sub(all));
+    let n_total = counts.old_ready + counts.old_unready + counts.new_all + counts.dying;
+    let missing = target.saturating_sub(counts.new_all);
+    let launch = missing.min(capacity.saturating_sub(n_total));
     let spare = ready.saturating_sub(healthy_min);
     let (kill_unready, kill_ready) = if spare > 0 {
-        (census.old_unready, spare.min(census.old_ready))
-    } else if census.new_all >= target && census.new_ready >= target {
-        (census.old_unready, 0)
+        (counts.old_unready, spare.min(counts.old_ready))
+    } else if counts.new_all >= target && counts.new_ready >= target {
+        (counts.old_unready, 0)
     } else {
         // Too few instances are healthy to kill any. Unready old instances are killed only where a
         // new one needs the room, because they may still recover.
-        let room_wanted = missing.saturating_sub(launch).saturating_sub(census.dying);
-        (census.old_unready.min(room_wanted), 0)
+        let room_wanted = missing.saturating_sub(launch).saturating_sub(counts.dying);
+        (counts.old_unready.min(room_wanted), 0)
     };
     RestartActions {
         kill_unready,
         kill_ready,
         launch,
-        drop: census.new_all.saturating_sub(target),
+        stop_surplus: counts.new_all.saturating_sub(target),
     }
 }
 
@@ -97,7 +101,7 @@ mod tests {
         let (mut fewest, mut most) = (c.old_ready, before);
         let mut chances = chances.iter().copied().cycle();
         for _ in 0..20_000 {
-            let m = moves(&strategy, target, c);
+            let m = next_actions(&strategy, target, c);
             c.old_ready -= m.kill_ready;
             c.old_unready -= m.kill_unready;
             c.dying += m.kill_ready + m.kill_unready;
@@ -150,7 +154,7 @@ mod tests {
             old_ready: 3,
             ..RestartCounts::default()
         };
-        let m = moves(&strategy(1.0, 1.0), 3, census);
+        let m = next_actions(&strategy(1.0, 1.0), 3, census);
         assert_eq!((m.launch, m.kill_ready), (3, 0));
     }
 
@@ -160,7 +164,7 @@ mod tests {
             old_ready: 2,
             ..RestartCounts::default()
         };
-        let m = moves(&strategy(1.0, 0.0), 2, census);
+        let m = next_actions(&strategy(1.0, 0.0), 2, census);
         assert_eq!((m.launch, m.kill_ready), (1, 0));
     }
 
@@ -170,7 +174,7 @@ mod tests {
             old_unready: 4,
             ..RestartCounts::default()
         };
-        let m = moves(&strategy(0.5, 0.0), 4, census);
+        let m = next_actions(&strategy(0.5, 0.0), 4, census);
         assert_eq!((m.launch, m.kill_unready), (0, 4));
     }
 }

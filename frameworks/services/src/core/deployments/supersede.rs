@@ -28,44 +28,44 @@ pub(in crate::core) struct Inherited {
 
 impl ServicesCore {
     /// The work that a request inherits. The request names the apps in `named`, and changes those
-    /// in `real`.
-    pub(in crate::core) fn inherited(
+    /// in `effective`.
+    pub(in crate::core) fn inherited_work(
         &self,
         named: &BTreeSet<AppId>,
-        real: &[(AppId, AppTarget)],
+        effective: &[(AppId, AppTarget)],
         layers: &Layers,
         force: bool,
     ) -> Inherited {
-        let changed: BTreeSet<&AppId> = real.iter().map(|(id, _)| id).collect();
+        let changed: BTreeSet<&AppId> = effective.iter().map(|(id, _)| id).collect();
         let is_locked = |app: &AppId| self.deployments.values().any(|d| d.locks(app));
         let mut joined: BTreeSet<&AppId> = named
             .iter()
-            .filter(|app| !changed.contains(app) && self.has_outdated(app))
+            .filter(|app| !changed.contains(app) && self.has_outdated_instances(app))
             .filter(|app| force || !is_locked(app))
             .collect();
-        let own: BTreeSet<&AppId> = changed.union(&joined).copied().collect();
-        let conflicts = self.deployments_on(own.iter().copied());
-        let first_layer = own.iter().filter_map(|app| layers.get(*app)).min();
+        let affected: BTreeSet<&AppId> = changed.union(&joined).copied().collect();
+        let conflicts = self.deployments_on(affected.iter().copied());
+        let first_layer = affected.iter().filter_map(|app| layers.get(*app)).min();
         let follows = |change: &&DeploymentAppChange| {
             let layer = layers.get(&change.app).zip(first_layer);
             named.contains(&change.app) || layer.is_some_and(|(layer, first)| layer > first)
         };
         let mut separate = Vec::new();
         for deployment in conflicts.iter().filter_map(|n| self.deployments.get(n)) {
-            let mut left = deployment.unfinished();
-            left.retain(|change| !own.contains(&change.app));
+            let mut unfinished = deployment.unfinished();
+            unfinished.retain(|change| !affected.contains(&change.app));
             // They join together, because they may depend on each other too.
-            if left.iter().any(follows) {
-                let staying = left.extract_if(.., |change| change.to.is_some());
+            if unfinished.iter().any(follows) {
+                let staying = unfinished.extract_if(.., |change| change.to.is_some());
                 joined.extend(staying.map(|change| &change.app));
             }
-            let left = left.into_iter().map(|change| DeploymentAppChange {
-                meanwhile: self.current(&change.app),
+            let unfinished = unfinished.into_iter().map(|change| DeploymentAppChange {
+                interim_definition: self.current_definition(&change.app),
                 ..change.clone()
             });
-            let left: Vec<DeploymentAppChange> = left.collect();
-            if !left.is_empty() {
-                separate.push((deployment.version, left));
+            let unfinished: Vec<DeploymentAppChange> = unfinished.collect();
+            if !unfinished.is_empty() {
+                separate.push((deployment.version, unfinished));
             }
         }
         let joined = joined.into_iter().filter_map(|app| {
@@ -74,7 +74,7 @@ impl ServicesCore {
                 app: app.clone(),
                 from: Some(Arc::clone(spec)),
                 to: Some(Arc::clone(spec)),
-                meanwhile: self.current(app),
+                interim_definition: self.current_definition(app),
             })
         });
         Inherited {
@@ -85,8 +85,8 @@ impl ServicesCore {
     }
 
     /// Whether an instance runs a definition that differs from its app's. Unlike
-    /// [`ServicesCore::has_stale`], an unfinished restart does not count.
-    fn has_outdated(&self, app: &AppId) -> bool {
+    /// [`ServicesCore::has_stale_instances`], an unfinished restart does not count.
+    fn has_outdated_instances(&self, app: &AppId) -> bool {
         self.apps.get(app).is_some_and(|state| {
             let mut seen = BTreeSet::from([state.spec.version_info.last_config_change_at]);
             self.instances_of(app)

@@ -11,22 +11,22 @@ use crate::core::id::{AppId, AppVersion};
 use crate::core::{ServicesCore, ServicesEffect};
 
 impl ServicesCore {
-    /// Reuses a known digest for `app`, which replaces `present`: that of `present`, of its running
+    /// Reuses a known digest for `app`, which replaces `current`: that of `current`, of its running
     /// instances, or its own if it is a restored version. With `forcePullImage`, only scaling
     /// reuses a digest.
-    pub(in crate::core) fn keep_digest(
+    pub(in crate::core) fn reuse_digest(
         &self,
         app: &mut AppDefinition,
-        present: Option<&AppDefinition>,
+        current: Option<&AppDefinition>,
         restart: bool,
     ) {
-        let scales = !restart && present.is_some_and(|present| app.same_config(present));
+        let scales = !restart && current.is_some_and(|current| app.same_config(current));
         let docker = app.container.as_ref().and_then(|c| c.docker.as_ref());
         if docker.is_some_and(|docker| docker.force_pull_image) && !scales {
             app.image_digest = None;
         } else if docker.is_some() && app.image_digest.is_none() {
             let running = self.instances_of(&app.id).map(|instance| &*instance.app);
-            let mut known = present.into_iter().chain(running);
+            let mut known = current.into_iter().chain(running);
             let same =
                 known.find(|other| other.image_digest.is_some() && other.image() == app.image());
             app.image_digest = same.and_then(|same| same.image_digest.clone());
@@ -35,7 +35,7 @@ impl ServicesCore {
 
     /// Requests the digests for the tags of changed apps.
     pub(in crate::core) fn resolve_tags(&mut self) {
-        for id in std::mem::take(&mut self.untagged) {
+        for id in std::mem::take(&mut self.apps_to_resolve) {
             let Some(state) = self.apps.get_mut(&id) else {
                 continue;
             };

@@ -65,7 +65,7 @@ impl TaskTrafficState {
 
 impl InstanceTask {
     /// Its state in the REST API.
-    pub(in crate::core) fn shown_state(&self) -> TaskState {
+    pub(in crate::core) fn api_state(&self) -> TaskState {
         match self.state {
             TaskState::TaskRunning if self.traffic.is_withdrawn => TaskState::TaskKilling,
             TaskState::TaskRunning if self.traffic.is_hidden => TaskState::TaskStarting,
@@ -91,7 +91,7 @@ impl AppDefinition {
 impl ServicesCore {
     /// The shutdown delay. It is zero without ports, where no external load balancer can have the app.
     pub(in crate::core) fn shutdown_delay(&self, app: &AppDefinition) -> Duration {
-        if app.n_ports() == 0 && app.published().next().is_none() {
+        if app.n_ports() == 0 && app.published_ports().next().is_none() {
             return app.shutdown_delay(Duration::ZERO);
         }
         app.shutdown_delay(self.settings.shutdown_delay)
@@ -105,7 +105,7 @@ impl ServicesCore {
     ) -> TaskTrafficState {
         let has_peers = self.apps.get(&app.id).is_some_and(|state| state.has_ready)
             && !self.shutdown_delay(app).is_zero();
-        let port_wait = PortWait::of(app, ports, has_peers);
+        let port_wait = PortWait::for_instance(app, ports, has_peers);
         let is_reported = port_wait.is_some() || app.needs_readiness_calls();
         TaskTrafficState {
             is_reported,
@@ -156,7 +156,12 @@ impl ServicesCore {
 
     /// Withdraws an instance and kills it after the shutdown delay, or at once if it gets no traffic.
     /// The caller saves the instance.
-    pub(in crate::core) fn retire(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
+    pub(in crate::core) fn withdraw_and_kill(
+        &mut self,
+        now: Timestamp,
+        app: &AppId,
+        id: &InstanceId,
+    ) {
         let instance = self
             .instances
             .get(app)
@@ -168,7 +173,7 @@ impl ServicesCore {
             return;
         }
         let delay = self.shutdown_delay(&instance.app);
-        let serves = task.shown_state() == TaskState::TaskRunning
+        let serves = task.api_state() == TaskState::TaskRunning
             && !task.is_dying()
             && !self.is_suspect(task);
         if !serves || delay.is_zero() {

@@ -17,16 +17,16 @@ impl ServicesCore {
         &self,
     ) -> impl Iterator<Item = (&AppDefinition, &InstanceId, &InstanceVolumeLocation)> {
         let instances = self.instances.values().flat_map(|fleet| fleet.values());
-        let wanted = instances.filter_map(|it| {
+        let wanted = instances.filter_map(|instance| {
             let app = self
                 .apps
-                .get(&it.app.id)
-                .map_or(&it.app, |state| &state.spec);
-            Some((&**app, &it.id, it.volume_location.as_ref()?))
+                .get(&instance.app.id)
+                .map_or(&instance.app, |state| &state.spec);
+            Some((&**app, &instance.id, instance.volume_location.as_ref()?))
         });
         let parked = self.apps.iter().flat_map(|(id, state)| {
             let parked = self.parked.get(id).into_iter().flatten();
-            parked.map(|(id, it)| (&*state.spec, id, &it.home))
+            parked.map(|(id, instance)| (&*state.spec, id, &instance.volume_location))
         });
         wanted.chain(parked)
     }
@@ -88,7 +88,7 @@ impl ServicesCore {
         agent: &str,
     ) -> Option<AgentId> {
         let agent = AgentId::parse(agent).ok()?;
-        let place_of = |agent| {
+        let fields_of_agent = |agent| {
             self.scheduler
                 .plan()
                 .agents
@@ -97,14 +97,15 @@ impl ServicesCore {
         };
         let others = self
             .volume_locations()
-            .filter(|(of, id, _)| of.id == app.id && *id != moved);
-        let places: Vec<ConstraintFields> =
-            others.filter_map(|(.., it)| place_of(&it.agent)).collect();
+            .filter(|(owner, id, _)| owner.id == app.id && *id != moved);
+        let peer_fields: Vec<ConstraintFields> = others
+            .filter_map(|(.., it)| fields_of_agent(&it.agent))
+            .collect();
         let peers = PeerInstances {
-            places: places.iter().collect(),
+            agent_fields: peer_fields.iter().collect(),
             ..PeerInstances::default()
         };
-        place::suits(app, &place_of(&agent)?, &peers).then_some(agent)
+        place::satisfies_constraints(app, &fields_of_agent(&agent)?, &peers).then_some(agent)
     }
 
     fn move_volumes(&mut self, app: &AppId, id: &InstanceId, agent: AgentId) {
@@ -118,11 +119,11 @@ impl ServicesCore {
             self.save_volume_cleanup(id);
         }
         if let Some(parked) = self.parked.get_mut(app).and_then(|all| all.get_mut(id)) {
-            (parked.home.agent, parked.home.exists) = (agent, true);
+            (parked.volume_location.agent, parked.volume_location.exists) = (agent, true);
             self.save_parked(app, id);
         } else if let Some(location) = self
             .instance_mut(app, id)
-            .and_then(|it| it.volume_location.as_mut())
+            .and_then(|instance| instance.volume_location.as_mut())
         {
             (location.agent, location.exists) = (agent, true);
             self.save_instance(app, id);
@@ -137,7 +138,7 @@ impl ServicesCore {
     fn abandon_instance_data(&mut self, app: &AppId, id: &InstanceId) {
         if let Some(parked) = self.parked.get_mut(app).and_then(|all| all.remove(id)) {
             self.save_parked(app, id);
-            self.mark_for_destruction(id, parked.home);
+            self.mark_for_destruction(id, parked.volume_location);
         } else {
             self.abandon_volumes(app, id);
             self.remove_instance(app, id);

@@ -105,7 +105,7 @@ pub enum MarathonCheckResult {
 
 impl MarathonCheckResult {
     /// `None` before the first check, and after one without a result.
-    pub fn of(status: &mesos::CheckStatusInfo) -> Option<Self> {
+    pub fn from_status(status: &mesos::CheckStatusInfo) -> Option<Self> {
         Some(match (status.http, status.tcp, status.command) {
             (Some(http), ..) => Self::Http {
                 status_code: http.status_code?,
@@ -150,7 +150,7 @@ pub(in crate::core) fn quoted(words: &[String]) -> String {
 }
 
 impl MarathonCheckTarget {
-    fn number(&self, ports: &[InstancePort<'_>]) -> Option<u32> {
+    fn port_number(&self, ports: &[InstancePort<'_>]) -> Option<u32> {
         let port = match &self.endpoint {
             Some(name) => ports.iter().find(|port| port.name == Some(name)),
             None => ports.get(self.port_index.unwrap_or(0)),
@@ -169,17 +169,17 @@ impl MarathonCheck {
             ..Default::default()
         };
         match &self.question {
-            MarathonCheckAction::Http(at) => {
+            MarathonCheckAction::Http(target) => {
                 wire.set_type(check_info::Type::Http);
                 wire.http = Some(check_info::Http {
-                    port: at.number(ports)?,
-                    path: at.path.clone(),
+                    port: target.port_number(ports)?,
+                    path: target.path.clone(),
                 });
             }
-            MarathonCheckAction::Tcp(at) => {
+            MarathonCheckAction::Tcp(target) => {
                 wire.set_type(check_info::Type::Tcp);
                 wire.tcp = Some(check_info::Tcp {
-                    port: at.number(ports)?,
+                    port: target.port_number(ports)?,
                 });
             }
             MarathonCheckAction::Exec(exec) => {

@@ -35,25 +35,29 @@ pub struct PortWait {
 impl PortWait {
     /// The wait of a new instance with these host ports, if it has one. `has_peers`: external load
     /// balancers already have other instances to use.
-    pub(in crate::core) fn of(app: &AppDefinition, given: &[u16], has_peers: bool) -> Option<Self> {
+    pub(in crate::core) fn for_instance(
+        app: &AppDefinition,
+        host_ports: &[u16],
+        has_peers: bool,
+    ) -> Option<Self> {
         let is_wanted = || {
             app.waits_for_port()
-                .unwrap_or_else(|| has_peers || app.published().next().is_some())
+                .unwrap_or_else(|| has_peers || app.published_ports().next().is_some())
         };
-        (!app.has_checks() && is_wanted() && !ports::awaited(app, given).is_empty())
+        (!app.has_checks() && is_wanted() && !ports::readiness_ports(app, host_ports).is_empty())
             .then(Self::default)
     }
 }
 
 /// The probe of a running task, if it is due. The ports are probed in rotation.
-pub(super) fn due(
+pub(super) fn due_probe(
     app: &AppDefinition,
     task: &mut InstanceTask,
     now: Timestamp,
 ) -> Option<InstanceProbe> {
     let wait = task.traffic.port_wait.as_mut()?;
     wait.due.take_if(|at| *at <= now)?;
-    let ports = ports::awaited(app, &task.ports);
+    let ports = ports::readiness_ports(app, &task.ports);
     let turn = (wait.attempts as usize).checked_rem(ports.len())?;
     Some(InstanceProbe {
         task: task.id.clone(),

@@ -6,7 +6,7 @@
 //!
 //! - [`check`]: checks that agents run. `probes`: those that this process runs.
 //! - `suspects`: instances on agents that have stopped responding.
-//! - [`listening`]: readiness without checks.
+//! - [`listening_port`]: readiness without checks.
 
 pub mod check;
 pub mod listening;
@@ -88,11 +88,11 @@ impl CheckState {
     pub fn on_agent_result(
         &mut self,
         now: Timestamp,
-        found: Result<(), &str>,
+        result: Result<(), &str>,
         is_new: bool,
     ) -> HealthVerdict {
-        let was = (self.is_known(), self.alive);
-        match found {
+        let previous = (self.is_known(), self.alive);
+        match result {
             Ok(()) => {
                 self.alive = true;
                 self.consecutive_failures = 0;
@@ -108,7 +108,7 @@ impl CheckState {
                 self.last_failure_cause = Some(cause.to_owned());
             }
         }
-        if was == (true, self.alive) {
+        if previous == (true, self.alive) {
             HealthVerdict::Same
         } else {
             HealthVerdict::Changed
@@ -168,12 +168,12 @@ impl CheckState {
             HealthProbeOutcome::Failed(cause) => Some(cause.clone()),
         };
         let Some(cause) = cause else {
-            let was = self.alive;
+            let previous = self.alive;
             self.alive = true;
             self.consecutive_failures = 0;
             self.first_success.get_or_insert(now.as_millis());
             self.last_success = Some(now.as_millis());
-            return if was {
+            return if previous {
                 HealthVerdict::Same
             } else {
                 HealthVerdict::Changed
@@ -188,13 +188,13 @@ impl CheckState {
             self.quick = self.quick.saturating_mul(2);
             return HealthVerdict::Same;
         }
-        let was = self.alive;
+        let previous = self.alive;
         self.alive = false;
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let failures_max = check.max_consecutive_failures;
         if failures_max > 0 && self.consecutive_failures >= failures_max {
             HealthVerdict::Kill
-        } else if was || self.consecutive_failures == 1 {
+        } else if previous || self.consecutive_failures == 1 {
             HealthVerdict::Changed
         } else {
             HealthVerdict::Same

@@ -23,12 +23,12 @@ fn is_due(at: Option<Timestamp>, now: Timestamp) -> bool {
 }
 
 /// The probes of a running task that are due.
-pub(in crate::core) fn due(
+pub(in crate::core) fn due_probes(
     spec: &AppDefinition,
     task: &mut InstanceTask,
     now: Timestamp,
 ) -> Vec<InstanceProbe> {
-    let mut probes = Vec::from_iter(listening::due(spec, task, now));
+    let mut probes = Vec::from_iter(listening::due_probe(spec, task, now));
     let mut targets = Vec::new();
     for (i, state) in task.health.iter_mut().enumerate() {
         let check = spec.health_checks.get(i).filter(|_| is_due(state.due, now));
@@ -38,11 +38,11 @@ pub(in crate::core) fn due(
         state.due = None;
         // After a takeover, the checks that the agent runs also become due here, and must be
         // skipped.
-        let at = ports::probe_target(spec, check, &task.ports);
-        let at = at.filter(|_| !spec.is_agent_check(i));
+        let target = ports::probe_target(spec, check, &task.ports);
+        let target = target.filter(|_| !spec.is_agent_check(i));
         targets.push((
             i,
-            at,
+            target,
             check.path.clone(),
             check.timeout_seconds,
             check.protocol == CheckProtocol::Https,
@@ -57,23 +57,23 @@ pub(in crate::core) fn due(
             continue;
         };
         state.due = None;
-        let at = ports::named(spec, &check.port_name, &task.ports);
+        let target = ports::named_probe_target(spec, &check.port_name, &task.ports);
         let number = spec.health_checks.len() + i;
         targets.push((
             number,
-            at,
+            target,
             Some(check.path.clone()),
             check.timeout_seconds,
             check.protocol == "HTTPS",
         ));
     }
-    for (check, at, path, timeout, tls) in targets {
-        let (address, port) = match at {
+    for (check, target, path, timeout, tls) in targets {
+        let (address, port) = match target {
             None => continue,
             Some(InstanceProbeTarget::Agent(port)) => (task.address.clone(), port),
             Some(InstanceProbeTarget::Instance(port)) => {
-                let own = task.own_addresses.first().map(IpAddr::to_string);
-                (own.unwrap_or_else(|| task.address.clone()), port)
+                let task_address = task.own_addresses.first().map(IpAddr::to_string);
+                (task_address.unwrap_or_else(|| task.address.clone()), port)
             }
         };
         probes.push(InstanceProbe {
@@ -102,14 +102,14 @@ impl ServicesCore {
         let (Some(healthy), Some(instance)) = (update.healthy, self.instance_mut(app, id)) else {
             return;
         };
-        let at = instance.health_check_of(&update.task);
+        let index = instance.health_check_index(&update.task);
         let task = instance.task.as_mut();
-        let Some(check) = at.and_then(|at| task?.health.get_mut(at)) else {
+        let Some(check) = index.and_then(|index| task?.health.get_mut(index)) else {
             return;
         };
         let cause = update.message.as_deref().unwrap_or("reported by the agent");
-        let found = if healthy { Ok(()) } else { Err(cause) };
-        if check.on_agent_result(now, found, update.uuid.is_some()) != HealthVerdict::Same {
+        let result = if healthy { Ok(()) } else { Err(cause) };
+        if check.on_agent_result(now, result, update.uuid.is_some()) != HealthVerdict::Same {
             self.save_instance(app, id);
             self.dirty.insert(app.clone());
             self.publish_health(app, id, healthy);
@@ -120,18 +120,23 @@ impl ServicesCore {
     pub(in crate::core) fn on_checked(
         &mut self,
         task_id: &TaskId,
-        found: Option<MarathonCheckResult>,
+        result: Option<MarathonCheckResult>,
     ) {
-        let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
+        let Some((app, id, _)) = InstanceId::parse_task_id(task_id.as_str()) else {
             return;
         };
         let task = self.instance_mut(&app, &id).and_then(|i| i.task.as_mut());
         let Some(task) = task.filter(|task| task.has_id(task_id)) else {
             return;
         };
-        let part = task.containers.iter_mut().find(|part| part.id == *task_id);
-        let known = part.map_or(&mut task.check_result, |part| &mut part.found);
-        if std::mem::replace(known, found) != found {
+        let container_task = task
+            .containers
+            .iter_mut()
+            .find(|container_task| container_task.id == *task_id);
+        let recorded = container_task.map_or(&mut task.check_result, |container_task| {
+            &mut container_task.found
+        });
+        if std::mem::replace(recorded, result) != result {
             self.save_instance(&app, &id);
         }
     }
@@ -144,7 +149,7 @@ impl ServicesCore {
         check: usize,
         outcome: &HealthProbeOutcome,
     ) {
-        let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
+        let Some((app, id, _)) = InstanceId::parse_task_id(task_id.as_str()) else {
             return;
         };
         let Some(instance) = self.instance_mut(&app, &id) else {

@@ -19,7 +19,7 @@ use crate::core::container::{
     NetworkMode,
 };
 use crate::core::names::ALIAS_PARAMETERS;
-use crate::core::ports::{InstancePort, labels_of};
+use crate::core::ports::{InstancePort, to_wire_labels};
 
 /// The agents' name for a network with only loopback.
 const NO_NETWORK: &str = "none";
@@ -34,7 +34,7 @@ pub fn command(app: &AppDefinition, ports: &[InstancePort<'_>]) -> Command {
     }
     Command::InContainer {
         command: Box::new(program),
-        container: Box::new(describe(app, ports)),
+        container: Box::new(to_container_info(app, ports)),
     }
 }
 
@@ -52,7 +52,10 @@ fn program(app: &AppDefinition) -> Command {
     }
 }
 
-pub(in crate::core) fn describe(app: &AppDefinition, ports: &[InstancePort<'_>]) -> ContainerInfo {
+pub(in crate::core) fn to_container_info(
+    app: &AppDefinition,
+    ports: &[InstancePort<'_>],
+) -> ContainerInfo {
     let bare = AppContainer::empty(AppContainerType::Mesos);
     let container = app.container.as_ref().unwrap_or(&bare);
     let host = AppNetwork::of(NetworkMode::Host, None);
@@ -141,7 +144,9 @@ pub(in crate::core) fn external_volumes(app: &AppDefinition) -> Vec<(String, Str
                 .to_owned(),
             ),
         ];
-        env.extend(variables.map(|(what, value)| (format!("DVDI_VOLUME_{what}{digit}"), value)));
+        env.extend(
+            variables.map(|(suffix, value)| (format!("DVDI_VOLUME_{suffix}{digit}"), value)),
+        );
     }
     env
 }
@@ -210,7 +215,7 @@ fn network_info(network: &AppNetwork, ports: &[InstancePort<'_>]) -> NetworkInfo
     });
     NetworkInfo {
         name: Some(name.unwrap_or(BRIDGE).to_owned()),
-        labels: (!network.labels.is_empty()).then(|| labels_of(&network.labels)),
+        labels: (!network.labels.is_empty()).then(|| to_wire_labels(&network.labels)),
         port_mappings: mappings.collect(),
         ..Default::default()
     }
@@ -293,7 +298,7 @@ pub fn secrets(info: &mut ContainerInfo) -> impl Iterator<Item = &mut Secret> {
 }
 
 /// The approximate size of a container's message to the agent in bytes, including its secrets.
-pub fn len(info: &ContainerInfo) -> usize {
+pub fn encoded_len_with_secrets(info: &ContainerInfo) -> usize {
     let login = info.mesos.iter().filter_map(|m| m.image.as_ref());
     let login = login.filter_map(|image| image.docker.as_ref()?.config.as_ref());
     let files = info.volumes.iter();

@@ -33,7 +33,7 @@ pub(in crate::core) fn unused(
     role: &Role,
     resources: &Resources,
 ) -> Resources {
-    place::accepted(app, resources).filter(|_, lot| {
+    place::accepted_resources(app, resources).filter(|_, lot| {
         let is_open = match lot.reservations() {
             [] => true,
             [only] => only.kind == ReservationKind::Static && only.role == *role,
@@ -51,12 +51,17 @@ pub(in crate::core) fn choose<'a>(
     role: &Role,
     resources: &Resources,
 ) -> Result<Vec<(&'a str, Resources)>, &'a PersistentVolumeSpec> {
-    let mut left = unused(app, role, resources);
+    let mut remaining = unused(app, role, resources);
     let mut wanted: Vec<_> = app.dedicated_volumes().collect();
-    wanted.sort_by_cached_key(|(_, own)| (suitable(own, &left).count(), Reverse(own.size)));
+    wanted.sort_by_cached_key(|(_, persistent)| {
+        (
+            suitable(persistent, &remaining).count(),
+            Reverse(persistent.size),
+        )
+    });
     let mut chosen = Vec::new();
     for (path, volume) in wanted {
-        let smallest = suitable(volume, &left).min_by_key(|(_, size)| *size);
+        let smallest = suitable(volume, &remaining).min_by_key(|(_, size)| *size);
         let (lot, size) = smallest.ok_or(volume)?;
         let size = match volume.kind {
             DiskKind::Mount => size,
@@ -64,7 +69,7 @@ pub(in crate::core) fn choose<'a>(
         };
         let disk =
             Resources::EMPTY.with(ResourceName::DISK, lot.clone(), ResourceValue::Scalar(size));
-        left.subtract(&disk);
+        remaining.subtract(&disk);
         chosen.push((path, disk));
     }
     Ok(chosen)

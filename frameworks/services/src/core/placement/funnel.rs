@@ -24,8 +24,8 @@ pub struct OfferFunnel {
     unused: u64,
     last_used: Option<Timestamp>,
     last_unused: Option<Timestamp>,
-    attempt: BTreeMap<OfferDeclineReason, u64>,
-    last: BTreeMap<AgentId, Option<OfferDeclineReason>>,
+    declined_by_reason: BTreeMap<OfferDeclineReason, u64>,
+    last_by_agent: BTreeMap<AgentId, Option<OfferDeclineReason>>,
 }
 
 impl OfferFunnel {
@@ -56,23 +56,23 @@ impl OfferFunnel {
             Some(reason) => {
                 self.unused += 1;
                 self.last_unused = Some(now);
-                *self.attempt.entry(reason).or_insert(0) += 1;
+                *self.declined_by_reason.entry(reason).or_insert(0) += 1;
             }
             None => self.last_used = Some(now),
         }
-        if self.last.len() < AGENTS_MAX || self.last.contains_key(agent) {
-            self.last.insert(agent.clone(), reason);
+        if self.last_by_agent.len() < AGENTS_MAX || self.last_by_agent.contains_key(agent) {
+            self.last_by_agent.insert(agent.clone(), reason);
         }
     }
 
     /// Forgets an agent that was removed.
     pub fn forget(&mut self, agent: &AgentId) {
-        self.last.remove(agent);
+        self.last_by_agent.remove(agent);
     }
 
     /// The agents whose latest offer was not used, and why.
     pub fn unused(&self) -> impl Iterator<Item = (&AgentId, OfferDeclineReason)> {
-        self.last
+        self.last_by_agent
             .iter()
             .filter_map(|(agent, reason)| Some((agent, (*reason)?)))
     }
@@ -80,15 +80,15 @@ impl OfferFunnel {
     /// The statistics as Marathon's `processedOffersSummary`.
     pub fn summary(&self) -> Value {
         let mut last = BTreeMap::new();
-        for reason in self.last.values().flatten() {
+        for reason in self.last_by_agent.values().flatten() {
             *last.entry(*reason).or_insert(0) += 1;
         }
-        let n_last = u64::try_from(self.last.len()).unwrap_or(u64::MAX);
+        let n_last = u64::try_from(self.last_by_agent.len()).unwrap_or(u64::MAX);
         let mut summary = json!({
             "processedOffersCount": self.processed,
             "unusedOffersCount": self.unused,
             "rejectSummaryLastOffers": steps(n_last, &last),
-            "rejectSummaryLaunchAttempt": steps(self.processed, &self.attempt),
+            "rejectSummaryLaunchAttempt": steps(self.processed, &self.declined_by_reason),
         });
         for (key, at) in [
             ("lastUnusedOfferAt", self.last_unused),
@@ -104,13 +104,14 @@ impl OfferFunnel {
 
 /// The counts for each reason to decline, out of the offers that passed all earlier ones.
 fn steps(processed: u64, declined: &BTreeMap<OfferDeclineReason, u64>) -> Vec<Value> {
-    let mut left = processed;
+    let mut remaining = processed;
     OfferDeclineReason::ALL
         .into_iter()
         .map(|reason| {
-            let here = declined.get(&reason).copied().unwrap_or(0);
-            let step = json!({ "reason": reason.name(), "declined": here, "processed": left });
-            left = left.saturating_sub(here);
+            let n_declined = declined.get(&reason).copied().unwrap_or(0);
+            let step =
+                json!({ "reason": reason.name(), "declined": n_declined, "processed": remaining });
+            remaining = remaining.saturating_sub(n_declined);
             step
         })
         .collect()

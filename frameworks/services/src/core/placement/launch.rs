@@ -17,7 +17,10 @@ use crate::core::task_labels;
 use crate::core::waiting::policy;
 
 /// The id of a task's own custom executor, named as in Marathon.
-pub(in crate::core) fn executor_of(app: &AppDefinition, task: &TaskId) -> Option<ExecutorId> {
+pub(in crate::core) fn custom_executor_id(
+    app: &AppDefinition,
+    task: &TaskId,
+) -> Option<ExecutorId> {
     if app.executor.is_empty() {
         return None;
     }
@@ -40,24 +43,24 @@ impl CandidateOffer<'_> {
         };
         let enforced = if enforces_role { "TRUE" } else { "FALSE" };
         let host_users = authorize::host_users(app, accounts);
-        let finish = |candidate: &mut Self, task: &mut Task, at: usize| {
-            if let Some(Some(account)) = host_users.get(at) {
+        let complete_task = |candidate: &mut Self, task: &mut Task, index: usize| {
+            if let Some(Some(account)) = host_users.get(index) {
                 candidate.offer.extras().task(&task.id).host_user = Some(account.clone());
             }
             let name = "MARATHON_APP_ENFORCE_GROUP_ROLE".to_owned();
             task.env.entry(name).or_insert_with(|| enforced.to_owned());
             // An app's labels must not charge its usage to another user.
             task.labels.remove(allotment_proto::usage::OWNER_LABEL);
-            task_labels::write(app, launched, at, domain, &mut task.labels);
-            task.resources = candidate.take(app, &task.resources);
+            task_labels::set_network_labels(app, launched, index, domain, &mut task.labels);
+            task.resources = candidate.take_resources(app, &task.resources);
             candidate.offer.grow_call(place::secrets_len(task));
         };
-        if let Some((mut executor, mut tasks)) = pod::group(instance, self.offer.extras()) {
-            for (at, task) in tasks.iter_mut().enumerate() {
-                policy(instance, at == 0).write(&mut task.labels);
-                finish(self, task, at);
+        if let Some((mut executor, mut tasks)) = pod::task_group(instance, self.offer.extras()) {
+            for (index, task) in tasks.iter_mut().enumerate() {
+                policy(instance, index == 0).write(&mut task.labels);
+                complete_task(self, task, index);
             }
-            executor.resources = self.take(app, &executor.resources).plus(volumes);
+            executor.resources = self.take_resources(app, &executor.resources).plus(volumes);
             self.offer
                 .operate(Operation::LaunchGroup { executor, tasks });
             return;
@@ -69,7 +72,7 @@ impl CandidateOffer<'_> {
             &launched.host,
             &launched.ports,
         );
-        let ports = ports::of(app, &launched.ports);
+        let ports = ports::instance_ports(app, &launched.ports);
         add_extras(
             self.offer.extras(),
             &task.id,
@@ -77,18 +80,18 @@ impl CandidateOffer<'_> {
             app.check.as_ref(),
             &ports,
         );
-        let executor = executor_of(app, &task.id);
+        let executor = custom_executor_id(app, &task.id);
         let executors = app.executor_resources.filter(|_| executor.is_some());
         let executors = executors.map_or(Resources::EMPTY, |amounts| amounts.resources());
         task.resources.subtract(&executors);
         policy(instance, true).write(&mut task.labels);
-        finish(self, &mut task, 0);
+        complete_task(self, &mut task, 0);
         task.resources.add(volumes);
         if let Some(id) = executor {
             let extras = self.offer.extras().executor(&id);
             extras.user.clone_from(&app.user);
             extras.host_user = host_users.into_iter().next().flatten();
-            move_to_executor(app, &mut task, id, self.take(app, &executors));
+            move_to_executor(app, &mut task, id, self.take_resources(app, &executors));
         }
         // A plain launch would choose again between reserved and unreserved resources.
         if (self.offer.resources.iter()).all(|(_, lot, _)| lot.is_plain() || lot.volume().is_some())
@@ -101,11 +104,11 @@ impl CandidateOffer<'_> {
 
     /// Takes plain amounts from the remaining resources, reserved ones first if the app accepts
     /// them.
-    fn take(&mut self, app: &AppDefinition, requested: &Resources) -> Resources {
-        let mut pool = place::accepted(app, &self.remaining).into_owned();
-        let taken = carve(&mut pool, requested).unwrap_or_else(|| requested.clone());
-        self.remaining.subtract(&taken);
-        taken
+    fn take_resources(&mut self, app: &AppDefinition, requested: &Resources) -> Resources {
+        let mut pool = place::accepted_resources(app, &self.remaining).into_owned();
+        let carved = carve(&mut pool, requested).unwrap_or_else(|| requested.clone());
+        self.remaining.subtract(&carved);
+        carved
     }
 }
 

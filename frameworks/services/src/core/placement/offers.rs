@@ -62,9 +62,10 @@ impl ServicesCore {
             let Some(id) = ids.pop() else {
                 continue;
             };
-            let can_launch_more =
-                launches < LAUNCHES_MAX && len < ROUND_LEN_MAX && self.stored < LAUNCH_STORED_MAX;
-            let Some(more) = can_launch_more
+            let can_launch_more = launches < LAUNCHES_MAX
+                && len < ROUND_LEN_MAX
+                && self.stored_len < LAUNCH_STORED_MAX;
+            let Some(task_len) = can_launch_more
                 .then(|| {
                     let per_agent = counts
                         .entry(app.clone())
@@ -80,7 +81,7 @@ impl ServicesCore {
                 continue;
             };
             launches += 1;
-            len += more;
+            len += task_len;
             turns.push_back((app, ids));
         }
         // A placement may have made other instances eligible (GROUP_BY moves on to the next value).
@@ -96,14 +97,15 @@ impl ServicesCore {
         }
         self.destroy_abandoned_volumes(&mut candidates);
         for candidate in &candidates {
-            let known = LastAgentOffer {
+            let last_offer = LastAgentOffer {
                 fields: candidate.agent_fields.clone(),
                 unused: candidate.remaining.clone(),
                 is_leaving: candidate.offer.is_leaving(),
                 at: now,
                 offer: candidate.offer.id.clone(),
             };
-            self.agents.insert(candidate.offer.agent.clone(), known);
+            self.agents
+                .insert(candidate.offer.agent.clone(), last_offer);
         }
     }
 
@@ -111,7 +113,7 @@ impl ServicesCore {
     fn launchable(&self, now: Timestamp) -> VecDeque<(AppId, Vec<InstanceId>)> {
         self.apps
             .iter()
-            .filter(|(_, state)| state.funnel.since.is_some() && state.resolving_tag.is_none())
+            .filter(|(_, state)| state.offer_stats.since.is_some() && state.resolving_tag.is_none())
             .filter(|(_, state)| state.backoff.until(now).is_none())
             .map(|(app, _)| {
                 let waiting = self.instances_of(app).filter(|i| i.task.is_none());
@@ -142,12 +144,12 @@ impl ServicesCore {
         candidates: &mut [CandidateOffer],
         per_agent: &mut PerAgent,
     ) -> Option<usize> {
-        let spec = self.current(app)?;
+        let spec = self.current_definition(app)?;
         let (mut chosen, mut verdicts, mut waits_for_others) = (None, Vec::new(), false);
         // If offers can be evaluated independently, most need not be evaluated at all.
         if spec.constraints.is_empty() && !spec.is_resident() {
             let (role, peers) = (self.role_of(&spec), PeerInstances::default());
-            chosen = best(&spec, candidates, per_agent, |_, candidate| {
+            chosen = best_offer(&spec, candidates, per_agent, |_, candidate| {
                 self.fits(&spec, &role, candidate, &peers).is_ok()
             });
         }
@@ -157,7 +159,7 @@ impl ServicesCore {
             if spec.is_resident() {
                 self.restrict_to_volume_offer(now, &spec, id, candidates, &mut verdicts);
             }
-            chosen = best(&spec, candidates, per_agent, |i, _| {
+            chosen = best_offer(&spec, candidates, per_agent, |i, _| {
                 verdicts.get(i) == Some(&Ok(()))
             });
         }
@@ -176,7 +178,7 @@ impl ServicesCore {
                         && (candidate.earmark().is_none() || candidate.is_for(&spec))
                     {
                         state
-                            .funnel
+                            .offer_stats
                             .on_offer(now, &candidate.offer.agent, Some(reason));
                     }
                 }
@@ -184,7 +186,9 @@ impl ServicesCore {
             return None;
         };
         if let Some(state) = self.apps.get_mut(app) {
-            state.funnel.on_offer(now, &candidate.offer.agent, None);
+            state
+                .offer_stats
+                .on_offer(now, &candidate.offer.agent, None);
         }
         *per_agent.entry(candidate.offer.agent.clone()).or_insert(0) += 1;
         let before = candidate.offer.call_len();
@@ -198,12 +202,12 @@ impl ServicesCore {
         if spec.constraints.is_empty() {
             return PeerInstances::default();
         }
-        let kept = self.restart_config(spec);
+        let restart_config = self.restart_config(spec);
         let stays = self.instances_of(&spec.id).filter(|i| {
-            i.goal == InstanceGoal::Run && !i.is_inactive() && !self.is_outgoing(i, kept)
+            i.goal == InstanceGoal::Run && !i.is_inactive() && !self.is_outgoing(i, restart_config)
         });
         PeerInstances {
-            places: stays
+            agent_fields: stays
                 .filter_map(|i| Some(&i.task.as_ref()?.agent_fields))
                 .collect(),
             spread: Spread::default(),
@@ -246,9 +250,9 @@ impl ServicesCore {
         let fits = |candidate: &CandidateOffer| self.fits(spec, &role, candidate, &peers);
         let mut verdicts: Vec<Result<(), OfferDeclineReason>> =
             candidates.iter().map(fits).collect();
-        choose_for_all(spec, &peers, candidates, &mut verdicts);
-        let could = candidates.iter().zip(&verdicts).filter(|(_, v)| v.is_ok());
-        let mut competing_agents: Vec<&ConstraintFields> = could
+        restrict_to_highest_capacity(spec, &peers, candidates, &mut verdicts);
+        let fitting = candidates.iter().zip(&verdicts).filter(|(_, v)| v.is_ok());
+        let mut competing_agents: Vec<&ConstraintFields> = fitting
             .map(|(candidate, _)| &candidate.agent_fields)
             .collect();
         if competing_agents.is_empty() || !spec.constraints.iter().any(|c| c.is_spread()) {
@@ -256,18 +260,25 @@ impl ServicesCore {
         }
         // With an earmark, the master has already compared all agents.
         let is_planned = candidates.iter().any(|candidate| candidate.is_for(spec));
-        let early = !is_planned && self.revivals.horizon(now).is_none();
+        let is_too_early = !is_planned && self.revivals.horizon(now).is_none();
         if !is_planned {
             competing_agents.extend(self.candidates_without_offer(now, spec, &peers));
         }
-        peers.spread = Spread::new(&spec.constraints, &peers.places, competing_agents, early);
+        peers.spread = Spread::new(
+            &spec.constraints,
+            &peers.agent_fields,
+            competing_agents,
+            is_too_early,
+        );
         for (candidate, verdict) in candidates.iter().zip(&mut verdicts) {
-            if verdict.is_ok() && !place::suits(spec, &candidate.agent_fields, &peers) {
+            if verdict.is_ok()
+                && !place::satisfies_constraints(spec, &candidate.agent_fields, &peers)
+            {
                 *verdict = Err(OfferDeclineReason::UnfulfilledConstraint);
             }
         }
-        let nowhere = verdicts.iter().all(Result::is_err);
-        (verdicts, nowhere)
+        let is_all_rejected = verdicts.iter().all(Result::is_err);
+        (verdicts, is_all_rejected)
     }
 
     /// The agents without a current offer that could take one more instance, as far as is known.
@@ -277,18 +288,18 @@ impl ServicesCore {
         spec: &AppDefinition,
         peers: &PeerInstances<'_>,
     ) -> impl Iterator<Item = &ConstraintFields> {
-        let early = self.revivals.horizon(now).is_none();
-        let could = self.agents.iter().filter(move |(agent, known)| {
-            let fits = if self.revivals.is_fresh(now, known.at) {
-                place::fits(spec, &known.unused, &known.fields, peers).is_ok()
+        let is_too_early = self.revivals.horizon(now).is_none();
+        let fitting = self.agents.iter().filter(move |(agent, last_offer)| {
+            let fits = if self.revivals.is_fresh(now, last_offer.at) {
+                place::fits(spec, &last_offer.unused, &last_offer.fields, peers).is_ok()
             } else {
-                early && place::suits(spec, &known.fields, peers)
+                is_too_early && place::satisfies_constraints(spec, &last_offer.fields, peers)
             };
-            fits && !self.is_in_remote_region(spec, &known.fields)
-                && !known.is_leaving
+            fits && !self.is_in_remote_region(spec, &last_offer.fields)
+                && !last_offer.is_leaving
                 && self.scheduler.vacating(agent).is_none()
         });
-        could.map(|(_, known)| &known.fields)
+        fitting.map(|(_, last_offer)| &last_offer.fields)
     }
 
     /// Creates the task of an instance, adds its launch to the offer, and persists the instance.
@@ -308,7 +319,7 @@ impl ServicesCore {
         };
         let ports = place::choose_ports(
             spec,
-            &place::accepted(spec, &candidate.remaining).ports(),
+            &place::accepted_resources(spec, &candidate.remaining).ports(),
             &mut self.random,
         );
         let traffic = self.new_traffic(spec, &ports);
@@ -317,7 +328,7 @@ impl ServicesCore {
         let Some(instance) = self.instance_mut(&spec.id, id) else {
             return;
         };
-        let containers = PodContainerTask::all_of(spec, instance, now);
+        let containers = PodContainerTask::for_instance(spec, instance, now);
         let first = containers.first().map(|part| part.id.clone());
         let Some(task_id) = first.or_else(|| instance.id.task(instance.incarnation)) else {
             return;
@@ -331,7 +342,7 @@ impl ServicesCore {
             agent: candidate.offer.agent.clone(),
             host: host.clone(),
             // The URL of a relayed agent has the master's address.
-            address: host_of(&candidate.offer.agent_url)
+            address: url_host(&candidate.offer.agent_url)
                 .filter(|_| {
                     candidate
                         .agent_fields
@@ -339,10 +350,10 @@ impl ServicesCore {
                         .is_none()
                 })
                 .unwrap_or_else(|| host.clone()),
-            agent_fields: constrained_place(spec, &candidate.agent_fields),
+            agent_fields: constrained_fields(spec, &candidate.agent_fields),
             ports,
             own_addresses: Vec::new(),
-            waits_for: None,
+            starting_message: None,
             state: TaskState::TaskStaging,
             staged_at: now,
             started_at: None,
@@ -365,14 +376,14 @@ impl ServicesCore {
         self.agents.remove(agent);
         self.save_maintenance_window(agent);
         for state in self.apps.values_mut() {
-            state.funnel.forget(agent);
+            state.offer_stats.forget(agent);
         }
     }
 }
 
 /// The first fitting offer among those whose agents have the fewest instances of the app. Agents
 /// with GPUs are kept for apps that need them, as long as there are others.
-fn best(
+fn best_offer(
     spec: &AppDefinition,
     candidates: &[CandidateOffer],
     per_agent: &PerAgent,
@@ -411,7 +422,7 @@ fn best(
 ///
 /// Only offers with the value that has the most capacity stay acceptable. With another value, the
 /// remaining instances might wait forever.
-fn choose_for_all(
+fn restrict_to_highest_capacity(
     spec: &AppDefinition,
     peers: &PeerInstances<'_>,
     candidates: &[CandidateOffer],
@@ -419,7 +430,11 @@ fn choose_for_all(
 ) {
     for constraint in spec.constraints.iter().filter(|c| c.is_chosen_by_first()) {
         let field = &constraint.field;
-        if peers.places.iter().any(|place| place.get(field).is_some()) {
+        if peers
+            .agent_fields
+            .iter()
+            .any(|agent_fields| agent_fields.get(field).is_some())
+        {
             continue;
         }
         let mut capacities: BTreeMap<&str, u64> = BTreeMap::new();
@@ -440,14 +455,14 @@ fn choose_for_all(
 }
 
 /// Keeps only the fields that this app's constraints use, plus region and zone.
-fn constrained_place(spec: &AppDefinition, place: &ConstraintFields) -> ConstraintFields {
-    place
+fn constrained_fields(spec: &AppDefinition, agent_fields: &ConstraintFields) -> ConstraintFields {
+    agent_fields
         .only(spec.constraints.iter().map(|c| c.field.as_str()))
-        .and_domain_of(place)
+        .and_domain_of(agent_fields)
 }
 
 /// The host of `http://host:port`.
-fn host_of(url: &str) -> Option<String> {
+fn url_host(url: &str) -> Option<String> {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let rest = rest.split('/').next()?;
     let (host, _) = rest.rsplit_once(':')?;
@@ -461,8 +476,11 @@ mod tests {
 
     #[test]
     fn the_host_is_read_from_an_agents_url() {
-        assert_eq!(host_of("http://10.0.0.7:5051").as_deref(), Some("10.0.0.7"));
-        assert_eq!(host_of("http://[::1]:5051").as_deref(), Some("::1"));
-        assert_eq!(host_of(""), None);
+        assert_eq!(
+            url_host("http://10.0.0.7:5051").as_deref(),
+            Some("10.0.0.7")
+        );
+        assert_eq!(url_host("http://[::1]:5051").as_deref(), Some("::1"));
+        assert_eq!(url_host(""), None);
     }
 }

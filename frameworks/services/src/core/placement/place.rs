@@ -103,34 +103,39 @@ impl<'a> CandidateOffer<'a> {
 }
 
 /// The part of these resources that an app's `acceptedResourceRoles` allow.
-pub fn accepted<'a>(app: &AppDefinition, all: &'a Resources) -> Cow<'a, Resources> {
+pub fn accepted_resources<'a>(app: &AppDefinition, offered: &'a Resources) -> Cow<'a, Resources> {
     let Some(roles) = &app.accepted_resource_roles else {
-        return Cow::Borrowed(all);
+        return Cow::Borrowed(offered);
     };
     // The only role other than `*` is the app's own, because resources of other roles are not
     // offered to it.
-    Cow::Owned(all.filter(|_, lot| {
+    Cow::Owned(offered.filter(|_, lot| {
         roles
             .iter()
             .any(|role| (role == "*") == lot.reserved_for().is_none())
     }))
 }
 
-/// Whether one more instance of `app` fits into the resources `left` of an agent with these fields.
+/// Whether one more instance of `app` fits into the resources `remaining` of an agent with these
+/// fields.
 ///
 /// # Errors
 /// The first [`OfferDeclineReason`] against it.
 pub fn fits(
     app: &AppDefinition,
-    left: &Resources,
-    place: &ConstraintFields,
+    remaining: &Resources,
+    agent_fields: &ConstraintFields,
     peers: &PeerInstances<'_>,
 ) -> Result<(), OfferDeclineReason> {
-    let (is_used_up, left, requested) = (left.is_empty(), accepted(app, left), app.amounts());
-    if left.is_empty() && !is_used_up {
+    let (is_used_up, remaining, requested) = (
+        remaining.is_empty(),
+        accepted_resources(app, remaining),
+        app.amounts(),
+    );
+    if remaining.is_empty() && !is_used_up {
         return Err(OfferDeclineReason::UnfulfilledRole);
     }
-    if !suits(app, place, peers) {
+    if !satisfies_constraints(app, agent_fields, peers) {
         return Err(OfferDeclineReason::UnfulfilledConstraint);
     }
     for (name, requested, reason) in [
@@ -155,11 +160,11 @@ pub fn fits(
             OfferDeclineReason::InsufficientGpus,
         ),
     ] {
-        if left.scalar(&name) < requested {
+        if remaining.scalar(&name) < requested {
             return Err(reason);
         }
     }
-    if ports_fit(app, &left.ports()) {
+    if ports_fit(app, &remaining.ports()) {
         Ok(())
     } else {
         Err(OfferDeclineReason::InsufficientPorts)
@@ -167,21 +172,27 @@ pub fn fits(
 }
 
 /// Whether all constraints allow one more instance on this agent.
-pub fn suits(app: &AppDefinition, place: &ConstraintFields, peers: &PeerInstances<'_>) -> bool {
+pub fn satisfies_constraints(
+    app: &AppDefinition,
+    agent_fields: &ConstraintFields,
+    peers: &PeerInstances<'_>,
+) -> bool {
     let mut constraints = app.constraints.iter();
-    constraints.all(|c| c.evaluate(place, peers).is_ok())
-        && !is_cut_off(app, place)
-        && accepts_user(app, place)
-        && (place.get(EPHEMERAL).is_none() || !avoids_ephemeral(app))
+    constraints.all(|c| c.evaluate(agent_fields, peers).is_ok())
+        && !blocks_inbound_connections(app, agent_fields)
+        && accepts_user(app, agent_fields)
+        && (agent_fields.get(EPHEMERAL).is_none() || !avoids_ephemeral(app))
 }
 
 /// Whether a single-user agent accepts the app's user. If the host user depends on the framework's
 /// settings, the agent decides.
-pub(in crate::core) fn accepts_user(app: &AppDefinition, place: &ConstraintFields) -> bool {
-    place.get(single_user::ATTRIBUTE).is_none_or(|only| {
-        let mut users = app.host_user.iter().chain(&app.user).peekable();
-        users.peek().is_none() || users.any(|user| single_user::accepts(only, user))
-    })
+pub(in crate::core) fn accepts_user(app: &AppDefinition, agent_fields: &ConstraintFields) -> bool {
+    agent_fields
+        .get(single_user::ATTRIBUTE)
+        .is_none_or(|agent_user| {
+            let mut users = app.host_user.iter().chain(&app.user).peekable();
+            users.peek().is_none() || users.any(|user| single_user::accepts(agent_user, user))
+        })
 }
 
 /// Whether the app has volumes that an ephemeral agent would delete, and no constraint accepts that.
@@ -191,33 +202,33 @@ pub fn avoids_ephemeral(app: &AppDefinition) -> bool {
 
 /// Whether the agent accepts no connections, the app needs them, and no constraint allows that.
 /// On a permanent agent, a firewall may close only the agent's own port.
-pub fn is_cut_off(app: &AppDefinition, place: &ConstraintFields) -> bool {
+pub fn blocks_inbound_connections(app: &AppDefinition, agent_fields: &ConstraintFields) -> bool {
     let is_probed_by_framework = |check: &HealthCheck| !check.protocol.is_run_by_agent();
-    place.get(RELAY).is_some()
-        && place.get(EPHEMERAL).is_some()
+    agent_fields.get(RELAY).is_some()
+        && agent_fields.get(EPHEMERAL).is_some()
         && (app.n_ports() > 0 || app.health_checks.iter().any(is_probed_by_framework))
         && app.constraints.iter().all(|c| c.field != RELAY)
 }
 
-/// The ports in `left` that a socket can bind. Agents may declare any numbers.
-pub fn usable_ports(left: &Ranges) -> Ranges {
-    let impossible = left.difference(&Ranges::new([(1, u64::from(u16::MAX))]));
-    left.difference(&impossible)
+/// The ports in `remaining` that a socket can bind. Agents may declare any numbers.
+pub fn usable_ports(remaining: &Ranges) -> Ranges {
+    let impossible = remaining.difference(&Ranges::new([(1, u64::from(u16::MAX))]));
+    remaining.difference(&impossible)
 }
 
-fn ports_fit(app: &AppDefinition, left: &Ranges) -> bool {
-    let left = &usable_ports(left);
-    left.contains(&ports::required(app)) && left.count() >= ports::count(app)
+fn ports_fit(app: &AppDefinition, remaining: &Ranges) -> bool {
+    let remaining = &usable_ports(remaining);
+    remaining.contains(&ports::required(app)) && remaining.count() >= ports::count(app)
 }
 
-/// How many instances of `app` fit into `left` at once, ignoring constraints.
-pub fn capacity(app: &AppDefinition, left: &Resources) -> u64 {
-    let (scalars, left) = (app.scalars(), accepted(app, left));
+/// How many instances of `app` fit into `remaining` at once, ignoring constraints.
+pub fn capacity(app: &AppDefinition, remaining: &Resources) -> u64 {
+    let (scalars, remaining) = (app.scalars(), accepted_resources(app, remaining));
     let fit = scalars.scalars().filter_map(|(name, requested)| {
-        let held = left.scalar(name).thousandths();
-        held.checked_div(requested.thousandths())
+        let available = remaining.scalar(name).thousandths();
+        available.checked_div(requested.thousandths())
     });
-    let n_ports = usable_ports(&left.ports()).count();
+    let n_ports = usable_ports(&remaining.ports()).count();
     // A required port allows only one instance.
     let required = (!ports::required(app).is_empty()).then_some(1);
     let all = fit
@@ -228,11 +239,11 @@ pub fn capacity(app: &AppDefinition, left: &Resources) -> u64 {
 
 /// Chooses host ports in the order of the definitions. The starting point is random, so that a port
 /// that was just released is not reused immediately.
-pub fn choose_ports(app: &AppDefinition, left: &Ranges, random: &mut Random) -> Vec<u16> {
-    let free = usable_ports(left).difference(&ports::required(app));
+pub fn choose_ports(app: &AppDefinition, remaining: &Ranges, random: &mut Random) -> Vec<u16> {
+    let free = usable_ports(remaining).difference(&ports::required(app));
     let start = usize::try_from(random.below(free.count())).unwrap_or(0);
     let mut drawn = free.numbers().skip(start).chain(free.numbers().take(start));
-    ports::wanted(app)
+    ports::requested(app)
         .filter_map(|port| match port {
             0 => drawn.next().and_then(|port| u16::try_from(port).ok()),
             fixed => Some(fixed),
@@ -255,9 +266,9 @@ pub fn task(
     instance: &InstanceId,
     id: TaskId,
     host: &str,
-    given: &[u16],
+    host_ports: &[u16],
 ) -> api::Task {
-    let ports = ports::of(app, given);
+    let ports = ports::instance_ports(app, host_ports);
     let uris = app.fetch.iter().map(|file| api::Uri {
         value: file.uri.clone(),
         executable: file.executable,
@@ -286,7 +297,7 @@ pub fn task(
             .and_then(|i| agent_health_check(app.health_checks.get(i)?, &ports)),
         ..api::Task::new(
             id,
-            resources(app, given),
+            resources(app, host_ports),
             container_info::command(app, &ports),
         )
     }
@@ -299,7 +310,9 @@ pub fn secrets_len(task: &api::Task) -> usize {
         .values()
         .filter_map(|value| secret::placeholder_source(value));
     let in_container = match &task.command {
-        Command::InContainer { container, .. } => container_info::len(container),
+        Command::InContainer { container, .. } => {
+            container_info::encoded_len_with_secrets(container)
+        }
         _ => 0,
     };
     secrets.count() * secret::LEN_MAX + in_container
@@ -420,7 +433,7 @@ pub fn env(
         if key.len() >= LABEL_LEN_MAX || value.len() >= LABEL_LEN_MAX {
             continue;
         }
-        let name = variable(key);
+        let name = variable_name(key);
         set(format!("MARATHON_APP_LABEL_{name}"), value.clone());
         names.push(name);
     }
@@ -439,7 +452,7 @@ pub fn env(
 
 /// Converts a key to a shell variable name: upper case, with each run of characters other than
 /// letters, digits and `_` replaced by one `_`.
-pub(in crate::core) fn variable(key: &str) -> String {
+pub(in crate::core) fn variable_name(key: &str) -> String {
     let mut name = String::with_capacity(key.len());
     let mut in_run = false;
     for c in key.chars() {
@@ -470,7 +483,7 @@ mod tests {
                 "portDefinitions":[{"port":10080,"name":"http"},{"port":0,"name":"admin-api"}]}"#);
         app.port_definitions[1].port = 10_001;
         let id = TaskId::parse("shop_web.instance-u._app.1").unwrap();
-        let ports = ports::of(&app, &[31_005, 31_006]);
+        let ports = ports::instance_ports(&app, &[31_005, 31_006]);
         let env = env(&app, &id, "h1", &ports);
         let lines: Vec<String> = env.iter().map(|(k, v)| format!("{k}={v}")).collect();
         insta::assert_snapshot!(lines.join("\n"), @r"
@@ -502,8 +515,8 @@ mod tests {
         let app = app(r#"{"id":"/a","cmd":"serve","requirePorts":true,"ports":[80,0]}"#);
         let peers = PeerInstances::default();
         let fit = |text: &str| {
-            let left: Resources = format!("cpus:4; mem:512; {text}").parse().unwrap();
-            fits(&app, &left, &ConstraintFields::default(), &peers)
+            let remaining: Resources = format!("cpus:4; mem:512; {text}").parse().unwrap();
+            fits(&app, &remaining, &ConstraintFields::default(), &peers)
         };
         assert_eq!(fit("ports:[80-80, 90-90]"), Ok(()));
         assert_eq!(
@@ -522,11 +535,11 @@ mod tests {
     fn unbindable_ports_are_ignored() {
         let app = app(r#"{"id":"/a","cmd":"serve","ports":[0,0]}"#);
         let fit = |range: (u64, u64)| {
-            let left: Resources = "cpus:4; mem:512".parse().unwrap();
-            let left = left.with_ranges(ResourceName::PORTS, Ranges::new([range]));
+            let remaining: Resources = "cpus:4; mem:512".parse().unwrap();
+            let remaining = remaining.with_ranges(ResourceName::PORTS, Ranges::new([range]));
             fits(
                 &app,
-                &left,
+                &remaining,
                 &ConstraintFields::default(),
                 &PeerInstances::default(),
             )

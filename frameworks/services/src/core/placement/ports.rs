@@ -9,7 +9,7 @@ use allotment_proto::network::SERVICE_PORT;
 use allotment_types::Ranges;
 
 use crate::core::app::{AppDefinition, HealthCheck};
-use crate::core::place::variable;
+use crate::core::place::variable_name;
 
 /// One port of a launched instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct InstancePort<'a> {
 const UNNAMED_FIRST: u16 = 10_000;
 
 /// The host ports that an instance requests, in the order of its definition, with 0 for any.
-pub fn wanted(app: &AppDefinition) -> impl Iterator<Item = u16> {
+pub fn requested(app: &AppDefinition) -> impl Iterator<Item = u16> {
     let definitions = app.port_definitions.iter();
     let definitions = definitions.map(|d| if app.require_ports { d.port } else { 0 });
     definitions.chain(app.port_mappings().iter().filter_map(|m| m.host_port))
@@ -38,24 +38,24 @@ pub fn wanted(app: &AppDefinition) -> impl Iterator<Item = u16> {
 
 /// The host ports that must have specific numbers.
 pub fn required(app: &AppDefinition) -> Ranges {
-    let fixed = wanted(app).filter(|port| *port != 0);
+    let fixed = requested(app).filter(|port| *port != 0);
     Ranges::new(fixed.map(|port| (u64::from(port), u64::from(port))))
 }
 
 /// How many host ports an instance takes. A port that serves TCP and UDP through two mappings
 /// counts once.
 pub fn count(app: &AppDefinition) -> u64 {
-    let any = wanted(app).filter(|port| *port == 0).count();
+    let any = requested(app).filter(|port| *port == 0).count();
     required(app).count() + u64::try_from(any).unwrap_or(u64::MAX)
 }
 
-/// The ports of an instance that got the host ports `given`, in the order in which they are
-/// [`wanted`].
-pub fn of<'a>(app: &'a AppDefinition, given: &[u16]) -> Vec<InstancePort<'a>> {
-    let mut given = given.iter().copied();
+/// The ports of an instance that got the host ports `host_ports`, in the order in which they are
+/// [`requested`].
+pub fn instance_ports<'a>(app: &'a AppDefinition, host_ports: &[u16]) -> Vec<InstancePort<'a>> {
+    let mut host_ports = host_ports.iter().copied();
     let mut ports = Vec::with_capacity(app.n_ports());
     for definition in &app.port_definitions {
-        if let Some(host) = given.next() {
+        if let Some(host) = host_ports.next() {
             ports.push(InstancePort {
                 host: Some(host),
                 inside: host,
@@ -70,7 +70,7 @@ pub fn of<'a>(app: &'a AppDefinition, given: &[u16]) -> Vec<InstancePort<'a>> {
     let named: BTreeSet<u16> = mappings.iter().map(|m| m.container_port).collect();
     let mut unnamed = (UNNAMED_FIRST..).filter(|port| !named.contains(port));
     for mapping in mappings {
-        let host = mapping.host_port.and_then(|_| given.next());
+        let host = mapping.host_port.and_then(|_| host_ports.next());
         let named = Some(mapping.container_port).filter(|port| *port != 0);
         let Some(inside) = named.or(host).or_else(|| unnamed.next()) else {
             continue;
@@ -100,8 +100,8 @@ impl<'a> InstancePort<'a> {
 }
 
 /// Where an instance listens for the `target` of a published port.
-pub fn listening(app: &AppDefinition, given: &[u16], target: u16) -> u16 {
-    let mut definitions = app.port_definitions.iter().zip(given);
+pub fn listening_port(app: &AppDefinition, host_ports: &[u16], target: u16) -> u16 {
+    let mut definitions = app.port_definitions.iter().zip(host_ports);
     definitions
         .find(|(definition, _)| definition.port == target)
         .map_or(target, |(_, host)| *host)
@@ -109,7 +109,7 @@ pub fn listening(app: &AppDefinition, given: &[u16], target: u16) -> u16 {
 
 /// The host ports at which a probe can detect that an instance listens: those of its published TCP
 /// ports, or else of all that it declares. An app's default port does not count as declared.
-pub fn awaited(app: &AppDefinition, given: &[u16]) -> Vec<u16> {
+pub fn readiness_ports(app: &AppDefinition, host_ports: &[u16]) -> Vec<u16> {
     let docker = app.container.iter().filter_map(|c| c.docker.as_ref());
     let mut options = RunOptions::default();
     for parameter in docker
@@ -127,7 +127,7 @@ pub fn awaited(app: &AppDefinition, given: &[u16]) -> Vec<u16> {
             .any(|publish| publish.applies_to((port.reachable_port(), port.inside), false))
     };
     let targets: BTreeSet<u16> = app
-        .published()
+        .published_ports()
         .filter(|port| port.protocol == "tcp")
         .map(|port| port.target)
         .collect();
@@ -136,7 +136,7 @@ pub fn awaited(app: &AppDefinition, given: &[u16]) -> Vec<u16> {
             || (app.has_own_network() && port.declared != 0)
             || app.waits_for_port() == Some(true)
     };
-    let mut ports = of(app, given);
+    let mut ports = instance_ports(app, host_ports);
     ports.retain(|port| port.protocol.contains("tcp") && !is_restricted(port));
     ports.retain(|port| {
         if targets.is_empty() {
@@ -164,7 +164,7 @@ pub fn env(ports: &[InstancePort<'_>]) -> BTreeMap<String, String> {
         if let Some(name) = port.name {
             // Marathon keeps dashes, which shells cannot read, so the sanitized name is set too.
             set(format!("PORT_{}", name.to_ascii_uppercase()), reached);
-            set(format!("PORT_{}", variable(name)), reached);
+            set(format!("PORT_{}", variable_name(name)), reached);
         }
     }
     // The program already knows the container ports that the definition specifies.
@@ -209,7 +209,7 @@ pub fn discovery(
                 name: port.name.map(str::to_owned),
                 protocol: Some(protocol.to_owned()),
                 visibility: None,
-                labels: (!labels.is_empty()).then(|| labels_of(&labels)),
+                labels: (!labels.is_empty()).then(|| to_wire_labels(&labels)),
             });
         }
     }
@@ -222,7 +222,7 @@ pub fn discovery(
 }
 
 /// Labels on the wire.
-pub fn labels_of(labels: &BTreeMap<String, String>) -> mesos::Labels {
+pub fn to_wire_labels(labels: &BTreeMap<String, String>) -> mesos::Labels {
     let labels = labels.iter().map(|(key, value)| mesos::Label {
         key: key.clone(),
         value: Some(value.clone()),
@@ -246,7 +246,7 @@ pub enum InstanceProbeTarget {
 pub fn probe_target(
     app: &AppDefinition,
     check: &HealthCheck,
-    given: &[u16],
+    host_ports: &[u16],
 ) -> Option<InstanceProbeTarget> {
     if let Some(port) = check.port {
         return Some(if app.has_own_address() {
@@ -255,7 +255,7 @@ pub fn probe_target(
             InstanceProbeTarget::Agent(port)
         });
     }
-    let ports = of(app, given);
+    let ports = instance_ports(app, host_ports);
     let port = ports.get(check.port_index.unwrap_or(0))?;
     Some(port.host.map_or(
         InstanceProbeTarget::Instance(port.inside),
@@ -264,8 +264,12 @@ pub fn probe_target(
 }
 
 /// The probe target for the port with this name.
-pub fn named(app: &AppDefinition, name: &str, given: &[u16]) -> Option<InstanceProbeTarget> {
-    let ports = of(app, given);
+pub fn named_probe_target(
+    app: &AppDefinition,
+    name: &str,
+    host_ports: &[u16],
+) -> Option<InstanceProbeTarget> {
+    let ports = instance_ports(app, host_ports);
     let port = ports.iter().find(|port| port.name == Some(name))?;
     Some(port.host.map_or(
         InstanceProbeTarget::Instance(port.inside),
@@ -280,7 +284,7 @@ mod tests {
 
     fn env_of(json: &str, given: &[u16]) -> String {
         let app = app(json);
-        let env = env(&of(&app, given));
+        let env = env(&instance_ports(&app, given));
         let lines: Vec<String> = env.iter().map(|(k, v)| format!("{k}={v}")).collect();
         lines.join(" ")
     }
@@ -317,7 +321,7 @@ mod tests {
             {"containerPort":80,"hostPort":0}]},"networks":[{"mode":"container/bridge"}]}"#,
         );
         assert_eq!(count(&app), 2);
-        let ports = of(&app, &[53, 53, 31_000]);
+        let ports = instance_ports(&app, &[53, 53, 31_000]);
         let reached: Vec<u16> = ports.iter().map(InstancePort::reachable_port).collect();
         assert_eq!(reached, [53, 53, 31_000]);
     }

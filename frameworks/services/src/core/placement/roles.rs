@@ -39,20 +39,20 @@ impl ServicesCore {
 
     /// Gives an app the enforced role, or rejects the role that it names. An app that existed
     /// before the role was enforced may keep its role.
-    pub(in crate::core) fn settle_role(
+    pub(in crate::core) fn resolve_role(
         &self,
         app: &mut AppDefinition,
-        present: Option<&AppDefinition>,
+        current: Option<&AppDefinition>,
         is_enforced: bool,
     ) -> Result<(), ServicesResponse> {
         if let Some(group) = app.id.top_group().filter(|_| is_enforced) {
             let name = group.trim_start_matches('/');
             if app.role.is_none() {
                 app.role =
-                    present.map_or_else(|| Some(name.to_owned()), |present| present.role.clone());
+                    current.map_or_else(|| Some(name.to_owned()), |current| current.role.clone());
             }
             let role = self.role_of(app);
-            if role.as_str() != name && present.is_none_or(|present| self.role_of(present) != role)
+            if role.as_str() != name && current.is_none_or(|current| self.role_of(current) != role)
             {
                 return Err(ServicesResponse::invalid(
                     "/role",
@@ -61,7 +61,7 @@ impl ServicesCore {
             }
         }
         let role = self.role_of(app);
-        if let Some(before) = present
+        if let Some(before) = current
             .filter(|app| app.is_resident())
             .map(|app| self.role_of(app))
             && before != role
@@ -89,13 +89,13 @@ impl ServicesCore {
     pub(in crate::core) fn is_in_remote_region(
         &self,
         app: &AppDefinition,
-        place: &ConstraintFields,
+        agent_fields: &ConstraintFields,
     ) -> bool {
         let differs = self
             .region
             .as_deref()
-            .zip(place.get("@region"))
-            .is_some_and(|(home, agent_region)| home != agent_region);
+            .zip(agent_fields.get("@region"))
+            .is_some_and(|(home_region, agent_region)| home_region != agent_region);
         differs && !app.constraints.iter().any(|c| c.field == "@region")
     }
 }

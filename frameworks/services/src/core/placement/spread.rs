@@ -55,13 +55,15 @@ impl Spread {
         let mut levels = BTreeMap::new();
         for constraint in constraints.iter().filter(|c| c.is_spread()) {
             let field = constraint.field.as_str();
-            let groups = groups(placed, field);
-            let here = |place: &'a ConstraintFields| {
-                let value = place.get(field)?;
+            let groups = counts_by_value(placed, field);
+            let value_and_count = |agent_fields: &'a ConstraintFields| {
+                let value = agent_fields.get(field)?;
                 Some((value, groups.get(value).copied().unwrap_or(0)))
             };
-            let mut values: BTreeMap<&str, u32> =
-                candidates.iter().filter_map(|p| here(p)).collect();
+            let mut values: BTreeMap<&str, u32> = candidates
+                .iter()
+                .filter_map(|p| value_and_count(p))
+                .collect();
             let wanted = constraint.number().filter(|n| *n > 0);
             let n_used = values.values().filter(|n| **n > 0).count();
             let closed = wanted.filter(|n| n_used >= as_usize(*n));
@@ -75,7 +77,9 @@ impl Spread {
                 Some((value, n)) if !awaits_unknown_values => (*n, Some((*value).to_owned())),
                 _ => (0, None),
             };
-            candidates.retain(|place| here(place).is_some_and(|(_, n)| n <= n_on_emptiest));
+            candidates.retain(|agent_fields| {
+                value_and_count(agent_fields).is_some_and(|(_, n)| n <= n_on_emptiest)
+            });
             levels.insert(
                 field.to_owned(),
                 SpreadLevel {
@@ -88,7 +92,7 @@ impl Spread {
         Self(levels)
     }
 
-    /// Evaluates one more instance on `value` of `field`, which already has `here` instances.
+    /// Evaluates one more instance on `value` of `field`, which already has `n_on_value` instances.
     ///
     /// # Errors
     /// The reason why the value is rejected.
@@ -96,7 +100,7 @@ impl Spread {
         &'a self,
         field: &'a str,
         value: &'a str,
-        here: u32,
+        n_on_value: u32,
     ) -> Result<(), ConstraintViolation<'a>> {
         let Some(SpreadLevel {
             n_on_emptiest,
@@ -107,28 +111,28 @@ impl Spread {
             return Ok(());
         };
         if let Some(wanted) = closed
-            && here == 0
+            && n_on_value == 0
         {
             return Err(ConstraintViolation::SpreadComplete {
                 field,
                 wanted: *wanted,
             });
         }
-        if here <= *n_on_emptiest {
+        if n_on_value <= *n_on_emptiest {
             return Ok(());
         }
         Err(match emptiest {
             Some(other) => ConstraintViolation::EmptierValue {
                 field,
                 value,
-                n_instances: here,
+                n_instances: n_on_value,
                 other,
                 n_on_other: *n_on_emptiest,
             },
             None => ConstraintViolation::ExpectedValues {
                 field,
                 value,
-                n_instances: here,
+                n_instances: n_on_value,
             },
         })
     }
@@ -139,9 +143,12 @@ fn as_usize(n: u32) -> usize {
 }
 
 /// How many of `placed` each value of `field` has.
-pub fn groups<'a>(placed: &[&'a ConstraintFields], field: &str) -> BTreeMap<&'a str, u32> {
+pub fn counts_by_value<'a>(placed: &[&'a ConstraintFields], field: &str) -> BTreeMap<&'a str, u32> {
     let mut groups = BTreeMap::new();
-    for value in placed.iter().filter_map(|place| place.get(field)) {
+    for value in placed
+        .iter()
+        .filter_map(|agent_fields| agent_fields.get(field))
+    {
         *groups.entry(value).or_insert(0) += 1;
     }
     groups
@@ -166,21 +173,23 @@ pub fn surplus(
         .collect();
     // Rank each instance within its value, starting with the one to keep longest. Higher ranks are
     // stopped first, which takes from the fullest values until all are level.
-    let mut before: BTreeMap<(&str, &str), u32> = BTreeMap::new();
+    let mut counts: BTreeMap<(&str, &str), u32> = BTreeMap::new();
     let mut keyed = Vec::with_capacity(instances.len());
-    for (kept, instance) in instances.into_iter().enumerate() {
-        let place = instance.task.as_ref().map(|task| &task.agent_fields);
+    for (position, instance) in instances.into_iter().enumerate() {
+        let agent_fields = instance.task.as_ref().map(|task| &task.agent_fields);
         let mut ranks = Vec::with_capacity(fields.len());
         for field in &fields {
-            let value = place.and_then(|place| place.get(field)).unwrap_or_default();
-            let rank = before.entry((field, value)).or_insert(0);
+            let value = agent_fields
+                .and_then(|agent_fields| agent_fields.get(field))
+                .unwrap_or_default();
+            let rank = counts.entry((field, value)).or_insert(0);
             ranks.push(Reverse(*rank));
             *rank += 1;
         }
         keyed.push((
             instance.is_launched_and_reachable(),
             ranks,
-            Reverse(kept),
+            Reverse(position),
             instance,
         ));
     }
@@ -267,7 +276,10 @@ mod tests {
         let fits = |at: &ConstraintFields| {
             constraints.iter().all(|c| {
                 let value = at.get(&c.field).unwrap();
-                let here = groups(&placed, &c.field).get(value).copied().unwrap_or(0);
+                let here = counts_by_value(&placed, &c.field)
+                    .get(value)
+                    .copied()
+                    .unwrap_or(0);
                 spread.evaluate(&c.field, value, here).is_ok()
             })
         };

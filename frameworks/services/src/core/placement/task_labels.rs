@@ -23,11 +23,11 @@ pub(in crate::core) const RESERVED: [&str; 6] =
 /// - `READINESS`: it is not ready until this framework reports so.
 /// - `DRAIN`: a drain kills it at once if it cannot move, unless the app sets this label.
 ///
-/// In a pod, `at` is the container's index. `domain` is the framework's DNS domain.
-pub(in crate::core) fn write(
+/// In a pod, `container_index` is the container's index. `domain` is the framework's DNS domain.
+pub(in crate::core) fn set_network_labels(
     app: &AppDefinition,
     launched: &InstanceTask,
-    at: usize,
+    container_index: usize,
     domain: &str,
     labels: &mut BTreeMap<String, String>,
 ) {
@@ -42,12 +42,12 @@ pub(in crate::core) fn write(
         return;
     };
     let mut search = vec![
-        names::of_path(app.id.group().as_str(), domain),
+        names::name_of_path(app.id.group().as_str(), domain),
         domain.to_owned(),
     ];
     search.dedup();
     // Each labelled task is a backend of its own.
-    let container = app.containers().get(at);
+    let container = app.containers().get(container_index);
     let serves =
         app.n_ports() == 0 || container.is_none_or(|container| !container.endpoints.is_empty());
     let is_target = |endpoint: &PodEndpoint, port: &AppPublishedPort| {
@@ -59,7 +59,7 @@ pub(in crate::core) fn write(
         number == Some(port.target)
     };
     let published: Vec<String> = app
-        .published()
+        .published_ports()
         .filter(|port| {
             container.is_none_or(|container| {
                 container
@@ -70,20 +70,23 @@ pub(in crate::core) fn write(
         })
         .map(|port| {
             AppPublishedPort {
-                target: ports::listening(app, &launched.ports, port.target),
+                target: ports::listening_port(app, &launched.ports, port.target),
                 ..port
             }
             .to_string()
         })
         .collect();
-    let flag = |is_set: bool, value: &str| if is_set { value } else { "" }.to_owned();
+    let value_if = |is_set: bool, value: &str| if is_set { value } else { "" }.to_owned();
     let values = [
-        (SERVICE, flag(serves, name)),
-        (ALIASES, flag(serves, &aliases.join(","))),
+        (SERVICE, value_if(serves, name)),
+        (ALIASES, value_if(serves, &aliases.join(","))),
         (PUBLISH, published.join(",")),
         (SEARCH, search.join(",")),
-        (CLOSED, flag(app.closed, "true")),
-        (READINESS, flag(launched.traffic.is_reported, "framework")),
+        (CLOSED, value_if(app.closed, "true")),
+        (
+            READINESS,
+            value_if(launched.traffic.is_reported, "framework"),
+        ),
     ];
     for (key, value) in values.into_iter().filter(|(_, value)| !value.is_empty()) {
         labels.insert(key.to_owned(), value);

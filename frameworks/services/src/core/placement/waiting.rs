@@ -36,7 +36,7 @@ impl ServicesCore {
     /// The apps with an instance that could be launched now.
     fn apps_that_wait(&self, now: Timestamp) -> impl Iterator<Item = &AppState> {
         let waits = move |state: &&AppState| {
-            state.funnel.since.is_some()
+            state.offer_stats.since.is_some()
                 && state.resolving_tag.is_none()
                 && state.backoff.until(now).is_none()
                 && self.instances_of(&state.spec.id).any(|i| i.task.is_none())
@@ -57,7 +57,12 @@ impl ServicesCore {
     pub(in crate::core) fn demand(&mut self, now: Timestamp) -> BTreeMap<Role, Vec<Waiting>> {
         let mut apps: Vec<_> = self
             .apps_that_wait(now)
-            .filter_map(|state| Some((state.funnel.since, self.current(&state.spec.id)?)))
+            .filter_map(|state| {
+                Some((
+                    state.offer_stats.since,
+                    self.current_definition(&state.spec.id)?,
+                ))
+            })
             .collect();
         apps.sort_by_key(|(since, app)| (std::cmp::Reverse(priority(app)), *since));
         let mut by_role: BTreeMap<Role, [Vec<Waiting>; 2]> = BTreeMap::new();
@@ -69,7 +74,7 @@ impl ServicesCore {
             if !self.app_demands.contains_key(&app.id) {
                 let demand = AppDemand {
                     is_too_large: self.size_warning(&app).is_some(),
-                    entries: self.entries(&app),
+                    entries: self.demand_entries(&app),
                 };
                 self.app_demands.insert(app.id.clone(), demand);
             }
@@ -86,7 +91,7 @@ impl ServicesCore {
 
     /// The demand entries of an app: one for all its waiting instances, or one for each instance
     /// with persistent volumes.
-    fn entries(&self, app: &AppDefinition) -> Vec<Waiting> {
+    fn demand_entries(&self, app: &AppDefinition) -> Vec<Waiting> {
         let waiting = || {
             self.instances_of(&app.id)
                 .filter(|instance| instance.task.is_none())
@@ -103,7 +108,7 @@ impl ServicesCore {
                 .iter()
                 .any(|c| c.is_chosen_by_first() || (c.is_spread() && c.number().is_some()));
         let mut shape = shape(app);
-        shape.eligible = self.eligible(app, &coupled);
+        shape.eligible = self.eligible_agents(app, &coupled);
         let mut entry = Waiting::new(app.id.as_str(), vec![shape], waiting().count());
         entry.priority = priority(app);
         entry.run_time = RunTime::Unlimited;
@@ -111,10 +116,10 @@ impl ServicesCore {
         if !app.is_resident() {
             entry.startable = is_sequential.then_some(1);
             entry.spread = !is_sequential && app.instances > 1;
-            let kept = self.restart_config(app);
+            let restart_config = self.restart_config(app);
             let outgoing = self
                 .instances_of(&app.id)
-                .filter(|instance| self.is_outgoing(instance, kept));
+                .filter(|instance| self.is_outgoing(instance, restart_config));
             entry.replaces = outgoing
                 .filter_map(|instance| Some(instance.task.as_ref()?.id.clone()))
                 .take(REPLACED_MAX)
@@ -137,16 +142,18 @@ impl ServicesCore {
             .map(|instance| {
                 let mut entry = entry.clone();
                 (entry.key, entry.count, entry.volumes) =
-                    (key(instance), 1, instance.volume_location.is_some());
+                    (demand_key(instance), 1, instance.volume_location.is_some());
                 let shape = &mut entry.tasks[0];
                 match &instance.volume_location {
-                    Some(home) => {
+                    Some(volume_location) => {
                         let suits = shape.eligible.as_ref().is_none_or(|groups| {
                             groups
                                 .iter()
-                                .any(|group| group.agents.contains(&home.agent))
+                                .any(|group| group.agents.contains(&volume_location.agent))
                         });
-                        shape.eligible = Some(AgentGroup::only(suits.then(|| home.agent.clone())));
+                        shape.eligible = Some(AgentGroup::only(
+                            suits.then(|| volume_location.agent.clone()),
+                        ));
                     }
                     // A demand cannot name a dedicated disk. An empty shape asks for all offers.
                     None if app.dedicated_volumes().next().is_some() => {
@@ -160,7 +167,7 @@ impl ServicesCore {
     }
 
     /// The agents that may take another instance, grouped by the first of the `coupled` constraints.
-    fn eligible(
+    fn eligible_agents(
         &self,
         app: &AppDefinition,
         coupled: &[&AppConstraint],
@@ -168,7 +175,8 @@ impl ServicesCore {
         let is_leaving = |agent: &Offer| self.scheduler.is_leaving(self.now, agent);
         let is_unsuited = |agent: &Offer| {
             agent.is_single_user()
-                || has(agent, pools::EPHEMERAL) && (app.is_resident() || has(agent, pools::RELAY))
+                || has_attribute(agent, pools::EPHEMERAL)
+                    && (app.is_resident() || has_attribute(agent, pools::RELAY))
         };
         if app.constraints.is_empty()
             && self.region.is_none()
@@ -181,15 +189,15 @@ impl ServicesCore {
         {
             return None;
         }
-        let places = self.peers(app).places;
+        let peer_fields = self.peers(app).agent_fields;
         let counts: Vec<_> = coupled
             .iter()
-            .map(|c| (*c, spread::groups(&places, &c.field)))
+            .map(|c| (*c, spread::counts_by_value(&peer_fields, &c.field)))
             .collect();
         // One peer decides CLUSTER. `counts` decides the other constraints without a pass over all
         // peers for each agent.
         let first_peer = PeerInstances {
-            places: places.iter().copied().take(1).collect(),
+            agent_fields: peer_fields.iter().copied().take(1).collect(),
             ..PeerInstances::default()
         };
         let mut groups: BTreeMap<String, AgentGroup> = BTreeMap::new();
@@ -200,18 +208,18 @@ impl ServicesCore {
             .values()
             .filter(|agent| !is_leaving(agent))
         {
-            let place = ConstraintFields::of(agent);
+            let agent_fields = ConstraintFields::of(agent);
             let mut levels = counts.iter().map(|(c, counts)| {
-                let value = place.get(&c.field).unwrap_or_default();
+                let value = agent_fields.get(&c.field).unwrap_or_default();
                 let running = counts.get(value).copied().unwrap_or(0);
                 (
                     value,
                     running,
-                    c.max_per_value().map(|most| most.saturating_sub(running)),
+                    c.max_per_value().map(|max| max.saturating_sub(running)),
                 )
             });
-            if self.is_in_remote_region(app, &place)
-                || !place::suits(app, &place, &first_peer)
+            if self.is_in_remote_region(app, &agent_fields)
+                || !place::satisfies_constraints(app, &agent_fields, &first_peer)
                 || levels.clone().any(|(.., capacity)| capacity == Some(0))
             {
                 continue;
@@ -233,7 +241,7 @@ impl ServicesCore {
     /// Lets the master preempt the ready instances above the app's minimum capacity.
     pub(in crate::core) fn update_budget(&mut self, id: &AppId) {
         // A restart already takes the app down to its minimum.
-        let minimum = self.current(id).and_then(|app| {
+        let minimum = self.current_definition(id).and_then(|app| {
             let minimum = app.upgrade_strategy.healthy_min(app.instances);
             if minimum >= app.instances || (minimum > 0 && self.is_restarting(id)) {
                 return None;
@@ -265,14 +273,14 @@ impl ServicesCore {
         };
         let needs = app.scalars().plus(&disk);
         let fits = self.scheduler.plan().agents.values().any(|agent| {
-            let open = agent
+            let usable = agent
                 .resources
                 .filter(|_, lot| lot.is_open_to(&role) && lot.disk().is_none());
-            open.disk() >= needs.disk()
+            usable.disk() >= needs.disk()
                 && (has_volumes || disks::choose(app, &role, &agent.resources).is_ok())
                 && place::fits(
                     app,
-                    &open,
+                    &usable,
                     &ConstraintFields::of(agent),
                     &PeerInstances::default(),
                 )
@@ -300,7 +308,7 @@ pub(in crate::core) fn policy(instance: &AppInstance, is_first: bool) -> TaskPol
     TaskPolicy {
         priority: priority(&instance.app),
         run_time: RunTime::Unlimited,
-        demand: is_first.then(|| key(instance)),
+        demand: is_first.then(|| demand_key(instance)),
         budget: Some(instance.app.id.to_string()),
     }
 }
@@ -312,7 +320,7 @@ pub(in crate::core) fn app_of(key: &str) -> &str {
 
 /// The key of an instance's demand entry. An instance with persistent volumes is tied to an agent,
 /// so it has an entry of its own.
-fn key(instance: &AppInstance) -> String {
+fn demand_key(instance: &AppInstance) -> String {
     if instance.app.is_resident() {
         format!("{} {}", instance.app.id, instance.id)
     } else {
@@ -320,7 +328,7 @@ fn key(instance: &AppInstance) -> String {
     }
 }
 
-fn has(agent: &Offer, name: &str) -> bool {
+fn has_attribute(agent: &Offer, name: &str) -> bool {
     agent
         .attributes
         .iter()

@@ -53,7 +53,7 @@ impl Workload for ServicesCore {
         match event {
             SchedulingEvent::Subscribed(framework) => self.on_subscribed(self.now, framework),
             SchedulingEvent::Disconnected(reason) => {
-                self.link = MasterConnectionState::Disconnected { reason };
+                self.connection = MasterConnectionState::Disconnected { reason };
                 self.publish_event("scheduler_disconnected_event", Vec::new(), json!({}));
             }
             SchedulingEvent::Update(update) => self.on_update(self.now, &update),
@@ -103,12 +103,12 @@ impl ServicesCore {
     /// Reports the current demand and the vacated agents to the master.
     pub(in crate::core) fn report_to_master(&mut self, now: Timestamp) {
         self.scheduler.all_demand_changed();
-        if self.link == MasterConnectionState::Connected && self.needs_cleanup_offers(now) {
+        if self.connection == MasterConnectionState::Connected && self.needs_cleanup_offers(now) {
             (self.roles.iter()).for_each(|role| self.scheduler.demand_changed(role));
         }
         if self.scheduler.has_vacate_requests() && std::mem::take(&mut self.may_have_vacated) {
-            let held: BTreeSet<_> = self.launched_tasks().map(|it| it.agent.clone()).collect();
-            for agent in self.scheduler.confirm_vacated(|it| !held.contains(it)) {
+            let occupied: BTreeSet<_> = self.launched_tasks().map(|it| it.agent.clone()).collect();
+            for agent in self.scheduler.confirm_vacated(|it| !occupied.contains(it)) {
                 self.app_demands.clear();
                 self.save_maintenance_window(&agent);
             }

@@ -319,7 +319,7 @@ impl ServicesScenario {
     /// Sends a REST request and returns its response.
     pub(crate) fn ask(&mut self, method: &str, target: &str, body: &str) -> ServicesResponse {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        match request::read(method, path, query, body.as_bytes()) {
+        match request::parse_request(method, path, query, body.as_bytes()) {
             Ok(request) => {
                 if matches!(
                     request,

@@ -160,8 +160,12 @@ fn every_route_of_the_public_description_is_served() {
             .strip_prefix("/v2/")
             .is_some_and(|rest| !of_the_edge.contains(&rest))
         {
-            let read =
-                allotment_services::core::request::read(&word.to_uppercase(), &path, "", b"{}");
+            let read = allotment_services::core::request::parse_request(
+                &word.to_uppercase(),
+                &path,
+                "",
+                b"{}",
+            );
             assert!(
                 read.err().is_none_or(|no| no.status == 422),
                 "{word} {path}"

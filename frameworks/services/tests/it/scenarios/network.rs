@@ -32,7 +32,8 @@ fn label<'a>(task: &'a Task, key: &str) -> &'a str {
 
 /// The status and the body of a POST by a user with these permissions.
 fn post_as(w: &mut ServicesScenario, rights: &str, app: &Value) -> (u16, String) {
-    let request = request::read("POST", "/v2/apps", "", app.to_string().as_bytes()).unwrap();
+    let request =
+        request::parse_request("POST", "/v2/apps", "", app.to_string().as_bytes()).unwrap();
     let caller = Caller::new(PrincipalKind::User, "alice", vec![rights.parse().unwrap()]);
     let request = ServicesRequest::Authenticated {
         request: Box::new(request),

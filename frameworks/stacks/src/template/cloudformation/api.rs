@@ -113,12 +113,13 @@ impl CloudFormationReader<'_> {
             &["AuthorizerId", "AuthorizationScopes", "ApiKeyRequired"],
             NO_AUTHORIZERS,
         );
-        let who = if is_private {
+        let audience = if is_private {
             "only the cluster's users with permission for the function"
         } else {
             "anyone who reaches the functions framework, without authentication"
         };
-        self.cx.note(f.line, format!("it can be called by {who}"));
+        self.cx
+            .note(f.line, format!("it can be called by {audience}"));
         !is_private
     }
 
@@ -258,7 +259,7 @@ impl CloudFormationReader<'_> {
                 format(&mut f)
             },
             public: true,
-            api: Some(if f.has(key) {
+            api: Some(if f.contains(key) {
                 self.api_of(&mut f, key)?
             } else {
                 self.api_name(implied)

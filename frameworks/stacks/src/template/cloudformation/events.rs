@@ -47,7 +47,7 @@ impl CloudFormationReader<'_> {
 
     /// The expression of a schedule, unless that is disabled.
     fn timing(&self, f: &mut TemplateFields<'_>, key: &str) -> Option<String> {
-        let has_pattern = f.has("EventPattern");
+        let has_pattern = f.contains("EventPattern");
         f.reject(&["EventPattern"], "there is no event bus; use a schedule");
         let expression = if has_pattern {
             f.text(key)
@@ -111,7 +111,7 @@ impl CloudFormationReader<'_> {
 
     pub(super) fn rule(&self, mut f: TemplateFields<'_>) {
         let expression = self.timing(&mut f, "ScheduleExpression");
-        if !f.has("Targets") {
+        if !f.contains("Targets") {
             self.cx.no_effect(f.line, "the rule has no targets");
         }
         for target in f.node("Targets").items() {

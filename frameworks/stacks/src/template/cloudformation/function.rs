@@ -45,9 +45,9 @@ impl CloudFormationReader<'_> {
         );
         let defaults = Definition::default();
         let mut definition = Definition {
-            memory_mib: f.whole("MemorySize").unwrap_or(defaults.memory_mib),
-            timeout_secs: f.whole("Timeout").unwrap_or(defaults.timeout_secs),
-            workers_max: f.whole("ReservedConcurrentExecutions"),
+            memory_mib: f.integer("MemorySize").unwrap_or(defaults.memory_mib),
+            timeout_secs: f.integer("Timeout").unwrap_or(defaults.timeout_secs),
+            workers_max: f.integer("ReservedConcurrentExecutions"),
             description: f.text("Description").unwrap_or_default(),
             environment: f.nested("Environment").pairs("Variables"),
             ..defaults
@@ -122,7 +122,7 @@ impl CloudFormationReader<'_> {
             cx.note(alias.line, format!("AutoPublishAlias: {NO_VERSIONS}"));
         }
         retries(&mut f.nested("EventInvokeConfig"), &mut definition);
-        if f.has("FunctionUrlConfig") {
+        if f.contains("FunctionUrlConfig") {
             definition
                 .triggers
                 .push(self.url_trigger(&mut f.nested("FunctionUrlConfig")));
@@ -231,8 +231,8 @@ impl CloudFormationReader<'_> {
     /// The local path in `CodeUri`, `Code`, `ContentUri` or `Content`.
     fn path(&self, source: &TemplateNode) -> Option<std::path::PathBuf> {
         let field = |keys: [&str; 2]| keys.iter().find_map(|key| source.get_str(key));
-        let place = match (source.as_str(), field(["Bucket", "S3Bucket"])) {
-            (Some(place), _) => place.to_owned(),
+        let location = match (source.as_str(), field(["Bucket", "S3Bucket"])) {
+            (Some(location), _) => location.to_owned(),
             (None, Some(bucket)) => format!(
                 "s3://{bucket}/{}",
                 field(["Key", "S3Key"]).unwrap_or_default()
@@ -245,7 +245,7 @@ impl CloudFormationReader<'_> {
                 return None;
             }
         };
-        self.cx.local(source.line, &place)
+        self.cx.local(source.line, &location)
     }
 
     fn layer_part(&self, layer: &TemplateNode) -> Option<CodePart> {
@@ -408,10 +408,10 @@ impl CloudFormationReader<'_> {
 
 fn retries(f: &mut TemplateFields<'_>, definition: &mut Definition) {
     definition.retries = f
-        .whole("MaximumRetryAttempts")
+        .integer("MaximumRetryAttempts")
         .unwrap_or(definition.retries);
     definition.event_age_max_secs = f
-        .whole("MaximumEventAgeInSeconds")
+        .integer("MaximumEventAgeInSeconds")
         .unwrap_or(definition.event_age_max_secs);
     f.reject(
         &["DestinationConfig"],

@@ -136,7 +136,7 @@ impl CloudFormationReader<'_> {
             ("Fn::ToJsonString", _) => self.json_text(&argument, line),
             ("Fn::ImportValue", [export]) => {
                 let export = export.as_str()?;
-                cx.given(export).unwrap_or_else(|| {
+                cx.supplied_input(export).unwrap_or_else(|| {
                     cx.block(
                         line,
                         format!(
@@ -185,8 +185,8 @@ impl CloudFormationReader<'_> {
                 continue;
             };
             let name = name.trim();
-            let own = variables.as_map().and_then(|map| map.get(name)).cloned();
-            let value = own.unwrap_or_else(|| self.reference(name, line));
+            let variable = variables.as_map().and_then(|map| map.get(name)).cloned();
+            let value = variable.unwrap_or_else(|| self.reference(name, line));
             if !self.cx.afford(line, value.weight) {
                 return TemplateNode::default();
             }

@@ -244,8 +244,8 @@ fn parameter(cx: &TemplateContext, name: &str, node: &TemplateNode) -> TemplateN
 }
 
 /// SAM's rule for `Globals`: maps are merged, lists are joined, and other values are replaced.
-fn merged(global: &TemplateNode, own: &TemplateNode) -> TemplateNode {
-    match (&global.content, &own.content) {
+fn merged(global: &TemplateNode, local: &TemplateNode) -> TemplateNode {
+    match (&global.content, &local.content) {
         (Content::Map(a), Content::Map(b)) => {
             let mut map = (**a).clone();
             map.extend(b.iter().map(|(key, value)| {
@@ -255,12 +255,12 @@ fn merged(global: &TemplateNode, own: &TemplateNode) -> TemplateNode {
                         .map_or_else(|| value.clone(), |it| merged(it, value)),
                 )
             }));
-            TemplateNode::map(own.line, map)
+            TemplateNode::map(local.line, map)
         }
         (Content::List(a), Content::List(b)) => {
-            TemplateNode::list(own.line, a.iter().chain(b.iter()).cloned())
+            TemplateNode::list(local.line, a.iter().chain(b.iter()).cloned())
         }
-        _ => own.clone(),
+        _ => local.clone(),
     }
 }
 
@@ -272,14 +272,22 @@ impl CloudFormationReader<'_> {
     }
 
     /// The evaluated `Globals` for a SAM type, with a resource's own properties over them.
-    fn with_globals(&self, section: &str, own: &TemplateNode, ignored: &[String]) -> TemplateNode {
+    fn with_globals(
+        &self,
+        section: &str,
+        local: &TemplateNode,
+        ignored: &[String],
+    ) -> TemplateNode {
         match self.globals.get(section) {
             Some(global) => {
                 let mut global = TemplateFields::of(self.cx, "Globals", global).rest();
                 global.retain(|key, _| !ignored.iter().any(|it| it == "*" || **it == **key));
-                merged(&self.evaluate(&TemplateNode::map(own.line, global)), own)
+                merged(
+                    &self.evaluate(&TemplateNode::map(local.line, global)),
+                    local,
+                )
             }
-            None => own.clone(),
+            None => local.clone(),
         }
     }
 
@@ -305,8 +313,8 @@ impl CloudFormationReader<'_> {
         match (name.as_deref(), class) {
             (None, _) => {}
             _ if !is_enabled => cx.no_effect(line, "its condition is false"),
-            (Some(name), CloudFormationClass::Unsupported(why)) => {
-                cx.refuse(line, format!("{name:.100} is not supported: {why}"))
+            (Some(name), CloudFormationClass::Unsupported(reason)) => {
+                cx.refuse(line, format!("{name:.100} is not supported: {reason}"))
             }
             (Some(name), _) => return Some((class, self.properties(name, class, f))),
         }
@@ -342,14 +350,14 @@ impl CloudFormationReader<'_> {
             "only DeletionPolicy and the health checks decide",
         );
         f.ignore(&["Connectors"], NO_IAM);
-        let mut own = f.nested("Properties");
+        let mut declared = f.nested("Properties");
         // SAM moves these into other resources, so their references cannot form a cycle.
         let orders = self.references_order.replace(false);
         let moved = ["Events", "DeploymentPreference"]
-            .map(|key| Some((key.into(), self.evaluate(&own.take(key)?))));
+            .map(|key| Some((key.into(), self.evaluate(&declared.take(key)?))));
         self.references_order.set(orders);
         let mut properties = self
-            .evaluate(&TemplateNode::map(line, own.rest()))
+            .evaluate(&TemplateNode::map(line, declared.rest()))
             .as_map()
             .cloned()
             .unwrap_or_default();
@@ -406,8 +414,8 @@ impl CloudFormationReader<'_> {
                     line,
                     format!("{name}: APIs have no stages, and a change applies at once"),
                 ),
-                CloudFormationClass::Inert(why) | CloudFormationClass::Unsupported(why) => {
-                    cx.no_effect(line, format!("{name}: {why}"))
+                CloudFormationClass::Inert(reason) | CloudFormationClass::Unsupported(reason) => {
+                    cx.no_effect(line, format!("{name}: {reason}"))
                 }
             }
         }

@@ -34,11 +34,12 @@ impl CloudFormationReader<'_> {
                 "AWS::Serverless::Function" => {
                     add(format!("{id}Role"), CloudFormationClass::Inert(NO_IAM), id);
                     let globals = self.globals.get("Function");
-                    let has = |key| properties.get(key).or_else(|| globals?.get(key)).is_some();
-                    if has("FunctionUrlConfig") {
+                    let has_property =
+                        |key| properties.get(key).or_else(|| globals?.get(key)).is_some();
+                    if has_property("FunctionUrlConfig") {
                         add(format!("{id}Url"), CloudFormationClass::Url, id);
                     }
-                    if has("DeploymentPreference") {
+                    if has_property("DeploymentPreference") {
                         for name in [
                             "ServerlessDeploymentApplication",
                             "CodeDeployServiceRole",

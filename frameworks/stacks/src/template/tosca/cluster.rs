@@ -69,7 +69,7 @@ impl ToscaReader<'_> {
         let (mut host, mut scalable) =
             (capabilities.nested("host"), capabilities.nested("scalable"));
         capabilities.ignore_rest(PROVIDER_DECIDES);
-        if !host.has("num_cpus") || !host.has("mem_size") {
+        if !host.contains("num_cpus") || !host.contains("mem_size") {
             cx.note(
                 host.line,
                 "without num_cpus and mem_size, an agent has 1 core and 1 GiB",
@@ -82,7 +82,7 @@ impl ToscaReader<'_> {
         let mut resources = format!("cpus:{cpus};mem:{mem}");
         for (name, amount) in [
             ("disk", host.size("disk_size")),
-            ("gpus", host.whole("num_gpus")),
+            ("gpus", host.integer("num_gpus")),
         ] {
             resources.extend(amount.filter(|n| *n > 0).map(|n| format!(";{name}:{n}")));
         }
@@ -97,19 +97,19 @@ impl ToscaReader<'_> {
             &bounds.map_or_else(TemplateNode::default, |it| self.evaluate(worker, it)),
         );
         let mut either = |key| {
-            [elastic.whole(key), scalable.whole(key)]
+            [elastic.integer(key), scalable.integer(key)]
                 .into_iter()
                 .flatten()
                 .next()
         };
         let (count, default) = (either("count"), either("default_instances"));
-        let (least, most) = (either("min_instances"), either("max_instances"));
-        let min = least
+        let (minimum, limit) = (either("min_instances"), either("max_instances"));
+        let min = minimum
             .or(count)
             .or(default)
             .unwrap_or(1)
             .max(count.unwrap_or(0));
-        let max = most.unwrap_or(min).max(min);
+        let max = limit.unwrap_or(min).max(min);
         scalable.ignore_rest("the pool chooses which idle agents stop");
         if max == 0 && !cx.has_missing_inputs.get() {
             return cx.no_effect(

@@ -164,7 +164,7 @@ impl ToscaReader<'_> {
             force_pull: f.flag("force_pull_image").unwrap_or(true),
             cpus: host.number("num_cpus"),
             mem: host.size("mem_size"),
-            gpus: host.whole("num_gpus").filter(|n| *n > 0),
+            gpus: host.integer("num_gpus").filter(|n| *n > 0),
             uris: f
                 .texts("uris")
                 .into_iter()
@@ -267,7 +267,7 @@ impl ToscaReader<'_> {
         );
         host.ignore(&["disk_size"], "the sandbox has no fixed size");
         let job = StackJob {
-            retries: f.whole("retries"),
+            retries: f.integer("retries"),
             ..job
         };
         native::check_job(cx, line, &job);
@@ -289,7 +289,7 @@ impl ToscaReader<'_> {
             if port.as_map().is_some() {
                 f.require("source");
             }
-            if let (Some(source), Some(target)) = (f.whole("source"), f.whole("target")) {
+            if let (Some(source), Some(target)) = (f.integer("source"), f.integer("target")) {
                 let (key, source) = if is_on_host {
                     ("port", target)
                 } else {
@@ -367,7 +367,7 @@ fn instances(scalable: &mut TemplateFields<'_>) -> Option<u32> {
         "min_instances",
         "max_instances",
     ]
-    .map(|key| scalable.whole(key));
+    .map(|key| scalable.integer(key));
     let wanted = count.or(default).or(least)?;
     Some(wanted.max(least.unwrap_or(0)).min(most.unwrap_or(u32::MAX)))
 }

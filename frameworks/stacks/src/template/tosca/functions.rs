@@ -20,8 +20,9 @@ const FUNCTIONS: [&str; 9] = [
 ];
 
 impl ToscaReader<'_> {
-    /// With all function calls replaced by their results. `own` is the node that `SELF` means.
-    pub(super) fn evaluate(&self, own: &str, node: &TemplateNode) -> TemplateNode {
+    /// With all function calls replaced by their results. `self_node` is the node that `SELF`
+    /// means.
+    pub(super) fn evaluate(&self, self_node: &str, node: &TemplateNode) -> TemplateNode {
         self.cx.evaluate(node, &|node| {
             let (name, raw) = node.only_entry()?;
             // A credential has a property `token`.
@@ -35,7 +36,7 @@ impl ToscaReader<'_> {
                 ));
             }
             is_call.then(|| {
-                self.call(own, name, &self.evaluate(own, raw), node.line)
+                self.call(self_node, name, &self.evaluate(self_node, raw), node.line)
                     .unwrap_or_else(|| {
                         self.cx.invalid(
                             node.line,
@@ -49,7 +50,7 @@ impl ToscaReader<'_> {
     /// `None` for wrong arguments.
     fn call(
         &self,
-        own: &str,
+        self_node: &str,
         name: &str,
         argument: &TemplateNode,
         line: usize,
@@ -96,8 +97,11 @@ impl ToscaReader<'_> {
             ("get_property" | "get_attribute", [_, _, ..]) => {
                 let path = texts()?;
                 let id = match path[0] {
-                    "SELF" => Some(own),
-                    "HOST" => self.nodes.get(own).and_then(|node| node.required("host")),
+                    "SELF" => Some(self_node),
+                    "HOST" => self
+                        .nodes
+                        .get(self_node)
+                        .and_then(|node| node.required("host")),
                     id => Some(id),
                 };
                 let Some(id) = id.filter(|id| self.nodes.contains_key(*id)) else {
@@ -112,7 +116,7 @@ impl ToscaReader<'_> {
                 if name == "get_property" {
                     return Some(self.property(id, &path[1..], line));
                 }
-                if id != own && *cx.subject() == *own {
+                if id != self_node && *cx.subject() == *self_node {
                     cx.depend_on(id);
                 }
                 self.attribute(id, &path[1..], line)
@@ -196,9 +200,9 @@ impl ToscaReader<'_> {
     fn attribute(&self, id: &str, path: &[&str], line: usize) -> TemplateNode {
         let (cx, class) = (self.cx, self.nodes[id].class);
         let name = |kind| {
-            let given = matches!(class, ToscaNodeClass::Native(_))
+            let declared = matches!(class, ToscaNodeClass::Native(_))
                 .then(|| self.lookup(id, None, native::name_key(kind)));
-            native::name(cx, kind, id, given.flatten().as_ref())
+            native::name(cx, kind, id, declared.flatten().as_ref())
         };
         // Every index gives the same address.
         let addresses = |fact: &str, is_list: bool| {
@@ -209,7 +213,7 @@ impl ToscaReader<'_> {
                 address
             }
         };
-        let own = match (class, path[0]) {
+        let builtin = match (class, path[0]) {
             (_, "tosca_name" | "tosca_id") => Some(id.to_owned()),
             (
                 ToscaNodeClass::Marathon | ToscaNodeClass::Native(StackResourceKind::App),
@@ -250,7 +254,7 @@ impl ToscaReader<'_> {
             }
             _ => None,
         };
-        own.map_or_else(
+        builtin.map_or_else(
             || self.property(id, path, line),
             |text| TemplateNode::text(line, text),
         )

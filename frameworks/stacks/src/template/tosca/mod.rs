@@ -234,7 +234,7 @@ fn input(cx: &TemplateContext, name: &str, node: &TemplateNode) -> TemplateNode 
     let declared = f.text("type").unwrap_or_default();
     let kind = match declared.as_str() {
         "string" | "version" | "timestamp" | "password" => TemplateInputType::Text,
-        "integer" | "PortDef" | "tosca.datatypes.network.PortDef" => TemplateInputType::Whole,
+        "integer" | "PortDef" | "tosca.datatypes.network.PortDef" => TemplateInputType::Integer,
         "float" => TemplateInputType::Number,
         "boolean" => TemplateInputType::Flag,
         "scalar-unit.size" => TemplateInputType::Size,
@@ -370,7 +370,7 @@ impl ToscaReader<'_> {
             | ToscaNodeClass::Elastic => self.provided(id, node),
             ToscaNodeClass::Unsupported if name.is_empty() => {}
             ToscaNodeClass::Unsupported => {
-                let why = match name {
+                let reason = match name {
                     _ if name.starts_with("allot.") => {
                         "Allotment's types are App, Job, Function, Pool, Team, Quota and Bucket"
                     }
@@ -385,7 +385,7 @@ impl ToscaReader<'_> {
                     }
                     _ => NO_ANSIBLE,
                 };
-                cx.refuse(line, format!("{name:.200} is not supported: {why}"));
+                cx.refuse(line, format!("{name:.200} is not supported: {reason}"));
             }
         }
     }

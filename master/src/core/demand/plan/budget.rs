@@ -21,7 +21,7 @@ pub(super) struct HoldBudget<'a> {
 }
 
 impl<'a> HoldBudget<'a> {
-    pub(super) fn count(&mut self, item: &PlanningEntry<'a>, is_on_agents: bool) {
+    pub(super) fn add_hold(&mut self, item: &PlanningEntry<'a>, is_on_agents: bool) {
         if is_on_agents {
             self.reserved.add(&item.size);
         }
@@ -52,7 +52,7 @@ impl<'a> DemandPlanner<'a> {
         let (is_guaranteed, is_allowed) = (item.guarantee.is_some(), self.allows_another(item));
         let is_in_budget = self.shares.dominant(&self.budget.reserved.plus(&item.size)) * 100
             <= SHARE_SCALE * u128::from(self.settings.reserved_percent);
-        let own = if is_in_budget {
+        let item_holds = if is_in_budget {
             &[]
         } else {
             self.budget.holds_of(item)
@@ -60,7 +60,7 @@ impl<'a> DemandPlanner<'a> {
         move |host| {
             is_guaranteed
                 || (is_allowed
-                    && !own
+                    && !item_holds
                         .iter()
                         .chain(&self.budget.refused)
                         .any(|earlier| could_use(earlier, host)))

@@ -116,14 +116,14 @@ impl QuotaLedger<'_> {
     ) -> Result<(), QuotaBlock> {
         for (name, more) in charge.minus(credit).scalars() {
             let (before, _) = self.required(name, role, Fixed::ZERO, &counts);
-            let (after, owed) = self.required(name, role, more, &counts);
+            let (after, guaranteed) = self.required(name, role, more, &counts);
             let needed = after.saturating_add(more);
             let short = needed
                 .saturating_add(self.promised.scalar(name))
                 .saturating_sub(self.free.scalar(name));
-            if let Some(owed) = owed.filter(|_| needed > before && !short.is_zero()) {
+            if let Some(guaranteed) = guaranteed.filter(|_| needed > before && !short.is_zero()) {
                 return Err(QuotaBlock::Guarantees {
-                    role: owed.clone(),
+                    role: guaranteed.clone(),
                     name: name.clone(),
                     short,
                 });

@@ -188,10 +188,10 @@ pub(super) fn plan(mut snapshot: PlannerSnapshot<'_>, mut holds: Vec<DemandHold>
             planner.serve_held(item, hold);
         }
     }
-    planner.walk(&mut items, |item| item.n_planned < item.entry.waiting.ahead);
+    planner.serve_in_order(&mut items, |item| item.n_planned < item.entry.waiting.ahead);
     planner.budget.is_closed = true;
-    planner.walk(&mut items, |_| true);
-    planner.finish(items, &shares_before)
+    planner.serve_in_order(&mut items, |_| true);
+    planner.into_plan(items, &shares_before)
 }
 
 impl<'a> DemandPlanner<'a> {
@@ -283,15 +283,15 @@ impl<'a> DemandPlanner<'a> {
             let (mut size, mut charge) = (Resources::EMPTY, Resources::EMPTY);
             for shape in &entry.waiting.shapes {
                 // Reserved resources count against the quota whether they are used or not.
-                let whole = quota_charge(&shape.resources);
+                let full_charge = quota_charge(&shape.resources);
                 let cheaper = with_reservations
                     .iter()
-                    .filter_map(|host| Some(quota_charge(&shape.take(host.total, role)?)));
-                let least = cheaper.min_by_key(|charge| self.shares.dominant(charge));
+                    .filter_map(|host| Some(quota_charge(&shape.claim_from(host.total, role)?)));
+                let cheapest = cheaper.min_by_key(|charge| self.shares.dominant(charge));
                 self.spend(with_reservations.len() + shape.copies as usize);
                 for _ in 0..shape.copies {
-                    size.add(&whole);
-                    charge.add(least.as_ref().unwrap_or(&whole));
+                    size.add(&full_charge);
+                    charge.add(cheapest.as_ref().unwrap_or(&full_charge));
                 }
             }
             spread.extend(
@@ -349,7 +349,7 @@ impl<'a> DemandPlanner<'a> {
 
     /// Serves the units that `is_next` selects: replacements, then roles below their guarantee,
     /// then by share. Each framework's own order is kept.
-    fn walk(
+    fn serve_in_order(
         &mut self,
         items: &mut [PlanningEntry<'a>],
         is_next: impl Fn(&PlanningEntry<'a>) -> bool,
@@ -395,7 +395,7 @@ impl<'a> DemandPlanner<'a> {
         }
     }
 
-    fn finish(
+    fn into_plan(
         mut self,
         items: Vec<PlanningEntry<'a>>,
         shares_before: &PlannerShares<'a>,

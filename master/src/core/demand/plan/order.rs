@@ -88,15 +88,16 @@ impl<'a> PlannerShares<'a> {
         rival: &Role,
         size: &Resources,
     ) -> Option<(Role, u128)> {
-        let (own, other) = role
+        let (own_ancestor, other) = role
             .path()
             .zip(rival.path())
-            .find(|(own, other)| own != other)?;
+            .find(|(own_ancestor, other)| own_ancestor != other)?;
         let rival_share = self
             .share(self.subtrees.get(&other))
             .saturating_sub(self.dominant(size));
-        let needed =
-            (self.share(self.subtrees.get(&own)) * self.weight(&other)).checked_div(rival_share)?;
-        (needed >= self.weight(&own) && own != Role::star()).then_some((own, needed / 1000 + 1))
+        let needed = (self.share(self.subtrees.get(&own_ancestor)) * self.weight(&other))
+            .checked_div(rival_share)?;
+        (needed >= self.weight(&own_ancestor) && own_ancestor != Role::star())
+            .then_some((own_ancestor, needed / 1000 + 1))
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct PlannedTask {
 }
 
 impl PlannedTask {
-    pub(super) fn of(claim: Resources) -> Self {
+    pub(super) fn with_claim(claim: Resources) -> Self {
         Self {
             claim,
             ..Self::default()
@@ -53,7 +53,7 @@ impl<'a> DemandPlanner<'a> {
         cost_of: impl Fn(&PlacementCandidate<'_, 'a>) -> Option<(C, PlannedTask)>,
     ) -> Option<Vec<PlannedTask>> {
         let waiting = &item.entry.waiting;
-        let mut slots: Vec<PlannedTask> = Vec::new();
+        let mut placements: Vec<PlannedTask> = Vec::new();
         let mut on_host: BTreeMap<usize, (u32, Resources)> = BTreeMap::new();
         for (index, shape) in waiting.hardest_first() {
             let mut in_group: BTreeMap<usize, u32> = BTreeMap::new();
@@ -75,7 +75,7 @@ impl<'a> DemandPlanner<'a> {
                     if planned >= capacity || !self.is_usable(item, host) {
                         return None;
                     }
-                    let (n_here, taken) = on_host.get(&at).cloned().unwrap_or_default();
+                    let (n_here, used) = on_host.get(&at).cloned().unwrap_or_default();
                     let has_groups = shape
                         .eligible
                         .as_ref()
@@ -88,25 +88,25 @@ impl<'a> DemandPlanner<'a> {
                         },
                         n_here + item.on_host.get(&at).unwrap_or(&0),
                     );
-                    let (cost, slot) = cost_of(&PlacementCandidate {
+                    let (cost, placement) = cost_of(&PlacementCandidate {
                         at,
                         host,
-                        take: &|pool| shape.take(&pool.minus(&taken), item.role),
-                        earlier: &slots,
+                        take: &|pool| shape.claim_from(&pool.minus(&used), item.role),
+                        earlier: &placements,
                         crowding: if waiting.spread { crowding } else { (0, 0) },
                     })?;
-                    let is_open = self.allocator.may_offer(item.framework, item.role, host.id);
-                    is_open.then_some((
+                    let may_offer = self.allocator.may_offer(item.framework, item.role, host.id);
+                    may_offer.then_some((
                         cost,
                         group,
                         PlannedTask {
                             host: at,
                             shape: index,
-                            ..slot
+                            ..placement
                         },
                     ))
                 };
-                let (group, slot) = if pinned.is_empty() {
+                let (group, placement) = if pinned.is_empty() {
                     if copy == 0 {
                         heap.extend(
                             (0..self.hosts.len())
@@ -115,27 +115,33 @@ impl<'a> DemandPlanner<'a> {
                     }
                     loop {
                         let Reverse((stale, at)) = heap.pop()?;
-                        let Some((cost, group, slot)) = evaluate(at) else {
+                        let Some((cost, group, placement)) = evaluate(at) else {
                             continue;
                         };
                         let (is_best, had_choice) = (cost <= stale, !heap.is_empty());
                         heap.push(Reverse((cost, at)));
                         if is_best {
-                            break (group, PlannedTask { had_choice, ..slot });
+                            break (
+                                group,
+                                PlannedTask {
+                                    had_choice,
+                                    ..placement
+                                },
+                            );
                         }
                     }
                 } else {
-                    let (_, group, slot) =
-                        evaluate(self.host_index(&pinned.get(slots.len())?.agent)?)?;
-                    (group, slot)
+                    let (_, group, placement) =
+                        evaluate(self.host_index(&pinned.get(placements.len())?.agent)?)?;
+                    (group, placement)
                 };
                 *in_group.entry(group).or_default() += 1;
-                let here = on_host.entry(slot.host).or_default();
-                *here = (here.0 + 1, here.1.plus(&slot.claim));
-                slots.push(slot);
+                let host_usage = on_host.entry(placement.host).or_default();
+                *host_usage = (host_usage.0 + 1, host_usage.1.plus(&placement.claim));
+                placements.push(placement);
             }
         }
-        Some(slots)
+        Some(placements)
     }
 
     /// Whether neither maintenance nor a recent decline rules the agent out.
@@ -155,19 +161,19 @@ impl<'a> DemandPlanner<'a> {
         self.search(item, pinned, |candidate| {
             let host = candidate.host;
             (candidate.take)(&host.idle)?;
-            let slot = (candidate.take)(&host.idle.minus(&host.claimed))
-                .map(PlannedTask::of)
+            let placement = (candidate.take)(&host.idle.minus(&host.claimed))
+                .map(PlannedTask::with_claim)
                 .or_else(|| {
                     let room = host.backfill_room(self.now, item.entry.waiting.run_time)?;
                     Some(PlannedTask {
                         is_backfill: true,
-                        ..PlannedTask::of((candidate.take)(&room)?)
+                        ..PlannedTask::with_claim((candidate.take)(&room)?)
                     })
                 })?;
-            let wastes_gpus = slot.claim.scalar(&ResourceName::GPUS).is_zero()
+            let wastes_gpus = placement.claim.scalar(&ResourceName::GPUS).is_zero()
                 && !host.idle.scalar(&ResourceName::GPUS).is_zero();
             // Reserved agents are the best place for backfill and the worst for anything else.
-            let intrudes = !slot.is_backfill
+            let intrudes = !placement.is_backfill
                 && self.held_before.contains(host.id)
                 && !item.held.contains(host.id);
             let tightness = if item.entry.waiting.spread {
@@ -180,10 +186,10 @@ impl<'a> DemandPlanner<'a> {
                 wastes_gpus,
                 intrudes,
                 candidate.crowding,
-                !slot.is_backfill,
+                !placement.is_backfill,
                 tightness,
             );
-            self.may_claim(item, host).then_some((cost, slot))
+            self.may_claim(item, host).then_some((cost, placement))
         })
     }
 
@@ -209,7 +215,7 @@ impl<'a> DemandPlanner<'a> {
                 cost,
                 PlannedTask {
                     forecast,
-                    ..PlannedTask::of(claim)
+                    ..PlannedTask::with_claim(claim)
                 },
             ))
         })
@@ -224,7 +230,7 @@ impl<'a> DemandPlanner<'a> {
         self.search(item, &[], |candidate| {
             Some((
                 (),
-                PlannedTask::of((candidate.take)(&pool(candidate.host))?),
+                PlannedTask::with_claim((candidate.take)(&pool(candidate.host))?),
             ))
         })
         .is_some()

@@ -31,15 +31,15 @@ impl<'a> DemandPlanner<'a> {
     /// Continues a hold from the last plan.
     pub(super) fn serve_held(&mut self, item: &mut PlanningEntry<'a>, hold: DemandHold) {
         if matches!(hold.stage, HoldStage::Offered(_)) {
-            let slots = hold.claims.iter().filter_map(|claim| {
+            let placements = hold.claims.iter().filter_map(|claim| {
                 Some(PlannedTask {
                     host: self.host_index(&claim.agent)?,
                     shape: claim.shape,
-                    ..PlannedTask::of(claim.resources.clone())
+                    ..PlannedTask::with_claim(claim.resources.clone())
                 })
             });
-            let slots: Vec<PlannedTask> = slots.collect();
-            return self.start(item, hold, &slots, false);
+            let placements: Vec<PlannedTask> = placements.collect();
+            return self.plan_start(item, hold, &placements, false);
         }
         item.held = hold
             .claims
@@ -50,18 +50,22 @@ impl<'a> DemandPlanner<'a> {
             .collect();
         self.serve(item, Some(hold));
         item.held.clear();
-        self.confirm();
+        self.confirm_tentative_holds();
     }
 
     /// Plans the entry's next unit: starts it if quota and room allow, and otherwise records why it
-    /// waits. `held` is its hold from the last plan.
-    pub(super) fn serve(&mut self, item: &mut PlanningEntry<'a>, held: Option<DemandHold>) {
+    /// waits. `previous_hold` is its hold from the last plan.
+    pub(super) fn serve(
+        &mut self,
+        item: &mut PlanningEntry<'a>,
+        previous_hold: Option<DemandHold>,
+    ) {
         item.guarantee = self.ledger.covering(item.role, &item.charge, &item.credit);
         if item.entry.waiting.preemption_only && item.guarantee.is_none() {
             return;
         }
-        let is_new = held.is_none();
-        let mut hold = held.unwrap_or_else(|| DemandHold {
+        let is_new = previous_hold.is_none();
+        let mut hold = previous_hold.unwrap_or_else(|| DemandHold {
             entry: item.id(),
             claims: Vec::new(),
             alternates: Vec::new(),
@@ -72,33 +76,33 @@ impl<'a> DemandPlanner<'a> {
             progress: (Resources::EMPTY, self.now),
         });
         hold.guaranteed = item.guarantee.is_some();
-        let admitted = self.admit(item, &self.ledger);
-        if admitted.is_ok()
-            && let Some(slots) = self.room_now(item, &hold)
+        let quota_check = self.check_quota(item, &self.ledger);
+        if quota_check.is_ok()
+            && let Some(placements) = self.room_now(item, &hold)
         {
             // It overtakes every tentative hold.
-            self.confirm();
-            let is_backfill = slots.iter().any(|slot| slot.is_backfill);
+            self.confirm_tentative_holds();
+            let is_backfill = placements.iter().any(|placement| placement.is_backfill);
             hold.stage = if is_backfill && is_new {
                 HoldStage::Backfill
             } else {
                 HoldStage::Ready
             };
-            let is_ordinary =
-                item.entry.waiting.preemption_only || (is_new && !self.needs_earmark(item, &slots));
+            let is_ordinary = item.entry.waiting.preemption_only
+                || (is_new && !self.needs_earmark(item, &placements));
             item.outcome.fits = true;
-            return self.start(item, hold, &slots, is_ordinary);
+            return self.plan_start(item, hold, &placements, is_ordinary);
         }
         if self.has_tentative
             && item.outcome.cause.is_none()
-            && self.admit(item, &self.confirmed).is_ok()
+            && self.check_quota(item, &self.confirmed).is_ok()
             && self.would_fit(item, |host| host.idle.minus(&host.withheld))
         {
             // Only tentative holds block it, and an ordinary offer would ignore them.
-            self.confirm();
+            self.confirm_tentative_holds();
         }
         hold.stage = HoldStage::Waiting;
-        let cause = match admitted {
+        let cause = match quota_check {
             Ok(()) => self.wait_for_room(item, hold, is_new),
             Err(blocked) => self.wait_for_quota(item, hold, is_new, blocked),
         };
@@ -106,7 +110,11 @@ impl<'a> DemandPlanner<'a> {
     }
 
     /// Whether quotas let the unit start.
-    fn admit(&self, item: &PlanningEntry<'_>, ledger: &QuotaLedger<'_>) -> Result<(), QuotaBlock> {
+    fn check_quota(
+        &self,
+        item: &PlanningEntry<'_>,
+        ledger: &QuotaLedger<'_>,
+    ) -> Result<(), QuotaBlock> {
         if ledger.quotas.is_empty() {
             return Ok(());
         }
@@ -135,21 +143,21 @@ impl<'a> DemandPlanner<'a> {
         if in_place.is_some() || hold.preempted || item.has_no_room {
             return in_place;
         }
-        let slots = self.search_now(item, &[]);
-        item.has_no_room = slots.is_none();
-        slots
+        let placements = self.search_now(item, &[]);
+        item.has_no_room = placements.is_none();
+        placements
     }
 
     /// Whether ordinary offers would start the unit late, elsewhere or never.
-    fn needs_earmark(&self, item: &PlanningEntry<'a>, slots: &[PlannedTask]) -> bool {
+    fn needs_earmark(&self, item: &PlanningEntry<'a>, placements: &[PlannedTask]) -> bool {
         let waiting = &item.entry.waiting;
         let is_its_turn = || {
             self.first_eager
                 .as_ref()
                 .is_none_or(|first| self.shares.position(item.framework, item.role) <= *first)
         };
-        let spreads = waiting.spread && slots.iter().any(|slot| slot.had_choice);
-        slots.len() > 1
+        let spreads = waiting.spread && placements.iter().any(|placement| placement.had_choice);
+        placements.len() > 1
             || item.is_replacement()
             || (waiting.protected && self.preempt_after.is_some() && !self.ledger.quotas.is_empty())
             || item
@@ -159,20 +167,24 @@ impl<'a> DemandPlanner<'a> {
             || (spreads && is_its_turn())
     }
 
-    fn start(
+    fn plan_start(
         &mut self,
         item: &mut PlanningEntry<'a>,
         hold: DemandHold,
-        slots: &[PlannedTask],
+        placements: &[PlannedTask],
         is_ordinary: bool,
     ) {
-        for slot in slots {
-            self.hosts[slot.host].occupy(self.now, &slot.claim, item.entry.waiting.run_time);
+        for placement in placements {
+            self.hosts[placement.host].occupy(
+                self.now,
+                &placement.claim,
+                item.entry.waiting.run_time,
+            );
         }
         self.confirmed.charge(item.role, &item.charge);
-        self.record(
+        self.record_unit(
             item,
-            slots,
+            placements,
             PlannedUnit {
                 hold,
                 charge: item.charge.clone(),
@@ -198,15 +210,20 @@ impl<'a> DemandPlanner<'a> {
                 .then(|| self.search_victims(item, &hold.claims))
                 .flatten();
             let found = in_place.or_else(|| self.search_victims(item, &[]));
-            if let Some(slots) =
-                found.filter(|slots| is_due || slots.iter().all(|slot| slot.victims.is_empty()))
-            {
-                self.preempt(item, &slots);
+            if let Some(placements) = found.filter(|placements| {
+                is_due
+                    || placements
+                        .iter()
+                        .all(|placement| placement.victims.is_empty())
+            }) {
+                self.preempt(item, &placements);
                 item.outcome.is_starved = true;
-                hold.preempted |= slots.iter().any(|slot| !slot.victims.is_empty());
-                self.reserve(item, hold, &slots, None);
+                hold.preempted |= placements
+                    .iter()
+                    .any(|placement| !placement.victims.is_empty());
+                self.reserve(item, hold, &placements, None);
                 return WaitCause::Preempting {
-                    agent: self.hosts[slots[0].host].id.clone(),
+                    agent: self.hosts[placements[0].host].id.clone(),
                 };
             }
             hold.preempted = false;
@@ -227,7 +244,7 @@ impl<'a> DemandPlanner<'a> {
                 WaitRemedy::EnablePreemption
             };
         }
-        let Some(slots) = found else {
+        let Some(placements) = found else {
             let cause = self.diagnose(item);
             if cause == WaitCause::Queued
                 && is_new
@@ -248,55 +265,58 @@ impl<'a> DemandPlanner<'a> {
             {
                 self.plan.repeat |= is_new;
                 self.reserve(item, hold, &[], None);
-                self.confirm();
+                self.confirm_tentative_holds();
             }
             return cause;
         };
         item.outcome.is_starved |= hold.guaranteed;
-        let certainty = slots
+        let certainty = placements
             .iter()
-            .map(|slot| slot.forecast.certainty)
+            .map(|placement| placement.forecast.certainty)
             .max()
             .unwrap_or_default();
-        if certainty == ForecastCertainty::MayNeverEnd && self.times_out(&mut hold, &slots) {
+        if certainty == ForecastCertainty::MayNeverEnd && self.times_out(&mut hold, &placements) {
             return WaitCause::Queued;
         }
-        let by = slots
+        let by = placements
             .iter()
-            .map(|slot| slot.forecast.at)
+            .map(|placement| placement.forecast.at)
             .max()
             .filter(|_| certainty == ForecastCertainty::Declared);
         let cause = WaitCause::Reserved {
-            agent: self.hosts[slots[0].host].id.clone(),
-            n_awaited: slots.iter().map(|slot| slot.forecast.n_awaited).sum(),
+            agent: self.hosts[placements[0].host].id.clone(),
+            n_awaited: placements
+                .iter()
+                .map(|placement| placement.forecast.n_awaited)
+                .sum(),
             by,
         };
         let is_kept =
             !is_new || hold.guaranteed || item.is_replacement() || self.may_be_overtaken(item);
-        if let [slot] = slots.as_slice()
+        if let [placement] = placements.as_slice()
             && !is_new
             && is_first
             && by.is_none()
         {
-            self.reserve_alternates(item, &mut hold, slot.host);
+            self.reserve_alternates(item, &mut hold, placement.host);
         } else {
             hold.alternates.clear();
         }
         self.plan.repeat |= is_new && hold.guaranteed;
         // A backfilled task would only become another victim.
         let backfill_until = by.filter(|_| !(hold.guaranteed && self.preempt_after.is_some()));
-        self.reserve(item, hold, &slots, backfill_until);
+        self.reserve(item, hold, &placements, backfill_until);
         if !is_kept {
             return WaitCause::Queued;
         }
-        self.confirm();
+        self.confirm_tentative_holds();
         cause
     }
 
     /// A hold stays on its agents unless declared run times show that others are free earlier.
     fn room_later(&self, item: &PlanningEntry<'a>, hold: &DemandHold) -> Option<Vec<PlannedTask>> {
-        let declared = |slots: &[PlannedTask]| {
-            let forecasts = || slots.iter().map(|slot| slot.forecast);
+        let declared = |placements: &[PlannedTask]| {
+            let forecasts = || placements.iter().map(|placement| placement.forecast);
             forecasts()
                 .map(|RoomForecast { at, .. }| at)
                 .max()
@@ -342,10 +362,10 @@ impl<'a> DemandPlanner<'a> {
                     occupant.launched_at >= hold.since && !occupant.is_permanent()
                 }))?;
                 host.forecast(candidate.take)
-                    .map(|(forecast, claim)| (forecast, PlannedTask::of(claim)))
+                    .map(|(forecast, claim)| (forecast, PlannedTask::with_claim(claim)))
             });
-            for slot in faster.into_iter().flatten() {
-                hold.alternates.push(self.hosts[slot.host].id.clone());
+            for placement in faster.into_iter().flatten() {
+                hold.alternates.push(self.hosts[placement.host].id.clone());
                 hold.since = self.now;
             }
         }
@@ -356,7 +376,7 @@ impl<'a> DemandPlanner<'a> {
                 resources: Resources::EMPTY,
             }];
             self.search_later(item, &pinned, |_| true)
-                .map(|slots| self.claim(&slots, None))
+                .map(|placements| self.claim(&placements, None))
                 .is_some()
         });
     }
@@ -374,7 +394,7 @@ impl<'a> DemandPlanner<'a> {
         if matches!(cause, WaitCause::TooLarge | WaitCause::NoAgent) {
             return cause;
         }
-        let is_feasible = self.admit(item, &self.permanent).is_ok();
+        let is_feasible = self.check_quota(item, &self.permanent).is_ok();
         let limited = match &blocked {
             QuotaBlock::Limit { role, .. } => Some(role),
             QuotaBlock::Guarantees { .. } => None,
@@ -401,7 +421,7 @@ impl<'a> DemandPlanner<'a> {
         if cause == WaitCause::Queued && is_feasible && may_hold {
             let is_kept = self.may_be_overtaken(item);
             (hold.preempted, hold.alternates) = (false, Vec::new());
-            self.record(
+            self.record_unit(
                 item,
                 &[],
                 PlannedUnit {
@@ -412,7 +432,7 @@ impl<'a> DemandPlanner<'a> {
                 },
             );
             if is_kept {
-                self.confirm();
+                self.confirm_tentative_holds();
             }
         }
         if is_feasible {
@@ -448,9 +468,9 @@ impl<'a> DemandPlanner<'a> {
     }
 
     /// Gives up a hold that has made no progress for the timeout.
-    fn times_out(&mut self, hold: &mut DemandHold, slots: &[PlannedTask]) -> bool {
-        let idle = slots.iter().fold(Resources::EMPTY, |sum, slot| {
-            sum.plus(&self.hosts[slot.host].idle)
+    fn times_out(&mut self, hold: &mut DemandHold, placements: &[PlannedTask]) -> bool {
+        let idle = placements.iter().fold(Resources::EMPTY, |sum, placement| {
+            sum.plus(&self.hosts[placement.host].idle)
         });
         if idle != hold.progress.0 {
             hold.progress = (idle, self.now);
@@ -461,10 +481,10 @@ impl<'a> DemandPlanner<'a> {
         timed_out
     }
 
-    fn claim(&mut self, slots: &[PlannedTask], backfill_until: Option<Timestamp>) {
-        for slot in slots {
-            let host = &mut self.hosts[slot.host];
-            host.claimed.add(&slot.claim);
+    fn claim(&mut self, placements: &[PlannedTask], backfill_until: Option<Timestamp>) {
+        for placement in placements {
+            let host = &mut self.hosts[placement.host];
+            host.claimed.add(&placement.claim);
             host.backfill_until = host.backfill_until.min(backfill_until);
         }
     }
@@ -473,14 +493,14 @@ impl<'a> DemandPlanner<'a> {
         &mut self,
         item: &mut PlanningEntry<'a>,
         hold: DemandHold,
-        slots: &[PlannedTask],
+        placements: &[PlannedTask],
         backfill_until: Option<Timestamp>,
     ) {
-        self.claim(slots, backfill_until);
+        self.claim(placements, backfill_until);
 
-        self.record(
+        self.record_unit(
             item,
-            slots,
+            placements,
             PlannedUnit {
                 hold,
                 charge: item.charge.clone(),
@@ -491,29 +511,29 @@ impl<'a> DemandPlanner<'a> {
     }
 
     /// Counts a unit as allocated for the rest of the plan.
-    fn record(
+    fn record_unit(
         &mut self,
         item: &mut PlanningEntry<'a>,
-        slots: &[PlannedTask],
+        placements: &[PlannedTask],
         mut unit: PlannedUnit,
     ) {
         let waiting = &item.entry.waiting;
         unit.hold.claims.clear();
-        for slot in slots {
-            let agent = self.hosts[slot.host].id;
+        for placement in placements {
+            let agent = self.hosts[placement.host].id;
             let eligible = waiting
                 .shapes
-                .get(slot.shape)
+                .get(placement.shape)
                 .and_then(|shape| shape.eligible.as_ref());
             let group = eligible
                 .and_then(|eligible| eligible.group_of.get(agent))
                 .unwrap_or(&0);
-            *item.in_group.entry((slot.shape, *group)).or_default() += 1;
-            *item.on_host.entry(slot.host).or_default() += 1;
+            *item.in_group.entry((placement.shape, *group)).or_default() += 1;
+            *item.on_host.entry(placement.host).or_default() += 1;
             unit.hold.claims.push(HoldClaim {
-                shape: slot.shape,
+                shape: placement.shape,
                 agent: agent.clone(),
-                resources: slot.claim.clone(),
+                resources: placement.claim.clone(),
             });
         }
         item.n_planned += 1;
@@ -529,13 +549,13 @@ impl<'a> DemandPlanner<'a> {
         }
         if unit.hold.stage == HoldStage::Waiting {
             self.has_tentative = true;
-            self.budget.count(item, !slots.is_empty());
+            self.budget.add_hold(item, !placements.is_empty());
         }
         self.units.push(unit);
     }
 
     /// Keeps the tentative holds.
-    fn confirm(&mut self) {
+    fn confirm_tentative_holds(&mut self) {
         if !std::mem::take(&mut self.has_tentative) {
             return;
         }

@@ -50,16 +50,16 @@ impl<'a> DemandPlanner<'a> {
         pinned: &[HoldClaim],
     ) -> Option<Vec<PlannedTask>> {
         self.search(item, pinned, |candidate| {
-            let (harm, slot) = self.victims_on(item, candidate)?;
+            let (harm, placement) = self.victims_on(item, candidate)?;
             Some((
                 (
-                    !slot.victims.is_empty(),
+                    !placement.victims.is_empty(),
                     harm.straddles_guarantee,
                     harm.priority,
                     candidate.crowding,
                     harm.lost_work,
                 ),
-                slot,
+                placement,
             ))
         })
     }
@@ -78,13 +78,14 @@ impl<'a> DemandPlanner<'a> {
             Vec::new(),
             needs.plus(&host.claimed),
         );
-        for slot in candidate.earlier {
-            slot.victims
+        for placement in candidate.earlier {
+            placement
+                .victims
                 .iter()
-                .for_each(|at| losses.add(&self.hosts[slot.host].occupants[*at]));
-            if slot.host == candidate.at {
-                gone.extend(&slot.victims);
-                demanded.add(&slot.claim);
+                .for_each(|at| losses.add(&self.hosts[placement.host].occupants[*at]));
+            if placement.host == candidate.at {
+                gone.extend(&placement.victims);
+                demanded.add(&placement.claim);
             }
         }
         gone.iter()
@@ -135,7 +136,7 @@ impl<'a> DemandPlanner<'a> {
             harm,
             PlannedTask {
                 victims: chosen.into_iter().map(|(_, at)| at).collect(),
-                ..PlannedTask::of(take(&pool)?)
+                ..PlannedTask::with_claim(take(&pool)?)
             },
         ))
     }
@@ -176,12 +177,12 @@ impl<'a> DemandPlanner<'a> {
             if covers(quota, &used, &charge) {
                 return None;
             }
-            let left = used.minus(&charge);
+            let remaining = used.minus(&charge);
             straddles_guarantee |= charge.scalars().any(|(name, _)| {
                 quota
                     .guarantees
                     .get(name)
-                    .is_some_and(|amount| left.scalar(name) < *amount)
+                    .is_some_and(|amount| remaining.scalar(name) < *amount)
             });
         }
         Some(PreemptionHarm {
@@ -192,19 +193,19 @@ impl<'a> DemandPlanner<'a> {
         })
     }
 
-    pub(super) fn preempt(&mut self, item: &PlanningEntry<'a>, slots: &[PlannedTask]) {
-        for slot in slots {
-            let host = &mut self.hosts[slot.host];
-            for at in &slot.victims {
+    pub(super) fn preempt(&mut self, item: &PlanningEntry<'a>, placements: &[PlannedTask]) {
+        for placement in placements {
+            let host = &mut self.hosts[placement.host];
+            for at in &placement.victims {
                 let occupant = &mut host.occupants[*at];
                 occupant.stopping = true;
                 self.surviving
                     .release(occupant.role, &quota_charge(&occupant.resources));
                 let budget = occupant.policy.budget.as_deref();
-                if let Some(left) = budget
+                if let Some(remaining) = budget
                     .and_then(|budget| self.disruptions.get_mut(&(occupant.framework, budget)))
                 {
-                    *left = left.saturating_sub(1);
+                    *remaining = remaining.saturating_sub(1);
                 }
                 self.plan
                     .victims

@@ -30,7 +30,7 @@ fn is_name(name: &str) -> bool {
 
 fn is_below(name: &str, zone: &str) -> bool {
     name.strip_suffix(zone)
-        .is_some_and(|own| own.ends_with('.'))
+        .is_some_and(|prefix| prefix.ends_with('.'))
 }
 
 /// Whether two zones have names in common.
@@ -45,23 +45,26 @@ pub(super) fn zone(name: &str) -> Result<&str, ZoneDeclarationError> {
             name: truncated(name),
         });
     }
-    match BUILT_IN.iter().find(|own| zones_overlap(own, name)) {
-        Some(own) => Err(ZoneDeclarationError::Overlap {
+    match BUILT_IN
+        .iter()
+        .find(|built_in| zones_overlap(built_in, name))
+    {
+        Some(built_in) => Err(ZoneDeclarationError::Overlap {
             name: name.to_owned(),
-            built_in: own,
+            built_in,
         }),
         None => Ok(name),
     }
 }
 
-pub(super) fn range(asked: &Ipv4Range) -> Result<Ipv4Net, ZoneDeclarationError> {
+pub(super) fn range(requested: &Ipv4Range) -> Result<Ipv4Net, ZoneDeclarationError> {
     let is_unicast = |range: &Ipv4Net| !matches!(range.addr().octets()[0], 0 | 127 | 224..);
-    let range = range_from_wire(asked).filter(|range| range.prefix_len() >= 8);
+    let range = range_from_wire(requested).filter(|range| range.prefix_len() >= 8);
     range
         .filter(is_unicast)
         .ok_or_else(|| ZoneDeclarationError::InvalidRange {
-            address: Ipv4Addr::from(asked.address),
-            prefix_length: asked.prefix_length,
+            address: Ipv4Addr::from(requested.address),
+            prefix_length: requested.prefix_length,
         })
 }
 
@@ -88,7 +91,7 @@ pub(super) fn service(service: &DeclaredService, zone: &str) -> Result<(), Decla
         }
     }
     let n_ports: usize = ports.iter().map(|port| 1 + port.published.len()).sum();
-    for (count, limit, what) in [
+    for (count, limit, noun) in [
         (endpoints.len(), ENDPOINTS_MAX, "endpoints"),
         (n_ports, PORTS_MAX, "ports, including published ones"),
         (n_ports * endpoints.len(), BACKENDS_MAX, "endpoint ports"),
@@ -97,13 +100,15 @@ pub(super) fn service(service: &DeclaredService, zone: &str) -> Result<(), Decla
         if count > limit {
             return Err(DeclaredServiceError::TooLarge {
                 count,
-                unit: what,
+                unit: noun,
                 limit,
             });
         }
     }
     check_ports(ports, key)?;
-    endpoints.iter().try_for_each(|one| endpoint(one, service))
+    endpoints
+        .iter()
+        .try_for_each(|declared_endpoint| endpoint(declared_endpoint, service))
 }
 
 fn check_ports(ports: &[DeclaredPort], key: &str) -> Result<(), DeclaredServiceError> {

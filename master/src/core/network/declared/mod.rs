@@ -64,9 +64,9 @@ impl Zone {
     }
 
     fn set_problems(&mut self, key: &str, problems: Vec<String>) {
-        let known = self.problems.get(key);
-        let is_full = known.is_none() && self.problems.len() >= PROBLEMS_MAX && !key.is_empty();
-        if is_full || known.map_or(&[][..], Vec::as_slice) == problems {
+        let existing = self.problems.get(key);
+        let is_full = existing.is_none() && self.problems.len() >= PROBLEMS_MAX && !key.is_empty();
+        if is_full || existing.map_or(&[][..], Vec::as_slice) == problems {
             return;
         }
         self.needs_report = true;
@@ -81,18 +81,19 @@ impl Declarations {
     /// Restores the stored grants. [`MasterNetworkState::recover_declarations`] then derives the
     /// rows.
     pub(super) fn load(stored: &StoreNamespace, ports: &mut NetworkServiceRegistry) -> Self {
-        let mut all = Self::default();
+        let mut declarations = Self::default();
         for (id, claim) in durable::load::<ZoneClaim>(stored) {
             let zone = Zone {
                 claim,
                 ..Zone::default()
             };
-            all.zones
+            declarations
+                .zones
                 .extend(FrameworkId::parse(id).ok().map(|id| (id, zone)));
         }
         for (name, claim) in durable::load::<DeclaredClaim>(stored) {
             let id = name.rsplit_once('/').map(|(id, _)| FrameworkId::parse(id));
-            let Some(zone) = id.and_then(|id| all.zones.get_mut(&id.ok()?)) else {
+            let Some(zone) = id.and_then(|id| declarations.zones.get_mut(&id.ok()?)) else {
                 continue;
             };
             let key = claim.service.key.clone();
@@ -101,10 +102,10 @@ impl Declarations {
                 ports.hold_declared(*port, &key);
             }
             let service = DeclaredServiceState::new(claim);
-            all.n_bytes += service.size();
+            declarations.n_bytes += service.size();
             zone.services.insert(key, service);
         }
-        all
+        declarations
     }
 
     /// The zones that agents answer for.
@@ -140,7 +141,7 @@ impl MasterNetworkState {
             self.remove_zone(cluster, id);
         }
         let zone = self.declared.zones.entry(id.clone()).or_default();
-        let wanted = ZoneClaim {
+        let requested = ZoneClaim {
             name: name.to_owned(),
             range,
             has_name: zone.claim.has_name,
@@ -156,7 +157,7 @@ impl MasterNetworkState {
         for key in removed.iter().filter(|key| !key.is_empty()) {
             self.set_declared(cluster, id, key, None);
         }
-        if self.grant_zone(cluster, id, wanted) {
+        if self.grant_zone(cluster, id, requested) {
             self.review_zones(cluster);
         }
         for service in declaration.services {
@@ -171,7 +172,7 @@ impl MasterNetworkState {
     pub(super) fn recover_declarations(&mut self, cluster: ClusterTables<'_>) {
         self.announce_zones();
         for id in Vec::from_iter(self.declared.zones.keys().cloned()) {
-            self.review_declarer(cluster, &id);
+            self.review_framework_zone(cluster, &id);
             self.reapply_services(cluster, &id, |zone| zone.services.keys().cloned().collect());
         }
         self.review_zones(cluster);
@@ -179,7 +180,7 @@ impl MasterNetworkState {
 
     /// Removes the zone of a removed framework. For any other framework with a zone, schedules a
     /// report of its problems.
-    pub(in crate::core) fn review_declarer(
+    pub(in crate::core) fn review_framework_zone(
         &mut self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
@@ -198,8 +199,8 @@ impl MasterNetworkState {
         (id, task): &NetworkTaskKey,
     ) {
         let zone = self.declared.zones.get(id);
-        let places = zone.and_then(|zone| zone.by_task.get(task)).cloned();
-        for (key, index) in places.into_iter().flatten() {
+        let endpoint_refs = zone.and_then(|zone| zone.by_task.get(task)).cloned();
+        for (key, index) in endpoint_refs.into_iter().flatten() {
             self.refresh_declared_row(cluster, id, &key, index);
         }
     }
@@ -248,56 +249,57 @@ impl MasterNetworkState {
         }
     }
 
-    /// Grants a framework the available parts of `wanted`. Returns whether its claim has changed.
+    /// Grants a framework the available parts of `requested`. Returns whether its claim has
+    /// changed.
     fn grant_zone(
         &mut self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
-        mut wanted: ZoneClaim,
+        mut requested: ZoneClaim,
     ) -> bool {
-        let conflict = self.zone_conflict(id, &wanted);
-        wanted.has_name = conflict.is_none();
-        let conflict = conflict.or_else(|| self.range_conflict(id, &wanted));
-        wanted.has_range = conflict.is_none();
+        let conflict = self.zone_conflict(id, &requested);
+        requested.has_name = conflict.is_none();
+        let conflict = conflict.or_else(|| self.range_conflict(id, &requested));
+        requested.has_range = conflict.is_none();
         let Some(zone) = self.declared.zones.get_mut(id) else {
             return false;
         };
         zone.set_problems("", Vec::from_iter(conflict));
-        if zone.claim == wanted {
+        if zone.claim == requested {
             return false;
         }
-        self.writes.put(id.as_str(), Some(&wanted));
-        zone.claim = wanted;
+        self.writes.put(id.as_str(), Some(&requested));
+        zone.claim = requested;
         zone.needs_report = true;
         self.announce_zones();
         self.reapply_services(cluster, id, |zone| zone.services.keys().cloned().collect());
         true
     }
 
-    fn zone_conflict(&self, id: &FrameworkId, wanted: &ZoneClaim) -> Option<String> {
+    fn zone_conflict(&self, id: &FrameworkId, requested: &ZoneClaim) -> Option<String> {
         let zones = self.declared.zones.iter();
-        let mut held = zones.filter(|(other, zone)| *other != id && zone.claim.has_name);
-        let (owner, zone) =
-            held.find(|(_, zone)| check::zones_overlap(&zone.claim.name, &wanted.name))?;
+        let mut granted_zones = zones.filter(|(other, zone)| *other != id && zone.claim.has_name);
+        let (owner, zone) = granted_zones
+            .find(|(_, zone)| check::zones_overlap(&zone.claim.name, &requested.name))?;
         Some(format!(
             "the zone {} overlaps the zone {} of framework {owner}, so none of its services \
              exists; choose another zone, or run `allot framework remove {owner}`",
-            wanted.name, zone.claim.name
+            requested.name, zone.claim.name
         ))
     }
 
-    fn range_conflict(&self, id: &FrameworkId, wanted: &ZoneClaim) -> Option<String> {
-        let range = range_from_wire(&wanted.range)?;
+    fn range_conflict(&self, id: &FrameworkId, requested: &ZoneClaim) -> Option<String> {
+        let range = range_from_wire(&requested.range)?;
         let others = self.declared.zones.iter();
         let declared = others.filter_map(|(other, zone)| zone.range().filter(|_| other != id));
         let vips = self.config.vip_ranges().chain(declared);
         // Agents get no subnet in a range that was granted.
-        let subnets = self.subnets.all().filter(|_| !wanted.has_range);
-        let mut taken = (vips.map(|taken| (taken, "the virtual IP range")))
-            .chain(subnets.map(|taken| (taken, "an agent's subnet")));
-        let (taken, what) = taken.find(|(taken, _)| overlap(*taken, range))?;
+        let subnets = self.subnets.all().filter(|_| !requested.has_range);
+        let mut used = (vips.map(|used| (used, "the virtual IP range")))
+            .chain(subnets.map(|used| (used, "an agent's subnet")));
+        let (used, description) = used.find(|(used, _)| overlap(*used, range))?;
         Some(format!(
-            "the range {range} overlaps {what} {taken}, so its services have no virtual IPs; \
+            "the range {range} overlaps {description} {used}, so its services have no virtual IPs; \
              choose another range"
         ))
     }

@@ -33,8 +33,8 @@ pub(super) fn set_service(
     claim: Option<&DeclaredClaim>,
 ) {
     let target = claim.and_then(|claim| claim.service.alias_of.as_deref());
-    let normal = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
-    table.set_alias(key, target.map(normal));
+    let normalize = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
+    table.set_alias(key, target.map(normalize));
     let claim = claim.filter(|_| target.is_none());
     let service = claim.map(|claim| NetworkService {
         name: key.to_owned(),
@@ -96,8 +96,11 @@ fn row(
     });
     let ports = service.ports.iter().zip(&endpoint.target_ports);
     for (port, &number) in ports.filter(|(_, number)| **number != 0) {
-        let (inside, on_host) = match member.filter(|_| address.is_some()) {
-            Some(member) => (Some(number), member.spec.mapped(number, port.is_udp())),
+        let (container_port, host_port) = match member.filter(|_| address.is_some()) {
+            Some(member) => (
+                Some(number),
+                member.spec.host_port_for(number, port.is_udp()),
+            ),
             None => (None, Some(number)),
         };
         let granted = published(port).filter(|port| claim.published.contains(port));
@@ -105,8 +108,8 @@ fn row(
         let backends = frontends.filter_map(|frontend| {
             Some(NetworkBackend {
                 frontend: frontend.to_wire(claim.vip)?,
-                port: inside,
-                host_port: on_host,
+                port: container_port,
+                host_port,
             })
         });
         row.backends.extend(backends);
@@ -114,8 +117,8 @@ fn row(
             row.srv.push(NetworkSrv {
                 names: vec![name],
                 target: target.clone(),
-                port: inside,
-                host_port: on_host.filter(|_| inside.is_none()),
+                port: container_port,
+                host_port: host_port.filter(|_| container_port.is_none()),
             });
         }
     }
@@ -143,17 +146,17 @@ impl MasterNetworkState {
         let Some((task, member)) =
             found.filter(|(_, member)| member.stage != NetworkMemberStage::Ended)
         else {
-            let why = "its task has ended, is unreachable, or is not on this agent";
-            return (None, Some(EndpointUnavailability::Absent(why)));
+            let reason = "its task has ended, is unreachable, or is not on this agent";
+            return (None, Some(EndpointUnavailability::Absent(reason)));
         };
-        let withheld = if member.spec.has_own_network && member.address.is_none() {
+        let unavailability = if member.spec.has_own_network && member.address.is_none() {
             Some(EndpointUnavailability::Absent("waiting for its address"))
         } else if task.kill.is_some() || member.stage == NetworkMemberStage::Killing {
             Some(EndpointUnavailability::NotReady("being killed"))
         } else {
             denied
         };
-        (Some(member), withheld)
+        (Some(member), unavailability)
     }
 
     pub(super) fn refresh_declared_row(
@@ -166,16 +169,25 @@ impl MasterNetworkState {
         let zone = self.declared.zones.get(id);
         let found = zone
             .and_then(|zone| zone.services.get(key))
-            .and_then(|one| {
-                let endpoint = one.claim.service.endpoints.get(index)?;
-                Some((&one.claim, endpoint, one.row_ids.get(index)?.clone()))
+            .and_then(|service| {
+                let endpoint = service.claim.service.endpoints.get(index)?;
+                Some((
+                    &service.claim,
+                    endpoint,
+                    service.row_ids.get(index)?.clone(),
+                ))
             });
         let Some((claim, endpoint, row_id)) = found else {
             return;
         };
         let new = match self.declared_state(cluster, id, endpoint) {
             (_, Some(EndpointUnavailability::Absent(_))) => None,
-            (member, withheld) => Some(row(&row_id, (claim, endpoint), member, withheld.is_none())),
+            (member, unavailability) => Some(row(
+                &row_id,
+                (claim, endpoint),
+                member,
+                unavailability.is_none(),
+            )),
         };
         let task = endpoint.task_id.clone();
         self.set_declared_row(cluster, (id, task.as_deref()), &row_id, new);

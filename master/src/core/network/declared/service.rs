@@ -45,7 +45,9 @@ impl DeclaredServiceState {
     /// Its endpoints' tasks, each with its position.
     pub(super) fn tasks(&self) -> impl Iterator<Item = (usize, TaskId)> {
         let endpoints = self.claim.service.endpoints.iter().enumerate();
-        endpoints.filter_map(|(at, one)| Some((at, TaskId::parse(one.task_id.as_ref()?).ok()?)))
+        endpoints.filter_map(|(index, endpoint)| {
+            Some((index, TaskId::parse(endpoint.task_id.as_ref()?).ok()?))
+        })
     }
 
     /// Assigns row ids. An id stays the same when other endpoints are added or removed.
@@ -77,8 +79,8 @@ impl MasterNetworkState {
         id: &FrameworkId,
         service: DeclaredService,
     ) {
-        let all = &self.declared;
-        let Some(zone) = all.zones.get(id) else {
+        let declarations = &self.declared;
+        let Some(zone) = declarations.zones.get(id) else {
             return;
         };
         let key = match service.key.len() {
@@ -89,7 +91,7 @@ impl MasterNetworkState {
         if old.is_some_and(|old| old.claim.service == service) && !zone.waiting.contains(&key) {
             return;
         }
-        let n_bytes = all.n_bytes - old.map_or(0, DeclaredServiceState::size);
+        let n_bytes = declarations.n_bytes - old.map_or(0, DeclaredServiceState::size);
         let checked = check::service(&service, &zone.claim.name).and_then(|()| {
             if old.is_none() && zone.services.len() >= SERVICES_MAX {
                 return Err(DeclaredServiceError::TooManyServices {
@@ -101,14 +103,14 @@ impl MasterNetworkState {
             }
             Ok(())
         });
-        let Err(why) = checked else {
+        let Err(error) = checked else {
             return self.set_declared(cluster, id, &key, Some(service));
         };
         if old.is_some() {
             self.set_declared(cluster, id, &key, None);
         }
         if let Some(zone) = self.declared.zones.get_mut(id) {
-            zone.set_problems(&key, vec![why.to_string()]);
+            zone.set_problems(&key, vec![error.to_string()]);
         }
     }
 
@@ -149,7 +151,7 @@ impl MasterNetworkState {
         zone.set_problems(key, problems);
         let old = zone.services.remove(key);
         let [old_claim, new_claim] =
-            [&old, &new].map(|service| service.as_ref().map(|one| &one.claim));
+            [&old, &new].map(|service| service.as_ref().map(|state| &state.claim));
         if old_claim.is_none() && new_claim.is_none() {
             return;
         }
@@ -179,13 +181,13 @@ impl MasterNetworkState {
         if has_name {
             rows::set_service(&mut self.table, key, new_claim);
         }
-        let kept = BTreeSet::from_iter(new.iter().flat_map(|new| &new.row_ids));
+        let retained = BTreeSet::from_iter(new.iter().flat_map(|new| &new.row_ids));
         let mut gone = Vec::new();
         if let Some(old) = &old {
             let rows = old.row_ids.iter().zip(&old.claim.service.endpoints);
-            gone.extend(rows.filter(|(row, _)| !kept.contains(row)));
+            gone.extend(rows.filter(|(row, _)| !retained.contains(row)));
         }
-        let n_rows = kept.len();
+        let n_rows = retained.len();
         let tasks = Vec::from_iter(new.iter().flat_map(DeclaredServiceState::tasks));
         zone.services.extend(new.map(|new| (key.to_owned(), new)));
         for (row, endpoint) in gone {
@@ -211,26 +213,28 @@ impl MasterNetworkState {
     ) -> DeclaredClaim {
         let key = &service.key;
         let vip = service.vip.zip(zone.range()).and_then(|(vip, range)| {
-            let shown = Ipv4Addr::from(vip);
-            let why = match zone.vips.get(&vip).filter(|holder| *holder != key) {
-                _ if !range.contains(&shown) => format!("is outside the range {range}"),
+            let address = Ipv4Addr::from(vip);
+            let reason = match zone.vips.get(&vip).filter(|holder| *holder != key) {
+                _ if !range.contains(&address) => format!("is outside the range {range}"),
                 Some(holder) => format!("belongs to service {holder}"),
                 None => return Some(vip),
             };
-            problems.push(format!("virtual IP {shown} {why}; choose another address"));
+            problems.push(format!(
+                "virtual IP {address} {reason}; choose another address"
+            ));
             None
         });
-        let had = zone.services.get(key).map(|old| &old.claim.published);
+        let held_ports = zone.services.get(key).map(|old| &old.claim.published);
         let domain = self.domains.primary_domain(id).unwrap_or_default();
         let mut is_granted = |port: &FrontendPort| {
             // An agent that joins later must not take a port from a running service.
-            if had.is_some_and(|had| had.contains(port)) {
+            if held_ports.is_some_and(|held_ports| held_ports.contains(port)) {
                 return true;
             }
-            let taken = self.services.may_publish(*port, key, domain).err();
+            let conflict = self.services.may_publish(*port, key, domain).err();
             let clash = || Some(self.port_clash(cluster, *port)?.to_string());
-            let why = taken.map(|error| error.to_string()).or_else(clash);
-            why.map(|why| problems.push(why)).is_none()
+            let reason = conflict.map(|error| error.to_string()).or_else(clash);
+            reason.map(|reason| problems.push(reason)).is_none()
         };
         let ports = service.ports.iter().flat_map(published);
         let ports = ports.filter(|port| zone.claim.has_name && is_granted(port));
@@ -248,8 +252,8 @@ impl Zone {
         self.vips
             .extend(service.claim.vip.map(|vip| (vip, key.clone())));
         for (index, task) in service.tasks() {
-            let places = self.by_task.entry(task).or_default();
-            places.insert((key.clone(), index));
+            let endpoint_refs = self.by_task.entry(task).or_default();
+            endpoint_refs.insert((key.clone(), index));
         }
     }
 
@@ -258,9 +262,9 @@ impl Zone {
             self.vips.remove(&vip);
         }
         for (index, task) in service.tasks() {
-            if let Some(places) = self.by_task.get_mut(&task) {
-                places.remove(&(service.claim.service.key.clone(), index));
-                if places.is_empty() {
+            if let Some(endpoint_refs) = self.by_task.get_mut(&task) {
+                endpoint_refs.remove(&(service.claim.service.key.clone(), index));
+                if endpoint_refs.is_empty() {
                     self.by_task.remove(&task);
                 }
             }

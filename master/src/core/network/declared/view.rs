@@ -13,7 +13,7 @@ use super::super::super::tasks::task::MasterTask;
 use super::super::super::views::count;
 use super::super::MasterNetworkState;
 use super::super::NetworkAction;
-use super::super::view::{dotted, matches_query, route};
+use super::super::view::{format_ipv4, format_route, matches_query};
 use super::PROBLEMS_MAX;
 use super::rows::EndpointUnavailability;
 use super::service::DeclaredServiceState;
@@ -58,23 +58,24 @@ impl MasterNetworkState {
         for (id, zone) in &self.declared.zones {
             let first = view.services.len();
             for service in zone.services.values().filter(|_| zone.claim.has_name) {
-                let mut shown = self.declared_view(cluster, id, service);
-                if query.is_some_and(|query| !matches_query(&shown, query)) {
+                let mut rendered = self.declared_view(cluster, id, service);
+                if query.is_some_and(|query| !matches_query(&rendered, query)) {
                     continue;
                 }
                 if query.is_some() {
                     let rows = service.claim.service.endpoints.iter().zip(&service.row_ids);
-                    let rows =
-                        rows.map(|(one, row)| self.declared_endpoint_view(cluster, id, one, row));
-                    shown.endpoints = rows.collect();
+                    let rows = rows.map(|(endpoint, row)| {
+                        self.declared_endpoint_view(cluster, id, endpoint, row)
+                    });
+                    rendered.endpoints = rows.collect();
                 }
-                view.services.push(shown);
+                view.services.push(rendered);
             }
             // They are in the order of their keys.
-            let shown = view.services.get(first..).unwrap_or_default();
+            let rendered = view.services.get(first..).unwrap_or_default();
             for (key, messages) in &zone.problems {
-                let found = shown.binary_search_by(|service| service.name.cmp(key));
-                let service = found.ok().and_then(|at| shown.get(at));
+                let found = rendered.binary_search_by(|service| service.name.cmp(key));
+                let service = found.ok().and_then(|index| rendered.get(index));
                 if service.is_none() && query.is_some() {
                     continue;
                 }
@@ -95,7 +96,7 @@ impl MasterNetworkState {
         }
     }
 
-    fn task_of<'a>(
+    fn endpoint_task<'a>(
         cluster: ClusterTables<'a>,
         id: &FrameworkId,
         endpoint: &DeclaredEndpoint,
@@ -113,15 +114,15 @@ impl MasterNetworkState {
     ) -> NetworkServiceView {
         let claim = &service.claim;
         let endpoints = claim.service.endpoints.iter();
-        let ready =
-            (endpoints.clone()).filter(|one| self.declared_state(cluster, id, one).1.is_none());
-        let first =
-            (endpoints.clone()).find_map(|one| Some((one, Self::task_of(cluster, id, one)?)));
+        let ready = (endpoints.clone())
+            .filter(|endpoint| self.declared_state(cluster, id, endpoint).1.is_none());
+        let first = (endpoints.clone())
+            .find_map(|endpoint| Some((endpoint, Self::endpoint_task(cluster, id, endpoint)?)));
         let framework = cluster.frameworks.get(id);
         NetworkServiceView {
             name: claim.service.key.clone(),
             names: vec![claim.service.key.clone()],
-            vip: claim.vip.map(dotted),
+            vip: claim.vip.map(format_ipv4),
             published: claim.published.iter().map(ToString::to_string).collect(),
             framework: (framework.map(|f| dns_label(&f.info.name))).unwrap_or_default(),
             role: (first.map(|(_, task)| task.grant.role.to_string())).unwrap_or_default(),
@@ -129,7 +130,7 @@ impl MasterNetworkState {
             backends: count(endpoints.len()),
             unused_since: None,
             endpoints: Vec::new(),
-            task_id: (first.map(|(one, _)| one.task_id().to_owned())).unwrap_or_default(),
+            task_id: (first.map(|(endpoint, _)| endpoint.task_id().to_owned())).unwrap_or_default(),
         }
     }
 
@@ -141,7 +142,7 @@ impl MasterNetworkState {
         row_id: &str,
     ) -> NetworkEndpointView {
         let (member, withheld) = self.declared_state(cluster, id, endpoint);
-        let task = Self::task_of(cluster, id, endpoint);
+        let task = Self::endpoint_task(cluster, id, endpoint);
         let agent = AgentId::parse(&endpoint.agent_id).ok();
         let agent = agent.and_then(|agent| cluster.agents.get(&agent));
         let row = self.table.endpoint(row_id);
@@ -155,13 +156,12 @@ impl MasterNetworkState {
             ports: row
                 .iter()
                 .flat_map(|row| &row.backends)
-                .map(route)
+                .map(format_route)
                 .collect(),
             ready: withheld.is_none(),
             reason: withheld.map(
-                |(EndpointUnavailability::Absent(why) | EndpointUnavailability::NotReady(why))| {
-                    why.to_owned()
-                },
+                |(EndpointUnavailability::Absent(cause)
+                 | EndpointUnavailability::NotReady(cause))| { cause.to_owned() },
             ),
         }
     }

@@ -5,7 +5,7 @@ use allotment_proto::mesos::{self, offer::operation};
 use allotment_types::resources::DiskSource;
 use allotment_types::{Fixed, Lot, ResourceName, ResourceValue, Resources};
 
-use super::{Conversion, OperationFault, check_whole_disks, read};
+use super::{Conversion, OperationFault, check_whole_disks, parse_resources};
 
 /// Why a volume cannot be resized.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -17,12 +17,14 @@ pub(in super::super::super) enum ResizeFault {
     #[error("`addition` is empty; specify more than 0 MiB")]
     NoAddition,
     #[error(
-        "`addition` is {given}, but the volume is made of disk{needed}; specify disk with the \
+        "`addition` is {actual}, but the volume is made of disk{needed}; specify disk with the \
          same source and reservations, including their principals and labels"
     )]
-    OtherDisk { given: Resources, needed: Lot },
-    #[error("`subtract` is {given} MiB; specify more than 0 and less than the volume's {size} MiB")]
-    Subtract { given: f64, size: Fixed },
+    OtherDisk { actual: Resources, needed: Lot },
+    #[error(
+        "`subtract` is {amount} MiB; specify more than 0 and less than the volume's {size} MiB"
+    )]
+    Subtract { amount: f64, size: Fixed },
     #[error("the agent lacks the RESIZE_VOLUME capability; upgrade it")]
     OldAgent,
 }
@@ -38,8 +40,8 @@ pub(super) fn grow(
     }
     let needed = lot.without_volume();
     if addition != disk(&needed, addition.disk()) {
-        let given = addition;
-        return Err(ResizeFault::OtherDisk { given, needed }.into());
+        let actual = addition;
+        return Err(ResizeFault::OtherDisk { actual, needed }.into());
     }
     Ok(Conversion {
         from: disk(&lot, size).plus(&addition),
@@ -52,11 +54,11 @@ pub(super) fn shrink(
     total: &Resources,
 ) -> Result<Conversion, OperationFault> {
     let (lot, size) = resizable(&body.volume, total)?;
-    let given = body.subtract.value;
-    let freed = Fixed::from_f64(given)
+    let amount = body.subtract.value;
+    let freed = Fixed::from_f64(amount)
         .ok()
         .filter(|freed| !freed.is_zero() && *freed < size)
-        .ok_or(ResizeFault::Subtract { given, size })?;
+        .ok_or(ResizeFault::Subtract { amount, size })?;
     Ok(Conversion {
         from: disk(&lot, size),
         to: disk(&lot, size.saturating_sub(freed)).plus(&disk(&lot.without_volume(), freed)),
@@ -65,7 +67,7 @@ pub(super) fn shrink(
 
 /// The lot and size of a volume that may be resized.
 fn resizable(wire: &mesos::Resource, total: &Resources) -> Result<(Lot, Fixed), OperationFault> {
-    let named = read(std::slice::from_ref(wire))?.naming_volumes_of(total);
+    let named = parse_resources(std::slice::from_ref(wire))?.naming_volumes_of(total);
     let Some((lot, volume)) = named.volumes().next() else {
         return Err(OperationFault::NoVolume(named.to_string()));
     };

@@ -78,11 +78,11 @@ fn role(name: &str) -> Result<Role, MasterRequestError> {
     Ok(role)
 }
 
-fn amounts(views: &[allot::ScalarView], what: &str) -> Result<Amounts, MasterRequestError> {
+fn amounts(views: &[allot::ScalarView], field: &str) -> Result<Amounts, MasterRequestError> {
     let mut amounts = Amounts::new();
     if views.len() > NAMES_MAX {
         return Err(MasterRequestError::Invalid(format!(
-            "the {what} lists {} resources; the limit is {NAMES_MAX}",
+            "the {field} lists {} resources; the limit is {NAMES_MAX}",
             views.len()
         )));
     }
@@ -90,17 +90,17 @@ fn amounts(views: &[allot::ScalarView], what: &str) -> Result<Amounts, MasterReq
         let name = super::super::text::truncated(&view.name);
         if view.name.is_empty() || view.lot.is_some() {
             return Err(MasterRequestError::Invalid(format!(
-                "the {what} {name:?} is not a plain resource name; use a name such as cpus or mem"
+                "the {field} {name:?} is not a plain resource name; use a name such as cpus or mem"
             )));
         }
         let amount = Fixed::from_f64(view.value)
-            .map_err(|e| MasterRequestError::Invalid(format!("the {what} of {name}: {e}")))?;
+            .map_err(|e| MasterRequestError::Invalid(format!("the {field} of {name}: {e}")))?;
         if amounts
             .insert(ResourceName::from(view.name.as_str()), amount)
             .is_some()
         {
             return Err(MasterRequestError::Invalid(format!(
-                "the {what} of {name} is specified twice; remove the duplicate"
+                "the {field} of {name} is specified twice; remove the duplicate"
             )));
         }
     }
@@ -135,15 +135,15 @@ fn checked_quota(request: &allot::SetQuotaRequest) -> Result<(Role, Quota), Mast
 fn by_role<T>(
     checked: impl Iterator<Item = Result<(Role, T), MasterRequestError>>,
 ) -> Result<BTreeMap<Role, T>, MasterRequestError> {
-    let mut all = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for entry in checked {
         let (role, value) = entry?;
-        if all.insert(role.clone(), value).is_some() {
+        if values.insert(role.clone(), value).is_some() {
             let message = format!("role {role} is listed twice; remove the duplicate");
             return Err(MasterRequestError::Invalid(message));
         }
     }
-    Ok(all)
+    Ok(values)
 }
 
 fn check_role_count<T>(
@@ -174,7 +174,7 @@ impl MasterCore {
         request: &allot::SetWeightRequest,
     ) -> Result<allot::RoleView, MasterRequestError> {
         let (role, thousandths) = checked_weight(request)?;
-        self.check_room_for_role(&role)?;
+        self.check_role_capacity(&role)?;
         self.apply_weight(&role, thousandths);
         Ok(self.role_view(&role))
     }
@@ -248,7 +248,7 @@ impl MasterCore {
         request: &allot::SetQuotaRequest,
     ) -> Result<allot::SetQuotaResponse, MasterRequestError> {
         let (role, quota) = checked_quota(request)?;
-        self.check_room_for_role(&role)?;
+        self.check_role_capacity(&role)?;
         let all_quotas = self.quotas_with(&BTreeMap::from([(role.clone(), quota.clone())]))?;
         if !request.force() {
             self.check_limit(&role, &quota)?;
@@ -334,11 +334,11 @@ impl MasterCore {
         self.offers.request_round();
     }
 
-    fn check_room_for_role(&self, role: &Role) -> Result<(), MasterRequestError> {
-        let known =
+    fn check_role_capacity(&self, role: &Role) -> Result<(), MasterRequestError> {
+        let is_configured =
             |role| self.shares.weights.contains_key(role) || self.shares.quotas.contains_key(role);
         let n = self.shares.weights.len().max(self.shares.quotas.len());
-        if n >= ROLES_MAX && !known(role) {
+        if n >= ROLES_MAX && !is_configured(role) {
             return Err(MasterRequestError::Exhausted(format!(
                 "the limit of {n} roles with a weight or quota is reached; remove one first"
             )));
@@ -347,7 +347,7 @@ impl MasterCore {
     }
 
     /// A role's quota consumption, excluding its outstanding offers.
-    fn in_use(&self, role: &Role) -> Amounts {
+    fn quota_in_use(&self, role: &Role) -> Amounts {
         let mut used = self.allocator.consumed(role);
         for (_, offer) in self.offers.iter() {
             if offer.grant.role == *role || role.is_ancestor_of(&offer.grant.role) {
@@ -362,12 +362,12 @@ impl MasterCore {
     }
 
     fn check_limit(&self, role: &Role, quota: &Quota) -> Result<(), MasterRequestError> {
-        let used = self.in_use(role);
-        let over = quota.limits.iter().find_map(|(name, limit)| {
+        let used = self.quota_in_use(role);
+        let exceeded = quota.limits.iter().find_map(|(name, limit)| {
             let used = used.get(name)?;
             (used > limit).then_some((name, limit, used))
         });
-        let Some((name, limit, used)) = over else {
+        let Some((name, limit, used)) = exceeded else {
             return Ok(());
         };
         let unit = name.unit();
@@ -387,22 +387,22 @@ impl MasterCore {
         let guaranteed = quotas::total_guarantees(all_quotas);
         let mut warnings = Vec::new();
         for name in quota.guarantees.keys() {
-            let all = Fixed::from_thousandths(total.get(name));
+            let cluster_amount = Fixed::from_thousandths(total.get(name));
             let sum = guaranteed.get(name).copied().unwrap_or_default();
-            if sum > all {
+            if sum > cluster_amount {
                 let unit = name.unit();
                 warnings.push(format!(
                     "the guarantees add up to {name} {sum}{unit} but the cluster has \
-                     {all}{unit}; they cannot all be met until more agents join"
+                     {cluster_amount}{unit}; they cannot all be met until more agents join"
                 ));
             }
         }
         for (name, limit) in &quota.limits {
-            let all = Fixed::from_thousandths(total.get(name));
-            if *limit > all {
+            let cluster_amount = Fixed::from_thousandths(total.get(name));
+            if *limit > cluster_amount {
                 let unit = name.unit();
                 warnings.push(format!(
-                    "the limit of {name} {limit}{unit} exceeds the cluster's {all}{unit} and \
+                    "the limit of {name} {limit}{unit} exceeds the cluster's {cluster_amount}{unit} and \
                      currently has no effect"
                 ));
             }
@@ -438,8 +438,8 @@ impl MasterCore {
         let mut shortfall: Amounts = guarantees
             .iter()
             .map(|(name, guaranteed)| {
-                let has = consumed.get(name).copied().unwrap_or_default();
-                (name.clone(), guaranteed.saturating_sub(has))
+                let used = consumed.get(name).copied().unwrap_or_default();
+                (name.clone(), guaranteed.saturating_sub(used))
             })
             .collect();
         let offerable: Vec<&AgentId> = self
@@ -499,6 +499,11 @@ pub(in super::super) fn format_amounts(amounts: &Amounts) -> String {
     if amounts.is_empty() {
         return "none".to_owned();
     }
-    let one = |(name, amount): (&ResourceName, &Fixed)| format!("{name} {amount}{}", name.unit());
-    amounts.iter().map(one).collect::<Vec<_>>().join(", ")
+    let format_amount =
+        |(name, amount): (&ResourceName, &Fixed)| format!("{name} {amount}{}", name.unit());
+    amounts
+        .iter()
+        .map(format_amount)
+        .collect::<Vec<_>>()
+        .join(", ")
 }

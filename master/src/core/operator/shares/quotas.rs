@@ -10,18 +10,18 @@ use allotment_types::{Fixed, ResourceName, Role};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum QuotaFault {
     #[error(
-        "role {role} would be guaranteed {name} {promised}{unit}, including the guarantees of \
+        "role {role} would be guaranteed {name} {guaranteed}{unit}, including the guarantees of \
          its child roles, but limited to {limit}{unit}; raise the limit or lower the guarantees",
         unit = name.unit()
     )]
     BeyondOwnLimit {
         role: Role,
         name: ResourceName,
-        promised: Fixed,
+        guaranteed: Fixed,
         limit: Fixed,
     },
     #[error(
-        "role {role} would be limited to {name} {limit}{unit}, above the {above}{unit} of its \
+        "role {role} would be limited to {name} {limit}{unit}, above the {ancestor_limit}{unit} of its \
          ancestor {ancestor}; limit it to at most that, or raise {ancestor}'s limit first",
         unit = name.unit()
     )]
@@ -30,19 +30,19 @@ pub(super) enum QuotaFault {
         name: ResourceName,
         limit: Fixed,
         ancestor: Role,
-        above: Fixed,
+        ancestor_limit: Fixed,
     },
     #[error(
-        "the roles below {role} would be guaranteed {name} {promised}{unit} in total, more than \
-         the {own}{unit} of {role} itself; lower their guarantees, or raise {role}'s guarantee \
+        "the roles below {role} would be guaranteed {name} {guaranteed}{unit} in total, more than \
+         the {guarantee}{unit} of {role} itself; lower their guarantees, or raise {role}'s guarantee \
          first",
         unit = name.unit()
     )]
-    BelowPromisedMore {
+    ChildrenExceedGuarantee {
         role: Role,
         name: ResourceName,
-        promised: Fixed,
-        own: Fixed,
+        guaranteed: Fixed,
+        guarantee: Fixed,
     },
 }
 
@@ -52,32 +52,32 @@ fn effective_guarantees(
     quotas: &BTreeMap<Role, Quota>,
     name: &ResourceName,
 ) -> BTreeMap<Role, (Fixed, Fixed)> {
-    let mut needs: BTreeMap<Role, (Fixed, Fixed)> = BTreeMap::new();
+    let mut guarantees: BTreeMap<Role, (Fixed, Fixed)> = BTreeMap::new();
     for role in quotas.keys() {
         for node in role.path() {
-            needs.entry(node).or_default();
+            guarantees.entry(node).or_default();
         }
     }
     // Deepest first, so that children are processed before their parent.
-    let mut order: Vec<Role> = needs.keys().cloned().collect();
+    let mut order: Vec<Role> = guarantees.keys().cloned().collect();
     order.sort_by_key(|role| std::cmp::Reverse(role.path().count()));
     for role in order {
-        let own = quotas.get(&role).and_then(|q| q.guarantees.get(name));
-        let below = needs
+        let own_guarantee = quotas.get(&role).and_then(|q| q.guarantees.get(name));
+        let children_sum = guarantees
             .get(&role)
-            .map(|(_, below)| *below)
+            .map(|(_, children_sum)| *children_sum)
             .unwrap_or_default();
-        let need = below.max(own.copied().unwrap_or_default());
-        if let Some(entry) = needs.get_mut(&role) {
-            entry.0 = need;
+        let effective = children_sum.max(own_guarantee.copied().unwrap_or_default());
+        if let Some(entry) = guarantees.get_mut(&role) {
+            entry.0 = effective;
         }
         if let Some(parent) = role.parent()
-            && let Some((_, sum)) = needs.get_mut(&parent)
+            && let Some((_, sum)) = guarantees.get_mut(&parent)
         {
-            *sum = sum.saturating_add(need);
+            *sum = sum.saturating_add(effective);
         }
     }
-    needs
+    guarantees
 }
 
 fn names(quotas: &BTreeMap<Role, Quota>) -> BTreeSet<&ResourceName> {
@@ -90,39 +90,42 @@ fn names(quotas: &BTreeMap<Role, Quota>) -> BTreeSet<&ResourceName> {
 /// Checks that all quotas are consistent.
 pub(super) fn check(quotas: &BTreeMap<Role, Quota>) -> Result<(), QuotaFault> {
     for name in names(quotas) {
-        let needs = effective_guarantees(quotas, name);
+        let guarantees = effective_guarantees(quotas, name);
         for (role, quota) in quotas {
-            let (need, below) = needs.get(role).copied().unwrap_or_default();
-            if let Some(own) = quota.guarantees.get(name)
-                && below > *own
+            let (effective, children_sum) = guarantees.get(role).copied().unwrap_or_default();
+            if let Some(own_guarantee) = quota.guarantees.get(name)
+                && children_sum > *own_guarantee
             {
-                return Err(QuotaFault::BelowPromisedMore {
+                return Err(QuotaFault::ChildrenExceedGuarantee {
                     role: role.clone(),
                     name: name.clone(),
-                    promised: below,
-                    own: *own,
+                    guaranteed: children_sum,
+                    guarantee: *own_guarantee,
                 });
             }
             let Some(limit) = quota.limits.get(name).copied() else {
                 continue;
             };
-            if need > limit {
+            if effective > limit {
                 return Err(QuotaFault::BeyondOwnLimit {
                     role: role.clone(),
                     name: name.clone(),
-                    promised: need,
+                    guaranteed: effective,
                     limit,
                 });
             }
             for ancestor in role.path().filter(|node| node != role) {
-                let above = quotas.get(&ancestor).and_then(|q| q.limits.get(name));
-                if let Some(above) = above.copied().filter(|above| limit > *above) {
+                let ancestor_limit = quotas.get(&ancestor).and_then(|q| q.limits.get(name));
+                if let Some(ancestor_limit) = ancestor_limit
+                    .copied()
+                    .filter(|ancestor_limit| limit > *ancestor_limit)
+                {
                     return Err(QuotaFault::AboveAncestor {
                         role: role.clone(),
                         name: name.clone(),
                         limit,
                         ancestor,
-                        above,
+                        ancestor_limit,
                     });
                 }
             }
@@ -135,9 +138,13 @@ pub(super) fn check(quotas: &BTreeMap<Role, Quota>) -> Result<(), QuotaFault> {
 pub(super) fn total_guarantees(quotas: &BTreeMap<Role, Quota>) -> Amounts {
     let mut sums = Amounts::new();
     for name in names(quotas) {
-        let needs = effective_guarantees(quotas, name);
-        let top = needs.iter().filter(|(role, _)| role.parent().is_none());
-        let sum = top.fold(Fixed::ZERO, |sum, (_, (need, _))| sum.saturating_add(*need));
+        let guarantees = effective_guarantees(quotas, name);
+        let top = guarantees
+            .iter()
+            .filter(|(role, _)| role.parent().is_none());
+        let sum = top.fold(Fixed::ZERO, |sum, (_, (effective, _))| {
+            sum.saturating_add(*effective)
+        });
         sums.insert(name.clone(), sum);
     }
     sums

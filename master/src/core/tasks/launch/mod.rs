@@ -51,16 +51,18 @@ impl MasterCore {
     pub(in crate::core) fn launch(
         &mut self,
         id: &FrameworkId,
-        pool: &mut AcceptedResources,
+        accepted: &mut AcceptedResources,
         tasks: Vec<mesos::TaskInfo>,
     ) {
         let mut batch = TaskLaunchBatch::default();
         let mut in_transit = InTransitBytes::default();
-        let mut last = Resources::EMPTY;
+        let mut previous_resources = Resources::EMPTY;
         for mut info in tasks {
             self.forget_lost_task(id, &info.task_id);
-            let checked = match (self.frameworks.get(id), self.agents.get(&pool.agent)) {
-                (Some(framework), Some(agent)) => validate_single(framework, agent, pool, &info),
+            let checked = match (self.frameworks.get(id), self.agents.get(&accepted.agent)) {
+                (Some(framework), Some(agent)) => {
+                    validate_single(framework, agent, accepted, &info)
+                }
                 _ => break,
             };
             let checked = checked.and_then(|checked| {
@@ -75,58 +77,58 @@ impl MasterCore {
                 Ok(checked) => checked,
                 Err(fault) => {
                     let end = (TaskState::TaskError, Reason::TaskInvalid);
-                    self.reject_task(id, &pool.agent, info.task_id, end, &fault.to_string());
+                    self.reject_task(id, &accepted.agent, info.task_id, end, &fault.to_string());
                     continue;
                 }
             };
-            let lifetime_check = self.check_lifetime(&pool.agent, validated.policy.as_deref());
+            let lifetime_check = self.check_lifetime(&accepted.agent, validated.policy.as_deref());
             let fits = lifetime_check
                 .map_err(|error| error.to_string())
                 .and_then(|()| {
-                    let taken =
-                        in_transit.try_add(validated.len, || self.bytes_in_transit(&pool.agent));
-                    taken.map_err(|full| full.to_string())
+                    let reserved = in_transit
+                        .try_add(validated.len, || self.bytes_in_transit(&accepted.agent));
+                    reserved.map_err(|full| full.to_string())
                 });
             if let Err(message) = fits {
                 let end = (TaskState::TaskDropped, Reason::InvalidOffers);
-                self.reject_task(id, &pool.agent, info.task_id, end, &message);
+                self.reject_task(id, &accepted.agent, info.task_id, end, &message);
                 continue;
             }
             // Hundreds of tasks in one launch often request the same resources, so they share one
             // bundle.
-            if validated.resources == last {
-                validated.resources = last.clone();
+            if validated.resources == previous_resources {
+                validated.resources = previous_resources.clone();
             }
-            last = validated.resources.clone();
+            previous_resources = validated.resources.clone();
             if batch.is_full(validated.len) {
-                self.send_launch_batch(id, pool, &mut batch);
+                self.send_launch_batch(id, accepted, &mut batch);
             }
-            if let Some((executor_id, new)) = executor {
+            if let Some((executor_id, new_executor)) = executor {
                 info.executor = info
                     .executor
-                    .map(|e| Box::new(executors::with_defaults(id, pool, *e)));
-                batch.add_executor(&executor_id, new.is_some());
-                if let Some(executor) = new {
-                    self.add_executor(pool, executor_id, executor);
+                    .map(|e| Box::new(executors::with_defaults(id, accepted, *e)));
+                batch.add_executor(&executor_id, new_executor.is_some());
+                if let Some(executor) = new_executor {
+                    self.add_executor(accepted, executor_id, executor);
                 }
             }
             let len = validated.len;
-            if let Some(info) = self.record_launched_task(id, pool, info, validated) {
+            if let Some(info) = self.record_launched_task(id, accepted, info, validated) {
                 batch.add(info, len);
-                pool.n_launched += 1;
+                accepted.n_launched += 1;
             }
         }
-        self.send_launch_batch(id, pool, &mut batch);
+        self.send_launch_batch(id, accepted, &mut batch);
     }
 
     fn send_launch_batch(
         &mut self,
         id: &FrameworkId,
-        pool: &AcceptedResources,
+        accepted: &AcceptedResources,
         batch: &mut TaskLaunchBatch,
     ) {
         let launch = std::mem::take(batch).into_launch();
-        self.send_launch(id, pool, launch);
+        self.send_launch(id, accepted, launch);
     }
 
     /// Launches all tasks of a group, or none.
@@ -136,7 +138,7 @@ impl MasterCore {
     pub(in crate::core) fn launch_group(
         &mut self,
         id: &FrameworkId,
-        pool: &mut AcceptedResources,
+        accepted: &mut AcceptedResources,
         group: operation::LaunchGroup,
     ) -> Result<(), OperationFault> {
         let tasks = group.task_group.tasks;
@@ -146,9 +148,9 @@ impl MasterCore {
         for task in &tasks {
             self.forget_lost_task(id, &task.task_id);
         }
-        let checked = match (self.frameworks.get(id), self.agents.get(&pool.agent)) {
+        let checked = match (self.frameworks.get(id), self.agents.get(&accepted.agent)) {
             (Some(framework), Some(agent)) => {
-                validate_group(framework, agent, pool, (&group.executor, &tasks))
+                validate_group(framework, agent, accepted, (&group.executor, &tasks))
             }
             _ => return Ok(()),
         };
@@ -158,13 +160,13 @@ impl MasterCore {
                 .try_for_each(|task| self.network.check_published_ports(self.tables(), id, task))
         };
         let checked = checked.and_then(|checked| Ok(published().map(|()| checked)?));
-        let (validated, (executor_id, new)) = match checked {
+        let (validated, (executor_id, new_executor)) = match checked {
             Ok(checked) => checked,
             Err(error) => {
                 let message = error.to_string();
                 let end = (TaskState::TaskError, Reason::TaskGroupInvalid);
                 for task in tasks {
-                    self.reject_task(id, &pool.agent, task.task_id, end, &message);
+                    self.reject_task(id, &accepted.agent, task.task_id, end, &message);
                 }
                 return Ok(());
             }
@@ -174,47 +176,52 @@ impl MasterCore {
             .iter()
             .map(|validated| validated.policy.as_deref());
         let lifetime_check =
-            policies.try_for_each(|policy| self.check_lifetime(&pool.agent, policy));
+            policies.try_for_each(|policy| self.check_lifetime(&accepted.agent, policy));
         let fits = lifetime_check
             .map_err(|error| error.to_string())
             .and_then(|()| {
-                let taken =
-                    InTransitBytes::default().try_add(len, || self.bytes_in_transit(&pool.agent));
-                taken.map_err(|full| full.to_string())
+                let reserved = InTransitBytes::default()
+                    .try_add(len, || self.bytes_in_transit(&accepted.agent));
+                reserved.map_err(|full| full.to_string())
             });
         if let Err(message) = fits {
             let end = (TaskState::TaskDropped, Reason::InvalidOffers);
             for task in tasks {
-                self.reject_task(id, &pool.agent, task.task_id, end, &message);
+                self.reject_task(id, &accepted.agent, task.task_id, end, &message);
             }
             return Ok(());
         }
-        let executor = executors::with_defaults(id, pool, group.executor);
+        let executor = executors::with_defaults(id, accepted, group.executor);
         let mut running = Vec::new();
-        match new {
-            Some(new) => self.add_executor(pool, executor_id, new),
+        match new_executor {
+            Some(new_executor) => self.add_executor(accepted, executor_id, new_executor),
             None => running.push((&executor_id).into()),
         }
         let mut launched = Vec::with_capacity(tasks.len());
         for (mut info, validated) in tasks.into_iter().zip(validated) {
             info.executor = Some(Box::new(executor.clone()));
-            launched.extend(self.record_launched_task(id, pool, info, validated));
+            launched.extend(self.record_launched_task(id, accepted, info, validated));
         }
-        pool.n_launched += launched.len();
+        accepted.n_launched += launched.len();
         let launch = allot::Launch {
             tasks: launched,
             group_executor: Some(Box::new(executor)),
             running_executors: running,
             ..Default::default()
         };
-        self.send_launch(id, pool, launch);
+        self.send_launch(id, accepted, launch);
         Ok(())
     }
 
-    fn send_launch(&mut self, id: &FrameworkId, pool: &AcceptedResources, launch: allot::Launch) {
+    fn send_launch(
+        &mut self,
+        id: &FrameworkId,
+        accepted: &AcceptedResources,
+        launch: allot::Launch,
+    ) {
         if !launch.tasks.is_empty()
             && let Some(framework) = self.frameworks.get(id)
-            && let Some(session) = self.agents.get(&pool.agent).and_then(|a| a.session())
+            && let Some(session) = self.agents.get(&accepted.agent).and_then(|a| a.session())
         {
             let mut launch = allot::Launch {
                 framework: framework.info.clone(),
@@ -232,7 +239,7 @@ impl MasterCore {
     fn record_launched_task(
         &mut self,
         id: &FrameworkId,
-        pool: &mut AcceptedResources,
+        accepted: &mut AcceptedResources,
         mut info: mesos::TaskInfo,
         validated: ValidatedTask,
     ) -> Option<mesos::TaskInfo> {
@@ -242,9 +249,9 @@ impl MasterCore {
             .and_then(|policy| policy.demand.as_deref());
         let now = self.out.now;
         self.demand
-            .count_launch(now, &self.offers, id, &pool.role, &pool.agent, key);
+            .count_launch(now, &self.offers, id, &accepted.role, &accepted.agent, key);
         let framework = self.frameworks.get_mut(id)?;
-        let agent = self.agents.get_mut(&pool.agent)?;
+        let agent = self.agents.get_mut(&accepted.agent)?;
         let ValidatedTask {
             id: task_id,
             resources,
@@ -253,35 +260,42 @@ impl MasterCore {
         } = validated;
         framework.used_last_offer = true;
         let details = details::encode(details::task(&info));
-        if let Some(all) = info.labels.as_mut().filter(|_| policy.is_some()) {
-            all.labels.push(mesos::Label {
+        if let Some(labels) = info.labels.as_mut().filter(|_| policy.is_some()) {
+            labels.labels.push(mesos::Label {
                 key: allotment_proto::policy::LAUNCHED.to_owned(),
                 value: Some(now.as_millis().to_string()),
             });
         }
-        let backed = pool.take(&resources);
-        let unbacked = resources.minus(&backed);
-        if !unbacked.is_empty() {
-            let key = (id.clone(), pool.role.clone());
-            agent.unbacked.entry(key).or_default().add(&unbacked);
+        let from_offers = accepted.take(&resources);
+        let extra_shared_copies = resources.minus(&from_offers);
+        if !extra_shared_copies.is_empty() {
+            let key = (id.clone(), accepted.role.clone());
+            agent
+                .extra_shared_copies
+                .entry(key)
+                .or_default()
+                .add(&extra_shared_copies);
         }
-        pool.used.add(&resources);
+        accepted.used.add(&resources);
         agent.allocated.add(&resources);
         agent.idle_since = now;
         agent.tasks.insert((id.clone(), task_id.clone()));
-        let held = framework.held.entry(pool.role.clone()).or_default();
-        held.allocated.add(&resources);
+        let role_allocation = framework
+            .role_allocations
+            .entry(accepted.role.clone())
+            .or_default();
+        role_allocation.allocated.add(&resources);
         // The agent reports the role back when it registers with this task.
         for resource in &mut info.resources {
             resource.allocation_info = Some(mesos::resource::AllocationInfo {
-                role: Some(pool.role.as_str().to_owned()),
+                role: Some(accepted.role.as_str().to_owned()),
             });
         }
         self.out.counters.tasks_launched += 1;
         self.out.publish(
             "task-staging",
             EventSubject {
-                agent: Some(&pool.agent),
+                agent: Some(&accepted.agent),
                 framework: Some(id),
                 task: Some(&task_id),
             },
@@ -293,14 +307,14 @@ impl MasterCore {
         let executor = info.executor.as_ref().map(|e| &e.executor_id);
         let wanted_at = framework
             .backlog
-            .since(&pool.role, CpuMemSize::of(&resources));
+            .since(&accepted.role, CpuMemSize::of(&resources));
         let task = MasterTask {
             name: info.name.clone(),
             executor: executor.and_then(|id| ExecutorId::try_from(id).ok()),
-            agent: pool.agent.clone(),
+            agent: accepted.agent.clone(),
             grant: Grant {
                 framework: id.clone(),
-                role: pool.role.clone(),
+                role: accepted.role.clone(),
                 resources,
             },
             state: TaskState::TaskStaging,
@@ -358,13 +372,13 @@ impl MasterCore {
             self.out.counters.tasks_dropped += 1;
             "task-dropped"
         };
-        let about = TaskId::try_from(&task).ok();
+        let task_id = TaskId::try_from(&task).ok();
         self.out.publish(
             kind,
             EventSubject {
                 agent: Some(agent),
                 framework: Some(id),
-                task: about.as_ref(),
+                task: task_id.as_ref(),
             },
             format!(
                 "task {} of {} was rejected: {message}",
@@ -398,7 +412,7 @@ impl MasterCore {
         let Some(existing) = framework.tasks.get(&task).filter(|t| !t.is_terminal()) else {
             return false;
         };
-        let about = EventSubject {
+        let subject = EventSubject {
             agent: Some(&existing.agent),
             framework: Some(id),
             task: Some(&task),
@@ -408,7 +422,7 @@ impl MasterCore {
             "a duplicate of task {task} of {name} was rejected, and the existing task is \
                  unaffected: {message}"
         );
-        self.out.publish("launch-refused", about, text);
+        self.out.publish("launch-refused", subject, text);
         if let Some(conn) = framework.conn() {
             let call = scheduler::call::Type::Accept;
             let text = format!(
@@ -425,11 +439,12 @@ impl AcceptedResources {
     /// Subtracts a task's resources, and returns the part that was available. A task gets a copy of
     /// a shared volume even if none is left.
     pub(in crate::core) fn take(&mut self, resources: &Resources) -> Resources {
-        let mut backed = resources.clone();
+        let mut available = resources.clone();
         for shortfall in self.remaining.shortfalls(resources) {
-            backed = backed.filter(|name, lot| *name != shortfall.name || *lot != shortfall.lot);
+            available =
+                available.filter(|name, lot| *name != shortfall.name || *lot != shortfall.lot);
         }
-        self.remaining.subtract(&backed);
-        backed
+        self.remaining.subtract(&available);
+        available
     }
 }

@@ -29,12 +29,12 @@ const SMALL_LAUNCH_LEN: usize = 1024 * 1024;
 /// The maximum size of a task description for this framework, whose own description is sent with
 /// each launch.
 pub(super) fn description_len_max(framework: &MasterFramework) -> usize {
-    let own = framework.info.encoded_len() + LAUNCH_OVERHEAD;
-    TASK_LEN_MAX.min(MESSAGE_LEN_MAX.saturating_sub(own))
+    let overhead = framework.info.encoded_len() + LAUNCH_OVERHEAD;
+    TASK_LEN_MAX.min(MESSAGE_LEN_MAX.saturating_sub(overhead))
 }
 
 /// The size of a task as sent to its agent, where each resource includes its role.
-pub(super) fn of_task(info: &mesos::TaskInfo, role: &Role) -> usize {
+pub(super) fn task_len(info: &mesos::TaskInfo, role: &Role) -> usize {
     let executor = info.executor.as_ref().map_or(0, |e| e.resources.len());
     info.encoded_len() + (info.resources.len() + executor) * (role.as_str().len() + 8)
 }
@@ -45,12 +45,12 @@ pub(super) fn check_executors_len(
     agent: &MasterAgent,
     new: &mesos::ExecutorInfo,
 ) -> Result<(), (usize, usize)> {
-    let own = new.encoded_len();
-    if own < SMALL_EXECUTOR_LEN {
+    let new_len = new.encoded_len();
+    if new_len < SMALL_EXECUTOR_LEN {
         return Ok(());
     }
-    let known = agent.executors.values().map(|e| e.info.encoded_len());
-    let len = known.sum::<usize>() + own;
+    let existing_lens = agent.executors.values().map(|e| e.info.encoded_len());
+    let len = existing_lens.sum::<usize>() + new_len;
     if len > EXECUTORS_LEN_MAX {
         return Err((len, EXECUTORS_LEN_MAX));
     }
@@ -90,12 +90,12 @@ impl InTransitBytes {
             self.this_call += len;
             return Ok(());
         }
-        let all = *self.total.get_or_insert_with(sent) + len;
-        if all > IN_TRANSIT_LEN_MAX {
-            return Err(TransitLimitExceeded { len: all });
+        let new_total = *self.total.get_or_insert_with(sent) + len;
+        if new_total > IN_TRANSIT_LEN_MAX {
+            return Err(TransitLimitExceeded { len: new_total });
         }
         self.this_call += len;
-        self.total = Some(all);
+        self.total = Some(new_total);
         Ok(())
     }
 }
@@ -118,8 +118,8 @@ impl TaskLaunchBatch {
     }
 
     /// Records the executor of the next task, which may be a new one.
-    pub(super) fn add_executor(&mut self, executor: &ExecutorId, new: bool) {
-        if new {
+    pub(super) fn add_executor(&mut self, executor: &ExecutorId, is_new: bool) {
+        if is_new {
             self.started.insert(executor.clone());
         } else if !self.started.contains(executor) {
             self.running.insert(executor.clone());

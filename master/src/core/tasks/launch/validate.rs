@@ -77,7 +77,7 @@ pub(super) enum TaskFault {
     )]
     TooBig(String),
     #[error("the task mixes revocable and non-revocable {0}; request only one kind")]
-    Mixed(String),
+    MixedRevocable(String),
     #[error(transparent)]
     Partial(#[from] PartialDiskError),
     #[error("{0} is not a valid GPU count; request a whole number")]
@@ -102,7 +102,7 @@ pub(super) enum TaskFault {
     #[error("resource limits on a task in a group require `share_cgroups` to be false")]
     LimitsInGroup,
     #[error("task {0} appears twice in the group; remove the duplicate")]
-    Twice(TaskId),
+    DuplicateInGroup(TaskId),
     #[error(
         "the executor has type DEFAULT, which only runs task groups; use LAUNCH_GROUP, or give \
          the task a `command`"
@@ -117,10 +117,13 @@ pub(super) enum TaskFault {
     #[error("the executor's type is not set; set DEFAULT or CUSTOM")]
     ExecutorType,
     #[error(
-        "the executor specifies framework {named}, but this is framework {own}; omit the \
+        "the executor specifies framework {named}, but this is framework {expected}; omit the \
          framework id"
     )]
-    ExecutorFramework { named: String, own: FrameworkId },
+    ExecutorFramework {
+        named: String,
+        expected: FrameworkId,
+    },
     #[error(
         "executor {0} is already running with a different definition of {1}; use the same \
          definition, or choose another id"
@@ -181,10 +184,10 @@ pub(super) struct ValidatedSingleLaunch {
 pub(super) fn validate_single(
     framework: &MasterFramework,
     agent: &MasterAgent,
-    pool: &AcceptedResources,
+    accepted: &AcceptedResources,
     info: &mesos::TaskInfo,
 ) -> Result<ValidatedSingleLaunch, TaskFault> {
-    let validated = validate(framework, agent, pool, info)?;
+    let validated = validate_task(framework, agent, accepted, info)?;
     groups::check(
         agent,
         info.container.as_deref(),
@@ -199,7 +202,7 @@ pub(super) fn validate_single(
     let executor = match &info.executor {
         Some(_) if info.command.is_some() => return Err(TaskFault::CommandAndExecutor),
         Some(executor) if is_default(executor) => return Err(TaskFault::DefaultOutsideGroup),
-        Some(executor) => Some(resolve_executor(framework, agent, pool, executor)?),
+        Some(executor) => Some(resolve_executor(framework, agent, accepted, executor)?),
         None if !has_command => return Err(TaskFault::NoCommand),
         None => None,
     };
@@ -211,7 +214,7 @@ pub(super) fn validate_single(
     if validated.resources.is_empty() && (info.executor.is_none() || needed.is_empty()) {
         return Err(TaskFault::NoResources);
     }
-    check_fit(pool, &needed, [&validated])?;
+    check_fit(accepted, &needed, [&validated])?;
     Ok(ValidatedSingleLaunch {
         task: validated,
         executor,
@@ -222,47 +225,52 @@ pub(super) fn validate_single(
 pub(super) fn validate_group(
     framework: &MasterFramework,
     agent: &MasterAgent,
-    pool: &AcceptedResources,
+    accepted: &AcceptedResources,
     (executor, tasks): (&mesos::ExecutorInfo, &[mesos::TaskInfo]),
 ) -> Result<(Vec<ValidatedTask>, ResolvedExecutor), TaskGroupError> {
     let group_error = |cause: TaskFault| TaskGroupError::Group { cause };
     if executor.r#type() == mesos::executor_info::Type::Unknown {
         return Err(group_error(TaskFault::ExecutorType));
     }
-    let named = resolve_executor(framework, agent, pool, executor).map_err(group_error)?;
+    let resolved_executor =
+        resolve_executor(framework, agent, accepted, executor).map_err(group_error)?;
     let mut needed = Resources::EMPTY;
-    if let Some(new) = &named.1 {
+    if let Some(new) = &resolved_executor.1 {
         needed.add(&new.grant.resources.unshared());
     }
-    let mut all: Vec<ValidatedTask> = Vec::with_capacity(tasks.len());
+    let mut validated_tasks: Vec<ValidatedTask> = Vec::with_capacity(tasks.len());
     for info in tasks {
         let task_error = |cause: TaskFault| {
             let id = truncated(&info.task_id.value);
             TaskGroupError::Task { id, cause }
         };
-        let validated = validate(framework, agent, pool, info).map_err(task_error)?;
-        if all.iter().any(|other| other.id == validated.id) {
-            return Err(group_error(TaskFault::Twice(validated.id)));
+        let validated = validate_task(framework, agent, accepted, info).map_err(task_error)?;
+        if validated_tasks.iter().any(|other| other.id == validated.id) {
+            return Err(group_error(TaskFault::DuplicateInGroup(validated.id)));
         }
         let owner = match is_default(executor) {
             true => groups::ContainerOwnerKind::GroupTask,
             false => groups::ContainerOwnerKind::Other,
         };
-        let placed = groups::check(agent, info.container.as_deref(), owner);
-        placed.map_err(TaskFault::Field).map_err(task_error)?;
+        let field_check = groups::check(agent, info.container.as_deref(), owner);
+        field_check.map_err(TaskFault::Field).map_err(task_error)?;
         check_group_task(executor, info).map_err(task_error)?;
         add_disjoint(&mut needed, &validated.resources.unshared()).map_err(group_error)?;
-        all.push(validated);
+        validated_tasks.push(validated);
     }
     // Each task is sent with a copy of the executor's description.
-    let own = executor.encoded_len();
-    for validated in &mut all {
-        validated.len += own;
+    let executor_len = executor.encoded_len();
+    for validated in &mut validated_tasks {
+        validated.len += executor_len;
     }
-    let len = all.iter().map(|validated| validated.len).sum::<usize>() + own;
+    let len = validated_tasks
+        .iter()
+        .map(|validated| validated.len)
+        .sum::<usize>()
+        + executor_len;
     check_description_len(framework, len).map_err(group_error)?;
-    check_fit(pool, &needed, &all).map_err(group_error)?;
-    Ok((all, named))
+    check_fit(accepted, &needed, &validated_tasks).map_err(group_error)?;
+    Ok((validated_tasks, resolved_executor))
 }
 
 /// The checks that apply only to tasks in a group.
@@ -270,15 +278,16 @@ fn check_group_task(
     executor: &mesos::ExecutorInfo,
     info: &mesos::TaskInfo,
 ) -> Result<(), TaskFault> {
-    if let Some(own) = &info.executor {
-        equivalence::compare(own, executor).map_err(TaskFault::OtherExecutor)?;
+    if let Some(task_executor) = &info.executor {
+        equivalence::compare(task_executor, executor).map_err(TaskFault::OtherExecutor)?;
     }
     let has_command = specifies_program(info.command.as_ref(), info.container.as_deref());
     if is_default(executor) && !has_command {
         return Err(TaskFault::NoCommand);
     }
     // Frameworks that use lifecycles know that every task has its own cgroups here.
-    let has_lifecycle = (info.container.as_ref()).is_some_and(|own| own.lifecycle.is_some());
+    let has_lifecycle =
+        (info.container.as_ref()).is_some_and(|task_executor| task_executor.lifecycle.is_some());
     if !info.limits.is_empty() && !has_own_cgroups(info) && !has_lifecycle {
         return Err(TaskFault::LimitsInGroup);
     }
@@ -300,8 +309,8 @@ fn add_disjoint(needed: &mut Resources, more: &Resources) -> Result<(), TaskFaul
         if matches!(value, ResourceValue::Scalar(_)) {
             continue;
         }
-        let own = Resources::EMPTY.with(name.clone(), lot.clone(), value.clone());
-        let common = own.minus(&own.minus(needed));
+        let single = Resources::EMPTY.with(name.clone(), lot.clone(), value.clone());
+        let common = single.minus(&single.minus(needed));
         if !common.is_empty() {
             return Err(TaskFault::Overlap(common));
         }
@@ -338,7 +347,7 @@ fn is_default(executor: &mesos::ExecutorInfo) -> bool {
 fn resolve_executor(
     framework: &MasterFramework,
     agent: &MasterAgent,
-    pool: &AcceptedResources,
+    accepted: &AcceptedResources,
     info: &mesos::ExecutorInfo,
 ) -> Result<ResolvedExecutor, TaskFault> {
     let id = ExecutorId::try_from(&info.executor_id)?;
@@ -349,7 +358,7 @@ fn resolve_executor(
     if let Some(foreign) = foreign {
         return Err(TaskFault::ExecutorFramework {
             named: truncated(&foreign.value),
-            own: framework.id.clone(),
+            expected: framework.id.clone(),
         });
     }
     let name = info.name.as_deref().unwrap_or_default();
@@ -363,8 +372,8 @@ fn resolve_executor(
         _ => {}
     }
     let key = (framework.id.clone(), id);
-    if let Some(known) = agent.executors.get(&key) {
-        return match equivalence::compare(&known.info, info) {
+    if let Some(running) = agent.executors.get(&key) {
+        return match equivalence::compare(&running.info, info) {
             Ok(()) => Ok((key.1, None)),
             Err(difference) => Err(TaskFault::ExecutorDiffers(key.1, difference)),
         };
@@ -381,20 +390,20 @@ fn resolve_executor(
         len,
         max,
     })?;
-    let resources = checked_resources(agent, pool, &info.resources)?;
+    let resources = checked_resources(agent, accepted, &info.resources)?;
     if !resources.shared().is_empty() && !is_default(info) {
         return Err(TaskFault::Unsupported(
             "shared volumes in a custom executor's resources; assign them to its tasks",
         ));
     }
-    if let Some(shortfalls) = pool.shared.shortfalls(&resources.shared()).first() {
+    if let Some(shortfalls) = accepted.shared.shortfalls(&resources.shared()).first() {
         return Err(TaskFault::TooBig(shortfalls.to_string()));
     }
     let executor = MasterExecutor {
-        info: executors::with_defaults(&framework.id, pool, info.clone()),
+        info: executors::with_defaults(&framework.id, accepted, info.clone()),
         grant: Grant {
             framework: framework.id.clone(),
-            role: pool.role.clone(),
+            role: accepted.role.clone(),
             resources,
         },
     };
@@ -402,10 +411,10 @@ fn resolve_executor(
 }
 
 /// Validates a task by itself, without checking that it fits into its offers.
-fn validate(
+fn validate_task(
     framework: &MasterFramework,
     agent: &MasterAgent,
-    pool: &AcceptedResources,
+    accepted: &AcceptedResources,
     info: &mesos::TaskInfo,
 ) -> Result<ValidatedTask, TaskFault> {
     let id = TaskId::try_from(&info.task_id)?;
@@ -422,16 +431,16 @@ fn validate(
     if info.name.len() > NAME_MAX {
         return Err(TaskFault::Name(info.name.len()));
     }
-    if info.agent_id.value != pool.agent.as_str() {
+    if info.agent_id.value != accepted.agent.as_str() {
         return Err(TaskFault::Agent {
             named: truncated(&info.agent_id.value),
-            offered: pool.agent.clone(),
+            offered: accepted.agent.clone(),
         });
     }
-    let resources = checked_resources(agent, pool, &info.resources)?;
+    let resources = checked_resources(agent, accepted, &info.resources)?;
     fields::task(info, &resources).map_err(TaskFault::Field)?;
     fields::wrapper(&agent.info, info.command.as_ref()).map_err(TaskFault::Field)?;
-    let len = size::of_task(info, &pool.role);
+    let len = size::task_len(info, &accepted.role);
     let policy = TaskPolicy::read(info)
         .map_err(TaskFault::Policy)?
         .map(Box::new);
@@ -455,19 +464,19 @@ fn check_description_len(framework: &MasterFramework, len: usize) -> Result<(), 
 /// non-revocable amounts of one name.
 fn checked_resources(
     agent: &MasterAgent,
-    pool: &AcceptedResources,
+    accepted: &AcceptedResources,
     wire: &[mesos::Resource],
 ) -> Result<Resources, TaskFault> {
     let resources = convert::resources_from_wire(wire)?;
-    let resources = resources.naming_volumes_of(&pool.remaining.plus(&pool.shared));
+    let resources = resources.naming_volumes_of(&accepted.remaining.plus(&accepted.shared));
     let named = wire
         .iter()
         .filter_map(|r| r.allocation_info.as_ref()?.role.as_deref())
-        .find(|role| *role != pool.role.as_str());
+        .find(|role| *role != accepted.role.as_str());
     if let Some(named) = named {
         return Err(TaskFault::Role {
             named: truncated(named),
-            offered: pool.role.clone(),
+            offered: accepted.role.clone(),
         });
     }
     for (name, lot, _) in resources.iter() {
@@ -475,7 +484,7 @@ fn checked_resources(
             .iter()
             .any(|(other, l, _)| other == name && l.is_revocable() != lot.is_revocable());
         if mixed {
-            return Err(TaskFault::Mixed(name.as_str().to_owned()));
+            return Err(TaskFault::MixedRevocable(name.as_str().to_owned()));
         }
     }
     let gpus = resources.scalar(&ResourceName::GPUS);
@@ -489,13 +498,13 @@ fn checked_resources(
 /// Checks that the accepted resources cover the sum of the unshared resources, and each task's
 /// shared volumes.
 fn check_fit<'a>(
-    pool: &AcceptedResources,
+    accepted: &AcceptedResources,
     needed: &Resources,
     tasks: impl IntoIterator<Item = &'a ValidatedTask>,
 ) -> Result<(), TaskFault> {
-    let mut shortfalls = pool.remaining.shortfalls(needed);
+    let mut shortfalls = accepted.remaining.shortfalls(needed);
     for validated in tasks {
-        shortfalls.extend(pool.shared.shortfalls(&validated.resources.shared()));
+        shortfalls.extend(accepted.shared.shortfalls(&validated.resources.shared()));
     }
     if !shortfalls.is_empty() {
         let shortfalls: Vec<String> = shortfalls.iter().map(Shortfall::to_string).collect();

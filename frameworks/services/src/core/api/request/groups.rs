@@ -88,7 +88,7 @@ impl GroupRequest {
 }
 
 /// Returns `None` if the path does not allow the method.
-pub(super) fn read(
+pub(super) fn parse_group_request(
     method: &str,
     rest: &[&str],
     query: &RestQuery,

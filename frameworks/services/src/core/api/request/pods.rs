@@ -62,7 +62,7 @@ impl PodRequest {
 }
 
 /// Returns `None` if the path does not allow the method.
-pub(super) fn read(
+pub(super) fn parse_pod_request(
     method: &str,
     rest: &[&str],
     query: &RestQuery,
@@ -93,8 +93,8 @@ pub(super) fn read(
         ("GET", false, ["versions", version]) => PodRequest::GetVersion((*version).to_owned()),
         ("DELETE", false, []) => PodRequest::Delete { force },
         ("POST", false, ["restart"]) => PodRequest::Restart { force },
-        ("DELETE", false, ["instances", one]) => {
-            PodRequest::KillOne((*one).to_owned(), query.kill_options()?)
+        ("DELETE", false, ["instances", instance]) => {
+            PodRequest::KillOne((*instance).to_owned(), query.kill_options()?)
         }
         ("DELETE", false, ["instances"]) => {
             let ids = serde_json::from_value(json::read(body)?);

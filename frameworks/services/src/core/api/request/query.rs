@@ -80,10 +80,10 @@ impl RestQuery {
             Some("true" | "") => Ok(true),
             Some("false") => Ok(false),
             Some(other) => {
-                let shown: String = other.chars().take(40).collect();
+                let truncated: String = other.chars().take(40).collect();
                 Err(ServicesResponse::error(
                     400,
-                    format!("query parameter {key} is {shown:?}; use true or false"),
+                    format!("query parameter {key} is {truncated:?}; use true or false"),
                 ))
             }
         }
@@ -115,27 +115,27 @@ impl RestQuery {
         if named.is_empty() {
             return GroupEmbed::default();
         }
-        let has = |part: &str| named.iter().any(|name| name.starts_with(part));
+        let has_prefix = |part: &str| named.iter().any(|name| name.starts_with(part));
         GroupEmbed {
-            apps: has("group.apps"),
-            groups: has("group.groups"),
-            pods: has("group.pods"),
+            apps: has_prefix("group.apps"),
+            groups: has_prefix("group.groups"),
+            pods: has_prefix("group.pods"),
             app: self.embed(),
         }
     }
 
     pub(super) fn kill_options(&self) -> Result<KillOptions, ServicesResponse> {
-        let how = KillOptions {
+        let options = KillOptions {
             scale: self.flag("scale", false)?,
             wipe: self.flag("wipe", false)?,
             force: self.flag("force", false)?,
         };
-        if how.scale && how.wipe {
+        if options.scale && options.wipe {
             return Err(ServicesResponse::error(
                 400,
                 "You cannot use scale and wipe at the same time.",
             ));
         }
-        Ok(how)
+        Ok(options)
     }
 }

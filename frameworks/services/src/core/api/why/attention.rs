@@ -32,7 +32,7 @@ pub(in crate::core) struct CrashStreak {
     /// The app counts as failing until this time.
     until: Timestamp,
     task: TaskId,
-    how: String,
+    last_failure: String,
 }
 
 impl AppState {
@@ -48,10 +48,10 @@ impl AppState {
             .take()
             .filter(|c| now < c.until + CRASH_GAP_MAX);
         // An app that crashes every few minutes also counts as failing in between.
-        let lived = before
+        let uptime = before
             .as_ref()
             .map_or(Duration::ZERO, |_| now.since(task.staged_at));
-        let failing_for = lived
+        let failing_for = uptime
             .saturating_mul(2)
             .clamp(FAILING_FOR_MIN, CRASH_GAP_MAX);
         self.crashes = Some(CrashStreak {
@@ -59,7 +59,7 @@ impl AppState {
             since: before.map_or(now, |c| c.since),
             until: self.backoff.until(now).unwrap_or(now) + failing_for,
             task: update.task.clone(),
-            how: describe_termination(update),
+            last_failure: describe_termination(update),
         });
     }
 }
@@ -108,8 +108,11 @@ impl ServicesCore {
     pub(in crate::core) fn attention(&mut self, now: Timestamp) -> ServicesResponse {
         self.refresh_fit_explanations(now);
         let entries = self.apps.values().filter_map(|state| {
-            let room = state.no_room.as_ref().and_then(|(_, brief)| brief.clone());
-            let problem = self.problem(now, state, room)?;
+            let fit_explanation = state
+                .fit_explanation
+                .as_ref()
+                .and_then(|(_, brief)| brief.clone());
+            let problem = self.problem(now, state, fit_explanation)?;
             let tasks = self
                 .instances_of(&state.spec.id)
                 .filter_map(|i| i.task.as_ref());
@@ -139,9 +142,14 @@ impl ServicesCore {
         let waiting = self
             .apps
             .values()
-            .filter(|state| state.funnel.since.is_some());
+            .filter(|state| state.offer_stats.since.is_some());
         let mut waiting: Vec<_> = waiting
-            .map(|s| (s.no_room.as_ref().map(|(at, _)| *at), s.spec.clone()))
+            .map(|s| {
+                (
+                    s.fit_explanation.as_ref().map(|(at, _)| *at),
+                    s.spec.clone(),
+                )
+            })
             .collect();
         waiting.sort_by_key(|(at, _)| *at);
         let n_agents = self.agent_capacities.as_ref().map_or(0, Vec::len);
@@ -149,7 +157,7 @@ impl ServicesCore {
         for (_, app) in waiting {
             let (_, _, brief) = self.explain_fit(&app, &mut Vec::new());
             if let Some(state) = self.apps.get_mut(&app.id) {
-                state.no_room = Some((now, brief));
+                state.fit_explanation = Some((now, brief));
             }
         }
     }
@@ -169,7 +177,7 @@ impl ServicesCore {
         let ready = self.instances_of(id).filter(|i| i.is_ready()).count();
         let start = self
             .instances_of(id)
-            .find_map(|i| i.task.as_ref()?.waits_for.as_ref());
+            .find_map(|i| i.task.as_ref()?.starting_message.as_ref());
         match start {
             _ if wanted == 0 => BriefExplanation::new("scaled to 0", "scale it up to run it"),
             Some(message) => BriefExplanation::new(format!("starting: {message}"), "wait a moment"),
@@ -199,7 +207,7 @@ impl ServicesCore {
             since,
             brief,
         };
-        if let Some(held) = self.held.get(&app.id) {
+        if let Some(held) = self.held_apps.get(&app.id) {
             let brief = BriefExplanation::new(
                 self.explain_held(&app.id, held.is_started()),
                 "check why its dependencies are not ready",
@@ -213,8 +221,8 @@ impl ServicesCore {
                 brief: BriefExplanation::new(headline, "check the agent: allot node list"),
             });
         }
-        let waits = state.funnel.since;
-        let obstacle = match self.link {
+        let waiting_since = state.offer_stats.since;
+        let obstacle = match self.connection {
             MasterConnectionState::Disconnected { .. } => Some(BriefExplanation::new(
                 "no master is reachable",
                 "start the masters, or repair the network connection to them",
@@ -223,14 +231,14 @@ impl ServicesCore {
                 no_room.filter(|_| state.backoff.until(now).is_none())
             }
         };
-        if let Some((since, brief)) = waits.zip(obstacle) {
+        if let Some((since, brief)) = waiting_since.zip(obstacle) {
             return Some(waiting(since, brief));
         }
         let read_logs = || format!("check its logs: allot app logs {} --stderr", app.id);
         if let Some(crashes) = state.crashes.as_ref().filter(|c| now < c.until) {
             let headline = match crashes.count {
-                1 => format!("{}, once so far", crashes.how),
-                n => format!("{}, {n} times in a row", crashes.how),
+                1 => format!("{}, once so far", crashes.last_failure),
+                n => format!("{}, {n} times in a row", crashes.last_failure),
             };
             return Some(AppProblem {
                 state: "failing",
@@ -270,18 +278,18 @@ impl ServicesCore {
                 BriefExplanation::new(headline, "bring the agent back, or mark it as gone"),
             ));
         }
-        let Some(since) = waits else {
+        let Some(since) = waiting_since else {
             return rolled_back(now, state);
         };
-        let home = self
+        let volume_location = self
             .instances_of(&app.id)
             .filter(|i| i.task.is_none())
             .find_map(|i| i.volume_location.as_ref());
-        let brief = home.map_or_else(BriefExplanation::awaits_offer, |home| {
+        let brief = volume_location.map_or_else(BriefExplanation::awaits_offer, |volume_location| {
             BriefExplanation::new(
                 format!(
                     "waiting for agent {}, which has its persistent volumes",
-                    home.agent
+                    volume_location.agent
                 ),
                 "bring that agent back or free resources on it; `allot volume move` moves the data, and `allot volume rm` abandons it",
             )

@@ -39,27 +39,27 @@ impl BriefExplanation {
 
     /// No agent is large enough. The shortfall is that of the nearest agent.
     pub(super) fn too_large(shortfall: &PlacementShortfall, next: &str) -> Self {
-        let (asked, held) = shortfall.amounts();
-        if shortfall.is_ports_alone() {
-            return Self::new(format!("requests {asked}, which no agent has"), next);
+        let (requested, available) = shortfall.amounts();
+        if shortfall.lacks_only_ports() {
+            return Self::new(format!("requests {requested}, which no agent has"), next);
         }
         Self::new(
-            format!("requests {asked}; the largest agent has {held}"),
+            format!("requests {requested}; the largest agent has {available}"),
             next,
         )
     }
 
     /// No agent has room now.
     pub(super) fn no_room(shortfall: &PlacementShortfall, next: &str) -> Self {
-        let (asked, held) = shortfall.amounts();
+        let (requested, available) = shortfall.amounts();
         let headline = match &shortfall.constraint {
-            Some(why) if shortfall.shortfalls.is_empty() => {
-                format!("no agent can take another instance: {why}")
+            Some(reason) if shortfall.shortfalls.is_empty() => {
+                format!("no agent can take another instance: {reason}")
             }
-            _ if shortfall.is_ports_alone() => {
-                format!("requests {asked}, in use on every agent that has room")
+            _ if shortfall.lacks_only_ports() => {
+                format!("requests {requested}, in use on every agent that has room")
             }
-            _ => format!("requests {asked}; the agent with the most room has {held} free"),
+            _ => format!("requests {requested}; the agent with the most room has {available} free"),
         };
         Self::new(headline, next)
     }
@@ -95,7 +95,7 @@ impl PlacementShortfall {
     /// The requested and the available amounts of the missing resources.
     fn amounts(&self) -> (String, String) {
         let none = Amount::Scalar(Fixed::ZERO);
-        let (asked, held): (Vec<_>, Vec<_>) = self
+        let (requested, available): (Vec<_>, Vec<_>) = self
             .shortfalls
             .iter()
             .map(|s| {
@@ -105,7 +105,7 @@ impl PlacementShortfall {
                 )
             })
             .unzip();
-        (asked.join(" and "), held.join(" and "))
+        (requested.join(" and "), available.join(" and "))
     }
 }
 

@@ -21,19 +21,19 @@ impl ServicesCore {
             return Ok(capacities);
         }
         let (role, no_peers) = (self.role_of(app), PeerInstances::default());
-        let (mut able, mut unused, mut missing) = (Vec::new(), Vec::new(), None);
+        let (mut suitable, mut unused, mut missing) = (Vec::new(), Vec::new(), None);
         for capacity in (capacities.iter())
-            .filter(|capacity| place::suits(app, &capacity.attributes, &no_peers))
+            .filter(|capacity| place::satisfies_constraints(app, &capacity.attributes, &no_peers))
         {
             // Only the plan describes an agent's dedicated disks.
             let planned = capacity.id.parse().ok();
             let planned = planned.and_then(|id: AgentId| self.scheduler.plan().agents.get(&id));
-            let has = planned.map_or(&capacity.free, |agent| &agent.resources);
-            match disks::choose(app, &role, has) {
-                Ok(_) => able.push(*capacity),
+            let available = planned.map_or(&capacity.free, |agent| &agent.resources);
+            match disks::choose(app, &role, available) {
+                Ok(_) => suitable.push(*capacity),
                 Err(volume) => missing = Some(volume),
             }
-            let spare = disks::unused(app, &role, has);
+            let spare = disks::unused(app, &role, available);
             if !spare.is_empty() && unused.len() < VALUES_MAX {
                 unused.push(format!("{} has {spare}", capacity.hostname));
             }
@@ -41,8 +41,8 @@ impl ServicesCore {
         let Some(missing) = missing else {
             return Ok(capacities);
         };
-        if !able.is_empty() {
-            return Ok(able);
+        if !suitable.is_empty() {
+            return Ok(suitable);
         }
         let agents = if app.constraints.is_empty() {
             "no agent"

@@ -47,11 +47,11 @@ impl GroupUpdate {
         let group = &app.id.group();
         let mut ancestors = group.ancestors();
         let nearest = ancestors.find_map(|id| Some((self.groups.get(&id)?, id)));
-        nearest.is_none_or(|(given, id)| {
+        nearest.is_none_or(|(submitted, id)| {
             if id == *group {
-                !given.has_apps || app.pod.is_some()
+                !submitted.has_apps || app.pod.is_some()
             } else {
-                !given.has_groups
+                !submitted.has_groups
             }
         })
     }
@@ -61,7 +61,7 @@ impl GroupUpdate {
 ///
 /// # Errors
 /// 422 with every problem and its path.
-pub(super) fn read(
+pub(super) fn parse_group_update(
     body: &Value,
     id: &GroupId,
     role: &Role,
@@ -78,91 +78,102 @@ pub(super) fn read(
 fn read_group(
     value: &Value,
     id: &GroupId,
-    at: &str,
+    json_path: &str,
     role: &Role,
     update: &mut GroupUpdate,
-    p: &mut ValidationProblems,
+    problems: &mut ValidationProblems,
 ) -> Result<(), ServicesResponse> {
-    let Some(mut f) = JsonFieldReader::of(at, value, p) else {
+    let Some(mut fields) = JsonFieldReader::new(json_path, value, problems) else {
         return Ok(());
     };
-    f.any("id");
+    fields.value("id");
     // Here `version` only comes from a response that was sent back. A rollback request has no other
     // fields.
-    f.any("version");
+    fields.value("version");
 
-    f.unsupported(
+    fields.reject_unsupported(
         "scaleBy",
         |_| false,
         "is allowed only on the group being updated, not on its subgroups",
-        p,
+        problems,
     );
-    let enforce_role = f.flag("enforceRole", p);
+    let enforce_role = fields.flag("enforceRole", problems);
     if enforce_role == Some(true) && id.group() != Some(GroupId::root()) {
-        p.rule_error(f.at("enforceRole"), TOP_LEVEL_ONLY);
+        problems.rule_error(fields.field_path("enforceRole"), TOP_LEVEL_ONLY);
     }
-    let given = f.texts("dependencies", p);
-    let dependencies = given.map(|given| {
+    let dependency_paths = fields.texts("dependencies", problems);
+    let dependencies = dependency_paths.map(|dependency_paths| {
         let read = |(i, text): (usize, &String)| {
             dependency(id.as_str(), text)
                 .map_err(|message| {
-                    p.rule_error(format!("{at}/dependencies({i})"), message.to_string())
+                    problems.rule_error(
+                        format!("{json_path}/dependencies({i})"),
+                        message.to_string(),
+                    )
                 })
                 .ok()
         };
-        given.iter().enumerate().filter_map(read).collect()
+        dependency_paths
+            .iter()
+            .enumerate()
+            .filter_map(read)
+            .collect()
     });
-    let (apps, groups) = (f.list("apps", p), f.list("groups", p));
-    let here = GroupUpdateFields {
+    let (apps, groups) = (
+        fields.list("apps", problems),
+        fields.list("groups", problems),
+    );
+    let group_fields = GroupUpdateFields {
         dependencies,
         has_apps: apps.is_some(),
         enforce_role,
-        closed: f.flag("closed", p),
+        closed: fields.flag("closed", problems),
         has_groups: groups.is_some(),
     };
-    if update.groups.insert(id.clone(), here).is_some() {
-        p.rule_error(
-            format!("{at}/id"),
+    if update.groups.insert(id.clone(), group_fields).is_some() {
+        problems.rule_error(
+            format!("{json_path}/id"),
             format!("the group {id} is listed twice"),
         );
     }
     let lists = [
         ("apps", apps, parse::app as DefinitionParser),
-        ("pods", f.list("pods", p), parse::pod),
+        ("pods", fields.list("pods", problems), parse::pod),
     ];
     let members = lists.into_iter().flat_map(|(key, list, reader)| {
         let each = list.into_iter().flatten().enumerate();
-        each.map(move |(i, value)| (format!("{at}/{key}({i})"), value, reader))
+        each.map(move |(i, value)| (format!("{json_path}/{key}({i})"), value, reader))
     });
-    for (at, value, reader) in members {
+    for (json_path, value, reader) in members {
         match read_app(value, id, role, reader) {
             Ok((app, warnings)) => {
                 update
                     .warnings
                     .extend(warnings.into_iter().map(|warning| Warning {
-                        path: format!("{at}{}", warning.path),
+                        path: format!("{json_path}{}", warning.path),
                         ..warning
                     }));
                 let name = app.id.clone();
                 if update
                     .apps
-                    .insert(name.clone(), (at.clone(), app))
+                    .insert(name.clone(), (json_path.clone(), app))
                     .is_some()
                 {
-                    p.rule_error(format!("{at}/id"), format!("{name} is listed twice"));
+                    problems
+                        .rule_error(format!("{json_path}/id"), format!("{name} is listed twice"));
                 }
             }
-            Err(refusal) => refusal.problems_at(&at, p)?,
+            Err(refusal) => refusal.collect_problems(&json_path, problems)?,
         }
     }
     for (i, value) in groups.into_iter().flatten().enumerate() {
-        let at = format!("{at}/groups({i})");
-        match child(value, id) {
-            Ok(child) => read_group(value, &child, &at, role, update, p)?,
-            Err(message) => p.rule_error(format!("{at}/id"), message),
+        let json_path = format!("{json_path}/groups({i})");
+        match child_group_id(value, id) {
+            Ok(child) => read_group(value, &child, &json_path, role, update, problems)?,
+            Err(message) => problems.rule_error(format!("{json_path}/id"), message),
         }
     }
-    f.finish(p);
+    fields.finish(problems);
     Ok(())
 }
 
@@ -172,7 +183,7 @@ pub(in crate::core) fn dependency(base: &str, text: &str) -> Result<String, AppP
     GroupId::parse(&path).map(|id| id.as_str().to_owned())
 }
 
-fn child(value: &Value, group: &GroupId) -> Result<GroupId, String> {
+fn child_group_id(value: &Value, group: &GroupId) -> Result<GroupId, String> {
     let Some(text) = value.get("id").and_then(Value::as_str) else {
         return Err("is undefined; set the group's id to a path such as shop".to_owned());
     };

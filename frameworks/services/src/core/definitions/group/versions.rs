@@ -21,8 +21,8 @@ impl ServicesCore {
         let apps = self.apps_below(id);
         let versions = apps.filter_map(|app| self.history.get(app));
         let versions = versions.flat_map(|versions| versions.keys().copied());
-        let own = group.map(|group| [group.version, group.since]);
-        let all = versions.chain(own.into_iter().flatten());
+        let group_versions = group.map(|group| [group.version, group.since]);
+        let all = versions.chain(group_versions.into_iter().flatten());
         all.filter(|version| *version >= since && *version > AppVersion::default())
             .collect()
     }
@@ -41,15 +41,17 @@ impl ServicesCore {
     ) -> impl Iterator<Item = (&AppId, Option<&AppDefinition>)> {
         self.apps_below(id).map(move |app| {
             let versions = self.history.get(app);
-            let then = versions.and_then(|versions| versions.range(..=at).next_back());
-            (app, then.map(|(_, app)| &**app))
+            let definition_then = versions.and_then(|versions| versions.range(..=at).next_back());
+            (app, definition_then.map(|(_, app)| &**app))
         })
     }
 
     fn known_version(&self, id: &GroupId, text: &str) -> Result<AppVersion, String> {
         let wanted = AppVersion::parse(text).ok_or_else(|| {
-            let shown: String = text.chars().take(60).collect();
-            format!("{shown:?} is not a valid ISO-8601 timestamp, such as 2026-01-31T12:00:00.000Z")
+            let truncated: String = text.chars().take(60).collect();
+            format!(
+                "{truncated:?} is not a valid ISO-8601 timestamp, such as 2026-01-31T12:00:00.000Z"
+            )
         })?;
         let known = self.known_versions(id);
         if known.contains(&wanted) {
@@ -97,8 +99,9 @@ impl ServicesCore {
         let text = version.as_str().unwrap_or_default();
         let at = self.known_version(id, text);
         let at = at.map_err(|message| ServicesResponse::invalid("/version", message))?;
-        let targets = self.apps_at(id, at).map(|(id, then)| {
-            let target = then.map_or(AppTarget::Deleted, |app| AppTarget::defined(app.clone()));
+        let targets = self.apps_at(id, at).map(|(id, definition_then)| {
+            let target =
+                definition_then.map_or(AppTarget::Deleted, |app| AppTarget::defined(app.clone()));
             (id.clone(), target)
         });
         Ok(GroupChangePlan {

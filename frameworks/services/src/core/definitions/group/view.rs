@@ -73,36 +73,37 @@ impl ServicesCore {
             }
             branch.version = branch.version.max(version);
         }
-        let made = self.groups.iter().filter(|(_, group)| group.is_made);
-        let known: Vec<GroupId> = made
+        let explicit_groups = self.groups.iter().filter(|(_, group)| group.is_made);
+        let known: Vec<GroupId> = explicit_groups
             .map(|(id, _)| id.clone())
             .chain(branches.keys().cloned())
             .collect();
         for id in known.iter().filter(|id| id.is_below(top.as_str())) {
-            for around in id.ancestors().take_while(|id| id != top) {
-                branches.entry(around).or_default();
+            for parent in id.ancestors().take_while(|id| id != top) {
+                branches.entry(parent).or_default();
             }
         }
         // A path sorts after its prefixes, so the last one has no unfinished subgroup.
         while let Some((id, mut branch)) = branches.pop_last() {
-            let own = self.groups.get(&id);
-            if let Some(own) = own {
-                branch.version = branch.version.max(own.version);
+            let stored_group = self.groups.get(&id);
+            if let Some(stored_group) = stored_group {
+                branch.version = branch.version.max(stored_group.version);
             }
             branch.groups.reverse();
             let mut map = Map::new();
             map.insert("id".to_owned(), json!(id.as_str()));
-            let dependencies = own.map(|own| own.dependencies.as_slice());
+            let dependencies =
+                stored_group.map(|stored_group| stored_group.dependencies.as_slice());
             map.insert(
                 "dependencies".to_owned(),
                 json!(dependencies.unwrap_or_default()),
             );
             map.insert("version".to_owned(), json!(branch.version));
             // Older clients fail on this field, so it is omitted when it is false.
-            if own.is_some_and(|own| own.enforce_role) {
+            if stored_group.is_some_and(|stored_group| stored_group.enforce_role) {
                 map.insert("enforceRole".to_owned(), json!(true));
             }
-            if own.is_some_and(|own| own.closed) {
+            if stored_group.is_some_and(|stored_group| stored_group.closed) {
                 map.insert("closed".to_owned(), json!(true));
             }
             for (key, values, is_wanted) in [
@@ -114,12 +115,12 @@ impl ServicesCore {
                     map.insert(key.to_owned(), Value::Array(values));
                 }
             }
-            let around = id.group().and_then(|around| branches.get_mut(&around));
-            let Some(around) = around.filter(|_| id != *top) else {
+            let parent = id.group().and_then(|parent| branches.get_mut(&parent));
+            let Some(parent) = parent.filter(|_| id != *top) else {
                 return Value::Object(map);
             };
-            around.groups.push(Value::Object(map));
-            around.version = around.version.max(branch.version);
+            parent.groups.push(Value::Object(map));
+            parent.version = parent.version.max(branch.version);
         }
         Value::Null
     }

@@ -114,8 +114,8 @@ impl ServicesCore {
     pub(super) fn existing_group(&self, text: &str) -> Result<GroupId, ServicesResponse> {
         let id = GroupId::parse(text).ok().filter(|id| self.has_group(id));
         id.ok_or_else(|| {
-            let shown: String = text.chars().take(200).collect();
-            ServicesResponse::error(404, format!("Group '{shown}' does not exist"))
+            let truncated: String = text.chars().take(200).collect();
+            ServicesResponse::error(404, format!("Group '{truncated}' does not exist"))
         })
     }
 
@@ -158,14 +158,14 @@ impl ServicesCore {
             .keys()
             .filter(|id| was_closed(id) && !is_closed(id));
         warnings.extend(opened.filter_map(|id| {
-            let around = id.ancestors().find(is_closed)?;
-            let message = format!("stays closed, because {around} is closed");
+            let enclosing = id.ancestors().find(is_closed)?;
+            let message = format!("stays closed, because {enclosing} is closed");
             Some(Warning {
                 path: id.to_string(),
                 message,
             })
         }));
-        let started = self.change_all(now, plan.targets, plan.groups, force)?;
+        let started = self.deploy_with_groups(now, plan.targets, plan.groups, force)?;
         warnings.extend(self.warnings_about(targets.iter()));
         warnings.extend(
             others
@@ -176,19 +176,19 @@ impl ServicesCore {
     }
 
     fn plan_group(&self, id: &GroupId, body: &Value) -> Result<GroupChangePlan, ServicesResponse> {
-        let given = |key: &str| body.get(key).filter(|value| !value.is_null());
+        let field = |key: &str| body.get(key).filter(|value| !value.is_null());
         let plan = if let Some(version) =
-            given("version").filter(|v| !self.is_resubmitted_response(id, body, v))
+            field("version").filter(|v| !self.is_resubmitted_response(id, body, v))
         {
             self.plan_rollback(id, version)?
-        } else if let Some(by) = given("scaleBy") {
-            self.plan_scale(id, by)?
+        } else if let Some(factor) = field("scaleBy") {
+            self.plan_scale(id, factor)?
         } else {
             return self.plan_update(id, body);
         };
         let others = ["apps", "groups", "dependencies", "closed"].into_iter();
         let unread =
-            others.filter(|key| given(key).is_some_and(|v| !crate::core::json::is_empty(v)));
+            others.filter(|key| field(key).is_some_and(|v| !crate::core::json::is_empty(v)));
         let warnings = unread.map(|key| Warning {
             path: format!("/{key}"),
             message: "is ignored when version or scaleBy is set; omit those to change the group"
@@ -206,15 +206,19 @@ impl ServicesCore {
         let states = self.apps_below(id).filter_map(|app| self.apps.get(app));
         let newest = states.map(|state| state.spec.version).max();
         let version = version.as_str().and_then(AppVersion::parse);
-        let is_present = version.is_some_and(|version| Some(version) >= newest);
+        let is_current = version.is_some_and(|version| Some(version) >= newest);
         let has_contents = body.get("apps").is_some() || body.get("groups").is_some();
-        !self.has_group(id) || (is_present && has_contents)
+        !self.has_group(id) || (is_current && has_contents)
     }
 
-    fn plan_scale(&self, id: &GroupId, by: &Value) -> Result<GroupChangePlan, ServicesResponse> {
+    fn plan_scale(
+        &self,
+        id: &GroupId,
+        factor: &Value,
+    ) -> Result<GroupChangePlan, ServicesResponse> {
         let refuse = |message: &str| ServicesResponse::invalid("/scaleBy", message);
-        let by = by.as_f64().filter(|by| *by > 0.0);
-        let by = by.ok_or_else(|| refuse("must be a number greater than 0"))?;
+        let factor = factor.as_f64().filter(|factor| *factor > 0.0);
+        let factor = factor.ok_or_else(|| refuse("must be a number greater than 0"))?;
         let mut plan = GroupChangePlan::default();
         for app in self.apps_below(id) {
             let Some(state) = self.apps.get(app) else {
@@ -222,11 +226,11 @@ impl ServicesCore {
             };
             let mut spec = AppDefinition::clone(&state.spec);
             // In thousandths, so that 10 times 1.1 is 11 and not 12 through binary rounding.
-            let wanted = Fixed::from_f64(f64::from(spec.instances) * by);
-            let wanted = wanted.map(|wanted| wanted.thousandths().div_ceil(1000));
-            let wanted = wanted.ok().filter(|wanted| *wanted <= INSTANCES_MAX);
-            spec.instances = wanted
-                .and_then(|wanted| u32::try_from(wanted).ok())
+            let scaled = Fixed::from_f64(f64::from(spec.instances) * factor);
+            let scaled = scaled.map(|scaled| scaled.thousandths().div_ceil(1000));
+            let scaled = scaled.ok().filter(|scaled| *scaled <= INSTANCES_MAX);
+            spec.instances = scaled
+                .and_then(|scaled| u32::try_from(scaled).ok())
                 .ok_or_else(|| {
                     refuse(&format!(
                         "{app} would have more than {INSTANCES_MAX} instances"
@@ -238,7 +242,7 @@ impl ServicesCore {
     }
 
     fn plan_update(&self, id: &GroupId, body: &Value) -> Result<GroupChangePlan, ServicesResponse> {
-        let update = read::read(body, id, &self.settings.role)?;
+        let update = read::parse_group_update(body, id, &self.settings.role)?;
         self.check_tree(&update)?;
         let mut problems = ValidationProblems::default();
         let mut plan = GroupChangePlan::default();
@@ -257,20 +261,20 @@ impl ServicesCore {
             .keys()
             .filter(|known| known.is_below(id.as_str()));
         for known in known.filter(|known| !update.groups.contains_key(*known)) {
-            let around = known.ancestors().skip(1);
-            let nearest = around.filter_map(|id| update.groups.get(&id)).next();
-            if nearest.is_some_and(|given| given.has_groups) {
+            let enclosing = known.ancestors().skip(1);
+            let nearest = enclosing.filter_map(|id| update.groups.get(&id)).next();
+            if nearest.is_some_and(|submitted| submitted.has_groups) {
                 plan.groups.insert(known.clone(), None);
             }
         }
-        for (id, given) in update.groups {
-            let now = self.groups.get(&id).cloned().unwrap_or_default();
+        for (id, submitted) in update.groups {
+            let current = self.groups.get(&id).cloned().unwrap_or_default();
             let group = AppGroup {
-                dependencies: given.dependencies.unwrap_or(now.dependencies),
-                enforce_role: given.enforce_role.unwrap_or(now.enforce_role),
-                closed: given.closed.unwrap_or(now.closed),
+                dependencies: submitted.dependencies.unwrap_or(current.dependencies),
+                enforce_role: submitted.enforce_role.unwrap_or(current.enforce_role),
+                closed: submitted.closed.unwrap_or(current.closed),
                 is_made: true,
-                ..now
+                ..current
             };
             plan.groups.insert(id, Some(group));
         }
@@ -283,7 +287,7 @@ impl ServicesCore {
                 top.map_or_else(|| self.enforces_role(&id), |top| top.enforce_role),
             ) {
                 Ok(()) => plan.targets.push((id, AppTarget::defined(app))),
-                Err(refusal) => refusal.problems_at(&at, &mut problems)?,
+                Err(refusal) => refusal.collect_problems(&at, &mut problems)?,
             }
         }
         if !problems.is_empty() {

@@ -23,35 +23,35 @@ pub(super) fn read(
     ports: CheckablePorts<'_>,
     p: &mut ValidationProblems,
 ) -> Option<MarathonCheck> {
-    let (at, is_health_check) = (f.at(key), key == "healthCheck");
-    let mut f = f.inner(key, p)?;
-    let http = f.inner("http", p).map(|mut f| {
+    let (at, is_health_check) = (f.field_path(key), key == "healthCheck");
+    let mut f = f.nested(key, p)?;
+    let http = f.nested("http", p).map(|mut f| {
         let (path, scheme) = (checks::path(&mut f, p), f.text("scheme", p));
         match scheme.as_deref() {
             None | Some("HTTP") => {}
             Some("HTTPS") if is_health_check => {}
             Some(_) => p.rule_error(
-                f.at("scheme"),
+                f.field_path("scheme"),
                 "must be HTTP; only health checks support HTTPS",
             ),
         }
         MarathonCheckAction::Http(MarathonCheckTarget {
             path,
             scheme,
-            ..socket(f, ports, p)
+            ..read_target(f, ports, p)
         })
     });
     let tcp = f
-        .inner("tcp", p)
-        .map(|f| MarathonCheckAction::Tcp(socket(f, ports, p)));
-    let mut given = [http, tcp, exec(&mut f, p).map(MarathonCheckAction::Exec)]
+        .nested("tcp", p)
+        .map(|f| MarathonCheckAction::Tcp(read_target(f, ports, p)));
+    let mut actions = [http, tcp, exec(&mut f, p).map(MarathonCheckAction::Exec)]
         .into_iter()
         .flatten();
-    let (Some(question), None) = (given.next(), given.next()) else {
+    let (Some(question), None) = (actions.next(), actions.next()) else {
         p.rule_error(at, "set exactly one of http, tcp and exec");
         return None;
     };
-    let mut number = |key, default: u32| f.small(key, (0, SECONDS_MAX), p).unwrap_or(default);
+    let mut number = |key, default: u32| f.integer_as(key, (0, SECONDS_MAX), p).unwrap_or(default);
     let check = MarathonCheck {
         question,
         delay_seconds: number("delaySeconds", 15),
@@ -64,12 +64,12 @@ pub(super) fn read(
     Some(check)
 }
 
-fn socket(
+fn read_target(
     mut f: JsonFieldReader<'_>,
     ports: CheckablePorts<'_>,
     p: &mut ValidationProblems,
 ) -> MarathonCheckTarget {
-    let mut at = MarathonCheckTarget {
+    let mut target = MarathonCheckTarget {
         endpoint: None,
         port: None,
         port_index: None,
@@ -78,49 +78,53 @@ fn socket(
     };
     match ports {
         CheckablePorts::Named(names) => {
-            at.endpoint = f.text("endpoint", p);
-            if !at
+            target.endpoint = f.text("endpoint", p);
+            if !target
                 .endpoint
                 .as_deref()
                 .is_some_and(|name| names.contains(&name))
             {
                 p.rule_error(
-                    f.at("endpoint"),
+                    f.field_path("endpoint"),
                     format!("must name an endpoint of this container: {names:?}"),
                 );
             }
         }
         CheckablePorts::Counted(n) => {
-            at.port = f.small("port", (1, 65_535), p);
-            at.port_index = f.small("portIndex", (0, 65_535), p);
-            let index = at.port_index.unwrap_or(0);
-            if at.port.is_some() && at.port_index.is_some() {
-                p.rule_error(f.at("port"), "set port or portIndex, not both");
-            } else if at.port.is_none() && index >= n {
+            target.port = f.integer_as("port", (1, 65_535), p);
+            target.port_index = f.integer_as("portIndex", (0, 65_535), p);
+            let index = target.port_index.unwrap_or(0);
+            if target.port.is_some() && target.port_index.is_some() {
+                p.rule_error(f.field_path("port"), "set port or portIndex, not both");
+            } else if target.port.is_none() && index >= n {
                 p.rule_error(
-                    f.at("portIndex"),
+                    f.field_path("portIndex"),
                     format!("refers to port index {index}, but the app has {n} ports"),
                 );
             }
         }
     }
     f.finish(p);
-    at
+    target
 }
 
 /// `"exec": {"command": {"shell": LINE}}`, or with `argv`.
 pub(super) fn exec(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<Exec> {
-    let mut f = f.inner("exec", p)?;
-    let command = f.inner("command", p).and_then(|mut f| {
-        let given = (
+    let mut f = f.nested("exec", p)?;
+    let command = f.nested("command", p).and_then(|mut f| {
+        let command_forms = (
             f.text("shell", p).filter(|line| !line.is_empty()),
             f.texts("argv", p).filter(|words| !words.is_empty()),
         );
-        for text in given.0.iter().chain(given.1.iter().flatten()) {
-            start::check_text(f.at("").trim_end_matches('/'), text, p);
+        for text in command_forms
+            .0
+            .iter()
+            .chain(command_forms.1.iter().flatten())
+        {
+            start::check_text(f.field_path("").trim_end_matches('/'), text, p);
         }
         f.finish(p);
-        match given {
+        match command_forms {
             (Some(line), None) => Some(MarathonCommand::Shell(line)),
             (None, Some(words)) => Some(MarathonCommand::Argv(words)),
             _ => None,
@@ -128,7 +132,7 @@ pub(super) fn exec(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> O
     });
     if command.is_none() {
         p.rule_error(
-            f.at("command"),
+            f.field_path("command"),
             "set either shell (a command line) or argv (a list of arguments)",
         );
     }

@@ -14,14 +14,14 @@ pub(super) fn read(
     default: RequestedAmounts,
     p: &mut ValidationProblems,
 ) -> Option<RequestedAmounts> {
-    let mut f = f.inner(key, p)?;
+    let mut f = f.nested(key, p)?;
     let amounts = RequestedAmounts {
         cpus: read_amount(&mut f, "cpus", default.cpus.as_f64(), p),
         mem: read_amount(&mut f, "mem", default.mem.as_f64(), p),
         disk: read_amount(&mut f, "disk", default.disk.as_f64(), p),
         gpus: default
             .gpus
-            .map(|none| f.small("gpus", (0, GPUS_MAX), p).unwrap_or(none)),
+            .map(|none| f.integer_as("gpus", (0, GPUS_MAX), p).unwrap_or(none)),
     };
     f.finish(p);
     Some(amounts)
@@ -35,18 +35,21 @@ pub(super) fn limits(
     p: &mut ValidationProblems,
 ) -> AppResourceLimits {
     let mut limits = AppResourceLimits::new();
-    let Some(mut f) = f.inner("resourceLimits", p) else {
+    let Some(mut f) = f.nested("resourceLimits", p) else {
         return limits;
     };
     for (name, requested) in [("cpus", cpus), ("mem", mem)] {
         match f
-            .any(name)
+            .value(name)
             .map(|value| serde_json::from_value(value.clone()))
         {
             None => {}
-            Some(Err(_)) => p.type_error(f.at(name), "expected a number above 0 or \"unlimited\""),
+            Some(Err(_)) => p.type_error(
+                f.field_path(name),
+                "expected a number above 0 or \"unlimited\"",
+            ),
             Some(Ok(AppResourceLimit::Of(limit))) if limit < requested => p.rule_error(
-                f.at(name),
+                f.field_path(name),
                 format!("must be at least the requested {requested}, got {limit}"),
             ),
             Some(Ok(limit)) => {

@@ -31,8 +31,8 @@ pub(super) fn read(
             checks.push(check);
         }
     }
-    let n_agents = checks.iter().filter(|c| c.protocol.is_run_by_agent());
-    if n_agents.count() > 1 {
+    let agent_checks = checks.iter().filter(|c| c.protocol.is_run_by_agent());
+    if agent_checks.count() > 1 {
         p.rule_error(
             "/healthChecks",
             "at most one COMMAND or MESOS_... check is allowed, because an agent runs one per \
@@ -49,7 +49,7 @@ fn read_check(
     p: &mut ValidationProblems,
 ) -> Option<HealthCheck> {
     let at = format!("/healthChecks({i})");
-    let mut c = JsonFieldReader::of(at.clone(), value, p)?;
+    let mut c = JsonFieldReader::new(at.clone(), value, p)?;
     let protocol = match c.text("protocol", p).as_deref() {
         None | Some("HTTP") => CheckProtocol::Http,
         Some("TCP") => CheckProtocol::Tcp,
@@ -60,7 +60,7 @@ fn read_check(
         Some("HTTPS") => CheckProtocol::Https,
         Some(other) => {
             p.rule_error(
-                c.at("protocol"),
+                c.field_path("protocol"),
                 format!(
                     "must be HTTP, HTTPS, TCP, COMMAND, MESOS_HTTP, MESOS_HTTPS or MESOS_TCP, got \
                      {other:?}"
@@ -69,11 +69,11 @@ fn read_check(
             CheckProtocol::Http
         }
     };
-    let port = c.whole("port", (1, 65_535), p);
-    let port_index = c.whole("portIndex", (0, 65_535), p);
+    let port = c.integer("port", (1, 65_535), p);
+    let port_index = c.integer("portIndex", (0, 65_535), p);
     if port.is_some() && port_index.is_some() {
         p.ignored(
-            c.at("portIndex"),
+            c.field_path("portIndex"),
             "is ignored, because port is set; remove one of them",
         );
     }
@@ -87,17 +87,17 @@ fn read_check(
         && index >= n_ports
     {
         p.rule_error(
-            c.at("portIndex"),
+            c.field_path("portIndex"),
             format!("refers to port index {index}, but the app has {n_ports} ports"),
         );
     }
     let path = protocol
         .has_path()
         .then(|| path(&mut c, p).unwrap_or_else(|| "/".to_owned()));
-    if path.is_none() && c.any("path").is_some() {
+    if path.is_none() && c.value("path").is_some() {
         // Many definitions have the path "/" in a TCP check, and Marathon ignores it.
         p.ignored(
-            c.at("path"),
+            c.field_path("path"),
             "is ignored, because only HTTP health checks have a path",
         );
     }
@@ -107,21 +107,21 @@ fn read_check(
         .is_some_and(|name| name != "IPv6" || !protocol.is_run_by_agent())
     {
         p.rule_error(
-            c.at("ipProtocol"),
+            c.field_path("ipProtocol"),
             "must be IPv4; only MESOS_... checks support IPv6",
         );
     }
     let check = HealthCheck {
         ip_protocol,
         grace_period_seconds: c
-            .whole("gracePeriodSeconds", (0, SECONDS_MAX), p)
+            .integer("gracePeriodSeconds", (0, SECONDS_MAX), p)
             .unwrap_or(300),
         ignore_http1xx: c.flag("ignoreHttp1xx", p).unwrap_or(false),
         interval_seconds: c
-            .whole("intervalSeconds", (1, SECONDS_MAX), p)
+            .integer("intervalSeconds", (1, SECONDS_MAX), p)
             .unwrap_or(60),
         max_consecutive_failures: c
-            .whole("maxConsecutiveFailures", (0, 1_000_000), p)
+            .integer("maxConsecutiveFailures", (0, 1_000_000), p)
             .and_then(|n| u32::try_from(n).ok())
             .unwrap_or(3),
         path,
@@ -129,8 +129,10 @@ fn read_check(
         port: port.and_then(|n| u16::try_from(n).ok()),
         port_index: index,
         protocol,
-        timeout_seconds: c.whole("timeoutSeconds", (1, SECONDS_MAX), p).unwrap_or(20),
-        delay_seconds: c.whole("delaySeconds", (0, SECONDS_MAX), p).unwrap_or(15),
+        timeout_seconds: c
+            .integer("timeoutSeconds", (1, SECONDS_MAX), p)
+            .unwrap_or(20),
+        delay_seconds: c.integer("delaySeconds", (0, SECONDS_MAX), p).unwrap_or(15),
     };
     c.finish(p);
     Some(check)
@@ -141,35 +143,41 @@ fn command(
     protocol: CheckProtocol,
     p: &mut ValidationProblems,
 ) -> Option<CheckCommand> {
-    let inner = c.inner("command", p);
+    let inner = c.nested("command", p);
     let is_command = protocol == CheckProtocol::Command;
     let Some(mut inner) = inner else {
         if is_command {
             p.rule_error(
-                c.at("command"),
+                c.field_path("command"),
                 "is undefined; set it to {\"value\": COMMAND}",
             );
         }
         return None;
     };
     if !is_command {
-        p.rule_error(c.at("command"), "is allowed only in a COMMAND health check");
+        p.rule_error(
+            c.field_path("command"),
+            "is allowed only in a COMMAND health check",
+        );
     }
     let argv = inner.texts("argv", p).unwrap_or_default();
     let line = MarathonCommand::Argv(argv.clone()).line();
     let value = inner.text("value", p).unwrap_or_else(|| line.clone());
     if !argv.is_empty() && value != line {
-        p.rule_error(inner.at("value"), "differs from argv; set only one of them");
+        p.rule_error(
+            inner.field_path("value"),
+            "differs from argv; set only one of them",
+        );
     }
     if argv.first().is_some_and(String::is_empty) {
         p.rule_error(
-            inner.at("argv(0)"),
+            inner.field_path("argv(0)"),
             "must not be empty, because it is the program to run",
         );
     }
-    check_text(&inner.at("value"), &value, p);
+    check_text(&inner.field_path("value"), &value, p);
     if value.is_empty() {
-        p.rule_error(inner.at("value"), "must not be empty");
+        p.rule_error(inner.field_path("value"), "must not be empty");
     }
     inner.finish(p);
     Some(CheckCommand { value, argv })
@@ -179,7 +187,7 @@ fn command(
 pub(super) fn path(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<String> {
     let path = f.text("path", p)?;
     if path.chars().any(|c| c.is_whitespace() || c.is_control()) {
-        p.rule_error(f.at("path"), "must not contain spaces");
+        p.rule_error(f.field_path("path"), "must not contain spaces");
     }
     Some(format!("/{}", path.strip_prefix('/').unwrap_or(&path)))
 }

@@ -21,13 +21,21 @@ pub(super) fn read(
     n_ports: usize,
     p: &mut ValidationProblems,
 ) -> (Option<AppContainer>, AppNetwork) {
-    let mut given = f.inner("container", p);
-    let mut docker = given.as_mut().and_then(|c| c.inner("docker", p));
+    let mut container_fields = f.nested("container", p);
+    let mut docker = container_fields
+        .as_mut()
+        .and_then(|c| c.nested("docker", p));
     let networks::ParsedNetwork { network, ports } = networks::read(f, docker.as_mut(), p);
-    let port_mappings =
-        mappings::read(given.as_mut(), docker.as_mut(), &network, ports, n_ports, p);
+    let port_mappings = mappings::read(
+        container_fields.as_mut(),
+        docker.as_mut(),
+        &network,
+        ports,
+        n_ports,
+        p,
+    );
     let mut container = AppContainer::empty(AppContainerType::Mesos);
-    if let Some(mut fields) = given {
+    if let Some(mut fields) = container_fields {
         let docker = docker.and_then(|docker| read_docker(docker, p));
         container.engine = engine(&mut fields, docker.is_some(), p);
         container.docker = docker;
@@ -35,7 +43,7 @@ pub(super) fn read(
         container.linux_info = linux_info(&mut fields, p);
         fields.finish(p);
         check_engine(&mut container, p);
-        external::translate(&mut container);
+        external::translate_docker_volumes(&mut container);
         external::check(&container, p);
     }
     container.port_mappings = port_mappings;
@@ -57,7 +65,7 @@ fn engine(
         None => AppContainerType::Mesos,
         Some(other) => {
             p.rule_error(
-                f.at("type"),
+                f.field_path("type"),
                 format!("must be DOCKER or MESOS, got {other:?}"),
             );
             AppContainerType::Docker
@@ -108,13 +116,13 @@ fn read_docker(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option
         pull_config: pull_config(&mut f, p),
         image: image.unwrap_or_default(),
     };
-    f.unsupported(
+    f.reject_unsupported(
         "credential",
         is_empty,
         "was removed from Marathon; use pullConfig",
         p,
     );
-    let at = f.at("image");
+    let at = f.field_path("image");
     f.finish(p);
     if docker.image.is_empty() {
         let has_settings = docker.privileged || docker.pull_config.is_some();
@@ -133,9 +141,9 @@ pub(super) fn linux_info(
     f: &mut JsonFieldReader<'_>,
     p: &mut ValidationProblems,
 ) -> Option<LinuxInfo> {
-    let mut f = f.inner("linuxInfo", p)?;
-    let seccomp = f.inner("seccomp", p).map(|mut f| {
-        f.unsupported(
+    let mut f = f.nested("linuxInfo", p)?;
+    let seccomp = f.nested("seccomp", p).map(|mut f| {
+        f.reject_unsupported(
             "profileName",
             |name| name == "default.json" || name == "default",
             "named profiles are not supported yet; omit it to use the agent's default profile",
@@ -145,17 +153,17 @@ pub(super) fn linux_info(
         f.finish(p);
         AppSeccomp { unconfined }
     });
-    let ipc_info = f.inner("ipcInfo", p).map(|mut f| {
+    let ipc_info = f.nested("ipcInfo", p).map(|mut f| {
         let ipc = IpcInfo {
             mode: f.text("mode", p).unwrap_or_else(|| "PRIVATE".to_owned()),
-            shm_size: f.small("shmSize", (0, 1 << 30), p),
+            shm_size: f.integer_as("shmSize", (0, 1 << 30), p),
         };
         if !matches!(
             (ipc.mode.as_str(), ipc.shm_size),
             ("PRIVATE", _) | ("SHARE_PARENT", None)
         ) {
             p.rule_error(
-                f.at("mode"),
+                f.field_path("mode"),
                 "must be PRIVATE, or SHARE_PARENT without shmSize",
             );
         }
@@ -170,11 +178,11 @@ pub(super) fn pull_config(
     f: &mut JsonFieldReader<'_>,
     p: &mut ValidationProblems,
 ) -> Option<PullConfig> {
-    let mut inner = f.inner("pullConfig", p)?;
+    let mut inner = f.nested("pullConfig", p)?;
     let secret = inner.text("secret", p);
     if secret.is_none() {
         p.rule_error(
-            inner.at("secret"),
+            inner.field_path("secret"),
             "is undefined; specify an app secret that contains a Docker config.json",
         );
     }
@@ -185,39 +193,44 @@ pub(super) fn pull_config(
 fn volumes(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Vec<AppVolume> {
     let mut volumes = Vec::new();
     for (i, value) in f.list("volumes", p).into_iter().flatten().enumerate() {
-        if let Some(inner) = JsonFieldReader::of(format!("/container/volumes({i})"), value, p) {
+        if let Some(inner) = JsonFieldReader::new(format!("/container/volumes({i})"), value, p) {
             volumes.extend(volume(inner, p));
         }
     }
     volumes
 }
 
-fn goes_up(path: &str) -> bool {
+fn has_parent_component(path: &str) -> bool {
     path.split('/').any(|part| part == "..")
 }
 
 /// A volume's path in the container.
-pub(super) fn path_inside(
+pub(super) fn read_container_path(
     f: &mut JsonFieldReader<'_>,
     key: &'static str,
     p: &mut ValidationProblems,
 ) -> String {
     let path = f.text(key, p).unwrap_or_default();
-    if path.trim_matches('/').is_empty() || goes_up(&path) {
-        p.rule_error(f.at(key), "must be a path in the container, without \"..\"");
+    if path.trim_matches('/').is_empty() || has_parent_component(&path) {
+        p.rule_error(
+            f.field_path(key),
+            "must be a path in the container, without \"..\"",
+        );
     }
     path.trim_start_matches("./").to_owned()
 }
 
 fn volume(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<AppVolume> {
-    let container_path = path_inside(&mut f, "containerPath", p);
+    let container_path = read_container_path(&mut f, "containerPath", p);
     let host_path = f.text("hostPath", p).filter(|path| !path.is_empty());
     let secret = f.text("secret", p);
     let mode = mode(&mut f, p);
-    let persistent = f.inner("persistent", p);
-    let persistent = persistent.map(|inner| persistent_of(inner, &container_path, mode, p));
-    let external = f.inner("external", p).map(|inner| external::read(inner, p));
-    let at = f.at("hostPath");
+    let persistent = f.nested("persistent", p);
+    let persistent = persistent.map(|inner| read_persistent(inner, &container_path, mode, p));
+    let external = f
+        .nested("external", p)
+        .map(|inner| external::read(inner, p));
+    let at = f.field_path("hostPath");
     f.finish(p);
     match (host_path, secret) {
         _ if external.is_some() => Some(AppVolume::External {
@@ -241,7 +254,7 @@ fn volume(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<AppV
             secret,
         }),
         (Some(host_path), None) => {
-            if !host_path.starts_with('/') && goes_up(&host_path) {
+            if !host_path.starts_with('/') && has_parent_component(&host_path) {
                 p.rule_error(at, "must be absolute, or a path in the sandbox");
             }
             Some(AppVolume::Host {
@@ -260,15 +273,18 @@ fn volume(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<AppV
 }
 
 /// The size of a persistent volume, and the disks that may hold it.
-pub(super) fn persistent_of(
+pub(super) fn read_persistent(
     mut f: JsonFieldReader<'_>,
     path: &str,
     mode: AppVolumeMode,
     p: &mut ValidationProblems,
 ) -> PersistentVolumeSpec {
-    let size = f.whole("size", (1, 1 << 40), p);
-    if size.is_none() && f.any("size").is_none() {
-        p.rule_error(f.at("size"), "is undefined; specify the size in MiB");
+    let size = f.integer("size", (1, 1 << 40), p);
+    if size.is_none() && f.value("size").is_none() {
+        p.rule_error(
+            f.field_path("size"),
+            "is undefined; specify the size in MiB",
+        );
     }
     let kind = match f.text("type", p).as_deref() {
         None | Some("root") => DiskKind::Root,
@@ -276,21 +292,24 @@ pub(super) fn persistent_of(
         Some("mount") => DiskKind::Mount,
         Some(other) => {
             let message = format!("must be root, path or mount, got {other:?}");
-            p.rule_error(f.at("type"), message);
+            p.rule_error(f.field_path("type"), message);
             DiskKind::Mount
         }
     };
     // Some clients send 0 for a number that is not set.
-    let max_size = f.whole("maxSize", (0, 1 << 40), p).filter(|max| *max > 0);
+    let max_size = f.integer("maxSize", (0, 1 << 40), p).filter(|max| *max > 0);
     if max_size.is_some() && kind != DiskKind::Mount {
-        p.rule_error(f.at("maxSize"), "applies only to the type mount; omit it");
+        p.rule_error(
+            f.field_path("maxSize"),
+            "applies only to the type mount; omit it",
+        );
     } else if max_size.is_some() && max_size <= size {
-        p.rule_error(f.at("maxSize"), "must be larger than size");
+        p.rule_error(f.field_path("maxSize"), "must be larger than size");
     }
     let constraints = super::read_constraints(&mut f, p);
     if !constraints.is_empty() && kind == DiskKind::Root {
         let message = "apply only to the types path and mount; set one, or omit them";
-        p.rule_error(f.at("constraints"), message);
+        p.rule_error(f.field_path("constraints"), message);
     }
     for constraint in &constraints {
         let is_match = matches!(
@@ -302,15 +321,15 @@ pub(super) fn persistent_of(
                 "got {:?}; a disk constraint has the field path and the operator LIKE or UNLIKE",
                 constraint.parts()
             );
-            p.rule_error(f.at("constraints"), message);
+            p.rule_error(f.field_path("constraints"), message);
         }
     }
     let message = "disk profiles need CSI, which is not supported; select a disk with constraints";
-    f.unsupported("profileName", is_blank, message, p);
+    f.reject_unsupported("profileName", is_blank, message, p);
     if path.contains(['/', '#']) || path.len() > 100 || mode != AppVolumeMode::Rw {
         let message = "a persistent volume must be a writable directory in the sandbox: use a plain \
              name, and mount it elsewhere with a second volume whose hostPath is that name";
-        p.rule_error(f.at("").trim_end_matches("/persistent/"), message);
+        p.rule_error(f.field_path("").trim_end_matches("/persistent/"), message);
     }
     f.finish(p);
     PersistentVolumeSpec {
@@ -324,30 +343,30 @@ pub(super) fn persistent_of(
 /// `residency`, which comes with persistent volumes.
 pub(super) fn residency(
     f: &mut JsonFieldReader<'_>,
-    has: bool,
+    has_volumes: bool,
     p: &mut ValidationProblems,
 ) -> Option<Residency> {
     let mut residency = Residency {
         relaunch_escalation_timeout_seconds: 3600,
         task_lost_behavior: "WAIT_FOREVER".to_owned(),
     };
-    if let Some(mut inner) = f.inner("residency", p) {
-        if !has {
+    if let Some(mut inner) = f.nested("residency", p) {
+        if !has_volumes {
             p.ignored(
                 "/residency",
                 "is ignored, because the app has no persistent volume in container.volumes",
             );
         }
-        let timeout = inner.whole("relaunchEscalationTimeoutSeconds", (0, SECONDS_MAX), p);
+        let timeout = inner.integer("relaunchEscalationTimeoutSeconds", (0, SECONDS_MAX), p);
         residency.relaunch_escalation_timeout_seconds = timeout.unwrap_or(3600);
         if inner.text("taskLostBehavior", p).as_deref() == Some("RELAUNCH_AFTER_TIMEOUT") {
             let message =
                 "is ignored, because an instance waits for its persistent volumes indefinitely";
-            p.ignored(inner.at("taskLostBehavior"), message);
+            p.ignored(inner.field_path("taskLostBehavior"), message);
         }
         inner.finish(p);
     }
-    has.then_some(residency)
+    has_volumes.then_some(residency)
 }
 
 fn mode(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> AppVolumeMode {
@@ -355,7 +374,10 @@ fn mode(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> AppVolumeMod
         None | Some("RW") => AppVolumeMode::Rw,
         Some("RO") => AppVolumeMode::Ro,
         Some(other) => {
-            p.rule_error(f.at("mode"), format!("must be RW or RO, got {other:?}"));
+            p.rule_error(
+                f.field_path("mode"),
+                format!("must be RW or RO, got {other:?}"),
+            );
             AppVolumeMode::Ro
         }
     }
@@ -370,14 +392,14 @@ pub(super) fn secrets(
 ) -> BTreeMap<String, Secret> {
     let mut secrets = BTreeMap::new();
     for (name, value) in f.object("secrets", p).into_iter().flatten() {
-        let Some(mut inner) = JsonFieldReader::of(format!("/secrets/{name}"), value, p) else {
+        let Some(mut inner) = JsonFieldReader::new(format!("/secrets/{name}"), value, p) else {
             continue;
         };
         let source = inner.text("source", p).unwrap_or_default();
         let is_path = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
         if !source.trim_start_matches('/').split('/').all(is_path) {
             p.rule_error(
-                inner.at("source"),
+                inner.field_path("source"),
                 "must be a file path inside the secrets directory, such as db/password",
             );
         }

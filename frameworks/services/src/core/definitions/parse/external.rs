@@ -17,7 +17,7 @@ pub(super) fn read(
     let provider = f.text("provider", p).unwrap_or_default();
     if provider != "dvdi" {
         p.rule_error(
-            f.at("provider"),
+            f.field_path("provider"),
             "must be dvdi, for Docker's volume plugins; CSI is not supported yet",
         );
         return None;
@@ -26,7 +26,7 @@ pub(super) fn read(
         provider,
         name: f.text("name", p).unwrap_or_default(),
         options: labels(&mut f, "options", p),
-        size: f.whole("size", (1, 1 << 40), p),
+        size: f.integer("size", (1, 1 << 40), p),
         shared: f.flag("shared", p).unwrap_or(false),
     };
     if external
@@ -34,7 +34,7 @@ pub(super) fn read(
         .iter()
         .any(|(key, value)| key.contains([',', '=']) || value.contains(','))
     {
-        p.rule_error(f.at("options"), "must not contain commas");
+        p.rule_error(f.field_path("options"), "must not contain commas");
     }
     f.finish(p);
     Some(external)
@@ -42,7 +42,7 @@ pub(super) fn read(
 
 /// Converts Docker's notation to external volumes: the parameter `volume-driver`, and volumes with
 /// a name instead of a path.
-pub(super) fn translate(container: &mut AppContainer) {
+pub(super) fn translate_docker_volumes(container: &mut AppContainer) {
     let Some(docker) = &mut container.docker else {
         return;
     };

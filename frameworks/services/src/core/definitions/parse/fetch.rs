@@ -7,14 +7,14 @@ use crate::core::response::ValidationProblems;
 pub(super) fn read(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Vec<AppFetchFile> {
     let mut uris = f.texts("uris", p).filter(|uris| !uris.is_empty());
     let list = f
-        .any("fetch")
+        .value("fetch")
         .and_then(|list| list.as_array())
         .filter(|list| !list.is_empty());
-    if let (Some(given), Some(list)) = (&uris, list) {
+    if let (Some(uri_list), Some(list)) = (&uris, list) {
         // Responses of Marathon before 1.5 list the same files in both, and users have saved such
         // responses.
         let fetched = |uri: &String| list.iter().any(|file| file["uri"] == uri.as_str());
-        if given.len() != list.len() || !given.iter().all(fetched) {
+        if uri_list.len() != list.len() || !uri_list.iter().all(fetched) {
             p.rule_error(
                 "/uris",
                 "uris and fetch list different files; set only one of them",
@@ -44,9 +44,12 @@ pub(super) fn files(
     key: &'static str,
     p: &mut ValidationProblems,
 ) -> Vec<AppFetchFile> {
-    let files = f.each(key, p, |f, p| {
+    let files = f.objects(key, p, |f, p| {
         let Some(uri) = f.text("uri", p) else {
-            p.rule_error(f.at("uri"), "is undefined; specify the file to fetch");
+            p.rule_error(
+                f.field_path("uri"),
+                "is undefined; specify the file to fetch",
+            );
             return None;
         };
         // Until Marathon 1.4 it was `outputFile`.
@@ -58,7 +61,7 @@ pub(super) fn files(
             cache: f.flag("cache", p).unwrap_or(false),
             dest_path: name.or(older),
         };
-        check_fetch(f.at("").trim_end_matches('/'), &file, p);
+        check_fetch(f.field_path("").trim_end_matches('/'), &file, p);
         Some(file)
     });
     files.into_iter().flatten().collect()
@@ -85,10 +88,10 @@ fn check_fetch(at: &str, file: &AppFetchFile, p: &mut ValidationProblems) {
     if let Some(("http" | "https", rest)) = file.uri.split_once("://")
         && !has_host(rest)
     {
-        let shown: String = file.uri.chars().take(80).collect();
+        let truncated: String = file.uri.chars().take(80).collect();
         p.rule_error(
             at,
-            format!("{shown:?} has no valid host; use a URL such as https://HOST/FILE"),
+            format!("{truncated:?} has no valid host; use a URL such as https://HOST/FILE"),
         );
     }
     if let Some(dest) = &file.dest_path

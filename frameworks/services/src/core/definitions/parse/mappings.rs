@@ -33,9 +33,9 @@ pub(super) fn read<'a>(
         p.rule_error(old, "set only container.portMappings, not both");
     }
     let mut found = LOCATIONS.into_iter().zip(lists);
-    let given = found.find(|(_, list)| is_given(list));
+    let declared = found.find(|(_, list)| is_given(list));
     if network.mode == NetworkMode::Host {
-        if let Some((at, _)) = given {
+        if let Some((at, _)) = declared {
             p.ignored(
                 at,
                 "port mappings are ignored on the host network; to map ports, set \"networks\": \
@@ -45,38 +45,38 @@ pub(super) fn read<'a>(
         return None;
     }
     let is_isolated = network.name.as_deref() == Some("none");
-    let mut mappings = match given {
-        Some((at, Some(list))) => each(at, list, mapping, p),
+    let mut mappings = match declared {
+        Some((at, Some(list))) => read_each(at, list, mapping, p),
         _ if lists.iter().any(Option::is_some) || is_isolated => Vec::new(),
         _ => discovered.unwrap_or_else(|| {
             vec![AppPortMapping {
                 name: Some("default".to_owned()),
-                ..unnamed()
+                ..default_mapping()
             }]
         }),
     };
     let missing = n_ports.saturating_sub(mappings.len());
     if !is_isolated {
-        mappings.extend(std::iter::repeat_with(unnamed).take(missing));
+        mappings.extend(std::iter::repeat_with(default_mapping).take(missing));
     }
     if network.mode == NetworkMode::Bridge {
         for mapping in &mut mappings {
             mapping.host_port.get_or_insert(0);
         }
     }
-    let at = given.map_or(LOCATIONS[0], |(at, _)| at);
+    let at = declared.map_or(LOCATIONS[0], |(at, _)| at);
     check(at, &mappings, network, p);
     Some(mappings)
 }
 
-fn unnamed() -> AppPortMapping {
+fn default_mapping() -> AppPortMapping {
     AppPortMapping {
         protocol: "tcp".to_owned(),
         ..AppPortMapping::default()
     }
 }
 
-fn each(
+fn read_each(
     at: &str,
     list: &[Value],
     read: impl Fn(&mut JsonFieldReader<'_>, &mut ValidationProblems) -> AppPortMapping,
@@ -84,7 +84,7 @@ fn each(
 ) -> Vec<AppPortMapping> {
     let mut mappings = Vec::new();
     for (i, value) in list.iter().enumerate() {
-        if let Some(mut inner) = JsonFieldReader::of(format!("{at}({i})"), value, p) {
+        if let Some(mut inner) = JsonFieldReader::new(format!("{at}({i})"), value, p) {
             mappings.push(read(&mut inner, p));
             inner.finish(p);
         }
@@ -117,7 +117,7 @@ pub(super) fn discovered(
         protocol: ports::protocol(inner, p),
         ..AppPortMapping::default()
     };
-    each(at, list, read, p)
+    read_each(at, list, read, p)
 }
 
 fn port(
@@ -125,7 +125,7 @@ fn port(
     key: &'static str,
     p: &mut ValidationProblems,
 ) -> Option<u16> {
-    let port = inner.whole(key, (0, 65_535), p)?;
+    let port = inner.integer(key, (0, 65_535), p)?;
     u16::try_from(port).ok()
 }
 
@@ -134,7 +134,7 @@ fn check(at: &str, mappings: &[AppPortMapping], network: &AppNetwork, p: &mut Va
         let n = mappings.len();
         p.rule_error(at, format!("has {n} ports; the limit is {PORTS_MAX}"));
     }
-    let (mut names, mut taken) = (BTreeSet::new(), BTreeSet::new());
+    let (mut names, mut used_ports) = (BTreeSet::new(), BTreeSet::new());
     for (i, mapping) in mappings.iter().enumerate() {
         if let Some(name) = &mapping.name
             && !names.insert(name)
@@ -147,7 +147,7 @@ fn check(at: &str, mappings: &[AppPortMapping], network: &AppNetwork, p: &mut Va
         let fixed = mapping.host_port.filter(|port| *port != 0);
         for protocol in mapping.protocol.split(',') {
             if let Some(port) = fixed
-                && !taken.insert((port, protocol))
+                && !used_ports.insert((port, protocol))
             {
                 p.rule_error(
                     format!("{at}({i})/hostPort"),

@@ -38,19 +38,24 @@ pub(super) fn read(
 ) -> ParsedNetwork {
     let network = read_networks(f, p);
     let ip_address = ip_address(f, p);
-    let word = docker.as_mut().and_then(|docker| docker.text("network", p));
+    let docker_network = docker.as_mut().and_then(|docker| docker.text("network", p));
     // Docker users named their network with an option.
-    let named = docker.as_mut().and_then(|docker| option_net(docker));
-    let older = from_legacy_fields(word.as_deref(), ip_address.as_ref(), named, p);
-    if let (Some(network), Some(older)) = (&network, &older)
-        && network != older
+    let parameter_network = docker.as_mut().and_then(|docker| network_parameter(docker));
+    let legacy = from_legacy_fields(
+        docker_network.as_deref(),
+        ip_address.as_ref(),
+        parameter_network,
+        p,
+    );
+    if let (Some(network), Some(legacy)) = (&network, &legacy)
+        && network != legacy
     {
         p.rule_error(
             "/networks",
             "set networks or the older ipAddress and container.docker.network, not both",
         );
     }
-    let network = network.or(older);
+    let network = network.or(legacy);
     ParsedNetwork {
         network: network.unwrap_or_else(|| AppNetwork::of(NetworkMode::Host, None)),
         ports: ip_address.and_then(|ip| ip.ports),
@@ -58,16 +63,16 @@ pub(super) fn read(
 }
 
 /// Whether a definition requests its own network.
-pub(super) fn is_own(definition: &Map<String, Value>) -> bool {
-    let whole = Value::Object(definition.clone());
+pub(super) fn requests_own_network(definition: &Map<String, Value>) -> bool {
+    let document = Value::Object(definition.clone());
     // Errors are reported later, when the whole definition is parsed.
     let p = &mut ValidationProblems::default();
-    let Some(mut fields) = JsonFieldReader::of("", &whole, p) else {
+    let Some(mut fields) = JsonFieldReader::new("", &document, p) else {
         return false;
     };
     let mut docker = fields
-        .inner("container", p)
-        .and_then(|mut container| container.inner("docker", p));
+        .nested("container", p)
+        .and_then(|mut container| container.nested("docker", p));
     read(&mut fields, docker.as_mut(), p).network.mode != NetworkMode::Host
 }
 
@@ -78,7 +83,7 @@ pub(super) fn read_networks(
     let list = f.list("networks", p)?;
     let mut networks = Vec::new();
     for (i, network) in list.iter().enumerate() {
-        let Some(mut inner) = JsonFieldReader::of(format!("/networks({i})"), network, p) else {
+        let Some(mut inner) = JsonFieldReader::new(format!("/networks({i})"), network, p) else {
             continue;
         };
         let mode = inner.text("mode", p);
@@ -90,7 +95,7 @@ pub(super) fn read_networks(
             None | Some("container") => NetworkMode::Container,
             Some(other) => {
                 p.rule_error(
-                    inner.at("mode"),
+                    inner.field_path("mode"),
                     format!("must be host, container/bridge or container, got {other:?}"),
                 );
                 NetworkMode::Host
@@ -98,7 +103,7 @@ pub(super) fn read_networks(
         };
         if name.is_some() && mode != NetworkMode::Container {
             p.rule_error(
-                inner.at("name"),
+                inner.field_path("name"),
                 "only a network of mode \"container\" has a name",
             );
         }
@@ -140,16 +145,19 @@ fn named_network(name: Option<String>) -> AppNetwork {
 }
 
 fn ip_address(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<IpAddress> {
-    let mut inner = f.inner("ipAddress", p)?;
+    let mut inner = f.nested("ipAddress", p)?;
     let name = inner.text("networkName", p);
     let labels = labels(&mut inner, "labels", p);
-    if inner.any("groups").is_some_and(|groups| !is_empty(groups)) {
+    if inner
+        .value("groups")
+        .is_some_and(|groups| !is_empty(groups))
+    {
         let message = "network groups are not supported and are ignored";
-        p.ignored(inner.at("groups"), message);
+        p.ignored(inner.field_path("groups"), message);
     }
     let mut ports = None;
-    if let Some(mut discovery) = inner.inner("discovery", p) {
-        let at = discovery.at("ports");
+    if let Some(mut discovery) = inner.nested("discovery", p) {
+        let at = discovery.field_path("ports");
         let list = discovery.list("ports", p).filter(|list| !list.is_empty());
         ports = list.map(|list| mappings::discovered(&at, list, p));
         discovery.finish(p);
@@ -163,8 +171,8 @@ fn ip_address(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option
 }
 
 /// The option `net` or `network` of `docker run`.
-fn option_net(docker: &mut JsonFieldReader<'_>) -> Option<String> {
-    let parameters = docker.any("parameters")?.as_array()?;
+fn network_parameter(docker: &mut JsonFieldReader<'_>) -> Option<String> {
+    let parameters = docker.value("parameters")?.as_array()?;
     let mut options = parameters.iter();
     let net = options.find(|o| matches!(o["key"].as_str(), Some("net" | "network")));
     Some(net?["value"].as_str()?.to_owned())
@@ -174,7 +182,7 @@ fn option_net(docker: &mut JsonFieldReader<'_>) -> Option<String> {
 fn from_legacy_fields(
     docker: Option<&str>,
     ip: Option<&IpAddress>,
-    named: Option<String>,
+    parameter_network: Option<String>,
     p: &mut ValidationProblems,
 ) -> Option<AppNetwork> {
     if docker.is_none() && ip.is_none() {
@@ -186,7 +194,7 @@ fn from_legacy_fields(
         Some("HOST") => return Some(AppNetwork::of(NetworkMode::Host, None)),
         Some("NONE") => AppNetwork::of(NetworkMode::Container, Some("none")),
         Some("BRIDGE") => AppNetwork::of(NetworkMode::Bridge, None),
-        Some("USER") => named_network(name.or(named)),
+        Some("USER") => named_network(name.or(parameter_network)),
         None => named_network(name),
         Some(other) => {
             p.rule_error(

@@ -16,7 +16,7 @@ use crate::core::{names, ports, task_labels};
 /// The maximum number of aliases of one app, which is the master's limit.
 const ALIASES_MAX: usize = 32;
 
-fn at(label: &str) -> String {
+fn label_path(label: &str) -> String {
     format!("/labels/{label}")
 }
 
@@ -27,7 +27,7 @@ pub(super) fn read(app: &mut AppDefinition, p: &mut ValidationProblems) {
     // A target that is also published on every address needs an unrestricted mapping.
     published.sort_by_key(|port| port.address);
     for port in published {
-        map(app, port, p);
+        map_published_port(app, port, p);
     }
     check_values(app, p);
     let containers = app.containers().iter().map(|container| &container.labels);
@@ -38,14 +38,14 @@ pub(super) fn read(app: &mut AppDefinition, p: &mut ValidationProblems) {
         {
             let message =
                 format!("is ignored, because the framework sets it; use {PUBLISH} and {ALIASES}");
-            p.ignored(at(key), message);
+            p.ignored(label_path(key), message);
         }
         if let Some(value) = labels
             .get(network::DRAIN)
             .filter(|value| !matches!(value.as_str(), "kill" | "migrate"))
         {
             p.rule_error(
-                at(network::DRAIN),
+                label_path(network::DRAIN),
                 format!("is \"{value:.100}\"; use kill or migrate"),
             );
         }
@@ -54,68 +54,74 @@ pub(super) fn read(app: &mut AppDefinition, p: &mut ValidationProblems) {
 
 fn check_aliases(app: &AppDefinition, p: &mut ValidationProblems) {
     for alias in app
-        .items(ALIASES)
+        .label_items(ALIASES)
         .filter(|alias| names::alias(alias).is_none())
     {
         let message = format!(
             "\"{alias:.100}\" is not a valid DNS name; use letters, digits, - and _, at most 63 between dots, and do not start with `tasks`"
         );
-        p.rule_error(at(ALIASES), message);
+        p.rule_error(label_path(ALIASES), message);
     }
     let aliases = app.aliases();
     if aliases.len() > ALIASES_MAX {
         p.rule_error(
-            at(ALIASES),
+            label_path(ALIASES),
             format!("has {} names; the limit is {ALIASES_MAX}", aliases.len()),
         );
     }
-    let room = APP_ID_LEN_MAX.saturating_sub(app.id.group().as_str().len());
-    if let Some(alias) = aliases.iter().find(|alias| alias.len() > room) {
+    let len_max = APP_ID_LEN_MAX.saturating_sub(app.id.group().as_str().len());
+    if let Some(alias) = aliases.iter().find(|alias| alias.len() > len_max) {
         let message = format!(
-            "\"{alias:.100}\" has {} bytes; the limit in this group is {room}",
+            "\"{alias:.100}\" has {} bytes; the limit in this group is {len_max}",
             alias.len()
         );
-        p.rule_error(at(ALIASES), message);
+        p.rule_error(label_path(ALIASES), message);
     }
     if !aliases.is_empty() && app.is_isolated() {
-        p.ignored(at(ALIASES), "is ignored, because the app has no network");
+        p.ignored(
+            label_path(ALIASES),
+            "is ignored, because the app has no network",
+        );
     }
 }
 
 fn published(app: &AppDefinition, p: &mut ValidationProblems) -> Vec<AppPublishedPort> {
-    let (mut all, n) = (Vec::<AppPublishedPort>::new(), app.items(PUBLISH).count());
+    let (mut accepted, n) = (
+        Vec::<AppPublishedPort>::new(),
+        app.label_items(PUBLISH).count(),
+    );
     if n > PUBLISHED_MAX {
         p.rule_error(
-            at(PUBLISH),
+            label_path(PUBLISH),
             format!("has {n} ports; the limit is {PUBLISHED_MAX}"),
         );
-        return all;
+        return accepted;
     }
-    for item in app.items(PUBLISH) {
+    for item in app.label_items(PUBLISH) {
         match item.parse::<AppPublishedPort>() {
-            Err(error) => p.rule_error(at(PUBLISH), error.to_string()),
-            Ok(port) if all.iter().any(|other| other.overlaps(&port)) => {
+            Err(error) => p.rule_error(label_path(PUBLISH), error.to_string()),
+            Ok(port) if accepted.iter().any(|other| other.overlaps(&port)) => {
                 let message = format!(
                     "port {}/{} is listed twice; remove one",
                     port.port, port.protocol
                 );
-                p.rule_error(at(PUBLISH), message);
+                p.rule_error(label_path(PUBLISH), message);
             }
-            Ok(port) => all.push(port),
+            Ok(port) => accepted.push(port),
         }
     }
-    all
+    accepted
 }
 
 /// Gives a target a host port, through which agents without a route to the container reach it.
-fn map(app: &mut AppDefinition, port: AppPublishedPort, p: &mut ValidationProblems) {
+fn map_published_port(app: &mut AppDefinition, port: AppPublishedPort, p: &mut ValidationProblems) {
     let AppPublishedPort {
         target, protocol, ..
     } = port;
     let is_target = |number: u16, protocols: &str| number == target && protocols.contains(protocol);
     if app.is_isolated() {
         return p.rule_error(
-            at(PUBLISH),
+            label_path(PUBLISH),
             "an app without a network cannot publish ports; use container/bridge",
         );
     }
@@ -133,7 +139,7 @@ fn map(app: &mut AppDefinition, port: AppPublishedPort, p: &mut ValidationProble
             let message = format!(
                 "the target {target}/{protocol} is not defined; on the host network, add {field}"
             );
-            p.rule_error(at(PUBLISH), message);
+            p.rule_error(label_path(PUBLISH), message);
         }
         return;
     }
@@ -146,7 +152,7 @@ fn map(app: &mut AppDefinition, port: AppPublishedPort, p: &mut ValidationProble
             let message = format!(
                 "the target {target}/{protocol} is not defined; add an endpoint with this containerPort"
             );
-            p.rule_error(at(PUBLISH), message);
+            p.rule_error(label_path(PUBLISH), message);
         }
         return;
     }
@@ -177,7 +183,7 @@ fn map(app: &mut AppDefinition, port: AppPublishedPort, p: &mut ValidationProble
     });
     if mappings.len() == PORTS_MAX + 1 {
         p.rule_error(
-            at(PUBLISH),
+            label_path(PUBLISH),
             format!("needs more than {PORTS_MAX} port mappings, which is the limit"),
         );
     }
@@ -190,7 +196,10 @@ fn check_values(app: &AppDefinition, p: &mut ValidationProblems) {
             .get(label)
             .filter(|text| text.parse::<bool>().is_err())
         {
-            p.rule_error(at(label), format!("is \"{text:.100}\"; use true or false"));
+            p.rule_error(
+                label_path(label),
+                format!("is \"{text:.100}\"; use true or false"),
+            );
         }
     }
     for (label, min, max) in [
@@ -202,14 +211,14 @@ fn check_values(app: &AppDefinition, p: &mut ValidationProblems) {
         if let Some(text) = app.labels.get(label).filter(|text| !is_valid(text)) {
             let hours = max.as_secs() / 3600;
             p.rule_error(
-                at(label),
+                label_path(label),
                 format!("is \"{text:.100}\"; use a duration from {min}s to {hours}h, such as 30s"),
             );
         }
     }
     if app.labels.contains_key(PROGRESS_DEADLINE) && app.progress_deadline().is_none() {
         p.ignored(
-            at(PROGRESS_DEADLINE),
+            label_path(PROGRESS_DEADLINE),
             format!("is ignored without {AUTO_ROLLBACK}=true"),
         );
     }
@@ -217,12 +226,12 @@ fn check_values(app: &AppDefinition, p: &mut ValidationProblems) {
         let any_ports = vec![1; app.n_ports()];
         if app.has_checks() {
             p.ignored(
-                at(WAIT_FOR_PORT),
+                label_path(WAIT_FOR_PORT),
                 "is ignored, because the app's checks decide readiness",
             );
-        } else if ports::awaited(app, &any_ports).is_empty() {
+        } else if ports::readiness_ports(app, &any_ports).is_empty() {
             p.ignored(
-                at(WAIT_FOR_PORT),
+                label_path(WAIT_FOR_PORT),
                 "is ignored, because the app has no TCP port on all addresses of its agent",
             );
         }

@@ -42,7 +42,7 @@ pub(super) fn read(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> V
         key.trim_start_matches('-') == "volume-driver"
     });
     for (i, value) in list.iter().enumerate() {
-        let Some(mut inner) = JsonFieldReader::of(format!("{AT}({i})"), value, p) else {
+        let Some(mut inner) = JsonFieldReader::new(format!("{AT}({i})"), value, p) else {
             continue;
         };
         let key = inner.text("key", p).unwrap_or_default();
@@ -51,7 +51,7 @@ pub(super) fn read(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> V
         let is_alias = ALIAS_PARAMETERS.contains(&key.as_str()) && names::alias(&value).is_some();
         if let Some(ignored) = Ignored::of(&key, &value).filter(|_| !is_alias) {
             p.ignored(
-                inner.at("key"),
+                inner.field_path("key"),
                 format!("{key} is ignored: {}", advice(ignored)),
             );
             // Stored apps have their log driver, and must equal the same definition sent again.
@@ -64,13 +64,13 @@ pub(super) fn read(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> V
             || has_driver && matches!(key.as_str(), "volume" | "v") && !value.starts_with('/');
         if !is_external
             && !is_alias
-            && let Err(why) = RunOptions::default().read(&key, &value)
+            && let Err(error) = RunOptions::default().read(&key, &value)
         {
-            let shown = |text: &str| text.chars().take(100).collect::<String>();
-            let option = shown(&format!("{key}={value}"));
+            let truncate = |text: &str| text.chars().take(100).collect::<String>();
+            let option = truncate(&format!("{key}={value}"));
             p.rule_error(
-                inner.at("key"),
-                format!("the Docker option {option:?}: {why}"),
+                inner.field_path("key"),
+                format!("the Docker option {option:?}: {error}"),
             );
         }
         parameters.push(Parameter { key, value });
@@ -90,8 +90,8 @@ pub(super) fn check(container: &AppContainer, network: &AppNetwork, p: &mut Vali
         // `read` has reported the errors.
         let _ = options.read(&parameter.key, &parameter.value);
     }
-    if let Err(why) = options.check_sysctls(network.mode != NetworkMode::Host) {
-        p.rule_error(AT, why.to_string());
+    if let Err(error) = options.check_sysctls(network.mode != NetworkMode::Host) {
+        p.rule_error(AT, error.to_string());
     }
     for publish in &options.publish {
         let is_named = |mapping: &AppPortMapping| {

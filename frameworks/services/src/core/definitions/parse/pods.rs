@@ -30,20 +30,20 @@ pub(super) fn read(
     role: &Role,
     p: &mut ValidationProblems,
 ) -> Option<AppDefinition> {
-    f.any("version");
+    f.value("version");
     let id = super::read_id(&mut f, id, p);
     let network = networks::read_networks(&mut f, p)
         .unwrap_or_else(|| AppNetwork::of(NetworkMode::Host, None));
     let pod = PodDefinition {
-        containers: f.each("containers", p, |f, p| containers::read(f, network.mode, p)),
-        volumes: f.each("volumes", p, volume),
+        containers: f.objects("containers", p, |f, p| containers::read(f, network.mode, p)),
+        volumes: f.objects("volumes", p, volume),
     };
-    for (key, why) in [
+    for (key, advice) in [
         ("linuxInfo", "set it on each container"),
         ("legacySharedCgroups", "each container has its own limits"),
     ] {
-        if f.any(key).is_some_and(|value| !is_blank(value)) {
-            p.ignored(f.at(key), format!("is ignored; {why}"));
+        if f.value(key).is_some_and(|value| !is_blank(value)) {
+            p.ignored(f.field_path(key), format!("is ignored; {advice}"));
         }
     }
     let is_resident = pod.volumes.iter().any(|volume| volume.persistent.is_some());
@@ -91,7 +91,7 @@ pub(super) fn read(
         check: None,
         cmd: None,
         constraints: placement
-            .each("constraints", p, constraint)
+            .objects("constraints", p, constraint)
             .into_iter()
             .flatten()
             .collect(),
@@ -155,7 +155,7 @@ fn or_empty<'a, 'b: 'a>(
     empty: &'a Value,
     p: &mut ValidationProblems,
 ) -> Option<JsonFieldReader<'a>> {
-    JsonFieldReader::of(f.at(key), f.any(key).unwrap_or(empty), p)
+    JsonFieldReader::new(f.field_path(key), f.value(key).unwrap_or(empty), p)
 }
 
 /// Seconds with a fraction, rounded up.
@@ -172,13 +172,13 @@ fn seconds(
 }
 
 fn instances(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> u32 {
-    f.unsupported("kind", |kind| kind == "fixed", "must be \"fixed\"", p);
-    let most = f
-        .whole("maxInstances", (0, u64::from(u32::MAX)), p)
-        .filter(|most| *most > 0);
-    let instances = f.small(
+    f.reject_unsupported("kind", |kind| kind == "fixed", "must be \"fixed\"", p);
+    let max = f
+        .integer("maxInstances", (0, u64::from(u32::MAX)), p)
+        .filter(|max| *max > 0);
+    let instances = f.integer_as(
         "instances",
-        (0, most.unwrap_or(u64::MAX).min(INSTANCES_MAX)),
+        (0, max.unwrap_or(u64::MAX).min(INSTANCES_MAX)),
         p,
     );
     f.finish(p);
@@ -188,15 +188,15 @@ fn instances(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> u32 {
 fn constraint(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<AppConstraint> {
     let parts = ["fieldName", "operator", "value"].map(|key| f.text(key, p).unwrap_or_default());
     AppConstraint::new(&parts)
-        .map_err(|error| p.rule_error(f.at("").trim_end_matches('/'), error.to_string()))
+        .map_err(|error| p.rule_error(f.field_path("").trim_end_matches('/'), error.to_string()))
         .ok()
 }
 
 fn volume(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> PodVolume {
     let name = containers::name(f, p);
     let persistent = f
-        .inner("persistent", p)
-        .map(|inner| container::persistent_of(inner, &name, AppVolumeMode::Rw, p));
+        .nested("persistent", p)
+        .map(|inner| container::read_persistent(inner, &name, AppVolumeMode::Rw, p));
     let volume = PodVolume {
         name,
         host: f.text("host", p),
@@ -208,13 +208,13 @@ fn volume(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> PodVolume 
         volume.secret.is_some(),
         volume.persistent.is_some(),
     ];
-    if kinds.into_iter().filter(|is| *is).count() > 1 {
+    if kinds.into_iter().filter(|is_set| *is_set).count() > 1 {
         p.rule_error(
-            f.at("name"),
+            f.field_path("name"),
             "set at most one of host, secret and persistent",
         );
     }
-    f.unsupported(
+    f.reject_unsupported(
         "external",
         is_blank,
         "external volumes are supported only for apps",
@@ -256,12 +256,12 @@ fn definition(mapping: AppPortMapping) -> PortDefinition {
 
 /// Converts a container's health check to an app's. `ports` are those of the whole pod.
 fn health_check(check: &MarathonCheck, ports: &[AppPortMapping]) -> HealthCheck {
-    let (protocol, at, command) = match &check.question {
-        MarathonCheckAction::Http(at) if at.scheme.as_deref() == Some("HTTPS") => {
-            (CheckProtocol::MesosHttps, Some(at), None)
+    let (protocol, target, command) = match &check.question {
+        MarathonCheckAction::Http(target) if target.scheme.as_deref() == Some("HTTPS") => {
+            (CheckProtocol::MesosHttps, Some(target), None)
         }
-        MarathonCheckAction::Http(at) => (CheckProtocol::MesosHttp, Some(at), None),
-        MarathonCheckAction::Tcp(at) => (CheckProtocol::MesosTcp, Some(at), None),
+        MarathonCheckAction::Http(target) => (CheckProtocol::MesosHttp, Some(target), None),
+        MarathonCheckAction::Tcp(target) => (CheckProtocol::MesosTcp, Some(target), None),
         MarathonCheckAction::Exec(exec) => {
             (CheckProtocol::Command, None, Some(exec.command.line()))
         }
@@ -276,9 +276,10 @@ fn health_check(check: &MarathonCheck, ports: &[AppPortMapping]) -> HealthCheck 
         ip_protocol: None,
         interval_seconds: check.interval_seconds.into(),
         max_consecutive_failures: check.max_consecutive_failures.unwrap_or(0),
-        path: at.and_then(|at| at.path.clone()),
+        path: target.and_then(|target| target.path.clone()),
         port: None,
-        port_index: at.and_then(|at| ports.iter().position(|port| port.name == at.endpoint)),
+        port_index: target
+            .and_then(|target| ports.iter().position(|port| port.name == target.endpoint)),
         protocol,
         timeout_seconds: check.timeout_seconds.into(),
         delay_seconds: check.delay_seconds.into(),

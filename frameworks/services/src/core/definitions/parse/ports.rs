@@ -40,23 +40,23 @@ pub(super) fn read(
         }
         numbers
     });
-    let given = f.list("portDefinitions", p).map(|list| {
+    let declared = f.list("portDefinitions", p).map(|list| {
         let each = list.iter().enumerate();
         each.filter_map(|(i, v)| read_port(i, v, p))
             .collect::<Vec<_>>()
     });
-    let definitions = match (given, legacy) {
-        (Some(given), Some(legacy)) => {
-            let ports: Vec<u16> = given.iter().map(|d| d.port).collect();
+    let definitions = match (declared, legacy) {
+        (Some(declared), Some(legacy)) => {
+            let ports: Vec<u16> = declared.iter().map(|d| d.port).collect();
             if ports != legacy {
                 p.rule_error(
                     "/ports",
                     "ports and portDefinitions list different ports; set only one of them",
                 );
             }
-            given
+            declared
         }
-        (Some(given), None) => given,
+        (Some(declared), None) => declared,
         (None, Some(legacy)) => legacy.into_iter().map(|port| plain(port, None)).collect(),
         (None, None) => return None,
     };
@@ -94,8 +94,8 @@ fn port(value: &Value) -> Option<u16> {
 }
 
 fn read_port(i: usize, value: &Value, p: &mut ValidationProblems) -> Option<PortDefinition> {
-    let mut inner = JsonFieldReader::of(format!("/portDefinitions({i})"), value, p)?;
-    let port = inner.whole("port", (0, 65_535), p).unwrap_or(0);
+    let mut inner = JsonFieldReader::new(format!("/portDefinitions({i})"), value, p)?;
+    let port = inner.integer("port", (0, 65_535), p).unwrap_or(0);
     let definition = PortDefinition {
         labels: labels(&mut inner, "labels", p),
         name: name(&mut inner, p),
@@ -111,7 +111,7 @@ pub(super) fn protocol(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) 
     let protocol = f.text("protocol", p).unwrap_or_else(|| "tcp".to_owned());
     if !matches!(protocol.as_str(), "tcp" | "udp" | "udp,tcp" | "tcp,udp") {
         p.rule_error(
-            f.at("protocol"),
+            f.field_path("protocol"),
             format!("must be tcp, udp or udp,tcp, got {protocol:?}"),
         );
     }
@@ -124,7 +124,7 @@ pub(super) fn name(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> O
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if name.is_empty() || name.len() > 63 || !name.chars().all(plain) {
         p.rule_error(
-            f.at("name"),
+            f.field_path("name"),
             "must fully match regular expression '^[a-z0-9-]{1,63}$'",
         );
     }

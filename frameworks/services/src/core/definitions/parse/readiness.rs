@@ -11,10 +11,10 @@ pub(super) fn read(
     names: &[&str],
     p: &mut ValidationProblems,
 ) -> Vec<ReadinessCheck> {
-    let given = f.list("readinessChecks", p).into_iter().flatten();
+    let declared = f.list("readinessChecks", p).into_iter().flatten();
     let mut checks = Vec::new();
-    for (i, value) in given.enumerate() {
-        let Some(mut c) = JsonFieldReader::of(format!("/readinessChecks({i})"), value, p) else {
+    for (i, value) in declared.enumerate() {
+        let Some(mut c) = JsonFieldReader::new(format!("/readinessChecks({i})"), value, p) else {
             continue;
         };
         if i > 0 {
@@ -22,7 +22,7 @@ pub(super) fn read(
         }
         let protocol = c.text("protocol", p).unwrap_or_else(|| "HTTP".to_owned());
         if !matches!(protocol.as_str(), "HTTP" | "HTTPS") {
-            p.rule_error(c.at("protocol"), "must be HTTP or HTTPS");
+            p.rule_error(c.field_path("protocol"), "must be HTTP or HTTPS");
         }
         let port_name = c.text("portName", p);
         let port_name = port_name.unwrap_or_else(|| "http-api".to_owned());
@@ -32,18 +32,20 @@ pub(super) fn read(
                 names => format!("its ports are {}", names.join(", ")),
             };
             p.rule_error(
-                c.at("portName"),
+                c.field_path("portName"),
                 format!("the app has no port named {port_name:?}; {available}"),
             );
         }
         let path = super::checks::path(&mut c, p).unwrap_or_else(|| "/".to_owned());
         let interval_seconds = c
-            .whole("intervalSeconds", (1, SECONDS_MAX), p)
+            .integer("intervalSeconds", (1, SECONDS_MAX), p)
             .unwrap_or(30);
-        let timeout_seconds = c.whole("timeoutSeconds", (1, SECONDS_MAX), p).unwrap_or(10);
+        let timeout_seconds = c
+            .integer("timeoutSeconds", (1, SECONDS_MAX), p)
+            .unwrap_or(10);
         if timeout_seconds >= interval_seconds {
             p.rule_error(
-                c.at("timeoutSeconds"),
+                c.field_path("timeoutSeconds"),
                 format!(
                     "must be less than intervalSeconds ({interval_seconds}), got {timeout_seconds}"
                 ),
@@ -61,7 +63,7 @@ pub(super) fn read(
             .is_some_and(|codes| codes.as_ref().is_none_or(Vec::is_empty))
         {
             p.rule_error(
-                c.at("httpStatusCodesForReady"),
+                c.field_path("httpStatusCodesForReady"),
                 "must be a list of status codes such as [200]",
             );
         }

@@ -25,8 +25,8 @@ pub(super) fn command(
         .filter(|cmd| !(has_image && cmd.is_empty()));
     let args = f.texts("args", p).filter(|args| !args.is_empty());
     // A value of the wrong type was already reported.
-    let given = |value: Option<&Value>| value.is_some_and(|value| !is_empty(value));
-    let is_wrong = given(f.any("cmd")) || given(f.any("args"));
+    let is_set = |value: Option<&Value>| value.is_some_and(|value| !is_empty(value));
+    let is_wrong = is_set(f.value("cmd")) || is_set(f.value("args"));
     match (&cmd, &args) {
         (None, None) if is_wrong || has_image => {}
         (Some(_), Some(_)) => p.rule_error("/", "set cmd or args, not both"),
@@ -90,7 +90,7 @@ pub(super) fn user(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> O
     let user = f.text("user", p).filter(|user| !user.is_empty())?;
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-.$".contains(c);
     if user.len() > 64 || !user.chars().all(plain) {
-        p.rule_error(f.at("user"), "must be the name of a Unix user");
+        p.rule_error(f.field_path("user"), "must be the name of a Unix user");
     }
     Some(user)
 }
@@ -105,13 +105,13 @@ pub(super) fn labels(
         match value {
             // In a task's environment, a NUL marks the placeholder of a secret.
             Value::String(text) if text.contains('\0') => p.rule_error(
-                format!("{}/{name}", f.at(key)),
+                format!("{}/{name}", f.field_path(key)),
                 "must not contain a NUL character",
             ),
             Value::String(text) => {
                 labels.insert(name.clone(), text.clone());
             }
-            other => p.type_error(format!("{}/{name}", f.at(key)), not_quoted(other)),
+            other => p.type_error(format!("{}/{name}", f.field_path(key)), not_quoted(other)),
         }
     }
     labels
@@ -124,7 +124,7 @@ pub(super) fn env(
 ) -> BTreeMap<String, AppEnvValue> {
     let mut env = BTreeMap::new();
     for (name, value) in f.object(key, p).into_iter().flatten() {
-        let at = format!("{}/{name}", f.at(key));
+        let at = format!("{}/{name}", f.field_path(key));
         if name.trim().is_empty() || name.contains(['=', '\0']) {
             p.rule_error(
                 at.clone(),
@@ -142,7 +142,7 @@ pub(super) fn env(
                 env.insert(name.clone(), AppEnvValue::Text(text.clone()));
             }
             Value::Object(_) => {
-                let secret = JsonFieldReader::of(at, value, p).and_then(|inner| secret(inner, p));
+                let secret = JsonFieldReader::new(at, value, p).and_then(|inner| secret(inner, p));
                 env.extend(secret.map(|secret| (name.clone(), AppEnvValue::Secret { secret })));
             }
             Value::Null => {}
@@ -157,7 +157,7 @@ fn secret(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<Stri
     let secret = f.text("secret", p);
     if secret.is_none() {
         p.rule_error(
-            f.at("secret"),
+            f.field_path("secret"),
             "is undefined; specify one of the app's secrets",
         );
     }

@@ -42,7 +42,7 @@ pub struct PodContainerTask {
 
 impl PodContainerTask {
     /// The tasks with which a pod's instance is launched. Empty for an app.
-    pub(in crate::core) fn all_of(
+    pub(in crate::core) fn for_instance(
         spec: &AppDefinition,
         instance: &AppInstance,
         now: Timestamp,
@@ -50,7 +50,7 @@ impl PodContainerTask {
         let ids = spec
             .containers()
             .iter()
-            .filter_map(|c| instance.id.task_of(&c.name, instance.incarnation));
+            .filter_map(|c| instance.id.container_task(&c.name, instance.incarnation));
         let staged = |id| Self {
             id,
             state: TaskState::TaskStaging,
@@ -93,13 +93,17 @@ impl PodContainerTask {
 }
 
 /// The state of an instance that has at least one non-terminal container.
-fn state_of(parts: &[PodContainerTask]) -> TaskState {
+fn combined_state(container_tasks: &[PodContainerTask]) -> TaskState {
     use TaskState as S;
-    let any = |state| parts.iter().any(|part| part.state == state);
+    let any = |state| {
+        container_tasks
+            .iter()
+            .any(|container_task| container_task.state == state)
+    };
     // When a container ends other than by finishing, the agent kills the others.
-    let is_ending = parts
-        .iter()
-        .any(|part| part.is_terminal() && part.state != S::TaskFinished);
+    let is_ending = container_tasks.iter().any(|container_task| {
+        container_task.is_terminal() && container_task.state != S::TaskFinished
+    });
     let order = [
         S::TaskUnreachable,
         S::TaskKilling,
@@ -113,19 +117,19 @@ fn state_of(parts: &[PodContainerTask]) -> TaskState {
 }
 
 /// Among containers that are all terminal, the one whose termination caused the others'.
-fn root_cause(parts: &[PodContainerTask]) -> Option<&PodContainerTask> {
-    parts.iter().min_by_key(|part| {
+fn root_cause(container_tasks: &[PodContainerTask]) -> Option<&PodContainerTask> {
+    container_tasks.iter().min_by_key(|container_task| {
         (
-            part.state == TaskState::TaskFinished,
-            part.state == TaskState::TaskKilled,
-            part.since,
+            container_task.state == TaskState::TaskFinished,
+            container_task.state == TaskState::TaskKilled,
+            container_task.since,
         )
     })
 }
 
 impl AppInstance {
     /// The index of the health check whose result the agent reports in this task's updates.
-    pub(in crate::core) fn health_check_of(&self, task: &TaskId) -> Option<usize> {
+    pub(in crate::core) fn health_check_index(&self, task: &TaskId) -> Option<usize> {
         if self.app.pod.is_none() {
             return self.app.agent_check_index();
         }
@@ -135,7 +139,7 @@ impl AppInstance {
             .iter()
             .zip(&self.task.as_ref()?.containers);
         all.filter(|(container, _)| container.health_check.is_some())
-            .position(|(_, part)| part.id == *task)
+            .position(|(_, container_task)| container_task.id == *task)
     }
 }
 
@@ -150,20 +154,20 @@ impl ServicesCore {
         update: &Update,
     ) -> Option<Update> {
         let instance = self.instance_mut(app, id)?;
-        let check = instance.health_check_of(&update.task);
+        let check = instance.health_check_index(&update.task);
         let task = instance.task.as_mut()?;
-        let mut whole = update.clone();
-        let Some(part) = task
+        let mut combined = update.clone();
+        let Some(container_task) = task
             .containers
             .iter_mut()
-            .find(|part| part.id == update.task)
+            .find(|container_task| container_task.id == update.task)
         else {
-            return Some(whole);
+            return Some(combined);
         };
-        if part.is_terminal() {
+        if container_task.is_terminal() {
             return None;
         }
-        let has_changed = part.on_update(now, update);
+        let has_changed = container_task.on_update(now, update);
         if update.state == TaskState::TaskFinished
             && let Some(check) = check.and_then(|check| task.health.get_mut(check))
         {
@@ -172,26 +176,28 @@ impl ServicesCore {
             check.on_agent_result(now, Ok(()), true);
         }
         if task.containers.iter().all(PodContainerTask::is_terminal) {
-            let part = root_cause(&task.containers)?;
-            whole = Update {
-                task: part.id.clone(),
-                state: part.state,
-                message: part.message.clone(),
-                reason: part.reason.and_then(|reason| Reason::try_from(reason).ok()),
+            let container_task = root_cause(&task.containers)?;
+            combined = Update {
+                task: container_task.id.clone(),
+                state: container_task.state,
+                message: container_task.message.clone(),
+                reason: container_task
+                    .reason
+                    .and_then(|reason| Reason::try_from(reason).ok()),
                 exit: Some(TaskExit {
-                    code: part.exit_code,
+                    code: container_task.exit_code,
                     ..TaskExit::default()
                 }),
-                ..whole
+                ..combined
             };
         } else if update.state != TaskState::TaskUnknown {
-            whole.state = state_of(&task.containers);
+            combined.state = combined_state(&task.containers);
         }
         if has_changed {
             self.save_instance(app, id);
             self.dirty.insert(app.clone());
         }
-        Some(whole)
+        Some(combined)
     }
 }
 

@@ -11,9 +11,9 @@ use crate::core::response::ServicesResponse;
 use crate::core::view::definition;
 use crate::core::{AppState, ServicesCore, parse};
 
-fn missing(what: &str, name: &str) -> ServicesResponse {
-    let shown: String = name.chars().take(300).collect();
-    ServicesResponse::error(404, format!("{what} '{shown}' does not exist"))
+fn not_found(kind: &str, name: &str) -> ServicesResponse {
+    let truncated: String = name.chars().take(300).collect();
+    ServicesResponse::error(404, format!("{kind} '{truncated}' does not exist"))
 }
 
 impl ServicesCore {
@@ -24,10 +24,10 @@ impl ServicesCore {
         id: &str,
         operation: PodRequest,
     ) -> Result<ServicesResponse, ServicesResponse> {
-        let all = || self.apps.values().filter(|state| state.spec.pod.is_some());
+        let pods = || self.apps.values().filter(|state| state.spec.pod.is_some());
         let body = match operation {
-            PodRequest::List => all().map(|state| definition(&state.spec)).collect(),
-            PodRequest::Statuses => all().map(|state| self.pod_status(state)).collect(),
+            PodRequest::List => pods().map(|state| definition(&state.spec)).collect(),
+            PodRequest::Statuses => pods().map(|state| self.pod_status(state)).collect(),
             PodRequest::Show => definition(&self.pod(id)?.spec).into(),
             PodRequest::Status => self.pod_status(self.pod(id)?),
             PodRequest::Versions => self
@@ -39,8 +39,8 @@ impl ServicesCore {
                 let found = self
                     .pod_versions(id)?
                     .find(|pod| Some(pod.version) == wanted);
-                let shown: String = version.chars().take(60).collect();
-                let message = format!("Pod '{id}' does not exist in version {shown}");
+                let truncated: String = version.chars().take(60).collect();
+                let message = format!("Pod '{id}' does not exist in version {truncated}");
                 definition(found.ok_or_else(|| ServicesResponse::error(404, message))?).into()
             }
             PodRequest::Put {
@@ -50,7 +50,7 @@ impl ServicesCore {
             } => return self.put_pod(now, id, &body, is_new, force),
             PodRequest::Delete { force } => {
                 let id = self.pod(id)?.spec.id.clone();
-                let started = self.change(now, vec![(id, AppTarget::Deleted)], force)?;
+                let started = self.deploy(now, vec![(id, AppTarget::Deleted)], force)?;
                 return Ok(ServicesResponse {
                     body: None,
                     ..started.response(202)
@@ -59,13 +59,18 @@ impl ServicesCore {
             PodRequest::Restart { force } => {
                 let app = Box::new(AppDefinition::clone(&self.pod(id)?.spec));
                 let target = (app.id.clone(), AppTarget::Defined { app, restart: true });
-                return Ok(self.change(now, vec![target], force)?.response(200));
+                return Ok(self.deploy(now, vec![target], force)?.response(200));
             }
-            PodRequest::KillOne(one, how) => {
-                let mut killed = self.kill_instances(now, id, std::slice::from_ref(&one), how)?;
-                killed.pop().ok_or_else(|| missing("Task", &one))?
+            PodRequest::KillOne(instance_id, options) => {
+                let mut killed =
+                    self.kill_instances(now, id, std::slice::from_ref(&instance_id), options)?;
+                killed
+                    .pop()
+                    .ok_or_else(|| not_found("Task", &instance_id))?
             }
-            PodRequest::Kill(names, how) => self.kill_instances(now, id, &names, how)?.into(),
+            PodRequest::Kill(names, options) => {
+                self.kill_instances(now, id, &names, options)?.into()
+            }
         };
         Ok(ServicesResponse::ok(body))
     }
@@ -74,7 +79,7 @@ impl ServicesCore {
         let found = AppId::parse(id).ok().and_then(|id| self.apps.get(&id));
         found
             .filter(|state| state.spec.pod.is_some())
-            .ok_or_else(|| missing("Pod", id))
+            .ok_or_else(|| not_found("Pod", id))
     }
 
     /// A pod's versions, newest first.
@@ -98,13 +103,13 @@ impl ServicesCore {
             .then(|| AppId::parse(path))
             .transpose()
             .map_err(|error| ServicesResponse::invalid("/id", error.to_string()))?;
-        let named = body["id"].as_str().and_then(|id| AppId::parse(id).ok());
-        if let Some((path_id, named)) = path_id.as_ref().zip(named)
-            && *path_id != named
+        let body_id = body["id"].as_str().and_then(|id| AppId::parse(id).ok());
+        if let Some((path_id, body_id)) = path_id.as_ref().zip(body_id)
+            && *path_id != body_id
         {
             return Err(ServicesResponse::error(
                 400,
-                format!("'{path_id}' does not match definition's id ('{named}')"),
+                format!("'{path_id}' does not match definition's id ('{body_id}')"),
             ));
         }
         let (mut pod, mut warnings) = parse::pod(body, path_id.as_ref(), &self.settings.role)?;
@@ -117,7 +122,7 @@ impl ServicesCore {
         }
         self.check_path(&id)?;
         self.admit(&mut pod, self.enforces_role(&id))?;
-        let started = self.change(now, vec![(id.clone(), AppTarget::defined(pod))], force)?;
+        let started = self.deploy(now, vec![(id.clone(), AppTarget::defined(pod))], force)?;
         let answer = ServicesResponse {
             body: Some(definition(&self.pod(id.as_str())?.spec).into()),
             location: is_new.then(|| format!("/v2/pods{id}")),
@@ -133,10 +138,10 @@ impl ServicesCore {
         now: Timestamp,
         id: &str,
         names: &[String],
-        how: KillOptions,
+        options: KillOptions,
     ) -> Result<Vec<Value>, ServicesResponse> {
         let pod = self.pod(id)?.spec.id.clone();
-        let read = |(i, name): (usize, &String)| {
+        let parse_id = |(i, name): (usize, &String)| {
             InstanceId::parse(name).ok_or_else(|| {
                 ServicesResponse::invalid(
                     &format!("/({i})"),
@@ -147,12 +152,12 @@ impl ServicesCore {
         let ids: std::collections::BTreeSet<_> = names
             .iter()
             .enumerate()
-            .map(read)
+            .map(parse_id)
             .collect::<Result<_, _>>()?;
         let selected = self
             .instances_of(&pod)
             .filter(|instance| ids.contains(&instance.id));
-        let (to_kill, shown) = selected
+        let (to_kill, views) = selected
             .filter_map(|i| {
                 Some((
                     (pod.clone(), i.id.clone()),
@@ -160,7 +165,7 @@ impl ServicesCore {
                 ))
             })
             .unzip();
-        self.kill(now, to_kill, how)?;
-        Ok(shown)
+        self.kill(now, to_kill, options)?;
+        Ok(views)
     }
 }

@@ -27,11 +27,11 @@ impl AppState {
         if task.containers.is_empty() {
             return;
         }
-        let containers = task.containers.iter().map(|part| {
+        let containers = task.containers.iter().map(|container_task| {
             json!({
-                "containerId": part.id.as_str(),
-                "lastKnownState": part.state.as_str_name(),
-                "termination": termination(part),
+                "containerId": container_task.id.as_str(),
+                "lastKnownState": container_task.state.as_str_name(),
+                "termination": termination(container_task),
             })
         });
         let ended = json!({
@@ -66,7 +66,7 @@ impl ServicesCore {
             "status": if is_stable { "STABLE" } else { "DEGRADED" },
             "terminationHistory": state.terminations,
         });
-        let mut status = self.dated(status, since);
+        let mut status = self.with_timestamps(status, since);
         status["instances"] = self
             .instances_of(&pod.id)
             .map(|i| self.instance_status(i))
@@ -86,13 +86,15 @@ impl ServicesCore {
             .map(|network| without_nulls(json!({ "name": network.name, "addresses": addresses })));
         let containers = task.into_iter().flat_map(|task| {
             let each = pod.containers().iter().zip(&task.containers);
-            each.map(|(container, part)| self.container_status(instance, task, container, part))
+            each.map(|(container, container_task)| {
+                self.container_status(instance, task, container, container_task)
+            })
         });
         let status = json!({
             "id": instance.id.as_str(),
             "status": if is_suspect { "DEGRADED" } else { status_name(instance) },
             "suspect": is_suspect.then_some(true),
-            "message": task.and_then(|task| task.waits_for.as_ref()),
+            "message": task.and_then(|task| task.starting_message.as_ref()),
             "conditions": [],
             "agentHostname": task.map(|task| &task.host),
             "agentId": task.map(|task| task.agent.as_str()),
@@ -105,7 +107,7 @@ impl ServicesCore {
             "localVolumes": view::volumes_view(&self.settings.name, instance),
             "role": self.role_of(pod).as_str(),
         });
-        self.dated(status, last_changed_at(instance))
+        self.with_timestamps(status, last_changed_at(instance))
     }
 
     fn container_status(
@@ -113,10 +115,10 @@ impl ServicesCore {
         instance: &AppInstance,
         task: &InstanceTask,
         container: &PodContainer,
-        part: &PodContainerTask,
+        container_task: &PodContainerTask,
     ) -> Value {
         let health = instance
-            .health_check_of(&part.id)
+            .health_check_index(&container_task.id)
             .and_then(|i| task.health.get(i));
         let health = health.filter(|check| check.is_known());
         let checked = match container.health_check.as_ref().map(|check| &check.question) {
@@ -137,7 +139,7 @@ impl ServicesCore {
             let at = check
                 .last_success
                 .max(check.last_failure)
-                .unwrap_or(part.since);
+                .unwrap_or(container_task.since);
             json!({
                 "name": "healthy",
                 "value": check.alive.to_string(),
@@ -148,20 +150,20 @@ impl ServicesCore {
         });
         let status = json!({
             "name": container.name,
-            "status": part.state.as_str_name(),
-            "message": part.message,
-            "containerId": part.id.as_str(),
+            "status": container_task.state.as_str_name(),
+            "message": container_task.message,
+            "containerId": container_task.id.as_str(),
             "conditions": conditions.as_slice(),
             "endpoints": endpoints.collect::<Value>(),
             "resources": container.resources,
-            "checkResult": part.found,
-            "termination": part.is_terminal().then(|| termination(part)),
+            "checkResult": container_task.found,
+            "termination": container_task.is_terminal().then(|| termination(container_task)),
         });
-        self.dated(status, part.since)
+        self.with_timestamps(status, container_task.since)
     }
 
     /// Adds the three timestamps that every status has.
-    fn dated(&self, mut status: Value, changed: u64) -> Value {
+    fn with_timestamps(&self, mut status: Value, changed: u64) -> Value {
         let changed = Timestamp::from_millis(changed);
         for (key, at) in [
             ("statusSince", changed),
@@ -189,19 +191,22 @@ fn status_name(instance: &AppInstance) -> &'static str {
 
 /// When one of the instance's containers last changed its state, in milliseconds.
 fn last_changed_at(instance: &AppInstance) -> u64 {
-    let parts = instance.task.iter().flat_map(|task| &task.containers);
-    parts
-        .map(|part| part.since)
+    let container_tasks = instance.task.iter().flat_map(|task| &task.containers);
+    container_tasks
+        .map(|container_task| container_task.since)
         .max()
         .unwrap_or(instance.app.version.0)
 }
 
-fn termination(part: &PodContainerTask) -> Value {
-    without_nulls(json!({ "exitCode": part.exit_code, "message": part.message })).into()
+fn termination(container_task: &PodContainerTask) -> Value {
+    without_nulls(
+        json!({ "exitCode": container_task.exit_code, "message": container_task.message }),
+    )
+    .into()
 }
 
 fn host_port(pod: &AppDefinition, task: &InstanceTask, endpoint: &str) -> Option<u16> {
-    ports::of(pod, &task.ports)
+    ports::instance_ports(pod, &task.ports)
         .iter()
         .find(|port| port.name == Some(endpoint))?
         .host
@@ -214,7 +219,7 @@ pub(super) fn kill_response(instance: &AppInstance) -> Option<Value> {
         .containers()
         .iter()
         .zip(&task.containers)
-        .map(|(container, part)| {
+        .map(|(container, container_task)| {
             let ports = container
                 .endpoints
                 .iter()
@@ -222,14 +227,14 @@ pub(super) fn kill_response(instance: &AppInstance) -> Option<Value> {
             let status = json!({
                 "stagedAt": iso(task.staged_at),
                 "startedAt": task.started_at.map(iso),
-                "condition": { "str": condition(part.state) },
+                "condition": { "str": condition(container_task.state) },
                 "networkInfo": {
                     "hostName": task.host,
                     "hostPorts": ports.collect::<Value>(),
                     "ipAddresses": view::addresses_view(instance, task),
                 },
             });
-            let id = part.id.as_str();
+            let id = container_task.id.as_str();
             (
                 id,
                 json!({ "taskId": id, "runSpecVersion": pod.version, "status": without_nulls(status) }),

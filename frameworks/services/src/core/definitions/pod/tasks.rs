@@ -22,22 +22,23 @@ use crate::core::ports::{self, InstancePort};
 use crate::core::{container_info, place};
 
 /// The executor and the tasks of a launched instance. `None` for an app.
-pub(in crate::core) fn group(
+pub(in crate::core) fn task_group(
     instance: &AppInstance,
     extras: &mut Extras,
 ) -> Option<(Executor, Vec<Task>)> {
-    let whole = &*instance.app;
-    let (pod, launched) = (whole.pod.as_ref()?, instance.task.as_ref()?);
-    let ports = ports::of(whole, &launched.ports);
+    let pod_app = &*instance.app;
+    let (pod, launched) = (pod_app.pod.as_ref()?, instance.task.as_ref()?);
+    let ports = ports::instance_ports(pod_app, &launched.ports);
     let id = format!("{}.{}", instance.id, instance.incarnation);
     let mut executor = Executor::default_one(id.parse().ok()?);
     executor.resources =
-        place::resources(whole, &launched.ports).filter(|name, _| *name == ResourceName::PORTS);
+        place::resources(pod_app, &launched.ports).filter(|name, _| *name == ResourceName::PORTS);
     executor
         .resources
-        .add(&whole.executor_resources?.resources());
-    if whole.has_own_network() {
-        extras.executor(&executor.id).container = Some(container_info::describe(whole, &ports));
+        .add(&pod_app.executor_resources?.resources());
+    if pod_app.has_own_network() {
+        extras.executor(&executor.id).container =
+            Some(container_info::to_container_info(pod_app, &ports));
     }
     let common = AppDefinition {
         pod: None,
@@ -45,26 +46,32 @@ pub(in crate::core) fn group(
         networks: Vec::new(),
         port_definitions: Vec::new(),
         health_checks: Vec::new(),
-        ..whole.clone()
+        ..pod_app.clone()
     };
     let mut tasks = Vec::new();
     let mut ports_left = ports.as_slice();
-    for (container, part) in pod.containers.iter().zip(&launched.containers) {
+    for (container, container_task) in pod.containers.iter().zip(&launched.containers) {
         let app = as_app(&common, pod, container);
-        let mut task = place::task(&app, &instance.id, part.id.clone(), &launched.host, &[]);
+        let mut task = place::task(
+            &app,
+            &instance.id,
+            container_task.id.clone(),
+            &launched.host,
+            &[],
+        );
         let own_ports = ports_left.split_off(..container.endpoints.len())?;
         let name = std::mem::replace(&mut task.name, container.name.clone());
-        task.discovery = ports::discovery(whole, name, own_ports);
+        task.discovery = ports::discovery(pod_app, name, own_ports);
         task.command = Command::InContainer {
             command: Box::new(program(container)),
-            container: Box::new(describe(&app, pod, container)),
+            container: Box::new(pod_container_info(&app, pod, container)),
         };
         task.kill_grace = container
             .lifecycle
             .and_then(|end| Duration::try_from_secs_f64(end.kill_grace_period_seconds).ok());
         let check = instance
-            .health_check_of(&part.id)
-            .and_then(|i| whole.health_checks.get(i));
+            .health_check_index(&container_task.id)
+            .and_then(|i| pod_app.health_checks.get(i));
         task.health_check = check.and_then(|check| place::agent_health_check(check, &ports));
         if let (Some(wire), Some(MarathonCheckAction::Exec(exec))) = (
             &mut task.health_check,
@@ -73,7 +80,7 @@ pub(in crate::core) fn group(
             // Pass the arguments separately, because an image may have no shell.
             wire.command = Some(exec.command.to_wire());
         }
-        for (name, value) in env(whole, container, &ports) {
+        for (name, value) in env(pod_app, container, &ports) {
             task.env.entry(name).or_insert(value);
         }
         add_extras(
@@ -148,8 +155,12 @@ fn host_or_secret_volume(pod: &PodDefinition, mount: &PodVolumeMount) -> Option<
     })
 }
 
-fn describe(app: &AppDefinition, pod: &PodDefinition, container: &PodContainer) -> ContainerInfo {
-    let mut info = container_info::describe(app, &[]);
+fn pod_container_info(
+    app: &AppDefinition,
+    pod: &PodDefinition,
+    container: &PodContainer,
+) -> ContainerInfo {
+    let mut info = container_info::to_container_info(app, &[]);
     for mount in container
         .volume_mounts
         .iter()
@@ -193,10 +204,10 @@ fn program(container: &PodContainer) -> Command {
             arguments: Vec::new(),
         };
     };
-    let is_whole = container.image.is_none() || exec.override_entrypoint == Some(true);
+    let names_program = container.image.is_none() || exec.override_entrypoint == Some(true);
     match &exec.command {
         MarathonCommand::Shell(line) => Command::Shell(line.clone()),
-        MarathonCommand::Argv(words) => match words.split_first().filter(|_| is_whole) {
+        MarathonCommand::Argv(words) => match words.split_first().filter(|_| names_program) {
             Some((program, arguments)) => Command::Exec {
                 program: program.clone(),
                 arguments: arguments.to_vec(),
@@ -210,7 +221,7 @@ fn program(container: &PodContainer) -> Command {
 
 /// The variables that Marathon sets for a container in addition to those for apps.
 fn env(
-    whole: &AppDefinition,
+    pod_app: &AppDefinition,
     container: &PodContainer,
     ports: &[InstancePort<'_>],
 ) -> BTreeMap<String, String> {
@@ -231,13 +242,13 @@ fn env(
         requested.gpus.unwrap_or(0).to_string(),
     );
     for port in ports {
-        let name = place::variable(port.name.unwrap_or_default());
+        let name = place::variable_name(port.name.unwrap_or_default());
         let numbers = [
             ("ENDPOINT", Some(port.inside)),
             ("EP_HOST", port.host),
             (
                 "EP_CONTAINER",
-                whole.has_own_network().then_some(port.inside),
+                pod_app.has_own_network().then_some(port.inside),
             ),
         ];
         for (kind, number) in numbers {

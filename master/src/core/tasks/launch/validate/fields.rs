@@ -20,21 +20,22 @@ pub(super) fn task(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), 
     info.check.as_deref().map_or(Ok(()), check)?;
     info.health_check.as_deref().map_or(Ok(()), health)?;
     // A custom executor decides what its tasks' containers mean.
-    let is_custom = (info.executor.as_deref()).is_some_and(|own| !super::is_default(own));
-    let own = info.container.as_deref().filter(|_| !is_custom);
-    own.map_or(Ok(()), container)
+    let is_custom =
+        (info.executor.as_deref()).is_some_and(|task_executor| !super::is_default(task_executor));
+    let task_executor = info.container.as_deref().filter(|_| !is_custom);
+    task_executor.map_or(Ok(()), container)
 }
 
 pub(super) fn executor(info: &mesos::ExecutorInfo) -> Result<(), LaunchFieldError> {
     duration("shutdown_grace_period", info.shutdown_grace_period)?;
     command("command", info.command.as_ref())?;
-    let Some(own) = &info.container else {
+    let Some(executor_container) = &info.container else {
         return Ok(());
     };
     if super::is_default(info) {
-        default_container(own)?;
+        default_container(executor_container)?;
     }
-    container(own)
+    container(executor_container)
 }
 
 fn duration(field: &str, time: Option<mesos::DurationInfo>) -> Result<(), LaunchFieldError> {
@@ -72,12 +73,12 @@ fn limits(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), LaunchFie
 fn command(field: &str, info: Option<&mesos::CommandInfo>) -> Result<(), LaunchFieldError> {
     let environment = info.and_then(|info| info.environment.as_ref());
     for variable in environment.into_iter().flat_map(|all| &all.variables) {
-        variable_from_wire(variable).map_err(|why| {
+        variable_from_wire(variable).map_err(|error| {
             let name = truncated(&variable.name);
             LaunchFieldError::InvalidVariable {
                 field: field.to_owned(),
                 name,
-                reason: why,
+                reason: error,
             }
         })?;
     }
@@ -103,7 +104,7 @@ pub(super) fn wrapper(
     if is_set
         && !agent
             .features()
-            .any(|own| own == mesos::agent_info::Feature::Wrapper)
+            .any(|feature| feature == mesos::agent_info::Feature::Wrapper)
     {
         return Err(LaunchFieldError::WrapperUnsupported {
             hostname: agent.hostname.clone(),
@@ -113,9 +114,12 @@ pub(super) fn wrapper(
 }
 
 fn check(info: &mesos::CheckInfo) -> Result<(), LaunchFieldError> {
-    let own = info.command.as_ref().map(|own| &own.command);
+    let command_check = info
+        .command
+        .as_ref()
+        .map(|command_check| &command_check.command);
     let is_complete = match info.r#type() {
-        check_info::Type::Command => own.is_some_and(has_program),
+        check_info::Type::Command => command_check.is_some_and(has_program),
         check_info::Type::Http => info.http.is_some(),
         check_info::Type::Tcp => info.tcp.is_some(),
         check_info::Type::Unknown => false,
@@ -126,7 +130,7 @@ fn check(info: &mesos::CheckInfo) -> Result<(), LaunchFieldError> {
         ("timeout", info.timeout_seconds()),
     ];
     probe("check", is_complete, &times)?;
-    probe_command("check.command.command", own)
+    probe_command("check.command.command", command_check)
 }
 
 fn health(info: &mesos::HealthCheck) -> Result<(), LaunchFieldError> {
@@ -174,17 +178,20 @@ fn first_error(
     faults: &[(bool, &'static str, &'static str)],
 ) -> Result<(), LaunchFieldError> {
     match faults.iter().find(|(is_wrong, ..)| *is_wrong) {
-        Some((_, field, why)) => Err(LaunchFieldError::ContainerSetting {
+        Some((_, field, reason)) => Err(LaunchFieldError::ContainerSetting {
             prefix: prefix.to_owned(),
             field,
-            reason: why,
+            reason,
         }),
         None => Ok(()),
     }
 }
 
 fn container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError> {
-    let image = info.mesos.as_ref().and_then(|own| own.image.as_ref());
+    let image = info
+        .mesos
+        .as_ref()
+        .and_then(|mesos_info| mesos_info.image.as_ref());
     let docker = image.and_then(|image| image.docker.as_ref());
     let networks = || info.network_infos.iter();
     let mut addresses = networks().flat_map(|network| &network.ip_addresses);
@@ -203,7 +210,9 @@ fn container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError> {
                  in `image.docker.name`",
             ),
             (
-                docker.is_some_and(|own| own.credential.is_some() && own.config.is_some()),
+                docker.is_some_and(|mesos_info| {
+                    mesos_info.credential.is_some() && mesos_info.config.is_some()
+                }),
                 "mesos.image.docker.credential",
                 "is set together with `config`; set only one",
             ),
@@ -213,7 +222,8 @@ fn container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError> {
                 "is not supported; pass groups to the CNI plugin in `labels`",
             ),
             (
-                addresses.any(|own| own.protocol() == mesos::network_info::Protocol::IPv6),
+                addresses
+                    .any(|mesos_info| mesos_info.protocol() == mesos::network_info::Protocol::IPv6),
                 "network_infos.ip_addresses.protocol",
                 "is IPv6, which cannot be requested; omit it",
             ),
@@ -222,10 +232,10 @@ fn container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError> {
     info.volumes.iter().enumerate().try_for_each(volume)
 }
 
-fn volume((at, info): (usize, &mesos::Volume)) -> Result<(), LaunchFieldError> {
+fn volume((index, info): (usize, &mesos::Volume)) -> Result<(), LaunchFieldError> {
     let kind = info.source.as_ref().map(|source| source.r#type());
     first_error(
-        &format!("container.volumes[{at}]"),
+        &format!("container.volumes[{index}]"),
         &[
             (
                 info.image.is_some(),
@@ -248,8 +258,12 @@ fn volume((at, info): (usize, &mesos::Volume)) -> Result<(), LaunchFieldError> {
 
 /// The default executor is part of the agent. Its container only describes its tasks' network.
 fn default_container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError> {
-    const WHY: &str = "is not supported for an executor of type DEFAULT; set it on the tasks";
-    let has_image = info.mesos.as_ref().is_some_and(|own| own.image.is_some());
+    const UNSUPPORTED_REASON: &str =
+        "is not supported for an executor of type DEFAULT; set it on the tasks";
+    let has_image = info
+        .mesos
+        .as_ref()
+        .is_some_and(|mesos_info| mesos_info.image.is_some());
     let has_linux = info.linux_info.as_ref().is_some_and(|linux| {
         let neutral = mesos::LinuxInfo {
             share_cgroups: linux.share_cgroups,
@@ -258,16 +272,17 @@ fn default_container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError
         };
         *linux != neutral
     });
-    let has_rlimits = (info.rlimit_info.as_ref()).is_some_and(|own| !own.rlimits.is_empty());
+    let has_rlimits =
+        (info.rlimit_info.as_ref()).is_some_and(|mesos_info| !mesos_info.rlimits.is_empty());
     first_error(
         "container",
         &[
-            (info.docker.is_some(), "docker", WHY),
-            (has_image, "mesos.image", WHY),
-            (!info.volumes.is_empty(), "volumes", WHY),
-            (has_linux, "linux_info", WHY),
-            (has_rlimits, "rlimit_info", WHY),
-            (info.tty_info.is_some(), "tty_info", WHY),
+            (info.docker.is_some(), "docker", UNSUPPORTED_REASON),
+            (has_image, "mesos.image", UNSUPPORTED_REASON),
+            (!info.volumes.is_empty(), "volumes", UNSUPPORTED_REASON),
+            (has_linux, "linux_info", UNSUPPORTED_REASON),
+            (has_rlimits, "rlimit_info", UNSUPPORTED_REASON),
+            (info.tty_info.is_some(), "tty_info", UNSUPPORTED_REASON),
         ],
     )
 }

@@ -23,27 +23,40 @@ pub(super) fn check(
     owner: ContainerOwnerKind,
 ) -> Result<(), LaunchFieldError> {
     const TASKS: &str = "the tasks of a LAUNCH_GROUP with an executor of type DEFAULT";
-    let Some(own) = container else {
+    let Some(settings) = container else {
         return Ok(());
     };
-    let of_tasks = (ContainerOwnerKind::GroupTask, TASKS);
-    let of_executor = (
+    let tasks_only = (ContainerOwnerKind::GroupTask, TASKS);
+    let executor_only = (
         ContainerOwnerKind::DefaultExecutor,
         "an executor of type DEFAULT",
     );
-    for (field, is_set, (allowed, place)) in [
-        ("lifecycle", own.lifecycle.is_some(), of_tasks),
-        ("shared_mounts", !own.shared_mounts.is_empty(), of_tasks),
-        ("shared_volumes", own.shared_volumes.is_some(), of_executor),
-        ("pull_config", own.pull_config.is_some(), (owner, "")),
+    for (field, is_set, (allowed, allowed_on)) in [
+        ("lifecycle", settings.lifecycle.is_some(), tasks_only),
+        (
+            "shared_mounts",
+            !settings.shared_mounts.is_empty(),
+            tasks_only,
+        ),
+        (
+            "shared_volumes",
+            settings.shared_volumes.is_some(),
+            executor_only,
+        ),
+        ("pull_config", settings.pull_config.is_some(), (owner, "")),
     ] {
         if is_set && owner != allowed {
             return Err(LaunchFieldError::MisplacedGroupField {
                 field,
-                allowed: place,
+                allowed: allowed_on,
             });
         }
-        if is_set && !agent.info.features().any(|own| own == Feature::Groups) {
+        if is_set
+            && !agent
+                .info
+                .features()
+                .any(|settings| settings == Feature::Groups)
+        {
             return Err(LaunchFieldError::GroupsUnsupported {
                 field,
                 agent: agent.id.clone(),
@@ -56,5 +69,5 @@ pub(super) fn check(
 /// Whether the task is an init task, which may borrow the resources of its group.
 pub(super) fn is_init(info: &mesos::TaskInfo) -> bool {
     let lifecycle = info.container.as_ref().and_then(|c| c.lifecycle.as_ref());
-    lifecycle.is_some_and(|own| own.stage() == Stage::Init)
+    lifecycle.is_some_and(|settings| settings.stage() == Stage::Init)
 }

@@ -20,12 +20,15 @@ pub(super) fn read(
     let resources = amounts::read(f, "resources", RequestedAmounts::CONTAINER, p)
         .unwrap_or(RequestedAmounts::CONTAINER);
     if resources.cpus.is_zero() {
-        p.rule_error(f.at("resources/cpus"), "must be at least 0.001");
+        p.rule_error(f.field_path("resources/cpus"), "must be at least 0.001");
     }
-    if f.any("exec").is_none() && f.any("image").is_none() {
-        p.rule_error(f.at("exec"), "is undefined; specify a command or an image");
+    if f.value("exec").is_none() && f.value("image").is_none() {
+        p.rule_error(
+            f.field_path("exec"),
+            "is undefined; specify a command or an image",
+        );
     }
-    let endpoints = f.each("endpoints", p, |f, p| endpoint(f, network, p));
+    let endpoints = f.objects("endpoints", p, |f, p| endpoint(f, network, p));
     let names: Vec<&str> = endpoints.iter().map(|e| e.name.as_str()).collect();
     let linux_info = container::linux_info(f, p);
     let ipc = linux_info
@@ -33,7 +36,7 @@ pub(super) fn read(
         .and_then(|linux| linux.ipc_info.as_ref());
     if ipc.is_some_and(|ipc| ipc.mode != "PRIVATE") {
         p.rule_error(
-            f.at("linuxInfo/ipcInfo/mode"),
+            f.field_path("linuxInfo/ipcInfo/mode"),
             "containers in a pod cannot share memory; use PRIVATE and a shared volume",
         );
     }
@@ -42,16 +45,16 @@ pub(super) fn read(
         exec: agent_check::exec(f, p),
         resources,
         resource_limits: amounts::limits(f, resources.cpus, resources.mem, p),
-        image: f.inner("image", p).map(|f| image(f, p)),
+        image: f.nested("image", p).map(|f| image(f, p)),
         environment: start::env(f, "environment", p),
         user: start::user(f, p),
         health_check: agent_check::read(f, "healthCheck", CheckablePorts::Named(&names), p),
         check: agent_check::read(f, "check", CheckablePorts::Named(&names), p),
         endpoints,
-        volume_mounts: f.each("volumeMounts", p, mount),
+        volume_mounts: f.objects("volumeMounts", p, mount),
         artifacts: fetch::files(f, "artifacts", p),
         labels: start::labels(f, "labels", p),
-        lifecycle: f.inner("lifecycle", p).and_then(|f| lifecycle(f, p)),
+        lifecycle: f.nested("lifecycle", p).and_then(|f| lifecycle(f, p)),
         tty: f.flag("tty", p),
         linux_info,
     }
@@ -59,8 +62,11 @@ pub(super) fn read(
 
 /// The name of a container, an endpoint or a volume.
 pub(super) fn name(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> String {
-    if f.any("name").is_none() {
-        p.rule_error(f.at("name"), "is undefined; specify a name such as web");
+    if f.value("name").is_none() {
+        p.rule_error(
+            f.field_path("name"),
+            "is undefined; specify a name such as web",
+        );
     }
     ports::name(f, p).unwrap_or_default()
 }
@@ -72,8 +78,8 @@ fn endpoint(
 ) -> PodEndpoint {
     let mut endpoint = PodEndpoint {
         name: name(f, p),
-        container_port: f.small("containerPort", (0, 65_535), p),
-        host_port: f.small("hostPort", (0, 65_535), p),
+        container_port: f.integer_as("containerPort", (0, 65_535), p),
+        host_port: f.integer_as("hostPort", (0, 65_535), p),
         protocol: f
             .texts("protocol", p)
             .unwrap_or_else(|| vec!["tcp".to_owned()]),
@@ -87,7 +93,7 @@ fn endpoint(
         endpoint.container_port.is_some() && endpoint.container_port != endpoint.host_port;
     if network == NetworkMode::Host && differs {
         p.ignored(
-            f.at("containerPort"),
+            f.field_path("containerPort"),
             "is ignored on the host network, where a container listens on hostPort",
         );
     }
@@ -95,7 +101,7 @@ fn endpoint(
 }
 
 fn image(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> PodImage {
-    f.unsupported("kind", |kind| kind == "DOCKER", "must be DOCKER", p);
+    f.reject_unsupported("kind", |kind| kind == "DOCKER", "must be DOCKER", p);
     let image = PodImage {
         kind: "DOCKER".to_owned(),
         id: f.text("id", p).unwrap_or_default(),
@@ -103,7 +109,7 @@ fn image(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> PodImage {
         pull_config: container::pull_config(&mut f, p),
     };
     if let Err(error) = image.id.parse::<ImageReference>() {
-        p.rule_error(f.at("id"), error.to_string());
+        p.rule_error(f.field_path("id"), error.to_string());
     }
     f.finish(p);
     image
@@ -112,7 +118,7 @@ fn image(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> PodImage {
 fn mount(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> PodVolumeMount {
     PodVolumeMount {
         name: name(f, p),
-        mount_path: container::path_inside(f, "mountPath", p),
+        mount_path: container::read_container_path(f, "mountPath", p),
         read_only: f.flag("readOnly", p).unwrap_or(false),
     }
 }
@@ -122,7 +128,7 @@ fn lifecycle(
     p: &mut ValidationProblems,
 ) -> Option<PodContainerLifecycle> {
     const GRACE: &str = "killGracePeriodSeconds";
-    let grace = f.any(GRACE).map(|_| read_amount(&mut f, GRACE, 0.0, p));
+    let grace = f.value(GRACE).map(|_| read_amount(&mut f, GRACE, 0.0, p));
     f.finish(p);
     Some(PodContainerLifecycle {
         kill_grace_period_seconds: grace?.as_f64(),

@@ -21,24 +21,24 @@ pub(super) fn check(app: &AppDefinition, p: &mut ValidationProblems) {
     if pod.containers.is_empty() {
         p.rule_error("/containers", "must not be empty");
     }
-    for (at, what, n, most) in [
+    for (at, noun, n, max) in [
         ("/containers", "containers", pod.containers.len(), PARTS_MAX),
         ("/volumes", "volumes", pod.volumes.len(), PARTS_MAX),
         ("/containers", "endpoints", app.n_ports(), PORTS_MAX),
     ] {
-        if n > most {
-            return p.rule_error(at, format!("has {n} {what}; the limit is {most}"));
+        if n > max {
+            return p.rule_error(at, format!("has {n} {noun}; the limit is {max}"));
         }
     }
     let endpoints = pod.containers.iter().flat_map(|c| &c.endpoints);
-    unique(
+    check_unique(
         "/containers",
         "container",
         pod.containers.iter().map(|c| &c.name),
         p,
     );
-    unique("/containers", "endpoint", endpoints.map(|e| &e.name), p);
-    unique("/volumes", "volume", pod.volumes.iter().map(|v| &v.name), p);
+    check_unique("/containers", "endpoint", endpoints.map(|e| &e.name), p);
+    check_unique("/volumes", "volume", pod.volumes.iter().map(|v| &v.name), p);
     for (i, container) in pod.containers.iter().enumerate() {
         if app.id.as_str().len() + container.name.len() > NAMES_LEN_MAX {
             p.rule_error(
@@ -63,9 +63,9 @@ pub(super) fn check(app: &AppDefinition, p: &mut ValidationProblems) {
     check_ports(app, p);
 }
 
-fn unique<'a>(
+fn check_unique<'a>(
     at: &str,
-    what: &str,
+    noun: &str,
     mut names: impl Iterator<Item = &'a String>,
     p: &mut ValidationProblems,
 ) {
@@ -73,14 +73,14 @@ fn unique<'a>(
     if let Some(name) = names.find(|name| !seen.insert(*name)) {
         p.rule_error(
             at,
-            format!("{what} names must be unique, {name:?} is listed twice"),
+            format!("{noun} names must be unique, {name:?} is listed twice"),
         );
     }
 }
 
 /// The containers share one network, so each port can belong to only one of them.
 fn check_ports(app: &AppDefinition, p: &mut ValidationProblems) {
-    let mut taken = BTreeMap::new();
+    let mut used_ports = BTreeMap::new();
     for container in app.containers() {
         for endpoint in &container.endpoints {
             let sides = [
@@ -93,7 +93,8 @@ fn check_ports(app: &AppDefinition, p: &mut ValidationProblems) {
             for (side, port) in fixed {
                 for protocol in super::mapping(endpoint).protocol.split(',') {
                     let name = &container.name;
-                    if let Some(other) = taken.insert((side, port, protocol.to_owned()), name) {
+                    if let Some(other) = used_ports.insert((side, port, protocol.to_owned()), name)
+                    {
                         let message = format!(
                             "{side} ports must be unique across all containers: {other} and \
                              {name} both have {port}/{protocol}"
