@@ -25,10 +25,10 @@ use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::{credentials, output};
 
-pub(crate) use authority::CaArgs as Authority;
-pub(crate) use secure::SecureArgs as Secure;
-pub(crate) use token::TokenArgs as Token;
-pub(crate) use user::UserArgs as User;
+pub(crate) use authority::CaArgs;
+pub(crate) use secure::SecureArgs;
+pub(crate) use token::TokenArgs;
+pub(crate) use user::UserArgs;
 
 /// Arguments of `allot login`.
 #[derive(Debug, clap::Args)]

@@ -235,7 +235,7 @@ impl Config {
 
     /// The `FrameworkInfo` to send. The session adds `id`.
     pub(crate) fn framework_info(&self) -> mesos::FrameworkInfo {
-        use mesos::framework_info::{Capability as Wire, capability::Type};
+        use mesos::framework_info::{Capability as WireCapability, capability::Type};
         let mut capabilities = vec![
             Type::MultiRole,
             Type::PartitionAware,
@@ -256,7 +256,7 @@ impl Config {
             webui_url: self.webui_url.clone(),
             capabilities: capabilities
                 .iter()
-                .map(|kind| Wire {
+                .map(|kind| WireCapability {
                     r#type: Some((*kind).into()),
                 })
                 .collect(),

@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_proto::allot::executor_client::ExecutorClient;
-use allotment_proto::executor::{Call, Event as Wire, call, event};
+use allotment_proto::executor::{Call, Event as WireEvent, call, event};
 use allotment_proto::mesos::task_status::Source;
 use allotment_proto::mesos::{self, TaskStatus};
 use allotment_proto::{MESSAGE_LEN_MAX, convert};
@@ -409,7 +409,7 @@ impl ExecutorDriver {
     }
 
     /// Forwards an event to the program. Returns false if the program no longer receives events.
-    async fn on_event(&mut self, wire: Wire, events: &mpsc::Sender<Event>) -> bool {
+    async fn on_event(&mut self, wire: WireEvent, events: &mpsc::Sender<Event>) -> bool {
         let kind = wire.r#type();
         let mut received = Vec::new();
         match kind {
@@ -527,7 +527,7 @@ mod tests {
             },
             ..Default::default()
         };
-        let launch = Wire {
+        let launch = WireEvent {
             r#type: Some(event::Type::Launch.into()),
             launch: Some(event::Launch { task: info }),
             ..Default::default()
@@ -537,7 +537,7 @@ mod tests {
         let uuid = Bytes::from_static(&[7; 16]);
         driver.updates.insert(uuid.clone(), TaskStatus::default());
         assert_eq!((driver.tasks.len(), driver.updates.len()), (1, 1));
-        let acknowledged = Wire {
+        let acknowledged = WireEvent {
             r#type: Some(event::Type::Acknowledged.into()),
             acknowledged: Some(event::Acknowledged {
                 task_id: mesos::TaskId {

@@ -17,7 +17,7 @@ use allotment_master::core::registry::MasterRegistry;
 use allotment_master::core::{
     ConnId, CoreConfig, DetectionConfig, MasterCore, MasterEffect, MasterInput,
 };
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, convert, details, json, mesos};
 use allotment_types::Timestamp;
@@ -41,8 +41,14 @@ fn median(n_services: u64) -> anyhow::Result<Duration> {
         master.step(MasterInput::AgentOpened {
             conn: ConnId(agent),
         });
-        master.on_agent_message(agent, Says::Register(registration(agent, n_services)?));
-        master.on_agent_message(agent, Says::Network(allot::NetworkReport::default()));
+        master.on_agent_message(
+            agent,
+            AgentMessageKind::Register(registration(agent, n_services)?),
+        );
+        master.on_agent_message(
+            agent,
+            AgentMessageKind::Network(allot::NetworkReport::default()),
+        );
     }
     while master.batch() > 0 {}
     let mut times = Vec::new();
@@ -54,7 +60,7 @@ fn median(n_services: u64) -> anyhow::Result<Duration> {
             latest_state: mesos::TaskState::TaskRunning.into(),
         };
         let start = Instant::now();
-        master.on_agent_message(task % AGENTS, Says::Update(update));
+        master.on_agent_message(task % AGENTS, AgentMessageKind::Update(update));
         let n_sent = master.batch();
         times.push(start.elapsed());
         ensure!(n_sent == AGENTS, "change {change} reached {n_sent} agents");
@@ -96,7 +102,7 @@ impl NetworkBenchMaster {
         self.core.step(self.now, input).then
     }
 
-    fn on_agent_message(&mut self, agent: u64, payload: Says) {
+    fn on_agent_message(&mut self, agent: u64, payload: AgentMessageKind) {
         let message = allot::AgentMessage {
             message: Some(payload),
         };
@@ -117,7 +123,7 @@ impl NetworkBenchMaster {
             {
                 self.on_agent_message(
                     conn.0,
-                    Says::NetworkApplied(allot::NetworkApplied { revision }),
+                    AgentMessageKind::NetworkApplied(allot::NetworkApplied { revision }),
                 );
                 n_sent += 1;
             }

@@ -99,10 +99,10 @@ pub fn domain_from_wire(wire: &mesos::DomainInfo) -> Option<FaultDomain> {
 
 /// Converts a machine's fault domain to its wire form.
 pub fn domain_to_wire(domain: &FaultDomain) -> mesos::DomainInfo {
-    use mesos::domain_info::FaultDomain as Wire;
+    use mesos::domain_info::FaultDomain as WireFaultDomain;
     use mesos::domain_info::fault_domain::{RegionInfo, ZoneInfo};
     mesos::DomainInfo {
-        fault_domain: Some(Wire {
+        fault_domain: Some(WireFaultDomain {
             region: RegionInfo {
                 name: domain.region.clone(),
             },

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use axum::http::{Request, Response, Uri};
 use axum::{BoxError, Router};
 use futures_util::future::BoxFuture;
-use hyper::body::Incoming as Answer;
+use hyper::body::Incoming as ResponseBody;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::legacy::{Builder, Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -67,7 +67,7 @@ impl Incoming {
 pub fn ask(
     stream: AnyStream,
     request: Request<Body>,
-) -> BoxFuture<'static, hyper::Result<Response<Answer>>> {
+) -> BoxFuture<'static, hyper::Result<Response<ResponseBody>>> {
     Box::pin(async move {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

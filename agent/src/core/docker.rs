@@ -7,7 +7,7 @@ use allotment_proto::mesos;
 
 use super::confinement::{Confinement, ContainerVolume, MountSource, Rlimit};
 
-pub(super) use run_options::RunOptions as Options;
+pub(super) use run_options::RunOptions;
 
 /// The directory of a sandbox that holds its anonymous volumes.
 const ANONYMOUS: &str = ".volumes";
@@ -55,8 +55,8 @@ pub enum DockerOptionsError {
 ///
 /// # Errors
 /// The rejected option and the reason, to follow "asks for".
-pub(super) fn options(container: &mesos::ContainerInfo) -> Result<Options, DockerOptionsError> {
-    let mut options = Options::default();
+pub(super) fn options(container: &mesos::ContainerInfo) -> Result<RunOptions, DockerOptionsError> {
+    let mut options = RunOptions::default();
     let Some(docker) = &container.docker else {
         return Ok(options);
     };
@@ -95,7 +95,7 @@ pub(super) fn ignored_parameters_warning(
 }
 
 /// Adds the options that concern isolation.
-pub(super) fn apply_isolation_options(options: Options, confinement: &mut Confinement) {
+pub(super) fn apply_isolation_options(options: RunOptions, confinement: &mut Confinement) {
     let volumes = options.volumes.into_iter().map(volume);
     confinement.volumes.extend(volumes);
     let limits = options.ulimits.iter().filter_map(|(name, soft, hard)| {

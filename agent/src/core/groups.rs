@@ -13,7 +13,7 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_types::{AgentId, ExecutorId, Resources, TaskId, Timestamp};
 
-use super::docker::Options;
+use super::docker::RunOptions;
 use super::executor::{AgentExecutor, AgentExecutorKey, AgentExecutorKind};
 use super::executors::TaskLaunchContext;
 use super::launch;
@@ -372,7 +372,7 @@ fn shared_network(
     let Some(container) = &info.container else {
         return Ok(None);
     };
-    let mut network = ContainerNetworkSpec::from_wire(container, &Options::default())?;
+    let mut network = ContainerNetworkSpec::from_wire(container, &RunOptions::default())?;
     network.executor_container = Some(run.container.clone());
     Ok(network.kind.is_some().then_some(network))
 }
@@ -394,7 +394,7 @@ fn check_ports(
     let Some(container) = &info.container else {
         return Ok(());
     };
-    let network = ContainerNetworkSpec::from_wire(container, &Options::default())?;
+    let network = ContainerNetworkSpec::from_wire(container, &RunOptions::default())?;
     let mut held = Resources::EMPTY;
     for resources in tasks
         .iter()

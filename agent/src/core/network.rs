@@ -5,13 +5,13 @@ mod error;
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_images::run_options::PublishOption;
-use allotment_network::{Dns, HostPortMapping, NetworkScope, Protocol, RequestedNetwork as Kind};
+use allotment_network::{Dns, HostPortMapping, NetworkScope, Protocol, RequestedNetwork};
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info;
 use allotment_proto::network::{CLOSED, SEARCH};
 use allotment_types::Ranges;
 
-use super::docker::Options;
+use super::docker::RunOptions;
 pub(super) use error::NetworkRequestError;
 
 /// The name that Mesos operators give the network that is built in here.
@@ -23,7 +23,7 @@ const SEARCH_DOMAINS_MAX: usize = 128;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerNetworkSpec {
     /// The kind of network; `None`: the host's.
-    pub kind: Option<Kind>,
+    pub kind: Option<RequestedNetwork>,
     /// The host ports that are forwarded to it.
     pub ports: Vec<HostPortMapping>,
     /// Its host name; `None`: the host's, or a short generated one if it has its own network.
@@ -54,7 +54,7 @@ impl ContainerNetworkSpec {
     /// The unsupported request. The message follows "asks for".
     pub(super) fn from_wire(
         container: &mesos::ContainerInfo,
-        options: &Options,
+        options: &RunOptions,
     ) -> Result<Self, NetworkRequestError> {
         let info = match &container.network_infos[..] {
             [] => None,
@@ -66,8 +66,8 @@ impl ContainerNetworkSpec {
             (Some(name), _) => named_kind(name),
             (None, Some(docker)) => match docker.network() {
                 docker_info::Network::Host if docker.network.is_some() || named.is_none() => None,
-                docker_info::Network::Bridge => Some(Kind::Bridge),
-                docker_info::Network::None => Some(Kind::None),
+                docker_info::Network::Bridge => Some(RequestedNetwork::Bridge),
+                docker_info::Network::None => Some(RequestedNetwork::None),
                 docker_info::Network::Host | docker_info::Network::User => {
                     named_kind(named.ok_or(NetworkRequestError::UnnamedUserNetwork)?)
                 }
@@ -90,7 +90,7 @@ impl ContainerNetworkSpec {
             }
         }
         let ports = restrict_host_addresses(&ports, &options.publish)?;
-        if kind == Some(Kind::None) && !ports.is_empty() {
+        if kind == Some(RequestedNetwork::None) && !ports.is_empty() {
             return Err(NetworkRequestError::PortsWithoutNetwork);
         }
         if info.is_some_and(|info| {
@@ -172,7 +172,7 @@ impl ContainerNetworkSpec {
                 });
             }
         };
-        self.resolves_names = self.kind == Some(Kind::Bridge)
+        self.resolves_names = self.kind == Some(RequestedNetwork::Bridge)
             || task.discovery.is_some()
             || !self.scope.search.is_empty()
             || self.keeps_search && !self.dns.search.is_empty();
@@ -182,8 +182,9 @@ impl ContainerNetworkSpec {
     /// Whether a default executor has a network of its own for its tasks.
     pub(super) fn is_shared_by(executor: &mesos::ExecutorInfo) -> bool {
         let container = executor.container.as_ref();
-        let network = container
-            .and_then(|container_info| Self::from_wire(container_info, &Options::default()).ok());
+        let network = container.and_then(|container_info| {
+            Self::from_wire(container_info, &RunOptions::default()).ok()
+        });
         network.is_some_and(|network| network.kind.is_some())
     }
 
@@ -216,12 +217,12 @@ impl ContainerNetworkSpec {
 }
 
 /// The network with this name; `None` for the host's.
-fn named_kind(name: &str) -> Option<Kind> {
+fn named_kind(name: &str) -> Option<RequestedNetwork> {
     match name {
         "host" => None,
-        "none" => Some(Kind::None),
-        "bridge" | "default" | "" | MESOS_BRIDGE => Some(Kind::Bridge),
-        other => Some(Kind::Named(other.to_owned())),
+        "none" => Some(RequestedNetwork::None),
+        "bridge" | "default" | "" | MESOS_BRIDGE => Some(RequestedNetwork::Bridge),
+        other => Some(RequestedNetwork::Named(other.to_owned())),
     }
 }
 
@@ -316,7 +317,7 @@ mod tests {
     #[test]
     fn mesos_and_docker_mean_the_same_networks() {
         let bridge = of(docker(docker_info::Network::Bridge)).unwrap();
-        assert_eq!(bridge.kind, Some(Kind::Bridge));
+        assert_eq!(bridge.kind, Some(RequestedNetwork::Bridge));
         assert_eq!(bridge.ports[0].protocol, Protocol::Udp);
         let host = of(docker(docker_info::Network::Host)).unwrap();
         assert_eq!((host.kind, host.ports.len()), (None, 0));
@@ -335,10 +336,13 @@ mod tests {
             };
             of(info).unwrap().kind
         };
-        assert_eq!(mesos(None), Some(Kind::Bridge));
-        assert_eq!(mesos(Some("mesos-bridge")), Some(Kind::Bridge));
+        assert_eq!(mesos(None), Some(RequestedNetwork::Bridge));
+        assert_eq!(mesos(Some("mesos-bridge")), Some(RequestedNetwork::Bridge));
         assert_eq!(mesos(Some("host")), None);
-        assert_eq!(mesos(Some("web")), Some(Kind::Named("web".to_owned())));
+        assert_eq!(
+            mesos(Some("web")),
+            Some(RequestedNetwork::Named("web".to_owned()))
+        );
     }
 
     #[test]

@@ -26,9 +26,7 @@ use super::{
 };
 use crate::clock;
 use crate::config::AgentConfig;
-use crate::containerizer::supervisor::handle::{
-    Containerizer, ContainerizerSettings as ContainerSettings,
-};
+use crate::containerizer::supervisor::handle::{Containerizer, ContainerizerSettings};
 use crate::containerizer::supervisor::provision::Provisioner;
 use crate::core::{AgentCore, AgentCoreSettings, AgentInput, Checkpoint, ExitPolicy};
 use crate::fetcher::Fetcher;
@@ -267,7 +265,7 @@ impl AgentStartup {
                 .unwrap_or_else(|join_error| Err(io::Error::other(join_error)));
             opened.map_err(unusable(work_dir))?
         };
-        let container_settings = ContainerSettings {
+        let container_settings = ContainerizerSettings {
             launcher: config.launcher.clone(),
             isolation: config.isolation.clone(),
             cgroup: cgroup_name(work_dir),

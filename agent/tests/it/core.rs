@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use allotment_agent::core::{AgentEffect, AgentInput, ContainerId, ContainerOutcome, OutOfMemory};
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::framework_info::capability;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
@@ -25,7 +25,7 @@ fn the_first_registration_has_no_id_and_every_later_one_has() {
         AgentInput::Master {
             session: a.session,
             message: allot::MasterMessage {
-                message: Some(Told::Registered(allot::Registered {
+                message: Some(MasterMessageKind::Registered(allot::Registered {
                     agent_id: mesos::AgentId {
                         value: "m-S1".to_owned(),
                     },
@@ -61,8 +61,8 @@ fn failures_wait_longer_each_time_and_try_the_masters_in_turn() {
 fn the_agent_disconnects_from_a_silent_master() {
     let mut a = AgentCoreFixture::registered();
     a.wait(secs(74));
-    a.receives(Told::Ping(allot::Ping { sequence: 3 }));
-    assert!(matches!(a.sends(), Said::Pong(pong) if pong.sequence == 3));
+    a.receives(MasterMessageKind::Ping(allot::Ping { sequence: 3 }));
+    assert!(matches!(a.sends(), AgentMessageKind::Pong(pong) if pong.sequence == 3));
     a.wait(secs(74));
     a.nothing_else();
     a.wait(secs(2));
@@ -77,7 +77,7 @@ fn messages_of_an_old_session_are_ignored() {
     a.disconnects();
     a.wait(secs(1));
     a.connects(1);
-    let message = Some(Told::Launch(allot::Launch {
+    let message = Some(MasterMessageKind::Launch(allot::Launch {
         framework: mesos::FrameworkInfo {
             id: Some(framework()),
             ..Default::default()
@@ -106,7 +106,7 @@ fn updates_of_a_task_go_one_at_a_time_and_are_repeated_with_back_off() {
     a.exits(&container, 0);
     a.nothing_else();
     for interval in [10, 20, 40] {
-        a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+        a.receives(MasterMessageKind::Ping(allot::Ping { sequence: 0 }));
         a.sends();
         a.wait(secs(interval) - Duration::from_millis(1));
         a.nothing_else();
@@ -332,7 +332,7 @@ fn a_leaving_agent_sends_terminal_updates_before_it_unregisters() {
             a.nothing_else();
             a.wait(Duration::from_millis(1));
         }
-        assert!(matches!(a.sends(), Said::Unregister(_)));
+        assert!(matches!(a.sends(), AgentMessageKind::Unregister(_)));
         assert_eq!(a.next(), AgentEffect::Stopped);
     }
 }
@@ -346,7 +346,7 @@ fn an_agent_that_stops_ends_its_tasks_first_and_then_leaves() {
     a.nothing_else();
     a.exits(&container, 137);
     a.update("t", TaskState::TaskLost);
-    assert!(matches!(a.sends(), Said::Unregister(_)));
+    assert!(matches!(a.sends(), AgentMessageKind::Unregister(_)));
     assert_eq!(a.next(), AgentEffect::Stopped);
     a.nothing_else();
     assert_eq!(a.core.next_deadline(), None);
@@ -361,7 +361,7 @@ fn a_sandbox_is_collected_after_its_delay() {
     let agent = AgentId::parse("m-S1").unwrap();
     for _ in 0..59 {
         a.wait(secs(60));
-        a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+        a.receives(MasterMessageKind::Ping(allot::Ping { sequence: 0 }));
         a.sends();
     }
     a.nothing_else();
@@ -389,7 +389,7 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
     a.feed(AgentInput::DiskUsage { used_permille: 500 });
     for _ in 0..23 {
         a.wait(secs(60));
-        a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+        a.receives(MasterMessageKind::Ping(allot::Ping { sequence: 0 }));
         a.sends();
     }
     a.nothing_else();
@@ -403,7 +403,7 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
     a.feed(AgentInput::DiskUsage { used_permille: 900 });
     for _ in 0..9 {
         a.wait(secs(60));
-        a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+        a.receives(MasterMessageKind::Ping(allot::Ping { sequence: 0 }));
         a.sends();
     }
     a.nothing_else();
@@ -499,7 +499,7 @@ impl AgentEffectObserver {
                 }
                 AgentEffect::Connect { session, .. } => agent.session = session,
                 AgentEffect::Send { message, .. } => {
-                    if let Some(Said::Update(update)) = message.message {
+                    if let Some(AgentMessageKind::Update(update)) = message.message {
                         let status = update.status;
                         let id = status.task_id.value.clone();
                         self.in_flight.retain(|other| {
@@ -595,7 +595,7 @@ proptest! {
                     seen.crash(&mut a);
                 }
                 AgentModelEvent::Shutdown => {
-                    a.receives(Told::ShutdownFramework(allot::ShutdownFramework {
+                    a.receives(MasterMessageKind::ShutdownFramework(allot::ShutdownFramework {
                         framework_id: framework(),
                     }));
                     seen.in_flight.clear();

@@ -2,8 +2,8 @@
 
 use allotment_agent::core::{AgentEffect, AgentInput, Departure, ExitPolicy};
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::TaskState;
 use allotment_types::{Resources, Role};
@@ -27,7 +27,7 @@ fn idle_after(seconds: u64) -> AgentCoreFixture {
 
 #[track_caller]
 fn has_left(a: &mut AgentCoreFixture) {
-    let unregisters = |effect: &AgentEffect| matches!(effect, AgentEffect::Send { message, .. } if matches!(message.message, Some(Said::Unregister(_))));
+    let unregisters = |effect: &AgentEffect| matches!(effect, AgentEffect::Send { message, .. } if matches!(message.message, Some(AgentMessageKind::Unregister(_))));
     assert!(a.effects.iter().any(unregisters), "{:?}", a.effects);
     assert_eq!(a.effects.back(), Some(&AgentEffect::Stopped));
 }
@@ -59,11 +59,15 @@ fn output_readers_and_persistent_volumes_prevent_idleness() {
     let [disk, rest]: [Resources; 2] = ["disk:64", "cpus:4; mem:1024"].map(|r| r.parse().unwrap());
     let reserved = disk.reserved(&Role::parse("web").unwrap(), None);
     let total = resources_to_wire(&rest.plus(&reserved.as_volume("v", "data", None)), None);
-    a.receives(Told::ApplyResources(allot::ApplyResources { total }));
+    a.receives(MasterMessageKind::ApplyResources(allot::ApplyResources {
+        total,
+    }));
     a.wait(secs(20));
     assert_eq!(a.core.departure(), None);
     let total = resources_to_wire(&rest.plus(&reserved), None);
-    a.receives(Told::ApplyResources(allot::ApplyResources { total }));
+    a.receives(MasterMessageKind::ApplyResources(allot::ApplyResources {
+        total,
+    }));
     a.wait(secs(10));
     has_left(&mut a);
 }

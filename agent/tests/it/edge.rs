@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::time::Duration;
 
 use allotment_agent::AgentStartError;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::allot::sandbox_client::SandboxClient;
 use allotment_proto::allot::{self, SandboxListRequest, SandboxReadRequest};
 use allotment_proto::mesos::command_info::Uri;
@@ -400,9 +400,11 @@ async fn a_removed_frameworks_tasks_are_killed_without_updates() {
     c.master.launch(vec![shell("t", &line)]).await;
     c.master.running("t").await;
     c.master
-        .send(Told::ShutdownFramework(allot::ShutdownFramework {
-            framework_id: support::framework_id(),
-        }))
+        .send(MasterMessageKind::ShutdownFramework(
+            allot::ShutdownFramework {
+                framework_id: support::framework_id(),
+            },
+        ))
         .await;
     until("no process is left", || {
         support::marked_processes(&mark).is_empty()

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::task_status::{Reason, Source};
 use allotment_proto::mesos::{self, TaskInfo, TaskState};
@@ -78,12 +78,14 @@ impl AgentTestCluster {
             framework_id: framework_id(),
             executor_id: id(executor),
         };
-        self.master.send(Told::ShutdownExecutor(shutdown)).await;
+        self.master
+            .send(MasterMessageKind::ShutdownExecutor(shutdown))
+            .await;
     }
 
     async fn executor_ended(&mut self, executor: &str) -> Option<i32> {
         match self.master.of_executors().await {
-            Said::ExecutorEnded(ended) => {
+            AgentMessageKind::ExecutorEnded(ended) => {
                 assert_eq!(ended.executor_id, id(executor));
                 ended.status
             }
@@ -130,9 +132,13 @@ async fn one_executor_in_python_runs_many_tasks_one_after_the_other_and_at_once(
             executor_id: id("e"),
             data: b"\0hello".to_vec().into(),
         };
-        c.master.send(Told::ExecutorMessage(message)).await;
+        c.master
+            .send(MasterMessageKind::ExecutorMessage(message))
+            .await;
         match c.master.of_executors().await {
-            Said::ExecutorMessage(message) => assert_eq!(message.data, b"\0hello".to_vec()),
+            AgentMessageKind::ExecutorMessage(message) => {
+                assert_eq!(message.data, b"\0hello".to_vec())
+            }
             other => panic!("{other:?}"),
         }
         c.shut_down("e").await;
@@ -163,7 +169,7 @@ async fn a_group_in_a_custom_executor_starts_together() {
         group_executor: Some(Box::new(executor)),
         ..Default::default()
     };
-    c.master.send(Told::Launch(launch)).await;
+    c.master.send(MasterMessageKind::Launch(launch)).await;
     c.master.running("a").await;
     c.master.end("b").await;
     c.agent.stop().await;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::executor_info::Type;
 use allotment_proto::mesos::{self, TaskInfo, TaskState};
@@ -117,7 +117,7 @@ async fn a_group_goes_on_and_still_ends_together() {
             group_executor: Some(Box::new(pod.clone())),
             ..Default::default()
         };
-        a.master.send(Told::Launch(launch)).await;
+        a.master.send(MasterMessageKind::Launch(launch)).await;
         a.master.running("fails").await;
         a.master.running("stays").await;
         a.dies();
@@ -149,7 +149,7 @@ async fn a_task_joins_the_processes_of_its_executor_also_under_the_next_agent() 
             })),
             ..task
         });
-        Told::Launch(allot::Launch {
+        MasterMessageKind::Launch(allot::Launch {
             framework: mesos::FrameworkInfo {
                 id: Some(framework_id()),
                 ..Default::default()

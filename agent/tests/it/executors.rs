@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use allotment_agent::core::{AgentEffect, ContainerOutcome, ExecutorCallError};
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::executor::event::Type as EventType;
 use allotment_proto::executor::{call, event};
 use allotment_proto::mesos::framework_info::capability;
@@ -162,7 +162,7 @@ fn an_executor_that_never_subscribes_is_ended_and_its_task_says_why() {
     let launch = a.begins("e");
     a.started(&launch.container);
     a.wait(secs(60) - Duration::from_millis(1));
-    a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+    a.receives(MasterMessageKind::Ping(allot::Ping { sequence: 0 }));
     a.sends();
     a.nothing_else();
     a.wait(Duration::from_millis(1));
@@ -224,10 +224,12 @@ fn a_kill_is_forwarded_and_an_undelivered_task_ends_immediately() {
 fn an_executor_that_ignores_shutdown_is_destroyed_after_its_grace() {
     let mut a = AgentCoreFixture::registered();
     let (container, _, stream) = a.executor_runs("e", "t");
-    a.receives(Told::ShutdownExecutor(allot::ShutdownExecutor {
-        framework_id: framework(),
-        executor_id: executor::id("e"),
-    }));
+    a.receives(MasterMessageKind::ShutdownExecutor(
+        allot::ShutdownExecutor {
+            framework_id: framework(),
+            executor_id: executor::id("e"),
+        },
+    ));
     a.event(stream, EventType::Shutdown);
     a.wait(secs(5) - Duration::from_millis(1));
     a.nothing_else();
@@ -366,7 +368,7 @@ fn an_executor_that_does_not_resubscribe_is_destroyed() {
 fn a_task_for_an_executor_that_has_just_ended_is_dropped() {
     let mut a = AgentCoreFixture::registered();
     let task = hosted("t", "cpus:1", &custom("e", "cpus:1"));
-    a.receives(Told::Launch(allot::Launch {
+    a.receives(MasterMessageKind::Launch(allot::Launch {
         framework: mesos::FrameworkInfo {
             id: Some(framework()),
             capabilities: vec![mesos::framework_info::Capability {
@@ -387,7 +389,7 @@ fn a_task_for_an_executor_that_has_just_ended_is_dropped() {
 fn messages_go_both_ways() {
     let mut a = AgentCoreFixture::registered();
     let (_, token, stream) = a.executor_runs("e", "t");
-    a.receives(Told::ExecutorMessage(allot::ExecutorMessage {
+    a.receives(MasterMessageKind::ExecutorMessage(allot::ExecutorMessage {
         framework_id: framework(),
         executor_id: executor::id("e"),
         data: vec![0, 255].into(),
@@ -405,7 +407,7 @@ fn messages_go_both_ways() {
         });
     });
     match a.sends() {
-        Said::ExecutorMessage(message) => {
+        AgentMessageKind::ExecutorMessage(message) => {
             assert_eq!(message.executor_id.value, "e");
             assert_eq!(message.data, vec![1]);
         }
@@ -463,7 +465,7 @@ fn tasks_of_a_group_run_for_their_framework_once_all_of_them_do() {
     let updates = [a.sends(), a.sends()];
     for update in updates {
         match update {
-            Said::Update(update) => {
+            AgentMessageKind::Update(update) => {
                 assert_eq!(update.status.state(), TaskState::TaskRunning);
                 assert_eq!(update.status.executor_id.unwrap().value, "pod");
                 let container = update

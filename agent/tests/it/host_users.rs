@@ -14,7 +14,7 @@ use std::path::Path;
 use allotment_images::ImageProcess;
 use allotment_images::local_image::LocalImageBuilder;
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::container_info::DockerInfo;
 use allotment_proto::mesos::{self, Parameter, TaskInfo, TaskState, TaskStatus, check_info};
@@ -144,7 +144,9 @@ async fn volume(master: &AgentTestMaster, total: &str) -> Vec<mesos::Resource> {
         .unwrap();
     let total = resources_to_wire(&rest.plus(&volume), None);
     master
-        .send(Told::ApplyResources(allot::ApplyResources { total }))
+        .send(MasterMessageKind::ApplyResources(allot::ApplyResources {
+            total,
+        }))
         .await;
     resources_to_wire(&volume, Some("web"))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use allotment_images::ImageProcess;
 use allotment_images::local_image::{LocalImage, LocalImageBuilder};
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::container_info::{self, DockerInfo, MesosInfo};
 use allotment_proto::mesos::{self, ContainerInfo, Parameter, TaskState, check_info};
@@ -473,7 +473,7 @@ async fn tasks_of_a_group_and_executors_have_images_too() {
         group_executor: Some(Box::new(pod.clone())),
         ..Default::default()
     };
-    c.master.send(Told::Launch(launch)).await;
+    c.master.send(MasterMessageKind::Launch(launch)).await;
     for id in ["writes", "reads"] {
         let end = c.master.end(id).await;
         assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
@@ -493,7 +493,7 @@ async fn tasks_of_a_group_and_executors_have_images_too() {
         tasks: vec![task],
         ..Default::default()
     };
-    c.master.send(Told::Launch(launch)).await;
+    c.master.send(MasterMessageKind::Launch(launch)).await;
     c.master.end("hosted").await;
     assert_eq!(c.stdout("own"), "ID=made\nown\n");
     c.agent.stop().await;
@@ -512,7 +512,7 @@ async fn a_persistent_volume_is_where_a_second_volume_puts_it() {
         .parse()
         .unwrap();
     let total = resources_to_wire(&rest.plus(&volume), None);
-    let apply = Told::ApplyResources(allot::ApplyResources { total });
+    let apply = MasterMessageKind::ApplyResources(allot::ApplyResources { total });
     c.master.send(apply).await;
     for (kind, container) in [("mesos", from(&image)), ("docker", docker(&image, &[]))] {
         // As Marathon writes `{"containerPath": "/var/lib/kept", "hostPath": "data"}`.

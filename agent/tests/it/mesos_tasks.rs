@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use allotment_agent::core::{AgentEffect, AgentInput, ContainerLaunch};
 use allotment_client::mesos::semantics;
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::{allot, json};
 use serde_json::json;
@@ -32,7 +32,7 @@ impl AgentCoreFixture {
             executor: group_executor.clone(),
             ..task
         };
-        self.receives(Told::Launch(allot::Launch {
+        self.receives(MasterMessageKind::Launch(allot::Launch {
             framework,
             tasks: tasks.into_iter().map(with_executor).collect(),
             group_executor,
@@ -49,7 +49,7 @@ impl AgentCoreFixture {
 
     fn all_run(&mut self, n_tasks: usize) {
         for _ in 0..n_tasks {
-            let Said::Update(update) = self.sends() else {
+            let AgentMessageKind::Update(update) = self.sends() else {
                 panic!("no update");
             };
             assert_eq!(update.status.state(), TaskState::TaskRunning);

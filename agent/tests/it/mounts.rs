@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::command_info::Uri;
 use allotment_proto::mesos::volume::{Mode as Access, Source, source};
@@ -213,7 +213,7 @@ async fn a_persistent_volume_is_mounted_so_that_it_cannot_be_changed() {
             .parse()
             .unwrap();
         let total = resources_to_wire(&rest.plus(&volume), None);
-        let apply = Told::ApplyResources(allot::ApplyResources { total });
+        let apply = MasterMessageKind::ApplyResources(allot::ApplyResources { total });
         c.master.send(apply).await;
         let task = |id: &str, line: &str, access: Access| {
             let mut info = shell(id, line);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use allotment_agent::core::{AgentEffect, AgentInput, ContainerId, CpuSample, Oversubscription};
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::executor::event::Type as EventType;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
@@ -71,7 +71,7 @@ impl AgentCoreFixture {
     fn estimates(&mut self, cpus_milli: u64) {
         assert_eq!(
             self.sends(),
-            Said::RevocableEstimate(allot::RevocableEstimate { cpus_milli })
+            AgentMessageKind::RevocableEstimate(allot::RevocableEstimate { cpus_milli })
         );
     }
 
@@ -190,7 +190,7 @@ fn a_rejected_agent_evicts_only_its_revocable_tasks() {
     let (mut a, _) = oversubscribing();
     a.runs("owner");
     let guest = a.runs_revocable("guest");
-    a.receives(Told::Rejected(allot::Rejected::default()));
+    a.receives(MasterMessageKind::Rejected(allot::Rejected::default()));
     assert!(matches!(a.next(), AgentEffect::Disconnect { .. }));
     a.evicts(&guest);
 }

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::allot::{SandboxListRequest, SandboxReadRequest};
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::task_status::Reason;
@@ -73,7 +73,7 @@ impl AgentTestCluster {
             group_executor: Some(Box::new(executor.clone())),
             ..Default::default()
         };
-        self.master.send(Told::Launch(launch)).await;
+        self.master.send(MasterMessageKind::Launch(launch)).await;
     }
 
     fn nested(&self, task: &str) -> PathBuf {
@@ -83,7 +83,7 @@ impl AgentTestCluster {
     async fn pod_ends(&mut self) {
         assert!(matches!(
             self.master.of_executors().await,
-            Said::ExecutorEnded(_)
+            AgentMessageKind::ExecutorEnded(_)
         ));
     }
 }
@@ -98,7 +98,7 @@ async fn a_persistent_volume_of_the_executor_is_lent_to_its_tasks() {
         let rest = "cpus:64; mem:16384; disk:960; ports:[31000-31999]";
         let total = rest.parse::<Resources>().unwrap().plus(&volume);
         let total = resources_to_wire(&total, None);
-        let apply = Told::ApplyResources(allot::ApplyResources { total });
+        let apply = MasterMessageKind::ApplyResources(allot::ApplyResources { total });
         c.master.send(apply).await;
         let mut executor = pod();
         executor

@@ -7,7 +7,7 @@ use allotment_agent::core::{
     AgentCore, AgentEffect, AgentInput, ContainerOutcome, SandboxId, SandboxOwner,
 };
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::framework_info::capability;
 use allotment_proto::mesos::task_status::Reason;
@@ -293,9 +293,11 @@ fn resources_may_grow_but_not_shrink_below_running_tasks() {
 fn a_framework_that_is_gone_stays_gone() {
     let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
-    a.receives(Told::ShutdownFramework(allot::ShutdownFramework {
-        framework_id: framework(),
-    }));
+    a.receives(MasterMessageKind::ShutdownFramework(
+        allot::ShutdownFramework {
+            framework_id: framework(),
+        },
+    ));
     assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     a.dies_and_returns();
     assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));

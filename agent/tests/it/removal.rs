@@ -4,7 +4,7 @@ use std::fs;
 
 use allotment_agent::AgentRunError;
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
 use allotment_types::{Resources, Role};
 
@@ -27,7 +27,9 @@ async fn it_kills_its_tasks_and_returns_as_a_new_agent_with_its_volumes() {
     let apply = allot::ApplyResources {
         total: resources_to_wire(&total, None),
     };
-    c.master.send(Told::ApplyResources(apply)).await;
+    c.master
+        .send(MasterMessageKind::ApplyResources(apply))
+        .await;
     let mut executor = custom("e", "cpus:0.1");
     executor.command = Some(line("exec sleep 1000"));
     let tasks = vec![
@@ -46,7 +48,7 @@ async fn it_kills_its_tasks_and_returns_as_a_new_agent_with_its_volumes() {
         message: "it was marked as gone".to_owned(),
         leave: Some(true),
     };
-    c.master.send(Told::Rejected(rejected)).await;
+    c.master.send(MasterMessageKind::Rejected(rejected)).await;
     let error = c.agent.wait().await;
     assert!(
         matches!(&error, AgentRunError::Removed(why) if why.contains("as gone")),

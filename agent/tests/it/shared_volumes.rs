@@ -2,8 +2,8 @@
 
 use allotment_agent::core::shared::SharedVolumeCommand;
 use allotment_agent::core::{AgentEffect, AgentInput, ContainerId, ContainerLaunch};
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::allot::shared_volume::{Empty, Source};
 use allotment_proto::allot::{self, SharedMount, SharedVolume, SharedVolumes, VolumeFiles};
 use allotment_proto::mesos::{self, ExecutorInfo, TaskInfo, TaskState};
@@ -68,12 +68,16 @@ pub(crate) fn mounting(mounts: &[&str], mut task: TaskInfo) -> TaskInfo {
     task
 }
 
-pub(crate) fn group(of: mesos::FrameworkId, executor: &ExecutorInfo, tasks: Vec<TaskInfo>) -> Told {
+pub(crate) fn group(
+    of: mesos::FrameworkId,
+    executor: &ExecutorInfo,
+    tasks: Vec<TaskInfo>,
+) -> MasterMessageKind {
     let in_group = |task| TaskInfo {
         executor: Some(Box::new(executor.clone())),
         ..task
     };
-    Told::Launch(allot::Launch {
+    MasterMessageKind::Launch(allot::Launch {
         framework: mesos::FrameworkInfo {
             id: Some(of),
             ..Default::default()
@@ -84,13 +88,18 @@ pub(crate) fn group(of: mesos::FrameworkId, executor: &ExecutorInfo, tasks: Vec<
     })
 }
 
-pub(crate) fn replace(of: mesos::FrameworkId, pod: &str, volume: &str, new: VolumeFiles) -> Told {
+pub(crate) fn replace(
+    of: mesos::FrameworkId,
+    pod: &str,
+    volume: &str,
+    new: VolumeFiles,
+) -> MasterMessageKind {
     let request = allot::ReplaceFiles {
         volume: volume.to_owned(),
         files: new,
         id: 7,
     };
-    Told::ExecutorMessage(allot::ExecutorMessage {
+    MasterMessageKind::ExecutorMessage(allot::ExecutorMessage {
         framework_id: of,
         executor_id: mesos::ExecutorId {
             value: pod.to_owned(),
@@ -99,8 +108,8 @@ pub(crate) fn replace(of: mesos::FrameworkId, pod: &str, volume: &str, new: Volu
     })
 }
 
-pub(crate) fn answer(said: Said) -> allot::FilesReplaced {
-    let Said::ExecutorMessage(message) = said else {
+pub(crate) fn answer(said: AgentMessageKind) -> allot::FilesReplaced {
+    let AgentMessageKind::ExecutorMessage(message) = said else {
         panic!("{said:?}");
     };
     allot::FilesReplaced::decode(message.data).unwrap()

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use allotment_agent::core::STANDALONE;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::{allot, mesos};
 use serde_json::{Value, json};
 
@@ -84,7 +84,9 @@ async fn it_is_launched_listed_killed_and_removed_without_the_master() {
             value: STANDALONE.to_owned(),
         };
         let shutdown = allot::ShutdownFramework { framework_id };
-        c.master.send(Told::ShutdownFramework(shutdown)).await;
+        c.master
+            .send(MasterMessageKind::ShutdownFramework(shutdown))
+            .await;
         c.master.launch(vec![shell("t", "true")]).await;
         c.master.end("t").await;
         assert!(!c.master.has_more("s"));

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use allotment_agent::core::AgentInput;
 use allotment_proto::allot::LaunchStep;
-use allotment_proto::allot::agent_message::Message as Said;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
 use allotment_proto::{MESSAGE_LEN_MAX, details, json};
@@ -134,7 +134,7 @@ fn the_end_of_a_discoverable_task_does_not_wait_for_an_acknowledgement() {
     a.started(&container);
     let running = a.update("web", TaskState::TaskRunning);
     a.exits(&container, 1);
-    let Said::LatestStatus(latest) = a.sends() else {
+    let AgentMessageKind::LatestStatus(latest) = a.sends() else {
         panic!("the master was not told");
     };
     assert_eq!(latest.status.state(), TaskState::TaskFailed);

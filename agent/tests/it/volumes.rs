@@ -4,7 +4,7 @@ mod disks;
 
 use allotment_agent::core::{AgentCore, AgentEffect};
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
@@ -25,7 +25,7 @@ fn volume() -> Resources {
 }
 
 fn applies(a: &mut AgentCoreFixture, total: &Resources) {
-    a.receives(Told::ApplyResources(allot::ApplyResources {
+    a.receives(MasterMessageKind::ApplyResources(allot::ApplyResources {
         total: resources_to_wire(total, None),
     }));
 }

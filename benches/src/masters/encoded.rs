@@ -4,7 +4,7 @@
 //! machine with the measured master, so they keep their messages encoded in advance.
 
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Said;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use bytes::{BufMut as _, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
@@ -47,7 +47,7 @@ pub(super) fn registration<'a>(
     message.freeze()
 }
 
-pub(super) fn message(payload: Said) -> Bytes {
+pub(super) fn message(payload: AgentMessageKind) -> Bytes {
     let message = Some(payload);
     wire::framed(&allot::AgentMessage { message })
 }
@@ -87,6 +87,6 @@ mod tests {
         assert_eq!(bytes.get_u8(), 0);
         assert_eq!(bytes.get_u32() as usize, bytes.len());
         let decoded = allot::AgentMessage::decode(bytes).unwrap();
-        assert_eq!(decoded.message, Some(Said::Register(whole)));
+        assert_eq!(decoded.message, Some(AgentMessageKind::Register(whole)));
     }
 }

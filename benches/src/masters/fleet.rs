@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Heard;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::mesos::{TaskState, task_status};
 use allotment_proto::{allot, convert, mesos};
 use allotment_types::ExponentialBackoff;
@@ -204,7 +204,7 @@ impl FleetAgent {
         (self.next, self.spread) = (next, spread);
         while let Some(message) = incoming.next::<allot::MasterMessage>().await {
             match message.message {
-                Some(Heard::Registered(registered)) => {
+                Some(MasterMessageKind::Registered(registered)) => {
                     self.info.id = Some(registered.agent_id);
                     self.n_failures = 0;
                     if let (Some(line), Some(NextLeader::Successor(successor))) =
@@ -226,29 +226,31 @@ impl FleetAgent {
                         leadership.n_agents += 1;
                     }
                     for update in self.unacknowledged.values().cloned().collect::<Vec<_>>() {
-                        send(&mut out, Said::Update(update))?;
+                        send(&mut out, AgentMessageKind::Update(update))?;
                     }
                 }
-                Some(Heard::Launch(launch)) => self.on_launch(&mut out, launch)?,
-                Some(Heard::Acknowledge(acknowledge)) => self.on_acknowledge(acknowledge),
-                Some(Heard::Ping(ping)) => {
-                    let sequence = ping.sequence;
-                    send(&mut out, Said::Pong(allot::Pong { sequence }))?;
+                Some(MasterMessageKind::Launch(launch)) => self.on_launch(&mut out, launch)?,
+                Some(MasterMessageKind::Acknowledge(acknowledge)) => {
+                    self.on_acknowledge(acknowledge)
                 }
-                Some(Heard::ShutdownFramework(gone)) => {
+                Some(MasterMessageKind::Ping(ping)) => {
+                    let sequence = ping.sequence;
+                    send(&mut out, AgentMessageKind::Pong(allot::Pong { sequence }))?;
+                }
+                Some(MasterMessageKind::ShutdownFramework(gone)) => {
                     let gone = &gone.framework_id.value;
                     self.tasks.retain(|(framework, _), _| framework != gone);
                     self.unacknowledged
                         .retain(|(framework, _), _| framework != gone);
                 }
                 Some(
-                    Heard::Kill(_)
-                    | Heard::Rejected(_)
-                    | Heard::ApplyResources(_)
-                    | Heard::ExecutorMessage(_)
-                    | Heard::ShutdownExecutor(_)
-                    | Heard::UsageRecorded(_)
-                    | Heard::Network(_),
+                    MasterMessageKind::Kill(_)
+                    | MasterMessageKind::Rejected(_)
+                    | MasterMessageKind::ApplyResources(_)
+                    | MasterMessageKind::ExecutorMessage(_)
+                    | MasterMessageKind::ShutdownExecutor(_)
+                    | MasterMessageKind::UsageRecorded(_)
+                    | MasterMessageKind::Network(_),
                 )
                 | None => {}
             }
@@ -298,7 +300,7 @@ impl FleetAgent {
             };
             let key = (framework_id.value.clone(), task.task_id.value.clone());
             let update = self.update(&framework_id, &task.task_id, state);
-            send(out, Said::Update(update.clone()))?;
+            send(out, AgentMessageKind::Update(update.clone()))?;
             self.unacknowledged.insert(key.clone(), update);
             let record = allot::TaskRecord {
                 framework_id: framework_id.clone(),
@@ -352,6 +354,6 @@ impl FleetAgent {
     }
 }
 
-fn send(out: &mut AgentSendStream, payload: Said) -> Result<(), h2::Error> {
+fn send(out: &mut AgentSendStream, payload: AgentMessageKind) -> Result<(), h2::Error> {
     out.send_data(encoded::message(payload), false)
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use allotment_proto::allot;
 use allotment_proto::allot::store_client::StoreClient;
-use allotment_proto::allot::store_watch_event::Event as Told;
+use allotment_proto::allot::store_watch_event::Event as StoreWatchEventKind;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
@@ -67,12 +67,12 @@ fn ended(reason: String) -> StoreError {
 
 fn event(message: allot::StoreWatchEvent) -> Option<WatchEvent> {
     Some(match message.event? {
-        Told::Entry(entry) => WatchEvent::Put(entry.into()),
-        Told::Deleted(deletion) => WatchEvent::Deleted {
+        StoreWatchEventKind::Entry(entry) => WatchEvent::Put(entry.into()),
+        StoreWatchEventKind::Deleted(deletion) => WatchEvent::Deleted {
             key: deletion.key,
             version: deletion.version,
         },
-        Told::Mark(_) => WatchEvent::CaughtUp,
+        StoreWatchEventKind::Mark(_) => WatchEvent::CaughtUp,
     })
 }
 

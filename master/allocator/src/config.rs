@@ -5,7 +5,7 @@
 //! - a *hole* is an accumulation: resources freed on an agent are withheld until a large task fits;
 //! - *kept* resources are those withheld for accumulations;
 //! - a *look* is an evaluation of one client on one agent;
-//! - *aside* means deprioritized, and *patience* is the number of unused offers that leads to it.
+//! - *aside* means deprioritised, and *patience* is the number of unused offers that leads to it.
 
 use std::time::Duration;
 
@@ -21,9 +21,9 @@ pub struct AllocatorSettings {
     /// The seed for all random choices. The same seed and inputs give the same offers on every
     /// machine.
     pub seed: u64,
-    /// The number of consecutive unused offers after which a client is deprioritized.
+    /// The number of consecutive unused offers after which a client is deprioritised.
     pub decline_patience: u32,
-    /// How long a client stays deprioritized.
+    /// How long a client stays deprioritised.
     pub aside_for: Duration,
     /// The maximum number of accumulations per role, if lower than `kept_percent` allows. 0
     /// disables them.

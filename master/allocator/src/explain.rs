@@ -145,14 +145,14 @@ pub enum Unoffered {
         /// When the filter ends.
         until: Timestamp,
     },
-    /// The framework repeatedly declined offers of this size and is temporarily deprioritized for
+    /// The framework repeatedly declined offers of this size and is temporarily deprioritised for
     /// them.
     Aside {
         /// The agent.
         agent: AgentId,
         /// The role.
         role: Role,
-        /// When the deprioritization ends.
+        /// When the deprioritisation ends.
         until: Timestamp,
         /// The framework that is served first.
         against: FrameworkId,
@@ -296,7 +296,7 @@ impl Unoffered {
                 ..
             } => format!(
                 "the framework repeatedly declined offers of this size in role {role} and is \
-                 deprioritized until {}; {against} comes first",
+                 deprioritised until {}; {against} comes first",
                 until.utc()
             ),
             Self::Behind {
@@ -398,7 +398,7 @@ pub enum OfferEligibility {
     /// The framework is eligible, but is served last for offers no larger than one that it
     /// declined.
     Aside {
-        /// When the deprioritization ends.
+        /// When the deprioritisation ends.
         until: Timestamp,
     },
     /// It is not connected.

@@ -109,7 +109,7 @@ impl Modules {
 /// The JSON configuration of the built-in modules. Omitted fields keep their defaults.
 ///
 /// The keys are released names. The `config` module explains their terms: a *hole* is an
-/// accumulation, a *look* is an evaluation, and *aside* means deprioritized.
+/// accumulation, a *look* is an evaluation, and *aside* means deprioritised.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct ModuleConfig {
@@ -125,9 +125,9 @@ struct ModuleConfig {
     placement: Option<String>,
     /// The seed for all random choices.
     seed: Option<u64>,
-    /// The number of consecutive unused offers after which a framework is deprioritized.
+    /// The number of consecutive unused offers after which a framework is deprioritised.
     decline_patience: Option<u32>,
-    /// How long a framework stays deprioritized, in seconds.
+    /// How long a framework stays deprioritised, in seconds.
     aside_secs: Option<u64>,
     /// How many accumulations a role may have at once.
     holes_per_role: Option<u32>,
@@ -219,7 +219,7 @@ fn validate(settings: &AllocatorSettings) -> Result<(), ModuleError> {
     let reject = |reason: String| Err(ModuleError::Invalid(reason));
     if settings.decline_patience == 0 {
         return reject(
-            "decline_patience is 0, which would permanently deprioritize every framework; it \
+            "decline_patience is 0, which would permanently deprioritise every framework; it \
              must be 1 or more"
                 .to_owned(),
         );

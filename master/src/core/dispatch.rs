@@ -2,7 +2,7 @@
 //!
 //! Each comment names the file that handles the arms below it.
 
-use allotment_proto::allot::agent_message::Message as Said;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::scheduler;
 use allotment_proto::scheduler::call::Type;
 use allotment_types::{AgentId, FrameworkId};
@@ -46,37 +46,37 @@ impl MasterCore {
         &mut self,
         conn: ConnId,
         agent: &AgentId,
-        agent_message: Said,
+        agent_message: AgentMessageKind,
     ) {
         match agent_message {
             // tasks/updates.rs
-            Said::Update(update) => self.on_status_update(conn, agent, update),
+            AgentMessageKind::Update(update) => self.on_status_update(conn, agent, update),
             // routing/accounting.rs
-            Said::Usage(report) => self.on_usage_report(conn, agent, report),
+            AgentMessageKind::Usage(report) => self.on_usage_report(conn, agent, report),
             // The agent's liveness has already been recorded.
-            Said::Pong(pong) => self.on_pong(agent, pong.sequence),
+            AgentMessageKind::Pong(pong) => self.on_pong(agent, pong.sequence),
             // network/
-            Said::Network(report) => self.update_network(|network, cluster| {
+            AgentMessageKind::Network(report) => self.update_network(|network, cluster| {
                 network.on_network_report(cluster, conn, agent, report)
             }),
-            Said::NetworkApplied(applied) => self.update_network(|network, cluster| {
+            AgentMessageKind::NetworkApplied(applied) => self.update_network(|network, cluster| {
                 network.on_network_applied(cluster, agent, applied.revision)
             }),
             // tasks/updates.rs
-            Said::LatestStatus(latest) => self.on_latest_status(agent, &latest),
+            AgentMessageKind::LatestStatus(latest) => self.on_latest_status(agent, &latest),
             // agents/executors.rs
-            Said::ExecutorEnded(ended) => self.on_executor_ended(agent, &ended),
-            Said::ExecutorMessage(message) => self.on_executor_message(agent, message),
+            AgentMessageKind::ExecutorEnded(ended) => self.on_executor_ended(agent, &ended),
+            AgentMessageKind::ExecutorMessage(message) => self.on_executor_message(agent, message),
             // agents/host.rs
-            Said::Host(report) => self.on_host_report(agent, report),
+            AgentMessageKind::Host(report) => self.on_host_report(agent, report),
             // agents/revocable.rs
-            Said::RevocableEstimate(estimate) => {
+            AgentMessageKind::RevocableEstimate(estimate) => {
                 self.out.activity.agent_updates += 1;
                 self.on_revocable_estimate(agent, estimate);
             }
             // agents/liveness.rs
-            Said::Unregister(_) => self.on_unregister(conn, agent),
-            Said::Register(_) => {
+            AgentMessageKind::Unregister(_) => self.on_unregister(conn, agent),
+            AgentMessageKind::Register(_) => {
                 let reason = "`register` was already sent on this stream; open a new stream";
                 self.drop_session(conn, agent, reason);
             }

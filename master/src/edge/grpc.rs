@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use allotment_proto::allot::agent_message::Message as Said;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::agent_server::{Agent, AgentServer};
 use allotment_proto::allot::operator_server::OperatorServer;
 use allotment_proto::allot::store_server::StoreServer;
@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
-use tonic::{Code, Request as Wire, Response, Status, Streaming};
+use tonic::{Code, Request as GrpcRequest, Response, Status, Streaming};
 use tracing::warn;
 
 use super::access::gate::AuthenticatedCall;
@@ -269,7 +269,7 @@ impl Agent for CoreService {
 
     async fn connect(
         &self,
-        request: Wire<Streaming<allot::AgentMessage>>,
+        request: GrpcRequest<Streaming<allot::AgentMessage>>,
     ) -> Result<Response<Self::ConnectStream>, Status> {
         self.wait_for_leadership(request.metadata()).await?;
         self.check_term(request.metadata())?;
@@ -286,7 +286,7 @@ impl Agent for CoreService {
         };
         let revoked = async move { call.until_revoked(is_admitted).await };
         let to_input = move |mut message: allot::AgentMessage| {
-            if let Some(Said::Register(register)) = &mut message.message {
+            if let Some(AgentMessageKind::Register(register)) = &mut message.message {
                 register.agent.certificate.clone_from(&certificate);
             }
             std::future::ready(MasterInput::AgentMessage { conn, message })

@@ -483,7 +483,7 @@ impl Masters for MastersService {
         &self,
         request: Request<allot::ChangeMastersRequest>,
     ) -> Result<Response<allot::ChangeMastersResponse>, Status> {
-        use allot::change_masters_request::Change as Asked;
+        use allot::change_masters_request::Change as ChangeMastersRequestKind;
         {
             let view = self.handle.view.borrow();
             if !view.leading {
@@ -491,8 +491,8 @@ impl Masters for MastersService {
             }
         }
         let message = match request.into_inner().change {
-            Some(Asked::Add(add)) => self.add_learner(add).await?,
-            Some(Asked::Remove(name)) => {
+            Some(ChangeMastersRequestKind::Add(add)) => self.add_learner(add).await?,
+            Some(ChangeMastersRequestKind::Remove(name)) => {
                 let (id, address) = self.find_member(&name).await?;
                 if id == self.credentials.id {
                     return Err(Status::failed_precondition(format!(
@@ -503,7 +503,7 @@ impl Masters for MastersService {
                 MastersService::change(self, MembershipChange::Remove(id)).await?;
                 format!("master {address} is no longer a member")
             }
-            Some(Asked::Promote(name)) => {
+            Some(ChangeMastersRequestKind::Promote(name)) => {
                 let (id, address) = self.find_member(&name).await?;
                 MastersService::change(self, MembershipChange::Promote(id)).await?;
                 format!("master {address} is now a voter")

@@ -70,8 +70,7 @@ pub use join::JoinError;
 use masters::MastersService;
 pub use mount::{HttpVisitor, WebUiMount};
 use replica::{
-    MasterCredentials as Membership, MasterTransport, RaftThread, ReplicaHandle, ReplicaLoopParts,
-    ToReplica,
+    MasterCredentials, MasterTransport, RaftThread, ReplicaHandle, ReplicaLoopParts, ToReplica,
 };
 use schedulers::Schedulers;
 
@@ -314,7 +313,7 @@ async fn prepare(
         certificates.share_tickets(secret);
     }
     let clock = MasterClock::start();
-    let credentials = Membership {
+    let credentials = MasterCredentials {
         cluster_id: member.identity.cluster_id.clone(),
         secret: secret.clone(),
         id: member.identity.id(),

@@ -12,7 +12,7 @@ use allotment_security::teams::{TaskScope, app_of_task};
 use allotment_security::{Object, Right};
 use allotment_types::AgentId;
 use futures_util::StreamExt as _;
-use tonic::{Request as Wire, Response, Status};
+use tonic::{Request as GrpcRequest, Response, Status};
 
 use super::access::gate::{AuthenticatedCall, denied};
 use super::driver::CoreLoopEvent;
@@ -143,7 +143,7 @@ impl CoreService {
 impl Operator for CoreService {
     async fn get_cluster(
         &self,
-        _: Wire<allot::GetClusterRequest>,
+        _: GrpcRequest<allot::GetClusterRequest>,
     ) -> Result<Response<allot::ClusterView>, Status> {
         match self.request(MasterRequest::GetCluster).await? {
             MasterReply::Cluster(view) => Ok(Response::new(view)),
@@ -153,7 +153,7 @@ impl Operator for CoreService {
 
     async fn list_agents(
         &self,
-        _: Wire<allot::ListAgentsRequest>,
+        _: GrpcRequest<allot::ListAgentsRequest>,
     ) -> Result<Response<allot::ListAgentsResponse>, Status> {
         match self.request(MasterRequest::ListAgents).await? {
             MasterReply::Agents(agents) => Ok(Response::new(allot::ListAgentsResponse { agents })),
@@ -163,7 +163,7 @@ impl Operator for CoreService {
 
     async fn get_agent(
         &self,
-        request: Wire<allot::GetAgentRequest>,
+        request: GrpcRequest<allot::GetAgentRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
         let id = AgentId::parse(&request.into_inner().agent_id)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -175,7 +175,7 @@ impl Operator for CoreService {
 
     async fn list_frameworks(
         &self,
-        _: Wire<allot::ListFrameworksRequest>,
+        _: GrpcRequest<allot::ListFrameworksRequest>,
     ) -> Result<Response<allot::ListFrameworksResponse>, Status> {
         // Unfiltered, because users must be able to find the frameworks that they may use.
         let frameworks = self.frameworks().await?;
@@ -184,7 +184,7 @@ impl Operator for CoreService {
 
     async fn list_tasks(
         &self,
-        request: Wire<allot::ListTasksRequest>,
+        request: GrpcRequest<allot::ListTasksRequest>,
     ) -> Result<Response<allot::ListTasksResponse>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let mut tasks = self.tasks(request.into_inner()).await?;
@@ -194,7 +194,7 @@ impl Operator for CoreService {
 
     async fn get_usage(
         &self,
-        request: Wire<allot::GetUsageRequest>,
+        request: GrpcRequest<allot::GetUsageRequest>,
     ) -> Result<Response<allot::UsageView>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -213,7 +213,7 @@ impl Operator for CoreService {
 
     async fn list_roles(
         &self,
-        request: Wire<allot::ListRolesRequest>,
+        request: GrpcRequest<allot::ListRolesRequest>,
     ) -> Result<Response<allot::ListRolesResponse>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         match self.request(MasterRequest::ListRoles).await? {
@@ -227,7 +227,7 @@ impl Operator for CoreService {
 
     async fn kill_task(
         &self,
-        request: Wire<allot::KillTaskRequest>,
+        request: GrpcRequest<allot::KillTaskRequest>,
     ) -> Result<Response<allot::KillTaskResponse>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -238,7 +238,7 @@ impl Operator for CoreService {
 
     async fn remove_framework(
         &self,
-        request: Wire<allot::RemoveFrameworkRequest>,
+        request: GrpcRequest<allot::RemoveFrameworkRequest>,
     ) -> Result<Response<allot::RemoveFrameworkResponse>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -272,7 +272,7 @@ impl Operator for CoreService {
 
     async fn remove_agent(
         &self,
-        request: Wire<allot::RemoveAgentRequest>,
+        request: GrpcRequest<allot::RemoveAgentRequest>,
     ) -> Result<Response<allot::RemoveAgentResponse>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -283,7 +283,7 @@ impl Operator for CoreService {
 
     async fn set_weight(
         &self,
-        request: Wire<allot::SetWeightRequest>,
+        request: GrpcRequest<allot::SetWeightRequest>,
     ) -> Result<Response<allot::RoleView>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -297,7 +297,7 @@ impl Operator for CoreService {
 
     async fn get_demand(
         &self,
-        request: Wire<allot::GetDemandRequest>,
+        request: GrpcRequest<allot::GetDemandRequest>,
     ) -> Result<Response<allot::DemandView>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let MasterReply::Demand(mut view) = self.request(MasterRequest::GetDemand).await? else {
@@ -310,7 +310,7 @@ impl Operator for CoreService {
 
     async fn set_preemption(
         &self,
-        request: Wire<allot::SetPreemptionRequest>,
+        request: GrpcRequest<allot::SetPreemptionRequest>,
     ) -> Result<Response<allot::DemandView>, Status> {
         match self
             .request(MasterRequest::SetPreemption(request.into_inner()))
@@ -323,7 +323,7 @@ impl Operator for CoreService {
 
     async fn set_quota(
         &self,
-        request: Wire<allot::SetQuotaRequest>,
+        request: GrpcRequest<allot::SetQuotaRequest>,
     ) -> Result<Response<allot::SetQuotaResponse>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -337,7 +337,7 @@ impl Operator for CoreService {
 
     async fn set_agent(
         &self,
-        request: Wire<allot::SetAgentRequest>,
+        request: GrpcRequest<allot::SetAgentRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -347,7 +347,7 @@ impl Operator for CoreService {
 
     async fn set_maintenance(
         &self,
-        request: Wire<allot::SetMaintenanceRequest>,
+        request: GrpcRequest<allot::SetMaintenanceRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -358,7 +358,7 @@ impl Operator for CoreService {
 
     async fn reserve(
         &self,
-        request: Wire<allot::ReserveRequest>,
+        request: GrpcRequest<allot::ReserveRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -370,7 +370,7 @@ impl Operator for CoreService {
 
     async fn unreserve(
         &self,
-        request: Wire<allot::ReserveRequest>,
+        request: GrpcRequest<allot::ReserveRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -382,7 +382,7 @@ impl Operator for CoreService {
 
     async fn why(
         &self,
-        request: Wire<allot::WhyRequest>,
+        request: GrpcRequest<allot::WhyRequest>,
     ) -> Result<Response<allot::WhyResponse>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         match self
@@ -399,7 +399,7 @@ impl Operator for CoreService {
 
     async fn get_network(
         &self,
-        request: Wire<allot::GetNetworkRequest>,
+        request: GrpcRequest<allot::GetNetworkRequest>,
     ) -> Result<Response<allot::NetworkView>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let MasterReply::Network(mut view) = self
@@ -427,7 +427,7 @@ impl Operator for CoreService {
 
     async fn events(
         &self,
-        request: Wire<allot::EventsRequest>,
+        request: GrpcRequest<allot::EventsRequest>,
     ) -> Result<Response<Self::EventsStream>, Status> {
         self.ensure_leader()?;
         let call = AuthenticatedCall::from_request(&request);

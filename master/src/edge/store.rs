@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use allotment_proto::allot;
 use allotment_proto::allot::store_server::Store;
-use allotment_proto::allot::store_watch_event::Event as Told;
+use allotment_proto::allot::store_watch_event::Event as StoreWatchEventKind;
 use allotment_security::{Object, PrincipalKind, Right};
 use futures_util::StreamExt as _;
-use tonic::{Request as Wire, Response, Status};
+use tonic::{Request as GrpcRequest, Response, Status};
 
 use super::access::gate::{AuthenticatedCall, denied};
 use super::driver::{CoreLoopEvent, CoreReplyResult};
@@ -140,9 +140,10 @@ fn watch_events(update: StoreWatchUpdate) -> BoxStream<allot::StoreWatchEvent> {
     let message = |event| Ok(allot::StoreWatchEvent { event: Some(event) });
     match update {
         StoreWatchUpdate::Snapshot(entries, version) => {
-            let mark = Told::Mark(allot::StoreMark { version });
+            let mark = StoreWatchEventKind::Mark(allot::StoreMark { version });
             let entries = entries.into_iter();
-            let present = entries.map(|(key, stored)| Told::Entry(entry(key.to_string(), stored)));
+            let present = entries
+                .map(|(key, stored)| StoreWatchEventKind::Entry(entry(key.to_string(), stored)));
             let messages = present.chain(std::iter::once(mark)).map(message);
             Box::pin(futures_util::stream::iter(messages))
         }
@@ -156,12 +157,12 @@ fn watch_events(update: StoreWatchUpdate) -> BoxStream<allot::StoreWatchEvent> {
                 .map(|change| {
                     let key = change.key.clone();
                     message(match &change.value {
-                        Some(value) => Told::Entry(allot::StoreEntry {
+                        Some(value) => StoreWatchEventKind::Entry(allot::StoreEntry {
                             key,
                             value: value.clone(),
                             version,
                         }),
-                        None => Told::Deleted(allot::StoreDeletion { key, version }),
+                        None => StoreWatchEventKind::Deleted(allot::StoreDeletion { key, version }),
                     })
                 })
                 .collect();
@@ -264,7 +265,7 @@ impl CoreService {
 impl Store for CoreService {
     async fn commit(
         &self,
-        request: Wire<allot::StoreCommitRequest>,
+        request: GrpcRequest<allot::StoreCommitRequest>,
     ) -> Result<Response<allot::StoreCommitResponse>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -292,7 +293,7 @@ impl Store for CoreService {
 
     async fn list(
         &self,
-        request: Wire<allot::StoreListRequest>,
+        request: GrpcRequest<allot::StoreListRequest>,
     ) -> Result<Response<Self::ListStream>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
@@ -321,7 +322,7 @@ impl Store for CoreService {
 
     async fn watch(
         &self,
-        request: Wire<allot::StoreWatchRequest>,
+        request: GrpcRequest<allot::StoreWatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         self.ensure_leader()?;
         let call = AuthenticatedCall::from_request(&request);
@@ -392,7 +393,7 @@ mod tests {
         let changed: Vec<_> = watch_events(outgoing.next().await.unwrap().unwrap())
             .collect()
             .await;
-        let deleted = Told::Deleted(allot::StoreDeletion {
+        let deleted = StoreWatchEventKind::Deleted(allot::StoreDeletion {
             key: "a/1".to_owned(),
             version: 1,
         });

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use prost_reflect::{Cardinality, DescriptorPool, FieldDescriptor, Kind as Reflected};
+use prost_reflect::{Cardinality, DescriptorPool, FieldDescriptor, Kind as ProstReflectKind};
 
 use super::{SCHEMA, Value as _};
 
@@ -121,26 +121,26 @@ fn field(field: &FieldDescriptor, shapes: &BTreeMap<String, usize>) -> FieldSche
         })
     };
     let kind = match field.kind() {
-        Reflected::Bool => ProtoFieldType::Bool,
-        Reflected::Double => ProtoFieldType::Double,
-        Reflected::Float => ProtoFieldType::Float,
-        Reflected::Int32 => integer(true, false, IntegerEncoding::Varint),
-        Reflected::Int64 => integer(true, true, IntegerEncoding::Varint),
-        Reflected::Uint32 => integer(false, false, IntegerEncoding::Varint),
-        Reflected::Uint64 => integer(false, true, IntegerEncoding::Varint),
-        Reflected::Sint32 => integer(true, false, IntegerEncoding::ZigZag),
-        Reflected::Sint64 => integer(true, true, IntegerEncoding::ZigZag),
-        Reflected::Fixed32 => integer(false, false, IntegerEncoding::Fixed),
-        Reflected::Fixed64 => integer(false, true, IntegerEncoding::Fixed),
-        Reflected::Sfixed32 => integer(true, false, IntegerEncoding::Fixed),
-        Reflected::Sfixed64 => integer(true, true, IntegerEncoding::Fixed),
-        Reflected::String => ProtoFieldType::String,
-        Reflected::Bytes => ProtoFieldType::Bytes,
-        Reflected::Enum(values) => {
+        ProstReflectKind::Bool => ProtoFieldType::Bool,
+        ProstReflectKind::Double => ProtoFieldType::Double,
+        ProstReflectKind::Float => ProtoFieldType::Float,
+        ProstReflectKind::Int32 => integer(true, false, IntegerEncoding::Varint),
+        ProstReflectKind::Int64 => integer(true, true, IntegerEncoding::Varint),
+        ProstReflectKind::Uint32 => integer(false, false, IntegerEncoding::Varint),
+        ProstReflectKind::Uint64 => integer(false, true, IntegerEncoding::Varint),
+        ProstReflectKind::Sint32 => integer(true, false, IntegerEncoding::ZigZag),
+        ProstReflectKind::Sint64 => integer(true, true, IntegerEncoding::ZigZag),
+        ProstReflectKind::Fixed32 => integer(false, false, IntegerEncoding::Fixed),
+        ProstReflectKind::Fixed64 => integer(false, true, IntegerEncoding::Fixed),
+        ProstReflectKind::Sfixed32 => integer(true, false, IntegerEncoding::Fixed),
+        ProstReflectKind::Sfixed64 => integer(true, true, IntegerEncoding::Fixed),
+        ProstReflectKind::String => ProtoFieldType::String,
+        ProstReflectKind::Bytes => ProtoFieldType::Bytes,
+        ProstReflectKind::Enum(values) => {
             let values = values.values().map(|v| (v.number(), v.name().to_owned()));
             ProtoFieldType::Enum(values.collect())
         }
-        Reflected::Message(message) => {
+        ProstReflectKind::Message(message) => {
             ProtoFieldType::Message(MessageSchemaId(shapes[message.full_name()]))
         }
     };

@@ -6,8 +6,8 @@ use std::time::Duration;
 use allotment_batch::core::framework::QueueRequest;
 use allotment_batch::core::job::JobKey;
 use allotment_batch::core::{
-    JobAction, OutputTransferError, QueueCore, QueueEffect, QueueEffects, QueueInput as Notice,
-    QueueRecord, QueueSettings, StoredQueue,
+    JobAction, OutputTransferError, QueueCore, QueueEffect, QueueEffects, QueueInput, QueueRecord,
+    QueueSettings, StoredQueue,
 };
 use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Call, Event, Update};
@@ -191,7 +191,10 @@ impl BatchActor {
         } else {
             Ok(())
         };
-        self.step(now, Input::Notice(Notice::Transferred { task, outcome }))
+        self.step(
+            now,
+            Input::Notice(QueueInput::Transferred { task, outcome }),
+        )
     }
 
     fn step(

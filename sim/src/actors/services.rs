@@ -10,8 +10,7 @@ use allotment_master::core::registry::MasterRegistry;
 use allotment_proto::allot;
 use allotment_services::core::health::HealthProbeOutcome;
 use allotment_services::core::{
-    ServicesCore, ServicesEffect, ServicesInput as Notice, ServicesRecord, ServicesRequest,
-    ServicesSettings,
+    ServicesCore, ServicesEffect, ServicesInput, ServicesRecord, ServicesRequest, ServicesSettings,
 };
 use allotment_types::{Effects, FrameworkId, Role, TaskId, Timestamp};
 use bytes::Bytes;
@@ -172,7 +171,7 @@ impl ServicesActor {
             } else {
                 HealthProbeOutcome::Failed("timed out".to_owned())
             };
-            let probed = Notice::Probed {
+            let probed = ServicesInput::Probed {
                 task,
                 check,
                 outcome,

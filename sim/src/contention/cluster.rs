@@ -9,7 +9,7 @@ use allotment_master::core::{
     ConnId, CoreConfig, CoreRequestId, MasterCore, MasterEffect, MasterInput, MasterReply,
     MasterRequest,
 };
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, mesos};
 use allotment_types::{Fixed, ResourceName, Resources, TaskId, Timestamp};
@@ -125,7 +125,7 @@ impl ContentionCluster {
     pub(super) fn stop_agent(&mut self, agent: usize, unregisters: bool) {
         let (conn, now) = (ConnId((FIRST_AGENT + agent) as u64), self.now());
         if unregisters && self.agents[agent].is_registered() {
-            let message = Some(Says::Unregister(allot::Unregister {}));
+            let message = Some(AgentMessageKind::Unregister(allot::Unregister {}));
             self.perform(
                 agent,
                 vec![AgentAction::Send(Box::new(allot::AgentMessage { message }))],
@@ -301,7 +301,7 @@ impl ContentionCluster {
                     self.perform(agent, actions);
                 }
                 AgentAction::Send(mut message) => {
-                    if let Some(Says::Register(register)) = &mut message.message {
+                    if let Some(AgentMessageKind::Register(register)) = &mut message.message {
                         (register.agent.attributes, register.remaining_seconds) =
                             self.declared[&agent].clone();
                     }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use allotment_master::replica::ReplicaInput;
-use allotment_raft::RaftMemberInput as RaftInput;
+use allotment_raft::RaftMemberInput;
 use allotment_types::Timestamp;
 use fastrand::Rng;
 
@@ -130,9 +130,10 @@ impl SimWorld {
     fn report_written(&mut self, master: usize) -> InvariantResult {
         let number = self.process(master).and_then(|p| p.writing.last());
         match number.map(|write| write.number) {
-            Some(number) => {
-                self.step_replica(master, ReplicaInput::Raft(RaftInput::Persisted(number)))
-            }
+            Some(number) => self.step_replica(
+                master,
+                ReplicaInput::Raft(RaftMemberInput::Persisted(number)),
+            ),
             None => Ok(()),
         }
     }

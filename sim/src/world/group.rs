@@ -6,7 +6,7 @@ use std::time::Duration;
 use allotment_master::replica::ReplicaInput;
 use allotment_proto::allot;
 use allotment_raft::store::{InitialRaftState, MemoryDirectory, RaftStore};
-use allotment_raft::{MemberInfo, MembershipChange, RaftMemberInput as RaftInput};
+use allotment_raft::{MemberInfo, MembershipChange, RaftMemberInput};
 use bytes::Bytes;
 
 use super::faults::FaultRecovery;
@@ -117,15 +117,15 @@ impl SimWorld {
         if snapshot {
             self.report(from, to, Some(true));
         }
-        self.step_replica(index, ReplicaInput::Raft(RaftInput::Message(message)))?;
+        self.step_replica(index, ReplicaInput::Raft(RaftMemberInput::Message(message)))?;
         self.turn(index)
     }
 
     /// Reports the result of a send to its sender. Lost messages are reported only sometimes.
     fn report(&mut self, from: usize, to: u64, snapshot: Option<bool>) {
         let input = match snapshot {
-            Some(delivered) => RaftInput::SnapshotSent { to, delivered },
-            None if self.fault_rng.bool() => RaftInput::Unreachable(to),
+            Some(delivered) => RaftMemberInput::SnapshotSent { to, delivered },
+            None if self.fault_rng.bool() => RaftMemberInput::Unreachable(to),
             None => return,
         };
         let at = self.now() + self.net.delay();
@@ -145,7 +145,7 @@ impl SimWorld {
         &mut self,
         master: usize,
         run: u32,
-        input: RaftInput,
+        input: RaftMemberInput,
     ) -> InvariantResult {
         if self
             .masters

@@ -15,7 +15,7 @@ use allotment_master::replica::leadership::Leadership;
 use allotment_master::replica::{RegistryReplica, ReplicaEffect, ReplicaInput, entry};
 use allotment_proto::mesos;
 use allotment_raft::store::{MemoryDirectory, RaftStore};
-use allotment_raft::{RaftMemberInput as RaftInput, RaftWrite};
+use allotment_raft::{RaftMemberInput, RaftWrite};
 use allotment_types::Timestamp;
 
 use super::disk::SimMasterDisk;
@@ -251,7 +251,7 @@ impl SimWorld {
         let local = node.clock.local(now);
         let due = |p: &SimMasterProcess| p.replica.next_deadline() <= local;
         if node.process.as_ref().is_some_and(due) {
-            self.step_replica(master, ReplicaInput::Raft(RaftInput::Tick))?;
+            self.step_replica(master, ReplicaInput::Raft(RaftMemberInput::Tick))?;
         }
         self.turn(master)
     }

@@ -3,7 +3,7 @@
 use allotment_proto::mesos::r_limit_info::r_limit::Type;
 
 use super::super::protocol::messages::LaunchRequest;
-use super::super::sys::RlimitKind as Kind;
+use super::super::sys::RlimitKind;
 use super::error::{IsolateError, IsolatorProbeError};
 use super::{Isolate, IsolationSpec, IsolatorHost};
 use crate::isolation::Isolator;
@@ -43,7 +43,7 @@ impl Isolate for Rlimits {
     }
 }
 
-fn kernel_resource(kind: Type) -> Option<Kind> {
+fn kernel_resource(kind: Type) -> Option<RlimitKind> {
     use nix::libc;
     Some(match kind {
         Type::Unknown => return None,

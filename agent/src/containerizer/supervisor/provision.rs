@@ -28,8 +28,7 @@ use allotment_images::remove::remove_all;
 use allotment_images::store::ImageStore;
 use allotment_images::{ImagePuller, ImageReference, LayerUnpacker, layer};
 use allotment_network::{
-    ClusterSettings, ContainerNetworkError, NetworkAttachRequest, Networks,
-    RequestedNetwork as Kind,
+    ClusterSettings, ContainerNetworkError, NetworkAttachRequest, Networks, RequestedNetwork,
 };
 use futures_util::TryFutureExt;
 use tokio::sync::{OnceCell, mpsc};
@@ -310,8 +309,8 @@ impl Provisioner {
             let short = || owner.chars().filter(|c| *c != '-').take(12).collect();
             network.kind.as_ref().map(|_| short())
         });
-        let uses_cluster_dns =
-            network.kind == Some(Kind::Bridge) || network.kind.is_none() && network.resolves_names;
+        let uses_cluster_dns = network.kind == Some(RequestedNetwork::Bridge)
+            || network.kind.is_none() && network.resolves_names;
         let cluster_dns = match self.opened_networks().filter(|_| uses_cluster_dns) {
             Some(networks) => networks.cluster_dns(&network.scope).await,
             None => None,

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Once;
 
-use allotment_network::{Dns, HostPortMapping, Protocol, RequestedNetwork as Kind};
+use allotment_network::{Dns, HostPortMapping, Protocol, RequestedNetwork};
 use nix::unistd::geteuid;
 use serde::{Deserialize, Serialize};
 
@@ -50,11 +50,11 @@ impl RootlessNetwork {
         static WARN_ONCE: Once = Once::new();
         match &network.kind {
             None => Ok(None),
-            Some(Kind::Named(name)) => {
+            Some(RequestedNetwork::Named(name)) => {
                 Err(NetworkProvisionError::NamedNeedsRoot { name: name.clone() })
             }
-            Some(Kind::None) => Ok(Some(Self::default())),
-            Some(Kind::Bridge) => {
+            Some(RequestedNetwork::None) => Ok(Some(Self::default())),
+            Some(RequestedNetwork::Bridge) => {
                 let way_out = find_in_path(SLIRP_PROGRAM).filter(|_| can_open_tun());
                 if way_out.is_none() {
                     WARN_ONCE.call_once(|| {
@@ -156,7 +156,7 @@ mod tests {
             host_ip: None,
         };
         let network = ContainerNetworkSpec {
-            kind: Some(Kind::Bridge),
+            kind: Some(RequestedNetwork::Bridge),
             ports: vec![
                 port(31000, 80, Protocol::Udp),
                 port(31001, 80, Protocol::Tcp),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use allotment_proto::allot::agent_client::AgentClient;
-use allotment_proto::allot::agent_message::Message as Said;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::agent_info::Feature;
 use allotment_proto::{MESSAGE_LEN_MAX, allot};
 use futures_util::StreamExt;
@@ -178,7 +178,7 @@ impl HostReportForwarder {
             let report = Box::new(self.host.borrow_and_update().clone());
             // If the queue is full, the next report replaces this one.
             let _ = outgoing.try_send(allot::AgentMessage {
-                message: Some(Said::Host(report)),
+                message: Some(AgentMessageKind::Host(report)),
             });
         }
     }
@@ -231,7 +231,7 @@ async fn run(
         if let Some(len) = unreliable_len(&message) {
             unreliable.fetch_sub(len, Ordering::Relaxed);
         }
-        if let Some(Said::Register(register)) = &mut message.message {
+        if let Some(AgentMessageKind::Register(register)) = &mut message.message {
             register.host = Some(Box::new(host.borrow().clone()));
             register.agent.features = [
                 Feature::Startup,

@@ -1,6 +1,6 @@
 //! The cluster network's part of a session: reports to the master, and the endpoint table from it.
 
-use allotment_proto::allot::agent_message::Message as Said;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::{AgentMessage, NetworkApplied, NetworkUpdate};
 use tokio::sync::mpsc;
 
@@ -25,7 +25,7 @@ pub(super) async fn follow(
             biased;
             changed = reports.changed() => {
                 changed.ok()?;
-                Said::Network(reports.borrow_and_update().clone())
+                AgentMessageKind::Network(reports.borrow_and_update().clone())
             }
             n = updates.recv_many(&mut received, UPDATE_QUEUE_LEN) => {
                 if n == 0 {
@@ -33,7 +33,7 @@ pub(super) async fn follow(
                 }
                 let Some((complete, revision)) = take_complete(&mut received) else { continue };
                 networks.follow(complete).await;
-                Said::NetworkApplied(NetworkApplied { revision })
+                AgentMessageKind::NetworkApplied(NetworkApplied { revision })
             }
         };
         let message = Some(outgoing_message);

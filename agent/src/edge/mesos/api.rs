@@ -10,7 +10,7 @@ use allotment_client::guard::AuthContext;
 use allotment_client::mesos::{Codec, Failure, process};
 use allotment_images::ImageReference;
 use allotment_proto::agent::call::Type;
-use allotment_proto::agent::{Call, Response as Answer, call, response};
+use allotment_proto::agent::{Call, Response as WireResponse, call, response};
 use allotment_security::{Object, Right};
 use axum::body::Body;
 use axum::extract::State;
@@ -131,8 +131,8 @@ async fn answer_read(
     operator: &AgentOperatorApi,
     auth: &AuthContext,
     call: Call,
-) -> Result<Answer, Failure> {
-    let mut answer = Answer::default();
+) -> Result<WireResponse, Failure> {
+    let mut answer = WireResponse::default();
     let work_dir = &operator.process.work_dir;
     let kind = match call.r#type() {
         Type::GetHealth => {
@@ -204,8 +204,8 @@ async fn answer_read(
 }
 
 /// Answers the reads of an [`AuthorizedAgentView`].
-fn answer_listing(kind: Type, view: &AuthorizedAgentView) -> Answer {
-    let mut answer = Answer::default();
+fn answer_listing(kind: Type, view: &AuthorizedAgentView) -> WireResponse {
+    let mut answer = WireResponse::default();
     let kind = match kind {
         Type::GetFrameworks => {
             answer.get_frameworks = Some(view.get_frameworks());

@@ -4,7 +4,7 @@
 
 use allotment_client::mesos::{Codec, Failure};
 use allotment_proto::agent::call::{Type, attach_container_input};
-use allotment_proto::agent::{Call, Response as Answer, response};
+use allotment_proto::agent::{Call, Response as WireResponse, response};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::recordio::RecordIoReader;
@@ -130,7 +130,7 @@ pub(super) async fn serve(
         Type::WaitNestedContainer => {
             let wait = required(call.wait_nested_container, "wait_nested_container")?;
             let end = wait_response(sessions.wait(&wait.container_id).await?);
-            Ok(accepted.codec.respond(&Answer {
+            Ok(accepted.codec.respond(&WireResponse {
                 r#type: Some(response::Type::WaitNestedContainer.into()),
                 wait_nested_container: Some(response::WaitNestedContainer {
                     exit_status: end.exit_status,
@@ -144,7 +144,7 @@ pub(super) async fn serve(
         Type::WaitContainer => {
             let wait = required(call.wait_container, "wait_container")?;
             let end = wait_response(sessions.wait(&wait.container_id).await?);
-            Ok(accepted.codec.respond(&Answer {
+            Ok(accepted.codec.respond(&WireResponse {
                 r#type: Some(response::Type::WaitContainer.into()),
                 wait_container: Some(end),
                 ..Default::default()

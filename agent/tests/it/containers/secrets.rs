@@ -1,7 +1,7 @@
 //! Environment variables whose value is a secret.
 
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::executor::{call, event};
 use allotment_proto::mesos::environment::{Variable, variable};
 use allotment_proto::mesos::{self, TaskState, health_check, secret};
@@ -61,7 +61,7 @@ async fn tasks_groups_and_health_checks_get_their_secrets() {
         group_executor: Some(Box::new(default_one("pod", "cpus:0.1"))),
         ..Default::default()
     };
-    c.master.send(Told::Launch(launch)).await;
+    c.master.send(MasterMessageKind::Launch(launch)).await;
     let end = c.master.end("member").await;
     assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
 

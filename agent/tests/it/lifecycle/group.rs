@@ -7,8 +7,8 @@ use allotment_agent::core::{
     AgentEffect, AgentInput, CheckKind, CheckProbeResult, ContainerId, ContainerLaunch,
     ContainerOutcome,
 };
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::{allot, mesos};
 use serde_json::Value;
 
@@ -33,7 +33,7 @@ pub(super) fn member(id: &str, lifecycle: &Value) -> mesos::TaskInfo {
 impl GroupFixture {
     pub(super) fn of(tasks: Vec<mesos::TaskInfo>) -> Self {
         let mut agent = AgentCoreFixture::registered();
-        agent.receives(Told::Registered(allot::Registered {
+        agent.receives(MasterMessageKind::Registered(allot::Registered {
             agent_id: mesos::AgentId {
                 value: "m-S1".to_owned(),
             },
@@ -73,7 +73,7 @@ impl GroupFixture {
                 } => format!("{kind:?} {}", self.task_in(&container)),
                 AgentEffect::ReleaseNetwork(_) => "release network".to_owned(),
                 AgentEffect::Send { message, .. } => {
-                    if let Some(Said::Update(update)) = message.message {
+                    if let Some(AgentMessageKind::Update(update)) = message.message {
                         self.keep(update.status);
                     }
                     continue;

@@ -7,7 +7,7 @@ mod probes;
 mod processes;
 mod restarts;
 
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::{allot, json, mesos};
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ fn group_launch(
     framework: mesos::FrameworkId,
     network: Option<&str>,
     tasks: Vec<mesos::TaskInfo>,
-) -> Told {
+) -> MasterMessageKind {
     let executor = Box::new(mesos::ExecutorInfo {
         r#type: Some(mesos::executor_info::Type::Default.into()),
         executor_id: mesos::ExecutorId {
@@ -42,7 +42,7 @@ fn group_launch(
         executor: Some(executor.clone()),
         ..task
     };
-    Told::Launch(allot::Launch {
+    MasterMessageKind::Launch(allot::Launch {
         framework: mesos::FrameworkInfo {
             id: Some(framework),
             ..Default::default()

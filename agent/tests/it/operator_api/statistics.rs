@@ -1,6 +1,6 @@
 //! Containers and their resource usage.
 
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::{allot, mesos};
 use serde_json::{Value, json};
 
@@ -81,7 +81,7 @@ async fn nested_containers_are_listed_on_request_and_a_group_is_their_sum() {
         group_executor: Some(Box::new(pod.clone())),
         ..Default::default()
     };
-    c.master.send(Told::Launch(launch)).await;
+    c.master.send(MasterMessageKind::Launch(launch)).await;
     c.master.running("a").await;
     c.master.running("b").await;
 

@@ -4,8 +4,8 @@ use allotment_agent::core::{
     AgentEffect, AgentInput, ContainerId, ContainerLaunch, ContainerOutcome, ExecutorCallError,
 };
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::executor::{Call, Event, call, event};
 use allotment_proto::mesos::{self, TaskState};
@@ -155,7 +155,7 @@ impl AgentCoreFixture {
 
     pub fn executor_ended(&mut self, executor: &str) -> allot::ExecutorEnded {
         match self.sends() {
-            Said::ExecutorEnded(ended) => {
+            AgentMessageKind::ExecutorEnded(ended) => {
                 assert_eq!(ended.executor_id, id(executor));
                 ended
             }
@@ -186,7 +186,7 @@ impl AgentCoreFixture {
             executor: Some(Box::new(executor.clone())),
             ..task
         };
-        self.receives(Told::Launch(allot::Launch {
+        self.receives(MasterMessageKind::Launch(allot::Launch {
             framework,
             tasks: tasks.into_iter().map(with_executor).collect(),
             running_executors: known
@@ -221,7 +221,7 @@ impl AgentCoreFixture {
         self.started(&containers.1);
         for _ in 0..2 {
             match self.sends() {
-                Said::Update(update) => self.acknowledge(&update.status),
+                AgentMessageKind::Update(update) => self.acknowledge(&update.status),
                 other => panic!("{other:?}"),
             }
         }

@@ -21,9 +21,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use allotment_agent::{AgentConfig, Isolation, LauncherCommand, RunningAgent};
-use allotment_proto::allot::agent_message::Message as Said;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::agent_server::{Agent, AgentServer};
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::allot::sandbox_client::SandboxClient;
 use allotment_proto::convert::{is_terminal, resources_to_wire};
 use allotment_proto::mesos::{TaskInfo, TaskState, TaskStatus};
@@ -45,7 +45,7 @@ type MasterMessageSender = mpsc::Sender<Result<allot::MasterMessage, Status>>;
 
 #[derive(Clone)]
 struct AgentService {
-    received: mpsc::UnboundedSender<Said>,
+    received: mpsc::UnboundedSender<AgentMessageKind>,
     session: Arc<Mutex<Option<MasterMessageSender>>>,
     successor: Arc<Mutex<Option<String>>>,
     leader: Arc<Mutex<Option<String>>>,
@@ -90,11 +90,11 @@ impl Agent for AgentService {
 
 /// The fake master, with the messages that it has received.
 pub struct AgentTestMaster {
-    received: mpsc::UnboundedReceiver<Said>,
+    received: mpsc::UnboundedReceiver<AgentMessageKind>,
     session: Arc<Mutex<Option<MasterMessageSender>>>,
     updates: BTreeMap<String, VecDeque<TaskStatus>>,
     /// The received messages about executors.
-    of_executors: VecDeque<Said>,
+    of_executors: VecDeque<AgentMessageKind>,
     pub url: String,
     successor: Arc<Mutex<Option<String>>>,
     leader: Arc<Mutex<Option<String>>>,
@@ -147,24 +147,27 @@ impl AgentTestMaster {
         *self.leader.lock().unwrap() = Some(url.to_owned());
     }
 
-    async fn receive(&mut self) -> Said {
+    async fn receive(&mut self) -> AgentMessageKind {
         let said = tokio::time::timeout(TEST_TIMEOUT, self.received.recv())
             .await
             .expect("the agent says something")
             .expect("the master serves");
-        if matches!(said, Said::ExecutorEnded(_) | Said::ExecutorMessage(_)) {
+        if matches!(
+            said,
+            AgentMessageKind::ExecutorEnded(_) | AgentMessageKind::ExecutorMessage(_)
+        ) {
             self.of_executors.push_back(said.clone());
         }
         said
     }
 
     /// The next message about executors. Status updates are queued for later.
-    pub async fn of_executors(&mut self) -> Said {
+    pub async fn of_executors(&mut self) -> AgentMessageKind {
         loop {
             if let Some(said) = self.of_executors.pop_front() {
                 return said;
             }
-            if let Said::Update(update) = self.receive().await {
+            if let AgentMessageKind::Update(update) = self.receive().await {
                 self.keep(update.status).await;
             }
         }
@@ -182,7 +185,7 @@ impl AgentTestMaster {
         queue.push_back(status);
     }
 
-    pub async fn send(&self, message: Told) {
+    pub async fn send(&self, message: MasterMessageKind) {
         let session = self.session.lock().unwrap().clone().expect("a session");
         let message = Some(message);
         session
@@ -197,8 +200,8 @@ impl AgentTestMaster {
     /// Waits for a registration and accepts it.
     pub async fn registration(&mut self) -> allot::Register {
         loop {
-            if let Said::Register(register) = self.receive().await {
-                self.send(Told::Registered(allot::Registered {
+            if let AgentMessageKind::Register(register) = self.receive().await {
+                self.send(MasterMessageKind::Registered(allot::Registered {
                     agent_id: mesos::AgentId {
                         value: AGENT.to_owned(),
                     },
@@ -213,7 +216,7 @@ impl AgentTestMaster {
 
     /// Waits for the agent to unregister.
     pub async fn unregistration(&mut self) {
-        while !matches!(self.receive().await, Said::Unregister(_)) {}
+        while !matches!(self.receive().await, AgentMessageKind::Unregister(_)) {}
     }
 
     /// Breaks the connection.
@@ -232,7 +235,7 @@ impl AgentTestMaster {
             id: Some(framework_id()),
             ..Default::default()
         };
-        self.send(Told::Launch(allot::Launch {
+        self.send(MasterMessageKind::Launch(allot::Launch {
             framework,
             tasks,
             ..Default::default()
@@ -246,7 +249,7 @@ impl AgentTestMaster {
                 nanoseconds: i64::try_from(grace.as_nanos()).unwrap(),
             }),
         });
-        self.send(Told::Kill(allot::Kill {
+        self.send(MasterMessageKind::Kill(allot::Kill {
             framework_id: framework_id(),
             task_id: task_id(task),
             kill_policy,
@@ -255,7 +258,7 @@ impl AgentTestMaster {
     }
 
     pub async fn acknowledge(&self, status: &TaskStatus) {
-        self.send(Told::Acknowledge(allot::Acknowledge {
+        self.send(MasterMessageKind::Acknowledge(allot::Acknowledge {
             framework_id: framework_id(),
             task_id: status.task_id.clone(),
             uuid: status.uuid.clone().unwrap(),
@@ -268,7 +271,7 @@ impl AgentTestMaster {
         let mut statuses = Vec::new();
         let mut said = Some(self.receive().await);
         while let Some(message) = said {
-            if let Said::Update(update) = message {
+            if let AgentMessageKind::Update(update) = message {
                 self.acknowledge(&update.status).await;
                 statuses.push(update.status);
             }
@@ -283,7 +286,7 @@ impl AgentTestMaster {
             if let Some(status) = self.updates.get_mut(task).and_then(VecDeque::pop_front) {
                 return status;
             }
-            if let Said::Update(update) = self.receive().await {
+            if let AgentMessageKind::Update(update) = self.receive().await {
                 self.keep(update.status).await;
             }
         }

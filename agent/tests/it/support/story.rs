@@ -9,8 +9,8 @@ use allotment_agent::core::{
     ContainerOutcome, ExecutorSettings, LogBound, Record,
 };
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Said;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::framework_info::{Capability, capability};
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
@@ -122,7 +122,7 @@ impl AgentCoreFixture {
         self.registers()
     }
 
-    pub fn receives(&mut self, message: Told) {
+    pub fn receives(&mut self, message: MasterMessageKind) {
         let (session, message) = (self.session, Some(message));
         let message = allot::MasterMessage {
             message,
@@ -160,7 +160,7 @@ impl AgentCoreFixture {
         self.nothing_else();
     }
 
-    pub fn sends(&mut self) -> Said {
+    pub fn sends(&mut self) -> AgentMessageKind {
         match self.next() {
             AgentEffect::Send { session, message } => {
                 assert_eq!(session, self.session);
@@ -174,13 +174,13 @@ impl AgentCoreFixture {
         let session = self.session;
         self.feed(AgentInput::Connected { session });
         match self.sends() {
-            Said::Register(register) => register,
+            AgentMessageKind::Register(register) => register,
             other => panic!("{other:?}"),
         }
     }
 
     pub fn welcome(&mut self) {
-        self.receives(Told::Registered(allot::Registered {
+        self.receives(MasterMessageKind::Registered(allot::Registered {
             agent_id: mesos::AgentId {
                 value: "m-S1".to_owned(),
             },
@@ -216,7 +216,7 @@ impl AgentCoreFixture {
                 .collect(),
             ..Default::default()
         };
-        self.receives(Told::Launch(allot::Launch {
+        self.receives(MasterMessageKind::Launch(allot::Launch {
             framework,
             tasks,
             ..Default::default()
@@ -237,7 +237,7 @@ impl AgentCoreFixture {
     /// Expects the next outgoing update, without acknowledging it.
     pub fn update(&mut self, task: &str, state: TaskState) -> TaskStatus {
         match self.sends() {
-            Said::Update(update) => {
+            AgentMessageKind::Update(update) => {
                 assert_eq!(update.status.task_id.value, task);
                 assert_eq!(update.status.state(), state, "{:?}", update.status);
                 update.status
@@ -247,7 +247,7 @@ impl AgentCoreFixture {
     }
 
     pub fn acknowledge(&mut self, status: &TaskStatus) {
-        self.receives(Told::Acknowledge(allot::Acknowledge {
+        self.receives(MasterMessageKind::Acknowledge(allot::Acknowledge {
             framework_id: framework(),
             task_id: status.task_id.clone(),
             uuid: status.uuid.clone().unwrap(),
@@ -294,7 +294,7 @@ impl AgentCoreFixture {
     }
 
     pub fn kill(&mut self, task: &str, grace: Option<Duration>) {
-        self.receives(Told::Kill(allot::Kill {
+        self.receives(MasterMessageKind::Kill(allot::Kill {
             framework_id: framework(),
             task_id: mesos::TaskId {
                 value: task.to_owned(),

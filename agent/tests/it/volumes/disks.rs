@@ -6,7 +6,7 @@ use std::path::Path;
 
 use allotment_agent::{AgentConfig, DeclaredResources};
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message as Told;
+use allotment_proto::allot::master_message::Message as MasterMessageKind;
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::agent_info::Feature;
@@ -45,7 +45,7 @@ fn with_volume(c: &AgentTestCluster, size: u32) -> (Resources, Resources) {
 
 async fn apply(c: &AgentTestCluster, total: &Resources) {
     let total = resources_to_wire(total, None);
-    let apply = Told::ApplyResources(allot::ApplyResources { total });
+    let apply = MasterMessageKind::ApplyResources(allot::ApplyResources { total });
     c.master.send(apply).await;
 }
 

@@ -74,7 +74,7 @@ pub(crate) struct ClientSubscription {
     /// The round in which the latest unused offer was counted.
     pub(crate) last_decline_round: Option<u64>,
     /// The bundles declined in this streak, oldest first, each with the time until which the client
-    /// is deprioritized for it.
+    /// is deprioritised for it.
     pub(crate) declined: Vec<(InternedBundle, Timestamp)>,
     /// The agents that have an accumulation for it, oldest first.
     pub(crate) accumulation_agents: Vec<SlabSlot>,

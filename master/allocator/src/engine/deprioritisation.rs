@@ -1,7 +1,7 @@
-//! Deprioritization: a client that declines repeatedly is served last for a while, for offers like
+//! Deprioritisation: a client that declines repeatedly is served last for a while, for offers like
 //! those it declined.
 //!
-//! A client is deprioritized for a bundle if a bundle that it recently declined is at least as
+//! A client is deprioritised for a bundle if a bundle that it recently declined is at least as
 //! large. Larger bundles are offered to it in the normal order. An idle client therefore delays no
 //! others, and a client whose tasks are too large for fragments loses only fragments.
 
@@ -20,25 +20,25 @@ use super::sums::{ResourceKind, Scalars, amount, contains_amounts};
 /// The maximum number of declined bundles remembered per client.
 const DECLINED_MAX: usize = 16;
 
-/// The clients that are deprioritized for some bundle.
+/// The clients that are deprioritised for some bundle.
 #[derive(Debug, Default)]
 pub(crate) struct DeprioritisedClients {
     clients: FixedBitSet,
     /// The latest expiry of each client's declined bundles, including clients still below the
     /// decline threshold.
     expiries: BTreeSet<(Timestamp, SlabSlot)>,
-    /// A cached bundle for which all of them are deprioritized, and the time until which it is
+    /// A cached bundle for which all of them are deprioritised, and the time until which it is
     /// valid. `None` if not computed.
     common: Option<(Timestamp, Vec<(ResourceKind, u128)>)>,
 }
 
 impl DeprioritisedClients {
-    /// Whether the client is deprioritized for some bundle.
+    /// Whether the client is deprioritised for some bundle.
     pub(crate) fn contains(&self, client: SlabSlot) -> bool {
         self.clients.contains(client as usize)
     }
 
-    /// All deprioritized clients.
+    /// All deprioritised clients.
     pub(crate) const fn clients(&self) -> &FixedBitSet {
         &self.clients
     }
@@ -131,7 +131,7 @@ impl AllocatorState {
         }
     }
 
-    /// Resets the client's decline streak, which ends its deprioritization.
+    /// Resets the client's decline streak, which ends its deprioritisation.
     pub(crate) fn reset_decline_streak(&mut self, client: SlabSlot) {
         self.clear_declined(client);
         if let Some(subscription) = &mut self.clients[client].subscription {
@@ -171,7 +171,7 @@ impl AllocatorState {
         }
     }
 
-    /// The time until which the client is deprioritized for these amounts, if it is.
+    /// The time until which the client is deprioritised for these amounts, if it is.
     pub(crate) fn deprioritised_for(
         &self,
         now: Timestamp,
@@ -185,7 +185,7 @@ impl AllocatorState {
         subscription.covered_until(now, scalars)
     }
 
-    /// The time until which the client is deprioritized for this offer on the agent, if it is.
+    /// The time until which the client is deprioritised for this offer on the agent, if it is.
     pub(crate) fn deprioritised_for_offer(
         &self,
         now: Timestamp,
@@ -203,7 +203,7 @@ impl AllocatorState {
         }
     }
 
-    /// Whether all deprioritized clients are deprioritized for these amounts. May return a false
+    /// Whether all deprioritised clients are deprioritised for these amounts. May return a false
     /// negative.
     pub(crate) fn all_deprioritised_for(&mut self, now: Timestamp, scalars: &Scalars) -> bool {
         let cached = self

@@ -247,7 +247,7 @@ impl AllocatorState {
     }
 }
 
-/// Recovered resources, filters and deprioritization.
+/// Recovered resources, filters and deprioritisation.
 impl AllocatorState {
     pub(crate) fn recover(
         &mut self,
@@ -333,7 +333,7 @@ impl AllocatorState {
             .sweep(|agent| Some(&agents.get(agent)?.filters));
     }
 
-    /// Expires filters, deprioritizations, accumulations and inverse offer delays. Filters may use
+    /// Expires filters, deprioritisations, accumulations and inverse offer delays. Filters may use
     /// at most half of the budget.
     pub(crate) fn expire(&mut self, now: Timestamp, budget: &mut EvaluationBudget) {
         let due = self.filter_expiries.due(now, budget.half());

@@ -23,7 +23,7 @@
 //!   task of one client, the *beneficiary*, fits. The released API calls it a *hole*.
 //! - *Review*: deciding an accumulation again, because more was freed but the task still does not
 //!   fit.
-//! - *Deprioritized*: served last for bundles no larger than those that the client keeps declining.
+//! - *Deprioritised*: served last for bundles no larger than those that the client keeps declining.
 //! - *Evaluation*: considering one client on one agent; the unit in which work is limited. The
 //!   released API calls it a *look*.
 //! - *Restrictions*: resources and quota that the master's demand planner withholds from rounds.

@@ -62,7 +62,7 @@ struct BestFitChoice {
 
 /// The first eligible client in serving order, among the changed clients compared so far.
 struct ChangedClientPick {
-    is_deprioritized: bool,
+    is_deprioritised: bool,
     client: SlabSlot,
     offer: EligibleResources,
 }
@@ -70,7 +70,7 @@ struct ChangedClientPick {
 impl AllocatorState {
     /// Continues the unfinished round or starts a new one, and returns the decisions of this call.
     ///
-    /// Filters, deprioritizations and accumulations expire first, even while allocation is paused.
+    /// Filters, deprioritisations and accumulations expire first, even while allocation is paused.
     pub(crate) fn allocate(&mut self, now: Timestamp, policy: &mut impl AllocationPolicy) -> Round {
         self.calls += 1;
         let mut budget = EvaluationBudget::new(self.settings.round_looks);
@@ -440,7 +440,7 @@ impl RoundRunner<'_> {
         true
     }
 
-    /// The first eligible client in the policy's order. A client that is deprioritized for its
+    /// The first eligible client in the policy's order. A client that is deprioritised for its
     /// offer is picked only if every eligible client is.
     fn pick_from_all_clients(
         &mut self,
@@ -478,7 +478,7 @@ impl RoundRunner<'_> {
                     .deprioritised_for(now, client, free.scalars())
                     .is_some()
             {
-                // This client is deprioritized for any offer here, so the fallback already found
+                // This client is deprioritised for any offer here, so the fallback already found
                 // comes before it.
                 return WalkControl::Next;
             }
@@ -510,7 +510,7 @@ impl RoundRunner<'_> {
         pick.or(fallback)
     }
 
-    /// A quick check that every client which has not filtered the free resources is deprioritized
+    /// A quick check that every client which has not filtered the free resources is deprioritised
     /// for them. In that case the normal order applies.
     fn all_remaining_deprioritised(&mut self, agent: SlabSlot) -> bool {
         let allocator = &mut *self.state;
@@ -566,16 +566,16 @@ impl RoundRunner<'_> {
             let Ok(offer) = eligible else {
                 continue;
             };
-            let is_deprioritized = allocator
+            let is_deprioritised = allocator
                 .deprioritised_for_offer(now, agent, client, &offer)
                 .is_some();
             let is_before = |best: &ChangedClientPick| {
-                let order = is_deprioritized.cmp(&best.is_deprioritized);
+                let order = is_deprioritised.cmp(&best.is_deprioritised);
                 order.then_with(|| allocator.compare_clients(client, best.client)) == Ordering::Less
             };
             if best.as_ref().is_none_or(is_before) {
                 best = Some(ChangedClientPick {
-                    is_deprioritized,
+                    is_deprioritised,
                     client,
                     offer,
                 });

@@ -46,7 +46,7 @@ pub(crate) struct AllocatorState {
     /// The number of agent registrations so far.
     pub(crate) registrations: u64,
     pub(crate) filter_expiries: FilterExpiries,
-    /// The clients that are deprioritized after repeated declines.
+    /// The clients that are deprioritised after repeated declines.
     pub(crate) deprioritised: super::deprioritisation::DeprioritisedClients,
     pub(crate) pending_changes: PendingChanges,
     /// The number of rounds started, including those requested while paused.

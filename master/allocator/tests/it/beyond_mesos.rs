@@ -1,4 +1,4 @@
-//! Features that Mesos' allocator does not have: demands, deprioritization and placement.
+//! Features that Mesos' allocator does not have: demands, deprioritisation and placement.
 //!
 //! Each test checks one fact and also runs against the reference allocator. Accumulations are
 //! tested in `accumulations.rs`.
@@ -71,7 +71,7 @@ fn where_no_bundle_fits_others_are_served() {
     });
 }
 
-/// Runs a scenario with accumulations disabled, to test deprioritization alone.
+/// Runs a scenario with accumulations disabled, to test deprioritisation alone.
 fn scenario_of_declines(play: impl Fn(&mut AllocatorScenario)) {
     let settings = AllocatorSettings {
         kept_percent: 0,

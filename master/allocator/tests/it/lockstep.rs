@@ -13,7 +13,7 @@ use proptest::prelude::*;
 /// The number of inputs for each placement policy.
 const INPUTS: u64 = 250_000;
 
-/// Long enough for accumulations, deprioritizations and filters to start and end, and short enough
+/// Long enough for accumulations, deprioritisations and filters to start and end, and short enough
 /// to restart often with different agents.
 const STEPS: usize = 300;
 

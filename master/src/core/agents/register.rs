@@ -2,7 +2,7 @@
 //! admitted.
 
 use allotment_allocator::AgentSpec;
-use allotment_proto::allot::agent_message::Message as Said;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, convert, mesos};
 use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
@@ -59,7 +59,7 @@ impl MasterCore {
             None => return,
             // The stream is open, but no agent has registered on it yet.
             Some(None) => {
-                if let Some(Said::Register(register)) = message.message {
+                if let Some(AgentMessageKind::Register(register)) = message.message {
                     self.on_register(conn, register);
                 } else {
                     self.reject_agent(conn, "the first message must be `register`".to_owned());

@@ -185,14 +185,14 @@ fn constraint(
             source,
         })
     };
-    use predicate::Predicate as Wire;
+    use predicate::Predicate as WirePredicate;
     let predicate = match &wire.predicate.predicate {
-        Some(Wire::Exists(_)) => Predicate::Exists,
-        Some(Wire::NotExists(_)) => Predicate::NotExists,
-        Some(Wire::TextEquals(text)) => Predicate::Equals(bounded(&text.value)?),
-        Some(Wire::TextNotEquals(text)) => Predicate::NotEquals(bounded(&text.value)?),
-        Some(Wire::TextMatches(text)) => Predicate::Matches(compiled(&text.regex)?),
-        Some(Wire::TextNotMatches(text)) => Predicate::NotMatches(compiled(&text.regex)?),
+        Some(WirePredicate::Exists(_)) => Predicate::Exists,
+        Some(WirePredicate::NotExists(_)) => Predicate::NotExists,
+        Some(WirePredicate::TextEquals(text)) => Predicate::Equals(bounded(&text.value)?),
+        Some(WirePredicate::TextNotEquals(text)) => Predicate::NotEquals(bounded(&text.value)?),
+        Some(WirePredicate::TextMatches(text)) => Predicate::Matches(compiled(&text.regex)?),
+        Some(WirePredicate::TextNotMatches(text)) => Predicate::NotMatches(compiled(&text.regex)?),
         None => return Err(invalid("has a missing or unsupported predicate")),
     };
     Ok(Constraint {

@@ -175,14 +175,17 @@ pub(in super::super) fn conversion(
     requester: OperationRequester<'_>,
     total: &Resources,
 ) -> Result<Conversion, OperationFault> {
-    use OperationFault as Fault;
+    use OperationFault;
     let len = operation.encoded_len();
     if len > OPERATION_LEN_MAX {
-        return Err(Fault::TooLong(len));
+        return Err(OperationFault::TooLong(len));
     }
     match operation.r#type() {
         operation::Type::Reserve => {
-            let body = operation.reserve.as_ref().ok_or(Fault::NoBody("reserve"))?;
+            let body = operation
+                .reserve
+                .as_ref()
+                .ok_or(OperationFault::NoBody("reserve"))?;
             let to = parse_resources(&body.resources)?;
             let from = match body.source.as_slice() {
                 [] => without_innermost_reservation(&to),
@@ -193,34 +196,38 @@ pub(in super::super) fn conversion(
         }
         operation::Type::Unreserve => {
             let body = operation.unreserve.as_ref();
-            let from = parse_resources(&body.ok_or(Fault::NoBody("unreserve"))?.resources)?;
+            let from =
+                parse_resources(&body.ok_or(OperationFault::NoBody("unreserve"))?.resources)?;
             check_whole_disks(&from, total)?;
             unreserve(from)
         }
         operation::Type::Create => {
-            let body = operation.create.as_ref().ok_or(Fault::NoBody("create"))?;
+            let body = operation
+                .create
+                .as_ref()
+                .ok_or(OperationFault::NoBody("create"))?;
             create(requester, parse_resources(&body.volumes)?, total)
         }
         operation::Type::Destroy => {
             let body = operation.destroy.as_ref();
-            let from = parse_resources(&body.ok_or(Fault::NoBody("destroy"))?.volumes)?;
+            let from = parse_resources(&body.ok_or(OperationFault::NoBody("destroy"))?.volumes)?;
             let from = from.naming_volumes_of(total);
             check_whole_disks(&from, total)?;
             destroy(&from, total)
         }
         operation::Type::GrowVolume => {
             let body = operation.grow_volume.as_deref();
-            resize::grow(body.ok_or(Fault::NoBody("grow_volume"))?, total)
+            resize::grow(body.ok_or(OperationFault::NoBody("grow_volume"))?, total)
         }
         operation::Type::ShrinkVolume => {
             let body = operation.shrink_volume.as_deref();
-            resize::shrink(body.ok_or(Fault::NoBody("shrink_volume"))?, total)
+            resize::shrink(body.ok_or(OperationFault::NoBody("shrink_volume"))?, total)
         }
         operation::Type::Unknown
         | operation::Type::Launch
         | operation::Type::LaunchGroup
         | operation::Type::CreateDisk
-        | operation::Type::DestroyDisk => Err(Fault::NoResources),
+        | operation::Type::DestroyDisk => Err(OperationFault::NoResources),
     }
 }
 
@@ -262,20 +269,20 @@ fn reserve(
     from: Resources,
     to: Resources,
 ) -> Result<Conversion, OperationFault> {
-    use OperationFault as Fault;
+    use OperationFault;
     let bare = |resources: &Resources| {
         resources.relotted(|lot| lot.with(|info| info.reservations.clear()))
     };
     if bare(&from) != bare(&to) {
-        return Err(Fault::SourceMismatch);
+        return Err(OperationFault::SourceMismatch);
     }
     for (name, lot, _) in from.iter().chain(to.iter()) {
         let resource = format!("{name}{lot}");
         if lot.volume().is_some() {
-            return Err(Fault::Volume(resource));
+            return Err(OperationFault::Volume(resource));
         }
         if lot.is_revocable() {
-            return Err(Fault::Revocable(resource));
+            return Err(OperationFault::Revocable(resource));
         }
     }
     for (name, lot, _) in to.iter() {
@@ -283,13 +290,13 @@ fn reserve(
         let hint = "set its reservation type to DYNAMIC";
         let reservation = innermost(name, lot, hint)?;
         if lot.reservations().len() > 1 && !requester.can_refine {
-            return Err(Fault::Refinement(resource));
+            return Err(OperationFault::Refinement(resource));
         }
         if let Some(offered) = requester.role
             && *offered != reservation.role
             && !offered.is_ancestor_of(&reservation.role)
         {
-            return Err(Fault::ForeignRole {
+            return Err(OperationFault::ForeignRole {
                 resource,
                 wanted: reservation.role.clone(),
                 offered: offered.clone(),
@@ -337,34 +344,34 @@ fn create(
     to: Resources,
     total: &Resources,
 ) -> Result<Conversion, OperationFault> {
-    use OperationFault as Fault;
+    use OperationFault;
     let mut named = std::collections::BTreeSet::new();
     for (name, lot, value) in to.iter() {
         let resource = format!("{name}{lot}");
         let Some(volume) = lot.volume() else {
-            return Err(Fault::NoVolume(resource));
+            return Err(OperationFault::NoVolume(resource));
         };
         let id = volume.id.clone();
         if lot.is_shared() && !requester.can_share {
-            return Err(Fault::Shared(id));
+            return Err(OperationFault::Shared(id));
         }
         if volume.read_only {
-            return Err(Fault::ReadOnly(id));
+            return Err(OperationFault::ReadOnly(id));
         }
         // Parsing already rejects volumes without a reservation.
         let Some(role) = lot.reserved_for() else {
-            return Err(Fault::NoVolume(resource));
+            return Err(OperationFault::NoVolume(resource));
         };
         let is_duplicate = total
             .volumes()
             .any(|(existing_lot, v)| v.id == id && existing_lot.reserved_for() == Some(role));
         if is_duplicate || !named.insert((role, id.clone())) {
             let role = role.clone();
-            return Err(Fault::Exists { id, role });
+            return Err(OperationFault::Exists { id, role });
         }
         let plain = lot.without_volume();
         if plain.is_unchoppable() && total.get(name, &plain).is_some_and(|all| all != value) {
-            return Err(Fault::PartOfDisk(id));
+            return Err(OperationFault::PartOfDisk(id));
         }
         check_principal(requester, resource, volume.principal.as_deref())?;
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use allotment_allocator::Unavailability;
 use allotment_proto::allot;
-use allotment_proto::allot::set_agent_request::Activity as Asked;
+use allotment_proto::allot::set_agent_request::Activity as WireActivity;
 use allotment_types::{AgentId, Timestamp};
 
 use super::super::MasterCore;
@@ -203,10 +203,10 @@ impl MasterCore {
         let id = self.find_agent(&request.agent)?;
         let grace = request.grace_seconds.map(parse_seconds).transpose()?;
         let activity = match request.activity() {
-            Asked::Active => Activity::Active,
-            Asked::Deactivated => Activity::Deactivated,
-            Asked::Drained => Activity::Draining { grace },
-            Asked::Unknown => {
+            WireActivity::Active => Activity::Active,
+            WireActivity::Deactivated => Activity::Deactivated,
+            WireActivity::Drained => Activity::Draining { grace },
+            WireActivity::Unknown => {
                 return Err(MasterRequestError::Invalid(
                     "unknown activity; use ACTIVE, DEACTIVATED or DRAINED".to_owned(),
                 ));

@@ -14,7 +14,7 @@ use super::failed_precondition;
 use super::gate::AuthenticatedCall;
 use crate::access::NAMESPACE;
 use crate::access::rotation::IssuedCertificate;
-use crate::core::{MasterReply, MasterRequest as Asked};
+use crate::core::{MasterReply, MasterRequest};
 
 #[tonic::async_trait]
 impl Provisioning for AccessService {
@@ -23,7 +23,7 @@ impl Provisioning for AccessService {
         request: Request<allot::SyncPoolsRequest>,
     ) -> Result<Response<allot::SyncPoolsResponse>, Status> {
         AuthenticatedCall::from_request(&request).may(Right::Administer, Object::App(SCOPE))?;
-        let core_request = Asked::SyncPools(Box::new(request.into_inner()));
+        let core_request = MasterRequest::SyncPools(Box::new(request.into_inner()));
         let MasterReply::Pools(mut view) = self.core.request(core_request).await? else {
             return Err(reply_mismatch());
         };
@@ -78,7 +78,9 @@ impl Provisioning for AccessService {
                 namespace: NAMESPACE.to_owned(),
                 operations: machines.iter().map(forget).collect(),
             };
-            self.core.request(Asked::StoreCommit(commit)).await?;
+            self.core
+                .request(MasterRequest::StoreCommit(commit))
+                .await?;
         }
         Ok(Response::new(allot::ReleaseMachinesResponse {}))
     }

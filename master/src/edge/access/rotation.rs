@@ -16,7 +16,7 @@ use super::failed_precondition;
 use crate::access::oidc::SESSION;
 use crate::access::rotation::{CertificateCensus, IssuedCertificate, PREFIX};
 use crate::access::{AccessControl, NAMESPACE};
-use crate::core::{MasterReply, MasterRequest as Asked};
+use crate::core::{MasterReply, MasterRequest};
 
 /// How long another master has to confirm the current CA.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -85,7 +85,7 @@ impl AccessService {
             operations,
         };
         self.core
-            .request(Asked::StoreCommit(commit))
+            .request(MasterRequest::StoreCommit(commit))
             .await
             .map(drop)
     }
@@ -93,7 +93,9 @@ impl AccessService {
     async fn records(&self, prefix: String) -> Result<Vec<IssuedCertificate>, Status> {
         let namespace = NAMESPACE.to_owned();
         let list = allot::StoreListRequest { namespace, prefix };
-        let MasterReply::Entries(entries) = self.core.request(Asked::StoreList(list)).await? else {
+        let MasterReply::Entries(entries) =
+            self.core.request(MasterRequest::StoreList(list)).await?
+        else {
             return Err(reply_mismatch());
         };
         let entries = entries.iter();
@@ -126,7 +128,8 @@ impl AccessService {
     /// Collects the issued certificates, the agents that use them, and the masters that have not
     /// renewed.
     async fn census(&self) -> Result<CertificateCensus, Status> {
-        let MasterReply::Agents(agents) = self.core.request(Asked::ListAgents).await? else {
+        let MasterReply::Agents(agents) = self.core.request(MasterRequest::ListAgents).await?
+        else {
             return Err(reply_mismatch());
         };
         let agents = agents.into_iter();

@@ -17,7 +17,7 @@ use super::AccessService;
 use super::failed_precondition;
 use super::gate::AuthenticatedCall;
 use crate::access::SECRETS_NAMESPACE;
-use crate::core::{MasterReply, MasterRequest as Asked};
+use crate::core::{MasterReply, MasterRequest};
 
 /// The largest secret: it travels with each task that uses it.
 const VALUE_MAX: usize = 64 * 1024;
@@ -58,8 +58,10 @@ impl AccessService {
             namespace: SECRETS_NAMESPACE.to_owned(),
             prefix: prefix.to_owned(),
         };
-        let MasterReply::Entries(entries) =
-            self.core.request(Asked::StoreList(list_request)).await?
+        let MasterReply::Entries(entries) = self
+            .core
+            .request(MasterRequest::StoreList(list_request))
+            .await?
         else {
             return Err(reply_mismatch());
         };
@@ -105,7 +107,7 @@ impl AccessService {
             operations: vec![operation],
         };
         self.core
-            .request(Asked::StoreCommit(commit))
+            .request(MasterRequest::StoreCommit(commit))
             .await
             .map(drop)
     }

@@ -26,7 +26,7 @@ use super::passwords::hash_password;
 use super::{Security, certificate_identity};
 use crate::access::change::{AccessChangeInputs, AccessChangeOutcome};
 use crate::access::{self, AccessControl};
-use crate::core::{MasterReply, MasterRequest as Asked};
+use crate::core::{MasterReply, MasterRequest};
 
 /// The maximum number of host names and addresses in one certificate.
 const HOSTS_MAX: usize = 16;
@@ -170,7 +170,7 @@ impl AccessService {
                 last,
             });
         };
-        match self.core.request(Asked::ListAgents).await? {
+        match self.core.request(MasterRequest::ListAgents).await? {
             MasterReply::Agents(agents) => {
                 let agents = agents
                     .into_iter()
@@ -181,7 +181,7 @@ impl AccessService {
             }
             _ => return Err(reply_mismatch()),
         }
-        match self.core.request(Asked::ListFrameworks).await? {
+        match self.core.request(MasterRequest::ListFrameworks).await? {
             MasterReply::Frameworks(frameworks) => {
                 let frameworks = frameworks
                     .into_iter()
@@ -261,7 +261,7 @@ impl AccessService {
         framework: &str,
         task: Option<&str>,
     ) -> Result<(TaskOwnership, Option<String>), Status> {
-        let framework_view = match self.core.request(Asked::ListFrameworks).await? {
+        let framework_view = match self.core.request(MasterRequest::ListFrameworks).await? {
             MasterReply::Frameworks(all) => all.into_iter().find(|f| f.id == framework),
             _ => return Err(reply_mismatch()),
         };
@@ -272,7 +272,7 @@ impl AccessService {
             ..allot::ListTasksRequest::default()
         };
         let listed = if task.is_some() {
-            self.core.request(Asked::ListTasks(query)).await
+            self.core.request(MasterRequest::ListTasks(query)).await
         } else {
             Ok(MasterReply::Tasks(Vec::new()))
         };

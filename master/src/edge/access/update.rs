@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 use super::super::grpc::{CoreService, reply_mismatch};
 use super::PublishedAccessTable;
 use crate::access::{AccessControl, KEY, NAMESPACE};
-use crate::core::{MasterReply, MasterRequest as Asked};
+use crate::core::{MasterReply, MasterRequest};
 
 /// The maximum number of attempts for a change that conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 20;
@@ -45,7 +45,7 @@ impl CoreService {
                 operations: vec![operation],
             };
             let newer = |published: &Arc<PublishedAccessTable>| published.version != before.version;
-            match self.request(Asked::StoreCommit(commit)).await {
+            match self.request(MasterRequest::StoreCommit(commit)).await {
                 Ok(MasterReply::Committed(_)) => {
                     // The caller may rely on the change immediately.
                     let visible = table_watch.wait_for(newer);

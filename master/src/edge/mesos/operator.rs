@@ -15,7 +15,7 @@ use super::super::access::gate::AuthenticatedCall;
 use super::super::grpc::reply_mismatch;
 use super::{MesosApi, changes, events, failure, messages, metrics};
 use crate::core::state::{MasterStatePage, MasterStateParts};
-use crate::core::{MasterReply, MasterRequest as Asked};
+use crate::core::{MasterReply, MasterRequest};
 
 /// Decodes a call of the operator API, and serves it as a read, a subscription or a change.
 pub(super) async fn serve(
@@ -165,7 +165,7 @@ pub(super) fn no_file(path: Option<&String>, field: &str) -> Failure {
 pub(super) async fn maintenance(api: &MesosApi) -> Result<(Schedule, ClusterStatus), Failure> {
     match api
         .core()
-        .request(Asked::GetMaintenance)
+        .request(MasterRequest::GetMaintenance)
         .await
         .map_err(failure)?
     {

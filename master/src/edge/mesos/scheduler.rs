@@ -23,7 +23,7 @@ use super::super::outbox::OutboxProbe;
 use super::super::schedulers::SchedulerConnection;
 use super::{MesosApi, calls, failure, set_mesos_version, unavailable};
 use crate::core::state::LeaderConnectionState;
-use crate::core::{MasterInput, MasterReply, MasterRequest as Asked};
+use crate::core::{MasterInput, MasterReply, MasterRequest};
 
 const STREAM_ID: &str = "mesos-stream-id";
 
@@ -91,7 +91,7 @@ pub(super) async fn serve(
     }
     // These two calls are persisted before the response is sent.
     if matches!(kind, call::Type::UpdateFramework | call::Type::Teardown) {
-        let core_request = Asked::FrameworkCall(conn, Box::new(call));
+        let core_request = MasterRequest::FrameworkCall(conn, Box::new(call));
         api.core().request(core_request).await.map_err(failure)?;
     } else {
         send(api, MasterInput::FrameworkCall { conn, call }).await?;
@@ -156,7 +156,7 @@ async fn diagnose(
     let Ok(id) = FrameworkId::parse(framework) else {
         return unknown();
     };
-    let row = match api.core().request(Asked::GetFramework(id)).await {
+    let row = match api.core().request(MasterRequest::GetFramework(id)).await {
         Ok(MasterReply::Framework(row)) => row,
         Ok(_) => return reply_mismatch().into(),
         Err(status) if status.code() == tonic::Code::NotFound => return unknown(),

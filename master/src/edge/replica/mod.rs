@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use allotment_raft::store::RaftStoreError;
-use allotment_raft::{ChangeError, MemberError, MembershipChange, RaftMemberInput as RaftInput};
+use allotment_raft::{ChangeError, MemberError, MembershipChange, RaftMemberInput};
 use allotment_types::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
@@ -64,7 +64,7 @@ const BOOTSTRAP_QUIET_PERIOD: Duration = Duration::from_millis(1500);
 #[derive(Debug)]
 pub(super) enum ToReplica {
     /// An input for the Raft member.
-    Raft(RaftInput),
+    Raft(RaftMemberInput),
     /// Records that the core proposes.
     Propose {
         epoch: u64,
@@ -352,7 +352,7 @@ impl ReplicaLoop {
             }
             let now = self.clock.now();
             if self.replica.next_deadline() <= now {
-                self.step(ReplicaInput::Raft(RaftInput::Tick));
+                self.step(ReplicaInput::Raft(RaftMemberInput::Tick));
             }
             self.publish_table();
             if self.quiet_until.is_some_and(|at| at <= now) {
@@ -491,7 +491,7 @@ impl ReplicaLoop {
             }
             ToReplica::Removed => self.failure = Some(MasterRunError::Removed),
             ToReplica::Claimed(claim) => self.on_claimed(claim),
-            ToReplica::Resign => self.step(ReplicaInput::Raft(RaftInput::Resign)),
+            ToReplica::Resign => self.step(ReplicaInput::Raft(RaftMemberInput::Resign)),
             ToReplica::Join {
                 id,
                 address,
@@ -580,7 +580,7 @@ impl ReplicaLoop {
         let sender = self.sender.clone();
         tokio::task::spawn_blocking(move || {
             let state = entry::encode_registry(registry, time);
-            let snapshot_input = ToReplica::Raft(RaftInput::SnapshotMade(state));
+            let snapshot_input = ToReplica::Raft(RaftMemberInput::SnapshotMade(state));
             // The replica loop ends only when the master stops.
             let _ = sender.blocking_send(snapshot_input);
         });

@@ -2,7 +2,7 @@
 
 use allotment_master::core::accounting::NAMESPACE;
 use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::allot::{
     GetUsageRequest, UsageAccount, UsageAmounts, UsageLine, UsageRecorded, UsageReport, UsageView,
@@ -69,7 +69,8 @@ impl UsageScenario {
 
     fn delivers(&mut self, report: UsageReport) {
         let sequence = report.sequence;
-        self.c.agent_sends(&self.agent, Says::Usage(report));
+        self.c
+            .agent_sends(&self.agent, AgentMessageKind::Usage(report));
         self.c.pass(SECOND, &[&self.agent]);
         assert_eq!(
             self.c.agent_receives(&self.agent),
@@ -106,12 +107,12 @@ impl UsageScenario {
 fn a_report_counts_once_whether_the_leader_fails_before_or_after_the_commit() {
     let mut s = UsageScenario::on_day(20);
     let report = s.report(vec![line(20 * DAY, "eng", "alice")]);
-    s.c.agent_sends(&s.agent, Says::Usage(report.clone()));
+    s.c.agent_sends(&s.agent, AgentMessageKind::Usage(report.clone()));
     s.c.assert_no_messages_left();
     s.fails_over_on_day(20);
     assert_eq!(s.n_tasks(), 0);
     for _ in 0..2 {
-        s.c.agent_sends(&s.agent, Says::Usage(report.clone()));
+        s.c.agent_sends(&s.agent, AgentMessageKind::Usage(report.clone()));
         s.delivers(report.clone());
         s.fails_over_on_day(20);
         assert_eq!(s.n_tasks(), 1);

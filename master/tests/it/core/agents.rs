@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::Event;
@@ -255,7 +255,7 @@ fn an_agent_that_leaves_takes_its_tasks_with_it() {
     let mut c = CoreTestCluster::new();
     let fw = c.framework("web");
     let (agent, _) = running(&mut c, &fw, "t");
-    c.agent_sends(&agent, Says::Unregister(allot::Unregister {}));
+    c.agent_sends(&agent, AgentMessageKind::Unregister(allot::Unregister {}));
     c.closed(agent.conn);
     assert_eq!(c.update(&fw).1, TaskState::TaskGone);
     assert_eq!(c.lost_agent(&fw), agent.id);
@@ -392,7 +392,7 @@ fn a_task_with_an_unreported_end_ends_when_its_agent_leaves_or_reregisters_witho
         let fw = c.framework("web");
         let (agent, _) = ended_unreported(&mut c, &fw);
         if leaves {
-            c.agent_sends(&agent, Says::Unregister(allot::Unregister {}));
+            c.agent_sends(&agent, AgentMessageKind::Unregister(allot::Unregister {}));
             c.closed(agent.conn);
         } else {
             c.loses_session(&agent);

@@ -15,7 +15,7 @@ use allotment_master::core::{
     ConnId, CoreConfig, CoreRequestId, DetectionConfig, MasterCore, MasterEffect, MasterInput,
     MasterReply, MasterRequest, MasterRequestError, NetworkConfig,
 };
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos;
 use allotment_proto::mesos::framework_info::capability;
@@ -323,7 +323,7 @@ impl CoreTestCluster {
             })
             .collect();
         for sequence in pings {
-            self.agent_sends(ag, Says::Pong(allot::Pong { sequence }));
+            self.agent_sends(ag, AgentMessageKind::Pong(allot::Pong { sequence }));
         }
     }
 

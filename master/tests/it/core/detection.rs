@@ -1,7 +1,7 @@
 //! Fast failure detection, partitions, and agents with a full disk.
 
 use allotment_master::core::{MasterInput, MasterReply, MasterRequest};
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::{self, HostReport};
 use allotment_proto::mesos::TaskState;
 
@@ -147,9 +147,9 @@ fn an_agent_is_not_offered_while_its_disk_is_full() {
     let fw = c.framework("web");
     c.pass(2 * SECOND, &[&agent]);
     c.receives_nothing(&fw);
-    c.agent_sends(&agent, Says::Host(report(None)));
+    c.agent_sends(&agent, AgentMessageKind::Host(report(None)));
     c.only_offer_to(&fw);
-    c.agent_sends(&agent, Says::Host(report(Some("disk full"))));
+    c.agent_sends(&agent, AgentMessageKind::Host(report(Some("disk full"))));
     c.rescinded(&fw);
     assert!(c.why("a").lines[0].ends_with("it is excluded from offers: disk full"));
 }

@@ -2,7 +2,7 @@
 //! Also messages and task groups.
 
 use allotment_master::core::{MasterReply, MasterRequest};
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::executor_info::Type;
 use allotment_proto::mesos::offer::{Operation, operation};
@@ -79,7 +79,7 @@ impl CoreTestCluster {
             executor_id: id(executor),
             status: Some(status),
         };
-        self.agent_sends(ag, Says::ExecutorEnded(ended));
+        self.agent_sends(ag, AgentMessageKind::ExecutorEnded(ended));
     }
 
     fn group(
@@ -413,7 +413,7 @@ fn messages_and_shutdown_go_to_the_executors_agent() {
         executor_id: id("e"),
         data: vec![3].into(),
     };
-    c.agent_sends(&agent, Says::ExecutorMessage(payload));
+    c.agent_sends(&agent, AgentMessageKind::ExecutorMessage(payload));
     assert_eq!(c.receives(&fw).message.unwrap().data, vec![3]);
     // An undeliverable message is rejected.
     if let Some(payload) = &mut message.message {

@@ -1,6 +1,6 @@
 //! Peers that send false data, maliciously or by mistake, do not harm the cluster.
 
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::{allot, convert};
 
@@ -190,10 +190,10 @@ fn malformed_updates_are_ignored() {
     for change in changes {
         let mut bad = good.clone();
         change(&mut bad);
-        c.agent_sends(&honest, Says::Update(bad));
+        c.agent_sends(&honest, AgentMessageKind::Update(bad));
         c.receives_nothing(&fw);
     }
-    c.agent_sends(&honest, Says::Update(good));
+    c.agent_sends(&honest, AgentMessageKind::Update(good));
     c.status(&fw);
     c.turn();
     c.offers(&fw);

@@ -1,7 +1,7 @@
 //! Agents with a declared lifetime.
 
 use allotment_master::core::MasterRequest;
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::{allot, policy};
@@ -106,7 +106,7 @@ fn a_launch_that_races_with_the_agents_departure_is_dropped() {
     let offer = c.only_offer_to(&fw);
     c.accepts(&fw, &offer, vec![task("t", &offer, "cpus:1; mem:32")]);
     c.launched(&a);
-    c.agent_sends(&a, Says::Unregister(allot::Unregister {}));
+    c.agent_sends(&a, AgentMessageKind::Unregister(allot::Unregister {}));
     c.closed(a.conn);
     let dropped = (
         "t".to_owned(),

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use allotment_master::core::MasterRequest;
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Event, call, event};
@@ -264,7 +264,7 @@ impl RandomHistoryWorld {
             .collect();
         let ag = agent.ag.clone();
         for update in updates {
-            self.c.agent_sends(&ag, Says::Update(update));
+            self.c.agent_sends(&ag, AgentMessageKind::Update(update));
         }
     }
 

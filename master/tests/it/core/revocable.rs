@@ -1,6 +1,6 @@
 //! Revocable cores from agents that oversubscribe.
 
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::framework_info::{Capability, capability};
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::{allot, convert};
@@ -17,7 +17,7 @@ fn cores(n: u64) -> Resources {
 fn estimates(c: &mut CoreTestCluster, agent: &TestAgentHandle, cpus_milli: u64) {
     c.agent_sends(
         agent,
-        Says::RevocableEstimate(allot::RevocableEstimate { cpus_milli }),
+        AgentMessageKind::RevocableEstimate(allot::RevocableEstimate { cpus_milli }),
     );
 }
 

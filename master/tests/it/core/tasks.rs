@@ -1,6 +1,6 @@
 //! Tasks: launch, status updates, kill, reconciliation and history.
 
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::call;
@@ -84,13 +84,13 @@ fn repeated_updates_are_forwarded_and_free_nothing_twice() {
         status: sent.clone(),
         latest_state: TaskState::TaskFinished.into(),
     };
-    c.agent_sends(&agent, Says::Update(again.clone()));
+    c.agent_sends(&agent, AgentMessageKind::Update(again.clone()));
     assert_eq!(c.status(&fw), sent);
     assert_eq!(c.status(&fw), sent);
     c.acknowledges(&fw, &sent);
     c.acknowledged(&agent);
     // The acknowledgement was lost on its way to the agent, which retries the update.
-    c.agent_sends(&agent, Says::Update(again));
+    c.agent_sends(&agent, AgentMessageKind::Update(again));
     assert_eq!(c.status(&fw), sent);
     c.acknowledges(&fw, &sent);
     c.acknowledged(&agent);
@@ -213,7 +213,7 @@ fn a_reconciled_end_says_how_the_task_ended() {
         status,
         latest_state: TaskState::TaskFailed.into(),
     };
-    c.agent_sends(&agent, Says::Update(update));
+    c.agent_sends(&agent, AgentMessageKind::Update(update));
     c.status(&fw);
     c.reconciles(&fw, &[]);
     assert_eq!(c.status(&fw).exit.unwrap().code, Some(3));

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use allotment_master::{MasterConfig, MasterStartError, RunningMaster, start};
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Call, Event, call, event};
@@ -232,7 +232,7 @@ async fn agent(channel: &Channel, register: allot::Register) -> (RawAgentStream,
     let mut stream = RawAgentStream::open(channel, "/allot.v1.Agent/Connect").await;
     stream
         .send(allot::AgentMessage {
-            message: Some(Says::Register(register)),
+            message: Some(AgentMessageKind::Register(register)),
         })
         .await;
     let first = stream.receive().await.unwrap().unwrap().message.unwrap();
@@ -267,7 +267,7 @@ impl RawAgentStream {
             latest_state: state.into(),
         };
         self.send(allot::AgentMessage {
-            message: Some(Says::Update(update)),
+            message: Some(AgentMessageKind::Update(update)),
         })
         .await;
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use allotment_proto::allot::LifecycleStatus;
 use allotment_proto::allot::lifecycle::Stage;
-use allotment_proto::allot::lifecycle_status::Phase as Shown;
+use allotment_proto::allot::lifecycle_status::Phase as WirePhase;
 use allotment_types::Timestamp;
 
 use super::super::docker;
@@ -109,7 +109,7 @@ impl AgentTask {
         (self.lifecycle.as_ref()).map_or(Stage::Main, |lifecycle| lifecycle.spec.stage)
     }
 
-    fn lifecycle_phase(&self) -> Option<Shown> {
+    fn lifecycle_phase(&self) -> Option<WirePhase> {
         Some(self.lifecycle.as_ref()?.status.phase())
     }
 
@@ -117,14 +117,14 @@ impl AgentTask {
     pub(super) fn is_idle(&self) -> bool {
         matches!(
             self.lifecycle_phase(),
-            Some(Shown::Waiting | Shown::Backoff)
+            Some(WirePhase::Waiting | WirePhase::Backoff)
         )
     }
 
     /// Whether the task has ever had a container.
     pub(super) fn was_attempted(&self) -> bool {
         self.lifecycle_phase()
-            .is_some_and(|phase| phase != Shown::Waiting)
+            .is_some_and(|phase| phase != WirePhase::Waiting)
     }
 
     pub(super) fn has_reported(&self) -> bool {
@@ -133,12 +133,12 @@ impl AgentTask {
 
     /// Whether the task will start as soon as the earlier tasks of its group allow.
     pub(in super::super) fn is_waiting(&self) -> bool {
-        self.lifecycle_phase() == Some(Shown::Waiting) && !self.is_terminating()
+        self.lifecycle_phase() == Some(WirePhase::Waiting) && !self.is_terminating()
     }
 
     pub(in super::super) fn is_due_to_restart(&self) -> bool {
         let is_due = |lifecycle: &LifecycleState| {
-            lifecycle.status.phase() == Shown::Backoff && lifecycle.restart_at.is_none()
+            lifecycle.status.phase() == WirePhase::Backoff && lifecycle.restart_at.is_none()
         };
         self.lifecycle.as_deref().is_some_and(is_due) && !self.is_terminating()
     }

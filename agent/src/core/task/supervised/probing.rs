@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_proto::allot::task_progress::Hook as Kind;
+use allotment_proto::allot::task_progress::Hook as WireHook;
 use allotment_types::Timestamp;
 
 use super::super::super::check::NOT_ATTEMPTED_RETRY_DELAY;
@@ -15,7 +15,7 @@ use super::reports::truncated;
 /// A hook that has not finished.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PendingHook {
-    pub(super) kind: Kind,
+    pub(super) kind: WireHook,
     state: HookState,
 }
 
@@ -27,15 +27,15 @@ enum HookState {
 }
 
 impl PendingHook {
-    pub(super) const fn due(kind: Kind, at: Timestamp) -> Self {
+    pub(super) const fn due(kind: WireHook, at: Timestamp) -> Self {
         let state = HookState::Due(at);
         Self { kind, state }
     }
 
     const fn check_kind(self) -> CheckKind {
         match self.kind {
-            Kind::PostStart => CheckKind::PostStart,
-            Kind::PreStop => CheckKind::PreStop,
+            WireHook::PostStart => CheckKind::PostStart,
+            WireHook::PreStop => CheckKind::PreStop,
         }
     }
 
@@ -53,7 +53,7 @@ impl LifecycleState {
             prober.start(now, now);
         }
         match self.spec.post_start {
-            Some(_) => self.hook = Some(PendingHook::due(Kind::PostStart, now)),
+            Some(_) => self.hook = Some(PendingHook::due(WireHook::PostStart, now)),
             None => self.after_post_start(),
         }
     }
@@ -97,7 +97,7 @@ impl LifecycleState {
     }
 
     fn finish_hook(&mut self) {
-        if self.hook.take().map(|hook| hook.kind) == Some(Kind::PostStart) {
+        if self.hook.take().map(|hook| hook.kind) == Some(WireHook::PostStart) {
             self.after_post_start();
         }
     }
@@ -154,7 +154,7 @@ impl AgentTask {
             && hook.next_deadline().is_some_and(|at| at <= now)
         {
             let (action, timeout) = match (hook.kind, &self.phase) {
-                (Kind::PreStop, AgentTaskPhase::Killing { destroy_at, .. }) => {
+                (WireHook::PreStop, AgentTaskPhase::Killing { destroy_at, .. }) => {
                     let remaining_grace = destroy_at.unwrap_or(now).since(now);
                     (lifecycle.spec.pre_stop.as_ref(), remaining_grace)
                 }

@@ -1,6 +1,6 @@
 //! The status updates and checkpoint records of a task with a lifecycle.
 
-use allotment_proto::allot::lifecycle_status::{Phase as Shown, Run};
+use allotment_proto::allot::lifecycle_status::{Phase as WirePhase, Run};
 use allotment_proto::allot::{LifecycleStatus, TaskProgress};
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
@@ -59,7 +59,7 @@ impl AgentTask {
     /// are acknowledged.
     pub(in super::super) fn note_waiting(&mut self, message: String) {
         if let Some(lifecycle) = &mut self.lifecycle
-            && lifecycle.status.phase() == Shown::Creating
+            && lifecycle.status.phase() == WirePhase::Creating
         {
             lifecycle.waiting_reason = Some(message);
             lifecycle.is_unreported |= self.pending.is_empty();
@@ -87,7 +87,7 @@ impl AgentTask {
             }
             _ => {}
         }
-        status.set_phase(Shown::Ended);
+        status.set_phase(WirePhase::Ended);
         status.backoff_seconds = None;
         status.sequence += 1;
         (lifecycle.hook, lifecycle.is_unreported) = (None, false);
@@ -148,10 +148,10 @@ impl LifecycleState {
             n => Some(format!("Restarted {n} times")),
         };
         let phase_message = match status.phase() {
-            Shown::Waiting => Some("Waiting for earlier tasks of its group".to_owned()),
-            Shown::Creating => self.waiting_reason.clone(),
-            Shown::Running => status.probe_failure.clone().filter(|_| !status.ready()),
-            Shown::Backoff => {
+            WirePhase::Waiting => Some("Waiting for earlier tasks of its group".to_owned()),
+            WirePhase::Creating => self.waiting_reason.clone(),
+            WirePhase::Running => status.probe_failure.clone().filter(|_| !status.ready()),
+            WirePhase::Backoff => {
                 let cause = status.launch_error.clone();
                 let cause = cause.or_else(|| status.run.as_ref().map(run_end_message));
                 Some(format!(
@@ -160,7 +160,7 @@ impl LifecycleState {
                     cause.unwrap_or_default()
                 ))
             }
-            Shown::Ended => None,
+            WirePhase::Ended => None,
         };
         let parts: Vec<String> = restarts.into_iter().chain(phase_message).collect();
         (!parts.is_empty()).then(|| parts.join(". "))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use allotment_proto::allot::LaunchStep;
 use allotment_proto::allot::lifecycle::{Restart, Stage};
-use allotment_proto::allot::lifecycle_status::{Phase as Shown, Run};
+use allotment_proto::allot::lifecycle_status::{Phase as WirePhase, Run};
 use allotment_proto::mesos::TaskState;
 use allotment_types::Timestamp;
 
@@ -21,10 +21,10 @@ impl AgentTask {
         let Some(lifecycle) = &mut self.lifecycle else {
             return;
         };
-        if lifecycle.status.phase() == Shown::Backoff {
+        if lifecycle.status.phase() == WirePhase::Backoff {
             self.container = ContainerId::from_random(random);
         }
-        lifecycle.status.set_phase(Shown::Creating);
+        lifecycle.status.set_phase(WirePhase::Creating);
         lifecycle.status.backoff_seconds = None;
         lifecycle.is_unreported = true;
         self.changed = true;
@@ -87,11 +87,11 @@ impl AgentTask {
         let verdict = TaskVerdict::from_outcome("Command", kill, outcome, TaskState::TaskGone);
         let is_killed_early = matches!(self.phase, AgentTaskPhase::Starting { killed: Some(_) });
         let has_exited = matches!(outcome, ContainerOutcome::Exited { .. });
-        if lifecycle.status.phase() == Shown::Creating && has_exited && !is_killed_early {
+        if lifecycle.status.phase() == WirePhase::Creating && has_exited && !is_killed_early {
             // The program started and exited while no agent was running.
             lifecycle.begin_run(now);
         }
-        let has_run = lifecycle.status.phase() == Shown::Running;
+        let has_run = lifecycle.status.phase() == WirePhase::Running;
         let is_interrupted = !has_run
             && *outcome == ContainerOutcome::NeverStarted
             && self.n_relaunches < RELAUNCHES_MAX;
@@ -146,7 +146,7 @@ impl LifecycleState {
             // Failed pulls do not delay the first restart.
             None => self.n_attempts = 0,
         }
-        status.set_phase(Shown::Running);
+        status.set_phase(WirePhase::Running);
         (status.launch_error, status.failed_step) = (None, None);
         status.probe_failure = None;
         (
@@ -207,7 +207,7 @@ impl LifecycleState {
             self.n_attempts = self.n_attempts.saturating_add(1);
         }
         self.restart_at = (!delay.is_zero()).then(|| now + delay);
-        self.status.set_phase(Shown::Backoff);
+        self.status.set_phase(WirePhase::Backoff);
         self.status.backoff_seconds = Some(delay.as_secs_f64());
         (
             self.waiting_reason,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use allotment_proto::allot::lifecycle::Stage;
-use allotment_proto::allot::task_progress::Hook as Kind;
+use allotment_proto::allot::task_progress::Hook as WireHook;
 use allotment_types::Timestamp;
 
 use super::super::super::AgentEffect;
@@ -40,7 +40,7 @@ impl AgentTask {
                     kill_reason: request.reason,
                 };
                 let has_hook = lifecycle.spec.pre_stop.is_some();
-                lifecycle.hook = has_hook.then(|| PendingHook::due(Kind::PreStop, now));
+                lifecycle.hook = has_hook.then(|| PendingHook::due(WireHook::PreStop, now));
                 lifecycle.is_signal_pending = true;
                 lifecycle.set_ready(false);
                 lifecycle.is_unreported |= request.reports_killing;

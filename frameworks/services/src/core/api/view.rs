@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use allotment_types::{ResourceValue as Amount, Timestamp};
+use allotment_types::{ResourceValue, Timestamp};
 use serde_json::{Map, Value, json};
 
 use crate::core::app::AppDefinition;
@@ -239,14 +239,14 @@ impl ServicesCore {
                 let mut view =
                     json!({ "name": name.as_str(), "role": role, "ranges": [], "set": [] });
                 match amount {
-                    Amount::Scalar(n) => view["scalar"] = json!(n.as_f64()),
-                    Amount::Ranges(all) => {
+                    ResourceValue::Scalar(n) => view["scalar"] = json!(n.as_f64()),
+                    ResourceValue::Ranges(all) => {
                         view["ranges"] = all
                             .iter()
                             .map(|(begin, end)| json!({ "begin": begin, "end": end }))
                             .collect()
                     }
-                    Amount::Set(all) => {
+                    ResourceValue::Set(all) => {
                         view["set"] = all.iter().map(|item| item.to_string()).collect()
                     }
                 }

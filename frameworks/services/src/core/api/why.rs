@@ -16,9 +16,7 @@ mod drain;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_types::{
-    Fixed, Lot, ResourceName, ResourceValue as Amount, Resources, Shortfall, Timestamp,
-};
+use allotment_types::{Fixed, Lot, ResourceName, ResourceValue, Resources, Shortfall, Timestamp};
 use serde_json::{Value, json};
 
 use crate::core::app::AppDefinition;
@@ -73,16 +71,16 @@ impl PlacementShortfall {
             shortfalls.push(Shortfall {
                 lot: Lot::PLAIN,
                 name: ResourceName::PORTS,
-                asked: Amount::Ranges(required),
-                held: Some(Amount::Ranges(usable))
-                    .filter(|p| *p != Amount::Ranges(Default::default())),
+                asked: ResourceValue::Ranges(required),
+                held: Some(ResourceValue::Ranges(usable))
+                    .filter(|p| *p != ResourceValue::Ranges(Default::default())),
             });
         } else if usable.count() < n_ports {
             shortfalls.push(Shortfall {
                 lot: Lot::PLAIN,
                 name: ResourceName::from("number of ports"),
-                asked: Amount::Scalar(Fixed::units(n_ports)),
-                held: Some(Amount::Scalar(Fixed::units(usable.count()))),
+                asked: ResourceValue::Scalar(Fixed::units(n_ports)),
+                held: Some(ResourceValue::Scalar(Fixed::units(usable.count()))),
             });
         }
         let evaluations = app
@@ -103,7 +101,7 @@ impl PlacementShortfall {
     }
 
     fn lacks_only_ports(&self) -> bool {
-        let ports = |shortfall: &Shortfall| matches!(shortfall.asked, Amount::Ranges(_));
+        let ports = |shortfall: &Shortfall| matches!(shortfall.asked, ResourceValue::Ranges(_));
         !self.shortfalls.is_empty() && self.shortfalls.iter().all(ports)
     }
 
@@ -111,7 +109,7 @@ impl PlacementShortfall {
     /// thousandths.
     fn distance(&self) -> (usize, u64) {
         let missing_thousandths = |s: &Shortfall| match (&s.asked, &s.held) {
-            (Amount::Scalar(requested), Some(Amount::Scalar(held))) => {
+            (ResourceValue::Scalar(requested), Some(ResourceValue::Scalar(held))) => {
                 let missing = requested.saturating_sub(*held).thousandths();
                 missing
                     .saturating_mul(1000)
@@ -154,9 +152,9 @@ impl PlacementShortfall {
     }
 }
 
-fn amount(value: &Amount) -> Value {
+fn amount(value: &ResourceValue) -> Value {
     match value {
-        Amount::Scalar(number) => json!(number.as_f64()),
+        ResourceValue::Scalar(number) => json!(number.as_f64()),
         other => json!(other.to_string()),
     }
 }

@@ -10,7 +10,9 @@ use allotment_framework_sdk::api::{Command, ContainerInfo};
 use allotment_proto::mesos::container_info::docker_info::{self, Network as DockerNetwork};
 use allotment_proto::mesos::container_info::{DockerInfo, MesosInfo, Type};
 use allotment_proto::mesos::{self, image, linux_info, network_info, secret, volume};
-use allotment_proto::mesos::{Image, NetworkInfo, Parameter, Secret, TtyInfo, Volume as Wire};
+use allotment_proto::mesos::{
+    Image, NetworkInfo, Parameter, Secret, TtyInfo, Volume as WireVolume,
+};
 use prost::Message as _;
 
 use crate::core::app::AppDefinition;
@@ -244,14 +246,14 @@ fn image(app: &AppDefinition, docker: &AppDockerInfo) -> Image {
 }
 
 /// `None` for a volume that is passed in the task's resources or environment.
-fn volume(app: &AppDefinition, volume: &AppVolume) -> Option<Wire> {
+fn volume(app: &AppDefinition, volume: &AppVolume) -> Option<WireVolume> {
     Some(match volume {
         AppVolume::Persistent { .. } | AppVolume::External { .. } => return None,
         AppVolume::Host {
             container_path,
             host_path,
             mode,
-        } => Wire {
+        } => WireVolume {
             mode: match mode {
                 AppVolumeMode::Rw => volume::Mode::Rw.into(),
                 AppVolumeMode::Ro => volume::Mode::Ro.into(),
@@ -263,7 +265,7 @@ fn volume(app: &AppDefinition, volume: &AppVolume) -> Option<Wire> {
         AppVolume::Secret {
             container_path,
             secret,
-        } => Wire {
+        } => WireVolume {
             mode: volume::Mode::Ro.into(),
             container_path: container_path.clone(),
             source: Some(volume::Source {

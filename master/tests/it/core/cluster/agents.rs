@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use allotment_master::core::MasterInput;
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use bytes::Bytes;
@@ -47,7 +47,7 @@ impl CoreTestCluster {
         self.step(MasterInput::AgentMessage {
             conn,
             message: allot::AgentMessage {
-                message: Some(Says::Register(register.clone())),
+                message: Some(AgentMessageKind::Register(register.clone())),
             },
         });
         let first = self
@@ -90,7 +90,7 @@ impl CoreTestCluster {
         self.step(MasterInput::AgentClosed { conn: ag.conn });
     }
 
-    pub(crate) fn agent_sends(&mut self, ag: &TestAgentHandle, message: Says) {
+    pub(crate) fn agent_sends(&mut self, ag: &TestAgentHandle, message: AgentMessageKind) {
         self.step(MasterInput::AgentMessage {
             conn: ag.conn,
             message: allot::AgentMessage {
@@ -139,7 +139,7 @@ impl CoreTestCluster {
             status: status.clone(),
             latest_state: latest.into(),
         };
-        self.agent_sends(ag, Says::Update(update));
+        self.agent_sends(ag, AgentMessageKind::Update(update));
         status
     }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use allotment_master::core::{ConnId, MasterInput};
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
@@ -129,7 +129,7 @@ impl CoreTestCluster {
         }
         for conn in pinged {
             let message = allot::AgentMessage {
-                message: Some(Says::Pong(allot::Pong { sequence: 0 })),
+                message: Some(AgentMessageKind::Pong(allot::Pong { sequence: 0 })),
             };
             self.step(MasterInput::AgentMessage { conn, message });
         }

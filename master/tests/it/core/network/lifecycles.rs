@@ -1,6 +1,6 @@
 //! Tasks with a lifecycle: validation, readiness and reconciliation.
 
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::lifecycle_status::Phase;
 use allotment_proto::mesos::agent_info::Feature;
 use allotment_proto::mesos::offer::{Operation, operation};
@@ -43,7 +43,7 @@ fn the_newest_lifecycle_decides_readiness_and_answers_reconciliation() {
             ..s.runs["w"].status.clone()
         },
     };
-    s.c.agent_sends(&s.nodes[0].ag, Says::LatestStatus(latest));
+    s.c.agent_sends(&s.nodes[0].ag, AgentMessageKind::LatestStatus(latest));
     // The agent repeats the older, unacknowledged update.
     s.update("w", |_| {});
     s.pass(BATCH);

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use allotment_master::core::{MasterReply, MasterRequest};
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Event, call};
@@ -121,7 +121,7 @@ impl NetworkTestCluster {
     pub(super) fn report(&mut self, n: usize) {
         let node = &self.nodes[n];
         self.c
-            .agent_sends(&node.ag, Says::Network(node.report.clone()));
+            .agent_sends(&node.ag, AgentMessageKind::Network(node.report.clone()));
         self.pass(BATCH);
     }
 
@@ -165,7 +165,7 @@ impl NetworkTestCluster {
                     {
                         self.c.agent_sends(
                             &node.ag,
-                            Says::NetworkApplied(allot::NetworkApplied { revision }),
+                            AgentMessageKind::NetworkApplied(allot::NetworkApplied { revision }),
                         );
                     }
                 }
@@ -290,7 +290,7 @@ impl NetworkTestCluster {
             latest_state: run.status.state,
         };
         self.c
-            .agent_sends(&self.nodes[run.node].ag, Says::Update(update));
+            .agent_sends(&self.nodes[run.node].ag, AgentMessageKind::Update(update));
     }
 
     pub(super) fn end(&mut self, id: &str) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use allotment_proto::allot;
-use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::{self, TaskState};
 use prost::Message as _;
 use serde_json::json;
@@ -107,7 +107,7 @@ fn a_change_behind_an_unacknowledged_update_reaches_the_table() {
     let mut status = s.runs["w1"].status.clone();
     status.healthy = Some(false);
     let framework_id = s.fws[0].info.id.clone().unwrap();
-    let latest = Says::LatestStatus(allot::LatestStatus {
+    let latest = AgentMessageKind::LatestStatus(allot::LatestStatus {
         framework_id,
         status,
     });

@@ -1,6 +1,6 @@
 //! A short explanation for lists: one sentence for the cause, and one for the next step.
 
-use allotment_types::{Fixed, ResourceName, ResourceValue as Amount};
+use allotment_types::{Fixed, ResourceName, ResourceValue};
 
 use super::{AgentCapacity, PlacementShortfall};
 use crate::core::app::AppDefinition;
@@ -94,7 +94,7 @@ impl BriefExplanation {
 impl PlacementShortfall {
     /// The requested and the available amounts of the missing resources.
     fn amounts(&self) -> (String, String) {
-        let none = Amount::Scalar(Fixed::ZERO);
+        let none = ResourceValue::Scalar(Fixed::ZERO);
         let (requested, available): (Vec<_>, Vec<_>) = self
             .shortfalls
             .iter()
@@ -109,10 +109,10 @@ impl PlacementShortfall {
     }
 }
 
-fn amount(name: &ResourceName, amount: &Amount) -> String {
+fn amount(name: &ResourceName, amount: &ResourceValue) -> String {
     let n = match amount {
-        Amount::Scalar(n) => *n,
-        Amount::Ranges(ports) if ports.count() == 1 => {
+        ResourceValue::Scalar(n) => *n,
+        ResourceValue::Ranges(ports) if ports.count() == 1 => {
             return format!("port {}", ports.numbers().next().unwrap_or(0));
         }
         other => return format!("ports {other}"),

@@ -50,13 +50,13 @@ struct ReferenceSubscription {
     decline_streak: u32,
     counted_since_round: bool,
     /// The bundles declined in this streak, oldest first, each with the end of its
-    /// deprioritization.
+    /// deprioritisation.
     declined: Vec<(BTreeMap<ResourceName, u128>, Timestamp)>,
     cooldown_until: Option<Timestamp>,
 }
 
 impl ReferenceSubscription {
-    /// Resets the decline streak, which ends the deprioritization.
+    /// Resets the decline streak, which ends the deprioritisation.
     fn reset_decline_streak(&mut self) {
         self.decline_streak = 0;
         self.declined.clear();
