@@ -97,7 +97,7 @@ enum AllotCommand {
     Store(store::StoreArgs),
     /// Inspect, attach to and kill the tasks of any framework
     Task(task::TaskArgs),
-    /// Manage components, weights, quotas and preemption
+    /// Manage roles, weights, quotas and preemption
     Role(role::RoleArgs),
     /// Open an interactive view of the cluster, with task logs and shells
     Top,
@@ -116,7 +116,7 @@ enum AllotCommand {
     /// Show your identity and permissions
     Whoami,
     /// Manage users and their permissions (access control)
-    User(access::User),
+    User(access::UserArgs),
     /// Create teams and manage their members
     Team(access::team::TeamArgs),
     /// Store passwords and keys for apps
@@ -126,11 +126,11 @@ enum AllotCommand {
     /// Show who changed what, and which requests were denied
     Audit(access::audit::AuditArgs),
     /// Manage join tokens for machines, service accounts and users
-    Token(access::Token),
+    Token(access::TokenArgs),
     /// Manage and rotate the cluster's certificate authority (CA)
-    Ca(access::Authority),
+    Ca(access::CaArgs),
     /// Enable TLS and authentication on a running cluster
-    Secure(access::Secure),
+    Secure(access::SecureArgs),
     /// Explain why an app, job or task is pending or failing
     ///
     /// Example: `allot why /web`

@@ -412,9 +412,9 @@ fn exited(code: Option<i32>, signal: Option<i32>) -> ContainerOutcome {
             signal,
             ..Default::default()
         },
-        memory: None,
+        out_of_memory: None,
         disk_full: false,
-        disk: None,
+        disk_exceeded: None,
     }
 }
 

@@ -296,7 +296,7 @@ impl Unoffered {
                 ..
             } => format!(
                 "the framework repeatedly declined offers of this size in role {role} and is \
-                 deprioritised until {}; {against} comes first",
+                 deprioritized until {}; {against} comes first",
                 until.utc()
             ),
             Self::Behind {

@@ -219,7 +219,7 @@ fn validate(settings: &AllocatorSettings) -> Result<(), ModuleError> {
     let reject = |reason: String| Err(ModuleError::Invalid(reason));
     if settings.decline_patience == 0 {
         return reject(
-            "decline_patience is 0, which would permanently deprioritise every framework; it \
+            "decline_patience is 0, which would permanently deprioritize every framework; it \
              must be 1 or more"
                 .to_owned(),
         );

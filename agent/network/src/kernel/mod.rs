@@ -210,7 +210,7 @@ impl Netfilter {
     ) -> Result<(), Errno> {
         let messages: Vec<NetlinkRequest> = match rules {
             NftTableChange::Recreate(subnet, published) => {
-                rules::replace_table(names, *subnet, published)
+                rules::ruleset(names, *subnet, published)
             }
             NftTableChange::Publish(published) => rules::publish(names, published),
             NftTableChange::Withdraw(published) => rules::withdraw(names, published),

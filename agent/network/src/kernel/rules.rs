@@ -53,7 +53,7 @@ const fn bound_ports(protocol: Protocol) -> &'static str {
 /// ```
 ///
 /// `bound_udp` and its rules mirror `bound_tcp`.
-pub(super) fn replace_table(
+pub(super) fn ruleset(
     names: &AgentNetworkNames,
     subnet: Subnet,
     published: &[PublishedHostPort],

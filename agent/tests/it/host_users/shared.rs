@@ -18,7 +18,7 @@ pub(super) async fn shared_volume(c: &AgentTestCluster) -> [Vec<mesos::Resource>
         .as_volume("kept", "data", None)
         .relotted(|lot| lot.with(|info| info.shared = true));
     let total = resources_to_wire(&all.minus(&disk).plus(&volume), None);
-    let apply = Told::ApplyResources(allot::ApplyResources { total });
+    let apply = MasterMessageKind::ApplyResources(allot::ApplyResources { total });
     c.master.send(apply).await;
     let writable = resources_to_wire(&volume, Some("web"));
     let mut read_only = writable.clone();
@@ -45,7 +45,7 @@ async fn start_waiting(c: &mut AgentTestCluster, volume: &[mesos::Resource], lin
         tasks: vec![with(volume, of(A, shell("first", &line)))],
         ..Default::default()
     };
-    c.master.send(Told::Launch(launch)).await;
+    c.master.send(MasterMessageKind::Launch(launch)).await;
     // The test's master acknowledges only in the name of its own framework.
     c.master.acknowledges = false;
     let running = c.master.running("first").await;
@@ -57,7 +57,9 @@ async fn start_waiting(c: &mut AgentTestCluster, volume: &[mesos::Resource], lin
         task_id: running.task_id,
         uuid: running.uuid.unwrap(),
     };
-    c.master.send(Told::Acknowledge(acknowledge)).await;
+    c.master
+        .send(MasterMessageKind::Acknowledge(acknowledge))
+        .await;
     let sandbox = c.sandbox("first").display().to_string();
     let ready = Path::new(&sandbox.replace("fw-0001", "fw-0002")).join("ready");
     until("the first task has written", || ready.exists()).await;

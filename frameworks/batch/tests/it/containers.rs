@@ -2,7 +2,7 @@
 //! are being pulled or are unavailable.
 
 use crate::common::{TestQueue, key, update};
-use allotment_batch::core::{JobAction, QueueInput};
+use allotment_batch::core::{JobAction, QueueInput, QueueReply};
 use allotment_batch::submit::{self, LocalSubmitEnvironment, Submission, SubmitFileError};
 use allotment_framework_sdk::api::{ContainerInfo, Reason, TaskState};
 use allotment_framework_sdk::{Command, LaunchStep, Task, Update};
@@ -352,7 +352,11 @@ fn the_queue_rejects_invalid_container_descriptions() {
             },
             1,
         );
-        let answer = format!("{:?}", queue.answers());
+        let answers = queue.answers();
+        let [QueueReply::Refused(rejection)] = &answers[..] else {
+            panic!("expected one rejection, got {answers:?}");
+        };
+        let answer = rejection.to_string();
         assert!(answer.contains(part), "{answer}");
         assert!(queue.core.is_empty());
     }

@@ -330,13 +330,13 @@ fn app_of_part(part: &Value) -> Option<&str> {
 fn is_visible(caller: &Caller, part: &Value) -> bool {
     let sees = |app: &str| caller.can(Right::View, Object::App(app));
     if part["affectedApps"].is_array() {
-        return affected(part).any(is_visible);
+        return affected(part).any(sees);
     }
     // A group is visible if it contains anything that the caller may see.
     let inner = ["apps", "pods", "groups"]
         .into_iter()
         .filter_map(|key| part[key].as_array());
-    app_of_part(part).is_none_or(sees) || inner.flatten().any(|inner| self::sees(caller, inner))
+    app_of_part(part).is_none_or(sees) || inner.flatten().any(|inner| is_visible(caller, inner))
 }
 
 /// Removes the apps that the caller may not view, and the environments of those that it may not
