@@ -31,7 +31,7 @@ pub(crate) fn size(text: &str) -> Result<f64, String> {
     // A plain `B` is more likely a mistyped `MB` or `GB` than a size in bytes.
     let split = SizeSyntax::Binary
         .split(text, MIB)
-        .filter(|(_, unit)| *unit > 1.0);
+        .filter(|(number, unit)| *unit > 1.0 && !number.contains(char::is_alphabetic));
     let (number, unit) = split.ok_or_else(wrong)?;
     Ok(number.parse::<f64>().map_err(|_| wrong())? * unit / MIB)
 }

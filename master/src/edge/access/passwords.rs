@@ -157,13 +157,13 @@ mod tests {
             tries("correct horse", "10.0.0.2").await,
             PasswordVerdict::Correct
         );
-        let mut worth = BTreeMap::new();
+        let mut verdicts = BTreeMap::new();
         for n in 0..1000 {
             let tried = tries(&n.to_string(), "10.0.0.9").await;
-            *worth.entry(format!("{tried:?}")).or_insert(0) += 1;
+            *verdicts.entry(format!("{tried:?}")).or_insert(0) += 1;
         }
-        assert_eq!(worth["Wrong"], FAILURES_MAX);
-        assert_eq!(worth["TooOften"], 1000 - FAILURES_MAX);
+        assert_eq!(verdicts["Incorrect"], FAILURES_MAX);
+        assert_eq!(verdicts["RateLimited"], 1000 - FAILURES_MAX);
         assert_eq!(
             tries("correct horse", "10.0.0.2").await,
             PasswordVerdict::Correct
