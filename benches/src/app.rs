@@ -188,7 +188,7 @@ pub(crate) fn http(
     ))
 }
 
-/// Sends a request about apps with [`http`].
+/// Sends a request about apps with [`http()`].
 pub(crate) fn send(
     address: &str,
     request: &AppsRequest,

@@ -4,7 +4,7 @@
 //! Agents and frameworks run in this process and use real gRPC; see [`fleet`] and [`load_clients`].
 //! They share the machine with the masters, so the numbers describe the whole system.
 //!
-//! - [`processes`]: the masters. [`fleet`], [`mod@line`], [`wire`], [`encoded`]: agents.
+//! - [`processes`]: the masters. [`fleet`], [`shared_connection`], [`wire`], [`encoded`]: agents.
 //!   [`load_clients`]: frameworks.
 //! - [`failover`], [`state_recovery`], [`rate`], [`reconnect`], [`writes`]: one measurement each.
 //!   [`encrypted`]: their cost with TLS. [`page`]: the web UI in a browser.

@@ -6,7 +6,7 @@
 //! - [`access`], [`apps`], [`framework`], [`master`], [`network`], [`node`], [`role`], [`secret`],
 //!   [`task`]: the calls that several commands share. [`view`]: helpers for their results.
 //! - [`why`]: explanations of apps and jobs. [`doctor`]: checks of the host and the cluster.
-//! - [`host`], [`format_unix_time`]: the local machine.
+//! - [`host`], [`clock`]: the local machine.
 //!
 //! This crate parses no arguments and prints nothing. Its API is internal to the workspace.
 

@@ -1,7 +1,7 @@
 //! The wrapper script for a job without an image: it writes the ads, changes directory and
 //! redirects streams.
 //!
-//! It is the fallback for runs that cannot use [`super::startup_steps`], and both must behave
+//! It is the fallback for runs that cannot use [`super::startup`], and both must behave
 //! alike. If it cannot start the job, it leaves a file in the sandbox whose name gives the cause.
 //! The agent lists the sandbox in its last update, so the queue learns the cause without another
 //! request.

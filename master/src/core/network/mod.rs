@@ -10,8 +10,8 @@
 //! - `table`: the rows and their changes. `feed`: subscribers, batches and delayed kills.
 //! - `durable`: the format in the store. `view`: the operator's view, and problems.
 //!
-//! [`MasterNetworkState`] reads agents, frameworks and tasks through [`ClusterTables`], and queues
-//! a [`NetworkAction`] for everything that must happen outside it.
+//! `MasterNetworkState` reads agents, frameworks and tasks through `ClusterTables`, and queues
+//! a `NetworkAction` for everything that must happen outside it.
 //!
 //! Handlers only mark what they changed, and `MasterCore::apply_network_changes` derives the rest
 //! at the end of each step. See `docs/design/service-network.md`.

@@ -1,7 +1,7 @@
 //! The definitions of apps, pods and groups, and their parsers.
 //!
 //! - [`id`], [`app`], [`container`], [`secret`], [`constraint`], [`amounts`]: the parts of an app.
-//! - [`pod`]: several containers as one instance. [`task_group`]: groups of apps.
+//! - [`pod`]: several containers as one instance. [`group`]: groups of apps.
 //! - [`parse`], [`json`], [`label`]: parsing and validation.
 //! - `admit`: rules that need more than the definition. [`history`]: earlier versions.
 //! - [`options`]: settings in labels. [`names`]: DNS names. `exposure`: published ports, closed

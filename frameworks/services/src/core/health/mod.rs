@@ -6,7 +6,7 @@
 //!
 //! - [`check`]: checks that agents run. `probes`: those that this process runs.
 //! - `suspects`: instances on agents that have stopped responding.
-//! - [`listening_port`]: readiness without checks.
+//! - [`listening`]: readiness without checks.
 
 pub mod check;
 pub mod listening;
