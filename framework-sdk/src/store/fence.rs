@@ -1,7 +1,7 @@
 //! Fenced writes to the store: among the processes of one framework, only the one that took over
 //! last can write.
 //!
-//! Every commit rewrites the key `epoch_value` and expects the version that the process itself
+//! Every commit rewrites the key `epoch` and expects the version that the process itself
 //! wrote last. A replaced process finds out at its next commit. An election on the key `leader`
 //! decides which process takes over, and this fence makes that safe. Records must not use these two
 //! keys, unless they go through [`crate::runtime::Replicated`].
