@@ -23,8 +23,8 @@ impl Fixed {
 
     /// The largest amount accepted as input, in whole units: 10^12.
     ///
-    /// It is a thousand times the memory in MiB of the largest machines, and is meant to keep the
-    /// sum over a million agents from overflowing.
+    /// It is a thousand times the memory in MiB of the largest machines. A sum of 18,000 such
+    /// amounts still fits.
     pub const MAX_UNITS: u64 = 1_000_000_000_000;
 
     /// `units` whole units.

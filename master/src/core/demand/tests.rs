@@ -82,7 +82,7 @@ fn a_task_larger_than_every_agent_is_reported_as_too_large() {
 }
 
 #[test]
-fn room_is_reserved_for_a_task_that_fits_once_another_ends() {
+fn a_waiting_task_that_nothing_can_overtake_is_queued_without_a_hold() {
     let mut fixture = DemandFixture::new();
     fixture.cluster.run(&mesos::TaskInfo {
         task_id: mesos::TaskId {
@@ -91,7 +91,7 @@ fn room_is_reserved_for_a_task_that_fits_once_another_ends() {
         ..Default::default()
     });
     fixture.state("*", &cpus(4)).unwrap();
-    assert_eq!(fixture.plan()[0].state.as_deref(), Some("reserved"));
+    assert_eq!(fixture.plan()[0].state.as_deref(), Some("queued"));
 }
 
 #[test]
