@@ -79,7 +79,7 @@ pub fn of_status(status: &Status) -> String {
 }
 
 /// Whether the response rejects the caller's identity or permissions.
-pub(crate) fn is_denial(response: &Response) -> bool {
+pub fn is_denial(response: &Response) -> bool {
     if cutoff::is_grpc(response.headers()) {
         let code = Status::from_header_map(response.headers()).map(|status| status.code());
         return matches!(code, Some(Code::PermissionDenied | Code::Unauthenticated));

@@ -12,8 +12,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, InvalidMessage};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -143,9 +143,10 @@ async fn open(
     let name = ServerName::try_from(name).map_err(io::Error::other)?;
     let stream = TlsConnector::from(config).connect(name, stream).await;
     let stream = stream.map_err(|error| {
-        if error.kind() == io::ErrorKind::InvalidData
-            && error.to_string().contains("InvalidContentType")
-        {
+        let cause = error
+            .get_ref()
+            .and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        if let Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) = cause {
             let message = "the server does not use TLS, but this process has credentials and \
                         requires it: the server uses plaintext, or is another program";
             return io::Error::new(io::ErrorKind::InvalidData, message);

@@ -66,6 +66,16 @@ pub async fn framework(
     }
 }
 
+/// Whether the masters report, within a short time, that the framework `name` is connected.
+pub async fn is_connected(ctx: &ClusterClient, name: &str) -> bool {
+    let query = async {
+        let mut operator = ctx.find_operator().await.ok()?;
+        query_address(&mut operator, name).await.ok()
+    };
+    let address = tokio::time::timeout(ANSWER_TIMEOUT, query).await;
+    matches!(address, Ok(Some(FrameworkAddress::Connected(_))))
+}
+
 /// Asks the masters for the framework's address, waiting briefly for one that is restarting.
 async fn find(
     operator: &mut OperatorClient<LeaderChannel>,

@@ -2,8 +2,6 @@
 //!
 //! Callers decide on the results of these functions, and never on the text itself.
 
-use allotment_proto::allot::WaitReason;
-
 /// Whether a 404 is about an app and names no command to run.
 pub(crate) fn is_bare_unknown_app(message: &str) -> bool {
     // Marathon's message, which gives no hint, so add one.
@@ -13,11 +11,6 @@ pub(crate) fn is_bare_unknown_app(message: &str) -> bool {
 /// For a 409 about a group that already exists, the message without its advice for HTTP clients.
 pub fn existing_group(message: &str) -> Option<&str> {
     message.split_once(" Use PUT ").map(|(exists, _)| exists)
-}
-
-/// Whether the master's advice for a waiting task refers to a pool.
-pub fn mentions_pool(reason: &WaitReason) -> bool {
-    reason.advice.contains("pool")
 }
 
 /// Splits a message of the form `SUMMARY; DETAIL`, such as an exit status with its cause, or a

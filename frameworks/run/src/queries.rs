@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::Scheduler;
-use allotment_operator::{ClusterClient, message};
-use allotment_proto::allot::{GetAgentRequest, ListAgentsRequest, WaitReason, WhyRequest};
+use allotment_operator::{ClusterClient, discover};
+use allotment_proto::allot::{GetAgentRequest, ListAgentsRequest, WhyRequest};
 use allotment_types::AgentId;
 
 use crate::once::{DEMAND, SingleTaskScheduler};
@@ -19,12 +19,12 @@ pub async fn reasons(
     scheduler: &Scheduler,
     once: &SingleTaskScheduler,
 ) -> anyhow::Result<String> {
-    // For these kinds the agent list gives a better explanation, unless the advice concerns pools.
-    let says_more = |reason: &&WaitReason| {
-        !["too-large", "no-agent", "occupied"].contains(&reason.kind.as_str())
-            || message::mentions_pool(reason)
-    };
-    if let Some(reason) = scheduler.plan().reason(DEMAND).filter(says_more) {
+    // For these kinds the agent list gives a better explanation, unless a pool may add agents.
+    const CAPACITY_KINDS: [&str; 3] = ["too-large", "no-agent", "occupied"];
+    if let Some(reason) = scheduler.plan().reason(DEMAND)
+        && (!CAPACITY_KINDS.contains(&reason.kind.as_str())
+            || discover::is_connected(ctx, "pools").await)
+    {
         return Ok(format!(
             "waiting for an offer of {}: {}\n  {}",
             waiting::amounts(&once.task().resources),

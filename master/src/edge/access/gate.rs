@@ -293,9 +293,10 @@ pub(in super::super) async fn gate(
         Ok(caller) => {
             let call = AuthenticatedCall::new(caller, Some(credentials));
             request.extensions_mut().insert(Arc::clone(&call));
-            let (outcome, response) = audit::outcome(next.run(request).await).await;
-            if audit_rule == AuditRule::Always || call.is_audited() || outcome.starts_with("denied")
-            {
+            let response = next.run(request).await;
+            let is_denial = audit::is_denial(&response);
+            let (outcome, response) = audit::outcome(response).await;
+            if audit_rule == AuditRule::Always || call.is_audited() || is_denial {
                 call.record(name, call.object(), outcome);
             }
             return if is_stream(&path) {
