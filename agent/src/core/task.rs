@@ -484,7 +484,7 @@ impl AgentTask {
                 checker.resume(now);
             }
             self.resume_probing(now);
-            // The earlier run was delaying the TASK_RUNNING update.
+            // The previous agent process was delaying the TASK_RUNNING update.
             if matches!(self.host, TaskHost::CommandExecutor)
                 && self.state != TaskState::TaskRunning
             {

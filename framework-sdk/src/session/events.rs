@@ -235,6 +235,7 @@ impl Session {
         true
     }
 
+    /// Validates the offers of an OFFERS event and delivers them to the framework.
     fn on_offers(
         &mut self,
         now: Timestamp,
@@ -284,6 +285,7 @@ impl Session {
         }
     }
 
+    /// Delivers a status update to the framework, unless it is already acknowledged.
     fn on_update(&mut self, mut status: mesos::TaskStatus, out: &mut Vec<Effect>) {
         let data = status.data.take();
         let check = status.check_status.take();

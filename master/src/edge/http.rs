@@ -1,7 +1,8 @@
 //! The plain HTTP endpoints `/metrics` and `/redirect`, and the routing to Mesos' APIs.
 //!
-//! A master that is not the leader serves these two itself and redirects everything else to the
-//! leader as Mesos does: 307 with a `Location` that has no scheme.
+//! A master that is not the leader serves these two itself, and the endpoints about its own
+//! process, such as `/health`. It redirects the other Mesos paths to the leader as Mesos does:
+//! 307 with a `Location` that has no scheme.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -88,7 +89,8 @@ pub(super) fn leader_redirect(leader: Option<&str>, uri: &Uri) -> Response {
         .into_response()
 }
 
-/// Mesos' `/redirect`: every master redirects to the leader.
+/// Mesos' `/redirect`: a follower redirects to the leader. The leader answers 200, with its own
+/// address in `Location`.
 async fn redirect(State(service): State<CoreService>) -> Response {
     match service.leader_elsewhere() {
         Some(leader) => leader_redirect(leader.as_deref(), &Uri::from_static("/")),

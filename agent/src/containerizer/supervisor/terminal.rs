@@ -17,7 +17,8 @@ const CHUNK_LEN: usize = 32 * 1024;
 pub(crate) struct PtyMaster(AsyncFd<OwnedFd>);
 
 impl PtyMaster {
-    /// Sets up the given new terminal, or else one of the host. Also returns the program's side.
+    /// Sets up the given new terminal. Without one, it allocates a terminal on the host. Also
+    /// returns the program's side.
     pub(in super::super) fn open(
         master: Option<OwnedFd>,
         size: WindowSize,
@@ -57,7 +58,7 @@ impl PtyMaster {
     }
 
     /// Reads pending output without waiting. The result is empty once no process has the terminal
-    /// open.
+    /// open. Fails with `WouldBlock` if no output is pending.
     pub(in super::super) fn read_now(&self) -> io::Result<Bytes> {
         let mut buffer = vec![0; CHUNK_LEN];
         match rustix::io::read(self.0.get_ref(), &mut buffer[..]) {

@@ -124,8 +124,8 @@ impl FileSharing {
         let writes =
             |path: &str, streams: bool| can_write && !path.is_empty() && (directory || streams);
         let is_one_file = spec.output == spec.error;
-        let streams = |local_domain: bool| {
-            local_domain || (is_one_file && (spec.stream_output() || spec.stream_error()))
+        let streams = |is_streamed: bool| {
+            is_streamed || (is_one_file && (spec.stream_output() || spec.stream_error()))
         };
         DirectFileAccess {
             directory,

@@ -24,7 +24,8 @@ pub(super) enum OutputPathError {
     ActAsOwner(io::Error),
 }
 
-/// Rejects paths that the jobs' owner cannot write.
+/// Opens each event log as the jobs' owner, creating it if needed, and rejects an output path that
+/// is a directory or whose directory is missing.
 pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> {
     let template = &cluster.template;
     if template.spool.is_some() {

@@ -216,6 +216,7 @@ impl Batch for QueueServer {
         }
     }
 
+    /// Checks a submission and passes it to the core.
     async fn submit_jobs(
         &self,
         request: Request<allot::SubmitJobsRequest>,

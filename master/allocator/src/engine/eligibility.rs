@@ -316,8 +316,8 @@ impl AllocatorState {
 
     /// The unreserved amounts of `usable`, a part of the agent's free resources.
     ///
-    /// Every client may use unreserved lots, so these equal the agent's unreserved free amounts
-    /// unless some unreserved lot is revocable or shared.
+    /// Revocable and shared lots do not count. Every client may use the others, so these equal the
+    /// agent's unreserved free amounts unless the planner withholds some.
     fn unreserved_amounts(
         &self,
         candidate: &OfferCandidate<'_>,

@@ -71,7 +71,7 @@ pub(crate) struct RoundState {
     pub(crate) phase: RoundPhase,
     /// The number of calls spent on it.
     pub(crate) calls: u64,
-    /// The index of the next item in `evaluations`, or in `client_queue` during the demand phase.
+    /// The index of the next item in `visits`, or in `client_queue` during the demand phase.
     pub(crate) position: usize,
     /// The agents to examine, in placement order: the changed ones, and those with an accumulation,
     /// which may end.

@@ -55,7 +55,7 @@ struct BestFitChoice {
     leftover: ShareRatio,
     /// The agent's registration number, which breaks ties.
     registration: u64,
-    /// The agent's index in the round's `evaluations`.
+    /// The agent's index in the round's `visits`.
     visit_index: usize,
     offer: EligibleResources,
 }

@@ -125,7 +125,7 @@ impl MasterCore {
                 Err(message) => return self.reject_agent(conn, message),
             },
         };
-        // Nothing would ever stop an ephemeral agent that re-registered after its removal.
+        // A removed ephemeral agent is rejected, because nothing would stop it a second time.
         let mut attributes = registration.info.attributes.iter();
         let is_ephemeral = attributes.any(|attribute| attribute.name == EPHEMERAL);
         if self.gone_agents.is_banned(&id) || (is_ephemeral && self.gone_agents.contains(&id)) {
@@ -431,6 +431,7 @@ impl MasterCore {
         }
     }
 
+    /// Gives the allocator the agent's resources and existing allocations.
     fn add_to_allocator(&mut self, id: &AgentId) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;

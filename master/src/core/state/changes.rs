@@ -1,4 +1,5 @@
-//! Emits changes. Without observers this costs one comparison.
+//! Reports changed agents, frameworks and tasks to the observers of the cluster state. Without
+//! observers this costs one comparison.
 
 use allotment_types::{AgentId, FrameworkId, TaskId};
 

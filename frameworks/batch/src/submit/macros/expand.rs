@@ -46,6 +46,7 @@ impl Macros<'_> {
                 out.push('$');
                 continue;
             };
+            // A reference whose value can differ between jobs is recorded by `tracked`.
             let value = if name.is_empty() && self.is_tracking() && self.may_vary(inside) {
                 self.tracked(reference(after), || self.variable(inside, depth))?
             } else if name.is_empty() {
@@ -83,13 +84,13 @@ impl Macros<'_> {
     /// Keeps `$$(inside)` for later, or evaluates it now if it needs no machine, as in
     /// `$$([$(Process) + 1])`.
     fn for_machine(&self, inside: &str) -> String {
-        let sum = inside
+        let bracketed = inside
             .strip_prefix('[')
-            .and_then(|sum| sum.strip_suffix(']'));
-        if let Some(sum) = sum.filter(|sum| !sum.contains(char::is_alphabetic))
-            && let Ok(sum) = sum.parse::<AdExpression>()
+            .and_then(|rest| rest.strip_suffix(']'));
+        if let Some(text) = bracketed.filter(|text| !text.contains(char::is_alphabetic))
+            && let Ok(expression) = text.parse::<AdExpression>()
             && let AdValue::Int(number) =
-                sum.evaluate(&ClassAd::default(), None, &AdEnvironment::default())
+                expression.evaluate(&ClassAd::default(), None, &AdEnvironment::default())
         {
             return number.to_string();
         }

@@ -1,4 +1,4 @@
-//! Authorizes the secrets, Unix users and role in a definition.
+//! Authorizes the secrets, network aliases, Unix users and role in a definition.
 //!
 //! These rules see the complete definition, so a partial update cannot reuse what it leaves out.
 //! Permission for the app itself is checked in the HTTP layer.
@@ -68,8 +68,10 @@ impl ServicesCore {
             && !caller.can(Right::Run, Object::Role(self.settings.role.as_str()))
     }
 
-    /// Checks the secrets and users of a changed definition, and gives the app its team's Unix
-    /// account where the caller may not use the one that it would otherwise have.
+    /// Checks the secrets, aliases and users of a changed definition.
+    ///
+    /// If the caller may not run as a task's user, a user that the definition names for a task
+    /// without an image is denied. In the other cases the app gets its team's Unix account.
     pub(in crate::core) fn authorize(
         &self,
         app: &mut AppDefinition,

@@ -82,6 +82,7 @@ impl ServicesCore {
         answer.unwrap_or_else(|refusal| refusal)
     }
 
+    /// Handles `POST /v2/apps`: deploys an app whose id is not in use.
     fn create(
         &mut self,
         now: Timestamp,

@@ -213,6 +213,7 @@ impl MasterCore {
         Ok(())
     }
 
+    /// Sends the launch message to the agent.
     fn send_launch(
         &mut self,
         id: &FrameworkId,
