@@ -6,10 +6,10 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use allotment_test_cluster::{AgentSpec, CompetingLoad, TestCluster};
+//! use allotment_test_cluster::{CompetingLoad, TestAgentSpec, TestCluster};
 //!
 //! let mut cluster = TestCluster::new(1);
-//! cluster.add_agent(AgentSpec::new("a1", "cpus:4;mem:4096").attributes("rack:r1"));
+//! cluster.add_agent(TestAgentSpec::new("a1", "cpus:4;mem:4096").attributes("rack:r1"));
 //! cluster.set_quota("research", "", "cpus:3");
 //! cluster.add_load(CompetingLoad::new("research", "cpus:1;mem:128", 10));
 //! cluster.run_for(Duration::from_secs(60));

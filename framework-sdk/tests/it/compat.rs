@@ -23,8 +23,8 @@ use allotment_framework_sdk::wants::{
     Capability, Constraint, Constraints, Demand, Predicate, Selector, Wants,
 };
 use allotment_framework_sdk::{
-    Candidate, Cluster, Config, Election, Expected, Handle, Scheduler, Standing, Store, StoreError,
-    StoreKeyEntry, StoreOp, Terms, Watch, WatchEvent, driver, executor, leader,
+    Candidate, Cluster, Config, Election, Entry, Expected, Handle, Scheduler, Standing, Store,
+    StoreError, StoreOp, Terms, Watch, WatchEvent, driver, executor, leader,
 };
 use allotment_proto::allot::{SandboxSummary, TaskExit};
 use allotment_types::{
@@ -33,13 +33,13 @@ use allotment_types::{
 
 /// Keeps one task running, and counts how often it ended.
 #[derive(Default)]
-struct ReleasedKeeper {
+struct Keeper {
     ends: u32,
     runs: Option<TaskId>,
     heard: Vec<&'static str>,
 }
 
-impl ReleasedKeeper {
+impl Keeper {
     /// Every event, with all that it holds and without a `_` that would take in a new one.
     fn step(&mut self, _now: Timestamp, event: Event) -> Vec<Call> {
         match event {
@@ -147,7 +147,7 @@ impl ReleasedKeeper {
 
 #[test]
 fn a_framework_of_the_first_version_still_runs() {
-    let keeper = Rc::new(RefCell::new(ReleasedKeeper::default()));
+    let keeper = Rc::new(RefCell::new(Keeper::default()));
     let core = keeper.clone();
     let mut cluster = Harness::new(move |now, event| core.borrow_mut().step(now, event));
     cluster.agent("a1", "cpus:2; mem:64");
@@ -356,7 +356,7 @@ async fn everything_else(master: &str) -> Result<(), Box<dyn std::error::Error>>
     let mut events: Vec<Event> = Vec::new();
     let _: usize = scheduler.next_batch(&mut events).await;
     let _: Option<Event> = scheduler.next().await;
-    let ended: Result<(), driver::SubscriptionEnded> = handle.call(Call::Revive).await;
+    let ended: Result<(), driver::Ended> = handle.call(Call::Revive).await;
     ended?;
     let _: Result<(), Call> = handle.try_call(Call::Suppress);
     scheduler.call(Call::Revive).await?;
@@ -403,7 +403,7 @@ async fn everything_else(master: &str) -> Result<(), Box<dyn std::error::Error>>
         Err(StoreError::Conflict { .. } | StoreError::Unavailable { .. }) => {}
         Err(error @ (StoreError::TooLarge(_) | StoreError::Refused(_))) => return Err(error.into()),
     }
-    let entries: Vec<StoreKeyEntry> = store.list("").await?;
+    let entries: Vec<Entry> = store.list("").await?;
     drop(entries);
     let mut watch: Watch = store.watch("").await?;
     let _: Result<WatchEvent, StoreError> = watch.next().await;

@@ -12,20 +12,18 @@ use allotment_framework_sdk::extras::{ExecutorExtras, TaskExtras};
 use allotment_framework_sdk::proto::mesos;
 use allotment_framework_sdk::sandbox::{Piece, Position, Window};
 use allotment_framework_sdk::security::{
-    ASKED_BY, Caller, Credentials, Denied, Dial, Door, Enrolled, Grant, Guard, Identity, Incoming,
-    Invitation, Material, Newcomer, Object, Pass, Peer, PeerCertificate, Pool, PrincipalKind,
-    Right, enroll, keep,
+    ASKED_BY, Caller, Certified, Credentials, Denied, Dial, Door, Enrolled, Grant, Guard, Identity,
+    Incoming, Invitation, Kind, Material, Newcomer, Object, Pass, Peer, Pool, Right, enroll, keep,
 };
 use allotment_framework_sdk::session::Session;
 use allotment_framework_sdk::store::fence::{Fence, FenceError, LEADER};
 use allotment_framework_sdk::testing::Harness;
 use allotment_framework_sdk::{
-    AgentId, Bytes, Call, Cluster, Command, Config, DiscoveryInfo, Event, ExecutorData, ExecutorId,
-    Extras, FaultDomain, Fixed, FrameworkId, Handle, HealthCheck, IdError, Lot, OfferId, Pending,
-    Ranges, Reason, ResourceName, ResourceValue, Resources, Role, Sandbox, SandboxEntry,
+    AgentId, Bytes, Call, Cluster, Command, Config, DiscoveryInfo, Ended, Ending, Event,
+    ExecutorData, ExecutorId, Extras, FaultDomain, Fixed, FrameworkId, Handle, HealthCheck,
+    IdError, Lot, Name, OfferId, Pending, Ranges, Reason, Resources, Role, Sandbox, SandboxEntry,
     SandboxError, SandboxFile, SandboxSummary, Sandboxes, SandboxesError, Scheduler, Source, Store,
-    StoreError, SubscriptionEnd, SubscriptionEnded, TaskExit, TaskId, TaskState, TaskStatus,
-    Timestamp, Update, carve, types,
+    StoreError, TaskExit, TaskId, TaskState, TaskStatus, Timestamp, Update, Value, carve, types,
 };
 use futures_util::StreamExt as _;
 
@@ -60,7 +58,7 @@ type Reexported = (
         TaskStatus,
         TaskExit,
     ),
-    (IdError, Lot, OfferId, Ranges, ResourceValue, Timestamp),
+    (IdError, Lot, OfferId, Ranges, Value, Timestamp),
     (Reason, Source, TaskState),
     (Sandbox, SandboxError, SandboxFile, SandboxSummary),
     (Denied, Dial, Incoming, Pool),
@@ -76,12 +74,12 @@ async fn scheduling(config: Config, handle: Handle, event: Event, update: Update
     let _: Option<FaultDomain> = scheduler.master_domain();
     let _ = matches!(
         event.ending(),
-        Some(SubscriptionEnd::Removed | SubscriptionEnd::FailedOver | SubscriptionEnd::Refused)
+        Some(Ending::Removed | Ending::FailedOver | Ending::Refused)
     );
 
     let mut extras = Extras::default();
     let task: &mut TaskExtras = extras.task(&"t".parse::<TaskId>().unwrap());
-    task.limits = BTreeMap::<ResourceName, f64>::new();
+    task.limits = BTreeMap::<Name, f64>::new();
     task.check = None::<mesos::CheckInfo>;
     let executor: &mut ExecutorExtras = extras.executor(&"e".parse::<ExecutorId>().unwrap());
     executor.container = None::<mesos::ContainerInfo>;
@@ -91,7 +89,7 @@ async fn scheduling(config: Config, handle: Handle, event: Event, update: Update
         task: Resources::default(),
         count: 1_u32,
     }]);
-    let _: Result<(), SubscriptionEnded> = handle
+    let _: Result<(), Ended> = handle
         .call_with(Call::Pending { role, tasks }, extras)
         .await;
 }
@@ -119,7 +117,7 @@ async fn views(cluster: Cluster) -> Result<(), String> {
     let share: Share = cluster.shares().await?.remove(0);
     let _: (String, f64, f64) = (share.role, share.weight, share.dominant);
     let _: [Resources; 2] = [share.consumed, share.guarantees];
-    let _: Vec<(ResourceName, Fixed)> = share.limits;
+    let _: Vec<(Name, Fixed)> = share.limits;
     Ok(())
 }
 
@@ -166,13 +164,10 @@ async fn authentication(invitation: Invitation, peer: Peer) -> Result<(), tonic:
     };
     let enrolled: Enrolled = enroll(&invitation, newcomer).await.unwrap();
     let material: Material = enrolled.material;
-    let _: Option<PrincipalKind> = material.identity().map(|Identity { kind, .. }| kind);
+    let _: Option<Kind> = material.identity().map(|Identity { kind, .. }| kind);
     let credentials = Credentials::new(material).unwrap();
     tokio::spawn(keep(credentials.clone(), Vec::<String>::new()));
-    let _ = matches!(
-        peer.certified,
-        PeerCertificate::Nobody | PeerCertificate::Somebody(_)
-    );
+    let _ = matches!(peer.certified, Certified::Nobody | Certified::Somebody(_));
     let guard = Guard::new(credentials);
     let _: Door = guard.of_headers(Some(&peer), &Default::default());
     let door: Door = guard.door(Some(&peer), Some("Bearer token"));

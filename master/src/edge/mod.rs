@@ -141,18 +141,18 @@ pub enum MasterRunError {
     /// This master lost its data directory and bootstrapped a new cluster, while its previous
     /// cluster is still running.
     #[error(
-        "this master bootstrapped cluster {local_cluster}, but cluster {remote_cluster} (leader {leader}) lists \
-         {local_address} as a member: the data directory was lost or replaced; to rejoin, start it with \
+        "this master bootstrapped cluster {ours}, but cluster {theirs} (leader {leader}) lists \
+         {here} as a member: the data directory was lost or replaced; to rejoin, start it with \
          --join {masters} --secret-file FILE, where FILE is a copy of `secret` from the data \
          directory of one of those masters"
     )]
     Claimed {
         /// The id of the cluster that this master bootstrapped.
-        local_cluster: String,
+        ours: String,
         /// This master's address in the other cluster, as `host:port`.
-        local_address: String,
+        here: String,
         /// The id of the cluster that this master belongs to.
-        remote_cluster: String,
+        theirs: String,
         /// That cluster's leader, as `host:port`.
         leader: String,
         /// That cluster's masters, separated by commas.

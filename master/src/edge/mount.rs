@@ -82,6 +82,11 @@ impl HttpVisitor {
         }
         request
     }
+
+    /// The former name of [`Self::request`].
+    pub fn asks<T>(&self, message: T) -> tonic::Request<T> {
+        self.request(message)
+    }
 }
 
 impl WebUiMount {

@@ -431,9 +431,9 @@ impl ReplicaLoop {
         let local_cluster = self.credentials.cluster_id.clone();
         if self.is_empty_cluster() {
             self.failure = Some(MasterRunError::Claimed {
-                local_cluster,
-                local_address: claim.address,
-                remote_cluster: claim.cluster,
+                ours: local_cluster,
+                here: claim.address,
+                theirs: claim.cluster,
                 leader: claim.leader,
                 masters: claim.masters,
             });
