@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "allot/v1/access.proto",
         "allot/v1/secrets.proto",
         "allot/v1/relay.proto",
+        "allot/v1/replication.proto",
         "allot/v1/provisioning.proto",
         "allot/v1/volumes.proto",
     ];

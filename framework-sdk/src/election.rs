@@ -38,6 +38,9 @@ const STEP_DOWN_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for deleting the key. After it, the key is left to expire with its lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a call waits for a master at least, however short the lease is.
+const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+
 /// The shortest and the longest leader lease.
 const LEASE_MIN: Duration = Duration::from_millis(500);
 const LEASE_MAX: Duration = Duration::from_secs(3600);
@@ -152,7 +155,8 @@ impl Election {
         let (commands, received) = mpsc::channel(1);
         let local_candidate = process::local_candidate(config.url.clone());
         let election_task = ElectionTask {
-            store,
+            // The lease then survives the loss of the leading master's machine.
+            store: store.with_call_timeout((config.lease / 3).max(CALL_TIMEOUT_MIN)),
             value: local_candidate.encode_to_vec().into(),
             local_candidate,
             config,

@@ -253,6 +253,7 @@ impl std::fmt::Display for VersionText {
 pub struct Store {
     namespace: String,
     pub(crate) runtime_keys: keys::RuntimeKeys,
+    call_timeout: Duration,
     shared: Arc<StoreConnection>,
 }
 
@@ -296,6 +297,7 @@ impl Store {
         Ok(Self {
             namespace: namespace.to_owned(),
             runtime_keys: keys::RuntimeKeys::default(),
+            call_timeout: CALL_TIMEOUT,
             shared: Arc::new(StoreConnection {
                 masters: masters?,
                 binding: ClusterBinding::new(cluster),
@@ -308,6 +310,20 @@ impl Store {
     /// passes it to [`crate::Scheduler::within`] subscribes only in the cluster that has its state.
     pub fn cluster(&self) -> Option<String> {
         self.shared.binding.cluster()
+    }
+
+    /// Another namespace, over the same connection.
+    pub(crate) fn with_namespace(&self, namespace: String) -> Self {
+        Self {
+            namespace,
+            ..self.clone()
+        }
+    }
+
+    /// Gives up a silent master sooner than by default.
+    pub(crate) fn with_call_timeout(mut self, timeout: Duration) -> Self {
+        self.call_timeout = timeout.min(CALL_TIMEOUT);
+        self
     }
 
     /// The namespace.
@@ -416,12 +432,12 @@ impl Store {
             let client = StoreClient::new(channel)
                 .max_decoding_message_size(MESSAGE_LEN_MAX)
                 .max_encoding_message_size(MESSAGE_LEN_MAX);
-            let status = match tokio::time::timeout(CALL_TIMEOUT, request(client)).await {
+            let status = match tokio::time::timeout(self.call_timeout, request(client)).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded(format!(
                     "no response within {} s",
-                    CALL_TIMEOUT.as_secs()
+                    self.call_timeout.as_secs()
                 )),
             };
             let address = self.master_address(master);

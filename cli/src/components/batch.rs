@@ -9,7 +9,7 @@ use allotment_classads::UserMaps;
 use allotment_framework_sdk::runtime::Launch;
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::FrameworkFlags;
+use super::framework::{FrameworkFlags, ReplicaFlag};
 use super::{RunningComponent, duration, serve, state_directory, usage};
 use crate::components::cluster::LocalClusterSettings;
 use crate::components::shipped::{FrameworkCommandExtension, FrameworkStartFuture};
@@ -30,10 +30,12 @@ pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension 
 
 #[derive(Debug, clap::Args)]
 struct BatchArgs {
-    /// Keep the queue and its history in this directory, which the leader and its standbys share
-    /// [default: allot/batch in $XDG_STATE_HOME, or in ~/.local/state]
+    /// Keep the queue and its history in this directory [default: allot/batch in $XDG_STATE_HOME,
+    /// or in ~/.local/state]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    #[command(flatten)]
+    replication: ReplicaFlag,
     /// Set the framework's name
     #[arg(long, default_value = "batch")]
     name: String,
@@ -99,6 +101,7 @@ async fn run(
     let (launch, common) = flags.launch(ctx, &DESCRIPTOR, data_dir).await?;
     let config = BatchConfig {
         name: args.name,
+        is_replica: args.replication.replica,
         as_owners,
         multi_user: args.multi_user,
         user_maps: user_maps(&args.user_map)?,

@@ -37,6 +37,15 @@ pub(crate) struct FrameworkFlags {
     common: ComponentFlags,
 }
 
+/// The flag of the frameworks that have a data directory.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReplicaFlag {
+    /// Join the running framework if the data directory is empty: copy its state, stand by, and
+    /// take over when its machine is lost
+    #[arg(long)]
+    pub(super) replica: bool,
+}
+
 /// The role, and the role for a new installation, given the flag that sets it.
 pub(crate) fn roles(descriptor: &Descriptor, requested: Option<Role>) -> (Role, Option<Role>) {
     let if_new = descriptor.name.parse().ok().filter(|_| requested.is_none());

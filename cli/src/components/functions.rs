@@ -8,7 +8,7 @@ use allotment_functions::runtimes::{self, Runtime, Runtimes};
 use allotment_functions::{DESCRIPTOR, FunctionsConfig, IDLE_TIMEOUT};
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::FrameworkFlags;
+use super::framework::{FrameworkFlags, ReplicaFlag};
 use super::{RunningComponent, duration, serve, state_directory};
 use crate::components::shipped::FrameworkCommandExtension;
 use crate::context::CliContext;
@@ -24,6 +24,8 @@ struct FunctionsArgs {
     /// $XDG_STATE_HOME, or in ~/.local/state]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    #[command(flatten)]
+    replication: ReplicaFlag,
     /// Define a runtime as NAME=image:IMAGE, NAME=command:COMMAND, or an alias such as
     /// python3.9=python3.11 (repeatable)
     #[arg(long, value_name = "NAME=HOW", value_parser = runtimes::parse)]
@@ -43,6 +45,7 @@ async fn run(
     let (launch, common) = flags.launch(ctx, &DESCRIPTOR, directory).await?;
     let config = FunctionsConfig {
         launch,
+        is_replica: args.replication.replica,
         runtimes: Runtimes(args.runtime.into_iter().collect()),
         idle_timeout: args.idle_timeout.unwrap_or(IDLE_TIMEOUT),
     };

@@ -9,7 +9,7 @@ use allotment_pools::{DESCRIPTOR, PoolsConfig};
 use allotment_providers::contract::ProviderVerb;
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::FrameworkFlags;
+use super::framework::{FrameworkFlags, ReplicaFlag};
 use super::{RunningComponent, serve, state_directory, usage};
 use crate::components::shipped::{FrameworkCommandExtension, FrameworkStartFuture};
 use crate::context::CliContext;
@@ -29,6 +29,8 @@ struct PoolsComponentArgs {
     /// $XDG_STATE_HOME, or in ~/.local/state]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    #[command(flatten)]
+    replication: ReplicaFlag,
     /// Use the commands in this directory as providers [default: only the built-in ones]
     #[arg(long, value_name = "DIR")]
     providers: Option<PathBuf>,
@@ -52,6 +54,7 @@ fn config(launch: Launch, providers: Option<PathBuf>) -> PoolsConfig {
     PoolsConfig {
         launch,
         providers,
+        is_replica: false,
         settings: PoolsSettings {
             assumed_attributes: allotment_agent::assumed_attributes(),
             ..PoolsSettings::default()
@@ -94,7 +97,11 @@ async fn run(
     }
     let directory = args.data.map_or_else(|| state_directory("pools"), Ok)?;
     let (launch, common) = flags.launch(ctx, &DESCRIPTOR, directory).await?;
-    serve(&common, config(launch, args.providers), async |config| {
+    let config = PoolsConfig {
+        is_replica: args.replication.replica,
+        ..config(launch, args.providers)
+    };
+    serve(&common, config, async |config| {
         allotment_pools::start(config)
             .await
             .map(RunningComponent::Framework)

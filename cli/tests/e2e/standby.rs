@@ -163,7 +163,9 @@ fn the_queue_fails_over_and_each_job_completes_once() {
     });
     second.signal("CONT");
     eventually("the standby has the queue", || {
-        (json(&third_url, "/health")? == serde_json::json!({"healthy": true})).then_some(())
+        let health = json(&third_url, "/health")?;
+        (health["healthy"] == true && health["waiting"].is_null() && health["leader"].is_null())
+            .then_some(())
     });
     cluster.batch = second_url;
     cluster.job(&["wait", "2"]).ok();

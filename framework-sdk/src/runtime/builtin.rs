@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{self, State};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Extension, Json};
 use http::StatusCode;
 use serde::Deserialize;
@@ -13,15 +13,28 @@ use serde_json::json;
 use super::explanation::{Query, Report};
 use super::metrics::Metrics;
 use super::process::{Leader, Process, Status};
-use super::routes::{Access, Routes, RuntimeRouteKind};
+use super::replication::{self, ReplicatedDirectory};
+use super::routes::{Access, Audit, Routes, RuntimeRouteKind, Scope};
 use super::service::Service;
 use crate::security::Caller;
 
-/// Adds `/health` and `/v1/why`, and `/metrics` unless the framework has its own.
+/// Adds `/health` and `/v1/why`, `/metrics` unless the framework has its own, and replication.
 pub(super) fn add<S: Service>(mut routes: Routes<S>) -> Routes<S> {
     if !routes.contains("/metrics") {
         let rule = (Access::PerObject, S::METRICS, RuntimeRouteKind::Route);
         routes = routes.add("/metrics", rule, get(metrics::<S>));
+    }
+    if routes.is_replicated() {
+        let rule = (
+            Access::PerObject,
+            Scope::Process,
+            RuntimeRouteKind::Rpc(Audit::Always),
+        );
+        routes = routes.add(
+            replication::FOLLOW_PATH,
+            rule,
+            post(replication::follow::<S>),
+        );
     }
     routes
         .local("/health", Access::Public, get(health::<S>))
@@ -32,16 +45,26 @@ pub(super) fn add<S: Service>(mut routes: Routes<S>) -> Routes<S> {
 /// the wait.
 async fn health<S: Service>(State(process): State<Arc<Process<S>>>) -> Response {
     let status = process.status().borrow().clone();
-    let body = match (status, process.obstacle()) {
+    let directory = process.service.directory();
+    let stall = directory.and_then(ReplicatedDirectory::stall);
+    let mut code = StatusCode::OK;
+    let mut body = match (status, process.obstacle().or(stall)) {
         (Status::Leading, None) => json!({ "healthy": true }),
         (Status::Standby(leader), None) => json!({ "healthy": true, "leader": leader }),
         (Status::Waiting(reason), None) => json!({ "healthy": true, "waiting": reason }),
         (Status::Stopped(reason), _) | (_, Some(reason)) => {
-            let body = json!({ "healthy": false, "message": reason });
-            return (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response();
+            code = StatusCode::SERVICE_UNAVAILABLE;
+            json!({ "healthy": false, "message": reason })
         }
     };
-    Json(body).into_response()
+    body["version"] = env!("CARGO_PKG_VERSION").into();
+    if let Some(directory) = directory {
+        body["replica"] = directory.replica_id().into();
+        if let Some(group) = directory.group() {
+            body["replicas"] = json!(group);
+        }
+    }
+    (code, Json(body)).into_response()
 }
 
 async fn metrics<S: Service>(State(process): State<Arc<Process<S>>>) -> Metrics {

@@ -43,6 +43,10 @@ pub(super) enum LeaderTermEnd {
     Lost(String),
     /// Another process holds the storage's lock.
     Locked(String),
+    /// This replica must leave the election to another one.
+    Yielded(String),
+    /// The replicated directory cannot be used.
+    Failed(anyhow::Error),
     /// An operator asked for another leader, and waits for the response.
     Abdicated(RuntimeReplySender<()>),
     /// A request's records did not fit, and its client got an error. The core must be loaded again.
@@ -148,6 +152,7 @@ impl<S: Service> RuntimeDriver<S> {
             Ok(LeaderTermEnd::RequestRejected(_) | LeaderTermEnd::Unwritable(_)) => {
                 ("this process is loading its state again", true)
             }
+            Ok(LeaderTermEnd::Failed(_)) => ("the data directory cannot be used", false),
             Ok(_) => ("this process gave up leadership", true),
             Err(_) => (
                 "the state cannot be written, or the subscription has ended",

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_types::ExponentialBackoff;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::driver::{LeaderTermEnd, RuntimeDriver};
 use super::framework::{Framework, Start};
-use super::handle::Handle;
+use super::handle::{Handle, RuntimeMessage};
 use super::process::{Leader, Process, Status};
+use super::replication::{ReplicatedDirectory, ReplicationTerm, TermRefusal};
 use super::running::stop_requested;
 use super::service::{Service, Term};
 use super::storage::{Storage, StorageContext, StorageError, exceeded_limit};
@@ -46,16 +47,35 @@ pub(super) async fn run<S: Service>(
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let config = &process.config;
+    let (key, mut replication) = match process.service.directory() {
+        None => (config.election_key.clone(), JoinSet::new()),
+        Some(directory) => {
+            let on_wait = |reason: &str| process.set_blocked(reason);
+            tokio::select! {
+                started = directory.start((config, &process.url), &process.store, &on_wait) => started?,
+                () = stop_requested(stop.clone()) => return Ok(()),
+            }
+        }
+    };
     let election_config = ElectionConfig {
-        key: config.election_key.clone(),
+        key,
         lease: config.leader_lease,
         url: process.url.clone(),
         alone: config.alone,
     };
     let mut election = Election::start(process.store.clone(), election_config);
-    let result = participate(process, location, &mut election, &stop).await;
+    let result = tokio::select! {
+        result = participate(process, location, &mut election, &stop) => result,
+        Some(failed) = replication.join_next() => Err(failed.map_or_else(Into::into, Into::into)),
+    };
     election.leave().await;
     result
+}
+
+/// Whether the storage's lock alone excludes other processes. It does not exclude other replicas.
+fn is_exclusive<S: Service>(process: &Process<S>) -> bool {
+    let directory = process.service.directory();
+    S::Storage::IS_LOCKED && !directory.is_some_and(ReplicatedDirectory::has_peers)
 }
 
 /// Follows the election: runs a term whenever this process may lead, and decides when to retry
@@ -66,9 +86,10 @@ async fn participate<S: Service>(
     election: &mut Election,
     stop: &watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    let is_locked = S::Storage::IS_LOCKED;
     // A standby must not touch a locked storage, so it first waits for the election's result.
-    let mut retry = is_locked.then_some(ELECTION_RESULT_TIMEOUT);
+    let mut retry = S::Storage::IS_LOCKED.then_some(ELECTION_RESULT_TIMEOUT);
+    // Why this replica last left the election to others.
+    let mut yielded: Option<String> = None;
     let (mut is_unwritable, mut reload_pause) = (false, RELOAD.first);
     loop {
         tokio::select! {
@@ -79,15 +100,16 @@ async fn participate<S: Service>(
         retry = None;
         match election.standing() {
             LeaderState::Follows(leader) => {
-                if !is_locked {
+                yielded = None;
+                if !S::Storage::IS_LOCKED {
                     learn_role(process).await;
                 }
                 process.set_obstacle(None);
                 process.set_status(Status::Standby(leader.url));
             }
-            LeaderState::Unknown(reason) if !is_locked => {
+            LeaderState::Unknown(reason) if !is_exclusive(process) => {
                 process.set_obstacle(election.is_stuck().then(|| reason.clone()));
-                process.set_blocked(&reason);
+                process.set_blocked(yielded.as_ref().unwrap_or(&reason));
                 (is_unwritable, reload_pause) = (false, RELOAD.first);
             }
             LeaderState::Leads | LeaderState::Unknown(_) => {
@@ -95,6 +117,7 @@ async fn participate<S: Service>(
                     process.set_obstacle(None);
                 }
                 let end = lead(process, location, election, stop).await;
+                yielded = None;
                 let end = end.or_else(|error| {
                     exceeded_limit(&error)
                         .map(LeaderTermEnd::Unwritable)
@@ -126,8 +149,15 @@ async fn participate<S: Service>(
                         warn!(reason, "leadership lost");
                         None
                     }
+                    LeaderTermEnd::Yielded(reason) => {
+                        process.set_blocked(&reason);
+                        yielded = Some(reason);
+                        None
+                    }
+                    LeaderTermEnd::Failed(error) => return Err(error),
                     LeaderTermEnd::Abdicated(reply) => Some(reply),
                 };
+                let is_locked = is_exclusive(process);
                 // Another process may have taken the storage without being elected.
                 let was_elected = election.abdicate().await;
                 if let Some(reply) = reply {
@@ -173,14 +203,28 @@ async fn learn_role<S: Service>(process: &Process<S>) {
 }
 
 /// Waits until this process must step down, and returns the reason.
-async fn wait_until_deposed(election: &mut Election, is_locked: bool) -> String {
-    if is_locked {
-        format!(
-            "the process at {} was elected",
-            election.follows().await.url
-        )
-    } else {
-        election.lost().await
+async fn wait_until_deposed<S: Service>(process: &Process<S>, election: &mut Election) -> String {
+    if is_exclusive(process) {
+        let has_peers = async {
+            match process.service.directory() {
+                Some(directory) => directory.wait_for_peers().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            leader = election.follows() => return format!("the process at {} was elected", leader.url),
+            () = has_peers => {}
+        }
+    }
+    election.lost().await
+}
+
+impl From<TermRefusal> for LeaderTermEnd {
+    fn from(refusal: TermRefusal) -> Self {
+        match refusal {
+            TermRefusal::Yield(reason) => Self::Yielded(reason),
+            TermRefusal::Fatal(error) => Self::Failed(error.into()),
+        }
     }
 }
 
@@ -191,44 +235,95 @@ async fn lead<S: Service>(
     election: &mut Election,
     stop: &watch::Receiver<bool>,
 ) -> anyhow::Result<LeaderTermEnd> {
-    let is_locked = S::Storage::IS_LOCKED;
-    // While a lock is retried, `/health` keeps the reason.
-    if !is_locked || matches!(*process.status().borrow(), Status::Standby(_)) {
-        process.set_status(Status::Waiting("this process is taking over".to_owned()));
-    }
+    let is_elected = election.leads();
     let mut interrupted = std::pin::pin!(async {
         tokio::select! {
-            reason = wait_until_deposed(election, is_locked) => LeaderTermEnd::Lost(reason),
+            reason = wait_until_deposed(process, election) => LeaderTermEnd::Lost(reason),
             () = stop_requested(stop.clone()) => LeaderTermEnd::Stopped,
         }
     });
+    // It outlives the driver, whose last commits need the replicas.
+    let mut term = None;
     let driver = tokio::select! {
         end = &mut interrupted => return Ok(end),
-        driver = load(process, location) => driver,
+        driver = take_over(process, location, is_elected, &mut term) => driver,
     };
-    match driver {
-        Ok(driver) => {
-            let stable = async {
-                tokio::time::sleep(STABLE_AFTER).await;
-                process.set_obstacle(None);
-                std::future::pending().await
-            };
-            tokio::select! {
-                end = driver.run(interrupted) => end,
-                never = stable => never,
-            }
+    let driver = match driver {
+        Ok(driver) => driver,
+        Err(LeaderTermEnd::Failed(error)) => return Err(error),
+        Err(end) => return Ok(end),
+    };
+    let interrupted = std::pin::pin!(async {
+        let Some(term) = &mut term else {
+            return interrupted.await;
+        };
+        tokio::select! {
+            end = interrupted => end,
+            refusal = term.ended() => refusal.into(),
         }
-        Err(StorageError::Taken(reason)) if is_locked => Ok(LeaderTermEnd::Locked(reason)),
-        Err(StorageError::Taken(reason)) => Ok(LeaderTermEnd::Lost(reason)),
-        Err(StorageError::Fatal(error)) => Err(error),
+    });
+    let stable = async {
+        tokio::time::sleep(STABLE_AFTER).await;
+        process.set_obstacle(None);
+        std::future::pending().await
+    };
+    tokio::select! {
+        end = driver.run(interrupted) => end,
+        never = stable => never,
     }
 }
 
-/// Takes over the storage, prepares the service, loads the core and starts subscribing.
+/// Loads the state, and starts subscribing once the replicas agree on it.
+async fn take_over<S: Service>(
+    process: &Arc<Process<S>>,
+    location: &LocationOf<S>,
+    is_elected: bool,
+    term: &mut Option<ReplicationTerm>,
+) -> Result<RuntimeDriver<S>, LeaderTermEnd> {
+    if let Some(directory) = process.service.directory() {
+        *term = Some(directory.begin_term(is_elected).await?);
+    }
+    // While a lock is retried, `/health` keeps the reason.
+    if !S::Storage::IS_LOCKED || matches!(*process.status().borrow(), Status::Standby(_)) {
+        process.set_status(Status::Waiting("this process is taking over".to_owned()));
+    }
+    let loaded = load(process, location).await.map_err(|error| match error {
+        StorageError::Taken(reason) if S::Storage::IS_LOCKED => LeaderTermEnd::Locked(reason),
+        StorageError::Taken(reason) => LeaderTermEnd::Lost(reason),
+        StorageError::Fatal(error)
+            if S::Storage::IS_LOCKED
+                && term.as_ref().is_some_and(|it| it.report_damage(&error)) =>
+        {
+            LeaderTermEnd::Yielded(format!("{error:#}"))
+        }
+        StorageError::Fatal(error) => LeaderTermEnd::Failed(error),
+    });
+    let (parts, channel, tasks) = loaded?;
+    if let Some(term) = term {
+        term.activate(&|reason| process.set_blocked(reason)).await?;
+    }
+    RuntimeDriver::new(Arc::clone(process), parts, channel, tasks).map_err(LeaderTermEnd::Failed)
+}
+
+/// The arguments of [`RuntimeDriver::new`].
+type LoadedTerm<S> = (
+    (
+        <S as Service>::Framework,
+        <S as Service>::Storage,
+        <S as Service>::Edge,
+    ),
+    (
+        Leader<S>,
+        mpsc::Receiver<RuntimeMessage<<S as Service>::Framework>>,
+    ),
+    JoinSet<()>,
+);
+
+/// Opens the storage, prepares the service and loads the core.
 async fn load<S: Service>(
     process: &Arc<Process<S>>,
     location: &LocationOf<S>,
-) -> Result<RuntimeDriver<S>, StorageError> {
+) -> Result<LoadedTerm<S>, StorageError> {
     let context = StorageContext {
         store: &process.store,
         role: &process.role,
@@ -257,11 +352,5 @@ async fn load<S: Service>(
     info!(framework = ?core.id(), "this process is the leader; state loaded");
     let state = Arc::new(state);
     let leader = Leader { handle, state };
-    let process = Arc::clone(process);
-    Ok(RuntimeDriver::new(
-        process,
-        (core, storage, edge),
-        (leader, messages),
-        tasks,
-    )?)
+    Ok(((core, storage, edge), (leader, messages), tasks))
 }

@@ -7,7 +7,7 @@
 //!
 //! - `framework`, `explanation`: the pure core and the schema of `/v1/why`.
 //! - `storage`: persists its records. `service`: its routes and effects. `basic`: the simplest
-//!   service.
+//!   service. [`replication`]: copies a data directory to standbys.
 //! - `config`, `descriptor`, `running`: starting and stopping a process.
 //! - `leadership`: the election. `driver`: the loop that owns the core. `handle`: sends messages to
 //!   that loop.
@@ -31,6 +31,7 @@ mod handle;
 mod leadership;
 mod metrics;
 mod process;
+pub mod replication;
 mod routes;
 mod running;
 mod service;

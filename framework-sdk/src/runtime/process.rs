@@ -14,7 +14,7 @@ use super::config::{Config, StartError};
 use super::failure::Failure;
 use super::forward::Forwarder;
 use super::handle::Handle;
-use super::metrics::{Metrics, RuntimeCounters};
+use super::metrics::{Metric, Metrics, RuntimeCounters};
 use super::service::Service;
 use crate::default_role::DefaultRole;
 use crate::security::Guard;
@@ -163,6 +163,21 @@ impl<S: Service> Process<S> {
         let leads = core_metrics.is_some();
         let mut values = core_metrics.unwrap_or_else(|| self.service.metrics(None));
         values.extend(self.counters.values(leads));
+        values.extend(
+            self.service
+                .directory()
+                .into_iter()
+                .flat_map(|it| it.metrics()),
+        );
+        if let Some(material) = self.config.credentials.material() {
+            let help = "When this process's certificate expires, in seconds since the epoch";
+            let expiry = material.valid.1.as_millis() / 1000;
+            values.push(Metric::gauge(
+                "certificate_expiry_timestamp_seconds",
+                help,
+                expiry,
+            ));
+        }
         let prefix = S::NAME;
         Metrics { prefix, values }
     }

@@ -152,6 +152,10 @@ impl<S: Service> Routes<S> {
         self
     }
 
+    pub(super) fn is_replicated(&self) -> bool {
+        self.process.service.directory().is_some()
+    }
+
     pub(super) fn contains(&self, path: &str) -> bool {
         self.paths.iter().any(|known| known == path)
     }
@@ -259,6 +263,11 @@ async fn guard<S: Service>(
             // The leader has audited it.
             Ok(ForwardOutcome::Forwarded(response)) => return response,
             Err(failure) => return render(failure),
+        }
+        // The request would wait for the commit without a word. Metrics do not depend on it.
+        let stall = process.service.directory().and_then(|it| it.stall());
+        if let Some(reason) = stall.filter(|_| rule.path != "/metrics") {
+            return render(Failure::unavailable(reason));
         }
     }
     let (call, is_change) = rule.audit_rule(&head, is_rpc);

@@ -13,6 +13,7 @@ use super::framework::{Framework, InputOf};
 use super::handle::Handle;
 use super::metrics::Metric;
 use super::process::{Leader, Process};
+use super::replication::ReplicatedDirectory;
 use super::routes::{Access, Routes, Scope};
 use super::storage::Storage;
 use crate::security::{AuthContext, Right};
@@ -55,6 +56,11 @@ pub trait Service: Sized + Send + Sync + 'static {
 
     /// Declares the routes.
     fn routes(routes: Routes<Self>) -> Routes<Self>;
+
+    /// The data directory that the runtime replicates, if there is one.
+    fn directory(&self) -> Option<&ReplicatedDirectory> {
+        None
+    }
 
     /// Prepares a term of leadership, after the storage is opened and before the core is loaded.
     #[expect(clippy::type_complexity, reason = "three associated types")]

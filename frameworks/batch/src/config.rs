@@ -24,6 +24,8 @@ pub struct BatchConfig {
     /// The directory for the queue and its history, created if missing. If several processes share
     /// it, one is the leader and the others are standbys.
     pub data_dir: PathBuf,
+    /// An empty `data_dir` copies the queue of the running framework.
+    pub is_replica: bool,
     /// The masters, tried in turn: `host:port` or `http://host:port`.
     pub masters: Vec<String>,
     /// The framework's name, as `allot framework list` shows it.
@@ -74,6 +76,7 @@ impl Default for BatchConfig {
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 9618)),
             data_dir: PathBuf::from("allot-data/batch"),
+            is_replica: false,
             masters: vec!["127.0.0.1:5050".to_owned()],
             name: "batch".to_owned(),
             user: "root".to_owned(),

@@ -21,6 +21,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use allotment_framework_sdk::runtime::replication::{DatabaseCommitter, ReplicatedDirectory};
 use prost::Message as _;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
@@ -49,10 +50,13 @@ const LEFT_IN_QUEUE: TableDefinition<'_, u64, (u32, u32)> = TableDefinition::new
 /// Event-log text that may not be in its file yet.
 const OUTBOX: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox");
 
+pub(crate) const DATABASE_FILE: &str = "queue.redb";
 /// The file that holds the id of the Allotment cluster.
 const CLUSTER_ID_FILE: &str = "cluster";
 const FRAMEWORK: &str = "framework";
 const NEXT_CLUSTER: &str = "next_cluster";
+/// The data directory of the process that wrote the outbox. Each replica has its own.
+const DIRECTORY: &str = "directory";
 
 /// The size of redb's cache. It can be small because the queue itself is held in memory.
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
@@ -130,6 +134,7 @@ const READ: &str = "cannot read the queue's database";
 #[derive(Debug)]
 pub struct QueueStore {
     db: Arc<Database>,
+    committer: DatabaseCommitter,
     history_max: u64,
     history_len: u64,
     live: BTreeSet<u32>,
@@ -138,6 +143,8 @@ pub struct QueueStore {
     /// The outbox entries that were written to their files but not yet synced, by file.
     unsynced: BTreeMap<String, Vec<u64>>,
     unsynced_bytes: usize,
+    /// The paths of those files.
+    unsynced_paths: BTreeSet<PathBuf>,
     /// The outbox entries that are not yet written, by file and in order.
     unwritten: BTreeMap<String, VecDeque<u64>>,
     /// Held for as long as the process uses the directory.
@@ -215,6 +222,29 @@ impl QueueStore {
         directory: &Path,
         history_max: u64,
     ) -> Result<(Self, StoredQueue), QueueStoreError> {
+        Self::open_with(directory, history_max, || {
+            let database = Database::builder()
+                .set_cache_size(CACHE_BYTES)
+                .create(directory.join(DATABASE_FILE))?;
+            Ok((database, DatabaseCommitter::default()))
+        })
+    }
+
+    /// As [`Self::open`], for the leader of a directory whose commits wait for its replicas.
+    pub(crate) fn open_replicated(
+        directory: &ReplicatedDirectory,
+        history_max: u64,
+    ) -> Result<(Self, StoredQueue), QueueStoreError> {
+        Self::open_with(directory.root(), history_max, || {
+            directory.open_database(CACHE_BYTES)
+        })
+    }
+
+    fn open_with(
+        directory: &Path,
+        history_max: u64,
+        open_database: impl FnOnce() -> Result<(Database, DatabaseCommitter), redb::DatabaseError>,
+    ) -> Result<(Self, StoredQueue), QueueStoreError> {
         let io = |action, path: &Path| {
             let path = path.to_owned();
             move |source| QueueStoreError::Io {
@@ -238,13 +268,11 @@ impl QueueStore {
             }
             Err(TryLockError::Error(source)) => return Err(io("cannot lock", &path)(source)),
         }
-        let db = Database::builder()
-            .set_cache_size(CACHE_BYTES)
-            .create(directory.join("queue.redb"))
-            .map_err(database_error("cannot open the queue's database"))?;
+        let (db, committer) =
+            open_database().map_err(database_error("cannot open the queue's database"))?;
         // The database holds every user's environment variables. Errors are ignored: a file system
         // without permissions has no other users.
-        let path = directory.join("queue.redb");
+        let path = directory.join(DATABASE_FILE);
         let _ = std::fs::metadata(&path).and_then(|found| {
             std::fs::set_permissions(
                 &path,
@@ -253,6 +281,8 @@ impl QueueStore {
         });
         let mut store = Self {
             db: Arc::new(db),
+            committer,
+            unsynced_paths: BTreeSet::new(),
             history_max,
             history_len: 0,
             live: BTreeSet::new(),
@@ -265,6 +295,9 @@ impl QueueStore {
         };
         store.check_format()?;
         store.create_tables()?;
+        store
+            .relocate_outbox(directory)
+            .map_err(database_error(WRITE))?;
         store.recover_logs()?;
         let durable = store.load()?;
         Ok((store, durable))
@@ -378,7 +411,7 @@ impl QueueStore {
         let texts = self
             .put_outbox(&txn, texts)
             .map_err(database_error(WRITE))?;
-        txn.commit().map_err(database_error(WRITE))?;
+        self.committer.commit(txn).map_err(database_error(WRITE))?;
         if let Some(failed) = synced {
             self.unsynced_bytes = 0;
             for (path, sequences) in std::mem::take(&mut self.unsynced) {
@@ -416,6 +449,9 @@ impl QueueStore {
         let unsynced = self.unsynced.entry(row.log_key()).or_default();
         unsynced.push(sequence);
         self.unsynced_bytes += row.text.len();
+        if !self.unsynced_paths.contains(Path::new(&row.path)) {
+            self.unsynced_paths.insert(PathBuf::from(&row.path));
+        }
     }
 
     /// Whether any event-log text is waiting for a retry.
@@ -490,6 +526,11 @@ impl QueueStore {
             return Ok(None);
         }
         let failed = self.logs.sync();
+        // Until now, a replica could rebuild the logs in the spool from its outbox.
+        let mirrored = self
+            .committer
+            .mirror(std::mem::take(&mut self.unsynced_paths));
+        mirrored.map_err(std::io::Error::other)?;
         let mut outbox = txn.open_table(OUTBOX)?;
         let safe = self
             .unsynced
@@ -559,6 +600,38 @@ impl QueueStore {
         })();
         self.history_len = created.map_err(database_error(WRITE))?;
         Ok(())
+    }
+
+    /// Points the texts for logs in the spool to this data directory, if another one wrote them.
+    fn relocate_outbox(&self, directory: &Path) -> Result<(), redb::Error> {
+        let current = std::fs::canonicalize(directory)?
+            .to_string_lossy()
+            .into_owned();
+        let txn = self.db.begin_write()?;
+        let earlier = (txn
+            .open_table(META)?
+            .insert(DIRECTORY, current.as_bytes())?)
+        .map(|earlier| String::from_utf8_lossy(earlier.value()).into_owned());
+        if earlier.as_ref() == Some(&current) {
+            return Ok(txn.abort()?);
+        }
+        if let Some(earlier) = earlier {
+            let (mut outbox, mut moved) = (txn.open_table(OUTBOX)?, Vec::new());
+            for entry in outbox.iter()? {
+                let (sequence, row) = entry?;
+                // `recover_logs` reports a row that cannot be read.
+                if let Ok(mut row) = OutboxText::decode(row.value())
+                    && let Some(name) = row.path.strip_prefix(&format!("{earlier}/files/"))
+                {
+                    row.path = format!("{current}/files/{name}");
+                    moved.push((sequence.value(), row.encode_to_vec()));
+                }
+            }
+            for (sequence, row) in moved {
+                outbox.insert(sequence, row.as_slice())?;
+            }
+        }
+        Ok(txn.commit()?)
     }
 
     /// Crash recovery: writes each text in the outbox to its log file unless it is already there.

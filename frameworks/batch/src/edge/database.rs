@@ -1,25 +1,33 @@
 //! The queue's database as a [`Storage`].
 //!
 //! Its lock decides which process is the leader, and a hung process keeps the lock. The election
-//! only decides which process opens it next.
+//! only decides which process opens it next. Between replicas, the election decides alone.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use allotment_framework_sdk::default_role::{self, DefaultRole};
+use allotment_framework_sdk::runtime::replication::{DirectoryLayout, ReplicatedDirectory};
 use allotment_framework_sdk::runtime::{Storage, StorageContext, StorageError};
 use anyhow::{Context as _, anyhow};
 
 use crate::core::{QueueRecord, StoredQueue};
-use crate::store::{HistoryReader, QueueStore, QueueStoreError};
+use crate::store::{DATABASE_FILE, HistoryReader, QueueStore, QueueStoreError};
 
 /// The retry interval for event logs that could not be written.
 const LOG_RETRY: Duration = Duration::from_secs(2);
 
+/// The queue's state. The rest of the directory, such as credentials, belongs to one process.
+pub(super) const LAYOUT: DirectoryLayout = DirectoryLayout::files(|path| {
+    let entries = ["files", "name", "cluster", "chirp.key", default_role::KEY];
+    entries.iter().any(|entry| path.starts_with(entry))
+})
+.with_database(DATABASE_FILE);
+
 /// The location of the database.
 #[derive(Debug)]
 pub(crate) struct QueueDatabaseLocation {
-    pub(super) path: PathBuf,
+    pub(super) directory: ReplicatedDirectory,
     pub(super) history_max: u64,
 }
 
@@ -38,12 +46,14 @@ impl Storage for QueueDatabase {
     const IS_LOCKED: bool = true;
 
     async fn open(
-        directory: &QueueDatabaseLocation,
+        location: &QueueDatabaseLocation,
         context: StorageContext<'_>,
     ) -> Result<(Self, StoredQueue), StorageError> {
-        let (path, history_max) = (directory.path.clone(), directory.history_max);
-        let opened = tokio::task::spawn_blocking(move || QueueStore::open(&path, history_max));
-        let path = directory.path.as_path();
+        let (directory, history_max) = (location.directory.clone(), location.history_max);
+        let opened = tokio::task::spawn_blocking(move || {
+            QueueStore::open_replicated(&directory, history_max)
+        });
+        let path = location.directory.root();
         let unusable = || format!("cannot use the data directory {}", path.display());
         let (store, durable) = match opened.await.with_context(unusable)? {
             Ok(opened) => opened,

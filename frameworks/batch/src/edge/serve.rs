@@ -3,6 +3,7 @@
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use allotment_framework_sdk::runtime::Handle;
+use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::security::{AuthContext, Right};
 use allotment_proto::allot;
 use allotment_proto::allot::JobSelection;
@@ -40,6 +41,8 @@ pub(crate) struct QueueServer {
     pub(crate) rules: Arc<QueueAccessRules>,
     /// The directory of checkpoints and spooled files.
     pub(crate) spool_dir: String,
+    /// Replicates the spool.
+    pub(crate) directory: ReplicatedDirectory,
     pub(crate) dag_statuses: Arc<Mutex<DagStatusCache>>,
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::runtime::{
     self, Access, Context, Descriptor, Explanation, Failure, Leader, Metric, Process, Query,
     Routes, Running, Scope, Service, StartError, Term,
@@ -12,7 +13,7 @@ use anyhow::{Context as _, anyhow};
 use futures_util::future::BoxFuture;
 
 use super::chirp::ChirpTokens;
-use super::database::{QueueDatabase, QueueDatabaseLocation};
+use super::database::{self, QueueDatabase, QueueDatabaseLocation};
 use super::permissions::{QueueAccessRules, QueueCaller};
 use super::serve::QueueServer;
 use super::spool::InputFileServer;
@@ -74,17 +75,20 @@ pub fn start(config: BatchConfig) -> BoxFuture<'static, Result<Running, StartErr
             response_timeout: None,
             ..runtime::Config::new(subscription, config.listen)
         };
-        let directory = QueueDatabaseLocation {
-            path: config.data_dir.clone(),
+        let directory = ReplicatedDirectory::open(&config.data_dir, database::LAYOUT, config.is_replica)
+            .map_err(|error| StartError::Framework(error.into()))?;
+        let location = QueueDatabaseLocation {
+            directory: directory.clone(),
             history_max: config.history_max,
         };
-        runtime::serve(BatchQueueService { config }, directory, process).await
+        runtime::serve(BatchQueueService { config, directory }, location, process).await
     })
 }
 
 #[derive(Debug)]
 pub(crate) struct BatchQueueService {
     config: BatchConfig,
+    directory: ReplicatedDirectory,
 }
 
 /// The I/O state that effects act on during one leadership term.
@@ -115,6 +119,10 @@ impl Service for BatchQueueService {
 
     fn routes(routes: Routes<Self>) -> Routes<Self> {
         routes::declare(routes)
+    }
+
+    fn directory(&self) -> Option<&ReplicatedDirectory> {
+        Some(&self.directory)
     }
 
     fn annotate(
@@ -155,6 +163,7 @@ impl Service for BatchQueueService {
             waiters: Arc::default(),
             default_memory_mib: config.default_memory_mib,
             spool_dir: spool_dir.clone(),
+            directory: self.directory.clone(),
             dag_statuses: Arc::default(),
             rules: Arc::new(QueueAccessRules {
                 role: process.role().to_string(),

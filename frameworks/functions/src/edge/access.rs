@@ -144,8 +144,14 @@ impl FunctionsApiCall {
                 .collect()
         });
         let used = used.await?;
+        let directory = archives.directory(&role);
         let added = tokio::task::spawn_blocking(move || archives.add(&role, &archive, &used)).await;
-        added.map_err(|_| Failure::invalid("Could not unzip uploaded file; check the archive"))?
+        let hash = added
+            .map_err(|_| Failure::invalid("Could not unzip uploaded file; check the archive"))??;
+        // The whole directory, because old archives may have been deleted.
+        let mirrored = self.process.service.directory.mirror(&directory).await;
+        mirrored.map_err(|error| Failure::unavailable(error.to_string()))?;
+        Ok(hash)
     }
 
     /// Creates a function, or replaces `previous`.

@@ -24,7 +24,7 @@ impl CodeArchiveStore {
         Self(directory)
     }
 
-    fn directory(&self, role: &str) -> PathBuf {
+    pub(super) fn directory(&self, role: &str) -> PathBuf {
         self.0.join(archive::hash(role.as_bytes()))
     }
 

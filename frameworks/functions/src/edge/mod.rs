@@ -3,12 +3,12 @@
 //! - `api`: the routes under `/v1`. `lambda`: AWS's management API. `invoke`: its Invoke call.
 //!   `web`: HTTP triggers and S3 notifications. `access`: what all of them check.
 //! - `links`: the streams of workers and maps. `logs`: recent output. `scan`: listings.
-//! - `database`, `code`: the data directory.
+//! - `data_dir`, `code`: the data directory.
 
 mod access;
 mod api;
 mod code;
-mod database;
+mod data_dir;
 mod invoke;
 mod lambda;
 mod links;
@@ -19,19 +19,19 @@ mod web;
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_framework_sdk::runtime::replication::{ReplicatedDatabase, ReplicatedDirectory};
 use allotment_framework_sdk::runtime::{
     self, Access, Context, Descriptor, Failure, Launch, Metric, Routes, Running, Service,
     StartError, Term,
 };
 use allotment_framework_sdk::security::Material;
 use allotment_framework_sdk::{Call, Cluster};
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use ring::hmac;
 
 use self::code::CodeArchiveStore;
-use self::database::FunctionsDatabase;
 use self::links::OpenLinks;
 use self::logs::FunctionLogs;
 pub use self::logs::LogPage;
@@ -68,6 +68,8 @@ pub struct FunctionsConfig {
     pub runtimes: Runtimes,
     /// How long a worker stays without work.
     pub idle_timeout: Duration,
+    /// An empty data directory copies the state of the running framework.
+    pub is_replica: bool,
 }
 
 impl From<Launch> for FunctionsConfig {
@@ -76,6 +78,7 @@ impl From<Launch> for FunctionsConfig {
             launch,
             runtimes: Runtimes::default(),
             idle_timeout: IDLE_TIMEOUT,
+            is_replica: false,
         }
     }
 }
@@ -102,18 +105,23 @@ pub fn start(config: FunctionsConfig) -> BoxFuture<'static, Result<Running, Star
             credentials: launch.credentials,
             leader_lease: launch.leader_lease,
             alone: launch.is_local,
-            cluster: database::cluster(&launch.data_dir),
+            cluster: data_dir::cluster(&launch.data_dir),
             // A call takes as long as its function, and the core limits its wait.
             response_timeout: None,
             ..runtime::Config::new(subscription, launch.listen)
         };
-        runtime::serve(Functions { config }, launch.data_dir, process).await
+        let directory =
+            ReplicatedDirectory::open(&launch.data_dir, data_dir::LAYOUT, config.is_replica)
+                .map_err(|error| StartError::Framework(error.into()))?;
+        let location = directory.clone();
+        runtime::serve(Functions { config, directory }, location, process).await
     })
 }
 
 #[derive(Debug)]
 struct Functions {
     config: FunctionsConfig,
+    directory: ReplicatedDirectory,
 }
 
 impl Functions {
@@ -159,7 +167,7 @@ type FunctionsProcess = runtime::Process<Functions>;
 
 impl Service for Functions {
     type Framework = FunctionsCore;
-    type Storage = FunctionsDatabase;
+    type Storage = ReplicatedDatabase;
     type Edge = FunctionsEdge;
     type State = FunctionsTermState;
 
@@ -173,10 +181,17 @@ impl Service for Functions {
         web::routes(lambda::routes(api::routes(routes)))
     }
 
+    fn directory(&self) -> Option<&ReplicatedDirectory> {
+        Some(&self.directory)
+    }
+
     async fn lead(
         &self,
         term: Term<'_, Self>,
     ) -> anyhow::Result<(FunctionsSettings, FunctionsEdge, FunctionsTermState)> {
+        let root = self.directory.root();
+        data_dir::bind(root, term.process.store.cluster())
+            .with_context(|| format!("cannot write to {}", root.display()))?;
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new());
         let settings = FunctionsSettings {
             url: term.process.url.clone(),
@@ -194,9 +209,7 @@ impl Service for Functions {
             settings: settings.clone(),
             links: Arc::clone(&edge.links),
             logs: Arc::clone(&edge.logs),
-            archives: Arc::new(CodeArchiveStore::new(
-                self.config.launch.data_dir.join("code"),
-            )),
+            archives: Arc::new(CodeArchiveStore::new(root.join(data_dir::CODE_DIR))),
             repeats: invoke::Repeats::default(),
         };
         Ok((settings, edge, state))

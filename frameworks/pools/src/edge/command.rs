@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
+use allotment_framework_sdk::runtime::replication::{DirectoryLayout, ReplicatedDirectory};
 use allotment_providers::BUILT_IN;
 use allotment_providers::contract::{
     ListedMachine, ProviderMachine, ProviderRequest, ProviderResponse, ProviderVerb, VERSION,
@@ -41,6 +42,17 @@ enum ProviderProcessError {
     InvalidOutput { error: serde_json::Error },
 }
 
+/// The pools' directories, which are named `POOL-SIX_HEX_DIGITS`. The agents' logs stay behind,
+/// because they grow all the time.
+pub(super) const LAYOUT: DirectoryLayout = DirectoryLayout::files(|path| {
+    let top = path
+        .iter()
+        .next()
+        .and_then(|name| name.to_str()?.rsplit_once('-'));
+    top.is_some_and(|(_, tag)| tag.len() == 6 && tag.bytes().all(|it| it.is_ascii_hexdigit()))
+        && !path.ends_with("log")
+});
+
 /// Where providers and their files are.
 #[derive(Debug, Clone)]
 pub(super) struct ProviderRunner {
@@ -48,12 +60,12 @@ pub(super) struct ProviderRunner {
     pub(super) allot: PathBuf,
     /// The operator's commands.
     pub(super) installed: Option<PathBuf>,
-    pub(super) data_dir: PathBuf,
+    pub(super) data_dir: ReplicatedDirectory,
 }
 
 impl ProviderRunner {
     pub(super) fn directory(&self, target: &ProviderTarget) -> PathBuf {
-        self.data_dir.join(&target.owner.0)
+        self.data_dir.root().join(&target.owner.0)
     }
 
     pub(super) async fn check(
@@ -122,6 +134,15 @@ impl ProviderRunner {
         if let Err(error) = tokio::fs::remove_dir_all(&directory).await {
             tracing::debug!(directory = %directory.display(), %error, "cannot delete a pool's directory");
         }
+        self.mirror(target).await;
+    }
+
+    /// Sends a provider's changes to the replicas. If that fails, this process no longer leads, or
+    /// the next listing sends them.
+    async fn mirror(&self, target: &ProviderTarget) {
+        if let Err(error) = self.data_dir.mirror(&self.directory(target)).await {
+            tracing::warn!(pool = target.pool, %error, "cannot replicate a provider's files");
+        }
     }
 
     /// An installed command takes precedence, so that a site can wrap a built-in provider.
@@ -140,7 +161,20 @@ impl ProviderRunner {
         Ok(command)
     }
 
+    /// Runs a provider, and replicates its files before the result is used.
     async fn call(
+        &self,
+        target: &ProviderTarget,
+        verb: ProviderVerb,
+        machine: Option<ProviderMachine>,
+        id: Option<String>,
+    ) -> Result<ProviderResponse, ProviderCallError> {
+        let response = self.call_locally(target, verb, machine, id).await;
+        self.mirror(target).await;
+        response
+    }
+
+    async fn call_locally(
         &self,
         target: &ProviderTarget,
         verb: ProviderVerb,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::Cluster;
+use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::runtime::{
     self, Access, Context, Descriptor, Launch, Metric, Replicated, Routes, Running, Service,
     StartError, Term,
@@ -44,6 +45,8 @@ pub struct PoolsConfig {
     pub launch: Launch,
     /// The directory with the operator's provider commands.
     pub providers: Option<PathBuf>,
+    /// An empty data directory copies the providers' files of the running controller.
+    pub is_replica: bool,
     /// The settings of the core.
     pub settings: PoolsSettings,
     /// Checks the arguments that a new pool's agents would get.
@@ -55,6 +58,7 @@ impl From<Launch> for PoolsConfig {
         Self {
             launch,
             providers: None,
+            is_replica: false,
             settings: PoolsSettings::default(),
             check_agent_flags: |_| Ok(()),
         }
@@ -100,7 +104,11 @@ fn providers(config: &PoolsConfig) -> anyhow::Result<ProviderRunner> {
     Ok(ProviderRunner {
         allot: std::env::current_exe().context("cannot find this program's path")?,
         installed: installed.transpose()?,
-        data_dir: std::path::absolute(&config.launch.data_dir)?,
+        data_dir: ReplicatedDirectory::open(
+            &config.launch.data_dir,
+            command::LAYOUT,
+            config.is_replica,
+        )?,
     })
 }
 
@@ -122,6 +130,10 @@ impl Service for PoolsService {
 
     fn routes(routes: Routes<Self>) -> Routes<Self> {
         http::routes(routes)
+    }
+
+    fn directory(&self) -> Option<&ReplicatedDirectory> {
+        Some(&self.providers.data_dir)
     }
 
     async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(PoolsSettings, Cluster, ())> {

@@ -47,7 +47,11 @@ async fn a_standby_answers_for_the_leader_and_says_so() {
     assert_eq!(elected(&first).await, true);
     assert_eq!(elected(&second).await, false);
     let health = ask(second.url(), "GET", "/health", "").await.json();
-    assert_eq!(health, json!({"healthy": true, "leader": first.url()}));
+    let version = env!("CARGO_PKG_VERSION");
+    assert_eq!(
+        health,
+        json!({"healthy": true, "leader": first.url(), "version": version})
+    );
     let metrics = ask(second.url(), "GET", "/metrics", "").await.text;
     assert!(metrics.contains("\nservices_leading 0\n"), "{metrics}");
 

@@ -1,0 +1,272 @@
+//! Finds and queues the differences between the leader's directory and a receiver's. It blocks.
+//!
+//! The framework keeps writing meanwhile. The database's writes are queued too, and the framework
+//! mirrors each file that it changes, so the receiver is complete when the differences end.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use allotment_proto::allot::replication_change::Change;
+use allotment_proto::allot::{ReplicaInstall, ReplicaWrite};
+use bytes::Bytes;
+
+use super::error::ReplicationError;
+use super::log::{ChangeLog, OutgoingStream};
+use super::tree::{BLOCK_LEN, EntryStamp, block_digest, if_readable, path_to_wire};
+
+/// How long the initial differences wait for a receiver that reads nothing.
+const INITIAL_PATIENCE: Duration = Duration::from_secs(60);
+/// The same for a mirrored file, for which a client waits.
+const MIRROR_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Why sending stopped.
+enum SendInterruption {
+    StreamEnded,
+    Failed(ReplicationError),
+}
+
+impl From<ReplicationError> for SendInterruption {
+    fn from(error: ReplicationError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+fn unless_ended(result: Result<(), SendInterruption>) -> Result<(), ReplicationError> {
+    match result {
+        Ok(()) | Err(SendInterruption::StreamEnded) => Ok(()),
+        Err(SendInterruption::Failed(error)) => Err(error),
+    }
+}
+
+impl ChangeLog {
+    /// Queues everything that a new stream's receiver lacks, and then its first barrier.
+    pub(super) fn send_differences(
+        &self,
+        stream: u64,
+        digests: &[Bytes],
+    ) -> Result<(), ReplicationError> {
+        let sender = DifferenceSender {
+            log: self,
+            stream,
+            patience: INITIAL_PATIENCE,
+        };
+        unless_ended(
+            sender
+                .send_tree(Path::new(""))
+                .and_then(|()| sender.send_database(digests)),
+        )?;
+        self.update(|state| {
+            if let Some(stream) = state.streams.get_mut(&stream) {
+                stream.is_complete = true;
+                state.push_barrier();
+            }
+        });
+        Ok(())
+    }
+
+    /// Makes the in-sync replicas' copies of these relative paths equal to the local ones.
+    pub(super) fn mirror(&self, paths: &[PathBuf]) -> Result<(), ReplicationError> {
+        // A stream that starts later finds the files by itself.
+        let streams: Vec<u64> = self.lock().streams.keys().copied().collect();
+        for stream in streams {
+            let sender = DifferenceSender {
+                log: self,
+                stream,
+                patience: MIRROR_PATIENCE,
+            };
+            unless_ended(paths.iter().try_for_each(|path| sender.send_tree(path)))?;
+        }
+        let barrier = self.lock().push_barrier();
+        self.wait_for(barrier)
+    }
+}
+
+struct DifferenceSender<'a> {
+    log: &'a ChangeLog,
+    stream: u64,
+    patience: Duration,
+}
+
+fn remove(stream: &mut OutgoingStream, path: &Path) {
+    for below in listed_below(stream, path) {
+        stream.listing.remove(&below);
+    }
+    stream.push(Change::Remove(path_to_wire(path)));
+}
+
+fn install(stream: &mut OutgoingStream, path: &Path, stamp: EntryStamp, upload: Option<u64>) {
+    let earlier = stream.listing.get(path);
+    if earlier.is_some_and(|earlier| earlier.len.is_some() != stamp.len.is_some()) {
+        remove(stream, path);
+    }
+    stream.listing.insert(path.to_owned(), stamp);
+    let entry = stamp.to_entry(path);
+    stream.push(Change::Install(ReplicaInstall { entry, upload }));
+}
+
+/// The receiver's entries at and below `path`.
+fn listed_below(stream: &OutgoingStream, path: &Path) -> Vec<PathBuf> {
+    let from = stream
+        .listing
+        .range(path.to_owned()..)
+        .map(|(listed, _)| listed);
+    from.take_while(|listed| listed.starts_with(path))
+        .cloned()
+        .collect()
+}
+
+impl DifferenceSender<'_> {
+    /// Runs `work` under the log's lock, once the stream has room.
+    fn with_stream<T>(
+        &self,
+        work: impl FnOnce(&mut OutgoingStream) -> Result<T, ReplicationError>,
+    ) -> Result<T, SendInterruption> {
+        let mut state = self.log.wait_for_room(self.stream, self.patience);
+        let stream = state
+            .as_mut()
+            .and_then(|state| state.streams.get_mut(&self.stream));
+        Ok(work(stream.ok_or(SendInterruption::StreamEnded)?)?)
+    }
+
+    fn send_tree(&self, start: &Path) -> Result<(), SendInterruption> {
+        let tree = &self.log.tree;
+        let mut paths: Vec<PathBuf> = tree.scan(start)?.into_keys().collect();
+        paths.extend(self.with_stream(|stream| Ok(listed_below(stream, start)))?);
+        paths.extend(start.ancestors().skip(1).map(Path::to_owned));
+        paths.retain(|path| tree.contains(path));
+        paths.sort();
+        paths.dedup();
+        for path in &paths {
+            while !self.send_entry(path)? {}
+        }
+        Ok(())
+    }
+
+    /// Returns false if the upload was discarded, because the file changed meanwhile.
+    fn send_entry(&self, path: &Path) -> Result<bool, SendInterruption> {
+        let tree = &self.log.tree;
+        let needed = self.with_stream(|stream| {
+            let listed = stream.listing.get(path).copied();
+            match tree.stamp(path)? {
+                current if current == listed => {}
+                None => remove(stream, path),
+                Some(stamp) if stamp.len.is_none() => install(stream, path, stamp, None),
+                Some(_) => {
+                    stream.next_upload += 1;
+                    return Ok(Some((stream.next_upload, listed)));
+                }
+            }
+            Ok(None)
+        })?;
+        let Some((upload, listed)) = needed else {
+            return Ok(true);
+        };
+        let Some(stamp) = self.upload(path, upload)? else {
+            // It is unreadable, or was removed and will be mirrored again.
+            return Ok(true);
+        };
+        self.with_stream(|stream| {
+            let current = tree.stamp(path)?;
+            // A file that changed meanwhile is installed as it was read, so that one that always
+            // grows is not chased. But it must not replace a version that may be newer.
+            let is_overtaken = stream.listing.get(path).copied() != listed;
+            if current.is_none() || (is_overtaken && current != Some(stamp)) {
+                let entry = stamp.to_entry(Path::new(""));
+                let upload = Some(upload);
+                stream.push(Change::Install(ReplicaInstall { entry, upload }));
+                return Ok(false);
+            }
+            install(stream, path, stamp, Some(upload));
+            Ok(true)
+        })
+    }
+
+    /// Queues a file's contents, and returns its stamp from before they were read.
+    fn upload(&self, path: &Path, upload: u64) -> Result<Option<EntryStamp>, SendInterruption> {
+        let path = self.log.tree.root.join(path);
+        let opened = File::open(&path).and_then(|file| Ok((file.metadata()?, file)));
+        let opened = if_readable(opened).map_err(ReplicationError::io("read", &path))?;
+        let opened = opened.and_then(|(metadata, file)| Some((EntryStamp::of(&metadata)?, file)));
+        let Some((stamp @ EntryStamp { len: Some(len), .. }, file)) = opened else {
+            return Ok(None);
+        };
+        let mut offset = 0;
+        loop {
+            let mut data = Vec::new();
+            let wanted = (len - offset).min(BLOCK_LEN as u64);
+            let read = (&file).take(wanted).read_to_end(&mut data);
+            let read = read.map_err(ReplicationError::io("read", &path))? as u64;
+            let (data, upload) = (data.into(), Some(upload));
+            self.with_stream(|stream| {
+                stream.push(Change::Upload(ReplicaWrite {
+                    offset,
+                    data,
+                    upload,
+                }));
+                Ok(())
+            })?;
+            offset += read;
+            if offset == len || read < wanted {
+                return Ok(Some(EntryStamp {
+                    len: Some(offset),
+                    ..stamp
+                }));
+            }
+        }
+    }
+
+    /// Queues the blocks whose digests differ from the receiver's.
+    ///
+    /// A block may be compared while it is written. That is safe, because the receiver gets every
+    /// write since the stream started, and repeating writes in order changes nothing.
+    fn send_database(&self, digests: &[Bytes]) -> Result<(), SendInterruption> {
+        let Some(path) = self.log.tree.database_path() else {
+            return Ok(());
+        };
+        let failed = |error| ReplicationError::io("read", &path)(error);
+        let file = File::open(&path).map_err(failed)?;
+        let len = self.with_stream(|stream| {
+            let len = file.metadata().map_err(failed)?.len();
+            stream.push(Change::Resize(len));
+            Ok(len)
+        })?;
+        let zeros = vec![0; BLOCK_LEN];
+        for (index, offset) in (0..len).step_by(BLOCK_LEN).enumerate() {
+            let block = read_block(&file, offset).map_err(failed)?;
+            let is_equal = match digests.get(index) {
+                Some(digest) => *digest == block_digest(&block),
+                None => block == zeros[..block.len()],
+            };
+            if is_equal {
+                continue;
+            }
+            self.with_stream(|stream| {
+                let data = read_block(&file, offset).map_err(failed)?.into();
+                let upload = None;
+                stream.push(Change::Write(ReplicaWrite {
+                    offset,
+                    data,
+                    upload,
+                }));
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// The block at `offset`. It is shorter at the end of the file.
+pub(super) fn read_block(file: &File, offset: u64) -> io::Result<Vec<u8>> {
+    let (mut block, mut len) = (vec![0; BLOCK_LEN], 0);
+    while len < BLOCK_LEN {
+        match file.read_at(&mut block[len..], offset + len as u64)? {
+            0 => break,
+            read => len += read,
+        }
+    }
+    block.truncate(len);
+    Ok(block)
+}

@@ -1,0 +1,401 @@
+//! Replicates real directories and databases, without a network.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use allotment_proto::allot::replication_change::Change;
+use allotment_proto::allot::{FollowerHello, ReplicationBatch, ReplicationChange};
+use redb::{ReadableDatabase as _, ReadableTableMetadata as _};
+
+use super::backend::{DatabaseCommitter, ReplicatingBackend};
+use super::group::{Admission, GroupMember, LocalReplica, ReplicaGroup, StartPolicy};
+use super::log::{ChangeLog, StreamHandle};
+use super::tree::{BLOCK_LEN, DataTree, path_to_wire};
+use super::writer::{JOURNAL, ReplicaWriter};
+
+const ROWS: redb::TableDefinition<'_, u64, &[u8]> = redb::TableDefinition::new("rows");
+
+fn tree(root: &Path) -> DataTree {
+    let tree = DataTree {
+        root: root.to_owned(),
+        database: Some("db".to_owned()),
+        includes: |path| path.starts_with("files"),
+    };
+    tree.initialize().unwrap();
+    tree
+}
+
+struct TestLeader {
+    log: Arc<ChangeLog>,
+    database: redb::Database,
+    committer: DatabaseCommitter,
+}
+
+impl TestLeader {
+    fn open(root: &Path) -> Self {
+        let log = Arc::new(ChangeLog::new(tree(root)));
+        let mut options = fs::File::options();
+        let file = options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(root.join("db"));
+        let file = redb::backends::FileBackend::new(file.unwrap()).unwrap();
+        let (backend, committer) = ReplicatingBackend::new(file, Arc::clone(&log));
+        let database = redb::Builder::new().create_with_backend(backend).unwrap();
+        log.lock().is_loaded = true;
+        Self {
+            log,
+            database,
+            committer,
+        }
+    }
+
+    fn insert(&self, key: u64, len: usize) {
+        let transaction = self.database.begin_write().unwrap();
+        transaction
+            .open_table(ROWS)
+            .unwrap()
+            .insert(key, vec![7; len].as_slice())
+            .unwrap();
+        self.committer.commit(transaction).unwrap();
+    }
+
+    /// Writes, replaces or deletes a file or a directory, and mirrors it.
+    fn change_file(&self, rng: &mut fastrand::Rng) {
+        let names = (0..rng.usize(1..4)).map(|_| ["a", "b", "c d"][rng.usize(..3)]);
+        let relative: PathBuf = ["files"].into_iter().chain(names).collect();
+        let path = self.log.tree.root.join(&relative);
+        let _either = (fs::remove_dir_all(&path), fs::remove_file(&path));
+        if rng.u8(..4) > 0 && fs::create_dir_all(path.parent().unwrap()).is_ok() {
+            let len = [0, 1, 2000, BLOCK_LEN, 2 * BLOCK_LEN + 1][rng.usize(..5)];
+            fs::write(&path, vec![rng.u8(..); len]).unwrap();
+            // File times can be coarser than this loop.
+            let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(rng.u64(..1 << 30));
+            fs::File::open(&path).unwrap().set_modified(time).unwrap();
+        }
+        self.log.mirror(&[relative]).unwrap();
+    }
+
+    /// Starts a stream, and applies it until `is_done`. Returns the number of bytes sent.
+    fn stream_to(&self, root: &Path, is_done: &AtomicBool) -> (ReplicaWriter, StreamHandle, usize) {
+        let mut writer = ReplicaWriter::open(&tree(root)).unwrap().unwrap();
+        let (listing, digests) = writer.inventory().unwrap();
+        let (stream, _) = self
+            .log
+            .start_stream(FollowerHello::default(), listing)
+            .unwrap();
+        let mut len = 0;
+        std::thread::scope(|scope| {
+            let differences =
+                scope.spawn(|| self.log.send_differences(stream.id, &digests).unwrap());
+            loop {
+                let is_last = differences.is_finished() && is_done.load(Ordering::SeqCst);
+                match stream.take_batch() {
+                    Some(batch) => {
+                        len += prost::Message::encoded_len(&batch);
+                        writer.apply(batch).unwrap();
+                    }
+                    None if is_last => break,
+                    None => std::thread::yield_now(),
+                }
+            }
+        });
+        (writer, stream, len)
+    }
+
+    fn copy_to(&self, root: &Path) -> usize {
+        self.stream_to(root, &AtomicBool::new(true)).2
+    }
+}
+
+/// The replicated entries with their contents, and the database.
+fn contents(root: &Path) -> BTreeMap<PathBuf, Option<(usize, u32)>> {
+    let paths = tree(root)
+        .scan(Path::new(""))
+        .unwrap()
+        .into_keys()
+        .chain(["db".into()]);
+    let sum = |bytes: Vec<u8>| {
+        let digest = super::tree::block_digest(&bytes);
+        (
+            bytes.len(),
+            u32::from_le_bytes(digest[..4].try_into().unwrap()),
+        )
+    };
+    paths
+        .map(|path| (path.clone(), fs::read(root.join(path)).ok().map(sum)))
+        .collect()
+}
+
+fn directories<const N: usize>() -> [tempfile::TempDir; N] {
+    [(); N].map(|()| tempfile::tempdir().unwrap())
+}
+
+#[test]
+fn a_copy_that_is_taken_during_writes_ends_up_identical() {
+    let [from, to] = directories();
+    let leader = TestLeader::open(from.path());
+    for seed in 0..6 {
+        let (mut rng, is_done) = (fastrand::Rng::with_seed(seed), AtomicBool::new(false));
+        // The follower misses these.
+        (0..10).for_each(|_| leader.change_file(&mut rng));
+        leader.insert(rng.u64(..20), 400_000);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for _ in 0..20 {
+                    leader.change_file(&mut rng);
+                    leader.insert(rng.u64(..20), rng.usize(..100_000));
+                }
+                is_done.store(true, Ordering::SeqCst);
+            });
+            leader.stream_to(to.path(), &is_done);
+        });
+        assert_eq!(contents(to.path()), contents(from.path()), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_returning_replica_gets_only_the_differences_and_keeps_its_own_files() {
+    let [from, to] = directories();
+    let leader = TestLeader::open(from.path());
+    (0..30).for_each(|key| leader.insert(key, 200_000));
+    fs::create_dir(from.path().join("files")).unwrap();
+    fs::write(from.path().join("files/large"), vec![1; 5_000_000]).unwrap();
+    fs::write(from.path().join("credentials.pem"), "leader").unwrap();
+    fs::write(to.path().join("credentials.pem"), "follower").unwrap();
+    assert!(leader.copy_to(to.path()) > 11_000_000);
+    assert!(leader.copy_to(to.path()) < 100);
+
+    leader.insert(99, 10);
+    let len = leader.copy_to(to.path());
+    assert!((BLOCK_LEN..2_500_000).contains(&len), "{len}");
+    assert_eq!(contents(to.path()), contents(from.path()));
+    assert_eq!(
+        fs::read(to.path().join("credentials.pem")).unwrap(),
+        b"follower"
+    );
+}
+
+#[test]
+fn a_crash_while_catching_up_leaves_the_old_state_or_the_new_one() {
+    let [from, to] = directories();
+    let (leader, mut rng) = (TestLeader::open(from.path()), fastrand::Rng::with_seed(1));
+    leader.insert(0, 10);
+    (0..10).for_each(|_| leader.change_file(&mut rng));
+    leader.copy_to(to.path());
+    let old = contents(to.path());
+    leader.insert(1, 300_000);
+    (0..10).for_each(|_| leader.change_file(&mut rng));
+
+    let mut writer = ReplicaWriter::open(&tree(to.path())).unwrap().unwrap();
+    let (listing, digests) = writer.inventory().unwrap();
+    let (stream, _) = leader
+        .log
+        .start_stream(FollowerHello::default(), listing)
+        .unwrap();
+    leader.log.send_differences(stream.id, &digests).unwrap();
+    let mut changes: Vec<_> = std::iter::from_fn(|| stream.take_batch())
+        .flat_map(|it| it.changes)
+        .collect();
+    assert!(matches!(
+        changes.pop().unwrap().change,
+        Some(Change::Barrier(_))
+    ));
+    writer.apply(ReplicationBatch { changes }).unwrap();
+    drop(writer);
+    assert_eq!(
+        contents(to.path()),
+        old,
+        "nothing changes before the barrier"
+    );
+
+    // The journal was complete, and the power failed with any part of it applied.
+    let follower = tree(to.path());
+    let saved = to.path().join("saved");
+    let copy = |from: &Path, to: &Path| {
+        let copied = std::process::Command::new("cp")
+            .arg("-aT")
+            .args([from, to])
+            .status();
+        assert!(copied.unwrap().success());
+    };
+    fs::rename(
+        follower.private("journal.partial"),
+        follower.private(JOURNAL),
+    )
+    .unwrap();
+    copy(&follower.private(""), &saved);
+    for _ in 0..2 {
+        assert!(follower.complete_journal().unwrap());
+        assert_eq!(contents(to.path()), contents(from.path()));
+        copy(&saved, &follower.private(""));
+    }
+}
+
+#[test]
+fn a_follower_that_loses_any_unsynced_writes_has_every_acknowledged_commit() {
+    let [from, to] = directories();
+    let leader = TestLeader::open(from.path());
+    leader.insert(0, 10);
+    let (mut writer, stream, _) = leader.stream_to(to.path(), &AtomicBool::new(true));
+    let mut rng = fastrand::Rng::with_seed(2);
+    for n_acknowledged in 1..15 {
+        leader.insert(n_acknowledged, rng.usize(..20_000));
+        let batch = stream.take_batch().unwrap();
+        let [crashed] = directories();
+        let mut image = fs::read(to.path().join("db")).unwrap();
+        for change in &batch.changes {
+            match &change.change {
+                Some(Change::Resize(len)) => image.resize(usize::try_from(*len).unwrap(), 0),
+                Some(Change::Write(write)) => {
+                    let offsets = (usize::try_from(write.offset).unwrap()..).step_by(512);
+                    for (offset, sector) in
+                        offsets.zip(write.data.chunks(512)).filter(|_| rng.bool())
+                    {
+                        image[offset..offset + sector.len()].copy_from_slice(sector);
+                    }
+                }
+                _ => break,
+            }
+        }
+        fs::write(crashed.path().join("db"), image).unwrap();
+        let database = redb::Database::open(crashed.path().join("db")).unwrap();
+        let rows = database
+            .begin_read()
+            .unwrap()
+            .open_table(ROWS)
+            .unwrap()
+            .len()
+            .unwrap();
+        assert!(rows >= n_acknowledged, "{rows} rows of {n_acknowledged}");
+        assert!(writer.apply(batch).unwrap().is_some());
+    }
+}
+
+#[test]
+fn a_follower_changes_nothing_outside_the_replicated_paths() {
+    let [root] = directories();
+    fs::write(root.path().join("credentials.pem"), "key").unwrap();
+    let outside = root.path().join("credentials.pem");
+    for path in [
+        "files/../credentials.pem",
+        "credentials.pem",
+        "replica/id",
+        "db",
+        "",
+        outside.to_str().unwrap(),
+    ] {
+        let mut writer = ReplicaWriter::open(&tree(root.path())).unwrap().unwrap();
+        let changes = [
+            Change::Remove(path_to_wire(path.as_ref())),
+            Change::Barrier(1),
+        ];
+        let changes = changes
+            .map(|it| ReplicationChange { change: Some(it) })
+            .into();
+        assert!(
+            writer.apply(ReplicationBatch { changes }).is_err(),
+            "{path}"
+        );
+    }
+    assert!(outside.exists());
+}
+
+#[test]
+fn a_follower_waits_for_an_open_database() {
+    let [root] = directories();
+    let leader = TestLeader::open(root.path());
+    assert!(ReplicaWriter::open(&tree(root.path())).unwrap().is_none());
+    drop(leader);
+    assert!(ReplicaWriter::open(&tree(root.path())).unwrap().is_some());
+}
+
+#[test]
+fn a_replica_without_its_database_gets_a_new_identity() {
+    let [root] = directories();
+    let tree = tree(root.path());
+    fs::write(root.path().join("db"), "rows").unwrap();
+    let member = LocalReplica {
+        group: Some("g".to_owned()),
+        term: 3,
+        ..tree.load().unwrap()
+    };
+    tree.save(&member).unwrap();
+    assert_eq!(tree.initialize().unwrap(), member);
+
+    fs::write(root.path().join("db"), "").unwrap();
+    let emptied = tree.initialize().unwrap();
+    assert!(emptied.id != member.id && emptied.group.is_none());
+}
+
+#[test]
+fn only_a_directory_with_the_groups_state_may_lead_it() {
+    let member = GroupMember {
+        url: String::new(),
+        host: String::new(),
+        in_sync: true,
+    };
+    let alone = ReplicaGroup::founded_by("a", member.clone(), "leader");
+    let mut pair = alone.clone();
+    pair.members.insert("b".to_owned(), member);
+    let replica = |id: &str, group: Option<&str>, has_data, has_peers| LocalReplica {
+        id: id.to_owned(),
+        group: group.map(str::to_owned),
+        term: 1,
+        has_data,
+        has_peers,
+    };
+    let (empty, foreign) = (
+        replica("x", None, false, false),
+        replica("x", Some("x"), true, false),
+    );
+    for (local, group, joins, has_database, expected) in [
+        (&empty, None, false, true, Admission::Found),
+        (&empty, Some(&alone), false, true, Admission::Refuse),
+        (&empty, Some(&alone), true, true, Admission::Follow),
+        (&foreign, Some(&alone), true, true, Admission::Refuse),
+        (&foreign, Some(&alone), false, false, Admission::Found),
+        (&foreign, Some(&pair), false, false, Admission::Refuse),
+        (
+            &replica("b", Some("a"), true, true),
+            Some(&pair),
+            false,
+            true,
+            Admission::Candidate,
+        ),
+        (
+            &replica("b", Some("a"), true, true),
+            Some(&alone),
+            false,
+            true,
+            Admission::Follow,
+        ),
+        // A copy of the founder's directory from before `b` joined.
+        (
+            &replica("a", Some("a"), true, false),
+            Some(&pair),
+            false,
+            true,
+            Admission::Follow,
+        ),
+    ] {
+        assert_eq!(
+            local.admission(
+                group,
+                StartPolicy {
+                    joins,
+                    has_database
+                }
+            ),
+            expected,
+            "{local:?}"
+        );
+    }
+    assert!(pair.clone().without("a").is_err() && pair.clone().without("c").is_err());
+    assert_eq!(pair.without("b").unwrap(), alone);
+}
