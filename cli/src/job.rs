@@ -14,6 +14,7 @@ mod submit;
 use std::process::ExitCode;
 
 use allotment_batch::client::parse;
+use allotment_batch::protocol::Relocation;
 use allotment_proto::allot::{EditJobsRequest, JobActionRequest, JobId, JobSelection};
 
 use crate::context::CliContext;
@@ -74,6 +75,22 @@ enum JobCommand {
         /// `request_disk` or `priority`
         #[arg(required = true, value_name = "JOB|NAME=VALUE")]
         words: Vec<String>,
+    },
+    /// Declare that the files of job clusters are now on another machine, after theirs was lost
+    ///
+    /// Copy or recreate the files first, under the same paths.
+    ///
+    /// Example: `allot job relocate --from one --to two`
+    Relocate {
+        /// Cluster ids [default: all that you may change, if --from is given]
+        #[arg(required_unless_present = "from")]
+        clusters: Vec<u32>,
+        /// Select only the clusters whose files are on this host [default: any host]
+        #[arg(long, value_name = "HOST")]
+        from: Option<String>,
+        /// Use the files on this host, which must have a replica of the queue
+        #[arg(long, value_name = "HOST")]
+        to: String,
     },
     /// Wait for jobs to finish, and exit with an error if any of them did not succeed
     ///
@@ -139,6 +156,9 @@ pub(crate) async fn run(ctx: &CliContext, args: JobArgs) -> anyhow::Result<ExitC
         JobCommand::Hold(act) => change(ctx, JobStateChange::Hold, act).await,
         JobCommand::Release(act) => change(ctx, JobStateChange::Release, act).await,
         JobCommand::Edit { words } => edit(ctx, words).await,
+        JobCommand::Relocate { clusters, from, to } => {
+            relocate(ctx, clusters, &Relocation { from, to }).await
+        }
         JobCommand::Wait { jobs } => follow::wait(ctx, &jobs).await,
         JobCommand::Logs {
             job,
@@ -215,6 +235,34 @@ async fn edit(ctx: &CliContext, words: Vec<String>) -> anyhow::Result<ExitCode> 
         line += &format!(", {} already had these settings", answer.unchanged);
     }
     output::line(&line)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn relocate(
+    ctx: &CliContext,
+    clusters: Vec<u32>,
+    relocation: &Relocation,
+) -> anyhow::Result<ExitCode> {
+    let request = EditJobsRequest {
+        selection: JobSelection {
+            all: Some(clusters.is_empty()),
+            clusters,
+            jobs: Vec::new(),
+        },
+        changes: relocation.to_changes(),
+    };
+    let mut batch = connect(ctx).await?;
+    let answer = batch.client.edit_jobs(request).await;
+    let changed = answer.map_err(|s| batch.call_error(&s))?.get_ref().changed;
+    let result = serde_json::json!({ "relocated": changed });
+    output::one(
+        ctx.output,
+        &result,
+        &[(
+            "relocated",
+            format!("{changed} cluster(s) to {}", relocation.to).into(),
+        )],
+    )?;
     Ok(ExitCode::SUCCESS)
 }
 

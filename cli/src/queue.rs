@@ -14,14 +14,24 @@ use crate::rpc::{self, PeerComponent};
 pub(crate) async fn connect(ctx: &CliContext) -> anyhow::Result<BatchConnection> {
     let url = ctx.batch_url().await?;
     let channel = rpc::connect(PeerComponent::Batch, &url).await?;
-    Ok(BatchConnection::new(channel, url, |url, status| {
-        rpc::call_error(PeerComponent::Batch, url, status)
-    }))
+    Ok(BatchConnection::new(channel, url, call_error))
+}
+
+fn call_error(url: &str, status: &tonic::Status) -> anyhow::Error {
+    rpc::call_error(PeerComponent::Batch, url, status)
 }
 
 impl Connect for CliContext {
     fn connect(&self) -> LocalBoxFuture<'_, anyhow::Result<BatchConnection>> {
         connect(self).boxed_local()
+    }
+
+    fn connect_for_retries(&self) -> LocalBoxFuture<'_, anyhow::Result<BatchConnection>> {
+        Box::pin(async {
+            let url = self.batch_url().await?;
+            let channel = rpc::connect_for_retries(PeerComponent::Batch, &url).await?;
+            anyhow::Ok(BatchConnection::new(channel, url, call_error))
+        })
     }
 }
 

@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_batch::client::{BatchConnection, parse_job};
+use allotment_batch::client::failover::Reconnection;
+use allotment_batch::client::{BatchConnection, Connect as _, parse_job};
+use allotment_batch::protocol::is_interrupted;
 use allotment_proto::allot::{JobSelection, ListJobsRequest, ReadJobLogRequest, WaitJobsRequest};
 
 use super::{connect, selection};
@@ -17,18 +19,42 @@ pub(super) async fn wait(ctx: &CliContext, jobs: &[String]) -> anyhow::Result<Ex
     let request = WaitJobsRequest {
         selection: selection(jobs)?,
     };
-    let mut batch = connect(ctx).await?;
-    until_ended(&mut batch, request).await
+    until_ended(ctx, request).await
 }
 
-/// Waits until all jobs have ended; exit code 1 when one of them did not succeed.
+/// Waits until all jobs have ended; exit code 1 when one of them did not succeed. The wait
+/// continues at the next leader.
 pub(super) async fn until_ended(
+    ctx: &CliContext,
+    request: WaitJobsRequest,
+) -> anyhow::Result<ExitCode> {
+    let (mut batch, mut reconnection) = (ctx.connect_for_retries().await?, Reconnection::default());
+    loop {
+        let error = match follow_leader(&mut batch, request.clone(), &mut reconnection).await {
+            Ok(code) => return Ok(code),
+            Err(error) => error,
+        };
+        // A leader ends its streams with RESOURCE_EXHAUSTED when it steps down.
+        let can_resume = batch.take_failure().is_some_and(|status| {
+            is_interrupted(&status) || status.code() == tonic::Code::ResourceExhausted
+        });
+        if !can_resume {
+            return Err(error);
+        }
+        batch = reconnection.after(ctx, error).await?;
+    }
+}
+
+/// Waits at one leader. Its first event counts the jobs that have ended before.
+async fn follow_leader(
     batch: &mut BatchConnection,
     request: WaitJobsRequest,
+    reconnection: &mut Reconnection,
 ) -> anyhow::Result<ExitCode> {
     let selection = request.selection.clone();
     let answer = batch.client.wait_jobs(request).await;
     let mut events = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+    *reconnection = Reconnection::default();
     let (mut total, mut ended, mut failed) = (0u64, 0u64, 0u64);
     let mut last_printed = String::new();
     loop {

@@ -4,15 +4,14 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use allotment_batch::client::BatchConnection;
-use allotment_batch::client::submit::{SubmitFileSource, expand, send, submit_file};
+use allotment_batch::client::submit::{SubmitFileSource, expand, submit_cluster, submit_file};
 use allotment_batch::submit::{self, SubmissionForm};
 use allotment_proto::allot::{
     ClusterSubmission, JobSpec, ProcRun, StringList, SubmittedCluster, WaitJobsRequest,
 };
 use anyhow::Context as _;
 
-use super::connect;
+use super::StdioOutput;
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output;
@@ -84,9 +83,8 @@ pub(super) async fn submit(ctx: &CliContext, args: JobSubmitArgs) -> anyhow::Res
         output::line(&format!("{jobs} job(s) in {clusters} cluster(s) are valid"))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut batch = connect(ctx).await?;
-    let accepted = submit_file(&mut batch, &source, preview).await?;
-    wait_if(&mut batch, args.wait, print_submitted(&accepted)?).await
+    let accepted = submit_file(ctx, &StdioOutput, &source, preview).await?;
+    wait_if(ctx, args.wait, print_submitted(&accepted)?).await
 }
 
 pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<ExitCode> {
@@ -134,9 +132,8 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
             changes: None,
         }],
     };
-    let mut batch = connect(ctx).await?;
-    let accepted = send(&mut batch, vec![cluster]).await?;
-    wait_if(&mut batch, args.wait, print_submitted(&accepted)?).await
+    let accepted = submit_cluster(ctx, &StdioOutput, &cluster).await?;
+    wait_if(ctx, args.wait, print_submitted(&accepted)?).await
 }
 
 /// Prints what `condor_submit` prints, and returns the clusters.
@@ -150,17 +147,13 @@ fn print_submitted(accepted: &[SubmittedCluster]) -> anyhow::Result<Vec<u32>> {
     Ok(accepted.iter().map(|cluster| cluster.cluster).collect())
 }
 
-async fn wait_if(
-    batch: &mut BatchConnection,
-    wait: bool,
-    clusters: Vec<u32>,
-) -> anyhow::Result<ExitCode> {
+async fn wait_if(ctx: &CliContext, wait: bool, clusters: Vec<u32>) -> anyhow::Result<ExitCode> {
     if !wait {
         return Ok(ExitCode::SUCCESS);
     }
     let mut request = WaitJobsRequest::default();
     request.selection.clusters = clusters;
-    super::follow::until_ended(batch, request).await
+    super::follow::until_ended(ctx, request).await
 }
 
 fn text(path: &Path) -> String {

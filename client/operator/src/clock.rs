@@ -1,4 +1,4 @@
-//! The one place where this crate reads a monotonic clock.
+//! The one place where this crate reads a clock.
 
 use std::time::Instant;
 
@@ -9,4 +9,10 @@ use std::time::Instant;
 )]
 pub fn now() -> Instant {
     Instant::now()
+}
+
+/// The time in seconds since the Unix epoch.
+pub fn unix_seconds() -> f64 {
+    let elapsed = std::time::UNIX_EPOCH.elapsed();
+    elapsed.unwrap_or_default().as_secs_f64()
 }

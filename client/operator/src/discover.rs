@@ -1,9 +1,9 @@
 //! Finds a framework's address from its registration with the masters.
 //!
 //! A framework that died and was restarted elsewhere briefly keeps its old address, while one that
-//! lost its connection to the masters still serves at the same address. The address of a
-//! disconnected framework is therefore probed, and if it does not respond, the next registration is
-//! awaited.
+//! lost its connection to the masters still serves at the same address. One whose machine has failed
+//! even counts as connected for a while. The address is therefore probed, and if it does not
+//! respond, the next registration is awaited.
 //!
 //! The default addresses on this machine are used only if no cluster was specified, because a
 //! process there may belong to any cluster.
@@ -24,9 +24,12 @@ use crate::rpc::PeerComponent;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a disconnected framework. A restart takes less.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for a framework that has just failed on another machine. A standby takes over
+/// when the leader's lease of 10 s has expired.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval between two queries.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout for connecting to an old address.
+/// The timeout of the first probe. Later ones get longer, for slow networks.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A framework's address as the masters know it.
@@ -34,8 +37,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 enum FrameworkAddress {
     /// It is connected and has this address.
     Connected(String),
-    /// It had this address when it was last connected.
-    Previous(String),
+    /// It had this address until this time, in seconds since the Unix epoch.
+    Previous(String, f64),
     /// No address is registered.
     Unknown,
 }
@@ -83,26 +86,46 @@ async fn find(
     peer: PeerComponent,
     name: &str,
 ) -> Result<String, CliError> {
-    let start = clock::now();
+    let (start, mut earlier_limit, mut has_noted) = (clock::now(), Duration::ZERO, false);
     loop {
         let registration = query_address(operator, name).await;
         let registration =
             registration.map_err(|cause| PeerComponent::Master.unreachable(&ctx.master, &cause))?;
-        let (address, cause) = match registration {
-            FrameworkAddress::Connected(url) => return Ok(url),
-            FrameworkAddress::Previous(url) if is_listening(&url).await => return Ok(url),
-            FrameworkAddress::Previous(url) => (
-                url,
-                "it has not responded there since it disconnected from the master".to_owned(),
-            ),
+        let waited = start.elapsed();
+        let (address, cause, limit) = match registration {
+            // A slow or filtered address fails the probe too, so the caller gets to try it.
+            FrameworkAddress::Connected(url) if waited >= TAKEOVER_TIMEOUT => return Ok(url),
+            FrameworkAddress::Connected(url) if is_loopback(&url) => return Ok(url),
+            FrameworkAddress::Connected(url) | FrameworkAddress::Previous(url, _)
+                if is_listening(&url, PROBE_TIMEOUT + waited / 8).await =>
+            {
+                return Ok(url);
+            }
+            FrameworkAddress::Connected(url) => (url, String::new(), TAKEOVER_TIMEOUT),
+            FrameworkAddress::Previous(url, until) => {
+                let is_recent = clock::unix_seconds() - until < TAKEOVER_TIMEOUT.as_secs_f64();
+                let limit = match is_recent && !is_loopback(&url) {
+                    true => TAKEOVER_TIMEOUT,
+                    false => RETURN_TIMEOUT,
+                };
+                let cause = "it has not responded there since it disconnected from the master";
+                (url, cause.to_owned(), limit)
+            }
             FrameworkAddress::Unknown => (
                 format!("an address registered with {}", ctx.master),
                 format!("no framework named {name:?} is registered there"),
+                RETURN_TIMEOUT.max(earlier_limit),
             ),
         };
-        if start.elapsed() >= RETURN_TIMEOUT {
+        if waited >= limit {
             return Err(peer.unreachable(&address, &cause));
         }
+        if waited >= RETURN_TIMEOUT && !std::mem::replace(&mut has_noted, true) {
+            ctx.note(&format!(
+                "{name} does not respond at {address}; waiting for a standby to take over"
+            ));
+        }
+        earlier_limit = limit;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -133,16 +156,22 @@ fn framework_address(frameworks: &[FrameworkView], name: &str) -> FrameworkAddre
         Some((framework, url)) if framework.state == "connected" => {
             FrameworkAddress::Connected(url)
         }
-        Some((_, url)) => FrameworkAddress::Previous(url),
+        Some((framework, url)) => FrameworkAddress::Previous(url, framework.since),
         None => FrameworkAddress::Unknown,
     }
 }
 
-/// Whether `http://host:port` accepts connections.
-async fn is_listening(url: &str) -> bool {
+/// Whether `http://host:port` is on this machine, where a standby takes over at once.
+fn is_loopback(url: &str) -> bool {
+    let prefixes = ["http://127.", "http://localhost:", "http://[::1]:"];
+    prefixes.iter().any(|prefix| url.starts_with(prefix))
+}
+
+/// Whether `http://host:port` accepts a connection within `limit`.
+async fn is_listening(url: &str, limit: Duration) -> bool {
     let address = url.split_once("://").map_or(url, |(_, address)| address);
     let address = address.split('/').next().unwrap_or(address);
-    let result = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+    let result = tokio::time::timeout(limit, TcpStream::connect(address)).await;
     matches!(result, Ok(Ok(_)))
 }
 
@@ -172,7 +201,7 @@ mod tests {
         all.extend([newer, old, silent]);
         assert_eq!(
             framework_address(&all, "batch"),
-            FrameworkAddress::Previous("http://a:2".to_owned())
+            FrameworkAddress::Previous("http://a:2".to_owned(), 2.0)
         );
         all.push(here);
         assert_eq!(

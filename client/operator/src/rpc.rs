@@ -23,6 +23,10 @@ const TIMED_OUT: &str = "Timeout expired";
 /// The keep-alive interval, so that following a log or events ends when the peer's machine fails.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
+/// The keep-alive interval of a caller that repeats its calls. It notices a lost machine before
+/// another has taken over.
+const KEEP_ALIVE_FOR_RETRIES: Duration = Duration::from_secs(4);
+
 /// The component that a command tried to reach, for the error message when it does not respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerComponent {
@@ -117,12 +121,26 @@ pub async fn connect_with_timeout(
     url: &str,
     limit: Duration,
 ) -> Result<Channel, CliError> {
+    open(peer, url, limit, KEEP_ALIVE).await
+}
+
+/// As [`connect`], but the channel breaks within seconds if the peer's machine fails.
+pub async fn connect_for_retries(peer: PeerComponent, url: &str) -> Result<Channel, CliError> {
+    open(peer, url, ANSWER_TIMEOUT, KEEP_ALIVE_FOR_RETRIES).await
+}
+
+async fn open(
+    peer: PeerComponent,
+    url: &str,
+    limit: Duration,
+    keep_alive: Duration,
+) -> Result<Channel, CliError> {
     let invalid_address = |reason: &str| {
         CliError::Usage(format!(
             "{url:?} is not a valid address ({reason}); use http://host:port"
         ))
     };
-    let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEP_ALIVE)
+    let endpoint = endpoint(url, CONNECT_TIMEOUT, keep_alive)
         .map_err(|error| invalid_address(&error.to_string()))?;
     match endpoint.uri().scheme_str() {
         Some("http") | None => {}

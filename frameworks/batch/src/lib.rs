@@ -8,6 +8,7 @@
 //! - [`config`]: the settings.
 //! - `edge`: the I/O around the queue, launched by [`start`]: gRPC, HTTP and output transfer.
 //! - `owner`: file access with the permissions of a job's owner.
+//! - [`local_files`]: which machines' files this one sees. [`protocol`]: gRPC metadata.
 //! - [`file_chunks`]: chunked file transfer to and from remote submitters.
 
 pub mod client;
@@ -17,7 +18,9 @@ pub mod core;
 pub mod dag;
 mod edge;
 pub mod file_chunks;
+pub mod local_files;
 mod owner;
+pub mod protocol;
 pub mod store;
 pub mod submit;
 pub mod table;

@@ -8,12 +8,13 @@
 //! until the write succeeds.
 //!
 //! - `load`: recovers the queue, if this version supports its format.
-//! - `logs`: event log files.
+//! - `logs`: event log files. `remote_logs`: those on other machines.
 //! - `reader`: history queries.
 
 mod load;
 mod logs;
 mod reader;
+mod remote_logs;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{File, OpenOptions, Permissions, TryLockError};
@@ -32,7 +33,7 @@ use crate::core::event_log::TEXT_MAX;
 use crate::core::job::JobKey;
 use crate::core::record::{QueueRecord, StoredQueue};
 use load::{ACCOUNT_PREFIX, FACTORY_PREFIX, FORMAT, FORMAT_KEY, FORMAT_PLAIN};
-use logs::{EventLogFiles, OutboxText, restore_text};
+use logs::{EventLogFiles, OutboxText, UNKNOWN_OFFSET, restore_text};
 
 pub use reader::{HistoryJob, HistoryReader};
 
@@ -147,6 +148,7 @@ pub struct QueueStore {
     unsynced_paths: BTreeSet<PathBuf>,
     /// The outbox entries that are not yet written, by file and in order.
     unwritten: BTreeMap<String, VecDeque<u64>>,
+    remote: remote_logs::RemoteLogs,
     /// Held for as long as the process uses the directory.
     _lock: File,
 }
@@ -291,6 +293,7 @@ impl QueueStore {
             unsynced: BTreeMap::new(),
             unsynced_bytes: 0,
             unwritten: BTreeMap::new(),
+            remote: remote_logs::RemoteLogs::default(),
             _lock: lock,
         };
         store.check_format()?;
@@ -385,15 +388,25 @@ impl QueueStore {
                         let key = format!("{ACCOUNT_PREFIX}{name}");
                         meta.insert(key.as_str(), stored.encode_to_vec().as_slice())?;
                     }
-                    QueueRecord::Log { path, text, user } => {
+                    QueueRecord::Log {
+                        path,
+                        text,
+                        user,
+                        machine,
+                    } => {
                         let row = OutboxText {
                             path,
                             user,
                             text,
                             offset: 0,
+                            machine: machine.as_deref().cloned(),
+                            has_failed: false,
                         };
                         let rows = texts.entry(row.log_key()).or_default();
-                        match rows.last_mut().filter(|last| last.text.len() < TEXT_MAX) {
+                        let can_join = |last: &&mut OutboxText| {
+                            last.text.len() < TEXT_MAX && last.machine == row.machine
+                        };
+                        match rows.last_mut().filter(can_join) {
                             Some(last) => last.text.push_str(&row.text),
                             None => rows.push(row),
                         }
@@ -435,6 +448,11 @@ impl QueueStore {
         if let Some(unwritten) = self.unwritten.get_mut(&row.log_key()) {
             return unwritten.push_back(sequence);
         }
+        if self.remote.defer(row) {
+            self.unwritten
+                .insert(row.log_key(), VecDeque::from([sequence]));
+            return;
+        }
         match self.logs.append(row) {
             Ok(()) => self.mark_written(sequence, row),
             Err(error) => {
@@ -464,23 +482,36 @@ impl QueueStore {
     /// # Errors
     /// [`QueueStoreError`] if the database fails. A log that is still not writable is not an error.
     pub fn retry_unwritten_logs(&mut self) -> Result<(), QueueStoreError> {
+        let mut failed = Vec::new();
         for (path, mut sequences) in std::mem::take(&mut self.unwritten) {
-            while let Some(sequence) = sequences.front().copied() {
-                if let Some(row) = self.outbox_row(sequence)? {
-                    if restore_text(&row).is_err() {
+            // A deferred text has no offset. It comes after the previous one, so the search for it
+            // need not start at the beginning of the file.
+            let (must_wait, mut previous_end) = (self.remote.still_waits(&path), 0);
+            while let Some(sequence) = sequences.front().copied().filter(|_| !must_wait) {
+                if let Some(mut row) = self.outbox_row(sequence)? {
+                    if self.remote.defer(&row) {
                         break;
                     }
+                    if row.offset == UNKNOWN_OFFSET {
+                        row.offset = previous_end;
+                    }
+                    let Ok(end) = restore_text(&row) else {
+                        let is_new = row.machine.is_some() && !row.has_failed;
+                        failed.extend(is_new.then_some((sequence, row)));
+                        break;
+                    };
+                    previous_end = end;
                     self.mark_written(sequence, &row);
                 }
                 sequences.pop_front();
             }
             if sequences.is_empty() {
-                tracing::info!(path, "the event log is up to date again");
+                tracing::debug!(path, "the event log is up to date again");
             } else {
                 self.unwritten.insert(path, sequences);
             }
         }
-        Ok(())
+        self.finish_retry(failed)
     }
 
     fn outbox_row(&self, sequence: u64) -> Result<Option<OutboxText>, QueueStoreError> {
@@ -506,8 +537,12 @@ impl QueueStore {
         for rows in texts.into_values() {
             let mut end = None;
             for mut row in rows {
-                row.offset = end.unwrap_or_else(|| self.logs.length(&row));
-                end = Some(row.offset + row.text.len() as u64);
+                if self.remote.is_remote(&row) {
+                    row.offset = UNKNOWN_OFFSET;
+                } else {
+                    row.offset = end.unwrap_or_else(|| self.logs.length(&row));
+                    end = Some(row.offset + row.text.len() as u64);
+                }
                 outbox.insert(self.next_text, row.encode_to_vec().as_slice())?;
                 out.push((self.next_text, row));
                 self.next_text += 1;
@@ -656,6 +691,10 @@ impl QueueStore {
             let row: OutboxText = decode("log text", &row)?;
             if let Some(waiting) = self.unwritten.get_mut(&row.log_key()) {
                 waiting.push_back(sequence);
+                unwritten.insert(sequence);
+            } else if self.remote.defer(&row) {
+                self.unwritten
+                    .insert(row.log_key(), VecDeque::from([sequence]));
                 unwritten.insert(sequence);
             } else if let Err(error) = restore_text(&row) {
                 let path = row.log_key();

@@ -139,6 +139,17 @@ fn parse(row: &str) -> Option<(usize, &str)> {
     Some((index.parse().ok()?, words))
 }
 
+impl From<&IndexedJobTable> for JobTable {
+    fn from(table: &IndexedJobTable) -> Self {
+        Self {
+            first: table.first,
+            patterns: table.patterns.clone(),
+            rows: Some(table.rows.clone()),
+            spool: None,
+        }
+    }
+}
+
 impl IndexedJobTable {
     /// Validates and indexes a table.
     ///

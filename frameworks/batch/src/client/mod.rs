@@ -4,6 +4,7 @@
 //! - this file: the client. The caller finds the queue and opens the channel ([`Connect`]).
 //! - [`submit`]: sends the jobs of a submit file. `spool`: file transfer to and from a remote
 //!   queue.
+//! - [`failover`]: calls that continue at the next leader.
 //! - [`account`]: fair-share accounts. `ids`: job ids. `files`: text files.
 //! - `output`: the destination of command output ([`CommandOutput`]).
 //!
@@ -11,11 +12,14 @@
 //! A [`BatchClientError`] in the chain distinguishes usage and not-found errors from others.
 
 pub mod account;
+pub mod failover;
 pub(crate) mod files;
 mod ids;
 mod output;
 pub(crate) mod spool;
 pub mod submit;
+
+use std::sync::{Mutex, PoisonError};
 
 use allotment_proto::allot::batch_client::BatchClient;
 use futures_util::future::LocalBoxFuture;
@@ -42,6 +46,12 @@ pub enum BatchClientError {
 pub trait Connect {
     /// A new connection. The queue may have moved since the last one.
     fn connect(&self) -> LocalBoxFuture<'_, anyhow::Result<BatchConnection>>;
+
+    /// A connection for calls that are repeated after a failure. It may break sooner when the
+    /// queue's machine does not respond.
+    fn connect_for_retries(&self) -> LocalBoxFuture<'_, anyhow::Result<BatchConnection>> {
+        self.connect()
+    }
 }
 
 /// An interceptor that adds the calling Unix user's name to each request.
@@ -72,6 +82,7 @@ pub struct BatchConnection {
     pub client: BatchGrpcClient,
     pub(crate) url: String,
     status_to_error: StatusToError,
+    last_failure: Mutex<Option<tonic::Status>>,
 }
 
 impl BatchConnection {
@@ -85,11 +96,20 @@ impl BatchConnection {
             client,
             url,
             status_to_error,
+            last_failure: Mutex::default(),
         }
     }
 
     /// The error for a failed call.
     pub fn call_error(&self, status: &tonic::Status) -> anyhow::Error {
+        let last = self.last_failure.lock();
+        *last.unwrap_or_else(PoisonError::into_inner) = Some(status.clone());
         (self.status_to_error)(&self.url, status)
+    }
+
+    /// The status behind the latest [`Self::call_error`], to decide whether to try again.
+    pub fn take_failure(&self) -> Option<tonic::Status> {
+        let last = self.last_failure.lock();
+        last.unwrap_or_else(PoisonError::into_inner).take()
     }
 }

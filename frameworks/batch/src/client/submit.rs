@@ -5,30 +5,36 @@ use std::io::Read as _;
 use std::path::Path;
 
 use allotment_proto::allot::{
-    ClusterSubmission, JobSpec, JobVariable, ReserveClustersRequest, SubmitJobsRequest,
-    SubmittedCluster,
+    ClusterSubmission, JobSpec, JobVariable, ReserveClustersResponse, SubmittedCluster,
 };
 use anyhow::Context as _;
-use prost::Message as _;
 
-use super::{BatchClientError, BatchConnection, user};
+use super::failover::submit_once;
+use super::{BatchClientError, BatchConnection, CommandOutput, Connect, user};
 use crate::submit::{self, LocalSubmitEnvironment, Submission, SubmissionForm, SubmitFileError};
 
 /// Reserves cluster ids, expands the file again and submits its jobs. A first expansion is needed
 /// to count the clusters, and the second to give `$(ClusterId)` its real value.
 pub async fn submit_file(
-    batch: &mut BatchConnection,
+    queue: &dyn Connect,
+    output: &dyn CommandOutput,
     source: &SubmitFileSource,
     first_expansion: Submission,
 ) -> anyhow::Result<Vec<SubmittedCluster>> {
     let count = u32::try_from(first_expansion.clusters.len()).unwrap_or(u32::MAX);
     drop(first_expansion);
-    let reserved = batch
-        .client
-        .reserve_clusters(ReserveClustersRequest { count })
-        .await
-        .map_err(|s| batch.call_error(&s))?;
-    let reserved = reserved.into_inner();
+    submit_once(queue, output, count, async |batch, reserved| {
+        prepare(batch, source, reserved).await
+    })
+    .await
+}
+
+/// Expands a file with its reserved ids, and uploads the files that the queue needs in advance.
+async fn prepare(
+    batch: &mut BatchConnection,
+    source: &SubmitFileSource,
+    reserved: ReserveClustersResponse,
+) -> anyhow::Result<Vec<ClusterSubmission>> {
     // Spooling needs the input files of each job.
     let form = if reserved.takes_tables() && !source.spools {
         SubmissionForm::Tables
@@ -53,7 +59,7 @@ pub async fn submit_file(
             super::spool::send(batch, cluster).await?;
         }
     }
-    send(batch, submission.clusters).await
+    Ok(submission.clusters)
 }
 
 /// Lets a job without a memory request retry with more memory. Programs such as Parsl request none,
@@ -92,22 +98,18 @@ pub fn expand(
     .map_err(|error| BatchClientError::Usage(format_errors(&source.name, &error)).into())
 }
 
-/// Submits clusters atomically.
-pub async fn send(
-    batch: &mut BatchConnection,
-    clusters: Vec<ClusterSubmission>,
+/// Submits one cluster, which gets the next id.
+pub async fn submit_cluster(
+    queue: &dyn Connect,
+    output: &dyn CommandOutput,
+    cluster: &ClusterSubmission,
 ) -> anyhow::Result<Vec<SubmittedCluster>> {
-    let request = SubmitJobsRequest { clusters };
-    let (size, max) = (request.encoded_len(), allotment_proto::MESSAGE_LEN_MAX);
-    if size > max {
-        let text = format!("the submission is {size} bytes; the limit is {max}, so split the file");
-        return Err(BatchClientError::Usage(text).into());
-    }
-    let answer = batch.client.submit_jobs(request).await;
-    Ok(answer
-        .map_err(|s| batch.call_error(&s))?
-        .into_inner()
-        .clusters)
+    submit_once(queue, output, 1, async |_, reserved| {
+        let mut cluster = cluster.clone();
+        cluster.cluster = Some(reserved.first);
+        Ok(vec![cluster])
+    })
+    .await
 }
 
 /// A submit file.

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use allotment_proto::allot::batch_client::BatchClient;
 use allotment_proto::allot::chirp_request::Operation;
@@ -10,12 +11,16 @@ use allotment_proto::allot::{ChirpFile, ChirpRequest, JobVariable};
 use allotment_security::Credentials;
 use allotment_security::credentials::Material;
 use anyhow::{Context as _, bail};
+use futures_util::future::select_ok;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
 use super::PoolConnector;
 use crate::client::CommandOutput;
 use crate::core::chirp::is_unrestricted;
+use crate::edge::chirp::CHIRP_REPLICAS_VARIABLE;
 use crate::file_chunks::CHUNK_BYTES_MAX;
+use crate::protocol::is_interrupted;
 use crate::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 
 const USAGE: &str = "usage: condor_chirp COMMAND, one of
@@ -25,6 +30,13 @@ const USAGE: &str = "usage: condor_chirp COMMAND, one of
   get_job_attr[_delayed] NAME
   set_job_attr[_delayed] NAME EXPRESSION
   ulog TEXT";
+
+/// How long a replicated queue may take to get a new leader.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(45);
+/// The time limit for asking one replica.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before each further replica is asked, and between rounds.
+const PROBE_STAGGER: Duration = Duration::from_millis(250);
 
 /// The job's connection to its queue.
 struct ChirpConnection {
@@ -44,19 +56,48 @@ impl ChirpConnection {
             Ok(pem) => Credentials::new(Material::from_pem(&pem)?)?,
             Err(_) => Credentials::none(),
         };
-        Ok(Self {
-            client: BatchClient::new(connector.job_channel(url, credentials).await?),
-            task_id: task_id.to_owned(),
-            token: token.to_owned(),
-        })
+        let open = async |url: &str| {
+            let channel = connector.job_channel(url, credentials.clone()).await?;
+            anyhow::Ok(Self {
+                client: BatchClient::new(channel),
+                task_id: task_id.to_owned(),
+                token: token.to_owned(),
+            })
+        };
+        let Ok(replicas) = std::env::var(CHIRP_REPLICAS_VARIABLE) else {
+            return open(url).await;
+        };
+        // Most requests must not be repeated, so a harmless one finds a way to the leader.
+        let probe = async |url: &str, index: u32| {
+            sleep(PROBE_STAGGER * index).await;
+            let mut connection = open(url).await?;
+            let request = connection.message(Operation::GetAttribute("ChirpProbe".to_owned()));
+            match timeout(PROBE_TIMEOUT, connection.client.chirp(request)).await {
+                Err(_) => bail!("the queue at {url} does not respond"),
+                Ok(Err(status)) if is_interrupted(&status) => bail!("{}", status.message()),
+                Ok(_) => anyhow::Ok(connection),
+            }
+        };
+        let start = Instant::now();
+        loop {
+            let urls = std::iter::once(url).chain(replicas.split(' ')).zip(0..);
+            match select_ok(urls.map(|(url, index)| Box::pin(probe(url, index)))).await {
+                Err(_) if start.elapsed() < TAKEOVER_TIMEOUT => sleep(PROBE_STAGGER).await,
+                found => return found.map(|(connection, _)| connection),
+            }
+        }
     }
 
-    async fn request(&mut self, operation: Operation) -> anyhow::Result<Vec<u8>> {
-        let request = ChirpRequest {
+    fn message(&self, operation: Operation) -> ChirpRequest {
+        ChirpRequest {
             task_id: self.task_id.clone(),
             token: self.token.clone(),
             operation: Some(operation),
-        };
+        }
+    }
+
+    async fn request(&mut self, operation: Operation) -> anyhow::Result<Vec<u8>> {
+        let request = self.message(operation);
         match self.client.chirp(request).await {
             Ok(response) => Ok(response.get_ref().data().to_vec()),
             Err(status) => bail!("{}", status.message()),

@@ -149,7 +149,7 @@ pub(super) async fn run(
         );
     } else {
         // Without a submission the file would only make the next attempt fail.
-        let cluster = submit(ctx, &name).await.inspect_err(|_| {
+        let cluster = submit(ctx, output, &name).await.inspect_err(|_| {
             let _reported_above = std::fs::remove_file(&name);
         })?;
         output.line(&format!(
@@ -160,11 +160,14 @@ pub(super) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-async fn submit(ctx: &dyn CondorPool, name: &str) -> anyhow::Result<u32> {
+async fn submit(
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    name: &str,
+) -> anyhow::Result<u32> {
     let source = SubmitFileSource::read(Path::new(name))?;
     let first_expansion = expand(&source, 1, SubmissionForm::Sample)?;
-    let mut batch = ctx.connect().await?;
-    let clusters = submit_file(&mut batch, &source, first_expansion).await?;
+    let clusters = submit_file(ctx, output, &source, first_expansion).await?;
     Ok(clusters.first().map_or(0, |cluster| cluster.cluster))
 }
 

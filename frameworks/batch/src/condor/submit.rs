@@ -101,8 +101,7 @@ async fn submit(
         .iter()
         .map(|cluster| &cluster.template);
     let is_late = source.is_factory || templates.any(spec::is_late_materialized);
-    let mut batch = ctx.connect().await?;
-    let clusters = submit_file(&mut batch, &source, first_expansion).await?;
+    let clusters = submit_file(ctx, output, &source, first_expansion).await?;
     if args.has_option("verbose")
         && let Some(first) = clusters.first()
     {

@@ -148,7 +148,8 @@ impl QueueCore {
         subcode: u32,
         reason: &str,
     ) -> bool {
-        if self.jobs.get(&key).is_none_or(|job| job.hold().is_some()) {
+        // A hold would discard the output of a run that has ended.
+        if self.jobs.get(&key).is_none_or(|job| job.hold().is_some()) || self.is_undelivered(key) {
             return false;
         }
         if self.begin_eviction(now, key, Some((code, subcode)), reason) {
@@ -235,6 +236,7 @@ impl QueueCore {
                 self.tasks.remove(&task);
                 self.release_usage(&running);
                 self.detach_nodes(key, &running);
+                self.discard_kept(key, &running);
                 if !has_ended {
                     self.call(Call::Kill {
                         task: task.clone(),

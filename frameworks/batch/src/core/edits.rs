@@ -162,6 +162,8 @@ impl QueueCore {
             ));
         }
         let (mut changed, mut unchanged) = (0, 0);
+        let mut clusters: Vec<u32> = keys.iter().map(|key| key.cluster).collect();
+        clusters.dedup();
         for key in keys {
             let priority = self.jobs.get(&key).map(|job| job.priority);
             if self.edit(key, &changes) {
@@ -178,6 +180,8 @@ impl QueueCore {
                 changed = changed.max(1);
             }
         }
+        clusters.retain(|id| self.remote.clusters.contains(id));
+        clusters.into_iter().for_each(|id| self.update_parking(id));
         Ok(QueueReply::Acted { changed, unchanged })
     }
 

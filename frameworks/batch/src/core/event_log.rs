@@ -220,17 +220,24 @@ impl QueueCore {
                 path: last,
                 text,
                 user: last_user,
+                machine,
             }) = records.last_mut()
                 && text.len() < TEXT_MAX
                 && last == path
                 && last_user.as_ref() == user
+                && *machine == cluster.machine
             {
                 write(text);
                 continue;
             }
             let (path, user, mut text) = (path.to_owned(), user.cloned(), String::new());
             write(&mut text);
-            records.push(QueueRecord::Log { path, text, user });
+            records.push(QueueRecord::Log {
+                path,
+                text,
+                user,
+                machine: cluster.machine.clone(),
+            });
         }
     }
 }

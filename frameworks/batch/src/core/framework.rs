@@ -9,6 +9,7 @@ use allotment_types::{FrameworkId, TaskId, Timestamp};
 
 use super::chirp::Chirp;
 use super::job::JobKey;
+use super::remote_files::FileLocation;
 use super::{
     JobAction, QueueCore, QueueEffect, QueueInput, QueueRecord, QueueReply, QueueSettings,
     QueueTicket, StoredQueue,
@@ -27,6 +28,10 @@ pub enum QueueRequest {
     Dismiss(Vec<(JobKey, u64)>),
     /// [`QueueInput::Submit`].
     Submit(SubmitJobsRequest),
+    /// [`QueueInput::SubmitFrom`].
+    SubmitFrom(SubmitJobsRequest, Vec<FileLocation>),
+    /// [`QueueInput::Relocate`].
+    Relocate(Vec<(u32, FileLocation)>),
     /// [`QueueInput::Act`].
     Act {
         action: JobAction,
@@ -47,6 +52,12 @@ impl QueueRequest {
             Self::Reserve(count) => QueueInput::Reserve { ticket, count },
             Self::Dismiss(jobs) => QueueInput::Dismiss { ticket, jobs },
             Self::Submit(request) => QueueInput::Submit { ticket, request },
+            Self::SubmitFrom(request, locations) => QueueInput::SubmitFrom {
+                ticket,
+                request,
+                locations,
+            },
+            Self::Relocate(moves) => QueueInput::Relocate { ticket, moves },
             Self::Act {
                 action,
                 selection,
@@ -146,7 +157,17 @@ impl Framework for QueueCore {
         let idle = clusters
             .iter()
             .map(|cluster_view| (cluster_view, "waiting", cluster_view.idle));
-        let troubled = held.chain(idle).filter(|(_, _, count)| *count > 0);
+        let mut n_undelivered = std::collections::BTreeMap::new();
+        for key in self.undelivered() {
+            *n_undelivered.entry(key.cluster).or_insert(0) += 1;
+        }
+        let undelivered = clusters
+            .iter()
+            .filter_map(|view| Some((view, "undelivered", *n_undelivered.get(&view.cluster)?)));
+        let troubled = held
+            .chain(idle)
+            .chain(undelivered)
+            .filter(|(_, _, count)| *count > 0);
         let explained = troubled.map(|(cluster, state, count)| Explanation {
             extent: format!("{count} of {}", count_jobs(cluster.total)),
             headline: format!("It has jobs that are {state}."),

@@ -18,6 +18,8 @@ pub type IdleOrderKey = (Reverse<i32>, Timestamp, JobKey);
 pub struct IdleJobs {
     lines: BTreeMap<JobSize, BTreeSet<IdleOrderKey>>,
     len: usize,
+    /// The clusters whose idle jobs are only counted, because they wait for their files.
+    parked: BTreeMap<u32, usize>,
     /// A version counter, incremented on each insertion and removal.
     changes: u64,
 }
@@ -32,7 +34,7 @@ pub struct IdleSizeCount {
 }
 
 impl IdleJobs {
-    /// The number of idle jobs.
+    /// The number of idle jobs that are not parked.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -59,8 +61,32 @@ impl IdleJobs {
         heads.into_iter().map(|(_, waiting)| waiting).collect()
     }
 
+    /// Keeps the jobs of a cluster out of the lines. None of them may be inserted at this time.
+    pub fn park(&mut self, cluster: u32) {
+        self.parked.insert(cluster, 0);
+    }
+
+    /// Reverses [`Self::park`], under the same condition.
+    pub fn unpark(&mut self, cluster: u32) {
+        self.parked.remove(&cluster);
+    }
+
+    /// Whether the jobs of a cluster are parked.
+    pub fn is_parked(&self, cluster: u32) -> bool {
+        self.parked.contains_key(&cluster)
+    }
+
+    /// The number of parked jobs.
+    pub fn n_parked(&self) -> usize {
+        self.parked.values().sum()
+    }
+
     /// Adds a job to its line.
     pub fn insert(&mut self, size: JobSize, priority: i32, submitted: Timestamp, job: JobKey) {
+        if let Some(n_parked) = self.parked.get_mut(&job.cluster) {
+            *n_parked += 1;
+            return;
+        }
         let line = self.lines.entry(size).or_default();
         if line.insert((Reverse(priority), submitted, job)) {
             self.len += 1;
@@ -70,6 +96,10 @@ impl IdleJobs {
 
     /// Removes a job from its line.
     pub fn remove(&mut self, size: JobSize, priority: i32, submitted: Timestamp, job: JobKey) {
+        if let Some(n_parked) = self.parked.get_mut(&job.cluster) {
+            *n_parked = n_parked.saturating_sub(1);
+            return;
+        }
         let Some(line) = self.lines.get_mut(&size) else {
             return;
         };

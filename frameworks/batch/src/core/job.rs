@@ -18,6 +18,7 @@ use allotment_types::{AgentId, Fixed, ResourceName, Resources, TaskId, Timestamp
 use super::eviction::Eviction;
 use super::limits::LimitShare;
 use super::sharing::DirectFileAccess;
+use super::submit_machine::SubmitMachine;
 use crate::submit::spec;
 use crate::table::{self, IndexedJobTable, JobTableRow};
 
@@ -52,6 +53,8 @@ pub struct JobCluster {
     pub proc_ranges: Vec<(u32, Option<JobSpec>)>,
     /// These replace `runs` for their jobs. In ascending order.
     pub tables: Vec<IndexedJobTable>,
+    /// The machine with its files. `None` if it is spooled, or from an earlier version.
+    pub machine: Option<Arc<SubmitMachine>>,
     /// How many jobs it was submitted with.
     pub total: u32,
     /// The number of jobs that succeeded.
@@ -101,7 +104,7 @@ impl JobCluster {
     }
 
     /// The template and all changes to it.
-    pub(super) fn descriptions(&self) -> impl Iterator<Item = &JobSpec> {
+    pub(crate) fn descriptions(&self) -> impl Iterator<Item = &JobSpec> {
         let changes = self
             .proc_ranges
             .iter()
@@ -387,6 +390,21 @@ pub struct ActiveRun {
     pub eviction: Option<Eviction>,
     /// Its CPU time and peak memory so far, and when they were measured.
     pub usage: Option<(RunExit, Timestamp)>,
+    /// An earlier leader launched it, so its input URLs are invalid.
+    pub is_inherited: bool,
+    /// How much of its output waits in the spool.
+    pub kept: KeptOutput,
+}
+
+/// The output of a run that is in the spool because its destination is on another machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeptOutput {
+    /// None.
+    Nothing,
+    /// That of some of its tasks.
+    Partial,
+    /// All that remains. The run has no tasks any more, and waits only for the delivery.
+    Complete,
 }
 
 impl ActiveRun {
@@ -404,6 +422,8 @@ impl ActiveRun {
             closing: false,
             eviction: None,
             usage: None,
+            is_inherited: false,
+            kept: KeptOutput::Nothing,
         }
     }
 

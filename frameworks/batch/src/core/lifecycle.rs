@@ -149,7 +149,7 @@ impl QueueCore {
             RunUpdate::Hold {
                 code: codes::TRANSFER_INPUT,
                 ..
-            } if running.run.launched < self.recovered_at => {
+            } if running.is_inherited => {
                 self.lose_run(
                     now,
                     key,
@@ -291,7 +291,8 @@ impl QueueCore {
         task: &TaskId,
         outcome: Result<(), OutputTransferError>,
     ) {
-        let Some(key) = self.tasks.get(task).copied() else {
+        let key = self.tasks.get(task).or_else(|| self.remote.kept.get(task));
+        let Some(key) = key.copied() else {
             return;
         };
         let is_node = self.node(key, task).is_some();
@@ -435,7 +436,7 @@ impl QueueCore {
     /// Handles a run that has ended and whose output is transferred: the job completes or is
     /// retried.
     pub(super) fn finish_run(&mut self, now: Timestamp, key: JobKey) {
-        if self.waits_for_nodes(now, key) {
+        if self.waits_for_nodes(now, key) || self.awaits_delivery(key) {
             return;
         }
         let Some(running) = self.detach_run(key) else {
@@ -623,6 +624,8 @@ impl QueueCore {
         }) {
             self.end_factory(now, id);
             self.clusters.remove(&id);
+            self.remote.clusters.remove(&id);
+            self.idle.unpark(id);
             self.out.persist.push(QueueRecord::ClusterEnded(id));
         }
     }

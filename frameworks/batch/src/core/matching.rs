@@ -55,6 +55,9 @@ impl QueueCore {
                 largest.clone_from(offer);
             }
         }
+        if self.remote.is_draining {
+            return;
+        }
         self.schedule_parallel_jobs(now, offers);
         let rank = self.rank_offers(now, offers);
         let rank = |offer: &OpenOffer| rank.get(&offer.id).copied().unwrap_or(0.0);
@@ -320,9 +323,12 @@ impl QueueCore {
         if cluster.template.spool.is_some() {
             spool::redirect_inputs(&mut spec, &access.inputs());
         }
-        let shares_files = self.shares_files(offer);
-        let sees_files =
-            shares_files || super::sharing::is_on_own_site(&spec, offer, &self.settings.hostname);
+        // A job that names no files may start without its machine, but not in a directory here that
+        // has the path of its own.
+        let is_local = !self.remote.clusters.contains(&key.cluster);
+        let shares_files = is_local && self.shares_files(offer);
+        let sees_files = shares_files
+            || (is_local && super::sharing::is_on_own_site(&spec, offer, &self.settings.hostname));
         let direct = self
             .settings
             .sharing
@@ -416,6 +422,7 @@ impl QueueCore {
         self.tasks.remove(&running.run.task);
         self.release_usage(&running);
         self.detach_nodes(key, &running);
+        self.discard_kept(key, &running);
         if !running.nodes.is_empty() && running.ending.is_none() {
             // The failure may be in another node, so node 0 may still be running.
             let (task, agent) = (running.run.task.clone(), Some(running.run.agent.clone()));

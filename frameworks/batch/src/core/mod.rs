@@ -28,6 +28,8 @@
 //! - `gang`: collecting offers for a parallel job; `nodes`: the lifecycle of its nodes.
 //! - [`output_transfer`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`];
 //!   [`spool`]: files in the queue's own directory, and the permissions used for other files.
+//! - [`submit_machine`]: the machine with a cluster's files; [`remote_files`]: jobs that wait for it;
+//!   [`handover`]: when the queue moves there.
 //!
 //! It uses no clock, socket, file or database. Its invariants:
 //! - a job is recorded complete once, and its event-log text is part of the same durable step;
@@ -50,6 +52,7 @@ pub mod eviction;
 pub mod factory;
 pub mod framework;
 mod gang;
+pub mod handover;
 pub mod idle;
 pub(crate) mod java;
 pub mod job;
@@ -67,11 +70,13 @@ pub mod output_transfer;
 pub mod plugins;
 mod policies;
 pub mod record;
+pub mod remote_files;
 pub mod sharing;
 mod shell;
 pub mod spool;
 mod startup;
 mod submit;
+pub mod submit_machine;
 mod teams;
 mod unreachable;
 mod updates;
@@ -80,7 +85,7 @@ pub mod view;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
-
+use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::scheduling::{OfferScheduler, Workload as _};
@@ -97,6 +102,8 @@ use job::{JobCluster, JobKey};
 use jobs::UnfinishedJobs;
 use limits::ConcurrencyLimits;
 use policies::PolicyRounds;
+use remote_files::{FileLocation, RemoteFiles};
+use submit_machine::SubmitMachine;
 
 pub use autoclusters::{machine, scalar};
 pub use container::JobContainerError;
@@ -162,6 +169,28 @@ pub enum QueueInput {
         /// The jobs.
         request: SubmitJobsRequest,
     },
+    /// As [`Self::Submit`], for jobs whose submit machine is known.
+    SubmitFrom {
+        /// The request to reply to.
+        ticket: QueueTicket,
+        /// The jobs.
+        request: SubmitJobsRequest,
+        /// The location of each cluster's files.
+        locations: Vec<FileLocation>,
+    },
+    /// The files of clusters are now on another machine.
+    Relocate {
+        /// The request to reply to.
+        ticket: QueueTicket,
+        /// The clusters and their new locations.
+        moves: Vec<(u32, FileLocation)>,
+    },
+    /// The leader sees the files that these clusters have on another machine.
+    FilesFound(Vec<(u32, Arc<SubmitMachine>)>),
+    /// Stops launches before a handover, or resumes them.
+    Drain(bool),
+    /// A transfer with [`OutputRoute::Keep`] has stored this task's output in the spool.
+    OutputKept(TaskId),
     /// A user acts on jobs.
     Act {
         /// The request to reply to.
@@ -394,6 +423,21 @@ pub struct OutputTransfer {
     pub has_plugins: bool,
     /// The permissions with which the files are written.
     pub access: spool::JobFileAccess,
+    /// Whether the spool is involved.
+    pub route: OutputRoute,
+}
+
+/// The way that output takes. Each path is a directory in the spool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OutputRoute {
+    /// From the agent to the user's files.
+    Direct,
+    /// From the agent to destinations in this directory.
+    Spool(String),
+    /// From the agent into this directory, because the destinations are on another machine.
+    Keep(String),
+    /// From the kept output in this directory to the user's files.
+    Deliver(String),
 }
 
 /// One file to transfer.
@@ -458,8 +502,7 @@ pub struct QueueCore {
     policy_rounds: PolicyRounds,
     /// The time of the current step.
     now: Timestamp,
-    /// When this process took over the queue. Input URLs that were issued earlier are invalid.
-    recovered_at: Timestamp,
+    remote: RemoteFiles,
     /// The largest offer of each agent, used as the description of its machine.
     largest_offers: BTreeMap<AgentId, Offer>,
     /// The offers that are held for a parallel job.
@@ -502,7 +545,7 @@ impl QueueCore {
             tasks: BTreeMap::new(),
             idle: IdleJobs::default(),
             autoclusters: Autoclusters::default(),
-            recovered_at: now,
+            remote: RemoteFiles::default(),
             largest_offers: BTreeMap::new(),
             counts: QueueCounters::default(),
             out: QueueEffects::none(),
@@ -518,7 +561,18 @@ impl QueueCore {
         match input {
             QueueInput::Tick => self.on_tick(now),
             QueueInput::Reserve { ticket, count } => self.on_reserve(ticket, count),
-            QueueInput::Submit { ticket, request } => self.on_submit(now, ticket, request),
+            QueueInput::Submit { ticket, request } => {
+                self.on_submit(now, ticket, request, Vec::new())
+            }
+            QueueInput::SubmitFrom {
+                ticket,
+                request,
+                locations,
+            } => self.on_submit(now, ticket, request, locations),
+            QueueInput::Relocate { ticket, moves } => self.on_relocate(ticket, moves),
+            QueueInput::FilesFound(found) => self.on_files_found(&found),
+            QueueInput::Drain(is_draining) => self.on_drain(is_draining),
+            QueueInput::OutputKept(task) => self.on_output_kept(now, &task),
             QueueInput::Act {
                 ticket,
                 action,
@@ -608,14 +662,14 @@ impl QueueCore {
         self.clusters.is_empty()
     }
 
-    /// Unfinished jobs that wait for an offer.
+    /// Unfinished jobs that wait for an offer or for their files.
     pub fn idle(&self) -> usize {
-        self.idle.len()
+        self.idle.len() + self.idle.n_parked()
     }
 
-    /// Runs that were launched and have not ended.
+    /// Runs that were launched and whose output has not arrived.
     pub fn running(&self) -> usize {
-        self.tasks.len()
+        self.tasks.len() + self.remote.kept.len()
     }
 
     /// A job's machine requirements, as an ad with its `Requirements`.

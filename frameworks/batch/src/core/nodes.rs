@@ -48,6 +48,7 @@ impl QueueCore {
     ) {
         let running = self.jobs.get(&key).and_then(BatchJob::running);
         let closing = running.is_some_and(|running| running.closing);
+        let is_inherited = running.is_some_and(|running| running.is_inherited);
         let image = self
             .clusters
             .get(&key.cluster)
@@ -56,7 +57,6 @@ impl QueueCore {
             interpret_update(update, failed_step, image),
             update.acknowledgement(),
         );
-        let recovered_at = self.recovered_at;
         let Some((node, number)) = self.node(key, &update.task) else {
             return;
         };
@@ -88,7 +88,7 @@ impl QueueCore {
                 code: codes::TRANSFER_INPUT,
                 reason,
                 ..
-            } if node.run.launched < recovered_at => self.lose_run(now, key, &reason),
+            } if is_inherited => self.lose_run(now, key, &reason),
             RunUpdate::Hold {
                 code,
                 subcode,

@@ -10,7 +10,7 @@ use super::launch::{
     ARCHIVE_PREFIX, EXECUTABLE, JOB_AD, MACHINE_AD, STDIN, base_name, executable_name,
 };
 use super::lifecycle::is_success;
-use super::{OutputTransfer, QueueCore, TransferFile, checkpoints, plugins, spool};
+use super::{OutputRoute, OutputTransfer, QueueCore, TransferFile, checkpoints, plugins, spool};
 use crate::submit::spec;
 
 /// The files to transfer besides standard output and error. Their names are known only from the
@@ -117,6 +117,16 @@ impl QueueCore {
         let (files, wanted) = plan_transfer(&spec, sandbox);
         let wanted = wanted.filter(|_| !spec.output_on_success() || is_success(&spec, exit));
         let has_plugins = spec.plugins.is_some();
+        let route = if let Some(directory) = &checkpoint {
+            OutputRoute::Spool(directory.clone())
+        } else if cluster.template.spool.is_some() {
+            OutputRoute::Spool(access.outputs(key))
+        } else if self.remote.clusters.contains(&key.cluster) {
+            let kept = access.kept(&job.running()?.run.task);
+            OutputRoute::Keep(format!("{kept}/{}", run.task))
+        } else {
+            OutputRoute::Direct
+        };
         (!files.is_empty() || wanted.is_some() || checkpoint.is_some() || has_plugins).then(|| {
             Box::new(OutputTransfer {
                 job: key,
@@ -128,6 +138,7 @@ impl QueueCore {
                 resumed: access.checkpoint(key, job.checkpoints),
                 has_plugins,
                 access,
+                route,
             })
         })
     }

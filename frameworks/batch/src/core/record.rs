@@ -3,7 +3,7 @@
 //! A job that is unchanged since submission has no record of its own, so ten thousand such jobs
 //! cost only their cluster's record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use allotment_proto::allot::{JobSpec, JobTable, JobUser};
@@ -14,10 +14,12 @@ use super::accounts::StoredAccount;
 use super::eviction::Eviction;
 use super::factory::StoredFactory;
 use super::job::{
-    ActiveRun, BatchJob, BatchJobState, JobCluster, JobKey, JobRun, NodeState, ParallelNode,
-    RunExit,
+    ActiveRun, BatchJob, BatchJobState, JobCluster, JobKey, JobRun, KeptOutput, NodeState,
+    ParallelNode, RunEnding, RunExit,
 };
+use super::remote_files::needs_machine;
 use super::sharing::DirectFileAccess;
+use super::submit_machine::SubmitMachine;
 use crate::table::IndexedJobTable;
 
 /// HTCondor's code for jobs that were submitted held.
@@ -30,7 +32,7 @@ pub enum QueueRecord {
     NextCluster(u32),
     /// The framework's id. `None` if the master has removed the framework.
     Framework(Option<FrameworkId>),
-    /// A new cluster.
+    /// A new cluster, or one that was relocated.
     Cluster(u32, Box<StoredCluster>),
     /// How far a cluster's jobs are materialized. Deleted when the cluster ends.
     Factory(u32, Box<StoredFactory>),
@@ -53,6 +55,8 @@ pub enum QueueRecord {
         text: String,
         /// The user as whom the log is written. `None` means the queue's own user.
         user: Option<JobUser>,
+        /// The machine that has the log. `None` means any.
+        machine: Option<Arc<SubmitMachine>>,
     },
 }
 
@@ -80,6 +84,9 @@ pub struct StoredCluster {
     /// These replace `runs` for their jobs.
     #[prost(message, repeated, tag = "7")]
     pub tables: Vec<JobTable>,
+    /// The machine with its files.
+    #[prost(message, optional, tag = "8")]
+    pub machine: Option<SubmitMachine>,
 }
 
 /// The changes to the template for the jobs from `first` on.
@@ -141,6 +148,26 @@ pub struct StoredJob {
     /// Its run is being stopped for `reason`, and it is then held if it has a `hold_code`.
     #[prost(bool, tag = "15")]
     pub evicting: bool,
+    /// Output of its run is kept in the spool.
+    #[prost(bool, tag = "16")]
+    pub has_kept_output: bool,
+    /// The end of its run, if only the delivery of that output remains.
+    #[prost(message, optional, tag = "17")]
+    pub undelivered: Option<StoredEnding>,
+}
+
+/// A run that has ended and whose last update is acknowledged.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StoredEnding {
+    /// The exit status.
+    #[prost(message, optional, tag = "1")]
+    pub exit: Option<StoredExit>,
+    /// The agent's remark.
+    #[prost(string, optional, tag = "2")]
+    pub remark: Option<String>,
+    /// Bytes of output.
+    #[prost(uint64, tag = "3")]
+    pub sent: u64,
 }
 
 /// How a run ended.
@@ -279,6 +306,8 @@ pub struct StoredQueue {
     pub jobs: BTreeMap<JobKey, StoredJob>,
     /// The outcomes of their finished jobs.
     pub ended: BTreeMap<JobKey, FinishedJobOutcome>,
+    /// The clusters whose files this process does not see. The I/O layer adds them.
+    pub remote: BTreeSet<u32>,
 }
 
 impl From<RunExit> for StoredExit {
@@ -359,8 +388,17 @@ impl From<&BatchJob> for StoredJob {
             done: node.state == NodeState::Done,
             ..(&node.run).into()
         });
+        let kept = job.running().filter(|it| it.kept != KeptOutput::Nothing);
+        let undelivered = kept.filter(|running| running.kept == KeptOutput::Complete);
+        let undelivered = undelivered.and_then(|running| running.ending.as_ref());
         Self {
             status,
+            has_kept_output: kept.is_some(),
+            undelivered: undelivered.map(|ending| StoredEnding {
+                exit: Some(ending.exit.into()),
+                remark: ending.remark.clone(),
+                sent: ending.sent,
+            }),
             evicting: job.running().is_some_and(|run| run.eviction.is_some()),
             checkpoints: job.checkpoints,
             holds: job.holds,
@@ -375,6 +413,22 @@ impl From<&BatchJob> for StoredJob {
             exit: job.exit.map(Into::into),
             run: run.map(Into::into),
             edits: job.edits.as_deref().cloned(),
+        }
+    }
+}
+
+impl From<&JobCluster> for StoredCluster {
+    fn from(cluster: &JobCluster) -> Self {
+        let runs = cluster.proc_ranges.iter().cloned();
+        Self {
+            owner: cluster.owner.to_string(),
+            batch_name: cluster.batch_name.to_string(),
+            submitted: cluster.submitted.as_nanos(),
+            template: Some(cluster.template.clone()),
+            runs: Vec::from_iter(runs.map(|(first, changes)| StoredChanges { first, changes })),
+            total: cluster.total,
+            tables: cluster.tables.iter().map(JobTable::from).collect(),
+            machine: cluster.machine.as_deref().cloned(),
         }
     }
 }
@@ -398,6 +452,7 @@ impl StoredCluster {
                 .into_iter()
                 .flat_map(IndexedJobTable::new)
                 .collect(),
+            machine: self.machine.map(Arc::new),
             total: self.total,
             completed: 0,
             failed: 0,
@@ -415,8 +470,10 @@ impl QueueCore {
             mut factories,
             mut jobs,
             ended,
+            remote,
             ..
         } = durable;
+        self.remote.clusters = remote;
         for (name, stored) in accounts {
             self.autoclusters.accounts.restore(&name, stored);
         }
@@ -428,6 +485,7 @@ impl QueueCore {
                 self.add_factory(id, factory);
             }
         }
+        self.resume_remote_files();
     }
 
     /// Adds a cluster and its first `n_materialized` jobs, applying their changes since submission.
@@ -442,6 +500,9 @@ impl QueueCore {
         let key = |proc| JobKey { cluster: id, proc };
         let n_ended = ended.range(key(0)..key(n_materialized)).count();
         self.jobs.reserve(id, n_materialized as usize - n_ended);
+        if self.remote.clusters.contains(&id) && needs_machine(&cluster) {
+            self.idle.park(id);
+        }
         let mut variants = BTreeMap::new();
         for key in (0..n_materialized).map(key) {
             if let Some(end) = ended.get(&key) {
@@ -510,6 +571,10 @@ impl QueueCore {
                 self.idle.insert(job.size, job.priority, submitted, key);
                 self.scheduler.wake();
             }
+            BatchJobState::Running(running) if running.kept == KeptOutput::Complete => {
+                running.charged_to.account = job.size.account;
+                self.remote.kept.insert(running.run.task.clone(), key);
+            }
             BatchJobState::Running(running) => {
                 running.shares = self.autoclusters.shares(job.size.autocluster);
                 self.limits.acquire(&running.shares);
@@ -564,6 +629,19 @@ fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
         (2, Some(run)) => BatchJobState::Running(Box::new(ActiveRun {
             nodes: nodes.collect(),
             closing: stored.closing,
+            is_inherited: true,
+            kept: match (&stored.undelivered, stored.has_kept_output) {
+                (Some(_), _) => KeptOutput::Complete,
+                (None, true) => KeptOutput::Partial,
+                (None, false) => KeptOutput::Nothing,
+            },
+            ending: stored.undelivered.as_ref().map(|ending| RunEnding {
+                exit: ending.exit.as_ref().map(Into::into).unwrap_or_default(),
+                at: Timestamp::from_nanos(stored.since),
+                remark: ending.remark.clone(),
+                sent: ending.sent,
+                acknowledgement: None,
+            }),
             eviction: stored.evicting.then(|| Eviction {
                 hold: (stored.hold_code > 0).then_some((stored.hold_code, stored.hold_subcode)),
             }),

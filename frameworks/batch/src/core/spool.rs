@@ -3,7 +3,8 @@
 //!
 //! Each cluster has a directory. `in/PATH` is a copy of `PATH` on the submitting machine,
 //! `out/JOB/PATH` is output destined for that `PATH`, and `checkpoints/JOB/N` holds the `files`,
-//! `stdout` and `stderr` of a job's Nth checkpoint.
+//! `stdout` and `stderr` of a job's Nth checkpoint. `kept/RUN/TASK` has output that waits for its
+//! submit machine.
 
 use std::collections::BTreeSet;
 
@@ -60,6 +61,11 @@ impl JobFileAccess {
     /// written again after that is deleted.
     pub fn log(&self, job: JobKey) -> String {
         format!("{}.{job}.log", self.spool_dir)
+    }
+
+    /// The directory of the output that a run keeps for its submit machine.
+    pub fn kept(&self, run: &TaskId) -> String {
+        format!("{}/kept/{run}", self.spool_dir)
     }
 
     /// The directory of a job's checkpoints.

@@ -14,6 +14,7 @@ use super::factory::StoredFactory;
 use super::job::{JobKey, n_nodes};
 use super::output_transfer::is_inside_sandbox;
 use super::record::{QueueRecord, StoredChanges, StoredCluster};
+use super::remote_files::FileLocation;
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use super::{container, plugins};
 use crate::submit::spec;
@@ -64,8 +65,9 @@ impl QueueCore {
         now: Timestamp,
         ticket: QueueTicket,
         request: SubmitJobsRequest,
+        locations: Vec<FileLocation>,
     ) {
-        match self.accept_submission(now, request) {
+        match self.accept_submission(now, request, locations) {
             Ok(clusters) => self.reply(ticket, QueueReply::Submitted(clusters)),
             Err(refusal) => self.reply(ticket, QueueReply::Refused(refusal)),
         }
@@ -76,6 +78,7 @@ impl QueueCore {
         &mut self,
         now: Timestamp,
         request: SubmitJobsRequest,
+        locations: Vec<FileLocation>,
     ) -> Result<Vec<SubmittedCluster>, QueueRejection> {
         let invalid = |problem| Err(QueueRejection::Invalid(problem));
         let n = u32::try_from(request.clusters.len()).unwrap_or(u32::MAX);
@@ -113,7 +116,7 @@ impl QueueCore {
                 requested: n_requested,
             });
         }
-        let mut submitted = Vec::new();
+        let (mut submitted, mut locations) = (Vec::new(), locations.into_iter());
         for cluster in request.clusters {
             let id = match cluster.cluster {
                 Some(id) => id,
@@ -129,14 +132,23 @@ impl QueueCore {
                 }
             };
             self.reserved.remove(&id);
-            let jobs = self.add_cluster(now, id, cluster);
+            let jobs = self.add_cluster(now, id, cluster, locations.next().unwrap_or_default());
             submitted.push(SubmittedCluster { cluster: id, jobs });
         }
         Ok(submitted)
     }
 
     /// Persists a cluster and adds its jobs, or its factory. Returns the number of its jobs.
-    fn add_cluster(&mut self, now: Timestamp, id: u32, submission: ClusterSubmission) -> u32 {
+    fn add_cluster(
+        &mut self,
+        now: Timestamp,
+        id: u32,
+        submission: ClusterSubmission,
+        location: FileLocation,
+    ) -> u32 {
+        if location.is_remote {
+            self.remote.clusters.insert(id);
+        }
         let mut total = 0u32;
         let mut runs = Vec::with_capacity(submission.procs.len());
         for proc_range in submission.procs {
@@ -153,6 +165,7 @@ impl QueueCore {
             template: Some(submission.template),
             runs,
             tables: submission.tables,
+            machine: location.machine,
             total,
         };
         let cluster = stored.clone().restore();
@@ -175,10 +188,15 @@ impl QueueCore {
         if is_late {
             self.add_factory(id, StoredFactory::default());
             self.persist_factory(id);
-            let host = self.settings.hostname.clone();
+            let host = self.submit_host(id);
             self.log_cluster(now, id, JobLogEvent::ClusterSubmitted { host: &host });
         }
         total
+    }
+
+    fn submit_host(&self, id: u32) -> String {
+        let machine = self.clusters.get(&id).and_then(|it| it.machine.as_ref());
+        (machine.map_or(&self.settings.hostname, |machine| &machine.host)).clone()
     }
 
     /// Logs that jobs have entered the queue.
@@ -188,7 +206,7 @@ impl QueueCore {
         let node = (attributes.iter().flat_map(|list| &list.items))
             .find(|attribute| attribute.name == "DAGNodeName")
             .map(|attribute| attribute.value.trim_matches('"').to_owned());
-        let (host, node) = (&*self.settings.hostname.clone(), node.as_deref());
+        let (host, node) = (&*self.submit_host(id), node.as_deref());
         for proc in procs {
             let key = JobKey { cluster: id, proc };
             self.log(now, key, JobLogEvent::Submitted { host, node });

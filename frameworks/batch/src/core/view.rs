@@ -207,6 +207,12 @@ impl QueueCore {
             _ => None,
         };
         view.reason = waits_for.or(job.reason.as_deref()).map(str::to_owned);
+        if let Some(machine) = self.awaited_machine(key) {
+            view.reason = Some(match job.state {
+                BatchJobState::Idle => format!("its files are on machine {}", machine.host),
+                _ => format!("its output waits for machine {}", machine.host),
+            });
+        }
         add_exit(&mut view, job.exit.as_ref());
         if let Some((usage, _)) = job.running().and_then(|running| running.usage) {
             add_usage(&mut view, &usage);

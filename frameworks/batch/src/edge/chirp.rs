@@ -10,6 +10,7 @@ use std::path::Path;
 
 use allotment_framework_sdk::Call;
 use allotment_framework_sdk::runtime;
+use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::security::Credentials;
 use allotment_proto::allot::chirp_request::Operation;
 use allotment_proto::allot::{ChirpFile, ChirpRequest, JobSpec, JobUser};
@@ -30,8 +31,13 @@ use crate::owner;
 
 /// The variable with the queue's URL, the task id and the token, separated by spaces.
 pub const CHIRP_VARIABLE: &str = "_CONDOR_CHIRP_QUEUE";
+/// The variable with the URLs of the queue's other replicas, separated by spaces.
+pub(crate) const CHIRP_REPLICAS_VARIABLE: &str = "_CONDOR_CHIRP_REPLICAS";
 /// The variable with the CA certificates of a secured cluster.
 pub const CHIRP_CA_VARIABLE: &str = "_CONDOR_CHIRP_CA";
+
+/// The file in the data directory that holds the key.
+pub(super) const KEY_FILE: &str = "chirp.key";
 
 /// Issues and checks tokens.
 #[derive(Debug)]
@@ -45,7 +51,7 @@ impl ChirpTokens {
     /// Uses the key in the data directory, and creates it if necessary.
     pub(crate) fn open(data: &Path, url: &str, credentials: Credentials) -> io::Result<Self> {
         const KEY_BYTES: usize = 32;
-        let path = data.join("chirp.key");
+        let path = data.join(KEY_FILE);
         let mut key = std::fs::read(&path).unwrap_or_default();
         if key.len() != KEY_BYTES {
             key = [(); 2].map(|()| uuid::Uuid::new_v4().into_bytes()).concat();
@@ -61,7 +67,7 @@ impl ChirpTokens {
     }
 
     /// Gives each task of a launch its token.
-    pub(crate) fn add_to_launch(&self, call: &mut Call) {
+    pub(crate) fn add_to_launch(&self, call: &mut Call, directory: &ReplicatedDirectory) {
         let Call::Accept { tasks, .. } = call else {
             return;
         };
@@ -73,7 +79,14 @@ impl ChirpTokens {
             };
             public.to_pem()
         });
+        let members = directory.group().into_iter().flat_map(|it| it.members);
+        let urls = members.map(|(_, member)| member.url);
+        let replicas = Vec::from_iter(urls.filter(|url| *url != self.url)).join(" ");
         for task in tasks {
+            if !replicas.is_empty() {
+                let name = CHIRP_REPLICAS_VARIABLE.to_owned();
+                task.env.insert(name, replicas.clone());
+            }
             let token = hmac::sign(&self.key, task.id.as_str().as_bytes());
             let token = BASE64_URL_SAFE_NO_PAD.encode(token);
             let value = format!("{} {} {token}", self.url, task.id);
@@ -97,7 +110,8 @@ impl QueueServer {
         let task = self.tokens.verify(&request).ok_or_else(invalid)?;
         let run = task.clone();
         let key = self.inspect(move |core| core.job_of(&run)).await?;
-        let (job, _) = self.find_job(key.ok_or_else(invalid)?).await?;
+        let key = key.ok_or_else(invalid)?;
+        let (job, _) = self.find_job(key).await?;
         let spec = job.spec.as_deref().cloned().unwrap_or_default();
         let operation = request.operation;
         let operation =
@@ -112,6 +126,15 @@ impl QueueServer {
                 "this job may use only attributes whose names start with Chirp; submit it with \
                  want_io_proxy = true",
             ));
+        }
+        if let Operation::Read(_) | Operation::Write(_) | Operation::Remove(_) = operation
+            && let Some(host) = self.unseen_machine(key).await?
+        {
+            return Err(Status::failed_precondition(format!(
+                "the job's files are on machine {host}, and the queue now runs on {}; try again \
+                 later, or use file transfer",
+                self.local.machine.host
+            )));
         }
         let change = match operation {
             Operation::GetAttribute(name) => {

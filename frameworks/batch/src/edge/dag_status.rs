@@ -1,13 +1,24 @@
 //! The progress of DAGs, as reported by their runners.
 //!
-//! It is for display only and affects no decision. It is not persisted, because a runner sends a
-//! full report again when the queue does not know its DAG.
+//! It is for display only and affects no decision. Each DAG has a file in the spool, so that the next
+//! leader shows it even if its runner is gone. A runner sends a full report again when the queue
+//! does not know its DAG.
 
 use std::collections::VecDeque;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use allotment_proto::allot::{DagView, ReportDagRequest};
 use prost::Message as _;
 use tonic::Status;
+
+use super::permissions::QueueCaller;
+use super::serve::{QueueServer, blocking};
+use super::spool_dir;
+
+/// The subdirectory of the spool with the latest report of each DAG, named by its cluster.
+pub(super) const DAGS_DIRECTORY: &str = "dags";
 
 /// Beyond this number of DAGs, or this many bytes, the least recently reported ones are evicted.
 const GRAPHS_MAX: usize = 1000;
@@ -20,13 +31,79 @@ const STATE_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct DagStatusCache(VecDeque<(DagView, usize)>);
 
+/// The approximate memory of a DAG.
+fn size(dag: &DagView) -> usize {
+    2 * dag.encoded_len() + dag.nodes.len() * NODE_BYTES
+}
+
+impl QueueServer {
+    fn dags_directory(&self) -> PathBuf {
+        Path::new(&self.spool_dir).join(DAGS_DIRECTORY)
+    }
+
+    /// Loads the stored reports in the background. Requests for DAGs wait until that is done.
+    pub(super) async fn load_dag_statuses(&self) {
+        let mut cache = Arc::clone(&self.dag_statuses).lock_owned().await;
+        let directory = self.dags_directory();
+        tokio::task::spawn_blocking(move || {
+            let files = fs::read_dir(directory).into_iter().flatten().flatten();
+            let files = files.filter(|file| file.path().extension().is_none());
+            let dags = files.filter_map(|file| {
+                let dag = DagView::decode(fs::read(file.path()).ok()?.as_slice()).ok()?;
+                let bytes = size(&dag);
+                Some((dag, bytes))
+            });
+            let mut dags: Vec<_> = dags.collect();
+            dags.sort_by_key(|(dag, _)| std::cmp::Reverse(dag.cluster));
+            cache.0 = dags.into();
+        });
+    }
+
+    /// Applies a report, and returns once it is stored and replicated.
+    pub(super) async fn store_dag_report(
+        &self,
+        request: ReportDagRequest,
+        caller: &QueueCaller,
+    ) -> Result<(), Status> {
+        let has_changes =
+            request.whole || !request.dag.nodes.is_empty() || request.dag.exit_code.is_some();
+        let mut cache = Arc::clone(&self.dag_statuses).lock_owned().await;
+        let evicted = cache.apply_report(request, |owner| caller.check_may_act_for(owner))?;
+        if !has_changes && evicted.is_empty() {
+            return Ok(());
+        }
+        let directory = self.dags_directory();
+        let changed = blocking(move || {
+            let path_of = |cluster: u32| directory.join(cluster.to_string());
+            let mut changed: Vec<PathBuf> = evicted.into_iter().map(path_of).collect();
+            changed.iter().for_each(|path| spool_dir::discard(path));
+            if let Some((dag, _)) = cache.0.front() {
+                let (path, draft) = (path_of(dag.cluster), directory.join("report.part"));
+                let stored = fs::create_dir_all(&directory)
+                    .and_then(|()| fs::write(&draft, dag.encode_to_vec()))
+                    .and_then(|()| fs::rename(&draft, &path));
+                stored.map_err(|error| {
+                    Status::internal(format!("cannot write {}: {error}", path.display()))
+                })?;
+                changed.push(path);
+            }
+            Ok(changed)
+        });
+        for path in changed.await? {
+            self.mirror(&path).await?;
+        }
+        Ok(())
+    }
+}
+
 impl DagStatusCache {
-    /// Applies a report. `check_owner` checks that the caller may act for the DAG's owner.
-    pub(super) fn apply_report(
+    /// Applies a report, and returns the DAGs that it evicts. `check_owner` checks that the caller
+    /// may act for the DAG's owner.
+    fn apply_report(
         &mut self,
         ReportDagRequest { dag, whole }: ReportDagRequest,
         check_owner: impl Fn(&str) -> Result<(), Status>,
-    ) -> Result<(), Status> {
+    ) -> Result<Vec<u32>, Status> {
         let index = self
             .0
             .iter()
@@ -44,7 +121,7 @@ impl DagStatusCache {
         }
         let graph = match index.and_then(|index| self.0.remove(index)) {
             _ if whole => {
-                let bytes = 2 * dag.encoded_len() + dag.nodes.len() * NODE_BYTES;
+                let bytes = size(&dag);
                 (dag, bytes)
             }
             Some((mut cached, bytes)) => {
@@ -71,8 +148,8 @@ impl DagStatusCache {
                 remaining_bytes > 0
             })
             .count();
-        self.0.truncate(fit.clamp(1, GRAPHS_MAX));
-        Ok(())
+        let evicted = self.0.drain(fit.clamp(1, GRAPHS_MAX)..);
+        Ok(evicted.map(|(dag, _)| dag.cluster).collect())
     }
 
     /// The DAG that a cluster runs, or else the DAG of which it is a node.
@@ -85,7 +162,7 @@ impl DagStatusCache {
             .or_else(|| dags().find(has_cluster));
         found.cloned().ok_or_else(|| {
             Status::not_found(format!(
-                "cluster {cluster} does not belong to a DAG that has run since the queue started"
+                "cluster {cluster} does not belong to a DAG that has run recently"
             ))
         })
     }

@@ -87,10 +87,8 @@ impl Storage for QueueDatabase {
     }
 
     fn maintenance_delay(&self) -> Option<Duration> {
-        self.store
-            .as_ref()?
-            .has_unwritten_logs()
-            .then_some(LOG_RETRY)
+        let store = self.store.as_ref()?;
+        (store.has_unwritten_logs() || store.has_text_to_clear()).then_some(LOG_RETRY)
     }
 
     async fn maintain(&mut self) -> Result<(), StorageError> {
@@ -99,7 +97,7 @@ impl Storage for QueueDatabase {
 }
 
 impl QueueDatabase {
-    async fn write(
+    pub(super) async fn write(
         &mut self,
         work: impl FnOnce(&mut QueueStore) -> Result<(), QueueStoreError> + Send + 'static,
     ) -> Result<(), StorageError> {

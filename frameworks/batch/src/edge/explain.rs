@@ -1,6 +1,7 @@
 //! `/v1/why`: clusters with held, waiting or recently failed jobs, or one job.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use allotment_framework_sdk::runtime::{self, Explanation, Query, RECENT};
 use allotment_proto::allot::{
@@ -10,8 +11,10 @@ use tonic::{Code, Status};
 
 use super::serve::QueueServer;
 use super::why::{self, JobDiagnosis};
+use crate::core::QueueCore;
 use crate::core::framework::{about_cluster, count_jobs};
 use crate::core::job::JobKey;
+use crate::core::submit_machine::SubmitMachine;
 
 /// How many held and how many waiting clusters get their reason. Each is compared with all agents.
 const EXPLAINED_MAX: usize = 10;
@@ -27,6 +30,21 @@ impl QueueServer {
             let lines = vec![why::explain_finished(&job)];
             return Ok(WhyJobResponse { job, lines });
         }
+        let awaited = self.inspect(move |core| {
+            let (machine, job) = core.awaited_machine(key).zip(core.job(key))?;
+            let is_stuck = job.running().is_none() && !core.could_start(runtime::now(), job.size);
+            Some((Arc::clone(machine), is_stuck))
+        });
+        if let Some((machine, is_stuck)) = awaited.await? {
+            let mut lines = self.explain_wait(&job, &machine, is_stuck);
+            let diagnose = move |core: &QueueCore| JobDiagnosis::for_job(core, key);
+            if is_stuck && let Some(facts) = self.inspect(diagnose).await? {
+                let mut idle = job.clone();
+                idle.reason = None;
+                lines.extend(facts.explain(&idle, &self.agents.cluster).await);
+            }
+            return Ok(WhyJobResponse { job, lines });
+        }
         let lines = match self
             .inspect(move |core| JobDiagnosis::for_job(core, key))
             .await?
@@ -39,6 +57,46 @@ impl QueueServer {
         Ok(WhyJobResponse { job, lines })
     }
 
+    /// Explains a job that waits for the machine with its files. `is_stuck`: it could not start
+    /// there either.
+    fn explain_wait(&self, job: &JobView, machine: &SubmitMachine, is_stuck: bool) -> Vec<String> {
+        let (host, here) = (&machine.host, &self.local.machine.host);
+        let cause = match job.state.as_str() {
+            "idle" => format!("its files are on machine {host}"),
+            _ => format!("it has run, and its output is kept for machine {host}"),
+        };
+        let mut lines = vec![format!(
+            "{cause}; the queue runs on {here} and does not see them"
+        )];
+        if !self
+            .handover_candidates()
+            .iter()
+            .any(|it| it.is_on(machine))
+        {
+            lines.extend([
+                format!(
+                    "it continues by itself when the queue's replica on {host} is back (see `allot \
+                     status`), or when {here} mounts the same directories"
+                ),
+                format!(
+                    "if {host} is lost permanently, recreate {} and the job's files on {here} and \
+                     run `allot job relocate {} --to {here}`, or remove the job",
+                    job.initial_dir, job.cluster
+                ),
+            ]);
+        } else if is_stuck {
+            lines.push(format!(
+                "the queue moves to {host} when the job fits an agent and its limits"
+            ));
+        } else {
+            lines.push(format!(
+                "the queue moves to {host} by itself, after the jobs of {here} have had their \
+                 turn; `allot replica lead batch {host}` moves it now"
+            ));
+        }
+        lines
+    }
+
     pub(super) async fn explain(&self, query: Query) -> Result<Vec<Explanation>, Status> {
         if let Some(key) = query.subject.as_deref().and_then(job_key) {
             return Ok(Vec::from_iter(
@@ -47,10 +105,10 @@ impl QueueServer {
         }
         let lists_all = query.subject.is_none();
         let mut clusters = self.handle.explain(query).await?;
-        for (state, job_state) in [("held", "held"), ("waiting", "idle")] {
+        for state in ["held", "waiting", "undelivered"] {
             let in_state = clusters.iter_mut().filter(|cluster| cluster.state == state);
             for cluster in in_state.take(EXPLAINED_MAX).collect::<Vec<_>>() {
-                self.add_reason(cluster, job_state).await?;
+                self.add_reason(cluster, state).await?;
             }
         }
         if lists_all {
@@ -81,11 +139,19 @@ impl QueueServer {
                 clusters: Vec::from_iter(cluster.id.parse::<u32>().ok()),
                 ..JobSelection::default()
             }),
-            states: vec![state.to_owned()],
+            states: vec![if state == "held" { state } else { "idle" }.to_owned()],
             ..ListJobsRequest::default()
         };
+        let undelivered_in = cluster
+            .id
+            .parse::<u32>()
+            .ok()
+            .filter(|_| state == "undelivered");
         let first = self
-            .inspect(move |core| core.list(&request, 1).0.pop())
+            .inspect(move |core| match undelivered_in {
+                Some(id) => core.show(core.undelivered().find(|key| key.cluster == id)?),
+                None => core.list(&request, 1).0.pop(),
+            })
             .await?;
         let Some(JobView {
             cluster: id, proc, ..

@@ -40,7 +40,14 @@ impl QueueServer {
         };
         let task = TaskId::parse(task).map_err(|error| Status::internal(error.to_string()))?;
         let agent = AgentId::parse(agent).map_err(|error| Status::internal(error.to_string()))?;
+        let elsewhere = self.unseen_machine(key).await?.map(|host| {
+            Status::failed_precondition(format!(
+                "the output of job {key} is in {path} on machine {host}, which the queue does not \
+                 see; read it there"
+            ))
+        });
         if self.writes_directly(key, request.stderr).await? {
+            elsewhere.map_or(Ok(()), Err)?;
             let followed_task = (request.follow && unfinished).then_some(task);
             let mut opened = self.open_transferred(&job, path).await;
             // The run may be about to create it.
@@ -81,10 +88,13 @@ impl QueueServer {
                 Ok(Box::pin(chunks))
             }
             // The sandbox is deleted or unreachable, so fall back to the transferred file.
-            Err(error) => match self.open_transferred(&job, path).await {
-                Some(opened) => Ok(self.tail(opened, None)),
-                None => Err(Status::unavailable(error.to_string())),
-            },
+            Err(error) => {
+                elsewhere.filter(|_| !path.is_empty()).map_or(Ok(()), Err)?;
+                match self.open_transferred(&job, path).await {
+                    Some(opened) => Ok(self.tail(opened, None)),
+                    None => Err(Status::unavailable(error.to_string())),
+                }
+            }
         }
     }
 

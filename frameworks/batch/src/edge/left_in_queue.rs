@@ -97,11 +97,10 @@ impl QueueServer {
         let mut used = self.inspect(QueueCore::spool_dir_names).await?;
         used.extend(spools(&self.left_in_queue(None).await?));
         let root = self.spool_dir.clone();
-        blocking(move || {
-            spool_dir::sweep(&root, &used, &finished);
-            Ok(())
-        })
-        .await
+        for path in blocking(move || Ok(spool_dir::sweep(&root, &used, &finished))).await? {
+            self.mirror(&path).await?;
+        }
+        Ok(())
     }
 
     async fn clean_up(&self) -> Result<(), Status> {

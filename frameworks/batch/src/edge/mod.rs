@@ -6,6 +6,8 @@
 //! - [`http`]: the HTTP endpoints; [`output_paths`]: checks of the paths that jobs will write.
 //! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
 //!   local files.
+//! - `submit_machines`: the location of each cluster's files; `kept_output`: output that waits for
+//!   another machine; `handover`: moves the queue there.
 //! - [`spool`]: serves input files to remote agents.
 //! - [`spool_dir`]: spooled files of remote submitters; [`left_in_queue`]: completed jobs that are
 //!   left in the queue.
@@ -19,8 +21,10 @@ mod dag_status;
 mod database;
 mod explain;
 mod groups;
+mod handover;
 mod http;
 mod job_log;
+mod kept_output;
 mod left_in_queue;
 mod output_files;
 mod output_paths;
@@ -30,6 +34,7 @@ pub(crate) mod serve;
 pub(crate) mod service;
 pub(crate) mod spool;
 pub(crate) mod spool_dir;
+mod submit_machines;
 pub(crate) mod transfer;
 mod usage;
 pub(crate) mod waiters;

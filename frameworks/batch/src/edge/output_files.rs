@@ -75,12 +75,9 @@ impl OutputFiles {
         Ok(())
     }
 
-    /// Creates the missing directories above a remap's destination `to`, to which `file` goes.
-    pub(crate) fn create_parents(
-        &self,
-        to: &str,
-        file: &TransferFile,
-    ) -> Result<(), OutputTransferError> {
+    /// Creates the missing directories above a remap's destination.
+    pub(crate) fn create_parents(&self, file: &TransferFile) -> Result<(), OutputTransferError> {
+        let to = &file.to;
         let create = || Path::new(to).parent().map_or(Ok(()), fs::create_dir_all);
         access_path(&self.access, to, create).map_err(|error| write_error(file, &error))
     }

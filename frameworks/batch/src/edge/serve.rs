@@ -1,5 +1,6 @@
 //! The gRPC service: forwards requests to the event loop and returns its replies.
 
+use std::path::Path;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use allotment_framework_sdk::runtime::Handle;
@@ -10,7 +11,9 @@ use allotment_proto::allot::JobSelection;
 use allotment_proto::allot::batch_server::Batch;
 use futures_util::StreamExt as _;
 use tokio::sync::{Mutex, mpsc};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::dag_status::DagStatusCache;
@@ -18,10 +21,12 @@ use super::http::{Streamed, async_stream};
 use super::permissions::{self, QueueAccessRules, QueueCaller};
 use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
-use super::{QueueRequest, output_paths, spool_dir};
+use super::{QueueRequest, output_paths, spool_dir, submit_machines};
 use crate::core::job::JobKey;
-use crate::core::{JobAction, QueueCore, QueueRejection, QueueReply, view};
+use crate::core::{InvalidQueueRequest, JobAction, QueueCore, QueueRejection, QueueReply, view};
 use crate::edge::spool::InputFileServer;
+use crate::local_files::LocalFiles;
+use crate::protocol::{self, DEFERRED_HEADER, Relocation};
 use crate::store::{HistoryJob, HistoryReader, QueueStoreError};
 
 /// The maximum number of jobs in one response.
@@ -43,6 +48,9 @@ pub(crate) struct QueueServer {
     pub(crate) spool_dir: String,
     /// Replicates the spool.
     pub(crate) directory: ReplicatedDirectory,
+    pub(crate) local: Arc<LocalFiles>,
+    /// When a submitter last uploaded files. A handover would make it start again.
+    pub(crate) uploaded_at: Arc<Mutex<Option<Instant>>>,
     pub(crate) dag_statuses: Arc<Mutex<DagStatusCache>>,
 }
 
@@ -83,6 +91,13 @@ impl QueueServer {
         inspect: impl FnOnce(&QueueCore) -> T + Send + 'static,
     ) -> Result<T, Status> {
         Ok(self.handle.inspect(inspect).await?)
+    }
+
+    /// Makes the replicas' copy of a path in the spool equal to this one.
+    pub(super) async fn mirror(&self, path: &Path) -> Result<(), Status> {
+        let mirrored = self.directory.mirror(path).await;
+        mirrored
+            .map_err(|error| Status::unavailable(format!("cannot replicate the spool: {error}")))
     }
 
     /// Reads the database without blocking the runtime.
@@ -168,7 +183,7 @@ impl QueueServer {
         Ok(answer)
     }
 
-    async fn change_jobs(
+    pub(super) async fn change_jobs(
         &self,
         request: QueueRequest,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
@@ -187,6 +202,9 @@ impl QueueServer {
 fn rejection_status(refusal: &QueueRejection) -> Status {
     let message = refusal.to_string();
     match refusal {
+        QueueRejection::Invalid(InvalidQueueRequest::NotReserved { .. }) => {
+            protocol::expired(Status::invalid_argument(message))
+        }
         QueueRejection::Invalid(_) => Status::invalid_argument(message),
         QueueRejection::Exists(_) => Status::already_exists(message),
         QueueRejection::NoJob(_) => Status::not_found(message),
@@ -227,26 +245,45 @@ impl Batch for QueueServer {
         let auth = request.extensions().get::<AuthContext>().cloned();
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
+        let origin = submit_machines::origin(request.metadata())?;
         let mut request = request.into_inner();
         self.assign_groups(&caller, &mut request).await?;
-        let root = self.spool_dir.clone();
-        let request = blocking(move || {
+        let server = self.clone();
+        let (request, locations) = blocking(move || {
             caller.authorize_submission(&mut request)?;
-            spool_dir::take_rows(&root, &caller, &mut request)?;
-            let checked = request.clusters.iter().try_for_each(output_paths::check);
-            checked
-                .map(|()| request)
-                .map_err(|error| Status::failed_precondition(error.to_string()))
+            spool_dir::take_rows(&server.spool_dir, &caller, &mut request)?;
+            let (group, mut locations) = (server.directory.group(), Vec::new());
+            for cluster in &request.clusters {
+                let location = server.locate(group.as_ref(), origin.as_ref(), cluster);
+                if !location.is_remote {
+                    let checked = output_paths::check(cluster);
+                    checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
+                }
+                locations.push(location);
+            }
+            Ok((request, locations))
         })
         .await?;
-        match self.send_request(QueueRequest::Submit(request)).await? {
+        for cluster in &request.clusters {
+            if let Some(spool) = &cluster.template.spool {
+                self.mirror(&Path::new(&self.spool_dir).join(spool)).await?;
+            }
+        }
+        let is_deferred = locations.iter().any(|location| location.is_remote);
+        let request = QueueRequest::SubmitFrom(request, locations);
+        match self.send_request(request).await? {
             QueueReply::Submitted(clusters) => {
                 let submitted = JobSelection {
                     clusters: clusters.iter().map(|new| new.cluster).collect(),
                     ..JobSelection::default()
                 };
                 auth.inspect(|auth| auth.about(permissions::describe_selection(&submitted)));
-                Ok(Response::new(allot::SubmitJobsResponse { clusters }))
+                let mut response = Response::new(allot::SubmitJobsResponse { clusters });
+                if is_deferred {
+                    let metadata = response.metadata_mut();
+                    metadata.insert(DEFERRED_HEADER, MetadataValue::from_static("1"));
+                }
+                Ok(response)
             }
             _ => Err(Status::internal("unexpected response from the queue")),
         }
@@ -453,6 +490,9 @@ impl Batch for QueueServer {
         let caller = self.authenticate(&request).await?;
         let request = request.into_inner();
         let selection = self.own_selection(&caller, request.selection).await?;
+        if let Some(relocation) = Relocation::from_changes(&request.changes) {
+            return self.relocate(selection, relocation).await;
+        }
         self.change_jobs(QueueRequest::Edit(selection, Box::new(request.changes)))
             .await
     }
@@ -506,6 +546,7 @@ impl Batch for QueueServer {
         permissions::set_audit_object(&request, |message| format!("spool {}", message.spool));
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
+        *self.uploaded_at.lock().await = Some(Instant::now());
         let (request, root) = (request.into_inner(), self.spool_dir.clone());
         blocking(move || {
             spool_dir::store_inputs(
@@ -548,10 +589,7 @@ impl Batch for QueueServer {
                 caller.check_permission(Right::Operate)?;
             }
         }
-        self.dag_statuses
-            .lock()
-            .await
-            .apply_report(request, |owner| caller.check_may_act_for(owner))?;
+        self.store_dag_report(request, &caller).await?;
         Ok(Response::new(allot::ReportDagResponse {}))
     }
 

@@ -18,10 +18,11 @@ use super::permissions::{QueueAccessRules, QueueCaller};
 use super::serve::QueueServer;
 use super::spool::InputFileServer;
 use super::transfer::{OutputTransfers, SandboxAccess};
-use super::{routes, spool_dir};
+use super::{routes, spool_dir, submit_machines};
 use crate::config::{BatchConfig, FAILOVER_TIMEOUT};
 use crate::core::sharing::FileSharing;
 use crate::core::{OutputTransfer, QueueCore, QueueEffect, QueueInput, QueueReply, QueueSettings};
+use crate::local_files::LocalFiles;
 use crate::store::QueueStore;
 
 /// Describes this framework to the `allot` binary.
@@ -75,8 +76,9 @@ pub fn start(config: BatchConfig) -> BoxFuture<'static, Result<Running, StartErr
             response_timeout: None,
             ..runtime::Config::new(subscription, config.listen)
         };
-        let directory = ReplicatedDirectory::open(&config.data_dir, database::LAYOUT, config.is_replica)
-            .map_err(|error| StartError::Framework(error.into()))?;
+        let directory =
+            ReplicatedDirectory::open(&config.data_dir, database::LAYOUT, config.is_replica)
+                .map_err(|error| StartError::Framework(error.into()))?;
         let location = QueueDatabaseLocation {
             directory: directory.clone(),
             history_max: config.history_max,
@@ -154,7 +156,19 @@ impl Service for BatchQueueService {
             cluster: Arc::new(process.cluster.clone()),
             framework: Arc::new(Mutex::new(term.stored.framework.clone())),
         };
+        // A replica may have caught up before the key existed.
+        let key = self.directory.root().join(super::chirp::KEY_FILE);
+        if let Err(error) = self.directory.mirror(&key).await {
+            tracing::warn!(%error, "cannot replicate the key of condor_chirp");
+        }
+        let replica = self.directory.replica_id();
+        let local = Arc::new(LocalFiles::new(&config.hostname, &replica));
+        submit_machines::mark_remote(term.stored, &local);
+        let attached = Arc::clone(&local);
+        term.storage.write(|store| store.attach(attached)).await?;
         let server = QueueServer {
+            local,
+            uploaded_at: Arc::default(),
             handle: term.handle.clone(),
             reader: term.storage.reader.clone(),
             agents: agents.clone(),
@@ -173,10 +187,13 @@ impl Service for BatchQueueService {
                     && nix::unistd::geteuid().is_root(),
             }),
         };
+        server.load_dag_statuses().await;
         let (background, credentials) = (server.clone(), config.credentials.clone());
         term.tasks.spawn(async move {
             tokio::select! {
                 never = background.run_cleanup() => match never {},
+                never = background.run_file_checks() => match never {},
+                never = background.run_handover() => match never {},
                 never = background.run_usage_polling(&credentials) => match never {},
             }
         });
@@ -200,7 +217,7 @@ impl Service for BatchQueueService {
         };
         let edge = QueueIo {
             server: server.clone(),
-            transfers: OutputTransfers::new(agents, term.handle),
+            transfers: OutputTransfers::new(agents, term.handle, self.directory.clone()),
             pending_transfers: Vec::new(),
         };
         Ok((settings, edge, server))
@@ -214,7 +231,7 @@ impl Service for BatchQueueService {
                 server
                     .spool
                     .publish_inputs(&mut call, |task| context.core().access_of(task));
-                server.tokens.add_to_launch(&mut call);
+                server.tokens.add_to_launch(&mut call, &server.directory);
                 context.call(call);
             }
             QueueEffect::CallWith(call, extras) => context.call_with(call, extras),
@@ -232,7 +249,14 @@ impl Service for BatchQueueService {
             }
             QueueEffect::Transfer(transfer) => edge.pending_transfers.push(*transfer),
             QueueEffect::Discard(directory) => {
-                tokio::task::spawn_blocking(move || spool_dir::discard(directory.as_ref()));
+                let replicas = server.directory.clone();
+                tokio::spawn(async move {
+                    let path = directory.clone();
+                    let _ = tokio::task::spawn_blocking(move || spool_dir::discard(path.as_ref()))
+                        .await;
+                    // A replica that misses this deletes the files when it next catches up.
+                    let _ = replicas.mirror(directory.as_ref()).await;
+                });
             }
             QueueEffect::Ended(ended) => server.waiters().ended(ended),
             QueueEffect::Dropped(cluster, procs) => server.waiters().dropped(cluster, procs),
@@ -274,6 +298,16 @@ impl Service for BatchQueueService {
                 "jobs_running",
                 "Running jobs, including those being launched",
                 core.running(),
+            ),
+            Metric::gauge(
+                "jobs_waiting_for_files",
+                "Idle jobs whose files are on a machine that the leader does not see",
+                core.n_parked(),
+            ),
+            Metric::gauge(
+                "jobs_undelivered",
+                "Jobs that have run and whose output waits for the machine with their files",
+                core.undelivered().len(),
             ),
             Metric::gauge("jobs_held", "Held jobs waiting to be released", held),
             Metric::gauge(

@@ -7,18 +7,20 @@ use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use allotment_proto::allot::{FilePiece, SubmitJobsRequest};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::dag_status::DAGS_DIRECTORY;
 use super::http::Streamed;
 use super::permissions::QueueCaller;
 use crate::core::job::JobKey;
 use crate::core::spool::{JobFileAccess, rebase_path};
 use crate::file_chunks::{self, FileChunks};
+use crate::protocol::expired;
 use crate::table::{ROWS_FILE, ROWS_MAX, ROWS_SPOOL};
 use allotment_framework_sdk::runtime;
 
@@ -68,8 +70,13 @@ pub(super) fn discard(path: &Path) {
 }
 
 /// Removes the entries that belong to no directory in `used`: immediately if the directory is in
-/// `finished`, and otherwise after a day.
-pub(super) fn sweep(root: &str, used: &BTreeSet<String>, finished: &BTreeSet<String>) {
+/// `finished`, and otherwise after a day. Returns their paths.
+pub(super) fn sweep(
+    root: &str,
+    used: &BTreeSet<String>,
+    finished: &BTreeSet<String>,
+) -> Vec<PathBuf> {
+    let mut removed = Vec::new();
     let cutoff = (runtime::now().as_millis() / 1000).saturating_sub(ORPHAN_SECONDS);
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -79,10 +86,13 @@ pub(super) fn sweep(root: &str, used: &BTreeSet<String>, finished: &BTreeSet<Str
                 .metadata()
                 .is_ok_and(|metadata| metadata.mtime() < cutoff.cast_signed())
         };
-        if !used.contains(directory) && (finished.contains(directory) || is_old()) {
+        let is_used = used.contains(directory) || directory == DAGS_DIRECTORY;
+        if !is_used && (finished.contains(directory) || is_old()) {
             discard(&entry.path());
+            removed.push(entry.path());
         }
     }
+    removed
 }
 
 /// Stores input files in the spool directory of a cluster that is about to be submitted.
@@ -124,10 +134,19 @@ pub(super) fn store_inputs(
             None => create_dir_durably(path),
         };
         stored.map_err(|error| {
-            Status::failed_precondition(format!("the queue cannot store {}: {error}", piece.path))
+            let message = format!("the queue cannot store {}: {error}", piece.path);
+            mark_if_missing(Status::failed_precondition(message), &error)
         })?;
     }
     Ok(())
+}
+
+/// Uploads are replicated only with their submission, so a missing one went to an earlier leader.
+fn mark_if_missing(status: Status, error: &io::Error) -> Status {
+    match error.kind() {
+        io::ErrorKind::NotFound => expired(status),
+        _ => status,
+    }
 }
 
 /// Writes a chunk of rows without syncing it. The submission persists them in the database, and
@@ -169,9 +188,8 @@ pub(super) fn take_rows(
             .and_then(|()| fs::remove_dir(format!("{directory}/in")))
             .and_then(|()| fs::remove_dir(&directory));
         let rows = read.map_err(|error| {
-            Status::failed_precondition(format!(
-                "cannot read the rows spooled as {name}: {error}; submit again"
-            ))
+            let message = format!("cannot read the rows spooled as {name}: {error}; submit again");
+            mark_if_missing(Status::failed_precondition(message), &error)
         })?;
         table.rows = Some(rows.into());
     }

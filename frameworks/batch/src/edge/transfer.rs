@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::Cluster;
 use allotment_framework_sdk::runtime::Handle;
+use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::sandbox::{SandboxEntry, Sandboxes, SandboxesError, Window};
 use allotment_proto::output_files;
 use allotment_types::ExponentialBackoff;
@@ -19,11 +20,12 @@ use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::kept_output::{self, KeptManifest};
 use super::output_files::{OutputFiles, make_empty};
 use crate::core::checkpoints::FILES;
 use crate::core::output_transfer::{self, OutputSelection, WantedOutput};
 use crate::core::{
-    OutputTransfer, OutputTransferError, QueueCore, QueueInput, TransferFile, plugins,
+    OutputRoute, OutputTransfer, OutputTransferError, QueueCore, QueueInput, TransferFile, plugins,
 };
 
 /// The maximum number of runs whose output is transferred concurrently.
@@ -61,13 +63,19 @@ pub(crate) struct OutputTransfers {
     tasks: JoinSet<()>,
     in_flight: BTreeMap<TaskId, AbortHandle>,
     core: Handle<QueueCore>,
+    directory: ReplicatedDirectory,
 }
 
 impl OutputTransfers {
     /// Creates an empty set of transfers. Dropping it aborts all of them; agents repeat the updates
     /// that were not acknowledged.
-    pub(crate) fn new(agents: SandboxAccess, core: Handle<QueueCore>) -> Self {
+    pub(crate) fn new(
+        agents: SandboxAccess,
+        core: Handle<QueueCore>,
+        directory: ReplicatedDirectory,
+    ) -> Self {
         Self {
+            directory,
             agents,
             slots: Arc::new(Semaphore::new(PARALLEL)),
             tasks: JoinSet::new(),
@@ -80,7 +88,8 @@ impl OutputTransfers {
     pub(crate) fn start(&mut self, requests: Vec<OutputTransfer>) {
         while self.tasks.try_join_next().is_some() {}
         let has_only_empty_files = |request: &OutputTransfer| {
-            request.checkpoint.is_none()
+            matches!(request.route, OutputRoute::Direct | OutputRoute::Spool(_))
+                && request.checkpoint.is_none()
                 && request.resumed.is_none()
                 && !request.has_plugins
                 && request.wanted.is_none()
@@ -89,6 +98,11 @@ impl OutputTransfers {
         let (local, remote): (Vec<_>, Vec<_>) =
             requests.into_iter().partition(has_only_empty_files);
         if !local.is_empty() {
+            let spooled = local.iter().filter_map(|request| match &request.route {
+                OutputRoute::Spool(path) => Some(path.clone()),
+                _ => None,
+            });
+            let spooled: Vec<String> = spooled.collect();
             let create_empty_files = |request: OutputTransfer| {
                 let mut files = request.files.iter();
                 let outcome = files.try_for_each(|file| make_empty(file, &request.access));
@@ -98,18 +112,33 @@ impl OutputTransfers {
             let created = tokio::task::spawn_blocking(move || {
                 local.into_iter().map(create_empty_files).collect()
             });
-            let core = self.core.clone();
-            self.tasks
-                .spawn(async move { core.notify(created.await.unwrap_or_default()).await });
+            let (core, directory) = (self.core.clone(), self.directory.clone());
+            self.tasks.spawn(async move {
+                let results = created.await.unwrap_or_default();
+                for path in spooled {
+                    replicate(&directory, &path).await;
+                }
+                core.notify(results).await;
+            });
         }
         for request in remote {
             let (core, slots) = (self.core.clone(), Arc::clone(&self.slots));
             let (agents, task) = (self.agents.clone(), request.task.clone());
+            let directory = self.directory.clone();
             let in_flight = self.tasks.spawn(async move {
                 let outcome = transfer_with_retries(&request, &agents, &slots).await;
+                if let OutputRoute::Spool(path) | OutputRoute::Keep(path) = &request.route {
+                    replicate(&directory, path).await;
+                }
                 let task = request.task;
-                core.notify(vec![QueueInput::Transferred { task, outcome }])
-                    .await;
+                let result = match outcome {
+                    Ok(TransferEnd::Kept) => QueueInput::OutputKept(task),
+                    outcome => QueueInput::Transferred {
+                        task,
+                        outcome: outcome.map(drop),
+                    },
+                };
+                core.notify(vec![result]).await;
             });
             self.in_flight.insert(task, in_flight);
         }
@@ -121,6 +150,22 @@ impl OutputTransfers {
             in_flight.abort();
         }
     }
+}
+
+/// Copies a directory of the spool to the replicas. It retries until the term ends.
+async fn replicate(directory: &ReplicatedDirectory, path: &str) {
+    let mut pause = RUN_RETRY.first;
+    while let Err(error) = directory.mirror(Path::new(path)).await {
+        tracing::warn!(path, %error, "cannot replicate output; retrying");
+        tokio::time::sleep(pause).await;
+        pause = RUN_RETRY.after(pause);
+    }
+}
+
+/// Where a successful transfer has left the output.
+enum TransferEnd {
+    Written,
+    Kept,
 }
 
 /// The failure of one transfer attempt, either local or at the agent.
@@ -141,7 +186,7 @@ async fn transfer_with_retries(
     request: &OutputTransfer,
     agents: &SandboxAccess,
     slots: &Semaphore,
-) -> Result<(), OutputTransferError> {
+) -> Result<TransferEnd, OutputTransferError> {
     let mut pause = RUN_RETRY.first;
     let mut waited = Duration::ZERO;
     loop {
@@ -150,8 +195,7 @@ async fn transfer_with_retries(
             Err(_) => return std::future::pending().await,
         };
         let (name, error) = match result {
-            Ok(missing) if missing.is_empty() => return Ok(()),
-            Ok(missing) => return Err(OutputTransferError::Missing(missing)),
+            Ok(end) => return Ok(end),
             Err(TransferAttemptError::Local(problem)) => return Err(problem),
             Err(TransferAttemptError::Remote(_, SandboxesError::Gone(error))) => {
                 return Err(OutputTransferError::Gone(error));
@@ -187,11 +231,16 @@ async fn transfer_with_retries(
     }
 }
 
-/// Transfers all output of a run. Returns the names of expected files that do not exist.
+/// Transfers all output of a run.
 async fn transfer(
     request: &OutputTransfer,
     agents: &SandboxAccess,
-) -> Result<Vec<String>, TransferAttemptError> {
+) -> Result<TransferEnd, TransferAttemptError> {
+    if let OutputRoute::Deliver(directory) = &request.route {
+        let (request, directory) = (request.clone(), directory.clone());
+        run_blocking(move || kept_output::deliver(&request, &directory)).await?;
+        return Ok(TransferEnd::Written);
+    }
     let framework = agents.framework.lock().ok().and_then(|id| id.clone());
     let Some(framework) = framework else {
         let error = SandboxesError::Away("no master has assigned a framework ID yet".to_owned());
@@ -269,8 +318,24 @@ async fn transfer(
     manifest
         .directories
         .retain(|directory| directory.to.starts_with('/'));
+    let remaps = request.wanted.iter().flat_map(|wanted| &wanted.remaps);
+    for (_, to) in remaps.filter(|(_, to)| to.starts_with('/')) {
+        let mut destinations = manifest.files.iter().chain(&manifest.directories);
+        if let Some(file) = destinations.find(|file| Path::new(&file.to).starts_with(to)) {
+            let (to, file) = (to.clone(), file.clone());
+            manifest.remapped.push(TransferFile { to, ..file });
+        }
+    }
+    let kept = match &request.route {
+        OutputRoute::Keep(directory) => {
+            let kept = KeptManifest::redirect(&mut manifest, directory, failed.as_ref());
+            kept.map(|kept| (directory.clone(), kept))
+        }
+        _ => None,
+    };
     let mut output = OutputFiles::new(request.task.as_str(), request.access.clone());
-    if let Some(directory) = request.checkpoint.clone() {
+    let kept_directory = kept.as_ref().map(|(directory, _)| directory);
+    if let Some(directory) = request.checkpoint.as_ref().or(kept_directory).cloned() {
         output = run_blocking(move || {
             output
                 .recreate_directory(&directory, FILES)
@@ -278,12 +343,8 @@ async fn transfer(
         })
         .await?;
     }
-    let remaps = request.wanted.iter().flat_map(|wanted| &wanted.remaps);
-    for (_, to) in remaps.filter(|(_, to)| to.starts_with('/')) {
-        let mut destinations = manifest.files.iter().chain(&manifest.directories);
-        if let Some(file) = destinations.find(|file| Path::new(&file.to).starts_with(to)) {
-            output.create_parents(to, file)?;
-        }
+    for remapped in &manifest.remapped {
+        output.create_parents(remapped)?;
     }
     for directory in &manifest.directories {
         output.create_directory(directory)?;
@@ -310,15 +371,26 @@ async fn transfer(
         }
     }
     run_blocking(move || output.commit()).await?;
-    failed.map_or(Ok(manifest.missing), |problem| Err(problem.into()))
+    if let Some((directory, kept)) = kept {
+        run_blocking(move || kept.write(&directory)).await?;
+        return Ok(TransferEnd::Kept);
+    }
+    match failed {
+        Some(problem) => Err(problem.into()),
+        None if manifest.missing.is_empty() => Ok(TransferEnd::Written),
+        None => Err(OutputTransferError::Missing(manifest.missing).into()),
+    }
 }
 
 /// The files and directories to transfer from a run.
 #[derive(Debug, Default)]
-struct TransferManifest {
-    files: Vec<TransferFile>,
-    directories: Vec<TransferFile>,
-    missing: Vec<String>,
+pub(super) struct TransferManifest {
+    pub(super) files: Vec<TransferFile>,
+    pub(super) directories: Vec<TransferFile>,
+    /// The destinations of remaps, whose parent directories are created.
+    pub(super) remapped: Vec<TransferFile>,
+    /// The expected files that do not exist.
+    pub(super) missing: Vec<String>,
 }
 
 fn directory_entry(name: &str, to: &str, mode: u32) -> TransferFile {

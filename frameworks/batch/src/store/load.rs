@@ -16,7 +16,9 @@ use crate::core::record::{
 ///
 /// It is incremented whenever an earlier version would misread what a later one wrote. New record
 /// fields do not require that, unless ignoring them changes what runs.
-pub(super) const FORMAT: u32 = 5;
+pub(super) const FORMAT: u32 = 6;
+/// Versions up to this format would run a job again whose output is kept in the spool.
+const FORMAT_TABLES: u32 = 5;
 /// Versions up to this format do not support job tables, late materialization or Java jobs, and
 /// would overwrite the output of runs that write it directly.
 const FORMAT_OWNERS: u32 = 4;
@@ -43,8 +45,11 @@ pub(super) fn format_of(record: &QueueRecord) -> u32 {
     let writes = |run: &StoredRun| run.direct.is_some_and(|it| it.output || it.error);
     match record {
         QueueRecord::Cluster(_, cluster) => format_of_cluster(cluster),
-        QueueRecord::Factory(..) => FORMAT,
-        QueueRecord::Job(_, job) if job.evicting || job.run.as_ref().is_some_and(writes) => FORMAT,
+        QueueRecord::Factory(..) => FORMAT_TABLES,
+        QueueRecord::Job(_, job) if job.has_kept_output => FORMAT,
+        QueueRecord::Job(_, job) if job.evicting || job.run.as_ref().is_some_and(writes) => {
+            FORMAT_TABLES
+        }
         _ => FORMAT_PLAIN,
     }
 }
@@ -65,9 +70,9 @@ fn format_of_cluster(cluster: &StoredCluster) -> u32 {
             spec.user.is_some() || spec.parallel.is_some() || spec.checkpoint_exit_code.is_some();
         flags.contains(&Some(true)) || files || runs || spec.resources.is_some()
     };
-    let needs_latest_format = |spec: &&JobSpec| spec.java.is_some() || spec.output_on_evict();
-    if !cluster.tables.is_empty() || all.iter().any(needs_latest_format) {
-        FORMAT
+    let needs_tables_format = |spec: &&JobSpec| spec.java.is_some() || spec.output_on_evict();
+    if !cluster.tables.is_empty() || all.iter().any(needs_tables_format) {
+        FORMAT_TABLES
     } else if all.iter().any(needs_owners_format) {
         FORMAT_OWNERS
     } else if all.iter().any(needs_policies_format) {

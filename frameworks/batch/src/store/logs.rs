@@ -8,17 +8,21 @@ use std::os::unix::fs::MetadataExt as _;
 use allotment_proto::allot::JobUser;
 use rustix::fs::OFlags;
 
+use crate::core::submit_machine::SubmitMachine;
 use crate::owner;
 
 /// The maximum number of open log files.
 const OPEN_LOGS_MAX: usize = 64;
+
+/// The offset of a text whose file was on another machine.
+pub(super) const UNKNOWN_OFFSET: u64 = u64::MAX;
 
 /// Text that is waiting to be written to a log file.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct OutboxText {
     #[prost(string, tag = "1")]
     pub(super) path: String,
-    /// The length of the file before this text.
+    /// The length of the file before this text, or [`UNKNOWN_OFFSET`].
     #[prost(uint64, tag = "2")]
     pub(super) offset: u64,
     #[prost(string, tag = "3")]
@@ -26,16 +30,26 @@ pub(super) struct OutboxText {
     /// The user as whom it is written.
     #[prost(message, optional, tag = "4")]
     pub(super) user: Option<JobUser>,
+    /// The machine that has the file. `None` means any.
+    #[prost(message, optional, tag = "5")]
+    pub(super) machine: Option<SubmitMachine>,
+    /// That machine has failed to write it.
+    #[prost(bool, tag = "6")]
+    pub(super) has_failed: bool,
 }
 
 impl OutboxText {
     /// The key of its log. It includes the user, so that a file opened for one user is never
-    /// written for another.
+    /// written for another, and the machine, so that one machine's log never waits for another's.
     pub(super) fn log_key(&self) -> String {
-        self.user.as_ref().map_or_else(
+        let key = self.user.as_ref().map_or_else(
             || self.path.clone(),
             |user| format!("{}:{}", user.name, self.path),
-        )
+        );
+        match &self.machine {
+            Some(machine) => format!("{key} on {}", machine.host),
+            None => key,
+        }
     }
 }
 
@@ -115,8 +129,8 @@ impl EventLogFiles {
     }
 }
 
-/// Writes and syncs a text unless its file already contains it.
-pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<()> {
+/// Writes and syncs a text unless its file already contains it. Returns the offset of its end.
+pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<u64> {
     let mut file = owner::open(
         row.user.as_ref(),
         row.path.as_ref(),
@@ -124,12 +138,13 @@ pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<()> {
     )?;
     let length = file.metadata()?.len();
     let text = row.text.as_bytes();
+    let end_from = |start: u64| start + text.len() as u64;
     if length >= row.offset.saturating_add(text.len() as u64) {
         let mut existing = vec![0; text.len()];
         file.seek(SeekFrom::Start(row.offset))?;
         file.read_exact(&mut existing)?;
         if existing == text {
-            return Ok(());
+            return Ok(end_from(row.offset));
         }
     }
     // The write was torn, or another process wrote in between.
@@ -138,15 +153,15 @@ pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<()> {
         let mut tail = Vec::new();
         let rest = length - row.offset;
         (&file).take(rest).read_to_end(&mut tail)?;
-        let existing = tail.windows(text.len().max(1)).any(|part| part == text);
-        if existing {
-            return Ok(());
+        let mut parts = tail.windows(text.len().max(1));
+        if let Some(start) = parts.position(|part| part == text) {
+            return Ok(end_from(row.offset + start as u64));
         }
         // Torn: only the beginning arrived.
         if text.starts_with(&tail) {
             file.seek(SeekFrom::Start(row.offset))?;
             file.write_all(text)?;
-            return file.sync_data();
+            return file.sync_data().map(|()| end_from(row.offset));
         }
     }
     let end = file.seek(SeekFrom::End(0))?;
@@ -154,5 +169,5 @@ pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<()> {
         file.set_len(end)?;
         return Err(error);
     }
-    file.sync_data()
+    file.sync_data().map(|()| end_from(end))
 }

@@ -329,6 +329,7 @@ fn a_log_shared_with_another_writer_is_not_overwritten() {
     let (mut store, _) = QueueStore::open(&directory.path().join("data"), 5).unwrap();
     let text = |text: &str| QueueRecord::Log {
         user: None,
+        machine: None,
         path: log.to_string_lossy().into_owned(),
         text: text.to_owned(),
     };

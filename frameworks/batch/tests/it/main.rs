@@ -10,6 +10,7 @@ mod macros;
 mod oracle;
 mod policies;
 mod refusals;
+mod remote_files;
 mod scenarios;
 mod store;
 mod tables;

@@ -103,7 +103,7 @@ fn a_queue_of_a_later_format_is_refused_and_left_as_it_is() {
     assert_eq!(stored_format(directory.path()), Some(1));
     let db = redb::Database::open(directory.path().join("queue.redb")).unwrap();
     let later = db.begin_write().unwrap();
-    let later_one = 6_u32.to_be_bytes();
+    let later_one = 7_u32.to_be_bytes();
     later
         .open_table(META)
         .unwrap()
@@ -115,10 +115,10 @@ fn a_queue_of_a_later_format_is_refused_and_left_as_it_is() {
     let refused = QueueStore::open(directory.path(), 5)
         .unwrap_err()
         .to_string();
-    for part in ["has format 6", "up to format 5", "start the version that"] {
+    for part in ["has format 7", "up to format 6", "start the version that"] {
         assert!(refused.contains(part), "{refused}");
     }
-    assert_eq!(stored_format(directory.path()), Some(6));
+    assert_eq!(stored_format(directory.path()), Some(7));
 }
 
 #[test]
@@ -160,6 +160,7 @@ fn a_container_job_raises_the_format_version() {
 fn text(log: &Path, text: &str) -> QueueRecord {
     QueueRecord::Log {
         user: None,
+        machine: None,
         path: log.to_string_lossy().into_owned(),
         text: format!("{text}\n...\n"),
     }

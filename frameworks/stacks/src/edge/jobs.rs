@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use allotment_batch::client::BatchConnection;
+use allotment_batch::client::failover::submit_request;
 use allotment_batch::submit::{self, LocalSubmitEnvironment};
 use allotment_operator::ClusterClient;
 use allotment_operator::failure::CliError;
@@ -11,7 +12,7 @@ use allotment_operator::rpc::{self, PeerComponent};
 use allotment_proto::allot::{
     ClusterSubmission, FileTransfer, JobActionRequest, JobClusterView, JobContainer, JobSelection,
     JobSpec, JobVariable, JobVariables, ListClustersRequest, ListJobsRequest, ProcRun,
-    ReserveClustersRequest, StringList, SubmitJobsRequest, WaitJobsRequest,
+    ReserveClustersRequest, StringList, WaitJobsRequest,
 };
 use anyhow::{anyhow, ensure};
 use serde::Deserialize as _;
@@ -281,11 +282,7 @@ impl StackSession<'_> {
                 cluster.template.accounting_group.take().or(account);
         }
         let mut batch = connect(self.ctx).await?;
-        match batch
-            .client
-            .submit_jobs(SubmitJobsRequest { clusters })
-            .await
-        {
+        match batch.client.submit_jobs(submit_request(clusters)).await {
             Err(status) if status.code() != tonic::Code::AlreadyExists => {
                 Err(batch.call_error(&status))
             }

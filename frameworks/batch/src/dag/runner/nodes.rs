@@ -1,12 +1,13 @@
 //! Turns a node's submit description into a cluster and submits it.
 
 use allotment_classads::AdValue;
-use allotment_proto::allot::{ClusterSubmission, SubmitJobsRequest};
+use allotment_proto::allot::ClusterSubmission;
 use anyhow::Context as _;
 use tonic::Code;
 
 use super::{ActiveDagNode, DagRunOptions, DagRunner, NodeSubmission, dag_submit_file};
 use crate::client::BatchClientError;
+use crate::client::failover::submit_request;
 use crate::client::submit::{assemble_submit_text, enable_memory_retry};
 use crate::dag::manager::{DagInput, DagNodeStage};
 use crate::dag::{DagNodeDescription, DagVariable};
@@ -118,9 +119,7 @@ impl DagRunner<'_> {
         &mut self,
         nodes: &[(usize, ClusterSubmission)],
     ) -> anyhow::Result<Option<tonic::Status>> {
-        let request = || SubmitJobsRequest {
-            clusters: nodes.iter().map(|(_, cluster)| cluster.clone()).collect(),
-        };
+        let request = || submit_request(nodes.iter().map(|(_, cluster)| cluster.clone()).collect());
         if let Err(status) = self
             .queue
             .call(async |client| client.submit_jobs(request()).await)
@@ -273,6 +272,7 @@ impl SubmitRejection {
         let rest = status.message().strip_prefix("cluster ID ");
         match rest.and_then(|rest| rest.split_once(' ')) {
             _ if status.code() == Code::AlreadyExists => Self::Exists,
+            _ if crate::protocol::is_expired(status) => Self::NotReserved,
             Some((_id, rest)) if rest.starts_with("is not reserved") => Self::NotReserved,
             _ => Self::Other,
         }

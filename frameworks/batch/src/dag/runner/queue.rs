@@ -7,9 +7,10 @@ use allotment_proto::allot::{
     ListHistoryRequest, ListHistoryResponse, ListJobsRequest, ReserveClustersRequest,
     ShowJobRequest,
 };
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use crate::client::{BatchConnection, BatchGrpcClient, CommandOutput, Connect};
+use crate::protocol::is_interrupted;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -37,7 +38,7 @@ impl<'a> DagQueueClient<'a> {
     ) -> anyhow::Result<Self> {
         let mut has_warned = false;
         loop {
-            match ctx.connect().await {
+            match ctx.connect_for_retries().await {
                 Err(error) if is_job => {
                     if !std::mem::replace(&mut has_warned, true) {
                         output.note(&format!("{error:#}"));
@@ -57,10 +58,7 @@ impl<'a> DagQueueClient<'a> {
         let mut has_warned = false;
         loop {
             match call(&mut self.batch.client).await {
-                // A status from the queue itself has no source, unlike a transport error.
-                Err(status)
-                    if matches!(status.code(), Code::Unavailable | Code::Cancelled)
-                        || std::error::Error::source(&status).is_some() => {}
+                Err(status) if is_interrupted(&status) => {}
                 answer => return Ok(answer.map(Response::into_inner)),
             }
             if !std::mem::replace(&mut has_warned, true) {
@@ -74,7 +72,7 @@ impl<'a> DagQueueClient<'a> {
             {
                 anyhow::bail!("interrupted; run the same command again to resume the DAG");
             }
-            if let Ok(batch) = self.ctx.connect().await {
+            if let Ok(batch) = self.ctx.connect_for_retries().await {
                 self.batch = batch;
             }
         }

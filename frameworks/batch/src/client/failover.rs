@@ -1,0 +1,252 @@
+//! Calls that continue at the next leader: reconnection, and submission without duplicates.
+//!
+//! A submission uses reserved cluster ids, and a reservation is valid only with the leader that
+//! made it. After an interruption the ids therefore show whether the jobs arrived.
+
+use std::collections::BTreeSet;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::time::Duration;
+
+use allotment_proto::allot::{
+    ClusterSubmission, JobId, ReserveClustersRequest, ReserveClustersResponse, ShowJobRequest,
+    SubmitJobsRequest, SubmittedCluster,
+};
+use prost::Message as _;
+use tokio::time::Instant;
+use tonic::metadata::BinaryMetadataValue;
+use tonic::{Code, Request};
+
+use super::{BatchClientError, BatchConnection, CommandOutput, Connect};
+use crate::core::submit_machine::{ClusterPaths, SubmitMachine};
+use crate::local_files::{boot_id, identify_all};
+use crate::protocol::{DEFERRED_HEADER, ORIGIN_HEADER, is_expired, is_interrupted};
+use crate::submit::spec;
+
+/// How long a call is repeated: several leader leases.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How often a connection is tried. Each attempt waits for a takeover that is in progress.
+const CONNECT_ATTEMPTS: u32 = 3;
+/// The size limit of the machine's description, well below HTTP/2's limit for metadata.
+const ORIGIN_BYTES_MAX: usize = 4096;
+/// How long a submission waits for its events: more than the turns of two busy machines.
+const EVENTS_TIMEOUT: Duration = Duration::from_secs(90);
+/// After this long, the user is told about that wait.
+const EVENTS_NOTE_AFTER: Duration = Duration::from_secs(5);
+
+/// The attempts to reach a leader after one interruption.
+#[derive(Debug, Default)]
+pub struct Reconnection {
+    since: Option<Instant>,
+}
+
+impl Reconnection {
+    /// Connects again after a call has failed with `error`.
+    ///
+    /// # Errors
+    /// `error` if the calls have failed for too long, or the reason why no connection is possible.
+    pub async fn after(
+        &mut self,
+        queue: &dyn Connect,
+        error: anyhow::Error,
+    ) -> anyhow::Result<BatchConnection> {
+        let since = *self.since.get_or_insert_with(Instant::now);
+        let mut result = Err(error);
+        for _ in 0..CONNECT_ATTEMPTS {
+            if result.is_ok() || since.elapsed() >= RETRY_TIMEOUT {
+                break;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            result = queue.connect_for_retries().await;
+        }
+        result
+    }
+}
+
+/// The request for a submission, with the description of this machine and its directories.
+pub fn submit_request(clusters: Vec<ClusterSubmission>) -> Request<SubmitJobsRequest> {
+    let paths = clusters.iter().map(ClusterPaths::of_submission);
+    let paths: BTreeSet<String> = paths.flat_map(|paths| paths.directories).collect();
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    let mut origin = SubmitMachine {
+        host: host.to_string_lossy().into_owned(),
+        boot: boot_id(),
+        directories: identify_all(paths.iter()),
+        ..SubmitMachine::default()
+    };
+    while origin.encoded_len() > ORIGIN_BYTES_MAX && origin.directories.pop().is_some() {}
+    let mut request = Request::new(SubmitJobsRequest { clusters });
+    let origin = BinaryMetadataValue::from_bytes(&origin.encode_to_vec());
+    request.metadata_mut().insert_bin(ORIGIN_HEADER, origin);
+    request
+}
+
+/// Reserves `count` ids, lets `prepare` build the clusters, and submits them exactly once, even if
+/// the leader changes meanwhile.
+pub(super) async fn submit_once(
+    queue: &dyn Connect,
+    output: &dyn CommandOutput,
+    count: u32,
+    prepare: impl AsyncFn(
+        &mut BatchConnection,
+        ReserveClustersResponse,
+    ) -> anyhow::Result<Vec<ClusterSubmission>>,
+) -> anyhow::Result<Vec<SubmittedCluster>> {
+    let mut batch = queue.connect_for_retries().await?;
+    let (mut reconnection, mut sent) = (Reconnection::default(), None::<PreparedSubmission>);
+    loop {
+        let attempt = async {
+            if let Some(earlier) = &sent
+                && earlier.has_arrived(&mut batch).await?
+            {
+                return Ok(earlier.submitted());
+            }
+            let submission = match sent.take() {
+                Some(earlier) if !earlier.is_expired => earlier,
+                _ => {
+                    let request = ReserveClustersRequest { count };
+                    let reserved = batch.client.reserve_clusters(request).await;
+                    let reserved = reserved.map_err(|status| batch.call_error(&status))?;
+                    PreparedSubmission::new(prepare(&mut batch, reserved.into_inner()).await?)?
+                }
+            };
+            sent.insert(submission).send(&mut batch, output).await
+        };
+        let error = match attempt.await {
+            Ok(submitted) => return Ok(submitted),
+            Err(error) => error,
+        };
+        let failure = batch.take_failure();
+        if !failure.is_some_and(|status| is_interrupted(&status) || is_expired(&status)) {
+            return Err(error);
+        }
+        batch = (reconnection.after(queue, error).await).map_err(|error| match &sent {
+            Some(sent) => error.context(format!(
+                "the jobs may have been submitted as cluster {}; check `allot job list` and `allot \
+                 job history` before you submit them again",
+                sent.first_id()
+            )),
+            None => error,
+        })?;
+    }
+}
+
+/// Clusters with reserved ids.
+struct PreparedSubmission {
+    clusters: Vec<ClusterSubmission>,
+    /// The queue no longer accepts these ids.
+    is_expired: bool,
+}
+
+impl PreparedSubmission {
+    fn new(clusters: Vec<ClusterSubmission>) -> Result<Self, BatchClientError> {
+        let request = SubmitJobsRequest { clusters };
+        let (size, max) = (request.encoded_len(), allotment_proto::MESSAGE_LEN_MAX);
+        if size > max {
+            return Err(BatchClientError::Usage(format!(
+                "the submission is {size} bytes; the limit is {max}, so split the file"
+            )));
+        }
+        Ok(Self {
+            clusters: request.clusters,
+            is_expired: false,
+        })
+    }
+
+    fn first_id(&self) -> u32 {
+        self.clusters.first().map_or(0, ClusterSubmission::cluster)
+    }
+
+    fn submitted(&self) -> Vec<SubmittedCluster> {
+        let submitted = |cluster: &ClusterSubmission| SubmittedCluster {
+            cluster: cluster.cluster(),
+            jobs: cluster.procs.iter().map(|procs| procs.count).sum(),
+        };
+        self.clusters.iter().map(submitted).collect()
+    }
+
+    /// A submission is atomic, so its first job stands for all.
+    async fn has_arrived(&self, batch: &mut BatchConnection) -> anyhow::Result<bool> {
+        let (cluster, proc) = (self.first_id(), 0);
+        let job = JobId { cluster, proc };
+        match batch.client.show_job(ShowJobRequest { job }).await {
+            Ok(_) => Ok(true),
+            Err(status) if status.code() == Code::NotFound => Ok(false),
+            Err(status) => Err(batch.call_error(&status)),
+        }
+    }
+
+    async fn send(
+        &mut self,
+        batch: &mut BatchConnection,
+        output: &dyn CommandOutput,
+    ) -> anyhow::Result<Vec<SubmittedCluster>> {
+        let log = self.clusters.iter().find_map(AwaitedLog::of);
+        let request = submit_request(self.clusters.clone());
+        match batch.client.submit_jobs(request).await {
+            Ok(response) => {
+                if let Some(log) = log
+                    && response.metadata().contains_key(DEFERRED_HEADER)
+                {
+                    log.wait(output).await;
+                }
+                Ok(response.into_inner().clusters)
+            }
+            Err(status) if status.code() == Code::AlreadyExists => Ok(self.submitted()),
+            Err(status) => {
+                self.is_expired = is_expired(&status);
+                Err(batch.call_error(&status))
+            }
+        }
+    }
+}
+
+/// An event log that a cluster's first event is expected in. Programs such as `condor_wait` rely on
+/// it being there when the submission returns.
+struct AwaitedLog {
+    path: String,
+    /// The file's length before the submission.
+    offset: u64,
+    cluster: u32,
+}
+
+impl AwaitedLog {
+    fn of(cluster: &ClusterSubmission) -> Option<Self> {
+        let changes = cluster.procs.first()?.changes.as_ref();
+        let path = spec::of_proc(&cluster.template, changes, 0).log?;
+        let metadata = std::fs::metadata(&path).ok();
+        let is_file = !path.is_empty() && metadata.as_ref().is_none_or(|it| it.is_file());
+        is_file.then(|| Self {
+            path,
+            offset: metadata.map_or(0, |metadata| metadata.len()),
+            cluster: cluster.cluster(),
+        })
+    }
+
+    fn has_event(&self) -> std::io::Result<bool> {
+        let (mut file, mut text) = (std::fs::File::open(&self.path)?, Vec::new());
+        file.seek(SeekFrom::Start(self.offset))?;
+        file.read_to_end(&mut text)?;
+        Ok(String::from_utf8_lossy(&text).contains(&format!(" ({:03}.", self.cluster)))
+    }
+
+    async fn wait(&self, output: &dyn CommandOutput) {
+        let Self { path, cluster, .. } = self;
+        let (start, mut has_noted) = (Instant::now(), false);
+        while !self.has_event().unwrap_or(false) {
+            if start.elapsed() >= EVENTS_TIMEOUT {
+                return output.note(&format!(
+                    "the events of cluster {cluster} are not in {path} yet; see `allot why \
+                     {cluster}`"
+                ));
+            }
+            if start.elapsed() >= EVENTS_NOTE_AFTER && !std::mem::replace(&mut has_noted, true) {
+                output.note(&format!(
+                    "cluster {cluster} is submitted; waiting for the queue to move to this machine \
+                     and write {path}"
+                ));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}

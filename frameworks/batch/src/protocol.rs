@@ -1,0 +1,79 @@
+//! Conventions between the queue and its clients beyond the gRPC messages. An older peer ignores
+//! the metadata.
+
+use allotment_proto::allot::{JobSpec, JobVariable, JobVariables};
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+/// Request metadata of `SubmitJobs`: the submitter's machine, as a
+/// [`SubmitMachine`](crate::core::submit_machine::SubmitMachine).
+pub const ORIGIN_HEADER: &str = "allot-origin-bin";
+/// Response metadata of `SubmitJobs`: the events are not in the event log yet, because the leader
+/// does not see the submitter's files.
+pub const DEFERRED_HEADER: &str = "allot-events-deferred";
+/// Error metadata: the submission was prepared with an earlier leader, and must start again.
+const EXPIRED_HEADER: &str = "allot-submission-expired";
+
+/// The attributes with which `EditJobs` relocates clusters.
+const RELOCATE_TO: &str = "AllotRelocateTo";
+const RELOCATE_FROM: &str = "AllotRelocateFrom";
+
+/// Marks an error as that of a submission that must start again.
+pub(crate) fn expired(mut status: Status) -> Status {
+    let metadata = status.metadata_mut();
+    metadata.insert(EXPIRED_HEADER, MetadataValue::from_static("1"));
+    status
+}
+
+/// Whether a submission must start again, with a new reservation.
+pub(crate) fn is_expired(status: &Status) -> bool {
+    status.metadata().contains_key(EXPIRED_HEADER)
+}
+
+/// Whether a call failed because its leader was lost or replaced. It may have been applied.
+pub fn is_interrupted(status: &Status) -> bool {
+    // A status from the queue itself has no source, unlike a transport error.
+    matches!(status.code(), Code::Unavailable | Code::Cancelled)
+        || std::error::Error::source(status).is_some()
+}
+
+/// A declaration that the files of clusters are now on another machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Relocation {
+    /// Restricts it to the clusters whose files were on this host.
+    pub from: Option<String>,
+    /// The new host.
+    pub to: String,
+}
+
+impl Relocation {
+    /// The changes for `EditJobs`.
+    pub fn to_changes(&self) -> JobSpec {
+        let hosts = [
+            (RELOCATE_TO, Some(&self.to)),
+            (RELOCATE_FROM, self.from.as_ref()),
+        ];
+        let items = hosts.into_iter().filter_map(|(name, host)| {
+            let (name, value) = (name.to_owned(), host?.clone());
+            Some(JobVariable { name, value })
+        });
+        JobSpec {
+            attributes: Some(JobVariables {
+                items: items.collect(),
+            }),
+            // It is not editable, so an older queue rejects the request.
+            spool: Some(String::new()),
+            ..JobSpec::default()
+        }
+    }
+
+    /// The relocation that consists of exactly these changes, if there is one.
+    pub(crate) fn from_changes(changes: &JobSpec) -> Option<Self> {
+        let host = |name: &str| {
+            let mut items = changes.attributes.as_ref()?.items.iter();
+            Some(items.find(|item| item.name == name)?.value.clone())
+        };
+        let (from, to) = (host(RELOCATE_FROM), host(RELOCATE_TO)?);
+        Some(Self { from, to }).filter(|relocation| relocation.to_changes() == *changes)
+    }
+}
