@@ -1,12 +1,17 @@
 //! The agent's port: the Sandbox, Containers, Images, Volumes and Executor services, Mesos' APIs,
 //! `/metrics` and `/health`.
 
+use std::path::PathBuf;
+
+use allotment_client::host;
 use allotment_proto::MESSAGE_LEN_MAX;
+use allotment_proto::allot::HostReport;
 use allotment_proto::allot::containers_server::ContainersServer;
 use allotment_proto::allot::executor_server::ExecutorServer;
 use allotment_proto::allot::images_server::ImagesServer;
 use allotment_proto::allot::sandbox_server::SandboxServer;
 use allotment_proto::allot::volumes_server::VolumesServer;
+use allotment_security::Credentials;
 use allotment_types::{ResourceName, Resources, Timestamp};
 use axum::Router;
 use axum::extract::State;
@@ -35,6 +40,8 @@ struct AgentHttpState {
     queries: mpsc::Sender<AgentQuery>,
     started: Timestamp,
     instance: String,
+    work_dir: PathBuf,
+    credentials: Credentials,
 }
 
 /// The header of `/health` by which a master recognizes this process; see `master::relay`.
@@ -48,11 +55,14 @@ pub(super) fn router(
     images: ImageService,
     process: AgentProcessInfo,
     instance: &str,
+    credentials: Credentials,
 ) -> Router {
     let state = AgentHttpState {
         queries: files.queries.clone(),
         started: clock::now(),
         instance: instance.to_owned(),
+        work_dir: files.work_dir.clone(),
+        credentials,
     };
     let usage = super::usage::router(files.queries.clone());
     let (queries, sessions) = (files.queries.clone(), MesosSessions::new(exec.clone()));
@@ -123,13 +133,54 @@ async fn metrics(State(state): State<AgentHttpState>) -> Response {
         return STOPPING.into_response();
     };
     let uptime = clock::now().since(state.started).as_secs_f64();
-    let registry = registry(&overview, uptime);
+    let mut registry = registry(&overview, uptime);
+    let report =
+        tokio::task::spawn_blocking(move || host::report(&state.work_dir, &state.credentials));
+    register_host(&mut registry, &report.await.unwrap_or_default());
     let mut text = String::new();
     if encode(&mut text, &registry).is_err() {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     }
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     ([(header::CONTENT_TYPE, kind)], text).into_response()
+}
+
+/// Registers the work directory's disk and the certificate's expiry, as far as they are known.
+fn register_host(registry: &mut Registry, report: &HostReport) {
+    let gauges = [
+        (
+            "slave_data_disk_bytes",
+            "Size of the work directory's file system",
+            report.disk_total_bytes,
+        ),
+        (
+            "slave_data_disk_available_bytes",
+            "Free space on the work directory's file system",
+            report.disk_free_bytes,
+        ),
+        (
+            "slave_data_disk_inodes",
+            "Inodes of the work directory's file system",
+            report.inodes_total,
+        ),
+        (
+            "slave_data_disk_available_inodes",
+            "Free inodes on the work directory's file system",
+            report.inodes_free,
+        ),
+        (
+            "slave_certificate_expiry_timestamp_seconds",
+            "When this agent's certificate expires, in Unix time",
+            report.certificate_expires_at,
+        ),
+    ];
+    for (name, help, value) in gauges {
+        if let Some(value) = value {
+            #[expect(clippy::cast_precision_loss, reason = "metrics are doubles")]
+            let value = value as f64;
+            registry.register(name, help, ConstGauge::new(value));
+        }
+    }
 }
 
 /// Mesos' metric names with `_` for `/`; counters end in `_total`, as the text format requires.

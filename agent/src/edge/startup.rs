@@ -366,7 +366,15 @@ impl AgentStartup {
             images: provisioner.images().clone(),
         };
         let instance = uuid::Uuid::new_v4().to_string();
-        let mut routes = http::router(files, exec, executors.clone(), images, process, &instance);
+        let mut routes = http::router(
+            files,
+            exec,
+            executors.clone(),
+            images,
+            process,
+            &instance,
+            config.credentials.clone(),
+        );
         if settings.exit != ExitPolicy::default() {
             let streams = streams::OpenStreamCounter::report_to(inputs.clone());
             routes = routes.layer(axum::middleware::from_fn_with_state(

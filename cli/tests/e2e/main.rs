@@ -6,8 +6,10 @@
 
 mod accounting;
 mod agent_failure;
+mod alerts;
 mod apps;
 mod architecture;
+mod backup;
 mod bad_input;
 mod balancer;
 mod batch;
@@ -48,6 +50,8 @@ mod providers;
 mod reference;
 mod regions;
 mod released;
+mod replica_files;
+mod replicas;
 mod restarts;
 mod rotation;
 mod run;
@@ -59,6 +63,7 @@ mod site;
 mod spark;
 mod stacks;
 mod standby;
+mod status;
 mod store;
 mod teams;
 mod terminal;

@@ -91,6 +91,7 @@ Each component serves these metrics at `/metrics`. [Monitoring](../monitoring.md
 - Master and agent metrics follow Mesos' names, with `_` for `/`. Memory and disk are in MiB.
 - On the master, other scalar resources, such as `gpus`, get `_total`, `_used` and `_percent` gauges like those of `cpus`.
 - A metric with labels appears only while it has a value.
+- On a secured cluster, every component also has the gauge `certificate_expiry_timestamp_seconds` with its prefix, and masters have `master_ca_expiry_timestamp_seconds`, the earliest expiry among the CA certificates. Both are in Unix time.
 ";
 
 #[test]

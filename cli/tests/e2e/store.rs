@@ -1,5 +1,7 @@
 //! `allot store` on a secured cluster.
 
+use std::path::Path;
+
 use allotment_client::enroll::leader_known_to;
 use allotment_proto::allot::store_client::StoreClient;
 use allotment_proto::allot::{StoreCommitRequest, StoreOperation};
@@ -9,7 +11,7 @@ use serde_json::json;
 use crate::common::{eventually, text};
 use crate::secured::SecuredTestCluster;
 
-fn put(cluster: &SecuredTestCluster, namespace: &str, records: &[(&str, &[u8])]) {
+pub(crate) fn put(credentials: &Path, namespace: &str, records: &[(&str, &[u8])]) {
     let operations = records.iter().map(|(key, value)| StoreOperation {
         key: (*key).to_owned(),
         value: Some(value.to_vec().into()),
@@ -19,7 +21,7 @@ fn put(cluster: &SecuredTestCluster, namespace: &str, records: &[(&str, &[u8])])
         namespace: namespace.to_owned(),
         operations: operations.collect(),
     };
-    let admin = Credentials::read(&cluster.admin()).unwrap();
+    let admin = Credentials::read(credentials).unwrap();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let mut store = StoreClient::new(leader_known_to(&admin).await.unwrap());
         store.commit(request).await.unwrap();
@@ -36,7 +38,7 @@ fn administrators_list_read_and_delete_records() {
         ("b", b""),
         ("secret", b"hunter2"),
     ];
-    put(&cluster, "notes", &records);
+    put(&cluster.admin(), "notes", &records);
     let token = cluster.token(&["token", "add", "program", "notes"]);
     cluster
         .by(&cluster.path("notes.pem"), &["login", &token])

@@ -7,7 +7,6 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use allotment_proto::allot::RoleView;
 use allotment_proto::allot::provisioning_server::ProvisioningServer;
 use allotment_proto::allot::secrets_server::SecretsServer;
 use allotment_security::{Object, Right};
@@ -24,6 +23,7 @@ use prometheus_client::registry::Registry;
 
 use super::access::{AccessService, sign_in};
 use super::grpc::CoreService;
+use super::health_metrics::HealthMetrics;
 use super::masters::MastersService;
 use super::schedulers::Schedulers;
 use super::{HttpVisitor, mesos, role_metrics};
@@ -34,6 +34,7 @@ pub(super) fn router(
     masters: MastersService,
     access: AccessService,
     api: mesos::MesosApi,
+    health: HealthMetrics,
 ) -> Router {
     let service = access.core.clone();
     let grpc = service.clone().routes(masters);
@@ -43,7 +44,7 @@ pub(super) fn router(
     let grpc = grpc.add_service(access.clone().server());
     let grpc = grpc.into_axum_router().merge(sign_in::router(access));
     let pages = Router::new()
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(metrics).with_state(health))
         .route("/redirect", any(redirect))
         .with_state(service.clone());
     // The gRPC services reject calls themselves, with the leader's address in the status.
@@ -113,9 +114,14 @@ async fn not_found(request: HttpRequest) -> Response {
     (StatusCode::NOT_FOUND, message).into_response()
 }
 
-async fn metrics(State(service): State<CoreService>, visitor: HttpVisitor) -> Response {
+async fn metrics(State(health): State<HealthMetrics>, visitor: HttpVisitor) -> Response {
+    let service = &health.core;
+    let mut registry = Registry::default();
+    health.register_process(&mut registry).await;
     if service.leader_elsewhere().is_some() {
-        return metrics_response(render_follower());
+        let help = "Whether this master is the leader";
+        registry.register("master_elected", help, ConstGauge::new(0.0));
+        return metrics_response(&registry);
     }
     let snapshot = match service.request(MasterRequest::Metrics).await {
         Ok(MasterReply::Metrics(snapshot)) => snapshot,
@@ -130,40 +136,25 @@ async fn metrics(State(service): State<CoreService>, visitor: HttpVisitor) -> Re
         _ => Vec::new(),
     };
     roles.retain(|role| visitor.caller.can(Right::View, Object::Role(&role.name)));
-    metrics_response(render(&snapshot, &roles))
+    // These use Mesos' names with `_` in place of `/`. Counters end in `_total`, as the text format
+    // requires.
+    role_metrics::register(&mut registry, &roles);
+    register_cluster_gauges(&mut registry, &snapshot);
+    register_resource_gauges(&mut registry, &snapshot);
+    register_counters(&mut registry, &snapshot.counters);
+    health.register_cluster(&mut registry).await;
+    metrics_response(&registry)
 }
 
-fn metrics_response(text: Result<String, std::fmt::Error>) -> Response {
-    match text {
-        Ok(text) => {
+fn metrics_response(registry: &Registry) -> Response {
+    let mut text = String::new();
+    match encode(&mut text, registry) {
+        Ok(()) => {
             let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
             ([(header::CONTENT_TYPE, kind)], text).into_response()
         }
         Err(std::fmt::Error) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
-}
-
-/// The metrics of a master that is not the leader.
-fn render_follower() -> Result<String, std::fmt::Error> {
-    let mut registry = Registry::default();
-    let help = "Whether this master is the leader";
-    registry.register("master_elected", help, ConstGauge::new(0.0));
-    let mut text = String::new();
-    encode(&mut text, &registry)?;
-    Ok(text)
-}
-
-/// Uses Mesos' names with `_` in place of `/`. Counters end in `_total`, as the text format
-/// requires.
-fn render(metrics: &MasterMetrics, roles: &[RoleView]) -> Result<String, std::fmt::Error> {
-    let mut registry = Registry::default();
-    role_metrics::register(&mut registry, roles);
-    register_cluster_gauges(&mut registry, metrics);
-    register_resource_gauges(&mut registry, metrics);
-    register_counters(&mut registry, &metrics.counters);
-    let mut text = String::new();
-    encode(&mut text, &registry)?;
-    Ok(text)
 }
 
 /// Registers the master's uptime and the numbers of agents, frameworks, offers, services and tasks.

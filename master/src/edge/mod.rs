@@ -11,6 +11,7 @@
 //! [`super::core`] and [`super::replica`].
 
 mod access;
+mod backup_files;
 mod claims;
 mod clock;
 mod data_dir;
@@ -18,6 +19,7 @@ mod defaults;
 mod driver;
 mod grpc;
 mod handover;
+mod health_metrics;
 mod http;
 mod join;
 mod legacy_registry;
@@ -60,9 +62,10 @@ use access::audit::MasterAuditLog;
 use access::cert_renewal::{MasterCertificateRenewer, MasterSealingKeys};
 use access::gate::gate;
 use access::{AccessService, Security};
+pub use backup_files::BACKUP_FILE_METADATA;
 use clock::MasterClock;
 use data_dir::{MasterDataDir, MemberDiskState};
-pub use data_dir::{RegistryError, restore};
+pub use data_dir::{RegistryError, restore, restore_edited};
 use driver::{CoreLoop, CoreLoopEvent};
 use grpc::CoreService;
 use handover::LeaderHandover;
@@ -384,7 +387,13 @@ async fn prepare(
     );
     let relay =
         relay::RelayService::server(service.clone(), relay::RelayPorts::new(&config, &host));
-    let routes = http::router(schedulers, masters, access, api);
+    let health = health_metrics::HealthMetrics {
+        core: service.clone(),
+        replica: handle.inbox.clone(),
+        data_dir: config.data_dir.as_path().into(),
+        certificates: certificates.clone(),
+    };
+    let routes = http::router(schedulers, masters, access, api, health);
     let gated = routes.route_service(relay::PATH, relay).layer(gate.clone());
     let mount = WebUiMount {
         core: service,

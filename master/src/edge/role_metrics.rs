@@ -7,10 +7,10 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-type Labelled = Family<Vec<(&'static str, String)>, Gauge<f64, AtomicU64>>;
+pub(super) type Labelled = Family<Vec<(&'static str, String)>, Gauge<f64, AtomicU64>>;
 
 /// Escapes a label value, which the library does not do.
-fn label(name: &'static str, value: &str) -> (&'static str, String) {
+pub(super) fn label(name: &'static str, value: &str) -> (&'static str, String) {
     let escaped = value.replace('\\', "\\\\").replace('"', "\\\"");
     (name, escaped.replace('\n', "\\n"))
 }

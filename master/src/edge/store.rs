@@ -174,6 +174,10 @@ fn watch_events(update: StoreWatchUpdate) -> BoxStream<allot::StoreWatchEvent> {
 /// The namespace of `allot stack`, which all teams share. Its keys are `TABLE/TEAM/...`.
 const STACKS_NAMESPACE: &str = "allotment/stacks";
 
+/// The namespace in which `allot backup` records its last success. Only administrators write it,
+/// because a forged record would silence the backup alerts.
+pub(super) const BACKUPS_NAMESPACE: &str = "allotment/backups";
+
 /// The namespaces that no client can read or write.
 const MASTERS_NAMESPACES: [&str; 4] = [
     NAMESPACE,
@@ -232,6 +236,14 @@ impl CoreService {
         call.set_audit_object(format!("namespace {namespace}"));
         if namespace == STACKS_NAMESPACE {
             return keys.iter().try_for_each(|key| may_use_stacks(call, key));
+        }
+        if namespace == BACKUPS_NAMESPACE {
+            let right = if is_write {
+                Right::Administer
+            } else {
+                Right::View
+            };
+            return call.may(right, Object::Cluster);
         }
         if MASTERS_NAMESPACES.contains(&namespace) {
             return Err(Status::permission_denied(format!(

@@ -26,7 +26,9 @@ fn expressions(within: &Value) -> Vec<String> {
 #[test]
 #[ignore = "needs promtool and curl"]
 fn dashboards_and_alerts_are_promql_over_metrics_that_exist() {
-    let local = WebUiTestCluster::start(&[]);
+    let mut local = WebUiTestCluster::start(&[]);
+    let [spark, pools, functions] =
+        ["spark", "pools", "functions"].map(|it| local.process.ready(it));
     local
         .allot(&[
             "role",
@@ -40,14 +42,23 @@ fn dashboards_and_alerts_are_promql_over_metrics_that_exist() {
     local.add(&json!({ "id": "/web", "cmd": "sleep 1000" }));
     local.running();
     let roles = [&local.master, &local.agent, &local.services, &local.batch];
-    let served = roles
+    let urls = roles.into_iter().chain([&spark, &pools, &functions]);
+    let served: String = urls
         .map(|url| get(&format!("{url}/metrics")).unwrap().1)
-        .concat();
+        .collect();
     assert!(served.contains(r#"allocator_role_limit{role="eng",resource="cpus"} 2.0"#));
     let served: BTreeSet<&str> = served
         .lines()
         .filter_map(|line| line.split([' ', '{']).next())
         .collect();
+
+    let alerts = std::fs::read_to_string(Path::new(SHIPPED).join("alerts.yml")).unwrap();
+    let exists = |name: &str| {
+        let is_recorded = alerts.contains(&format!("record: {name}\n"));
+        // Only a secured cluster has these. The test of the alerts finds them on one.
+        let is_expiry = name.ends_with("_expiry_timestamp_seconds") && !name.contains(':');
+        served.contains(name) || is_recorded || is_expiry || name == "label_replace"
+    };
 
     let mut rules = Vec::new();
     for file in std::fs::read_dir(SHIPPED).unwrap() {
@@ -56,10 +67,10 @@ fn dashboards_and_alerts_are_promql_over_metrics_that_exist() {
             expressions(&serde_yaml_ng::from_slice(&std::fs::read(&file).unwrap()).unwrap());
         assert!(found.len() > 10, "{file:?}");
         for expression in found {
-            let words = expression.split(|c: char| !c.is_alphanumeric() && c != '_');
-            for metric in words.filter(|word| word.contains('_')) {
+            let words = expression.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
+            for metric in words.filter(|word| word.contains(['_', ':'])) {
                 assert!(
-                    served.contains(metric),
+                    exists(metric),
                     "{file:?} needs {metric}, which no role serves"
                 );
             }
