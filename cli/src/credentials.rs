@@ -5,6 +5,8 @@
 //! cluster, and are not presented to a different cluster that the user specifies. A component keeps
 //! its own credentials in its data directory.
 
+mod moved;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -111,6 +113,11 @@ pub(crate) fn of_user(
         if wants_tls || masters.is_none_or(is_same_cluster) {
             return Ok(Some(found));
         }
+        let named = masters.into_iter().flat_map(|masters| masters.split(','));
+        return Ok(moved::if_same_cluster(
+            found,
+            &Vec::from_iter(named.map(endpoint)),
+        ));
     }
     if wants_tls {
         return Err(CliError::Usage(

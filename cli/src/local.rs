@@ -5,17 +5,20 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_agent::{Attributes, DeclaredResources};
+use allotment_backup::OldAgents;
 use allotment_batch::core::sharing::FILE_SYSTEM_DOMAIN;
+use allotment_operator::ClusterClient;
 use allotment_operator::host::create_directory;
 use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 
 use crate::components::cluster::{
-    AgentSettings, LocalCluster, LocalClusterSettings, machine, plan,
+    AgentSettings, LocalCluster, LocalClusterSettings, keys, machine, plan,
 };
+use crate::components::restore::RestoreFlags;
 use crate::components::shipped;
 use crate::components::{self, RunningComponent};
-use crate::signals;
+use crate::{output, signals};
 
 /// Arguments of `allot local`.
 #[derive(Debug, clap::Args)]
@@ -59,12 +62,16 @@ pub(crate) struct LocalArgs {
     network: components::network::MasterFlags,
     #[command(flatten)]
     allocator: components::allocator::AllocatorFlags,
+    #[command(flatten)]
+    backup: RestoreFlags,
 }
 
 /// Runs the cluster until SIGINT, SIGTERM or the failure of a component.
 pub(crate) async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
     let mut ended = std::pin::pin!(signals::shutdown_requested()?);
+    let backup = args.backup.clone();
     let settings = settings(args)?;
+    let kubernetes = restore(&backup, &settings)?;
     // All agents share the machine, so the note is printed only for the first.
     let mut noted = false;
     let mut is_past_batch = false;
@@ -83,12 +90,57 @@ pub(crate) async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
         cluster = LocalCluster::start(&settings, on_ready) => cluster?,
         () = &mut ended => return Ok(ExitCode::SUCCESS),
     };
+    let ctx = ClusterClient::of_master(cluster.url("master"), output::note);
+    let finishing_restore = async {
+        if let Some(file) = &kubernetes {
+            match allotment_backup::restore_kubernetes(&ctx, file).await {
+                Ok(()) => output::note("restored Kubernetes"),
+                Err(error) => output::print_error(&format!("{error:#}")),
+            }
+        }
+        std::future::pending().await
+    };
     let died = tokio::select! {
+        never = finishing_restore => never,
         error = cluster.wait_for_failure() => Some(error),
         () = &mut ended => None,
     };
     cluster.stop().await;
     died.map_or(Ok(ExitCode::SUCCESS), Err)
+}
+
+/// Fills the cluster's directory from a backup, if one is given. Returns the file with its
+/// Kubernetes objects.
+fn restore(
+    backup: &RestoreFlags,
+    settings: &LocalClusterSettings,
+) -> anyhow::Result<Option<PathBuf>> {
+    if !backup.is_given() {
+        return Ok(None);
+    }
+    let directory = &settings.directory;
+    let mut entries = std::fs::read_dir(directory)?.flatten();
+    if entries.any(|entry| entry.file_name() != "lost+found") {
+        return Err(crate::exit::usage(format!(
+            "{} is not empty, and a restore overwrites nothing; choose a new directory with \
+             --data, or omit --restore to start the cluster in it",
+            directory.display()
+        )));
+    }
+    let master = format!("127.0.0.1:{}", settings.master_port);
+    let principal_of = |_| keys::FRAMEWORKS_PRINCIPAL;
+    let Some(restored) = backup.restore(directory, &master, OldAgents::Gone, principal_of)? else {
+        return Ok(None);
+    };
+    if restored.manifest.secured {
+        keys::enable(directory)?;
+        output::note(&format!(
+            "the cluster is secured: users keep their credentials and add --master, and the \
+             administrator's are in {}",
+            directory.join(keys::ADMIN_FILE).display()
+        ));
+    }
+    Ok(restored.kubernetes)
 }
 
 fn settings(args: LocalArgs) -> anyhow::Result<LocalClusterSettings> {

@@ -15,6 +15,7 @@ pub(crate) mod network;
 pub(crate) mod oversubscription;
 pub(crate) mod pools;
 mod registries;
+pub(crate) mod restore;
 pub(crate) mod services;
 pub(crate) mod shipped;
 pub(crate) mod spark;

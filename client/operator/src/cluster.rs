@@ -27,6 +27,18 @@ pub struct ClusterClient {
 }
 
 impl ClusterClient {
+    /// A client of the cluster of this one master, whose frameworks are discovered.
+    pub fn of_master(address: &str, on_note: fn(&str)) -> Self {
+        Self {
+            master: base_url(address),
+            masters: vec![base_url(address)],
+            is_named: true,
+            services: None,
+            batch: None,
+            on_note,
+        }
+    }
+
     /// Shows a note to the user.
     pub fn note(&self, text: &str) {
         (self.on_note)(text);

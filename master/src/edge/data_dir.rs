@@ -16,7 +16,7 @@ use crate::core::registry::MasterRegistry;
 use crate::replica::entry;
 
 const IDENTITY_FILE: &str = "member.json";
-const SECRET_FILE: &str = "secret";
+pub(super) const SECRET_FILE: &str = "secret";
 const LOG_DIRECTORY: &str = "raft";
 /// The log of a cluster that was bootstrapped by mistake.
 const DISCARDED_LOG_DIRECTORY: &str = "raft.misbegun";
@@ -474,6 +474,19 @@ pub(super) fn new_id() -> u64 {
 /// [`RegistryError`] if the directory is in use or already holds a registry, or the backup is
 /// corrupt.
 pub fn restore(data_dir: &Path, backup: Vec<u8>, address: &str) -> Result<(), RegistryError> {
+    restore_edited(data_dir, backup, address, &mut |_| {})
+}
+
+/// Like [`restore`], but `edit` changes the registry before it is written.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_edited(
+    data_dir: &Path,
+    backup: Vec<u8>,
+    address: &str,
+    edit: &mut dyn FnMut(&mut MasterRegistry),
+) -> Result<(), RegistryError> {
     let directory = MasterDataDir::lock(data_dir)?;
     let occupied = || RegistryError::Occupied {
         folder: data_dir.to_owned(),
@@ -487,9 +500,10 @@ pub fn restore(data_dir: &Path, backup: Vec<u8>, address: &str) -> Result<(), Re
     };
     let (state, clusters) =
         InitialRaftState::decode_backup(backup).map_err(|error| damaged(error.to_string()))?;
-    // Validate now: a registry that cannot be decoded could not be served later.
-    entry::decode_registry(state.clone()).map_err(|error| damaged(error.to_string()))?;
-    directory.bootstrap_from(address, state, clusters)?;
+    let (mut registry, time) =
+        entry::decode_registry(state).map_err(|error| damaged(error.to_string()))?;
+    edit(&mut registry);
+    directory.bootstrap_from(address, entry::encode_registry(registry, time), clusters)?;
     Ok(())
 }
 

@@ -5,7 +5,6 @@
 //! sent in plaintext.
 
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,13 +17,13 @@ use allotment_raft::{ChangeError, MembershipChange, RaftMemberInput};
 use allotment_security::authority::hex;
 use allotment_security::{Object, Right, sealed};
 use bytes::Bytes;
-use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::gate::AuthenticatedCall;
+use super::backup_files::{self, BackupChunks, CHUNK_LEN};
 use super::claims::MembershipClaimChecker;
 use super::data_dir::new_id;
 use super::handover::LeaderHandover;
@@ -45,8 +44,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of Raft responses queued for one master. Further ones are dropped, as a
 /// network might drop them.
 const RAFT_RESPONSES_MAX: usize = 1024;
-/// The size of a backup chunk.
-const CHUNK_LEN: usize = 256 * 1024;
 
 /// The masters and CAs that a client keeps track of.
 struct AdvertisedMembership {
@@ -560,12 +557,16 @@ impl Masters for MastersService {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
-    type BackupStream = Pin<Box<dyn Stream<Item = Result<allot::BackupChunk, Status>> + Send>>;
+    type BackupStream = BackupChunks;
 
     async fn backup(
         &self,
-        _: Request<allot::BackupRequest>,
+        request: Request<allot::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
+        let is_secured = self.handle.table.borrow().access.is_secured();
+        if let Some(file) = backup_files::serve(&request, &self.data_dir, is_secured).await? {
+            return Ok(file);
+        }
         {
             let view = self.handle.view.borrow();
             if !view.leading {

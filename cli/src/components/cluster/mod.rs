@@ -1,12 +1,13 @@
 //! A whole cluster in this process: one master, agents and the frameworks, in one directory.
 //!
 //! - [`plan`]: the resources that each agent offers.
-//! - [`lock`]: one cluster per directory.
+//! - [`lock`]: one cluster per directory. [`keys`]: certificates, after a secured backup was restored.
 //! - [`ports`], [`machine`]: this machine's free ports and resources.
 //!
 //! Used by `allot local` and `allot demo`, which choose the directory, ports and sizes, and print
 //! the output.
 
+pub(crate) mod keys;
 pub(crate) mod lock;
 pub(crate) mod machine;
 pub(crate) mod plan;
@@ -102,6 +103,7 @@ async fn start_framework(
     (shipped, ports): &(&ShippedFramework, Vec<u16>),
     settings: &LocalClusterSettings,
     master: &str,
+    credentials: &Credentials,
 ) -> anyhow::Result<RunningComponent> {
     let descriptor = shipped.descriptor;
     let data_dir = settings.directory.join(descriptor.name);
@@ -113,7 +115,7 @@ async fn start_framework(
             masters: vec![master.to_owned()],
             listen: SocketAddr::new(IP, *port),
             advertised_url: None,
-            credentials: Credentials::none(),
+            credentials: credentials.clone(),
             role: role.clone(),
             role_if_new: role_if_new.clone(),
             user: allotment_operator::host::user(),
@@ -189,13 +191,20 @@ impl LocalCluster {
         let master = components::master::start(config, &settings.allocator, Vec::new()).await?;
         let master_url = master.url().to_owned();
         self.add(RunningComponent::Master(master), on_ready)?;
+        let keys = keys::LocalClusterKeys {
+            directory: settings.directory.clone(),
+            master_url: master_url.clone(),
+        };
+        let credentials = keys.of_frameworks().await?;
         for (agent, i) in settings.agents.iter().zip(1..) {
-            let agent = allotment_agent::start(allotment_agent::AgentConfig {
+            let name = format!("agent-{i}");
+            let mut config = allotment_agent::AgentConfig {
                 listen: SocketAddr::new(IP, agent.port),
                 // A name by which users and health checks can reach tasks' ports.
                 hostname: Some("localhost".to_owned()),
                 masters: vec![master_url.clone()],
-                work_dir: settings.directory.join(format!("agent-{i}")),
+                work_dir: settings.directory.join(&name),
+                credentials: keys.of_agent(&name).await?,
                 resources: allotment_agent::DeclaredResources::exactly(agent.resources.clone()),
                 oversubscription: agent.oversubscription,
                 attributes: agent.attributes.clone(),
@@ -204,16 +213,18 @@ impl LocalCluster {
                 // a laptop user would not look for leftover processes.
                 tasks_outlive_agent: false,
                 ..Default::default()
-            })
-            .await
-            .with_context(|| format!("agent {i} cannot start"))?;
+            };
+            // The queue serves its spool with a certificate of the cluster's CA.
+            config.fetcher.authorities = config.credentials.file().map(ToOwned::to_owned);
+            let agent = allotment_agent::start(config).await;
+            let agent = agent.with_context(|| format!("agent {i} cannot start"))?;
             self.add(RunningComponent::Agent(agent), on_ready)?;
         }
         let first_framework = self.components.len();
         for framework in &settings.frameworks {
             // Each is stored before anything else can fail, so that it is stopped on failure.
             self.components
-                .push(start_framework(framework, settings, &master_url).await?);
+                .push(start_framework(framework, settings, &master_url, &credentials).await?);
         }
         for role in &mut self.components {
             if tokio::time::timeout(SUBSCRIBE_TIMEOUT, role.wait_until_serving()).await == Ok(false)

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::super::clock::now;
 
-const FILE: &str = "audit.log";
+pub(in super::super) const FILE: &str = "audit.log";
 /// The most records in one response.
 pub(super) const READ_MAX: u32 = 100_000;
 /// Anyone who reaches a port can cause a denial. Beyond this many a minute they are only counted,

@@ -1,0 +1,277 @@
+//! Copies the parts of a running cluster into a staging directory.
+//!
+//! Each part is a snapshot of one instant, but the parts are taken in turn. The frameworks and
+//! Kubernetes come first and the registry after them, because they refer to its frameworks, agents,
+//! users and secrets: whatever they name exists in the later registry, unless it was deleted. The
+//! audit logs come last, so that they record every change in the other parts.
+
+use std::collections::BTreeSet;
+use std::fs::{File, Permissions};
+use std::io::{BufWriter, ErrorKind, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use allotment_framework_sdk::runtime::replication::{self, GroupRegistry, ReplicationError};
+use allotment_kubernetes::installer::installation;
+use allotment_master::edge::BACKUP_FILE_METADATA;
+use allotment_operator::failure::CliError;
+use allotment_operator::rpc::{self, PeerComponent};
+use allotment_operator::{ClusterClient, access, base_url, clock, discover, framework, master};
+use allotment_proto::allot::masters_client::MastersClient;
+use allotment_proto::allot::store_client::StoreClient;
+use allotment_proto::allot::{
+    BackupChunk, BackupRequest, GetMasterStatusRequest, StoreListRequest,
+};
+use allotment_security::Credentials;
+use anyhow::Context as _;
+use tonic::Streaming;
+use tonic::metadata::MetadataValue;
+
+use crate::error::BackupError;
+use crate::manifest::{
+    BackupManifest, BackupPart, BackupPartKind, MissingPart, STATEFUL_FRAMEWORKS,
+};
+
+/// How long a framework with replicas gets to elect another leader. Its lease is 10 s.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A framework that does not report its health within this time hangs.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One backup's access to the cluster and to its staging directory.
+pub(crate) struct PartCollector<'a> {
+    pub(crate) ctx: &'a ClusterClient,
+    pub(crate) staging: &'a Path,
+    pub(crate) manifest: &'a mut BackupManifest,
+}
+
+impl PartCollector<'_> {
+    /// Copies all parts, and lists each in the manifest as present or missing.
+    ///
+    /// # Errors
+    /// The caller is no administrator, or the registry or its keys cannot be copied.
+    pub(crate) async fn collect(mut self) -> Result<(), BackupError> {
+        let ctx = self.ctx;
+        // The first call needs the permission `administer`, like those that follow.
+        self.manifest.secured = access::list(ctx).await?.secured;
+        for name in stateful_frameworks(ctx).await? {
+            let to = self.staging.join(BackupPartKind::Framework.path(&name));
+            let copied = copy_framework(ctx, &name, &to).await;
+            self.record(BackupPartKind::Framework, &name, copied)?;
+        }
+        self.copy_kubernetes().await?;
+        let leader = self.copy_registry().await?;
+        let to = self.staging.join(BackupPartKind::Keys.path(""));
+        // A master without a CA, secrets or peers has no secret.
+        if copy_master_file(ctx, &leader, "secret", &to).await? > 0 {
+            self.record(BackupPartKind::Keys, "", Ok(()))?;
+        }
+        if !self.manifest.secured {
+            return Ok(());
+        }
+        for member in master::masters(ctx).await? {
+            let (kind, address) = (BackupPartKind::AuditLog, &member.address);
+            let to = self.staging.join(kind.path(address));
+            let copied = copy_master_file(ctx, address, "audit.log", &to).await;
+            self.record(kind, address, copied.map(drop).map_err(Into::into))?;
+        }
+        Ok(())
+    }
+
+    /// Lists a part as present or missing. A failure of this machine fails the whole backup.
+    fn record(
+        &mut self,
+        kind: BackupPartKind,
+        name: &str,
+        copied: anyhow::Result<()>,
+    ) -> Result<(), BackupError> {
+        let name = name.to_owned();
+        match copied {
+            Ok(()) => self.manifest.parts.push(BackupPart {
+                kind,
+                path: kind.path(&name),
+                name,
+                bytes: 0,
+                sha256: String::new(),
+            }),
+            Err(error) if is_local(&error) => {
+                let advice = "cannot stage the backup; set TMPDIR to a directory with room for it";
+                return Err(error.context(advice).into());
+            }
+            Err(error) => {
+                let reason = format!("{error:#}");
+                (self.manifest.missing).push(MissingPart { kind, name, reason });
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy_kubernetes(&mut self) -> Result<(), BackupError> {
+        let installation = match installation(self.ctx).await {
+            Err(error) if matches!(error.downcast_ref(), Some(CliError::NotFound(_))) => {
+                return Ok(());
+            }
+            found => found,
+        };
+        let to = self.staging.join(BackupPartKind::Kubernetes.path(""));
+        let mut out = BufWriter::new(create_private(&to)?);
+        let saving = async {
+            allotment_kubernetes::plane::backup::save(&installation?, &mut out).await?;
+            anyhow::Ok(out.flush()?)
+        };
+        let saved = saving.await;
+        self.record(BackupPartKind::Kubernetes, "", saved)
+    }
+
+    /// Returns the address of the master that sent it.
+    async fn copy_registry(&mut self) -> Result<String, BackupError> {
+        let ctx = self.ctx;
+        let mut client = ctx.leading_master().await?;
+        let response = client.backup(BackupRequest {}).await;
+        let chunks = response.map_err(|status| ctx.refused(&status))?;
+        let to = self.staging.join(BackupPartKind::Registry.path(""));
+        save_chunks(ctx, chunks.into_inner(), &to).await?;
+        self.record(BackupPartKind::Registry, "", Ok(()))?;
+        let status = client.get_status(GetMasterStatusRequest {}).await;
+        let status = status.map_err(|status| ctx.refused(&status))?;
+        self.manifest.cluster_id = status.into_inner().cluster_id;
+        let leader = rpc::find_leader(&ctx.masters).await;
+        Ok(leader.map_err(anyhow::Error::from)?.url)
+    }
+}
+
+/// Whether the staging directory failed, and not the part's source.
+fn is_local(error: &anyhow::Error) -> bool {
+    let io_kind = error.downcast_ref().map(std::io::Error::kind);
+    let io_kind = io_kind.or_else(|| error.downcast_ref::<serde_json::Error>()?.io_error_kind());
+    matches!(error.downcast_ref(), Some(ReplicationError::Io { .. }))
+        || matches!(error.downcast_ref(), Some(BackupError::Write { .. }))
+        || io_kind
+            .is_some_and(|kind| matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+}
+
+fn create_private(path: &Path) -> Result<File, BackupError> {
+    let unwritable = BackupError::writing(path);
+    let file = File::create(path).map_err(unwritable)?;
+    (file.set_permissions(Permissions::from_mode(0o600))).map_err(unwritable)?;
+    Ok(file)
+}
+
+/// Returns the number of bytes.
+async fn save_chunks(
+    ctx: &ClusterClient,
+    mut chunks: Streaming<BackupChunk>,
+    to: &Path,
+) -> Result<usize, BackupError> {
+    let (mut file, mut len) = (create_private(to)?, 0);
+    while let Some(chunk) = (chunks.message().await).map_err(|status| ctx.refused(&status))? {
+        (file.write_all(&chunk.data)).map_err(BackupError::writing(to))?;
+        len += chunk.data.len();
+    }
+    Ok(len)
+}
+
+/// Copies a file of one master's data directory, and returns its size.
+async fn copy_master_file(
+    ctx: &ClusterClient,
+    address: &str,
+    name: &'static str,
+    to: &Path,
+) -> Result<usize, BackupError> {
+    let channel = rpc::connect(PeerComponent::Master, &base_url(address)).await;
+    let mut client = MastersClient::new(channel.map_err(anyhow::Error::from)?);
+    let mut request = tonic::Request::new(BackupRequest {});
+    let metadata = request.metadata_mut();
+    metadata.insert(BACKUP_FILE_METADATA, MetadataValue::from_static(name));
+    let response = client.backup(request).await;
+    let response =
+        response.map_err(|status| rpc::call_error(PeerComponent::Master, address, &status))?;
+    if !response.metadata().contains_key(BACKUP_FILE_METADATA) {
+        let address = address.to_owned();
+        return Err(BackupError::OldMaster { address });
+    }
+    save_chunks(ctx, response.into_inner(), to).await
+}
+
+async fn stateful_frameworks(ctx: &ClusterClient) -> anyhow::Result<BTreeSet<String>> {
+    let registered = framework::frameworks(ctx).await?.into_iter();
+    let registered = registered.map(|framework| framework.name).collect();
+    // The empty namespace lists the others.
+    let request = StoreListRequest::default();
+    let listing = StoreClient::new(ctx.leader().await?).list(request).await;
+    let mut listing = listing.map_err(|status| ctx.refused(&status))?.into_inner();
+    let mut namespaces = BTreeSet::new();
+    while let Some(entry) = (listing.message().await).map_err(|status| ctx.refused(&status))? {
+        namespaces.insert(entry.key);
+    }
+    Ok(select_stateful(&registered, &namespaces))
+}
+
+/// The names of the frameworks with a data directory.
+///
+/// Such a framework is registered and has a replica group. For a shipped name one of the two is
+/// enough, so that a framework of an older version or a removed one is reported and not skipped.
+fn select_stateful(
+    registered: &BTreeSet<String>,
+    namespaces: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let has_group = |name: &str| namespaces.contains(&replication::namespace(name));
+    let shipped = STATEFUL_FRAMEWORKS.into_iter();
+    let shipped = shipped.filter(|name| registered.contains(*name) || has_group(name));
+    let others = registered.iter().map(String::as_str);
+    (shipped.chain(others.filter(|name| has_group(name))))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Copies a framework's data directory from its leader, and waits for a takeover if it has replicas.
+async fn copy_framework(ctx: &ClusterClient, name: &str, to: &Path) -> anyhow::Result<()> {
+    let group = GroupRegistry::new(&ctx.masters, name)?.read().await?;
+    let can_take_over = group.is_some_and(|group| group.n_in_sync() > 1);
+    let start = clock::now();
+    loop {
+        let Err(error) = download(ctx, name, to).await else {
+            return Ok(std::fs::set_permissions(to, Permissions::from_mode(0o700))?);
+        };
+        if to.exists() {
+            std::fs::remove_dir_all(to)?;
+        }
+        if !can_take_over || is_local(&error) || start.elapsed() > TAKEOVER_TIMEOUT {
+            return Err(error);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn download(ctx: &ClusterClient, name: &str, to: &Path) -> anyhow::Result<()> {
+    // A process at a default address may belong to any cluster, so only the masters are asked.
+    let ctx = ClusterClient {
+        is_named: true,
+        ..ctx.clone()
+    };
+    let url = discover::framework(&ctx, PeerComponent::Framework, name, 0).await?;
+    let health_url = format!("{url}/health");
+    let method = http::Method::GET;
+    let health =
+        allotment_operator::http::request(PeerComponent::Framework, method, &health_url, None);
+    let health = tokio::time::timeout(HEALTH_TIMEOUT, health).await;
+    let health = health.with_context(|| format!("{url} does not respond"))??;
+    // Only a standby names a leader.
+    let health: serde_json::Value = health.json().unwrap_or_default();
+    let leader = health["leader"].as_str().map_or(url, base_url);
+    Ok(replication::download(&leader, Credentials::of_process()?, to).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_framework_is_stateful_by_its_name_or_its_replica_group() {
+        let registered = ["batch", "gpu-queue", "services"].map(str::to_owned).into();
+        let groups = ["gpu-queue", "pools", "removed"].map(replication::namespace);
+        let selected = Vec::from_iter(select_stateful(&registered, &groups.into()));
+        assert_eq!(selected, ["batch", "gpu-queue", "pools"]);
+    }
+}

@@ -1,0 +1,263 @@
+//! Takes one backup: collects it, writes and verifies its file, applies the retention, and records
+//! the success with the masters.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::num::NonZeroUsize;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use allotment_operator::ClusterClient;
+use allotment_proto::allot::store_client::StoreClient;
+use allotment_proto::allot::{StoreCommitRequest, StoreOperation};
+use anyhow::Context as _;
+use jiff::Timestamp;
+use serde::Serialize;
+use tempfile::NamedTempFile;
+
+use crate::cipher::Passphrase;
+use crate::collect::PartCollector;
+use crate::error::BackupError;
+use crate::manifest::{BackupManifest, ExcludedData, FORMAT};
+use crate::{archive, retention};
+
+/// The namespace and key of the last complete backup in the masters' store.
+const LAST_BACKUP: (&str, &str) = ("allotment/backups", "last");
+
+/// Where a backup is written.
+#[derive(Debug, Clone)]
+pub enum BackupTarget {
+    /// This file, which is replaced.
+    File(PathBuf),
+    /// A file in this directory, named after the time. With `keep`, older backups are deleted.
+    Directory {
+        path: PathBuf,
+        keep: Option<NonZeroUsize>,
+    },
+}
+
+/// The settings of a backup.
+#[derive(Debug, Clone)]
+pub struct BackupOptions {
+    pub target: BackupTarget,
+    pub passphrase: Option<Passphrase>,
+    /// Whether an unavailable part gives a partial backup instead of an error.
+    pub allows_missing: bool,
+}
+
+/// A backup file and its contents.
+#[derive(Debug, Clone, Serialize)]
+pub struct BackupReport {
+    pub file: PathBuf,
+    /// The size of the file.
+    pub bytes: u64,
+    pub encrypted: bool,
+    #[serde(flatten)]
+    pub manifest: BackupManifest,
+    /// The older backups that the retention deleted.
+    pub deleted: Vec<PathBuf>,
+}
+
+/// Backs up the running cluster. `volumes` are listed in the manifest as not included.
+///
+/// The parts pass through a private directory in `$TMPDIR` or `/var/tmp`. The file appears under
+/// its name only after it was synced and read back. Dropping the future removes both.
+///
+/// # Errors
+/// A part is unavailable, the caller is no administrator, or a file cannot be written.
+pub async fn create(
+    ctx: &ClusterClient,
+    options: &BackupOptions,
+    volumes: impl Future<Output = Vec<ExcludedData>>,
+) -> Result<BackupReport, BackupError> {
+    let directory = target_directory(&options.target)?;
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(".allot-backup-");
+    let draft = builder.tempfile_in(&directory);
+    let draft = draft.map_err(BackupError::writing(&directory))?;
+    // Not beside the file, whose storage must not see an encrypted backup's plaintext, and not in
+    // /tmp, which is often memory.
+    let scratch = std::env::var_os("TMPDIR").filter(|it| !it.is_empty());
+    let scratch = scratch.map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from);
+    builder.permissions(std::fs::Permissions::from_mode(0o700));
+    let staging = builder.tempdir_in(&scratch);
+    let staging = staging.map_err(BackupError::writing(&scratch))?;
+
+    let started_at = Timestamp::now();
+    let mut manifest = BackupManifest {
+        format: FORMAT,
+        version: allotment_proto::VERSION.to_owned(),
+        started_at: started_at.as_second(),
+        not_included: ExcludedData::of_every_cluster().into(),
+        ..BackupManifest::default()
+    };
+    let collector = PartCollector {
+        ctx,
+        staging: staging.path(),
+        manifest: &mut manifest,
+    };
+    collector.collect().await?;
+    let is_complete = manifest.missing.is_empty();
+    if !is_complete && !options.allows_missing {
+        let parts = manifest.missing;
+        return Err(BackupError::Unavailable { parts });
+    }
+    manifest.not_included.extend(volumes.await);
+
+    let name = retention::file_name(started_at, is_complete);
+    let file = match &options.target {
+        BackupTarget::File(file) => {
+            std::path::absolute(file).map_err(BackupError::writing(file))?
+        }
+        BackupTarget::Directory { .. } => directory.join(&name),
+    };
+    let waiter = Arc::new(());
+    let (passphrase, weak_waiter) = (options.passphrase.clone(), Arc::downgrade(&waiter));
+    let writing = move || {
+        write_draft(
+            draft,
+            &weak_waiter,
+            passphrase.as_ref(),
+            staging.path(),
+            manifest,
+        )
+    };
+    let written = tokio::task::spawn_blocking(writing).await;
+    let (draft, manifest) = written.context("the backup's writer failed")??;
+    let unwritable = BackupError::writing(&file);
+    let persisted = draft.persist(&file).map_err(|it| unwritable(it.error))?;
+    let bytes = persisted.metadata().map_err(unwritable)?.len();
+    (File::open(&directory).and_then(|it| it.sync_all())).map_err(unwritable)?;
+
+    let deleted = match options.target {
+        BackupTarget::Directory {
+            keep: Some(keep), ..
+        } => delete_expired(&directory, &name, keep)?,
+        BackupTarget::Directory { keep: None, .. } | BackupTarget::File(_) => Vec::new(),
+    };
+    if is_complete {
+        let unrecorded = || {
+            format!(
+                "{} is complete, but the masters have not recorded it",
+                file.display()
+            )
+        };
+        (record_success(ctx, &file, bytes).await).with_context(unrecorded)?;
+    }
+    Ok(BackupReport {
+        file,
+        bytes,
+        encrypted: options.passphrase.is_some(),
+        manifest,
+        deleted,
+    })
+}
+
+/// The absolute directory of the backup's file. A target directory is created.
+fn target_directory(target: &BackupTarget) -> Result<PathBuf, BackupError> {
+    match target {
+        BackupTarget::File(file) => {
+            let unwritable = BackupError::writing(file);
+            // The rename would replace a device such as /dev/null.
+            if file.metadata().is_ok_and(|it| !it.is_file()) {
+                return Err(unwritable(io::Error::other("it is not a regular file")));
+            }
+            let mut directory = std::path::absolute(file).map_err(unwritable)?;
+            directory.pop();
+            Ok(directory)
+        }
+        BackupTarget::Directory { path, .. } => {
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+            (created.and_then(|()| std::path::absolute(path))).map_err(BackupError::writing(path))
+        }
+    }
+}
+
+/// A file whose I/O fails once nobody waits for it, so that a signal does not wait for a large
+/// backup to finish.
+struct CancellableFile<'a>(File, &'a Weak<()>);
+
+impl CancellableFile<'_> {
+    fn file(&mut self) -> io::Result<&mut File> {
+        if self.1.strong_count() == 0 {
+            return Err(io::Error::other("the backup was cancelled"));
+        }
+        Ok(&mut self.0)
+    }
+}
+
+impl Read for CancellableFile<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.file()?.read(into)
+    }
+}
+
+impl Write for CancellableFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file()?.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file()?.flush()
+    }
+}
+
+/// Writes the archive, syncs it and reads it back. Blocks.
+fn write_draft(
+    draft: NamedTempFile,
+    waiter: &Weak<()>,
+    passphrase: Option<&Passphrase>,
+    staging: &Path,
+    mut manifest: BackupManifest,
+) -> Result<(NamedTempFile, BackupManifest), BackupError> {
+    let path = draft.path().to_owned();
+    let unwritable = BackupError::writing(&path);
+    let open = || draft.reopen().map(|file| CancellableFile(file, waiter));
+    let mut out = open().map_err(unwritable)?;
+    archive::write(&mut out, passphrase, staging, &mut manifest).map_err(unwritable)?;
+    out.0.sync_all().map_err(unwritable)?;
+    let mut input = open().map_err(unwritable)?;
+    let manifest = archive::read(&path, &mut input, passphrase, None)?;
+    Ok((draft, manifest))
+}
+
+fn delete_expired(
+    directory: &Path,
+    written: &str,
+    keep: NonZeroUsize,
+) -> Result<Vec<PathBuf>, BackupError> {
+    let entries = std::fs::read_dir(directory).map_err(BackupError::reading(directory))?;
+    let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let mut deleted = Vec::new();
+    for name in retention::expired(names.collect(), written, keep) {
+        let file = directory.join(name);
+        match std::fs::remove_file(&file) {
+            // Another machine writes to the same directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(BackupError::writing(&file)(error)),
+            Ok(()) => deleted.push(file),
+        }
+    }
+    Ok(deleted)
+}
+
+async fn record_success(ctx: &ClusterClient, file: &Path, bytes: u64) -> anyhow::Result<()> {
+    let record = serde_json::json!({
+        "finished_at": Timestamp::now().as_second(),
+        "file": file.to_string_lossy(),
+        "host": allotment_operator::host::hostname(),
+        "bytes": bytes,
+    });
+    let (namespace, key) = LAST_BACKUP;
+    let request = StoreCommitRequest {
+        namespace: namespace.to_owned(),
+        operations: vec![StoreOperation {
+            key: key.to_owned(),
+            value: Some(record.to_string().into_bytes().into()),
+            ..StoreOperation::default()
+        }],
+    };
+    let committed = StoreClient::new(ctx.leader().await?).commit(request).await;
+    committed.map(drop).map_err(|status| ctx.refused(&status))
+}

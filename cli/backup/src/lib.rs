@@ -1,0 +1,30 @@
+//! Backups of a whole cluster in one file, and their restore (`docs/backup.md`).
+//!
+//! - [`create`]: takes a backup. `collect` copies the cluster's parts into a staging directory.
+//! - [`verify`], `archive`: the file, a gzipped tar archive that ends with its [`BackupManifest`].
+//! - `cipher`: its optional encryption. `retention`: the backups that a directory keeps.
+//! - [`restore`]: turns a file into data directories. `registry` and `audit` adapt the masters'
+//!   parts, and [`restore_kubernetes`] finishes once the cluster runs.
+//!
+//! This crate parses no arguments and prints nothing. Its API is internal to the workspace.
+
+mod archive;
+mod audit;
+mod cipher;
+mod collect;
+mod create;
+mod error;
+mod kubernetes;
+mod manifest;
+mod registry;
+mod restore;
+mod retention;
+
+pub use archive::verify;
+pub use cipher::Passphrase;
+pub use create::{BackupOptions, BackupReport, BackupTarget, create};
+pub use error::BackupError;
+pub use kubernetes::restore_kubernetes;
+pub use manifest::{BackupManifest, BackupPart, BackupPartKind, ExcludedData, MissingPart};
+pub use registry::OldAgents;
+pub use restore::{RestoreOptions, RestoredCluster, extract, restore};
