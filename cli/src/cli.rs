@@ -9,9 +9,9 @@ use futures_util::FutureExt as _;
 use crate::components::shipped;
 use crate::context::{self, COMMON_HEADING, CliContext, ConnectionArgs};
 use crate::{
-    access, app, completions, components, condor, demo, doctor, events, framework, function, help,
-    image, job, kubernetes, local, manual, map, network, node, output, pool, role, run, serve,
-    setup, sim, stack, store, task, top, usage, volume, why,
+    access, app, backup, completions, components, condor, demo, doctor, events, framework, function, help,
+    image, job, kubernetes, local, manual, map, network, node, output, pool, replica, role, run, serve,
+    setup, sim, stack, status, store, task, top, usage, volume, why,
 };
 
 /// The release, the commit if it is known, and the build profile.
@@ -111,6 +111,15 @@ enum AllotCommand {
     ///
     /// Example: `allot setup --join token.txt --name node1.example --roles agent`
     Setup(setup::SetupArgs),
+    /// Show each component's leader, replicas and version, and how many machines may fail
+    #[command(after_help = status::HELP)]
+    Status,
+    /// List and manage the replicas of batch, functions and pools
+    Replica(replica::ReplicaArgs),
+    /// Back up the whole cluster to one file, or verify a backup
+    ///
+    /// Example: `allot backup /mnt/backups --every 1h --keep 24`
+    Backup(backup::BackupArgs),
     /// Log in to a secured cluster
     Login(access::LoginArgs),
     /// Show your identity and permissions
@@ -294,6 +303,9 @@ pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
         AllotCommand::Usage(args) => usage::run(&ctx, args).boxed_local(),
         AllotCommand::Events(ref args) => events::run(&ctx, args).boxed_local(),
         AllotCommand::Setup(args) => setup::run(args).boxed_local(),
+        AllotCommand::Status => status::run(&ctx).boxed_local(),
+        AllotCommand::Replica(args) => replica::run(&ctx, args).boxed_local(),
+        AllotCommand::Backup(args) => backup::run(&ctx, args).boxed_local(),
         AllotCommand::Login(args) => access::login(&ctx, args).boxed_local(),
         AllotCommand::Whoami => access::whoami(&ctx).boxed_local(),
         AllotCommand::User(args) => access::user::run(&ctx, args).boxed_local(),

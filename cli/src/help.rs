@@ -28,6 +28,9 @@ const GROUPS: [(&str, &[&str]); 5] = [
         "Cluster",
         &[
             "setup",
+            "backup",
+            "status",
+            "replica",
             "node",
             "pool",
             "network",

@@ -6,6 +6,7 @@
 //! - [`access`], [`apps`], [`framework`], [`master`], [`network`], [`node`], [`role`], [`secret`],
 //!   [`task`]: the calls that several commands share. [`view`]: helpers for their results.
 //! - [`why`]: explanations of apps and jobs. [`doctor`]: checks of the host and the cluster.
+//! - [`status`]: leaders, replicas and tolerated failures. [`replica`]: changes to replica groups.
 //! - [`host`], [`clock`]: the local machine.
 //!
 //! This crate parses no arguments and prints nothing. Its API is internal to the workspace.
@@ -25,9 +26,11 @@ pub mod master;
 pub mod message;
 pub mod network;
 pub mod node;
+pub mod replica;
 pub mod role;
 pub mod rpc;
 pub mod secret;
+pub mod status;
 pub mod task;
 pub mod view;
 pub mod why;
