@@ -59,7 +59,7 @@ complete() { (cd "$root/usr/bin" && PATH="$PWD:$PATH" && ${emulator:+"$emulator"
 complete bash > "$root/usr/share/bash-completion/completions/allot"
 complete zsh > "$root/usr/share/zsh/vendor-completions/_allot"
 complete fish > "$root/usr/share/fish/vendor_completions.d/allot.fish"
-install -m 644 packaging/systemd/*.service frameworks/*/allot-*.service "$root/usr/lib/systemd/system"
+install -m 644 packaging/systemd/* frameworks/*/allot-*.service "$root/usr/lib/systemd/system"
 install -m 644 examples/*.{json,sub,sh} "$root/usr/share/doc/allot/examples"
 install -D -m 644 -t "$root/usr/share/allot/monitoring" packaging/monitoring/*
 install -m 644 LICENSE "$root/usr/share/doc/allot/copyright"

@@ -3,9 +3,12 @@
 //! It asks three questions, each of which has a flag: the cluster, the machine's name and the
 //! components to run. The first machine then creates a CA, every component gets a certificate, and
 //! systemd starts the units. The results can be read and edited: `/etc/allot/env` and the units
-//! themselves.
+//! themselves. A repeated setup only adds to them.
 
+mod certificates;
 mod environment;
+mod restore;
+mod units;
 
 use std::fmt;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
@@ -41,7 +44,8 @@ const USER: &str = "allot";
 const TASK_USER: &str = "allot-task";
 /// How long the first master may take to create its CA.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-const MASTER_PORT: u16 = 5050;
+/// The answer that selects the components by the kind of the token.
+const BY_TOKEN: &str = "all that the token admits";
 
 /// Arguments of `allot setup`.
 #[derive(Debug, clap::Args)]
@@ -49,14 +53,17 @@ pub(crate) struct SetupArgs {
     /// Join a cluster with this token, or a file that contains it. A token from `allot token add
     /// master` admits all components of this machine; one from `allot token add agent` admits an
     /// agent [default: prompt; an empty answer starts a new cluster]
-    #[arg(long, value_name = "TOKEN|FILE", value_parser = credentials::token)]
+    #[arg(long, value_name = "TOKEN|FILE", value_parser = credentials::token, conflicts_with = "restore")]
     join: Option<Invitation>,
     /// Set the name or address at which other machines reach this one [default: prompt]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Run these components [default: prompt]
+    /// Run these components [default: prompt; all of them on a master's machine, and only an agent
+    /// with an agent's token]
     #[arg(long, value_name = "ROLE,...", value_delimiter = ',')]
     roles: Vec<SetupUnit>,
+    #[command(flatten)]
+    restore: restore::SetupRestoreFlags,
 }
 
 /// A component that has a systemd unit.
@@ -131,7 +138,10 @@ impl fmt::Display for SetupUnit {
 struct SetupPlan {
     join: Option<Invitation>,
     name: String,
+    /// Empty until the token has shown which components it admits.
     roles: Vec<SetupUnit>,
+    /// Whether an earlier setup made this machine a member of the same cluster.
+    is_member: bool,
 }
 
 /// Asks a question on the terminal. An empty answer selects the default.
@@ -146,9 +156,10 @@ fn prompt(question: &str, default: &str) -> anyhow::Result<String> {
 
 fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
     let is_interactive = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    let restores = args.restore.backup.is_given();
     let is_given = !args.roles.is_empty() || args.name.is_some() || args.join.is_some();
     let join = match args.join {
-        None if is_interactive && !is_given => {
+        None if is_interactive && !is_given && !restores => {
             let answer = prompt(
                 "Token of the cluster to join, or leave empty to create a new cluster",
                 "new",
@@ -164,7 +175,7 @@ fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
     let has_joined = UNITS
         .iter()
         .any(|unit| Path::new(&unit.credentials_file().0).exists());
-    if join.is_none() && has_joined && !Path::new(ADMIN_CREDENTIALS).exists() {
+    if join.is_none() && !restores && has_joined && !Path::new(ADMIN_CREDENTIALS).exists() {
         let reason = "this machine already belongs to a cluster; to add components, pass --join with a new token";
         return Err(CliError::Usage(reason.to_owned()).into());
     }
@@ -179,7 +190,7 @@ fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
     };
     let names: Vec<&str> = UNITS.iter().map(|unit| unit.name()).collect();
     let (all, choices) = (names.join(","), names.join(", "));
-    let all = if join.is_some() { "agent" } else { &all };
+    let all = if join.is_some() { BY_TOKEN } else { &all };
     let roles = match args.roles.as_slice() {
         [] if is_interactive => prompt(
             &format!("Components to run on this machine ({choices})"),
@@ -192,7 +203,8 @@ fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
             .collect::<Vec<_>>()
             .join(","),
     };
-    let roles = roles.split(',').map(|role| {
+    let roles = roles.split(',').filter(|role| *role != BY_TOKEN);
+    let roles = roles.map(|role| {
         let mut all = UNITS.iter().copied();
         let found = all.find(|unit| unit.name() == role.trim());
         found.ok_or_else(|| {
@@ -204,14 +216,23 @@ fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
     let mut roles = roles.collect::<Result<Vec<_>, _>>()?;
     roles.sort_unstable();
     roles.dedup();
-    if join.is_none() && !roles.contains(&SetupUnit::Master) {
+    let is_member = join.as_ref().map_or_else(
+        || Path::new(ADMIN_CREDENTIALS).exists(),
+        certificates::is_member,
+    );
+    if join.is_none() && !is_member && !roles.contains(&SetupUnit::Master) {
         return Err(CliError::Usage(
             "a new cluster needs a master; add it to --roles, or join a cluster with --join"
                 .to_owned(),
         )
         .into());
     }
-    Ok(SetupPlan { join, name, roles })
+    Ok(SetupPlan {
+        join,
+        name,
+        roles,
+        is_member,
+    })
 }
 
 /// Runs the command.
@@ -220,9 +241,15 @@ pub(crate) async fn run(args: SetupArgs) -> anyhow::Result<ExitCode> {
         let reason = "setup writes to /etc/allot and starts units; run it as root";
         return Err(CliError::Usage(reason.to_owned()).into());
     }
-    let plan = plan(args)?;
-    prepare(&plan)?;
-    let mut masters = vec![format!("{}:{MASTER_PORT}", plan.name)];
+    let restore = args.restore.clone();
+    let mut plan = plan(args)?;
+    prepare()?;
+    if let Some(invitation) = plan.join.as_ref().filter(|_| plan.roles.is_empty()) {
+        plan.roles = certificates::admitted_units(&plan.name, invitation).await?;
+    }
+    let own_master = EnvironmentFile::read(ENVIRONMENT_FILE)?.master_address(&plan.name);
+    let restored = restore.unpack(&own_master)?;
+    let mut masters = vec![own_master.clone()];
     match &plan.join {
         None => create_cluster(&plan, &masters).await?,
         Some(invitation) => {
@@ -231,7 +258,7 @@ pub(crate) async fn run(args: SetupArgs) -> anyhow::Result<ExitCode> {
             }
             let mut all = masters.clone();
             if plan.roles.contains(&SetupUnit::Master) {
-                all.push(format!("{}:{MASTER_PORT}", plan.name));
+                all.push(own_master.clone());
             }
             write_environment(&plan, &all, &[])?;
             for unit in &plan.roles {
@@ -239,9 +266,18 @@ pub(crate) async fn run(args: SetupArgs) -> anyhow::Result<ExitCode> {
             }
         }
     }
+    // Starting the target's dependencies would also start units that the operator has stopped.
+    call("systemctl", &["enable", units::TARGET])?;
+    call(
+        "systemctl",
+        &["start", "--job-mode=ignore-dependencies", units::TARGET],
+    )?;
+    if let Some(restored) = &restored {
+        restore.finish(restored, &own_master).await?;
+    }
     let roles: Vec<&str> = plan.roles.iter().map(|unit| unit.name()).collect();
     output::line(&format!("{} runs {}", plan.name, roles.join(", ")))?;
-    if plan.join.is_none() {
+    if plan.join.is_none() && !plan.is_member {
         output::note(
             "you are the cluster's administrator; to add a machine, create a token with `allot \
              token add master --for 15m` and run `allot setup --join TOKEN` there; to add a user, run \
@@ -251,8 +287,8 @@ pub(crate) async fn run(args: SetupArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Creates the users, directories and units that a package has not already installed.
-fn prepare(plan: &SetupPlan) -> anyhow::Result<()> {
+/// Creates the users, directories and the target, unless a package has installed them.
+fn prepare() -> anyhow::Result<()> {
     for user in [USER, TASK_USER] {
         if allotment_security::accounts::by_name(user)?.is_none() {
             call("useradd", &["--system", "--no-create-home", user])?;
@@ -262,29 +298,11 @@ fn prepare(plan: &SetupPlan) -> anyhow::Result<()> {
         std::fs::create_dir_all(directory).with_context(|| format!("cannot create {directory}"))?;
     }
     set_owner_and_mode(KEYS_DIR, USER, 0o700)?;
-    let program = std::env::current_exe()?;
-    let mut is_new = false;
-    for unit in &plan.roles {
-        let file = format!("allot-{unit}.service");
-        let directories = [
-            "/etc/systemd/system",
-            "/usr/lib/systemd/system",
-            "/lib/systemd/system",
-        ];
-        if directories
-            .iter()
-            .any(|directory| Path::new(directory).join(&file).exists())
-        {
-            continue;
-        }
-        let text = unit
-            .text()
-            .replace("/usr/bin/allot", &program.to_string_lossy());
-        std::fs::create_dir_all(directories[0])?;
-        std::fs::write(Path::new(directories[0]).join(&file), text)?;
-        is_new = true;
-    }
-    if is_new {
+    install_unit(units::TARGET, units::TARGET_TEXT)
+}
+
+fn install_unit(name: &str, text: &str) -> anyhow::Result<()> {
+    if units::install(name, text)? {
         call("systemctl", &["daemon-reload"])?;
     }
     Ok(())
@@ -296,19 +314,22 @@ fn write_environment(
     master_flags: &[&str],
 ) -> anyhow::Result<()> {
     let mut file = EnvironmentFile::read(ENVIRONMENT_FILE)?;
+    if !plan.is_member {
+        file.leave_other_cluster(masters);
+    }
     file.configure(&plan.name, masters, master_flags);
-    std::fs::write(ENVIRONMENT_FILE, file.text())
-        .with_context(|| format!("cannot write {ENVIRONMENT_FILE}"))
+    file.write(ENVIRONMENT_FILE)
 }
 
 /// Sets up the first machine: its master creates the CA, and the other local components enroll with
-/// it.
+/// it. On a machine that already has a master, it only adds components.
 async fn create_cluster(plan: &SetupPlan, masters: &[String]) -> anyhow::Result<()> {
     if !Path::new(SECRET_FILE).exists() {
         let secret = allotment_security::authority::random_hex(32)?;
         write_secret(&secret)?;
     }
-    write_environment(plan, masters, &["--secure"])?;
+    let master_flags: &[&str] = if plan.is_member { &[] } else { &["--secure"] };
+    write_environment(plan, masters, master_flags)?;
     start(SetupUnit::Master)?;
     let started_at = clock::now();
     let admin = loop {
@@ -322,13 +343,18 @@ async fn create_cluster(plan: &SetupPlan, masters: &[String]) -> anyhow::Result<
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     };
-    let user_file = credentials::user_file(None)?;
-    credentials::back_up(&user_file)?;
-    admin.material().unwrap_or_default().write(&user_file)?;
+    let material = admin.material().unwrap_or_default();
+    certificates::log_in(&material)?;
     admin.use_for_process();
+    let cluster = certificates::authorities(&material);
     for unit in plan.roles.iter().filter(|unit| **unit != SetupUnit::Master) {
-        let invitation = invite(masters, *unit).await?;
-        join(plan, *unit, &invitation).await?;
+        if certificates::renew(*unit, &plan.name, &cluster)
+            .await
+            .is_none()
+        {
+            let invitation = invite(masters, *unit).await?;
+            join(plan, *unit, &invitation).await?;
+        }
         start(*unit)?;
     }
     Ok(())
@@ -369,25 +395,30 @@ async fn join(
     unit: SetupUnit,
     invitation: &Invitation,
 ) -> anyhow::Result<Vec<String>> {
-    let (file, owner) = unit.credentials_file();
+    let cluster = std::slice::from_ref(&invitation.fingerprint);
+    if let Some(masters) = certificates::renew(unit, &plan.name, cluster).await {
+        return Ok(masters);
+    }
     let enrollment = EnrollmentRequest {
         name: Some(match unit.kind() {
             PrincipalKind::Program => unit.to_string(),
             _ => plan.name.clone(),
         }),
-        hosts: credentials::hosts(&[Some(&plan.name)], std::net::Ipv4Addr::UNSPECIFIED.into()),
+        hosts: certificates::hosts(&plan.name),
     };
     let enrolled = enroll_as(unit.kind(), invitation, enrollment).await;
     let enrolled = enrolled.map_err(CliError::Usage)?;
-    enrolled.material.write(Path::new(&file))?;
-    set_owner_and_mode(&file, owner, 0o600)?;
-    if let Some(secret) = enrolled.secret {
-        write_secret(&secret)?;
-    }
+    certificates::store(unit, &enrolled)?;
     Ok(enrolled.material.masters)
 }
 
 fn write_secret(secret: &str) -> anyhow::Result<()> {
+    match std::fs::read_to_string(SECRET_FILE) {
+        Ok(old) if old.trim() == secret.trim() => return Ok(()),
+        // It may be the last copy that decrypts another cluster's registry.
+        Ok(_) => std::fs::rename(SECRET_FILE, format!("{SECRET_FILE}.old"))?,
+        Err(_) => {}
+    }
     // Restrict the empty file first, so that the secret is never readable by others.
     let written =
         std::fs::write(SECRET_FILE, "").map(|()| set_owner_and_mode(SECRET_FILE, USER, 0o600));
@@ -405,6 +436,7 @@ fn set_owner_and_mode(path: &str, user: &str, mode: u32) -> anyhow::Result<()> {
 }
 
 fn start(unit: SetupUnit) -> anyhow::Result<()> {
+    install_unit(&format!("allot-{unit}.service"), unit.text())?;
     call("systemctl", &["enable", "--now", &format!("allot-{unit}")])
 }
 

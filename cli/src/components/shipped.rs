@@ -87,6 +87,14 @@ impl ShippedFramework {
         if let Some(extension) = self.command {
             command = (extension.augment)(command);
         }
+        // The systemd units pass these, and an operator's flags follow them.
+        let command = command.mut_args(|arg| match arg.get_id().as_str() {
+            "data" | "replica" | "user" | "ip" => {
+                let itself = arg.get_id().clone();
+                arg.overrides_with(itself)
+            }
+            _ => arg,
+        });
         command
             .about(about.lines().next().unwrap_or(about))
             .long_about(about)

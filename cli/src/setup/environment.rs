@@ -1,15 +1,18 @@
 //! The environment file of the systemd units. A repeated setup keeps the operator's changes.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 
 use anyhow::Context as _;
 
 use crate::components::shipped::SHIPPED;
+use crate::context::base_url;
 
 const HEADER: &str =
-    "# Read by Allotment's systemd units. Run `systemctl restart` to apply changes.";
+    "# Read by Allotment's systemd units. Run `systemctl restart allot.target` to apply changes.";
 const MASTERS: &str = "ALLOT_MASTER";
 const MASTER_FLAGS: &str = "ALLOT_MASTER_FLAGS";
+const MASTER_PORT: &str = "5050";
 
 /// Comments and assignments. An assignment may span lines.
 #[derive(Debug)]
@@ -56,7 +59,25 @@ impl EnvironmentFile {
         Self(entries)
     }
 
-    pub(super) fn text(&self) -> String {
+    /// Replaces the file atomically, and keeps its owner and mode: it may hold a provider's keys.
+    pub(super) fn write(&self, path: &str) -> anyhow::Result<()> {
+        let replace = || -> std::io::Result<()> {
+            let Ok(file) = std::fs::canonicalize(path) else {
+                return std::fs::write(path, self.text());
+            };
+            let old = std::fs::metadata(&file)?;
+            let mut draft = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))?;
+            draft.write_all(self.text().as_bytes())?;
+            fchown(draft.as_file(), Some(old.uid()), Some(old.gid()))?;
+            draft.as_file().set_permissions(old.permissions())?;
+            draft.as_file().sync_all()?;
+            draft.persist(&file)?;
+            Ok(())
+        };
+        replace().with_context(|| format!("cannot write {path}"))
+    }
+
+    fn text(&self) -> String {
         self.0.join("\n") + "\n"
     }
 
@@ -98,21 +119,64 @@ impl EnvironmentFile {
         }
     }
 
+    /// The address of this machine's master.
+    pub(super) fn master_address(&self, name: &str) -> String {
+        let port = self.value_of(MASTER_FLAGS, "--port").unwrap_or(MASTER_PORT);
+        format!("{name}:{port}")
+    }
+
+    fn lists(&self, master: &str) -> bool {
+        self.words(MASTERS)
+            .any(|it| base_url(it) == base_url(master))
+    }
+
+    /// Turns the list of masters into a comment if it has none of these.
+    pub(super) fn leave_other_cluster(&mut self, masters: &[String]) {
+        if !masters.iter().any(|master| self.lists(master)) {
+            while let Some(at) = self.position(MASTERS) {
+                self.0[at] = format!("# {}", self.0[at].replace('\n', "\n# "));
+            }
+        }
+    }
+
+    fn add_master(&mut self, master: &str) {
+        let Some(at) = self.position(MASTERS) else {
+            return self.0.push(format!("{MASTERS}={master}"));
+        };
+        if !self.lists(master) {
+            let comma = self.words(MASTERS).next().map_or("", |_| ",");
+            let end = self.0[at].trim_end().trim_end_matches(['"', '\'']).len();
+            // An empty value in quotes ends after its opening quote.
+            let end = end.max(value_start(&self.0[at]).unwrap_or_default());
+            self.0[at].insert_str(end, &format!("{comma}{master}"));
+        }
+    }
+
+    /// The variable, flag and value with which each component advertises the machine `name`.
+    fn addresses(&self, name: &str) -> Vec<(String, &'static str, String)> {
+        let variable = |unit: &str| format!("ALLOT_{}_FLAGS", unit.to_uppercase());
+        let frameworks = SHIPPED.iter().map(|it| {
+            let (variable, default) =
+                (variable(it.descriptor.name), it.descriptor.port.to_string());
+            let port = self.value_of(&variable, "--port").unwrap_or(&default);
+            let url = format!("http://{name}:{port}");
+            (variable, "--advertise", url)
+        });
+        let others = [
+            (variable("master"), "--hostname", name.to_owned()),
+            (variable("agent"), "--advertise", name.to_owned()),
+        ];
+        others.into_iter().chain(frameworks).collect()
+    }
+
+    /// Adds what is missing. Only a new `name` changes existing values: those that an earlier setup
+    /// derived from the old one.
     pub(super) fn configure(&mut self, name: &str, masters: &[String], master_flags: &[&str]) {
-        let mut all: Vec<&str> = masters.iter().map(String::as_str).collect();
-        // Without a master in common, the listed ones belong to another cluster.
-        if self.words(MASTERS).any(|it| all.contains(&it)) {
-            all.extend(self.words(MASTERS));
+        for master in masters {
+            self.add_master(master);
         }
-        all.sort_unstable();
-        all.dedup();
-        let line = format!("{MASTERS}={}", all.join(","));
-        match self.position(MASTERS) {
-            Some(at) => self.0[at] = line,
-            None => self.0.push(line),
-        }
-        let earlier = self.hostname().unwrap_or_default();
-        for ((variable, flag, value), (.., old)) in addresses(name).zip(addresses(&earlier)) {
+        let earlier = self.addresses(&self.hostname().unwrap_or_default());
+        for ((variable, flag, value), (.., old)) in self.addresses(name).into_iter().zip(earlier) {
             let is_generated = self.value_of(&variable, flag) == Some(&old);
             if let Some(at) = self.position(&variable).filter(|_| is_generated) {
                 for gap in ['=', ' '] {
@@ -126,21 +190,6 @@ impl EnvironmentFile {
             self.add_flag(MASTER_FLAGS, flag);
         }
     }
-}
-
-/// The variable, flag and value with which each component advertises the machine `name`.
-fn addresses(name: &str) -> impl Iterator<Item = (String, &'static str, String)> {
-    let frameworks = SHIPPED.iter().map(move |it| {
-        let url = format!("http://{name}:{}", it.descriptor.port);
-        (it.descriptor.name, "--advertise", url)
-    });
-    [
-        ("master", "--hostname", name.to_owned()),
-        ("agent", "--advertise", name.to_owned()),
-    ]
-    .into_iter()
-    .chain(frameworks)
-    .map(|(unit, flag, value)| (format!("ALLOT_{}_FLAGS", unit.to_uppercase()), flag, value))
 }
 
 #[cfg(test)]
@@ -166,6 +215,42 @@ mod tests {
         assert_eq!(set_up(&edited, "one"), edited);
         let renamed = edited.replace("one", "new").replace("new:5050", "one:5050");
         assert_eq!(set_up(&edited, "new"), renamed);
+    }
+
+    #[test]
+    fn the_list_of_masters_only_grows() {
+        for (before, after) in [
+            ("https://one:5050,b:1", "https://one:5050,b:1"),
+            ("\"z:1,10.0.0.1:5050\" ", "\"z:1,10.0.0.1:5050,one:5050\" "),
+            ("''", "'one:5050'"),
+            ("", "one:5050"),
+        ] {
+            let text = set_up(&format!("ALLOT_MASTER={before}"), "one");
+            assert!(
+                text.starts_with(&format!("ALLOT_MASTER={after}\n")),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_masters_of_another_cluster_become_a_comment() {
+        let mut file = EnvironmentFile::parse("ALLOT_MASTER=a:1,b:1");
+        file.leave_other_cluster(&["b:1".to_owned()]);
+        assert_eq!(file.text(), "ALLOT_MASTER=a:1,b:1\n");
+        file.leave_other_cluster(&["c:1".to_owned()]);
+        assert_eq!(file.text(), "# ALLOT_MASTER=a:1,b:1\n");
+    }
+
+    #[test]
+    fn addresses_use_the_operators_ports() {
+        let before = "ALLOT_MASTER_FLAGS=--port=5051\nALLOT_BATCH_FLAGS='--port 9000'";
+        let text = set_up(before, "one");
+        assert!(text.contains("--advertise=http://one:9000 "), "{text}");
+        assert_eq!(
+            EnvironmentFile::parse(&text).master_address("one"),
+            "one:5051"
+        );
     }
 
     #[test]

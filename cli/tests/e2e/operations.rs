@@ -63,13 +63,23 @@ verb=$1; shift
 for word; do
   case $word in
     --signal=*) signal=${word#--signal=SIG}; continue;;
+    --job-mode=*) exit;;
     --*) continue;;
+    allot.target) [ $verb = enable ] || $0 $verb $(ls /etc/allot-enabled); continue;;
+    *.timer) continue;;
   esac
   unit=/usr/lib/systemd/system/$word.service
   pid=/var/log/$word.pid
   get() { sed -n "s/^$1=//p" $unit; }
+  # A zombie has ended, whoever may collect it.
+  runs() { [ -s $pid ] && grep -qs '^State:.[^Z]' /proc/$(cat $pid)/status; }
   case $verb in
+    is-active) runs || exit 3;;
+    disable) rm /etc/allot-enabled/$word;;
+    restart) $0 stop $word; $0 start $word;;
     enable|start)
+      if [ $verb = enable ]; then mkdir -p /etc/allot-enabled; touch /etc/allot-enabled/$word; fi
+      if runs; then continue; fi
       user=$(get User); user=${user:-root}
       state=$(get StateDirectory)
       if [ "$state" ]; then mkdir -p /var/lib/$state && chown $user /var/lib/$state; fi
@@ -79,9 +89,8 @@ for word; do
         < /dev/null >> /var/log/$word.log 2>&1 &
       echo $! > $pid;;
     stop|kill)
-      kill -s ${signal:-TERM} $(cat $pid)
-      # A zombie has ended, whoever may collect it.
-      while grep -qs '^State:.[^Z]' /proc/$(cat $pid)/status; do sleep 0.05; done;;
+      if runs; then kill -s ${signal:-TERM} $(cat $pid); fi
+      while runs; do sleep 0.05; done;;
   esac
 done
 "#;
@@ -221,8 +230,12 @@ impl InstallTestMachines {
             names.sort();
             (names == ["one", "three", "two"]).then_some(())
         });
-        eventually("both frameworks are there", || {
-            (self.list("framework", "connected", "name") == ["batch", "services"]).then_some(())
+        eventually("every component tolerates the loss of a machine", || {
+            let status = self.on("one", "allot status --output=json").stdout;
+            let status: serde_json::Value = serde_json::from_str(&status).ok()?;
+            let is_whole =
+                status["state"] == "healthy" && status["components"].as_array()?.len() == 6;
+            (is_whole && status["machine_failures_tolerated"] == 1).then_some(())
         });
     }
 }
@@ -258,11 +271,14 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     machines.follow(&section(&install, "## Set up a three-machine cluster"));
     machines.wait_until_healthy();
 
-    // The list of masters grows.
+    // A second setup keeps the operator's settings, the login and the agent's identity.
     let again = "set -ex; echo ALLOT_LOG=info >> /etc/allot/env
         sed -i 's/--advertise=one/& --attributes=rack:7/' /etc/allot/env
-        flags() { grep -v ^ALLOT_MASTER= /etc/allot/env; }; before=$(flags)
-        allot setup --roles master,agent; [ \"$(flags)\" = \"$before\" ]";
+        state() {
+            cat /etc/allot/env /var/log/allot-*.pid; ls ~/.config/allot
+            allot whoami --credentials /var/lib/allot/agent/credentials.pem
+        }
+        before=$(state); allot setup --roles agent,batch; [ \"$(state)\" = \"$before\" ]";
     machines.on("one", again).ok();
     let tokens = machines.on("one", "allot token list -o json").json();
     let mut tokens = tokens.as_array().unwrap().iter();
@@ -299,7 +315,8 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     assert_eq!(cluster(&machines), before);
     assert_eq!(machines.list("task", "TASK_RUNNING", "id"), tasks);
 
-    machines.follow(&section(&page, "## Backup and restore"));
+    let backup = std::fs::read_to_string(docs.join("backup.md")).unwrap();
+    machines.follow(&section(&backup, "## Take a backup"));
     machines.wait_until_healthy();
     assert_eq!(machines.list("task", "TASK_RUNNING", "id"), tasks);
 
@@ -314,6 +331,27 @@ fn three_machines_become_a_cluster_by_following_the_page() {
         let end = "systemctl kill --kill-whom=main --signal=SIGUSR1 allot-agent";
         machines.on(name, end).ok();
     }
+    restore_under_another_name(&machines);
+}
+
+/// Loses the whole cluster, and restores the first machine's backup on the emptied third machine.
+fn restore_under_another_name(machines: &InstallTestMachines) {
+    let copy = "cp /root/cluster.backup $MACHINES";
+    machines.on("one", copy).ok();
+    for name in NAMES {
+        machines.on(name, "systemctl stop allot.target").ok();
+    }
+    let restore = "set -e; rm -rf /var/lib/allot /etc/allot/* /etc/allot-enabled/*
+        allot setup --name 10.77.0.3 --restore $MACHINES/cluster.backup";
+    machines.on("three", restore).ok();
+    // These credentials list only the old addresses.
+    let whoami = machines.on("one", "allot --master 10.77.0.3:5050 whoami");
+    assert!(whoami.ok().contains("user admin"));
+    eventually("the app runs on the new agent", || {
+        (machines.list("task", "TASK_RUNNING", "id").len() == 2).then_some(())
+    });
+    let end = "systemctl kill --kill-whom=main --signal=SIGUSR1 allot-agent";
+    machines.on("three", end).ok();
 }
 
 #[test]
