@@ -1,20 +1,34 @@
 #!/usr/bin/env bash
-# Tests the Debian package under systemd and cgroup v2, in a virtual machine without a network.
+# Tests the Debian package under systemd and cgroup v2.
 #
-#   bash packaging/systemd.sh        tests the package that packaging/build.sh wrote
-#   bash packaging/systemd.sh DEB    tests this package
+#   bash packaging/systemd.sh [DEB]                  one virtual machine without a network
+#   bash packaging/systemd.sh --cluster [DEB [OLD]]  three containers, which are lost in turn
+#   bash packaging/systemd.sh --restore [DEB]        three containers, which are restored on three others
 #
-# Needs root on x86_64 Debian. The checks are in systemd-guest.sh. The guest's root file system is
-# built from this machine's apt sources and cached in target/systemd, next to the logs of the last run.
+# DEB defaults to the package that packaging/build.sh wrote. With OLD, an earlier package, a fourth
+# container is upgraded from it.
+#
+# Needs root on x86_64 Debian. The checks are in systemd-guest.sh and systemd-cluster.sh. The guests'
+# root file system is built from this machine's apt sources and cached in target/systemd, next to the
+# logs of the last run.
 set -euo pipefail
-deb=${1:+$(realpath "$1")}
+is_cluster=false cluster_checks=cluster
+[ "${1:-}" != --restore ] || { is_cluster=true cluster_checks=restore; shift; }
+[ "${1:-}" != --cluster ] || { is_cluster=true; shift; }
+deb=${1:+$(realpath "$1")} old=${2:+$(realpath "$2")}
+$is_cluster || [ -z "$old" ] || { echo "$0: a second package needs --cluster" >&2; exit 2; }
 cd "$(dirname "$0")/.."
 machine=x86_64
 . packaging/machine.sh
 [ "$(id -u)" = 0 ] || { echo "$0: needs root to build the guest's file system" >&2; exit 1; }
-need qemu-system-x86_64 qemu-system-x86
 need mmdebstrap mmdebstrap
-need mke2fs e2fsprogs
+if $is_cluster; then
+    need ip iproute2
+    need jq jq
+else
+    need qemu-system-x86_64 qemu-system-x86
+    need mke2fs e2fsprogs
+fi
 deb=${deb:-target/packages/allot_${version}_$arch.deb}
 [ -f "$deb" ] || { echo "$0: no package at $deb; run packaging/build.sh" >&2; exit 1; }
 
@@ -34,6 +48,11 @@ if [ ! -e "$debian" ]; then
     echo "building $debian"
     mmdebstrap --quiet --variant=apt --include="$packages" "$suite" "$work/debian.tar" "deb $mirror $suite main"
     mv "$work/debian.tar" "$debian"
+fi
+if $is_cluster; then
+    unshare --net --mount --pid --fork --mount-proc --kill-child \
+        bash "packaging/systemd-$cluster_checks.sh" "$work" "$debian" "$cache" "$deb" "$old"
+    exit
 fi
 if [ ! -e "$cache/kernel" ]; then
     linux=$(apt-cache depends "linux-image-cloud-$arch" | sed -n 's/.*Depends: \(linux-image-[0-9].*\)/\1/p')
