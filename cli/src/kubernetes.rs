@@ -3,6 +3,8 @@
 mod backup;
 mod config;
 mod down;
+mod forward;
+mod status;
 mod up;
 
 use std::path::PathBuf;
@@ -48,6 +50,10 @@ enum KubernetesCommand {
     ///
     /// Example: `allot kubernetes down`
     Down(down::KubernetesDownArgs),
+    /// Show the control plane's nodes, and whether their etcd and API server are ready
+    ///
+    /// Example: `allot kubernetes status`
+    Status,
     /// Write a kubeconfig that uses your Allotment login and permissions
     ///
     /// Example: `allot kubernetes config --kubeconfig team.conf`
@@ -55,7 +61,19 @@ enum KubernetesCommand {
     /// Print a token for kubectl, which runs this command by itself
     ///
     /// Example: `allot kubernetes token`
-    Token,
+    Token {
+        /// Also forward this port of 127.0.0.1 to a ready API server, and wait for a failover
+        #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+        forward: Option<u16>,
+    },
+    /// Forward a local port to a ready API server; `allot kubernetes token` starts this by itself
+    ///
+    /// Example: `allot kubernetes forward 24680`
+    Forward {
+        /// The port of 127.0.0.1 in your kubeconfig
+        #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+        port: u16,
+    },
     /// Save all Kubernetes objects, including Secrets, to a file
     ///
     /// Example: `allot kubernetes backup objects.backup`
@@ -86,6 +104,9 @@ struct KubernetesServeArgs {
     /// Keep the framework's certificate in this directory
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
+    /// Run as the node with this number in a replicated control plane [default: run alone]
+    #[arg(long, value_name = "NUMBER")]
+    member: Option<u32>,
     #[command(flatten)]
     flags: FrameworkFlags,
 }
@@ -103,7 +124,9 @@ pub(crate) async fn run(ctx: &CliContext, args: KubernetesArgs) -> anyhow::Resul
         KubernetesCommand::Up(args) => up::run(ctx, args).await?,
         KubernetesCommand::Down(args) => down::run(ctx, &args).await?,
         KubernetesCommand::Config(target) => config::for_user(ctx, &target).await?,
-        KubernetesCommand::Token => config::token(ctx).await?,
+        KubernetesCommand::Status => status::run(ctx).await?,
+        KubernetesCommand::Token { forward } => config::token(ctx, forward).await?,
+        KubernetesCommand::Forward { port } => forward::serve(port).await?,
         KubernetesCommand::Backup { file } => backup::save(ctx, &file).await?,
         KubernetesCommand::Restore { file } => backup::restore(ctx, &file).await?,
         KubernetesCommand::Serve(args) => {
@@ -111,6 +134,7 @@ pub(crate) async fn run(ctx: &CliContext, args: KubernetesArgs) -> anyhow::Resul
             let config = KubernetesConfig {
                 launch,
                 file: args.config,
+                member: args.member,
             };
             let start = async |config| {
                 allotment_kubernetes::start(config)

@@ -21,9 +21,9 @@ pub(super) struct KubernetesUpArgs {
     /// Take upstream's pinned images from this repository [default: registry.k8s.io]
     #[arg(long, value_name = "REPOSITORY")]
     image_repository: Option<String>,
-    /// Run the control plane on this node, given by id or host name [default: this host if it has
-    /// an agent]
-    #[arg(long)]
+    /// Run the control plane on this node, or on three separated by commas, given by id or host
+    /// name [default: as before, or else this host if it has an agent]
+    #[arg(long, visible_alias = "nodes", value_name = "NODES")]
     node: Option<String>,
     /// Serve the API on this port, and use the next four too [default: 6443]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1024..=i64::from(u16::MAX - N_PORTS)))]
@@ -37,7 +37,7 @@ pub(super) struct KubernetesUpArgs {
     /// Run the framework with the `allot` at this path of the node [default: this program's path]
     #[arg(long, value_name = "FILE")]
     allot: Option<PathBuf>,
-    /// Give up waiting after this long; the apps keep trying
+    /// Give up waiting for a step after this long; the apps keep trying
     #[arg(long, value_parser = duration, default_value = "5m", value_name = "DURATION")]
     timeout: Duration,
     #[command(flatten)]
@@ -74,9 +74,9 @@ pub(super) async fn run(ctx: &CliContext, args: KubernetesUpArgs) -> anyhow::Res
     };
     let is_volume_missing = async |app: &str| crate::inventory::is_missing(ctx, app).await;
     let installation = installer::install(ctx, &options, is_volume_missing).await?;
-    let written = kubeconfig.merge(&installation.admin_kubeconfig()?)?;
+    let written = config::for_administrator(ctx, kubeconfig, &installation)?;
     output::line(&format!(
         "Kubernetes is ready at {}\n{written}",
-        installation.plane.server()
+        installation.plane.servers().join(", ")
     ))
 }

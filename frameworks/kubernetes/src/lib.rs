@@ -7,11 +7,13 @@
 //! - `core`: the state and all decisions; pure.
 //! - `edge`: the process, with its watches and servers.
 //! - [`plane`]: the control plane's certificates, apps and backups, for `allot kubernetes`.
+//! - [`installer`]: starts, changes and stops it. [`forwarder`]: kubectl's way to three API servers.
 
 #[cfg(test)]
 mod cluster_tests;
 mod core;
 mod edge;
+pub mod forwarder;
 pub mod installer;
 pub mod plane;
 mod spec;

@@ -1,11 +1,13 @@
 //! Real kubectl and helm on a secured cluster with three hosts, three masters and two teams.
 //!
 //! One test runs all steps, because they share a control plane. `files` has the manifests and the chart.
+//! `three_nodes` has a control plane of its own.
 
 mod chart;
 mod guards;
 mod recovery;
 mod site;
+mod three_nodes;
 mod workloads;
 
 use std::io::Write as _;
@@ -40,15 +42,20 @@ const STEPS: [(&str, KubernetesTestStep); 20] = [
     ("helm uninstall", chart::uninstall),
 ];
 
-#[test]
-#[ignore = "needs root, docker-registry, skopeo, nginx, PostgreSQL, Kubernetes and helm"]
-fn a_team_runs_manifests_and_a_chart_through_crashes_and_a_restore() {
+/// Prints a step's name, and the time since the previous one.
+fn stopwatch() -> impl FnMut(&str) {
     let mut start = clock();
-    let mut report = |name: &str| {
+    move |name: &str| {
         let seconds = start.elapsed().as_secs_f64();
         writeln!(std::io::stderr(), "{seconds:5.1} s  {name}").unwrap();
         start = clock();
-    };
+    }
+}
+
+#[test]
+#[ignore = "needs root, docker-registry, skopeo, nginx, PostgreSQL, Kubernetes and helm"]
+fn a_team_runs_manifests_and_a_chart_through_crashes_and_a_restore() {
+    let mut report = stopwatch();
     let site = KubernetesTestCluster::start().unwrap();
     report("the cluster");
     for (name, step) in STEPS {

@@ -20,18 +20,25 @@ pub(super) struct UserShell<'a> {
 impl KubernetesTestCluster {
     /// Starts everything but Kubernetes.
     pub(super) fn start() -> anyhow::Result<Self> {
+        let site = Self::start_with(&["nginx:1.27", "nginx:1.28", "postgres:16", TOOLS])?;
+        let outside = &site.cluster.outside;
+        outside.ok("allot token add program batch > batch.token")?;
+        let batch = "allot batch --ip 0.0.0.0 --advertise http://outside:9618 --join batch.token";
+        outside.start_unit("allot-batch", batch)?;
+        Ok(site)
+    }
+
+    /// Starts the masters, the agents and *services*, and adds the teams.
+    pub(super) fn start_with(images: &[&str]) -> anyhow::Result<Self> {
         require_root();
         let allot = Path::new(env!("CARGO_BIN_EXE_allot"));
-        let images = ["nginx:1.27", "nginx:1.28", "postgres:16", TOOLS];
-        let cluster = ThreeHostCluster::start(allot, &images, 3)?;
+        let cluster = ThreeHostCluster::start(allot, images, 3)?;
         cluster.add_kubernetes_programs()?;
         // Other accounts may be unable to reach the sources.
         let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/kubernetes/files");
         let outside = &cluster.outside;
         outside.ok(&format!("cp -R '{files}'/* .; chmod -R a+rX *.yaml chart"))?;
-        outside.ok("mkdir home-root; allot token add program batch > batch.token")?;
-        let batch = "allot batch --ip 0.0.0.0 --advertise http://outside:9618 --join batch.token";
-        outside.start_unit("allot-batch", batch)?;
+        outside.ok("mkdir home-root")?;
         let site = Self { cluster };
         for (team, shell) in [("alpha", site.member()), ("beta", site.other())] {
             let user = shell.user;
@@ -84,9 +91,9 @@ impl KubernetesTestCluster {
     pub(super) fn state(&self) -> String {
         let script = "exec 2>&1
             kubectl get pods,pvc,events -A -o wide --request-timeout=5s || true
-            for app in etcd kube-apiserver kube-controller-manager kube-scheduler framework; do
-                echo \"--- /kubernetes/$app\"
-                timeout 5 allot app logs /kubernetes/$app --stderr | tail -n 30
+            for app in $(allot app list | grep -o '^/kubernetes/[^ ]*'); do
+                echo \"--- $app\"
+                timeout 5 allot app logs $app --stderr | tail -n 30
             done";
         let printed = self.admin().ok(script);
         printed.unwrap_or_else(|error| format!("{error:#}"))

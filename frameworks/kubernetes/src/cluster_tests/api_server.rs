@@ -79,7 +79,7 @@ impl TestEdge for ApiServer {
             context.notify_after(delay, KubernetesNotice::Watching(kind, true));
         }
         KubernetesSettings {
-            api_server: ("control-plane".parse().unwrap(), 6443),
+            api_servers: (vec!["control-plane".parse().unwrap()], 6443),
             node_port: 6446,
             service_range: Ipv4Range::default(),
             is_secured: false,

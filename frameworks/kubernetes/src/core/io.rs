@@ -20,8 +20,8 @@ use crate::spec::{Data, NamespacedName};
 
 #[derive(Debug, Clone)]
 pub(crate) struct KubernetesSettings {
-    /// The agent and port of the API server.
-    pub(crate) api_server: (AgentId, u16),
+    /// The agents and the port of the API servers.
+    pub(crate) api_servers: (Vec<AgentId>, u16),
     /// The port at which the API server reaches the nodes.
     pub(crate) node_port: u16,
     pub(crate) service_range: Ipv4Range,
@@ -106,6 +106,11 @@ pub(crate) enum KubernetesNotice {
     Resolved {
         agent: AgentId,
         address: Result<IpAddr, AgentAddressError>,
+    },
+    /// The result of checking one of several API servers.
+    ApiServer {
+        agent: AgentId,
+        is_ready: bool,
     },
     /// All agents in the cluster, or `None` if no master answered.
     Agents(Option<BTreeSet<String>>),

@@ -187,6 +187,7 @@ impl KubernetesCore {
             }
             KubernetesNotice::Written(slot, result) => self.on_written(slot, result),
             KubernetesNotice::Resolved { agent, address } => self.on_resolved(agent, address),
+            KubernetesNotice::ApiServer { agent, is_ready } => self.on_api_server(agent, is_ready),
             KubernetesNotice::Agents(agents) => self.on_agents(agents),
         }
     }

@@ -1,6 +1,6 @@
 //! Declares Services to the master, which gives them DNS names, virtual IPs and published ports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_framework_sdk::plan::Problem;
 use allotment_framework_sdk::proto::allot::service_declaration::Keys;
@@ -34,6 +34,8 @@ pub(super) struct DeclaredKubernetesServices {
     unsent: BTreeMap<String, Option<DeclaredService>>,
     /// The next call also removes all services that are not declared.
     is_complete_due: bool,
+    /// The agents whose API servers have passed their checks.
+    ready_api_servers: BTreeSet<AgentId>,
 }
 
 impl KubernetesCore {
@@ -62,6 +64,33 @@ impl KubernetesCore {
                 .insert(key.1, slice);
             self.mark(KubernetesSyncWork::Service(owner));
         }
+    }
+
+    pub(super) fn on_api_server(&mut self, agent: AgentId, is_ready: bool) {
+        match is_ready {
+            true => self.services.ready_api_servers.insert(agent),
+            false => self.services.ready_api_servers.remove(&agent),
+        };
+        let key = ("default".to_owned(), "kubernetes".to_owned());
+        self.mark(KubernetesSyncWork::Service(key));
+    }
+
+    pub(crate) fn n_ready_api_servers(&self) -> usize {
+        self.services.ready_api_servers.len()
+    }
+
+    /// The endpoints of the Service `kubernetes`. While no API server is known to be ready, all get
+    /// connections.
+    fn api_server_endpoints(&self, n_ports: usize) -> Vec<DeclaredEndpoint> {
+        let (agents, port) = &self.settings.api_servers;
+        let ready = &self.services.ready_api_servers;
+        let endpoint = |agent: &AgentId| DeclaredEndpoint {
+            agent_id: agent.to_string(),
+            ready: Some(ready.is_empty() || ready.contains(agent)),
+            target_ports: vec![(*port).into(); n_ports],
+            ..Default::default()
+        };
+        agents.iter().map(endpoint).collect()
     }
 
     /// A task that has the pod's address.
@@ -95,13 +124,7 @@ impl KubernetesCore {
         let (mut declared, mut warnings) =
             service::declare(key, service, slices.map(|it| &**it), task_of);
         if (key.0.as_str(), key.1.as_str()) == ("default", "kubernetes") {
-            let (agent, port) = &self.settings.api_server;
-            declared.endpoints = vec![DeclaredEndpoint {
-                agent_id: agent.to_string(),
-                ready: Some(true),
-                target_ports: vec![(*port).into(); declared.ports.len()],
-                ..Default::default()
-            }];
+            declared.endpoints = self.api_server_endpoints(declared.ports.len());
             warnings.clear();
         }
         let problems = self

@@ -73,7 +73,7 @@ impl KubernetesCoreHarness {
     /// A subscribed core that has listed these pods, the namespace `eng` and the node `one`.
     fn new(pods: Vec<KubernetesNotice>) -> Self {
         let settings = KubernetesSettings {
-            api_server: ("A1".parse().unwrap(), 6443),
+            api_servers: (vec!["A1".parse().unwrap()], 6443),
             node_port: 6446,
             service_range: Ipv4Range::default(),
             is_secured: true,

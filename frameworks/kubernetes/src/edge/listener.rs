@@ -1,7 +1,7 @@
-//! The loopback port at which the API server and the scheduler call the framework. Only the
+//! The leader's TLS server for the API server and the scheduler, behind the `relay`. Only the
 //! control plane has a certificate for it.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
 use super::login::LoginTokenSigner;
+use super::relay::LeaderRelay;
 use super::{exec, extender, login, logs};
 use crate::core::{KubernetesCore, PodContainerTarget};
 use crate::plane::FrameworkFile;
@@ -58,15 +59,15 @@ impl ControlPlaneHandlerState {
     }
 }
 
-/// Binds the port, and returns the task that serves it.
+/// Binds a port, and returns the task that serves it for one term.
 pub(super) async fn serve(
     file: &FrameworkFile,
+    relay: &LeaderRelay,
     site: ControlPlaneHandlerState,
 ) -> anyhow::Result<impl Future<Output = ()> + use<>> {
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, file.plane.node_port()));
-    let tcp = TcpListener::bind(address).await.with_context(|| {
-        format!("cannot listen on {address}; free the port, or pass another --port to `allot kubernetes up`")
-    })?;
+    let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
+    let tcp = tcp.context("cannot listen on 127.0.0.1")?;
+    let target = relay.lead(tcp.local_addr()?);
     let listener = TlsListener {
         tcp,
         acceptor: acceptor(file)?,
@@ -85,6 +86,7 @@ pub(super) async fn serve(
         })
         .with_state(site);
     Ok(async move {
+        let _until_aborted = target;
         let _never_ends = axum::serve(listener, router).await;
     })
 }

@@ -33,6 +33,9 @@ pub struct KubernetesLogin {
     pub expires: String,
     /// The API server's URL.
     pub server: String,
+    /// The URLs of all API servers. Older frameworks send none.
+    #[serde(default)]
+    pub servers: Vec<String>,
     /// The certificate of its CA, in PEM.
     pub authority: String,
     /// The namespace of the caller's first role, or `default`.
@@ -118,6 +121,7 @@ pub(super) async fn issue(
         token: service.signer.sign(&claims),
         expires: expires.utc(),
         server: service.file.plane.server(),
+        servers: service.file.plane.servers(),
         authority: service.file.authority.clone(),
         namespace: first_namespace.unwrap_or_else(|| "default".to_owned()),
     }))

@@ -2,19 +2,22 @@
 //!
 //! - `api`: writes to the API server. `watch`: its objects.
 //! - `listener`: the TLS port for the control plane, which serves `extender`, `logs` and `exec`.
+//! - `relay`: leads each node's programs to the leader's listener. `api_servers`: checks all nodes.
 //! - `login`: tokens for Allotment's users. `volumes`: claims, for `allot volume`.
 
 mod api;
+mod api_servers;
 mod exec;
 mod extender;
 mod listener;
 mod login;
 mod logs;
+mod relay;
 mod volumes;
 mod watch;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,28 +28,33 @@ use allotment_framework_sdk::runtime::{
     StartError, Term,
 };
 use allotment_framework_sdk::security::Right;
-use allotment_framework_sdk::{AgentId, Capability, Cluster, Event, Sandboxes, Scheduler};
+use allotment_framework_sdk::{AgentId, Capability, Cluster, Event, Sandboxes, Scheduler, Store};
 use anyhow::Context as _;
 use axum::routing::{get, post};
 use futures_util::future::BoxFuture;
 
+use self::api_servers::MonitoredApiServer;
 pub use self::login::KubernetesLogin;
+use self::relay::LeaderRelay;
 use crate::NAME;
 use crate::core::{
     AgentAddressError, KubernetesCore, KubernetesEffect, KubernetesNotice, KubernetesSettings,
 };
+use crate::plane::probe::ApiServerProbe;
 use crate::plane::{self, FrameworkFile};
 
 /// How long pods outlive the framework's process.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The settings of the framework's process, which runs on the control plane's host.
+/// The settings of the framework's process, which runs on each node of the control plane.
 #[derive(Debug, Clone)]
 pub struct KubernetesConfig {
     /// The settings of every framework.
     pub launch: Launch,
     /// The file with the keys and addresses that `allot kubernetes up` has chosen.
     pub file: PathBuf,
+    /// The number of this node, if the control plane is replicated.
+    pub member: Option<u32>,
 }
 
 /// Starts to serve.
@@ -75,8 +83,8 @@ pub fn start(config: KubernetesConfig) -> BoxFuture<'static, Result<Running, Sta
             advertised_url: launch.advertised_url,
             credentials: launch.credentials,
             leader_lease: launch.leader_lease,
-            // Its ports on the control plane's host exclude a second process.
-            alone: true,
+            // On a single node, its ports exclude a second process.
+            alone: config.member.is_none(),
             ..runtime::Config::new(subscription, launch.listen)
         };
         runtime::serve(service, (), process).await
@@ -89,6 +97,9 @@ struct Kubernetes {
     client: kube::Client,
     signer: Arc<login::LoginTokenSigner>,
     sandboxes: Sandboxes,
+    relay: LeaderRelay,
+    /// Empty unless the control plane is replicated.
+    api_servers: Vec<MonitoredApiServer>,
 }
 
 impl Kubernetes {
@@ -105,8 +116,31 @@ impl Kubernetes {
             )
         })?;
         let (plane, range) = (&file.plane, file.plane.service_range);
+        let (mut api_servers, mut agents) = (Vec::new(), vec![AgentId::parse(&plane.agent)?]);
+        let relay = match config.member {
+            None => LeaderRelay::bind((Ipv4Addr::LOCALHOST, plane.node_port()).into()).await?,
+            Some(number) => {
+                let own = plane.members.iter().find(|it| it.number == number);
+                let own = own.with_context(|| {
+                    format!("the control plane has no member {number}; run `allot kubernetes up`")
+                })?;
+                for node in &plane.members {
+                    api_servers.push(MonitoredApiServer {
+                        agent: AgentId::parse(&node.agent)?,
+                        probe: ApiServerProbe::new(&plane.server_on(node), &file.authority).await?,
+                        is_own: node == own,
+                    });
+                }
+                agents = api_servers.iter().map(|it| it.agent.clone()).collect();
+                let address = (config.launch.listen.ip(), plane.node_port());
+                let mut relay = LeaderRelay::bind(address.into()).await?;
+                relay.follow(Store::new(&config.launch.masters, NAME)?, own.host.clone());
+                relay
+            }
+        };
+        let login_secret = file.login_secret.as_ref().unwrap_or(&file.server_identity);
         let settings = KubernetesSettings {
-            api_server: (AgentId::parse(&plane.agent)?, plane.port),
+            api_servers: (agents, plane.port),
             node_port: plane.node_port(),
             service_range: Ipv4Range {
                 address: range.network().to_bits(),
@@ -116,8 +150,10 @@ impl Kubernetes {
         };
         Ok(Self {
             client: plane::client(&file.kubeconfig).await?,
-            signer: Arc::new(login::LoginTokenSigner::new(&file.server_identity)),
+            signer: Arc::new(login::LoginTokenSigner::new(login_secret)),
             sandboxes: Sandboxes::new(&config.launch.masters)?,
+            relay,
+            api_servers,
             settings,
             file,
         })
@@ -153,7 +189,12 @@ impl Service for Kubernetes {
             sandboxes: self.sandboxes.clone(),
             signer: Arc::clone(&self.signer),
         };
-        term.tasks.spawn(listener::serve(&self.file, site).await?);
+        term.tasks
+            .spawn(listener::serve(&self.file, &self.relay, site).await?);
+        for server in &self.api_servers {
+            term.tasks
+                .spawn(server.clone().monitor(term.handle.clone()));
+        }
         watch::start(&self.client, &term.handle, term.tasks);
         Ok((self.settings.clone(), term.process.cluster.clone(), ()))
     }
@@ -206,10 +247,25 @@ impl Service for Kubernetes {
 
     fn metrics(&self, core: Option<&KubernetesCore>) -> Vec<Metric> {
         let (waiting, running) = core.map(KubernetesCore::counts).unwrap_or_default();
-        vec![
+        let mut metrics = vec![
             Metric::gauge("pods_waiting", "Pods that are not launched yet", waiting),
             Metric::gauge("pods_running", "Pods that have tasks", running),
-        ]
+        ];
+        if let Some(core) = core.filter(|_| !self.api_servers.is_empty()) {
+            metrics.extend([
+                Metric::gauge(
+                    "api_servers",
+                    "Nodes of the control plane",
+                    self.api_servers.len(),
+                ),
+                Metric::gauge(
+                    "api_servers_ready",
+                    "Nodes whose API server and etcd are ready",
+                    core.n_ready_api_servers(),
+                ),
+            ]);
+        }
+        metrics
     }
 }
 

@@ -9,8 +9,10 @@ use allotment_operator::http::{self, RestResponse};
 use allotment_operator::rpc::PeerComponent;
 use serde_json::{Value, json};
 
+use super::nodes;
 use crate::NAME;
-use crate::plane::{Installation, PROGRAMS};
+use crate::plane::member::program_of;
+use crate::plane::{AGENT_LABEL, Installation, PROGRAMS};
 
 const POLL: Duration = Duration::from_millis(200);
 /// How long a wait lasts before its reason is printed.
@@ -18,9 +20,13 @@ const NOTE_AFTER: Duration = Duration::from_secs(15);
 /// How long stopping or restarting the programs may take.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// All apps, etcd first.
+/// All programs, etcd first.
 pub(super) fn names() -> Vec<&'static str> {
     PROGRAMS.into_iter().chain(["framework"]).collect()
+}
+
+fn id_of(app: &Value) -> &str {
+    app["id"].as_str().unwrap_or_default()
 }
 
 pub(super) struct ControlPlaneApps {
@@ -72,6 +78,23 @@ impl ControlPlaneApps {
         reply.ok().map(drop)
     }
 
+    /// Creates or replaces one app, in a deployment of its own, which no other node holds up.
+    pub(super) async fn put_app(&self, app: &Value) -> anyhow::Result<()> {
+        let request = AppsRequest::put(id_of(app)).force(true).replace();
+        apps::send(&self.url, &request, Some(app)).await.map(drop)
+    }
+
+    /// Deletes one app and its volume.
+    pub(super) async fn remove(&self, id: &str) -> anyhow::Result<()> {
+        let request = AppsRequest::delete(id).force(true);
+        apps::send(&self.url, &request, None).await.map(drop)
+    }
+
+    pub(super) async fn ids(&self) -> anyhow::Result<Vec<String>> {
+        let apps = self.list().await?;
+        Ok(apps.iter().map(|app| id_of(app).to_owned()).collect())
+    }
+
     /// The apps that exist.
     async fn list(&self) -> anyhow::Result<Vec<Value>> {
         let request = AppsRequest::list()
@@ -94,33 +117,55 @@ impl ControlPlaneApps {
             .collect())
     }
 
-    /// Sets the instances of some apps, and waits for that.
-    pub(super) async fn scale(&self, names: &[&str], instances: u32) -> anyhow::Result<()> {
-        for app in self.list().await? {
-            let id = app["id"].as_str().unwrap_or_default();
-            if names.iter().any(|name| id.rsplit('/').next() == Some(name)) {
+    /// Sets the instances of some programs on all nodes.
+    pub(super) async fn set_instances(
+        &self,
+        programs: &[&str],
+        instances: u32,
+    ) -> anyhow::Result<()> {
+        for id in self.ids().await? {
+            if programs.contains(&program_of(&id)) {
                 let body = json!({ "instances": instances });
-                apps::send(&self.url, &AppsRequest::put(id).force(true), Some(&body)).await?;
+                apps::send(&self.url, &AppsRequest::put(&id).force(true), Some(&body)).await?;
             }
         }
-        wait(&self.ctx, TIMEOUT, async || self.unsettled().await).await
+        Ok(())
     }
 
-    /// The problem with the first app that is not running as configured.
-    async fn unsettled(&self) -> anyhow::Result<Option<String>> {
+    /// Sets the instances of some programs, and waits for that.
+    pub(super) async fn scale(&self, programs: &[&str], instances: u32) -> anyhow::Result<()> {
+        self.set_instances(programs, instances).await?;
+        wait(&self.ctx, TIMEOUT, async || self.unsettled(|_| true).await).await
+    }
+
+    /// The problem with the first selected app that is not running as configured. A replicated
+    /// control plane does not wait for a node that is down.
+    pub(super) async fn unsettled(
+        &self,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> anyhow::Result<Option<String>> {
         let is_settled = |app: &Value| {
             app["tasksRunning"] == app["instances"]
                 && app["deployments"].as_array().is_none_or(Vec::is_empty)
         };
-        Ok(self
-            .list()
-            .await?
+        let mut apps = self.list().await?;
+        apps.retain(|app| is_selected(id_of(app)) && !is_settled(app));
+        if apps
+            .iter()
+            .any(|app| app["labels"][AGENT_LABEL].is_string())
+        {
+            let agents = allotment_operator::node::agents(&self.ctx).await?;
+            apps.retain(|app| {
+                let agent = app["labels"][AGENT_LABEL].as_str();
+                agent.is_none_or(|id| nodes::is_up(&agents, id))
+            });
+        }
+        Ok(apps
             .into_iter()
-            .filter(|app| !is_settled(app))
             // A failing app holds up the deployment of the others.
             .min_by_key(|app| app["tasksRunning"] == app["instances"])
             .map(|app| {
-                let id = app["id"].as_str().unwrap_or_default();
+                let id = id_of(&app);
                 match app["lastTaskFailure"]["message"]
                     .as_str()
                     .filter(|_| app["lastTaskFailure"]["version"] == app["version"])
@@ -139,11 +184,32 @@ impl ControlPlaneApps {
         installation: &Installation,
         limit: Duration,
     ) -> anyhow::Result<()> {
-        let check = async || match self.unsettled().await? {
+        let check = async || match self.unsettled(|_| true).await? {
             Some(problem) => Ok(Some(problem)),
+            None if installation.plane.is_replicated() => self.unready_node(installation).await,
             None => installation.unready().await,
         };
         wait(&self.ctx, limit, check).await
+    }
+
+    /// The problem of the first node that is up but not ready.
+    async fn unready_node(&self, installation: &Installation) -> anyhow::Result<Option<String>> {
+        let agents = allotment_operator::node::agents(&self.ctx).await?;
+        let all = installation.plane.nodes().into_iter();
+        let (up, down): (Vec<_>, Vec<_>) = all.partition(|it| nodes::is_up(&agents, &it.agent));
+        if up.len() < down.len() {
+            return Ok(Some(format!(
+                "too many of the control plane's nodes are down ({}); see `allot node list`",
+                nodes::names(&down)
+            )));
+        }
+        for node in up {
+            let server = installation.plane.server_on(&node);
+            if let Some(problem) = installation.unready_at(server).await? {
+                return Ok(Some(format!("{problem} (node {})", node.hostname)));
+            }
+        }
+        Ok(None)
     }
 }
 

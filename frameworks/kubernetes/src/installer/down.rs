@@ -12,6 +12,7 @@ use allotment_proto::allot::{
 use super::apps::{self, ControlPlaneApps};
 use super::installation;
 use crate::NAME;
+use crate::plane::Plane;
 
 /// The options that select the data to remove.
 #[derive(Debug)]
@@ -26,7 +27,10 @@ pub struct UninstallOptions {
 
 /// Stops the control plane and its pods.
 pub async fn uninstall(ctx: &ClusterClient, args: &UninstallOptions) -> anyhow::Result<()> {
-    installation(ctx).await?;
+    let plane = installation(ctx).await?.plane;
+    if args.delete_data {
+        check_nodes_respond(ctx, &plane).await?;
+    }
     if args.delete_data && !args.keep_claims {
         check_no_volumes(ctx).await?;
     }
@@ -80,6 +84,19 @@ pub async fn uninstall(ctx: &ClusterClient, args: &UninstallOptions) -> anyhow::
             .map_err(refused)?;
     }
     Ok(())
+}
+
+/// A disconnected node keeps its etcd and its keys, and would return with them.
+async fn check_nodes_respond(ctx: &ClusterClient, plane: &Plane) -> anyhow::Result<()> {
+    let mut agents = allotment_operator::node::agents(ctx).await?;
+    agents.retain(|agent| plane.members.iter().any(|it| it.agent == agent.id));
+    match agents.iter().find(|agent| agent.state != "registered") {
+        Some(agent) => Err(usage(format!(
+            "node {} is {}, so its data cannot be deleted; bring it back, or run `allot node remove {}` if it is lost",
+            agent.hostname, agent.state, agent.id
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Without their objects, nothing would ever free the claims' volumes.

@@ -1,8 +1,14 @@
 //! Installs, removes and restores the control plane, with the caller's permissions.
+//!
+//! - `up`, `down`, `restore`, `status`: one command each. `apps`: the requests to *services*.
+//! - `nodes`: chooses the nodes. `replicated`: starts and changes three of them.
 
 mod apps;
 mod down;
+mod nodes;
+mod replicated;
 mod restore;
+mod status;
 mod up;
 
 use allotment_operator::ClusterClient;
@@ -13,6 +19,7 @@ use anyhow::Context as _;
 
 pub use self::down::{UninstallOptions, uninstall};
 pub use self::restore::restore;
+pub use self::status::{PlaneNodeStatus, status};
 pub use self::up::{InstallOptions, install};
 use crate::plane::Installation;
 

@@ -10,24 +10,29 @@ use allotment_operator::{access, secret};
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{AgentView, MakeToken, ScalarView, SetQuotaRequest};
 use allotment_security::Credentials;
+use anyhow::Context as _;
 use ipnet::Ipv4Net;
 
 use super::apps::ControlPlaneApps;
-use super::{INSTALLATION, find_installation};
+use super::replicated::{self, PlaneRollout};
+use super::{INSTALLATION, find_installation, nodes};
 use crate::NAME;
-use crate::plane::{self, ControlPlaneKeys, GUARANTEE, Installation, PROGRAMS, Plane, Programs};
+use crate::plane::{
+    self, ControlPlaneKeys, GUARANTEE, Installation, PROGRAMS, Plane, PlaneMember, Programs,
+};
 
 /// The requested settings. `None` keeps the previous value, or selects the default.
 #[derive(Debug)]
 pub struct InstallOptions {
     pub binaries: Option<PathBuf>,
     pub image_repository: Option<String>,
+    /// One node, or three separated by commas.
     pub node: Option<String>,
     pub port: Option<u16>,
     pub service_range: Option<Ipv4Net>,
     pub node_ports: Option<(u16, u16)>,
     pub allot: Option<PathBuf>,
-    /// How long to wait for the control plane.
+    /// How long to wait for each step.
     pub timeout: Duration,
 }
 
@@ -41,17 +46,37 @@ pub async fn install(
     let apps = ControlPlaneApps::find(ctx).await?;
     let before = find_installation(ctx).await?;
     let previous = before.as_ref().map(|it| &it.plane);
-    let agent = choose_agent(ctx, args.node.as_deref(), previous, is_volume_missing).await?;
-    let plane = settings(args, agent, previous)?;
+    let agents = allotment_operator::node::agents(ctx).await?;
+    let current = nodes::current(&agents, previous);
+    if let Some(previous) = previous.filter(|_| current.is_empty()) {
+        check_abandoned(previous, is_volume_missing).await?;
+    }
+    let last_number = previous.map_or(0, Plane::last_number);
+    let chosen = nodes::choose(
+        &agents,
+        args.node.as_deref(),
+        (&current, last_number),
+        &hostname(),
+    )
+    .map_err(usage)?;
+    let (is_changed, n_nodes) = (
+        !current.is_empty() && chosen != current,
+        chosen.len().try_into()?,
+    );
     let installation = Installation {
-        plane,
-        keys: before.map_or_else(ControlPlaneKeys::generate, |it| Ok(it.keys))?,
+        plane: settings(args, (&current, chosen), previous)?,
+        keys: before
+            .as_ref()
+            .map_or_else(ControlPlaneKeys::generate, |it| Ok(it.keys.clone()))?,
     };
+    if let Some(before) = before.as_ref().filter(|_| is_changed) {
+        replicated::check_change(ctx, &apps, (before, &installation), args.timeout).await?;
+    }
     let files = plane::files(&installation)?;
-    guarantee(ctx).await?;
+    guarantee(ctx, n_nodes).await?;
     let is_secured = Credentials::of_process()?.are_there();
     let token = if is_secured {
-        Some((plane::JOIN_SECRET, join_token(ctx).await?))
+        Some((plane::JOIN_SECRET, join_token(ctx, n_nodes).await?))
     } else {
         None
     };
@@ -64,9 +89,21 @@ pub async fn install(
     for (name, content) in files.into_iter().chain(token) {
         secret::set(ctx, format!("/{NAME}/{name}"), content.into_bytes()).await?;
     }
-    apps.put(&plane::group(&installation.plane, &ctx.master, is_secured))
-        .await?;
+    if installation.plane.is_replicated() {
+        let rollout = PlaneRollout {
+            ctx,
+            apps: &apps,
+            installation: &installation,
+            is_secured,
+            timeout: args.timeout,
+        };
+        rollout.run().await?;
+    } else {
+        apps.put(&plane::group(&installation.plane, &ctx.master, is_secured))
+            .await?;
+    }
     apps.await_ready(&installation, args.timeout).await?;
+    note_nodes(ctx, &agents, previous, &installation.plane);
     Ok(installation)
 }
 
@@ -80,7 +117,7 @@ fn absolute(path: &Path) -> anyhow::Result<String> {
 
 fn settings(
     args: &InstallOptions,
-    agent: AgentView,
+    (current, chosen): (&[PlaneMember], Vec<PlaneMember>),
     before: Option<&Plane>,
 ) -> anyhow::Result<Plane> {
     let programs = match (&args.binaries, &args.image_repository, before) {
@@ -89,10 +126,9 @@ fn settings(
         (.., Some(before)) => before.programs.clone(),
         (None, None, None) => Programs::Images("registry.k8s.io".to_owned()),
     };
-    let address = agent.url.trim_start_matches("http://");
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let is_here = |node: &PlaneMember| node.hostname == hostname() || node.host == "127.0.0.1";
     if let Programs::Binaries(directory) = &programs
-        && (agent.hostname == hostname() || host == "127.0.0.1")
+        && chosen.iter().any(is_here)
         && let Some(missing) = PROGRAMS
             .iter()
             .find(|name| !Path::new(directory).join(name).is_file())
@@ -117,10 +153,27 @@ fn settings(
         (None, Some(before)) => before.allot.clone(),
         (None, None) => absolute(&std::env::current_exe()?)?,
     };
+    let running = before.filter(|_| !current.is_empty());
+    let is_replicated = chosen.len() > 1 || running.is_some_and(Plane::is_replicated);
+    if let Some((requested, running)) = args.port.zip(running)
+        && is_replicated
+        && requested != running.port
+    {
+        return Err(usage(format!(
+            "--port cannot change from {} to {requested}, because etcd's members find each other by it; change it before you add nodes, or run `allot kubernetes backup FILE`, `down --delete-data --keep-claims`, `up` and `restore FILE`",
+            running.port
+        )));
+    }
+    let first = chosen.first().context("no node was chosen")?.clone();
+    let members = if is_replicated { chosen } else { Vec::new() };
     Ok(Plane {
-        host: host.to_owned(),
-        agent: agent.id,
-        hostname: agent.hostname,
+        host: first.host,
+        agent: first.agent,
+        hostname: first.hostname,
+        last_member: before
+            .filter(|it| it.is_replicated())
+            .map(Plane::last_number),
+        members,
         port: args
             .port
             .or_else(|| before.map(|it| it.port))
@@ -138,63 +191,55 @@ fn settings(
     })
 }
 
-/// The control plane stays on its node for as long as that has etcd's data.
-async fn choose_agent(
-    ctx: &ClusterClient,
-    named: Option<&str>,
-    before: Option<&Plane>,
+/// The control plane starts empty on other nodes only after its data has been abandoned.
+async fn check_abandoned(
+    before: &Plane,
     is_volume_missing: impl AsyncFn(&str) -> anyhow::Result<bool>,
-) -> anyhow::Result<AgentView> {
-    let agents = allotment_operator::node::agents(ctx).await?;
-    let is_named =
-        |agent: &AgentView| named.is_none_or(|name| name == agent.id || name == agent.hostname);
-    if let Some(previous_agent) = agents
+) -> anyhow::Result<()> {
+    for node in before.nodes() {
+        for app in ["etcd", "framework"].map(|program| node.app(program)) {
+            if is_volume_missing(&app).await? {
+                return Err(usage(format!(
+                    "node {}, which has all Kubernetes objects, has left the cluster; if it is lost, abandon its data with `allot volume rm {app} --force`, and then run `up` and `restore`",
+                    node.hostname
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Tells the operator what the nodes leave to do.
+fn note_nodes(ctx: &ClusterClient, agents: &[AgentView], before: Option<&Plane>, plane: &Plane) {
+    for node in plane
+        .members
         .iter()
-        .find(|agent| before.is_some_and(|it| it.agent == agent.id))
+        .filter(|it| !nodes::is_up(agents, &it.agent))
     {
-        if !is_named(previous_agent) {
-            return Err(usage(format!(
-                "the control plane is on node {}; to move it, run `allot kubernetes backup FILE`, `down --delete-data --keep-claims`, `up --node NODE` and `restore FILE`. That restarts all pods, destroys the objects that are newer than the backup, and keeps the data of claims",
-                previous_agent.hostname
-            )));
-        }
-        return Ok(previous_agent.clone());
+        ctx.note(&format!(
+            "node {} is down, so the control plane tolerates no further failure; bring it back, or replace it with `allot kubernetes up --node A,B,C`",
+            node.hostname
+        ));
     }
-    for app in ["etcd", "framework"].map(|app| format!("/{NAME}/{app}")) {
-        if let Some(before) = before
-            && is_volume_missing(&app).await?
-        {
-            return Err(usage(format!(
-                "node {}, which has all Kubernetes objects, has left the cluster; if it is lost, abandon its data with `allot volume rm {app} --force`, and then run `up` and `restore`",
-                before.hostname
-            )));
-        }
+    match (before.map(|it| it.nodes().len()), plane.nodes().len()) {
+        (Some(1), 2..) => ctx.note(
+            "existing kubeconfigs know only one node; users get all three with `allot kubernetes config`",
+        ),
+        (Some(2..), 1) => ctx.note(
+            "the control plane now has one node, and tolerates no failure; add two with `allot kubernetes up --node A,B,C`",
+        ),
+        _ => {}
     }
-    let is_suited = |agent: &AgentView| {
-        let value = |name: &str| {
-            let mut attributes = agent.attributes.iter();
-            attributes.find_map(|it| it.strip_prefix(name)?.strip_prefix(':'))
-        };
-        value("isolation").is_some_and(plane::has_root)
-            && value(allotment_proto::pools::EPHEMERAL).is_none()
-    };
-    let usable = agents
-        .into_iter()
-        .filter(|it| it.state == "registered" && is_named(it) && is_suited(it));
-    let local_hostname = hostname();
-    usable.min_by_key(|agent| agent.hostname != local_hostname).ok_or_else(|| {
-        let which = named.map_or_else(String::new, |name| format!(" named {name}"));
-        usage(format!("the control plane needs a registered agent{which} that runs as root and is not ephemeral; see `allot node list`"))
-    })
 }
 
 /// Guarantees resources for the control plane on a full cluster. A larger existing guarantee is
 /// kept.
-async fn guarantee(ctx: &ClusterClient) -> anyhow::Result<()> {
+async fn guarantee(ctx: &ClusterClient, n_nodes: u32) -> anyhow::Result<()> {
     let mut roles = allotment_operator::role::roles(ctx).await?.into_iter();
     let role = roles.find(|role| role.name == NAME).unwrap_or_default();
     let mut guarantees = role.guarantees;
     for (name, value) in [("cpus", GUARANTEE.0), ("mem", GUARANTEE.1)] {
+        let value = value * f64::from(n_nodes);
         match guarantees.iter_mut().find(|it| it.name == name) {
             Some(known) => known.value = known.value.max(value),
             None => guarantees.push(ScalarView {
@@ -220,11 +265,12 @@ async fn guarantee(ctx: &ClusterClient) -> anyhow::Result<()> {
 }
 
 /// The framework runs pods in every role, but only as the teams' accounts.
-async fn join_token(ctx: &ClusterClient) -> anyhow::Result<String> {
+async fn join_token(ctx: &ClusterClient, n_nodes: u32) -> anyhow::Result<String> {
     let make = MakeToken {
         kind: "program".to_owned(),
         name: Some(NAME.to_owned()),
         rights: vec!["run".to_owned()],
+        uses: Some(n_nodes),
         ..MakeToken::default()
     };
     Ok(access::change(ctx, Change::MakeToken(make))

@@ -1,8 +1,11 @@
-//! The control plane's apps, and the files that they get as secrets.
+//! The definitions of the control plane's apps.
+//!
+//! Every node runs all five. Each program calls the others on its own node, so none waits for a
+//! machine that has failed.
 
 use serde_json::{Map, Value, json};
 
-use super::{FrameworkFile, Installation, Plane, Programs, VERSION};
+use super::{Plane, PlaneMember, Programs, VERSION};
 use crate::NAME;
 use crate::spec::ZONE;
 
@@ -13,126 +16,36 @@ pub const PROGRAMS: [&str; 4] = [
     "kube-controller-manager",
     "kube-scheduler",
 ];
-/// The cores and MiB that the apps reserve together. They may use more.
+/// The cores and MiB that one node's apps reserve together. They may use more.
 pub const GUARANTEE: (f64, f64) = (0.5, 1024.0);
 /// The name of the secret with the framework's join token.
 pub const JOIN_SECRET: &str = "join-token";
+/// The name of the secret with etcd's `--initial-cluster`. Only a member's first start reads it, so
+/// it is kept out of the definitions, where a change would restart all members.
+pub(crate) const PEERS_SECRET: &str = "etcd-peers";
+/// The label of a replicated control plane's app that holds its agent's id.
+pub(crate) const AGENT_LABEL: &str = "KUBERNETES_AGENT";
+/// The framework's label with all nodes. It restarts the framework when they change.
+const NODES_LABEL: &str = "KUBERNETES_NODES";
 /// The version that kubeadm pins for [`VERSION`].
 const ETCD_TAG: &str = "3.6.5-0";
 /// The size of etcd's volume. Its database may take half, and its log and snapshots the rest.
 const ETCD_DISK_MIB: u64 = 2048;
 /// The controllers' defaults allow only 20 requests per second.
-const CLIENT_QPS: u32 = 1000;
-
-/// Issues the certificates, and returns each file's name and content.
-///
-/// # Errors
-/// The stored keys are damaged, or the host's name is not valid in a certificate.
-pub fn files(installation: &Installation) -> anyhow::Result<Vec<(&'static str, String)>> {
-    let Installation { plane, keys } = installation;
-    let host_names = ["localhost", "127.0.0.1", plane.host.as_str()];
-    let cluster_ip = plane
-        .service_range
-        .hosts()
-        .next()
-        .map(|it| it.to_string())
-        .unwrap_or_default();
-    let full_name = format!("kubernetes.default.svc.{ZONE}");
-    let service = [
-        &cluster_ip,
-        &full_name,
-        "kubernetes",
-        "kubernetes.default",
-        "kubernetes.default.svc",
-    ];
-    let api_server = keys.cluster.issue(
-        "kube-apiserver",
-        None,
-        &[&host_names[..], &service[..]].concat(),
-    )?;
-    let server = keys.internal.issue("server", None, &host_names)?.pem();
-    let client = keys.internal.issue("client", None, &[])?;
-    let local = format!("https://127.0.0.1:{}", plane.port);
-    let webhook = format!("https://127.0.0.1:{}/authenticate", plane.node_port());
-    let framework = FrameworkFile {
-        plane: plane.clone(),
-        kubeconfig: keys
-            .kubeconfig(&local, "allot:framework", Some("system:masters"))?
-            .to_string(),
-        authority: keys.cluster.certificate.clone(),
-        internal_authority: keys.internal.certificate.clone(),
-        server_identity: server.clone(),
-    };
-    Ok(vec![
-        ("ca.pem", keys.cluster.certificate.clone()),
-        ("internal-ca.pem", keys.internal.certificate.clone()),
-        ("apiserver.pem", api_server.pem()),
-        ("server.pem", server),
-        ("client.pem", client.pem()),
-        ("accounts.key", keys.service_accounts.clone()),
-        ("accounts.pub", keys.service_accounts_public()?),
-        (
-            "webhook.conf",
-            client.kubeconfig(&webhook, &keys.internal).to_string(),
-        ),
-        (
-            "controllers.conf",
-            keys.kubeconfig(&local, "system:kube-controller-manager", None)?
-                .to_string(),
-        ),
-        (
-            "scheduler.conf",
-            keys.kubeconfig(&local, "system:kube-scheduler", None)?
-                .to_string(),
-        ),
-        ("scheduler.json", scheduler_config(plane).to_string()),
-        ("framework.json", json!(framework).to_string()),
-    ])
-}
+pub(super) const CLIENT_QPS: u32 = 1000;
 
 /// Where a file of the sandbox is for upstream's programs.
-fn path(plane: &Plane, file: &str) -> String {
+pub(super) fn path(plane: &Plane, file: &str) -> String {
     match plane.programs {
         Programs::Binaries(_) => file.to_owned(),
         Programs::Images(_) => format!("/mnt/mesos/sandbox/{file}"),
     }
 }
 
-fn scheduler_config(plane: &Plane) -> Value {
-    let disabled = |name: &str| json!({ "disabled": [{ "name": name }] });
-    json!({
-        "apiVersion": "kubescheduler.config.k8s.io/v1",
-        "kind": "KubeSchedulerConfiguration",
-        "clientConnection": { "kubeconfig": path(plane, "scheduler.conf"), "qps": CLIENT_QPS, "burst": CLIENT_QPS },
-        "leaderElection": { "leaderElect": false },
-        // The nodes that pass upstream's filters are the pod's demand, so it must see all of them.
-        "percentageOfNodesToScore": 100,
-        "podMaxBackoffSeconds": 1,
-        // Offers decide what fits, and the master preempts.
-        "profiles": [{ "plugins": {
-            "preFilter": disabled("NodeResourcesFit"),
-            "filter": disabled("NodeResourcesFit"),
-            "postFilter": disabled("DefaultPreemption"),
-        }}],
-        "extenders": [{
-            "urlPrefix": format!("https://127.0.0.1:{}", plane.node_port()),
-            "filterVerb": "filter",
-            "bindVerb": "bind",
-            "nodeCacheCapable": true,
-            "enableHTTPS": true,
-            "httpTimeout": "15s",
-            "tlsConfig": {
-                "caFile": path(plane, "internal-ca.pem"),
-                "certFile": path(plane, "client.pem"),
-                "keyFile": path(plane, "client.pem"),
-            },
-        }],
-    })
-}
-
 /// A builder for one app's definition.
 struct ControlPlaneApp<'a> {
     plane: &'a Plane,
+    node: &'a PlaneMember,
     name: &'static str,
     args: Vec<String>,
     files: Vec<&'static str>,
@@ -140,9 +53,10 @@ struct ControlPlaneApp<'a> {
 }
 
 impl<'a> ControlPlaneApp<'a> {
-    const fn new(plane: &'a Plane, name: &'static str) -> Self {
+    const fn new(plane: &'a Plane, node: &'a PlaneMember, name: &'static str) -> Self {
         Self {
             plane,
+            node,
             name,
             args: Vec::new(),
             files: Vec::new(),
@@ -202,8 +116,8 @@ impl<'a> ControlPlaneApp<'a> {
                 json!({ "source": format!("/{NAME}/{file}") }),
             )
         };
-        json!({
-            "id": format!("/{NAME}/{}", self.name),
+        let mut app = json!({
+            "id": self.node.app(self.name),
             "role": NAME,
             "instances": 1,
             "args": args,
@@ -213,29 +127,40 @@ impl<'a> ControlPlaneApp<'a> {
             "container": container,
             "secrets": self.files.iter().map(source).collect::<Map<_, _>>(),
             "portDefinitions": [],
-            "constraints": [["hostname", "IS", self.plane.hostname]],
+            "constraints": [["hostname", "IS", self.node.hostname]],
             // The ports are fixed, so the old instance must stop first.
             "upgradeStrategy": { "minimumHealthCapacity": 0, "maximumOverCapacity": 0 },
             "backoffSeconds": 1,
             "maxLaunchDelaySeconds": 5,
             "taskKillGracePeriodSeconds": 5,
-        })
+        });
+        if !self.plane.is_replicated() {
+            return app;
+        }
+        app["labels"] = json!({ AGENT_LABEL: self.node.agent });
+        match self.name {
+            "etcd" => {
+                app["secrets"][PEERS_SECRET] = source(&PEERS_SECRET).1;
+                app["env"] = json!({ "ETCD_INITIAL_CLUSTER": { "secret": PEERS_SECRET } });
+            }
+            "framework" => {
+                app["labels"][NODES_LABEL] = json!(self.plane.etcd_peers(&self.plane.members));
+            }
+            _ => {}
+        }
+        app
     }
 }
 
-fn etcd(plane: &Plane) -> ControlPlaneApp<'_> {
-    let peer = format!("https://127.0.0.1:{}", plane.etcd_peer_port());
+fn etcd<'a>(plane: &'a Plane, node: &'a PlaneMember) -> ControlPlaneApp<'a> {
     // Backups connect from other hosts.
-    let listen = if is_local(plane) {
-        "127.0.0.1"
-    } else {
-        "0.0.0.0"
-    };
+    let (listen, peer) = (listen_address(node), plane.peer_url(node));
     let app = ControlPlaneApp {
         disk_mib: Some(ETCD_DISK_MIB),
-        ..ControlPlaneApp::new(plane, "etcd")
+        ..ControlPlaneApp::new(plane, node, "etcd")
     };
-    app.flag("data-dir", path(plane, "data/etcd"))
+    let app = app
+        .flag("data-dir", path(plane, "data/etcd"))
         .flag(
             "listen-client-urls",
             format!("https://{listen}:{}", plane.etcd_port()),
@@ -243,11 +168,24 @@ fn etcd(plane: &Plane) -> ControlPlaneApp<'_> {
         .flag(
             "advertise-client-urls",
             format!("https://127.0.0.1:{}", plane.etcd_port()),
-        )
-        .flag("listen-peer-urls", &peer)
-        .flag("initial-advertise-peer-urls", &peer)
-        .flag("initial-cluster", format!("default={peer}"))
-        .flag("quota-backend-bytes", ETCD_DISK_MIB << 19)
+        );
+    let app = if plane.is_replicated() {
+        let state = if node.is_founder { "new" } else { "existing" };
+        app.flag("name", node.etcd_name())
+            .flag(
+                "listen-peer-urls",
+                format!("https://{listen}:{}", plane.etcd_peer_port()),
+            )
+            .flag("initial-advertise-peer-urls", &peer)
+            .flag("initial-cluster-state", state)
+            // A member that returns must not depose the leader.
+            .flag("pre-vote", true)
+    } else {
+        app.flag("listen-peer-urls", &peer)
+            .flag("initial-advertise-peer-urls", &peer)
+            .flag("initial-cluster", format!("default={peer}"))
+    };
+    app.flag("quota-backend-bytes", ETCD_DISK_MIB << 19)
         .flag("snapshot-count", 10_000)
         .flag("client-cert-auth", true)
         .flag("peer-client-cert-auth", true)
@@ -261,17 +199,21 @@ fn etcd(plane: &Plane) -> ControlPlaneApp<'_> {
         )
 }
 
-fn is_local(plane: &Plane) -> bool {
-    plane.host == "localhost" || plane.host.starts_with("127.")
+fn listen_address(node: &PlaneMember) -> &'static str {
+    if node.is_loopback() {
+        "127.0.0.1"
+    } else {
+        "0.0.0.0"
+    }
 }
 
-fn api_server(plane: &Plane) -> ControlPlaneApp<'_> {
-    ControlPlaneApp::new(plane, "kube-apiserver")
+fn api_server<'a>(plane: &'a Plane, node: &'a PlaneMember) -> ControlPlaneApp<'a> {
+    ControlPlaneApp::new(plane, node, "kube-apiserver")
         .flag("secure-port", plane.port)
         // The framework declares the endpoint of the Service `kubernetes`.
         .flag("endpoint-reconciler-type", "none")
         .flag("advertise-address", "127.0.0.1")
-        .flag("external-hostname", &plane.host)
+        .flag("external-hostname", &node.host)
         .flag(
             "etcd-servers",
             format!("https://127.0.0.1:{}", plane.etcd_port()),
@@ -321,10 +263,10 @@ fn api_server(plane: &Plane) -> ControlPlaneApp<'_> {
         )
 }
 
-fn controller_manager(plane: &Plane) -> ControlPlaneApp<'_> {
-    ControlPlaneApp::new(plane, "kube-controller-manager")
+fn controller_manager<'a>(plane: &'a Plane, node: &'a PlaneMember) -> ControlPlaneApp<'a> {
+    ControlPlaneApp::new(plane, node, "kube-controller-manager")
         .flag("secure-port", 0)
-        .flag("leader-elect", false)
+        .flag("leader-elect", plane.is_replicated())
         // It would mark all pods unready while the framework is down.
         .flag("controllers", "*,-node-lifecycle-controller")
         .flag("use-service-account-credentials", true)
@@ -336,49 +278,63 @@ fn controller_manager(plane: &Plane) -> ControlPlaneApp<'_> {
         .file(&["service-account-private-key-file"], "accounts.key")
 }
 
-fn scheduler(plane: &Plane) -> ControlPlaneApp<'_> {
-    let app = ControlPlaneApp::new(plane, "kube-scheduler").flag("secure-port", 0);
+fn scheduler<'a>(plane: &'a Plane, node: &'a PlaneMember) -> ControlPlaneApp<'a> {
+    let app = ControlPlaneApp::new(plane, node, "kube-scheduler").flag("secure-port", 0);
     let app = app.file(&["config"], "scheduler.json");
     app.needs("scheduler.conf")
         .needs("internal-ca.pem")
         .needs("client.pem")
 }
 
-fn framework<'a>(plane: &'a Plane, masters: &str, is_secured: bool) -> ControlPlaneApp<'a> {
-    let mut app = ControlPlaneApp::new(plane, "framework").needs("framework.json");
+fn framework<'a>(
+    plane: &'a Plane,
+    node: &'a PlaneMember,
+    masters: &str,
+    is_secured: bool,
+) -> ControlPlaneApp<'a> {
+    let mut app = ControlPlaneApp::new(plane, node, "framework").needs("framework.json");
     app.args = [&plane.allot, NAME, "serve"].map(str::to_owned).into();
     // Its certificate must outlive the task.
     app.disk_mib = Some(16);
     if is_secured {
         app = app.needs(JOIN_SECRET).flag("join", JOIN_SECRET);
     }
+    if plane.is_replicated() {
+        app = app.flag("member", node.number);
+    }
     app.flag("master", masters)
         .flag("config", "framework.json")
         .flag("data", "data")
         .flag("log-level", "info")
-        .flag(
-            "ip",
-            if is_local(plane) {
-                "127.0.0.1"
-            } else {
-                "0.0.0.0"
-            },
-        )
+        .flag("ip", listen_address(node))
         .flag("port", plane.framework_port())
         .flag(
             "advertise",
-            format!("http://{}:{}", plane.host, plane.framework_port()),
+            format!("http://{}:{}", node.host, plane.framework_port()),
         )
+}
+
+/// One node's apps, etcd first. `masters` is the value of the framework's `--master`.
+pub(crate) fn definitions(
+    plane: &Plane,
+    node: &PlaneMember,
+    masters: &str,
+    is_secured: bool,
+) -> [Value; 5] {
+    [
+        etcd(plane, node).definition((0.1, 128)),
+        api_server(plane, node).definition((0.2, 512)),
+        controller_manager(plane, node).definition((0.05, 192)),
+        scheduler(plane, node).definition((0.05, 96)),
+        framework(plane, node, masters, is_secured).definition((0.1, 96)),
+    ]
 }
 
 /// The app group. `masters` is the value of the framework's `--master`.
 pub fn group(plane: &Plane, masters: &str, is_secured: bool) -> Value {
-    let apps = [
-        etcd(plane).definition((0.1, 128)),
-        api_server(plane).definition((0.2, 512)),
-        controller_manager(plane).definition((0.05, 192)),
-        scheduler(plane).definition((0.05, 96)),
-        framework(plane, masters, is_secured).definition((0.1, 96)),
-    ];
-    json!({ "id": format!("/{NAME}"), "enforceRole": true, "apps": apps })
+    let nodes = plane.nodes();
+    let apps = nodes
+        .iter()
+        .flat_map(|node| definitions(plane, node, masters, is_secured));
+    json!({ "id": format!("/{NAME}"), "enforceRole": true, "apps": Vec::from_iter(apps) })
 }

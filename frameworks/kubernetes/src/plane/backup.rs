@@ -5,13 +5,14 @@
 
 use std::io::{BufRead, Write};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Installation;
+use super::etcd::Etcd;
 
 const FORMAT: &str = "allot-kubernetes-backup-1";
 /// The range of all keys of Kubernetes.
@@ -38,29 +39,6 @@ enum EtcdBackupLine {
     },
 }
 
-struct Etcd(kube::Client);
-
-impl Etcd {
-    async fn connect(installation: &Installation) -> anyhow::Result<Self> {
-        let Installation { plane, keys } = installation;
-        let url = format!("https://{}:{}", plane.host, plane.etcd_port());
-        let kubeconfig = keys
-            .internal
-            .issue("backup", None, &[])?
-            .kubeconfig(&url, &keys.internal);
-        Ok(Self(super::client(&kubeconfig.to_string()).await?))
-    }
-
-    async fn call(&self, method: &str, body: &Value) -> anyhow::Result<Value> {
-        let request =
-            http::Request::post(format!("/v3/kv/{method}")).body(body.to_string().into_bytes())?;
-        let response = self.0.request_text(request).await;
-        let response =
-            response.context("cannot reach etcd; see `allot app show /kubernetes/etcd`")?;
-        Ok(serde_json::from_str(&response)?)
-    }
-}
-
 fn write_line(out: &mut impl Write, line: &EtcdBackupLine) -> anyhow::Result<()> {
     serde_json::to_writer(&mut *out, line)?;
     Ok(out.write_all(b"\n")?)
@@ -71,7 +49,7 @@ fn write_line(out: &mut impl Write, line: &EtcdBackupLine) -> anyhow::Result<()>
 /// # Errors
 /// etcd cannot be read, or `out` cannot be written.
 pub async fn save(installation: &Installation, out: &mut impl Write) -> anyhow::Result<usize> {
-    let etcd = Etcd::connect(installation).await?;
+    let mut etcd = Etcd::connect(installation).await?;
     let (format, service_range) = (
         FORMAT.to_owned(),
         installation.plane.service_range.to_string(),
@@ -86,7 +64,14 @@ pub async fn save(installation: &Installation, out: &mut impl Write) -> anyhow::
     let mut request = json!({ "key": STANDARD.encode(RANGE.0), "range_end": STANDARD.encode(RANGE.1), "limit": BATCH_MAX.0 });
     let mut keys = 0;
     loop {
-        let page = etcd.call("range", &request).await?;
+        let page = match etcd.call("kv/range", &request).await {
+            Ok(page) => page,
+            // Its node may have failed. Every member has the same revisions.
+            Err(_) => {
+                etcd = Etcd::connect(installation).await?;
+                etcd.call("kv/range", &request).await?
+            }
+        };
         if request["revision"].is_null() {
             request["revision"] = page["header"]["revision"].clone();
         }
@@ -155,38 +140,32 @@ pub fn check(installation: &Installation, file: impl BufRead) -> anyhow::Result<
     bail!("it is truncated; use another backup")
 }
 
-/// Replaces etcd's keys with those of a checked backup. The API server must be stopped.
+/// Replaces etcd's keys with those of a checked backup. The API servers must be stopped.
 ///
 /// # Errors
 /// etcd or the file fails. The restore can be repeated.
 pub async fn restore(installation: &Installation, file: impl BufRead) -> anyhow::Result<()> {
     let etcd = Etcd::connect(installation).await?;
     let all = json!({ "key": STANDARD.encode(RANGE.0), "range_end": STANDARD.encode(RANGE.1) });
-    etcd.call("deleterange", &all).await?;
+    etcd.call("kv/deleterange", &all).await?;
     let (mut batch, mut len) = (Vec::new(), 0);
     for line in lines(file) {
         if let EtcdBackupLine::Entry { key, value } = line? {
             len += value.len();
             if batch.len() == BATCH_MAX.0 || len > BATCH_MAX.1 {
-                etcd.call("txn", &json!({ "success": std::mem::take(&mut batch) }))
+                etcd.call("kv/txn", &json!({ "success": std::mem::take(&mut batch) }))
                     .await?;
                 len = value.len();
             }
             batch.push(json!({ "request_put": { "key": key, "value": value } }));
         }
     }
-    etcd.call("txn", &json!({ "success": batch }))
+    etcd.call("kv/txn", &json!({ "success": batch }))
         .await
         .map(drop)
 }
 
-/// Whether etcd answers.
+/// Whether etcd answers, and has a quorum.
 pub async fn is_reachable(installation: &Installation) -> bool {
-    let ask = async {
-        Etcd::connect(installation)
-            .await?
-            .call("range", &json!({ "key": "AA==" }))
-            .await
-    };
-    ask.await.is_ok()
+    Etcd::connect(installation).await.is_ok()
 }

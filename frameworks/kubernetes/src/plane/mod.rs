@@ -1,10 +1,16 @@
-//! The control plane: upstream's four programs and the framework, as apps on one agent.
+//! The control plane: upstream's four programs and the framework, as apps on one agent or on three.
 //!
-//! - `keys`: its certificates. `apps`: the apps' definitions and files. [`backup`]: etcd's content.
+//! - `member`: its nodes. `keys`: its certificates. `apps`, `files`: the apps' definitions and files.
+//! - `etcd`, `probe`: clients. `membership`: changes of etcd's members. [`backup`]: etcd's content.
 
 mod apps;
 pub mod backup;
+pub(crate) mod etcd;
+mod files;
 mod keys;
+pub(crate) mod member;
+pub(crate) mod membership;
+pub(crate) mod probe;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,8 +20,12 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use self::apps::{GUARANTEE, JOIN_SECRET, PROGRAMS, files, group};
+pub(crate) use self::apps::{AGENT_LABEL, PEERS_SECRET, definitions};
+pub use self::apps::{GUARANTEE, JOIN_SECRET, PROGRAMS, group};
+pub use self::files::files;
 pub use self::keys::ControlPlaneKeys;
+pub use self::member::PlaneMember;
+use self::probe::ApiServerProbe;
 
 /// The Kubernetes version of the default images, and of the tests.
 pub const VERSION: &str = "v1.34.3";
@@ -34,7 +44,7 @@ pub fn has_root(isolation: &str) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Programs {
-    /// A directory on the control plane's host.
+    /// A directory on the control plane's hosts.
     Binaries(String),
     /// A repository with upstream's images.
     Images(String),
@@ -43,7 +53,7 @@ pub enum Programs {
 /// The control plane's settings. They are stored with its keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plane {
-    /// The id of its agent.
+    /// The id of its first node's agent. [`Self::nodes`] lists all.
     pub agent: String,
     /// That agent's host name, for the apps' constraint.
     pub hostname: String,
@@ -60,6 +70,12 @@ pub struct Plane {
     pub service_range: Ipv4Net,
     /// The first and last node port.
     pub node_ports: (u16, u16),
+    /// Its nodes, if it is replicated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<PlaneMember>,
+    /// The highest number that a member has had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_member: Option<u32>,
 }
 
 /// The installation's settings and keys, which the masters store as one secret. Its format is
@@ -80,19 +96,27 @@ pub(crate) struct FrameworkFile {
     pub(crate) authority: String,
     pub(crate) internal_authority: String,
     pub(crate) server_identity: String,
+    /// Signs users' tokens. Unlike the certificates, it is the same for all processes and every `up`.
+    pub(crate) login_secret: Option<String>,
 }
 
 impl Plane {
-    /// The API server's URL.
+    /// The first node's API server.
     pub fn server(&self) -> String {
         format!("https://{}:{}", self.host, self.port)
+    }
+
+    /// The highest number that a node has had.
+    pub(crate) fn last_number(&self) -> u32 {
+        let numbers = self.members.iter().map(|it| it.number);
+        numbers.chain(self.last_member).max().unwrap_or(1)
     }
 
     const fn etcd_port(&self) -> u16 {
         self.port + 1
     }
 
-    const fn etcd_peer_port(&self) -> u16 {
+    pub(crate) const fn etcd_peer_port(&self) -> u16 {
         self.port + 2
     }
 
@@ -137,17 +161,51 @@ impl Installation {
     /// # Errors
     /// The stored keys are damaged.
     pub fn admin_kubeconfig(&self) -> anyhow::Result<Value> {
-        self.keys
-            .kubeconfig(&self.plane.server(), "allot:admin", Some("system:masters"))
+        self.admin_kubeconfig_for(&self.plane.server())
     }
 
-    /// The missing prerequisite for running pods, if any.
+    /// The same for one of [`Plane::servers`].
+    ///
+    /// # Errors
+    /// The stored keys are damaged.
+    pub fn admin_kubeconfig_for(&self, server: &str) -> anyhow::Result<Value> {
+        self.keys
+            .kubeconfig(server, "allot:admin", Some("system:masters"))
+    }
+
+    /// The certificate of the API servers' CA, in PEM.
+    pub fn authority(&self) -> &str {
+        &self.keys.cluster.certificate
+    }
+
+    pub(crate) async fn probe(&self, node: &PlaneMember) -> anyhow::Result<ApiServerProbe> {
+        ApiServerProbe::new(&self.plane.server_on(node), self.authority()).await
+    }
+
+    /// The missing prerequisite for running pods, if any. One ready node is enough.
     ///
     /// # Errors
     /// The stored keys are damaged.
     pub fn unready(&self) -> BoxFuture<'_, anyhow::Result<Option<String>>> {
         Box::pin(async move {
-            let client = client(&self.admin_kubeconfig()?.to_string()).await?;
+            let mut problem = None;
+            for server in self.plane.servers() {
+                problem = self.unready_at(server).await?;
+                if problem.is_none() {
+                    break;
+                }
+            }
+            Ok(problem)
+        })
+    }
+
+    /// The missing prerequisite according to one API server.
+    pub(crate) fn unready_at(
+        &self,
+        server: String,
+    ) -> BoxFuture<'_, anyhow::Result<Option<String>>> {
+        Box::pin(async move {
+            let client = client(&self.admin_kubeconfig_for(&server)?.to_string()).await?;
             let checks = [
                 ("/readyz", "ok", "the API server is not ready"),
                 (
