@@ -53,6 +53,13 @@ impl BenchProcess {
         Ok(Self { child, ready })
     }
 
+    /// Starts a replica of the batch queue on a free port.
+    pub(crate) fn batch_replica(allot: &Path, master: &str, data: &Path) -> anyhow::Result<Self> {
+        let data = format!("--data={}", data.display());
+        let args = ["batch", "--replica", "--port=0", &data, "--master", master];
+        Self::start(allot, &args, 1)
+    }
+
     /// The URL at which the component `role` of this process serves.
     pub(crate) fn url(&self, role: &str) -> anyhow::Result<&str> {
         self.ready
@@ -89,6 +96,7 @@ impl Drop for BenchProcess {
 pub(crate) struct BenchCluster {
     // Dropped in this order: frameworks before the agent before the master.
     services: BenchProcess,
+    batch_replicas: Vec<BenchProcess>,
     batch: BenchProcess,
     agent: BenchProcess,
     master: BenchProcess,
@@ -136,12 +144,29 @@ impl BenchCluster {
             BenchProcess::start(allot, &["services", "--master", &url, "--port", "0"], 1)?;
         Ok(Self {
             services,
+            batch_replicas: Vec::new(),
             batch,
             agent,
             master,
             directory,
             allot: allot.to_owned(),
         })
+    }
+
+    /// Starts `n` more processes of the queue, each with its own directory.
+    pub(crate) fn add_batch_replicas(&mut self, n: usize) -> anyhow::Result<()> {
+        for _ in 0..n {
+            let name = format!("batch-{}", self.batch_replicas.len());
+            let (master, data) = (self.master.url("master")?, self.directory().join(name));
+            let replica = BenchProcess::batch_replica(&self.allot, master, &data)?;
+            self.batch_replicas.push(replica);
+        }
+        Ok(())
+    }
+
+    /// The URL of the queue's first process.
+    pub(crate) fn batch_url(&self) -> anyhow::Result<&str> {
+        self.batch.url("batch")
     }
 
     /// A directory that lives as long as the cluster.

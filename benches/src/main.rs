@@ -14,6 +14,7 @@
 //! - [`peers`]: Allotment compared with `xargs`, HyperQueue and Nomad.
 //! - [`pools`]: how soon a pool grows, and many jobs on pools under failures.
 //! - [`queue`]: the batch queue at scale.
+//! - [`replicas`]: the replicated queue's takeover, job rate and catch-up.
 //! - [`contention`]: backfill, a full cluster and oversubscription.
 //! - the library's `faults`: a cluster under load with every kind of failure.
 //! - [`app`], [`run`], [`images`], [`jobs`], [`idle`], [`sharing`], [`simulated`]: one benchmark
@@ -39,6 +40,7 @@ mod network;
 mod peers;
 mod pools;
 mod queue;
+mod replicas;
 mod report;
 mod run;
 mod sharing;
@@ -89,6 +91,9 @@ enum BenchCommand {
     Peers(peers::PeersBenchArgs),
     /// The batch queue at size: a million jobs, `condor_q`, matching, short jobs, a DAG
     Queue(queue::QueueBenchArgs),
+    /// Measure the replicated batch queue: takeover, job rate, or a new replica
+    #[command(subcommand)]
+    Replicas(replicas::ReplicasBenchCommand),
     /// Measure autoscaling: how soon a pool grows, or many jobs under failures
     #[command(subcommand)]
     Pools(pools::PoolsBenchCommand),
@@ -166,6 +171,7 @@ fn main() -> anyhow::Result<()> {
         BenchCommand::Jobs(args) => jobs::measure(&allot, &args),
         BenchCommand::Peers(args) => peers::measure(&allot, &args),
         BenchCommand::Queue(args) => queue::measure(&allot, &args),
+        BenchCommand::Replicas(part) => replicas::measure(&allot, &part),
         BenchCommand::Pools(mode) => pools::measure(&allot, &mode),
         BenchCommand::Idle(args) => idle::measure(&allot, &args),
         BenchCommand::Sharing(args) => sharing::measure(&allot, &args),

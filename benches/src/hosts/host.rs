@@ -158,6 +158,17 @@ impl TestHost {
         self.ok(&format!("systemctl start {unit}")).map(drop)
     }
 
+    /// Starts every unit that is not running, as a boot does.
+    pub fn start_all_units(&self) -> anyhow::Result<()> {
+        self.ok("systemctl start $(ls $HOME/units)").map(drop)
+    }
+
+    /// Its home directory, with the file systems that are mounted only on this host.
+    pub(crate) fn home(&self) -> PathBuf {
+        let (pid, directory) = (self.init.id(), self.directory.display());
+        format!("/proc/{pid}/root{directory}/{}", self.name).into()
+    }
+
     pub(super) fn write_unit(&self, unit: &str, command: &str) -> anyhow::Result<()> {
         let file = self.directory.join(self.name).join("units").join(unit);
         Ok(fs::write(file, format!("exec {command}\n"))?)

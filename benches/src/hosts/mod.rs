@@ -4,6 +4,7 @@
 //! The host `outside` has the bridge, a registry and a name server, and forwards nothing. Requires root.
 
 mod host;
+mod replicas;
 mod requests;
 mod traefik;
 
@@ -18,6 +19,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 pub use host::{HostCommandOutput, TestHost};
+pub use replicas::{ReplicaHealth, ReplicatedFramework};
 pub use requests::{Requests, Tally};
 pub use traefik::start_traefik;
 
@@ -42,6 +44,9 @@ const NAME_SERVER: &str = "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv
 
 const REGISTRY_FLAGS: &str =
     "--insecure-registries outside:5000 --registry-mirror docker.io=outside:5000";
+
+/// A busy machine must not cause elections.
+const MASTER_FLAGS: &str = "--election-timeout 2s";
 
 /// The hosts and everything that runs on them. Prints their logs if a panic drops it.
 #[derive(Debug)]
@@ -102,23 +107,37 @@ impl ThreeHostCluster {
     }
 
     fn boot_hosts(&mut self) -> anyhow::Result<()> {
-        for (n, name) in (1..).zip(NAMES) {
-            let address = Ipv4Addr::new(10, 78, 0, n);
-            let host = TestHost::boot(name, address, self.directory.path(), &self.allot)?;
-            host.connect_to(&self.outside)?;
-            self.hosts.push(host);
-        }
-        Ok(())
+        NAMES
+            .into_iter()
+            .try_for_each(|name| self.power_on(name).map(drop))
+    }
+
+    /// Boots a host that is off, without starting its units.
+    pub fn power_on(&mut self, name: &str) -> anyhow::Result<&TestHost> {
+        let found = (1..).zip(NAMES).find(|(_, it)| *it == name);
+        let (n, name) = found.with_context(|| format!("there is no host {name}"))?;
+        let address = Ipv4Addr::new(10, 78, 0, n);
+        let host = TestHost::boot(name, address, self.directory.path(), &self.allot)?;
+        host.connect_to(&self.outside)?;
+        self.hosts.push(host);
+        self.hosts.sort_by_key(|host| host.address);
+        Ok(self.host(name))
+    }
+
+    /// Kills all processes of a host, and takes it out of `hosts`. Only its files survive.
+    pub fn power_off(&mut self, name: &str) {
+        self.hosts.retain(|host| host.name != name);
     }
 
     /// Starts masters on the first `n` hosts. The administrator's credentials go to `admin.pem`.
     pub fn start_masters(&self, n: usize) -> anyhow::Result<()> {
+        self.start_masters_with(n, MASTER_FLAGS)
+    }
+
+    /// Like [`Self::start_masters`], with these flags instead of a longer election timeout.
+    pub fn start_masters_with(&self, n: usize, flags: &str) -> anyhow::Result<()> {
         for (i, host) in self.hosts.iter().take(n).enumerate() {
-            // A busy machine must not cause elections.
-            let command = format!(
-                "allot master --ip 0.0.0.0 --hostname {} --data $HOME/master --election-timeout 2s",
-                host.name
-            );
+            let command = master_command(host, flags);
             if i == 0 {
                 host.start_unit("allot-master", &format!("{command} --secure"))?;
                 host.until("cp $HOME/master/admin.pem admin.pem; allot node list")?;
@@ -131,6 +150,15 @@ impl ThreeHostCluster {
             self.outside.until(&check)?;
         }
         Ok(())
+    }
+
+    /// Starts one of three masters again with an empty directory, and waits until it votes.
+    pub fn replace_master(&self, name: &str) -> anyhow::Result<()> {
+        let host = self.host(name);
+        let command = master_command(host, MASTER_FLAGS);
+        self.join(host, "allot-master", &command, "master")?;
+        let check = "allot master check > masters; grep '3 voters' masters";
+        self.outside.until(check).map(drop)
     }
 
     /// Starts a host's agent with additional flags, and waits until it is registered. It joins the
@@ -186,22 +214,13 @@ impl ThreeHostCluster {
     pub fn reboot(&mut self) -> anyhow::Result<()> {
         self.hosts.clear();
         self.boot_hosts()?;
-        for host in &self.hosts {
-            host.ok("systemctl start $(ls $HOME/units)")?;
-        }
-        Ok(())
+        self.hosts.iter().try_for_each(TestHost::start_all_units)
     }
 
     /// Cuts the power of one host, and boots it again.
     pub fn reboot_host(&mut self, name: &str) -> anyhow::Result<()> {
-        let at = self.hosts.iter().position(|host| host.name == name);
-        let at = at.with_context(|| format!("there is no host {name}"))?;
-        let TestHost { name, address, .. } = self.hosts.remove(at);
-        let host = TestHost::boot(name, address, self.directory.path(), &self.allot)?;
-        host.connect_to(&self.outside)?;
-        host.ok("systemctl start $(ls $HOME/units)")?;
-        self.hosts.insert(at, host);
-        Ok(())
+        self.power_off(name);
+        self.power_on(name)?.start_all_units()
     }
 
     /// Installs another binary on all hosts. Running processes keep the old one.
@@ -333,6 +352,11 @@ pub fn until<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Resul
 pub fn mentions(text: &str, address: Ipv4Addr) -> bool {
     let mut words = text.split(|c: char| !c.is_ascii_digit() && c != '.');
     words.any(|word| word.parse() == Ok(address))
+}
+
+fn master_command(host: &TestHost, flags: &str) -> String {
+    let name = host.name;
+    format!("allot master --ip 0.0.0.0 --hostname {name} --data $HOME/master {flags}")
 }
 
 fn shared_directory() -> anyhow::Result<tempfile::TempDir> {

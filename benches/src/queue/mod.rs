@@ -64,14 +64,14 @@ pub(crate) fn measure(allot: &Path, args: &QueueBenchArgs) -> anyhow::Result<()>
 }
 
 /// A queue without agents, whose jobs wait.
-struct AgentlessQueue {
-    batch: BenchProcess,
-    master: BenchProcess,
-    directory: tempfile::TempDir,
+pub(crate) struct AgentlessQueue {
+    pub(crate) batch: BenchProcess,
+    pub(crate) master: BenchProcess,
+    pub(crate) directory: tempfile::TempDir,
 }
 
 impl AgentlessQueue {
-    fn start(allot: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start(allot: &Path) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         let mut install = Command::new(allot);
         install.arg("install-condor").arg(directory.path());
@@ -105,7 +105,7 @@ impl AgentlessQueue {
         })
     }
 
-    fn condor(&self, line: &str) -> anyhow::Result<Command> {
+    pub(crate) fn condor(&self, line: &str) -> anyhow::Result<Command> {
         let mut words = line.split(' ');
         let mut command =
             Command::new(self.directory.path().join(words.next().unwrap_or_default()));
@@ -116,7 +116,7 @@ impl AgentlessQueue {
         Ok(command)
     }
 
-    fn submit(&self, text: &str) -> anyhow::Result<Duration> {
+    pub(crate) fn submit(&self, text: &str) -> anyhow::Result<Duration> {
         std::fs::write(self.directory.path().join("job.sub"), text)?;
         timed(self.condor("condor_submit -terse job.sub")?)
     }
@@ -173,17 +173,18 @@ fn million(allot: &Path, jobs: usize) -> anyhow::Result<Vec<BenchFigure>> {
     ])
 }
 
-/// `queue ... from` a list in which every job has its own arguments and output.
+/// `queue ... from` the file `list`, in which every job has its own arguments and output.
+pub(crate) const ROWS_FILE: &str = "executable = /bin/echo\narguments = $(rest)\n\
+                                    output = $(name).out\ngetenv = true\nlog = events.log\n\
+                                    queue name, rest from list\n";
+
+/// A line of that list.
+pub(crate) fn row(n: usize) -> String {
+    let (directory, seed) = (n % 97, n * 7919);
+    format!("sample{n} --input /data/{directory}/f{n}.root --seed {seed}")
+}
+
 fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<BenchFigure>> {
-    const FILE: &str = "executable = /bin/echo\narguments = $(rest)\noutput = $(name).out\n\
-                        getenv = true\nlog = events.log\nqueue name, rest from list\n";
-    let row = |n: usize| {
-        format!(
-            "sample{n} --input /data/{}/f{n}.root --seed {}",
-            n % 97,
-            n * 7919
-        )
-    };
     let list: String = (0..jobs).map(|n| row(n) + "\n").collect();
     let mut numbers = Vec::new();
     for (limit, what, target) in [
@@ -197,7 +198,7 @@ fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<BenchFigure>> {
         let queue = AgentlessQueue::start(allot)?;
         std::fs::write(queue.directory.path().join("list"), &list)?;
         let before = queue.peak_kib()?;
-        let submitted = queue.submit(&format!("{limit}{FILE}"))?;
+        let submitted = queue.submit(&format!("{limit}{ROWS_FILE}"))?;
         let each = (queue.peak_kib()? - before) * 1.024 / jobs as f64;
         let last = if limit.is_empty() { jobs - 1 } else { 99 };
         let shown = output(queue.condor(&format!("condor_q 1.{last} -af Arguments"))?)?;

@@ -5,14 +5,22 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
+use super::machines::TestSite;
 use super::{FRAMEWORKS, KUBERNETES_UP, checks};
+use crate::hosts::ReplicatedFramework::{self, Batch, Functions, Pools};
 use crate::hosts::{NAMES, ThreeHostCluster};
 
+/// Besides the failure of a leader, which ends every seed.
 const ACTIONS_PER_SEED: usize = 3;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SiteTestAction {
-    Reboot(SiteTestTarget),
+    /// A power failure with torn writes, and a reboot.
+    PowerCut(SiteTestTarget),
+    /// The same on all three hosts at once, so that only synced data survives.
+    SitePowerCut,
+    /// The host disappears, and returns with an empty master and empty replicas.
+    LoseMachine(SiteTestTarget),
     /// Partitions the host for this many seconds.
     Partition(SiteTestTarget, u32),
     /// A component, and the signal that stops it.
@@ -34,10 +42,11 @@ pub(super) enum SiteTestTarget {
     Host(&'static str),
     /// The host that has this writer's volume.
     HostOf(&'static str),
+    LeaderOf(ReplicatedFramework),
 }
 
-pub(super) fn of_seed(seed: u64) -> Vec<SiteTestAction> {
-    let mut random = fastrand::Rng::with_seed(seed);
+/// The actions of one seed.
+pub(super) fn draw(random: &mut fastrand::Rng) -> Vec<SiteTestAction> {
     let next = |_| {
         let target = match random.usize(..5) {
             n @ 0..3 => SiteTestTarget::Host(NAMES[n]),
@@ -48,13 +57,14 @@ pub(super) fn of_seed(seed: u64) -> Vec<SiteTestAction> {
             ["TERM", "KILL"][random.usize(..2)],
         );
         match random.u8(..14) {
-            0 | 1 => SiteTestAction::Reboot(target),
+            0 => SiteTestAction::SitePowerCut,
+            1 => SiteTestAction::PowerCut(target),
             2 => SiteTestAction::Partition(target, [4, 20][random.usize(..2)]),
             3 => SiteTestAction::Restart(target, "master", signal),
             4 => SiteTestAction::Restart(target, "agent", signal),
             5 => SiteTestAction::Restart(one, "services", signal),
             6 | 7 => {
-                SiteTestAction::Restart(one, FRAMEWORKS[random.usize(..FRAMEWORKS.len())].0, signal)
+                SiteTestAction::Restart(one, FRAMEWORKS[random.usize(..FRAMEWORKS.len())], signal)
             }
             8 => SiteTestAction::Kill(
                 ["etcd", "kube-apiserver", "allot kubernetes serve"][random.usize(..3)],
@@ -66,13 +76,28 @@ pub(super) fn of_seed(seed: u64) -> Vec<SiteTestAction> {
             _ => SiteTestAction::Restore,
         }
     };
-    (0..ACTIONS_PER_SEED).map(next).collect()
+    let mut actions: Vec<_> = (0..ACTIONS_PER_SEED).map(next).collect();
+    actions.push(draw_leader_failure(random));
+    actions
+}
+
+fn draw_leader_failure(random: &mut fastrand::Rng) -> SiteTestAction {
+    let framework = [Functions, Batch, Batch, Pools][random.usize(..4)];
+    let leader = SiteTestTarget::LeaderOf(framework);
+    match random.u8(..6) {
+        0 => SiteTestAction::Restart(leader, framework.name(), "KILL"),
+        1 => SiteTestAction::Partition(leader, 20),
+        2 => SiteTestAction::PowerCut(leader),
+        3 => SiteTestAction::SitePowerCut,
+        _ => SiteTestAction::LoseMachine(leader),
+    }
 }
 
 impl SiteTestTarget {
     fn name(self, cluster: &ThreeHostCluster) -> anyhow::Result<&'static str> {
         match self {
             Self::Host(name) => Ok(name),
+            Self::LeaderOf(framework) => cluster.leader_of(framework),
             Self::HostOf(writer) => {
                 let file = checks::data_file(cluster, writer)?;
                 (NAMES.into_iter().find(|name| file.starts_with(name))).context(file)
@@ -82,19 +107,40 @@ impl SiteTestTarget {
 }
 
 impl SiteTestAction {
-    pub(super) fn apply(self, cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
+    pub(super) fn apply(
+        self,
+        site: &mut TestSite,
+        random: &mut fastrand::Rng,
+        report: &dyn Fn(&str),
+    ) -> anyhow::Result<()> {
+        let mut cut_power = |site: &mut TestSite, names: &[&'static str]| {
+            for line in site.cut_power(names, random)? {
+                report(&line);
+            }
+            anyhow::Ok(())
+        };
+        let cluster = &site.cluster;
         let on = |target: SiteTestTarget, script: &str| {
             cluster.host(target.name(cluster)?).ok(script).map(drop)
         };
         match self {
-            Self::Reboot(target) => cluster.reboot_host(target.name(cluster)?),
+            Self::PowerCut(target) => {
+                let name = target.name(cluster)?;
+                cut_power(site, &[name])
+            }
+            Self::SitePowerCut => cut_power(site, &NAMES),
+            Self::LoseMachine(target) => {
+                let name = target.name(cluster)?;
+                report(&format!("{name} is lost"));
+                site.lose_machine(name)
+            }
             Self::Partition(target, seconds) => on(target, &format!(
                 "nft 'add table inet cut
                       add chain inet cut in {{ type filter hook prerouting priority -500; iifname eth0 drop; }}
                       add chain inet cut out {{ type filter hook postrouting priority 500; oifname eth0 drop; }}'
                  sleep {seconds}; nft delete table inet cut"
             )),
-            Self::Restart(target, unit, signal) => on(target, &format!("systemctl kill --signal={signal} allot-{unit}; systemctl start allot-{unit}")),
+            Self::Restart(target, unit, signal) => restart(cluster, target.name(cluster)?, unit, signal),
             // It may be down after an earlier failure.
             Self::Kill(program) => on(SiteTestTarget::Host("one"), &format!("pkill -KILL -f \"^$PWD/bin/{program} \" || true")),
             Self::ForceDeletePod => operate(cluster, "kubectl delete pod db-0 --force"),
@@ -114,6 +160,12 @@ impl SiteTestAction {
             }
         }
     }
+}
+
+fn restart(cluster: &ThreeHostCluster, host: &str, unit: &str, signal: &str) -> anyhow::Result<()> {
+    let script =
+        format!("systemctl kill --signal={signal} allot-{unit}; systemctl start allot-{unit}");
+    cluster.host(host).ok(&script).map(drop)
 }
 
 fn operate(cluster: &ThreeHostCluster, script: &str) -> anyhow::Result<()> {
@@ -140,7 +192,7 @@ fn decommission(cluster: &ThreeHostCluster, name: &str, destination: &str) -> an
 pub(super) fn upgrade(cluster: &mut ThreeHostCluster, allot: &Path) -> anyhow::Result<()> {
     cluster.install(allot)?;
     let everywhere = ["master", "agent"].map(|unit| NAMES.map(|host| (host, unit)));
-    let frameworks = FRAMEWORKS.map(|(unit, _)| ("one", unit));
+    let frameworks = FRAMEWORKS.map(|unit| ("one", unit));
     for (host, unit) in [
         everywhere.as_flattened(),
         &frameworks,
@@ -148,7 +200,7 @@ pub(super) fn upgrade(cluster: &mut ThreeHostCluster, allot: &Path) -> anyhow::R
     ]
     .concat()
     {
-        SiteTestAction::Restart(SiteTestTarget::Host(host), unit, "TERM").apply(cluster)?;
+        restart(cluster, host, unit, "TERM")?;
         cluster.outside.until("allot master check")?;
     }
     operate(cluster, "allot app restart /kubernetes/framework")

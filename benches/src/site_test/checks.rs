@@ -1,6 +1,7 @@
-//! Nothing acknowledged is missing, no volume had two writers, nothing leaked, and the cluster converged.
+//! Nothing acknowledged is missing, no job ran twice or shares its number, no volume had two
+//! writers, nothing leaked, and the cluster converged.
 //!
-//! The checks use only commands that release 0.1.0 has too.
+//! The checks use only commands that release 0.1.0 has too, except [`replicas_in_sync`].
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,10 +9,12 @@ use std::fs;
 use anyhow::{bail, ensure};
 use serde_json::Value;
 
-use crate::hosts::{ThreeHostCluster, until};
+use crate::hosts::{ReplicatedFramework, ThreeHostCluster, until};
 
 /// The ledgers of the two volumes.
 pub(super) const WRITERS: [&str; 2] = ["app", "pod"];
+/// The ledgers of what the frameworks accepted, and the arguments of `client.sh`.
+pub(super) const CLIENTS: [&str; 3] = ["jobs", "spooled", "events"];
 
 fn ledger(cluster: &ThreeHostCluster, name: &str) -> anyhow::Result<String> {
     Ok(fs::read_to_string(cluster.path("shared").join(name))?)
@@ -30,6 +33,23 @@ fn ensure_kept(name: &str, acknowledged: &str, stored: &str) -> anyhow::Result<(
         missing[0]
     );
     Ok(())
+}
+
+fn ensure_distinct(violation: &str, ledger: &str) -> anyhow::Result<()> {
+    let mut seen = BTreeSet::new();
+    let repeated: Vec<&str> = ledger.lines().filter(|it| !seen.insert(*it)).collect();
+    ensure!(repeated.is_empty(), "{violation}: {}", repeated.join(", "));
+    Ok(())
+}
+
+/// The numbers of the jobs that the queue has recorded as successful, one per line.
+fn completed_numbers(cluster: &ThreeHostCluster) -> anyhow::Result<String> {
+    let history = (cluster.outside).ok("allot job history --limit 1000000 -o json")?;
+    let history: Vec<Value> = serde_json::from_str(&history)?;
+    let completed = history.iter().filter(|job| job["success"] == true);
+    Ok(completed
+        .map(|job| format!("{}\n", job["cluster"]))
+        .collect())
 }
 
 /// A writer whose records continue after another has started shared the volume with it.
@@ -58,7 +78,7 @@ pub(super) fn data_file(cluster: &ThreeHostCluster, writer: &str) -> anyhow::Res
 pub(super) fn converged(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
     for script in [
         "allot master check",
-        "allot node list > nodes; [ $(grep -c registered nodes) = 4 ]",
+        "allot node list > nodes; [ $(grep -c registered nodes) = 5 ]",
         "allot framework list > frameworks; [ $(grep -cw connected frameworks) = 6 ]",
         "allot app list > apps; [ $(grep -c ' 1/1 ' apps) = 6 ]",
         "allot spark list; allot stack list | grep site",
@@ -68,8 +88,23 @@ pub(super) fn converged(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
             .outside
             .until(&format!("trap '[ $? = 0 ] || sleep 1' EXIT; {script}"))?;
     }
-    let names = ["app", "pod", "jobs", "events"];
-    for (name, before) in names.map(|name| (name, ledger(cluster, name))) {
+    make_progress(cluster, &[&WRITERS[..], &CLIENTS].concat())
+}
+
+/// Waits until every framework has three replicas in sync.
+pub(super) fn replicas_in_sync(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
+    (ReplicatedFramework::ALL.into_iter()).try_for_each(|it| cluster.wait_for_replicas(it))
+}
+
+/// Waits until jobs and events are accepted. A command that was already running may record an
+/// earlier response, so each client needs two successes.
+pub(super) fn clients_make_progress(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
+    (0..2).try_for_each(|_| make_progress(cluster, &CLIENTS))
+}
+
+fn make_progress(cluster: &ThreeHostCluster, names: &[&str]) -> anyhow::Result<()> {
+    let ledgers = names.iter().map(|name| (name, ledger(cluster, name)));
+    for (name, before) in ledgers.collect::<Vec<_>>() {
         let before = before?.len();
         until(|| {
             ensure!(ledger(cluster, name)?.len() > before, "{name}: no progress");
@@ -81,7 +116,7 @@ pub(super) fn converged(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
 
 fn ensure_no_leaks(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
     let nodes: Vec<Value> = serde_json::from_str(&cluster.outside.ok("allot node list -o json")?)?;
-    ensure!(nodes.len() == 4, "there are {} agents", nodes.len());
+    ensure!(nodes.len() == 5, "there are {} agents", nodes.len());
     let scalars = nodes
         .iter()
         .filter_map(|it| it["total"]["scalars"].as_array());
@@ -109,11 +144,17 @@ fn ensure_no_leaks(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
 pub(super) fn all(cluster: &ThreeHostCluster) -> anyhow::Result<String> {
     converged(cluster)?;
     let mut counts = Vec::new();
-    for name in ["jobs", "events"] {
-        let accepted = ledger(cluster, name)?;
+    let numbers = ledger(cluster, "numbers")?;
+    ensure_distinct("job numbers were given out twice", &numbers)?;
+    for (name, accepted) in CLIENTS.map(|name| (name, ledger(cluster, name))) {
+        let accepted = accepted?;
         until(|| ensure_kept(name, &accepted, &ledger(cluster, &format!("{name}.done"))?))?;
         counts.push(format!("{} {name}", accepted.lines().count()));
     }
+    until(|| ensure_kept("job history", &numbers, &completed_numbers(cluster)?))?;
+    // The other jobs may lose their agent, and events run at least once.
+    let starts = ledger(cluster, "spooled.started")?;
+    ensure_distinct("spooled jobs ran twice on the stable agent", &starts)?;
     for name in WRITERS {
         let written = ledger(cluster, name)?;
         ensure_one_writer(name, &written)?;

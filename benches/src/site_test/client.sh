@@ -1,10 +1,32 @@
 #!/bin/sh
-# Submits jobs and events, and records those that were accepted. Each records its own run.
+# Submits jobs, spooled jobs or events, as its argument says, and records those that were accepted.
+# With a second argument, it makes one attempt with that id.
+# Each records its own run. The ledger `numbers` gets the queue's number of every accepted job.
 export ALLOT_CREDENTIALS="$PWD/admin.pem"
-n=0
-while n=$((n + 1)); do
-    timeout 10 allot job run --cpus 0.1 --mem 32 -- /bin/sh -c "sleep 1; echo $n >> $PWD/shared/jobs.done" &&
-        echo $n >> shared/jobs
-    timeout 10 allot function invoke record $n --async && echo $n >> shared/events
-    sleep 1.5
+shared=$PWD/shared
+
+submit_jobs() {
+    said=$(timeout 10 allot job run --cpus 0.1 --mem 32 -- /bin/sh -c "sleep 1; echo $n >> $shared/jobs.done") &&
+        said=${said##* } && echo "${said%.}" >> shared/numbers
+}
+
+# The queue has the only copy of the script, and the job runs on the agent that never fails.
+submit_spooled() {
+    printf '#!/bin/sh\necho %s >> %s.started; sleep 2; echo %s >> %s.done\n' \
+        "$n" "$shared/spooled" "$n" "$shared/spooled" > job.sh
+    chmod +x job.sh
+    said=$(timeout 10 condor/condor_submit -spool -terse spooled.sub) &&
+        rm job.sh && echo "${said%%.*}" >> shared/numbers
+}
+
+submit_events() {
+    timeout 10 allot function invoke record "$n" --async
+}
+
+n=${2:-1}
+while :; do
+    "submit_$1" && echo "$n" >> "shared/$1"
+    [ $# = 1 ] || exit
+    n=$((n + 1))
+    sleep 1
 done

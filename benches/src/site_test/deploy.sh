@@ -1,6 +1,18 @@
 #!/bin/sh
 # Deploys a stack with a persistent app, a StatefulSet, a function and a pool.
-for ledger in app pod jobs jobs.done events events.done; do install -m 666 /dev/null "shared/$ledger"; done
+for ledger in app pod numbers jobs jobs.done spooled spooled.started spooled.done events events.done; do
+    install -m 666 /dev/null "shared/$ledger"
+done
+
+allot install-condor condor
+cat > spooled.sub << END
+executable = job.sh
+requirements = Machine == "outside"
+request_cpus = 0.1
+request_memory = 32
+request_disk = 1
+queue
+END
 
 cat > stack.yaml << END
 tosca_definitions_version: tosca_simple_yaml_1_0

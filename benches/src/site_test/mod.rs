@@ -1,11 +1,14 @@
 //! The site test: seeded operator actions and failures on three hosts that run every framework.
 //!
 //! - `actions`: what a seed does. `checks`: what must hold afterwards.
+//! - `machines`: the components on each host, and its loss. `disks`: torn writes.
 //! - `deploy.sh` starts the workloads. `writer.sh` and `client.sh` record each acknowledged write,
 //!   job and event in the directory `shared`.
 
 mod actions;
 mod checks;
+mod disks;
+mod machines;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,15 +16,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use crate::clock;
-use crate::hosts::{TOOLS, ThreeHostCluster};
+use crate::hosts::ThreeHostCluster;
+use machines::TestSite;
 
-/// The frameworks besides *services* and Kubernetes, and their ports on the host `one`.
-const FRAMEWORKS: [(&str, u16); 4] = [
-    ("batch", 9618),
-    ("functions", 7090),
-    ("pools", 7091),
-    ("spark", 7092),
-];
+/// The frameworks besides *services* and Kubernetes. The host `one` has a process of each.
+const FRAMEWORKS: [&str; 4] = ["batch", "functions", "pools", "spark"];
 const KUBERNETES_UP: &str =
     "allot kubernetes up --node one --binaries $PWD/bin --allot $PWD/bin/allot --timeout 85s";
 
@@ -51,25 +50,6 @@ impl SiteTestArgs {
     }
 }
 
-fn start(allot: &Path) -> anyhow::Result<ThreeHostCluster> {
-    let cluster = ThreeHostCluster::start(allot, &[TOOLS], 3)?;
-    cluster.add_kubernetes_programs()?;
-    for (name, port) in FRAMEWORKS {
-        let command = format!(
-            "allot {name} --ip 0.0.0.0 --port {port} --advertise http://marathon:{port} --leader-lease 5s"
-        );
-        cluster.join(
-            cluster.host("one"),
-            &format!("allot-{name}"),
-            &command,
-            &format!("program {name}"),
-        )?;
-    }
-    fs::write(cluster.path("shared/writer.sh"), include_str!("writer.sh"))?;
-    fs::write(cluster.path("client.sh"), include_str!("client.sh"))?;
-    Ok(cluster)
-}
-
 /// Stops at the first violation. `report` gets a line for each step.
 pub fn run(allot: &Path, args: &SiteTestArgs, report: &dyn Fn(&str)) -> anyhow::Result<()> {
     let started = clock();
@@ -79,34 +59,44 @@ pub fn run(allot: &Path, args: &SiteTestArgs, report: &dyn Fn(&str)) -> anyhow::
         .as_ref()
         .map(fs::canonicalize)
         .transpose()?;
-    let mut cluster = start(old.as_deref().unwrap_or(allot))?;
+    let mut site = TestSite::start(old.as_deref().unwrap_or(allot))?;
     let mut steps = || {
-        cluster.outside.ok(KUBERNETES_UP)?;
-        cluster.outside.ok(include_str!("deploy.sh"))?;
-        cluster.outside.start_unit("client", "sh client.sh")?;
-        checks::all(&cluster)?;
-        if old.is_some() {
-            report("upgrade");
-            actions::upgrade(&mut cluster, allot)?;
-            checks::all(&cluster)?;
+        let outside = &site.cluster.outside;
+        outside.ok(KUBERNETES_UP)?;
+        outside.ok(include_str!("deploy.sh"))?;
+        for client in checks::CLIENTS {
+            outside.start_unit(
+                &format!("client-{client}"),
+                &format!("sh client.sh {client}"),
+            )?;
         }
+        if old.is_some() {
+            checks::all(&site.cluster)?;
+            report("upgrade");
+            actions::upgrade(&mut site.cluster, allot)?;
+        }
+        site.replicate()?;
+        report(&format!("started: {}", checks::all(&site.cluster)?));
         for seed in args.seed..args.seed + args.seeds {
-            for action in actions::of_seed(seed) {
+            let mut random = fastrand::Rng::with_seed(seed);
+            for action in actions::draw(&mut random) {
                 report(&format!("seed {seed}: {action:?}"));
-                action.apply(&mut cluster)?;
+                action.apply(&mut site, &mut random, &report)?;
             }
-            report(&format!("seed {seed} passed: {}", checks::all(&cluster)?));
+            checks::replicas_in_sync(&site.cluster)?;
+            let checked = checks::all(&site.cluster)?;
+            report(&format!("seed {seed} passed: {checked}"));
         }
         anyhow::Ok(())
     };
-    steps().with_context(|| state(&cluster))
+    steps().with_context(|| state(&site.cluster))
 }
 
 fn state(cluster: &ThreeHostCluster) -> String {
     let script = "exec 2>&1; set +e
-        for view in 'node list' 'app list' 'job list' 'volume list' 'pool show spare' 'why /db'; do timeout 9 allot $view | cut -c -200; done
+        for view in 'node list' 'app list' 'job list --all' 'volume list' 'pool show spare' 'why /db'; do timeout 9 allot $view | cut -c -200; done
         kubectl get pods,pvc,pv,events -o wide --request-timeout=5s
-        tail -n 8 */*.log";
+        tail -n 12 */*.log | cut -c -400";
     let printed = cluster.outside.ok(script);
     printed.unwrap_or_else(|error| format!("{error:#}"))
 }

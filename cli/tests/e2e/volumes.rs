@@ -180,10 +180,11 @@ fn named_volumes_are_imported_and_moved(site: &VolumesTestCluster) {
 }
 
 #[test]
-#[ignore = "needs root, iproute2, nftables, docker-registry, skopeo and Kubernetes"]
+#[ignore = "needs root, iproute2, nftables, docker-registry, skopeo, e2fsprogs and Kubernetes"]
 fn a_site_loses_nothing_through_random_actions_and_failures() {
     crate::common::require_root();
-    // These have a restart, a restore, a drain, a reboot, a forced deletion, and `down` and `up`.
+    // These have restarts, a restore, a drain, the loss of the queue leader's machine, a site-wide
+    // power cut, a forced deletion, and `down` and `up`.
     let seeds = site_test::SiteTestArgs::new(5, 2);
     site_test::run(Path::new(ALLOT), &seeds, &|line| eprintln!("{line}")).unwrap();
 }

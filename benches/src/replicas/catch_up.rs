@@ -1,0 +1,122 @@
+//! New replicas of a large queue, while a client keeps submitting.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use allotment_benches::hosts::until;
+use anyhow::{Context as _, ensure};
+
+use super::{ensure_in_sync, health};
+use crate::cluster::{BenchProcess, output};
+use crate::queue::{AgentlessQueue, ROWS_FILE, row};
+use crate::report::{BenchFigure, clock, ms, note, percentile};
+
+const SMALL_JOB: &str = "executable = /bin/true\ntransfer_executable = false\nqueue\n";
+const SUBMISSION_PAUSE: Duration = Duration::from_millis(100);
+
+/// Arguments.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CatchUpBenchArgs {
+    /// Queue this many jobs
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
+    jobs: u32,
+}
+
+pub(super) fn measure(allot: &Path, args: &CatchUpBenchArgs) -> anyhow::Result<Vec<BenchFigure>> {
+    let jobs = usize::try_from(args.jobs)?;
+    let queue = AgentlessQueue::start(allot)?;
+    let list: String = (0..jobs).map(|n| row(n) + "\n").collect();
+    std::fs::write(queue.directory.path().join("list"), list)?;
+    note(&format!("submitted in {}", ms(queue.submit(ROWS_FILE)?)));
+    let mut figures = Vec::new();
+    let what = format!("{jobs} idle jobs with their own arguments and output");
+    let second = add_replica(allot, &queue, 2, &what, &mut figures)?;
+
+    // Idle jobs are rows of a table. A job gets a record of its own when its state changes.
+    let start = clock();
+    output(queue.condor("condor_hold 1")?)?;
+    note(&format!("held in {}", ms(start.elapsed())));
+    let what = "the same after condor_hold, with a record each";
+    let third = add_replica(allot, &queue, 3, what, &mut figures)?;
+
+    // The copies must be complete.
+    let last = format!("condor_q 1.{} -af JobStatus Arguments", jobs - 1);
+    let mut last = queue.condor(&last)?;
+    queue.batch.kill_9()?;
+    let start = clock();
+    let leader = until(|| {
+        let urls = [second.url("batch")?, third.url("batch")?];
+        let mut leaders = urls.into_iter();
+        (leaders.find(|url| health(url).is_ok_and(|it| it.leads()))).context("no replica leads")
+    })?;
+    last.env("ALLOT_BATCH", leader);
+    let shown = output(last)?;
+    let what = "kill -9 of the leader, until a replica shows the last job";
+    figures.push(BenchFigure::new(what, ms(start.elapsed()), "", ""));
+    let expected = row(jobs - 1).replacen(&format!("sample{}", jobs - 1), "5", 1);
+    ensure!(shown.trim_end() == expected, "the last job has {shown:?}");
+    Ok(figures)
+}
+
+/// Starts the group's `n`-th member, and measures until the leader counts it as in sync.
+fn add_replica(
+    allot: &Path,
+    queue: &AgentlessQueue,
+    n: usize,
+    what: &str,
+    figures: &mut Vec<BenchFigure>,
+) -> anyhow::Result<BenchProcess> {
+    let (directory, leader) = (queue.directory.path(), queue.batch.url("batch")?);
+    let data = directory.join(format!("batch-{n}"));
+    let is_done = AtomicBool::new(false);
+    let (joined, submissions) = std::thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            let mut times = vec![queue.submit(SMALL_JOB)?];
+            while !is_done.load(Ordering::Relaxed) {
+                std::thread::sleep(SUBMISSION_PAUSE);
+                times.push(queue.submit(SMALL_JOB)?);
+            }
+            anyhow::Ok(times)
+        });
+        let join = || {
+            let start = clock();
+            let replica = BenchProcess::batch_replica(allot, queue.master.url("master")?, &data)?;
+            until(|| ensure_in_sync(leader, n))?;
+            anyhow::Ok((replica, start.elapsed()))
+        };
+        let joined = join();
+        is_done.store(true, Ordering::Relaxed);
+        (joined, client.join())
+    });
+    let (replica, took) = joined?;
+    let mut submissions = submissions.ok().context("the client panicked")??;
+    let database = std::fs::metadata(directory.join("batch/queue.redb"))?;
+    let (size, used) = (database.len() >> 20, database.blocks() >> 11);
+    let (median, slowest) = (
+        percentile(&mut submissions, 50),
+        percentile(&mut submissions, 100),
+    );
+    figures.extend([
+        BenchFigure::new(
+            &format!("a new replica of {what}"),
+            ms(took),
+            "30000 ms",
+            "",
+        ),
+        BenchFigure::new(
+            "its database: size; on disk",
+            format!("{size}; {used} MiB"),
+            "",
+            "",
+        ),
+        BenchFigure::new(
+            &format!("{} submissions meanwhile: p50; slowest", submissions.len()),
+            format!("{}; {}", ms(median), ms(slowest)),
+            "",
+            "",
+        ),
+    ]);
+    Ok(replica)
+}
