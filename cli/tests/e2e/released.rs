@@ -3,11 +3,27 @@
 //! -9`.
 
 mod flags;
+mod replicated;
 mod secured;
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::common::{ComponentProcess, allot, eventually, temp_dir, text};
+use crate::common::{ComponentProcess, allot, eventually, finish, temp_dir, text};
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
+/// The clock of the recordings, in seconds since the Unix epoch.
+const RECORDED_AT: i64 = 1_750_000_000;
+
+/// Compiles a library for `LD_PRELOAD` that sets the clock to an hour after the recordings.
+fn build_recorded_clock(directory: &Path) -> PathBuf {
+    let shift = jiff::Timestamp::now().as_second() - RECORDED_AT - 3600;
+    let library = directory.join("clock.so");
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", &format!("-DSHIFT={shift}"), "-o"]);
+    finish(cc.arg(&library).arg(format!("{FIXTURES}/clock.c"))).ok();
+    library
+}
 
 /// Made by hand, once: an app of two instances, a job that runs and three that ended, a weight, a
 /// quota and a reservation.

@@ -15,6 +15,8 @@ use crate::common::{
 pub(crate) struct NamedProcessCluster {
     directory: tempfile::TempDir,
     is_secured: bool,
+    /// A library that every process and command loads.
+    preload: Option<PathBuf>,
     ports: BTreeMap<String, u16>,
     running: BTreeMap<String, ComponentProcess>,
 }
@@ -25,6 +27,7 @@ impl NamedProcessCluster {
         let mut site = Self {
             directory: temp_dir(),
             is_secured,
+            preload: None,
             ports: BTreeMap::new(),
             running: BTreeMap::new(),
         };
@@ -47,6 +50,29 @@ impl NamedProcessCluster {
         site
     }
 
+    /// Starts the `master-0` that `directory` already has, without TLS.
+    pub(crate) fn resume(directory: tempfile::TempDir, preload: PathBuf) -> Self {
+        let mut site = Self {
+            directory,
+            is_secured: false,
+            preload: Some(preload),
+            ports: BTreeMap::new(),
+            running: BTreeMap::new(),
+        };
+        site.run("master-0", &[]);
+        site
+    }
+
+    pub(crate) const fn is_secured(&self) -> bool {
+        self.is_secured
+    }
+
+    fn bare_command(&self, args: &[&str]) -> Command {
+        let mut command = command(args);
+        command.envs(self.preload.iter().map(|file| ("LD_PRELOAD", file)));
+        command
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
@@ -57,18 +83,23 @@ impl NamedProcessCluster {
 
     /// Adds a process to the cluster.
     pub(crate) fn add(&mut self, name: &str) {
+        self.add_with(name, &[]);
+    }
+
+    pub(crate) fn add_with(&mut self, name: &str, flags: &[&str]) {
         let kind = name.split('-').next().unwrap();
         if self.is_secured {
             let token = match kind {
                 "master" | "agent" => self.token(&[kind]),
                 _ => self.token(&["program", kind]),
             };
-            self.run(name, &["--join", &token]);
+            self.run(name, &[&["--join", &token], flags].concat());
         } else if kind == "master" {
             let (first, secret) = (self.address("master-0"), self.path("master-0/secret"));
-            self.run(name, &["--join", &first, "--secret-file", text(&secret)]);
+            let join = ["--join", &first, "--secret-file", text(&secret)];
+            self.run(name, &[&join, flags].concat());
         } else {
-            self.run(name, &[]);
+            self.run(name, flags);
         }
     }
 
@@ -90,10 +121,12 @@ impl NamedProcessCluster {
     pub(crate) fn spawn(&mut self, name: &str, flags: &[&str]) -> &mut ComponentProcess {
         let kind = name.split('-').next().unwrap();
         let port = *self.ports.entry(name.to_owned()).or_insert_with(free_port);
-        let mut command = command(&[kind, &format!("--port={port}")]);
+        let mut command = self.bare_command(&[kind, &format!("--port={port}")]);
         command.args(flags).env("XDG_STATE_HOME", self.path(name));
         match kind {
-            "master" | "batch" => command.arg("--data").arg(self.path(name)),
+            "master" | "batch" | "functions" | "pools" => {
+                command.arg("--data").arg(self.path(name))
+            }
             "agent" => command
                 .args([
                     "--isolation=none",
@@ -103,7 +136,7 @@ impl NamedProcessCluster {
                 .arg(self.path(name)),
             _ => &mut command,
         };
-        if matches!(kind, "batch" | "services") {
+        if matches!(kind, "batch" | "services" | "functions" | "pools") {
             command.arg("--leader-lease=3s");
         }
         if kind != "master" {
@@ -130,7 +163,7 @@ impl NamedProcessCluster {
 
     /// `allot ARGS` as the administrator, who has a cache.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
-        let mut command = command(args);
+        let mut command = self.bare_command(args);
         command
             .current_dir(self.directory.path())
             .env("XDG_CACHE_HOME", self.path("cache"))

@@ -9,14 +9,12 @@ use std::process::Command;
 use allotment_security::Invitation;
 use serde_json::{Value, json};
 
+use super::{FIXTURES, build_recorded_clock};
 use crate::common::{
     ComponentProcess, FinishedCommand, command, curl, eventually, finish, free_port, require_root,
     temp_dir,
 };
 
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
-/// The clock of the recording, in seconds since the Unix epoch.
-const RECORDED_AT: i64 = 1_750_000_000;
 const RECORDED_MASTER: &str = "127.0.0.1:5050";
 const ADMIN: &str = "master/admin.pem";
 
@@ -39,11 +37,7 @@ impl Recorded {
         tar.args(["xzf", &format!("{FIXTURES}/0a7d05c.tar.gz")]);
         finish(tar.args(tar_flags).current_dir(&cluster.files)).ok();
 
-        let shift = jiff::Timestamp::now().as_second() - RECORDED_AT - 3600;
-        let mut cc = Command::new("cc");
-        cc.args(["-shared", "-fPIC", &format!("-DSHIFT={shift}"), "-o"]);
-        cc.arg(cluster.path("clock.so"));
-        finish(cc.arg(format!("{FIXTURES}/clock.c"))).ok();
+        build_recorded_clock(cluster.files.path());
 
         // Credentials name the master, whose port differs from the recording.
         let mut find = Command::new("find");
