@@ -14,7 +14,7 @@ use allotment_proto::allot::{StoreCommitRequest, StoreOperation};
 use anyhow::Context as _;
 use jiff::Timestamp;
 use serde::Serialize;
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempDir};
 
 use crate::cipher::Passphrase;
 use crate::collect::PartCollector;
@@ -85,19 +85,14 @@ pub async fn create(
     let staging = staging.map_err(BackupError::writing(&scratch))?;
 
     let started_at = Timestamp::now();
-    let mut manifest = BackupManifest {
+    let manifest = BackupManifest {
         format: FORMAT,
         version: allotment_proto::VERSION.to_owned(),
         started_at: started_at.as_second(),
         not_included: ExcludedData::of_every_cluster().into(),
         ..BackupManifest::default()
     };
-    let collector = PartCollector {
-        ctx,
-        staging: staging.path(),
-        manifest: &mut manifest,
-    };
-    collector.collect().await?;
+    let (staging, mut manifest) = collect(ctx.clone(), staging, manifest).await?;
     let is_complete = manifest.missing.is_empty();
     if !is_complete && !options.allows_missing {
         let parts = manifest.missing;
@@ -152,6 +147,37 @@ pub async fn create(
         manifest,
         deleted,
     })
+}
+
+/// Fills the staging directory, on a runtime of its own. Dropping that runtime waits for a
+/// download's last write, which would otherwise race with the directory's removal after a signal.
+async fn collect(
+    ctx: ClusterClient,
+    staging: TempDir,
+    mut manifest: BackupManifest,
+) -> Result<(TempDir, BackupManifest), BackupError> {
+    let (_waiter, cancelled) = tokio::sync::oneshot::channel::<()>();
+    let collecting = move || -> Result<_, BackupError> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let runtime = runtime.context("cannot start the backup's runtime")?;
+        let collector = PartCollector {
+            ctx: &ctx,
+            staging: staging.path(),
+            manifest: &mut manifest,
+        };
+        let collected = runtime.block_on(async {
+            tokio::select! {
+                collected = collector.collect() => collected,
+                _ = cancelled => Err(anyhow::anyhow!("the backup was cancelled").into()),
+            }
+        });
+        drop(runtime);
+        collected.map(|()| (staging, manifest))
+    };
+    let collected = tokio::task::spawn_blocking(collecting).await;
+    collected.context("the backup's collector failed")?
 }
 
 /// The absolute directory of the backup's file. A target directory is created.
