@@ -75,11 +75,7 @@ fn lose_the_first_machine(site: &mut KubernetesTestCluster) -> anyhow::Result<()
     two.ok("allot token add program services > services.token")?;
     two.start_unit("allot-services", standby)?;
     two.until("grep ^ready $HOME/allot-services.log")?;
-    // With a quota, a new leading master waits ten minutes for the lost agent before it makes offers.
-    site.cluster.host("one").ok("systemctl stop allot-master")?;
-    site.admin()
-        .awaits("allot node list | grep -c registered", "3")?;
-    // It has the leaders of the control plane's elections, because it was there first.
+    // It has the leader of every election, because it was there first.
     site.cluster.power_off("one");
 
     let (admin, member) = (site.admin(), site.member());

@@ -147,6 +147,10 @@ impl MasterCore {
             agent.reset_revocable();
         }
         self.announce_agent_lost(id);
+        // Fast detection holds back in a partition, so this agent is lost, often with the old leader.
+        if self.config.detection.is_fast {
+            self.stop_awaiting_agent(id);
+        }
     }
 
     fn tasks_of(&self, id: &AgentId) -> Vec<(FrameworkId, TaskId)> {
@@ -276,7 +280,7 @@ impl MasterCore {
     ) {
         self.out.counters.agents_removed += 1;
         // A new leader does not wait for it any longer.
-        self.note_agent_reregistered(id);
+        self.stop_awaiting_agent(id);
         self.rescind_offers_of_agent(id);
         for (framework_id, task_id) in self.tasks_of(id) {
             let task = self

@@ -257,7 +257,7 @@ impl MasterCore {
         self.kill_unwanted(&id, unknown_tasks);
         self.apply_schedule_at_registration(&id);
         self.drain(&id);
-        self.note_agent_reregistered(&id);
+        self.stop_awaiting_agent(&id);
         if !was_allocatable {
             self.agent_added(&id);
         }

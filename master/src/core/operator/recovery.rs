@@ -2,7 +2,7 @@
 //! know each role's usage.
 //!
 //! As in Mesos, offers resume when 80 % of the known agents have re-registered, or after 10
-//! minutes.
+//! minutes. With fast failure detection, an agent that is declared unreachable is not awaited.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,8 +64,8 @@ impl MasterCore {
         self.recovery = Some(recovery);
     }
 
-    /// Records an agent's registration, and resumes allocation once enough agents have registered.
-    pub(in super::super) fn note_agent_reregistered(&mut self, id: &AgentId) {
+    /// Records that an agent has registered or is lost, and resumes allocation once enough have.
+    pub(in super::super) fn stop_awaiting_agent(&mut self, id: &AgentId) {
         if let Some(recovery) = &mut self.recovery {
             recovery.missing.remove(id);
             if recovery.awaited() == 0 {

@@ -298,6 +298,24 @@ fn ten_minutes_after_a_restart_the_wait_is_over() {
 }
 
 #[test]
+fn fast_detection_ends_the_wait_for_an_unreachable_agent() {
+    let mut c = CoreTestCluster::with_fast_detection();
+    let agents: Vec<_> = (0..2)
+        .map(|i| c.agent(&format!("a{i}"), "cpus:4; mem:1024"))
+        .collect();
+    set(&mut c, quota("web", None, Some(100.0))).unwrap();
+    c.master_restarts();
+    let fw = c.framework("web");
+    let back = c.reregisters(&agents[0], Vec::new(), &[]);
+    c.pass(60 * SECOND, &[&back]);
+    let heard = c.drain_framework_inbox(&fw);
+    assert!(
+        heard.iter().any(|e| e.r#type() == event::Type::Offers),
+        "{heard:?}"
+    );
+}
+
+#[test]
 fn a_deactivated_agent_is_not_offered_and_keeps_its_tasks() {
     let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
