@@ -205,10 +205,15 @@ groups:
           ) >= 2
           and sum by (framework) (allotment:framework_up) < 2
           and min by (framework) (allotment:framework_up) == 0
+          or max by (framework) (
+            label_replace(batch_writes_blocked, "framework", "batch", "", "")
+            or label_replace(functions_writes_blocked, "framework", "functions", "", "")
+            or label_replace(pools_writes_blocked, "framework", "pools", "", "")
+          ) == 1
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "Only one of the {{ $value }} replicas of {{ $labels.framework }} runs, so it cannot accept work."
+          summary: "{{ $labels.framework }} cannot accept work, because its leader reaches no other replica."
           description: "Run `allot status`. Start a replica, or remove the lost ones with `allot replica remove`."
 
       # --- Backups, disks and certificates ---

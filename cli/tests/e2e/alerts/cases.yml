@@ -148,6 +148,9 @@ cases:
   - name: the last replica but one is lost
     down: [batch-2]
     firing: { 2: [WritesBlocked batch, ProcessDown] }
+  - name: replicas run but cannot reach each other
+    set: { functions-1: { functions_writes_blocked: 1 } }
+    firing: { 2: [WritesBlocked functions] }
   - name: a replica that was removed is still scraped
     down: [functions-2]
     set: { functions-1: { functions_replicas: 1, functions_replicas_in_sync: 1 } }

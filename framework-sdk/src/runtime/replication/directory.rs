@@ -205,6 +205,12 @@ impl ReplicatedDirectory {
             let help = "Replicas that have every acknowledged write";
             metrics.push(Metric::gauge("replicas_in_sync", help, group.n_in_sync()));
         }
+        let help = "1 while commits have waited more than 5 s for a second replica";
+        metrics.push(Metric::gauge(
+            "writes_blocked",
+            help,
+            self.stall().is_some(),
+        ));
         if let Ok(disk) = nix::sys::statvfs::statvfs(self.root()) {
             let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
             let help = "Size of the file system with the data directory";

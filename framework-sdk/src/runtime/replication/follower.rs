@@ -30,6 +30,8 @@ use crate::security::{Credentials, PrincipalKind};
 /// The delays between attempts to follow the same leader.
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(50), Duration::from_secs(2));
+/// A leader that sends no barrier for this long may be lost.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The entries or digests in one message. With the longest paths, it stays below gRPC's limit.
 const INVENTORY_CHUNK: usize = 512;
 
@@ -294,7 +296,18 @@ impl ReplicatedDirectory {
         );
         loop {
             connection.send(Message::Acknowledged(barrier)).await;
-            (writer, barrier) = connection.receive(writer).await?;
+            // The leading master may have been on the leader's machine. A call moves the connection
+            // to its successor now, rather than in the middle of the takeover.
+            let check_masters = async {
+                loop {
+                    tokio::time::sleep(SILENCE_MAX).await;
+                    drop(membership.registry.record().await);
+                }
+            };
+            (writer, barrier) = tokio::select! {
+                received = connection.receive(writer) => received?,
+                never = check_masters => never,
+            };
         }
     }
 }

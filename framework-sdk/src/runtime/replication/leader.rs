@@ -278,15 +278,17 @@ impl<'a> TermSupervisor<'a> {
             if is_alone {
                 *lock(&self.directory.0.stall) = None;
             }
+            let mut is_record_new = false;
             tokio::select! {
                 () = self.log.membership_changed.notified() => {}
                 _ = checks.tick(), if !is_alone => self.check_followers(),
-                _ = record.changed() => {}
+                _ = record.changed() => is_record_new = true,
             }
             let GroupRecord {
                 version, successor, ..
-            } = record.borrow_and_update().clone();
-            if version > Some(self.version) {
+            } = record.borrow().clone();
+            // It is lower, or missing, if the registry was restored.
+            if is_record_new && version != Some(self.version) {
                 self.reread().await?;
             }
             if let Some(id) = successor.filter(|id| self.with_tracker(|it| it.is_current(id))) {

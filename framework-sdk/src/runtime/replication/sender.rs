@@ -3,6 +3,7 @@
 //! The framework keeps writing meanwhile. The database's writes are queued too, and the framework
 //! mirrors each file that it changes, so the receiver is complete when the differences end.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
@@ -14,6 +15,7 @@ use allotment_proto::allot::{ReplicaInstall, ReplicaWrite};
 use bytes::Bytes;
 
 use super::error::ReplicationError;
+use super::local::sync_directory;
 use super::log::{ChangeLog, OutgoingStream};
 use super::tree::{BLOCK_LEN, EntryStamp, block_digest, if_readable, path_to_wire};
 
@@ -139,19 +141,34 @@ impl DifferenceSender<'_> {
         paths.retain(|path| tree.contains(path));
         paths.sort();
         paths.dedup();
+        let mut changed = BTreeSet::new();
         for path in &paths {
-            while !self.send_entry(path)? {}
+            while !self.send_entry(path, &mut changed)? {}
+        }
+        for directory in changed {
+            let directory = tree.root.join(directory);
+            let synced = if_readable(sync_directory(&directory));
+            synced.map_err(ReplicationError::io("sync", &directory))?;
         }
         Ok(())
     }
 
-    /// Returns false if the upload was discarded, because the file changed meanwhile.
-    fn send_entry(&self, path: &Path) -> Result<bool, SendInterruption> {
+    /// Returns false if the upload was discarded, because the file changed meanwhile. Adds the
+    /// parent to `changed` if the entry differs.
+    fn send_entry(
+        &self,
+        path: &Path,
+        changed: &mut BTreeSet<PathBuf>,
+    ) -> Result<bool, SendInterruption> {
         let tree = &self.log.tree;
         let needed = self.with_stream(|stream| {
             let listed = stream.listing.get(path).copied();
-            match tree.stamp(path)? {
-                current if current == listed => {}
+            let current = tree.stamp(path)?;
+            if current == listed {
+                return Ok(None);
+            }
+            changed.extend(path.parent().map(Path::to_owned));
+            match current {
                 None => remove(stream, path),
                 Some(stamp) if stamp.len.is_none() => install(stream, path, stamp, None),
                 Some(_) => {
@@ -193,6 +210,9 @@ impl DifferenceSender<'_> {
         let Some((stamp @ EntryStamp { len: Some(len), .. }, file)) = opened else {
             return Ok(None);
         };
+        // If this copy lost the file in a power failure and led again, the others would lose it too.
+        file.sync_all()
+            .map_err(ReplicationError::io("sync", &path))?;
         let mut offset = 0;
         loop {
             let mut data = Vec::new();
