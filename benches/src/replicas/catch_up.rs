@@ -14,35 +14,44 @@ use crate::queue::{AgentlessQueue, ROWS_FILE, row};
 use crate::report::{BenchFigure, clock, ms, note, percentile};
 
 const SMALL_JOB: &str = "executable = /bin/true\ntransfer_executable = false\nqueue\n";
+/// An unoptimised build needs longer for a million jobs at once than a client waits.
+const N_CLUSTERS: usize = 10;
 const SUBMISSION_PAUSE: Duration = Duration::from_millis(100);
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CatchUpBenchArgs {
-    /// Queue this many jobs
-    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Queue this many jobs, in ten clusters. The queue holds 1,000,000, and the client needs room
+    #[arg(long, default_value_t = 998_000, value_parser = clap::value_parser!(u32).range(1..))]
     jobs: u32,
 }
 
 pub(super) fn measure(allot: &Path, args: &CatchUpBenchArgs) -> anyhow::Result<Vec<BenchFigure>> {
-    let jobs = usize::try_from(args.jobs)?;
+    let n_rows = usize::try_from(args.jobs)?.div_ceil(N_CLUSTERS);
+    let (jobs, last_row) = (n_rows * N_CLUSTERS, n_rows - 1);
     let queue = AgentlessQueue::start(allot)?;
-    let list: String = (0..jobs).map(|n| row(n) + "\n").collect();
+    let list: String = (0..n_rows).map(|n| row(n) + "\n").collect();
     std::fs::write(queue.directory.path().join("list"), list)?;
-    note(&format!("submitted in {}", ms(queue.submit(ROWS_FILE)?)));
+    let start = clock();
+    for _ in 0..N_CLUSTERS {
+        queue.submit(ROWS_FILE)?;
+    }
+    note(&format!("submitted in {}", ms(start.elapsed())));
     let mut figures = Vec::new();
     let what = format!("{jobs} idle jobs with their own arguments and output");
     let second = add_replica(allot, &queue, 2, &what, &mut figures)?;
 
     // Idle jobs are rows of a table. A job gets a record of its own when its state changes.
     let start = clock();
-    output(queue.condor("condor_hold 1")?)?;
+    for cluster in 1..=N_CLUSTERS {
+        output(queue.condor(&format!("condor_hold {cluster}"))?)?;
+    }
     note(&format!("held in {}", ms(start.elapsed())));
     let what = "the same after condor_hold, with a record each";
     let third = add_replica(allot, &queue, 3, what, &mut figures)?;
 
     // The copies must be complete.
-    let last = format!("condor_q 1.{} -af JobStatus Arguments", jobs - 1);
+    let last = format!("condor_q {N_CLUSTERS}.{last_row} -af JobStatus Arguments");
     let mut last = queue.condor(&last)?;
     queue.batch.kill_9()?;
     let start = clock();
@@ -55,7 +64,7 @@ pub(super) fn measure(allot: &Path, args: &CatchUpBenchArgs) -> anyhow::Result<V
     let shown = output(last)?;
     let what = "kill -9 of the leader, until a replica shows the last job";
     figures.push(BenchFigure::new(what, ms(start.elapsed()), "", ""));
-    let expected = row(jobs - 1).replacen(&format!("sample{}", jobs - 1), "5", 1);
+    let expected = row(last_row).replacen(&format!("sample{last_row}"), "5", 1);
     ensure!(shown.trim_end() == expected, "the last job has {shown:?}");
     Ok(figures)
 }

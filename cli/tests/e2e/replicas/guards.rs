@@ -4,7 +4,7 @@ use allotment_framework_sdk::runtime::replication::{FORCE_START_FILE, GroupRegis
 use allotment_security::Credentials;
 
 use super::{BATCH, SUBMIT, health, lose, queued, start_group, submit_one, wait_for_leader};
-use crate::common::{ComponentProcess, eventually};
+use crate::common::{ComponentProcess, eventually, get};
 use crate::site::NamedProcessCluster;
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -27,10 +27,8 @@ fn a_stale_replica_never_takes_over() {
         let reason = health(&site, "batch-c")?.waiting?;
         reason.contains(&site.address("batch-b")).then_some(())
     });
-    let mut command = site.command(&SUBMIT);
-    command.env("ALLOT_BATCH", site.address("batch-c"));
-    let rejected = crate::common::finish(&mut command);
-    assert_ne!(rejected.code, 0, "{rejected:?}");
+    let (status, body) = get(&format!("http://{}/v1/why", site.address("batch-c"))).unwrap();
+    assert_eq!(status, 503, "{body}");
     assert!(!health(&site, "batch-c").unwrap().leads());
 
     site.run("batch-b", &[]);
@@ -46,14 +44,10 @@ fn one_of_two_members_acknowledges_nothing_until_the_other_returns_or_is_removed
 
     site.take("batch-b").kill_9();
     let mut submission = ComponentProcess::start_command(site.command(&SUBMIT));
-    eventually("the leader reports that its commit waits", || {
+    let reason = eventually("the leader reports that its commit waits", || {
         health(&site, "batch-a")?.message
     });
-    let rejected = site.allot(&SUBMIT);
-    assert!(
-        rejected.stderr.contains("allot replica remove"),
-        "{rejected:?}"
-    );
+    assert!(reason.contains("allot replica remove"), "{reason}");
     assert_eq!(submission.lines_so_far(), [""; 0]);
     site.run("batch-b", &[]);
     submission.line("to cluster 1.");
