@@ -28,9 +28,17 @@ impl Connect for CliContext {
 
     fn connect_for_retries(&self) -> LocalBoxFuture<'_, anyhow::Result<BatchConnection>> {
         Box::pin(async {
-            let url = self.batch_url().await?;
-            let channel = rpc::connect_for_retries(PeerComponent::Batch, &url).await?;
-            anyhow::Ok(BatchConnection::new(channel, url, call_error))
+            let mut url = self.batch_url().await?;
+            let mut channel = rpc::connect_for_retries(PeerComponent::Batch, &url).await;
+            // The leader may have failed just after it was discovered.
+            if channel.is_err()
+                && let Ok(next) = self.batch_url().await
+                && next != url
+            {
+                channel = rpc::connect_for_retries(PeerComponent::Batch, &next).await;
+                url = next;
+            }
+            anyhow::Ok(BatchConnection::new(channel?, url, call_error))
         })
     }
 }

@@ -20,7 +20,8 @@ use crate::failure::CliError;
 use crate::leader::{LeaderChannel, RETRY_TIMEOUT};
 use crate::rpc::PeerComponent;
 
-/// How long the masters may take to respond before the default address is used.
+/// How long the masters may take to respond before the default address is used, or before
+/// their leader is looked up again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a disconnected framework. A restart takes less.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,8 +30,8 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval between two queries.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout of the first probe. Later ones get longer, for slow networks.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout for connecting to a registered address.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A framework's address as the masters know it.
 #[derive(Debug, PartialEq)]
@@ -88,7 +89,15 @@ async fn find(
 ) -> Result<String, CliError> {
     let (start, mut earlier_limit, mut has_noted) = (clock::now(), Duration::ZERO, false);
     loop {
-        let registration = query_address(operator, name).await;
+        let query = tokio::time::timeout(ANSWER_TIMEOUT, query_address(operator, name));
+        let registration = match query.await {
+            Ok(registration) => registration,
+            // The leading master may have been on the machine that failed.
+            Err(_) => {
+                *operator = ctx.find_operator().await?;
+                query_address(operator, name).await
+            }
+        };
         let registration =
             registration.map_err(|cause| PeerComponent::Master.unreachable(&ctx.master, &cause))?;
         let waited = start.elapsed();
@@ -97,7 +106,7 @@ async fn find(
             FrameworkAddress::Connected(url) if waited >= TAKEOVER_TIMEOUT => return Ok(url),
             FrameworkAddress::Connected(url) if is_loopback(&url) => return Ok(url),
             FrameworkAddress::Connected(url) | FrameworkAddress::Previous(url, _)
-                if is_listening(&url, PROBE_TIMEOUT + waited / 8).await =>
+                if probe(operator, name, &url).await =>
             {
                 return Ok(url);
             }
@@ -127,6 +136,23 @@ async fn find(
         }
         earlier_limit = limit;
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Whether `url` accepts a connection before the framework registers at another address.
+async fn probe(operator: &mut OperatorClient<LeaderChannel>, name: &str, url: &str) -> bool {
+    let moved = async {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let address = query_address(operator, name).await;
+            if matches!(address, Ok(FrameworkAddress::Connected(other)) if other != url) {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        is_up = is_listening(url) => is_up,
+        () = moved => false,
     }
 }
 
@@ -167,11 +193,11 @@ fn is_loopback(url: &str) -> bool {
     prefixes.iter().any(|prefix| url.starts_with(prefix))
 }
 
-/// Whether `http://host:port` accepts a connection within `limit`.
-async fn is_listening(url: &str, limit: Duration) -> bool {
+/// Whether `http://host:port` accepts connections.
+async fn is_listening(url: &str) -> bool {
     let address = url.split_once("://").map_or(url, |(_, address)| address);
     let address = address.split('/').next().unwrap_or(address);
-    let result = tokio::time::timeout(limit, TcpStream::connect(address)).await;
+    let result = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
     matches!(result, Ok(Ok(_)))
 }
 

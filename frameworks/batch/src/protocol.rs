@@ -11,6 +11,11 @@ pub const ORIGIN_HEADER: &str = "allot-origin-bin";
 /// Response metadata of `SubmitJobs`: the events are not in the event log yet, because the leader
 /// does not see the submitter's files.
 pub const DEFERRED_HEADER: &str = "allot-events-deferred";
+/// Request metadata of `ReserveClusters`: the ids only serve to repeat the submission after a
+/// takeover. A queue without replicas reserves none, and responds with [`NO_RESERVATION`].
+pub(crate) const OPTIONAL_HEADER: &str = "allot-reservation-optional";
+/// Cluster ids start at 1.
+pub(crate) const NO_RESERVATION: u32 = 0;
 /// Error metadata: the submission was prepared with an earlier leader, and must start again.
 const EXPIRED_HEADER: &str = "allot-submission-expired";
 

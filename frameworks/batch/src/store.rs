@@ -394,21 +394,22 @@ impl QueueStore {
                         user,
                         machine,
                     } => {
-                        let row = OutboxText {
-                            path,
-                            user,
-                            text,
-                            offset: 0,
-                            machine: machine.as_deref().cloned(),
-                            has_failed: false,
-                        };
-                        let rows = texts.entry(row.log_key()).or_default();
+                        let machine = machine.as_deref();
+                        let key = logs::log_key(&path, user.as_ref(), machine);
+                        let rows = texts.entry(key).or_default();
                         let can_join = |last: &&mut OutboxText| {
-                            last.text.len() < TEXT_MAX && last.machine == row.machine
+                            last.text.len() < TEXT_MAX && last.machine.as_ref() == machine
                         };
                         match rows.last_mut().filter(can_join) {
-                            Some(last) => last.text.push_str(&row.text),
-                            None => rows.push(row),
+                            Some(last) => last.text.push_str(&text),
+                            None => rows.push(OutboxText {
+                                path,
+                                user,
+                                text,
+                                offset: 0,
+                                machine: machine.cloned(),
+                                has_failed: false,
+                            }),
                         }
                     }
                 }

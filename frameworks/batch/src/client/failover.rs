@@ -13,13 +13,15 @@ use allotment_proto::allot::{
 };
 use prost::Message as _;
 use tokio::time::Instant;
-use tonic::metadata::BinaryMetadataValue;
+use tonic::metadata::{BinaryMetadataValue, MetadataValue};
 use tonic::{Code, Request};
 
 use super::{BatchClientError, BatchConnection, CommandOutput, Connect};
 use crate::core::submit_machine::{ClusterPaths, SubmitMachine};
 use crate::local_files::{boot_id, identify_all};
-use crate::protocol::{DEFERRED_HEADER, ORIGIN_HEADER, is_expired, is_interrupted};
+use crate::protocol::{
+    DEFERRED_HEADER, NO_RESERVATION, OPTIONAL_HEADER, ORIGIN_HEADER, is_expired, is_interrupted,
+};
 use crate::submit::spec;
 
 /// How long a call is repeated: several leader leases.
@@ -81,12 +83,36 @@ pub fn submit_request(clusters: Vec<ClusterSubmission>) -> Request<SubmitJobsReq
     request
 }
 
-/// Reserves `count` ids, lets `prepare` build the clusters, and submits them exactly once, even if
+/// The ids that a submission needs.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Reservation {
+    /// This many, because its jobs may contain them.
+    Required(u32),
+    /// One, if the queue has replicas. Otherwise the queue numbers the cluster when it accepts it,
+    /// which saves a commit, and an interrupted submission is not repeated.
+    Optional,
+}
+
+impl Reservation {
+    fn request(self) -> Request<ReserveClustersRequest> {
+        match self {
+            Self::Required(count) => Request::new(ReserveClustersRequest { count }),
+            Self::Optional => {
+                let mut request = Request::new(ReserveClustersRequest { count: 1 });
+                let metadata = request.metadata_mut();
+                metadata.insert(OPTIONAL_HEADER, MetadataValue::from_static("1"));
+                request
+            }
+        }
+    }
+}
+
+/// Reserves ids, lets `prepare` build the clusters, and submits them exactly once, even if
 /// the leader changes meanwhile.
 pub(super) async fn submit_once(
     queue: &dyn Connect,
     output: &dyn CommandOutput,
-    count: u32,
+    reservation: Reservation,
     prepare: impl AsyncFn(
         &mut BatchConnection,
         ReserveClustersResponse,
@@ -104,8 +130,7 @@ pub(super) async fn submit_once(
             let submission = match sent.take() {
                 Some(earlier) if !earlier.is_expired => earlier,
                 _ => {
-                    let request = ReserveClustersRequest { count };
-                    let reserved = batch.client.reserve_clusters(request).await;
+                    let reserved = batch.client.reserve_clusters(reservation.request()).await;
                     let reserved = reserved.map_err(|status| batch.call_error(&status))?;
                     PreparedSubmission::new(prepare(&mut batch, reserved.into_inner()).await?)?
                 }
@@ -117,7 +142,9 @@ pub(super) async fn submit_once(
             Err(error) => error,
         };
         let failure = batch.take_failure();
-        if !failure.is_some_and(|status| is_interrupted(&status) || is_expired(&status)) {
+        let can_repeat = failure.is_some_and(|it| is_interrupted(&it) || is_expired(&it))
+            && (sent.as_ref()).is_none_or(|sent| sent.first_id() != NO_RESERVATION);
+        if !can_repeat {
             return Err(error);
         }
         batch = (reconnection.after(queue, error).await).map_err(|error| match &sent {
@@ -154,7 +181,8 @@ impl PreparedSubmission {
     }
 
     fn first_id(&self) -> u32 {
-        self.clusters.first().map_or(0, ClusterSubmission::cluster)
+        let first = self.clusters.first().and_then(|first| first.cluster);
+        first.unwrap_or(NO_RESERVATION)
     }
 
     fn submitted(&self) -> Vec<SubmittedCluster> {
@@ -212,14 +240,14 @@ struct AwaitedLog {
 
 impl AwaitedLog {
     fn of(cluster: &ClusterSubmission) -> Option<Self> {
-        let changes = cluster.procs.first()?.changes.as_ref();
+        let (id, changes) = (cluster.cluster?, cluster.procs.first()?.changes.as_ref());
         let path = spec::of_proc(&cluster.template, changes, 0).log?;
         let metadata = std::fs::metadata(&path).ok();
         let is_file = !path.is_empty() && metadata.as_ref().is_none_or(|it| it.is_file());
         is_file.then(|| Self {
             path,
             offset: metadata.map_or(0, |metadata| metadata.len()),
-            cluster: cluster.cluster(),
+            cluster: id,
         })
     }
 

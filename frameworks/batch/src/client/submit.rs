@@ -9,8 +9,9 @@ use allotment_proto::allot::{
 };
 use anyhow::Context as _;
 
-use super::failover::submit_once;
+use super::failover::{Reservation, submit_once};
 use super::{BatchClientError, BatchConnection, CommandOutput, Connect, user};
+use crate::protocol::NO_RESERVATION;
 use crate::submit::{self, LocalSubmitEnvironment, Submission, SubmissionForm, SubmitFileError};
 
 /// Reserves cluster ids, expands the file again and submits its jobs. A first expansion is needed
@@ -23,9 +24,12 @@ pub async fn submit_file(
 ) -> anyhow::Result<Vec<SubmittedCluster>> {
     let count = u32::try_from(first_expansion.clusters.len()).unwrap_or(u32::MAX);
     drop(first_expansion);
-    submit_once(queue, output, count, async |batch, reserved| {
-        prepare(batch, source, reserved).await
-    })
+    submit_once(
+        queue,
+        output,
+        Reservation::Required(count),
+        async |batch, reserved| prepare(batch, source, reserved).await,
+    )
     .await
 }
 
@@ -104,9 +108,9 @@ pub async fn submit_cluster(
     output: &dyn CommandOutput,
     cluster: &ClusterSubmission,
 ) -> anyhow::Result<Vec<SubmittedCluster>> {
-    submit_once(queue, output, 1, async |_, reserved| {
+    submit_once(queue, output, Reservation::Optional, async |_, reserved| {
         let mut cluster = cluster.clone();
-        cluster.cluster = Some(reserved.first);
+        cluster.cluster = Some(reserved.first).filter(|id| *id != NO_RESERVATION);
         Ok(vec![cluster])
     })
     .await

@@ -66,7 +66,7 @@ impl QueueServer {
             _ => format!("it has run, and its output is kept for machine {host}"),
         };
         let mut lines = vec![format!(
-            "{cause}; the queue runs on {here} and does not see them"
+            "{cause}; the queue runs on {here} and does not see that machine's files"
         )];
         if !self
             .handover_candidates()

@@ -225,6 +225,13 @@ impl Batch for QueueServer {
         self.authenticate(&request)
             .await?
             .check_permission(Right::Run)?;
+        let has_replicas = (self.directory.group()).is_some_and(|group| group.members.len() > 1);
+        if request.metadata().contains_key(protocol::OPTIONAL_HEADER) && !has_replicas {
+            return Ok(Response::new(allot::ReserveClustersResponse {
+                first: protocol::NO_RESERVATION,
+                takes_tables: Some(true),
+            }));
+        }
         match self
             .send_request(QueueRequest::Reserve(request.into_inner().count))
             .await?

@@ -39,18 +39,21 @@ pub(super) struct OutboxText {
 }
 
 impl OutboxText {
-    /// The key of its log. It includes the user, so that a file opened for one user is never
-    /// written for another, and the machine, so that one machine's log never waits for another's.
     pub(super) fn log_key(&self) -> String {
-        let key = self.user.as_ref().map_or_else(
-            || self.path.clone(),
-            |user| format!("{}:{}", user.name, self.path),
-        );
-        match &self.machine {
-            Some(machine) => format!("{key} on {}", machine.host),
-            None => key,
-        }
+        log_key(&self.path, self.user.as_ref(), self.machine.as_ref())
     }
+}
+
+/// The key of a log. It includes the user, so that a file opened for one user is never written for
+/// another, and the machine, so that one machine's log never waits for another's.
+pub(super) fn log_key(
+    path: &str,
+    user: Option<&JobUser>,
+    machine: Option<&SubmitMachine>,
+) -> String {
+    let user = user.map_or([""; 2], |user| [user.name.as_str(), ":"]);
+    let host = machine.map_or([""; 2], |machine| [" on ", machine.host.as_str()]);
+    [user[0], user[1], path, host[0], host[1]].concat()
 }
 
 /// Open event logs.

@@ -89,7 +89,7 @@ fn a_job_waits_for_its_files_without_demand_and_starts_when_they_are_found() {
         !queue
             .calls()
             .iter()
-            .any(|it| matches!(it, Call::Revive { .. }))
+            .any(|it| matches!(it, Call::Revive))
     );
     assert!(queue.offer(ROOM).is_empty());
     let view = queue.core.show(key(1, 0)).unwrap();
@@ -110,7 +110,7 @@ fn a_job_waits_for_its_files_without_demand_and_starts_when_they_are_found() {
         queue
             .calls()
             .iter()
-            .any(|it| matches!(it, Call::Revive { .. }))
+            .any(|it| matches!(it, Call::Revive))
     );
     assert_eq!(queue.offer(ROOM).len(), 3);
 }
