@@ -14,14 +14,14 @@ use crate::queue::{AgentlessQueue, ROWS_FILE, row};
 use crate::report::{BenchFigure, clock, ms, note, percentile};
 
 const SMALL_JOB: &str = "executable = /bin/true\ntransfer_executable = false\nqueue\n";
-/// An unoptimised build needs longer for a million jobs at once than a client waits.
-const N_CLUSTERS: usize = 10;
+/// One request for a million jobs takes an unoptimised build longer than a client waits.
+const N_CLUSTERS: usize = 100;
 const SUBMISSION_PAUSE: Duration = Duration::from_millis(100);
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CatchUpBenchArgs {
-    /// Queue this many jobs, in ten clusters. The queue holds 1,000,000, and the client needs room
+    /// Queue this many jobs, in 100 clusters. The queue holds 1,000,000, and the client needs room
     #[arg(long, default_value_t = 998_000, value_parser = clap::value_parser!(u32).range(1..))]
     jobs: u32,
 }
@@ -100,6 +100,7 @@ fn add_replica(
         (joined, client.join())
     });
     let (replica, took) = joined?;
+    note(&format!("replica {n} in sync after {}", ms(took)));
     let mut submissions = submissions.ok().context("the client panicked")??;
     let database = std::fs::metadata(directory.join("batch/queue.redb"))?;
     let (size, used) = (database.len() >> 20, database.blocks() >> 11);
