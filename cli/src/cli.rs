@@ -9,9 +9,9 @@ use futures_util::FutureExt as _;
 use crate::components::shipped;
 use crate::context::{self, COMMON_HEADING, CliContext, ConnectionArgs};
 use crate::{
-    access, app, backup, completions, components, condor, demo, doctor, events, framework, function, help,
-    image, job, kubernetes, local, manual, map, network, node, output, pool, replica, role, run, serve,
-    setup, sim, stack, status, store, task, top, usage, volume, why,
+    access, app, backup, completions, components, condor, demo, doctor, events, framework,
+    function, help, image, job, kubernetes, local, manual, map, network, node, output, pool,
+    replica, role, run, serve, setup, sim, stack, status, store, task, top, usage, volume, why,
 };
 
 /// The release, the commit if it is known, and the build profile.

@@ -472,7 +472,10 @@ impl ElectionTask {
                 }
             };
             match event {
-                Err(error) => return Some(error.to_string()),
+                Err(error) => {
+                    self.store.disconnect().await;
+                    return Some(error.to_string());
+                }
                 Ok(WatchEvent::Put(entry)) if entry.key == self.config.key => {
                     has_seen_key = true;
                     if decode_candidate(&entry)

@@ -320,6 +320,25 @@ impl Store {
         }
     }
 
+    /// The same namespace of the same cluster, over a connection that no other user shares.
+    pub(crate) fn with_own_connection(&self) -> Self {
+        let shared = Arc::new(StoreConnection {
+            masters: self.shared.masters.clone(),
+            binding: self.shared.binding.clone(),
+            current: Mutex::default(),
+        });
+        Self {
+            shared,
+            ..self.clone()
+        }
+    }
+
+    /// Makes the next call look for the leading master. After a watch has broken, the connection
+    /// may lead to a lost machine, where a call would wait for its timeout.
+    pub(crate) async fn disconnect(&self) {
+        self.shared.current.lock().await.channel = None;
+    }
+
     /// Gives up a silent master sooner than by default.
     pub(crate) fn with_call_timeout(mut self, timeout: Duration) -> Self {
         self.call_timeout = timeout.min(CALL_TIMEOUT);

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_types::ExponentialBackoff;
+use anyhow::Context as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::driver::{LeaderTermEnd, RuntimeDriver};
+use super::election_thread::ElectionThread;
 use super::framework::{Framework, Start};
 use super::handle::{Handle, RuntimeMessage};
 use super::process::{Leader, Process, Status};
@@ -63,7 +65,17 @@ pub(super) async fn run<S: Service>(
         url: process.url.clone(),
         alone: config.alone,
     };
-    let mut election = Election::start(process.store.clone(), election_config);
+    // Only a replicated directory holds enough state for one step to outlast the lease.
+    let (_thread, mut election) = if process.service.directory().is_some() && !config.alone {
+        let started = ElectionThread::start(&process.store, election_config);
+        let (thread, election) = started.context("cannot start the election's thread")?;
+        (Some(thread), election)
+    } else {
+        (
+            None,
+            Election::start(process.store.clone(), election_config),
+        )
+    };
     let result = tokio::select! {
         result = participate(process, location, &mut election, &stop) => result,
         Some(failed) = replication.join_next() => Err(failed.map_or_else(Into::into, Into::into)),

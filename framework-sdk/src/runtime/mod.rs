@@ -9,7 +9,7 @@
 //! - `storage`: persists its records. `service`: its routes and effects. `basic`: the simplest
 //!   service. [`replication`]: copies a data directory to standbys.
 //! - `config`, `descriptor`, `running`: starting and stopping a process.
-//! - `leadership`: the election. `driver`: the loop that owns the core. `handle`: sends messages to
+//! - `leadership`, `election_thread`: the election. `driver`: the loop that owns the core. `handle`: sends messages to
 //!   that loop.
 //! - `process`, `routes`, `forward`, `failure`, `builtin`: HTTP. `signature`: access keys.
 //! - `metrics`, [`traces`]: monitoring. [`volumes`]: the schema of `/v1/volumes`.
@@ -23,6 +23,7 @@ mod builtin;
 mod config;
 mod descriptor;
 mod driver;
+mod election_thread;
 mod explanation;
 mod failure;
 mod forward;

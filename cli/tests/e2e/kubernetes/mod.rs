@@ -47,7 +47,7 @@ fn stopwatch() -> impl FnMut(&str) {
     let mut start = clock();
     move |name: &str| {
         let seconds = start.elapsed().as_secs_f64();
-        writeln!(std::io::stderr(), "{seconds:5.1} s  {name}").unwrap();
+        let _closed = writeln!(std::io::stderr(), "{seconds:5.1} s  {name}");
         start = clock();
     }
 }

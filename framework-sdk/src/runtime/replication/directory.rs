@@ -213,9 +213,12 @@ impl ReplicatedDirectory {
         ));
         if let Ok(disk) = nix::sys::statvfs::statvfs(self.root()) {
             let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-            let help = "Size of the file system with the data directory";
+            let help = "Size of the data directory's file system";
             metrics.push(Metric::gauge("data_disk_bytes", help, bytes(disk.blocks())));
-            let (help, free) = ("Free space on that file system", disk.blocks_available());
+            let (help, free) = (
+                "Free space on the data directory's file system",
+                disk.blocks_available(),
+            );
             metrics.push(Metric::gauge(
                 "data_disk_available_bytes",
                 help,

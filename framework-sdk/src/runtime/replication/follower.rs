@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use allotment_client::channel::innermost;
@@ -31,7 +32,7 @@ use crate::security::{Credentials, PrincipalKind};
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// A leader that sends no barrier for this long may be lost.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The entries or digests in one message. With the longest paths, it stays below gRPC's limit.
 const INVENTORY_CHUNK: usize = 512;
 
@@ -233,8 +234,23 @@ impl ReplicatedDirectory {
                 let is_same = |it: &ReplicaGroup| (&it.id, it.term) == (&group.id, group.term);
                 latest.version > record.version && !latest.group.as_ref().is_some_and(is_same)
             };
+            // The watch can hang on a master that was lost with the leader, so a silent leader
+            // also prompts reads of the record.
+            let is_heard = AtomicBool::new(false);
+            let poll_until_replaced = async {
+                loop {
+                    tokio::time::sleep(SILENCE_MAX).await;
+                    if !is_heard.swap(false, Ordering::Relaxed)
+                        && (membership.registry.record().await).is_ok_and(|it| is_replaced(&it))
+                    {
+                        return;
+                    }
+                }
+            };
             let follow_and_pause = async {
-                let Err(error) = self.follow(membership, &local, &group, &mut pause).await;
+                let Err(error) = self
+                    .follow(membership, &local, &group, (&mut pause, &is_heard))
+                    .await;
                 if error.to_string() != last_problem {
                     last_problem = error.to_string();
                     warn!(%error, "not following the leader");
@@ -244,6 +260,7 @@ impl ReplicatedDirectory {
             let is_new_term = tokio::select! {
                 () = follow_and_pause => false,
                 _ = changes.wait_for(is_replaced) => true,
+                () = poll_until_replaced => true,
             };
             pause = if is_new_term {
                 RETRY.first
@@ -253,13 +270,14 @@ impl ReplicatedDirectory {
         }
     }
 
-    /// Follows the leader of `group` until the stream ends. Resets `pause` once it has caught up.
+    /// Follows the leader of `group` until the stream ends. Resets `pause` once it has caught up,
+    /// and sets `is_heard` at every later barrier.
     async fn follow(
         &self,
         membership: &ProcessMembership,
         local: &LocalReplica,
         group: &ReplicaGroup,
-        pause: &mut Duration,
+        (pause, is_heard): (&mut Duration, &AtomicBool),
     ) -> Result<std::convert::Infallible, ReplicationError> {
         let leader = group.members.get(&group.leader);
         let url = leader.map_or("", |leader| leader.url.as_str());
@@ -296,18 +314,8 @@ impl ReplicatedDirectory {
         );
         loop {
             connection.send(Message::Acknowledged(barrier)).await;
-            // The leading master may have been on the leader's machine. A call moves the connection
-            // to its successor now, rather than in the middle of the takeover.
-            let check_masters = async {
-                loop {
-                    tokio::time::sleep(SILENCE_MAX).await;
-                    drop(membership.registry.record().await);
-                }
-            };
-            (writer, barrier) = tokio::select! {
-                received = connection.receive(writer) => received?,
-                never = check_masters => never,
-            };
+            (writer, barrier) = connection.receive(writer).await?;
+            is_heard.store(true, Ordering::Relaxed);
         }
     }
 }

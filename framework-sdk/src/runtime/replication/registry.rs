@@ -141,6 +141,7 @@ impl GroupRegistry {
                     latest.send_replace(record);
                     pause = RETRY_PAUSE;
                 }
+                self.store.disconnect().await;
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(Duration::from_secs(1));

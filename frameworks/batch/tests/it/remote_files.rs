@@ -85,12 +85,7 @@ fn is_acknowledged(queue: &mut TestQueue) -> bool {
 #[test]
 fn a_job_waits_for_its_files_without_demand_and_starts_when_they_are_found() {
     let mut queue = submitted(with_output(), 3, true);
-    assert!(
-        !queue
-            .calls()
-            .iter()
-            .any(|it| matches!(it, Call::Revive))
-    );
+    assert!(!queue.calls().iter().any(|it| matches!(it, Call::Revive)));
     assert!(queue.offer(ROOM).is_empty());
     let view = queue.core.show(key(1, 0)).unwrap();
     assert_eq!(
@@ -106,12 +101,7 @@ fn a_job_waits_for_its_files_without_demand_and_starts_when_they_are_found() {
     queue.step(QueueInput::FilesFound(vec![(1, Arc::new(machine("old")))]));
     assert!(queue.offer(ROOM).is_empty());
     queue.step(QueueInput::FilesFound(vec![(1, Arc::new(machine("far")))]));
-    assert!(
-        queue
-            .calls()
-            .iter()
-            .any(|it| matches!(it, Call::Revive))
-    );
+    assert!(queue.calls().iter().any(|it| matches!(it, Call::Revive)));
     assert_eq!(queue.offer(ROOM).len(), 3);
 }
 

@@ -129,6 +129,8 @@ impl PoolProvider for LocalProvider {
             remove(&record)?;
             return Err(error);
         }
+        // The controller replicates the record when this returns, so it must name the process.
+        self.records.settled(|it| it.name == record.name)?;
         Ok(record.name)
     }
 
