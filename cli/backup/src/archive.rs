@@ -4,10 +4,12 @@
 //! and gzip's checksum covers everything else. Only regular files and directories occur.
 
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Component, Path};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -279,6 +281,9 @@ impl ArchiveReader<'_> {
             out.write_all(bytes).map_err(unwritable)?;
             contents.consume(len);
         }
+        // The umask must not change the modes of a job's spooled files.
+        let permissions = Permissions::from_mode(mode);
+        out.set_permissions(permissions).map_err(unwritable)?;
         let modified = Duration::from_secs(header.mtime().map_err(damaged)?);
         let modified = UNIX_EPOCH.checked_add(modified).unwrap_or(UNIX_EPOCH);
         out.set_modified(modified).map_err(unwritable)

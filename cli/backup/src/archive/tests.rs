@@ -10,6 +10,8 @@ fn sample(format: u32) -> (Vec<u8>, BackupManifest) {
     let staging = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(staging.path().join("batch/files/empty")).unwrap();
     std::fs::write(staging.path().join(long_path()), "input").unwrap();
+    let writable = Permissions::from_mode(0o666);
+    std::fs::set_permissions(staging.path().join(long_path()), writable).unwrap();
     std::fs::write(staging.path().join("registry.backup"), "records").unwrap();
     let part = |kind: BackupPartKind, name: &str| BackupPart {
         kind,
@@ -44,6 +46,8 @@ fn files_and_empty_directories_come_back() {
     assert_eq!(written.parts[0].bytes, 5);
     let contents = std::fs::read(to.path().join(long_path())).unwrap();
     assert_eq!(contents, b"input");
+    let metadata = std::fs::metadata(to.path().join(long_path())).unwrap();
+    assert_eq!(metadata.mode() & 0o777, 0o666);
     assert!(to.path().join("batch/files/empty").is_dir());
 }
 

@@ -111,11 +111,6 @@ impl ReplicaGroup {
         self.members.values().filter(|it| it.in_sync).count()
     }
 
-    /// How many in-sync members may fail while the rest still accept writes.
-    pub fn failures_tolerated(&self) -> usize {
-        self.n_in_sync().saturating_sub(2)
-    }
-
     pub(super) fn is_in_sync(&self, id: &str) -> bool {
         self.members.get(id).is_some_and(|member| member.in_sync)
     }

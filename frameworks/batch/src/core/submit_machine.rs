@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn only_the_same_directory_counts_as_shared() {
         let directory = |device, inode, is_network| DirectoryIdentity {
-            path: "/home/alice".to_owned(),
+            path: "/srv/project".to_owned(),
             device,
             inode,
             is_network,
@@ -201,7 +201,7 @@ mod tests {
             ..SubmitMachine::default()
         };
         let (local, nfs) = (directory(1, 7, false), directory(40, 7, true));
-        let unknown = DirectoryIdentity::unknown("/home/alice");
+        let unknown = DirectoryIdentity::unknown("/srv/project");
         for (case, own, boot, seen, is_shared) in [
             ("a container", &local, "a", &local, true),
             ("a bind mount", &local, "a", &directory(1, 8, false), false),
