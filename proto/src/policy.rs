@@ -18,6 +18,14 @@ pub const DEMAND: &str = "allot.demand";
 pub const BUDGET: &str = "allot.budget";
 /// The label, with the value `true`, of a task that its framework ends soon when the master asks.
 pub const MOVABLE: &str = "allot.movable";
+/// The label, with the value `true`, of a task that may end within milliseconds. Its agent then
+/// reports only the end, because it delays `TASK_RUNNING` by [`SHORT_TASK_DELAY`].
+pub const SHORT: &str = "allot.short";
+/// See [`SHORT`].
+pub const SHORT_TASK_DELAY: Duration = Duration::from_millis(25);
+/// The label, with the value `true`, of a task that is sent ahead. It uses none of its offer, and
+/// waits in the master for the resources of a task of its framework that ends on that agent.
+pub const AHEAD: &str = "allot.ahead";
 /// The `WaitReason.kind` with which the master asks that. The key is the task's id.
 pub const YIELD_KIND: &str = "yield";
 /// Followed by an entry's index, the name in `DemandStatement.budgets` of the milliseconds until that
@@ -157,8 +165,13 @@ pub fn is_policy_label(label: &mesos::Label) -> bool {
 
 /// Whether a task has the label [`MOVABLE`].
 pub fn is_movable(task: &mesos::TaskInfo) -> bool {
+    has_flag(task, MOVABLE)
+}
+
+/// Whether a task has this label with the value `true`.
+pub fn has_flag(task: &mesos::TaskInfo, key: &str) -> bool {
     let mut labels = task.labels.iter().flat_map(|all| &all.labels);
-    labels.any(|label| label.key == MOVABLE && label.value() == "true")
+    labels.any(|label| label.key == key && label.value() == "true")
 }
 
 /// The user who submitted a task, according to its framework.

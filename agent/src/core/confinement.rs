@@ -57,6 +57,9 @@ pub struct Confinement {
     /// If not empty, the arguments of the agent's own program, which runs in front of the task's.
     #[prost(string, repeated, tag = "23")]
     pub wrapper: Vec<String>,
+    /// Its start need not be reported before its exit if that follows within milliseconds.
+    #[prost(bool, tag = "60")]
+    pub may_be_short: bool,
     /// It gets a private `/tmp` where the agent can mount one.
     #[prost(bool, tag = "24")]
     pub prefers_private_tmp: bool,

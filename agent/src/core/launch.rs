@@ -414,6 +414,7 @@ fn build_launch(
         return Err(invalid(reason.to_owned()));
     }
     confinement.wrapper.clone_from(&command.wrapper);
+    confinement.may_be_short = !super::task::running_delay(info).is_zero();
     let n_arguments = command.wrapper.len() + argv.len();
     if command.uris.len() > URIS_MAX || n_arguments > ARGUMENTS_MAX {
         return Err(invalid(format!(

@@ -35,7 +35,7 @@ use super::sandbox::ContainerId;
 use super::{AgentCoreSettings, AgentEffect, ContainerOutcome};
 pub(super) use hosted::{CustomExecutorTask, ExecutorUpdateResult, TaskHost, UPDATE_LEN_MAX};
 use updates::InFlight;
-pub(super) use updates::network;
+pub(super) use updates::{network, running_delay};
 use verdict::TaskKillInProgress;
 pub(super) use verdict::TaskVerdict;
 

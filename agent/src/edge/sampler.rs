@@ -1,12 +1,13 @@
 //! Samples the CPU time and memory of all containers for usage accounting.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
 use super::query::AgentQuery;
 use crate::clock;
-use crate::containerizer::process_tree_usage;
+use crate::containerizer::UsageSampler;
 use crate::core::{AgentInput, ContainerId, UsageReading};
 
 const PAUSE_MIN: Duration = Duration::from_secs(5);
@@ -17,6 +18,7 @@ const PAUSE_FACTOR: u32 = 50;
 
 /// Runs until the agent's loop exits.
 pub(super) async fn run(queries: mpsc::Sender<AgentQuery>, inputs: mpsc::Sender<AgentInput>) {
+    let mut samplers = Samplers::new();
     loop {
         let (reply, answer) = oneshot::channel();
         let _ = queries.send(AgentQuery::Metered(reply)).await;
@@ -24,25 +26,38 @@ pub(super) async fn run(queries: mpsc::Sender<AgentQuery>, inputs: mpsc::Sender<
             return;
         };
         let started = clock::now();
-        let readings = if containers.is_empty() {
-            Vec::new()
-        } else {
-            let read_all = || containers.into_iter().filter_map(read).collect();
-            tokio::task::spawn_blocking(read_all)
-                .await
-                .unwrap_or_default()
-        };
+        let previous = std::mem::take(&mut samplers);
+        if !containers.is_empty() {
+            let sampling = tokio::task::spawn_blocking(|| sample(containers, previous));
+            samplers = sampling.await.unwrap_or_default();
+        }
+        let readings = samplers.iter().filter_map(reading).collect();
         let pause = clock::now().since(started) * PAUSE_FACTOR;
         let _ = inputs.send(AgentInput::UsageSampled { readings }).await;
         let _ = tokio::time::timeout(pause.clamp(PAUSE_MIN, PAUSE_MAX), inputs.closed()).await;
     }
 }
 
-fn read((container, init): (ContainerId, i32)) -> Option<(ContainerId, UsageReading)> {
-    let usage = process_tree_usage(init);
+/// The samplers of the running containers, by container and init.
+type Samplers = BTreeMap<(ContainerId, i32), UsageSampler>;
+
+fn sample(containers: Vec<(ContainerId, i32)>, mut previous: Samplers) -> Samplers {
+    let sample_one = |key: (ContainerId, i32)| {
+        let mut sampler = previous.remove(&key);
+        sampler.iter_mut().for_each(|sampler| sampler.update(key.1));
+        let sampler = sampler.unwrap_or_else(|| UsageSampler::new(key.1));
+        (key, sampler)
+    };
+    containers.into_iter().map(sample_one).collect()
+}
+
+fn reading(
+    ((container, _), sampler): (&(ContainerId, i32), &UsageSampler),
+) -> Option<(ContainerId, UsageReading)> {
+    let usage = sampler.usage();
     let reading = UsageReading {
         cpu_seconds: usage.cpu_seconds,
         memory_bytes: usage.memory_kib * 1024,
     };
-    (usage.processes > 0).then_some((container, reading))
+    (usage.processes > 0).then(|| (container.clone(), reading))
 }

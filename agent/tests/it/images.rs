@@ -1,5 +1,7 @@
 //! Tasks with images: their file system, their user, and cleanup.
 
+mod warm_roots;
+
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -24,7 +26,7 @@ use crate::support::{
 fn image() -> LocalImage {
     let mut image = LocalImageBuilder::default();
     for program in [
-        "sh", "cat", "id", "ls", "pwd", "env", "sleep", "touch", "perl",
+        "sh", "cat", "id", "ls", "pwd", "env", "sleep", "touch", "perl", "chmod", "rm", "ipcmk",
     ] {
         let path = format!("/bin/{program}");
         image.program(Path::new(&path), &path).unwrap();

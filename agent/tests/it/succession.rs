@@ -173,3 +173,27 @@ async fn tasks_that_share_their_mounts_are_as_isolated_as_the_first() {
     assert_eq!([&seen[1], &seen[2]], [&seen[0]; 2]);
     tasks.c.agent.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn an_ipc_namespace_is_reused_only_while_it_is_empty() {
+    needs_root();
+    let queue = format!(
+        "perl -e '$n = \"q\"; syscall({}, $n, 66, 0600, 0) >= 0 or die'",
+        nix::libc::SYS_mq_open
+    );
+    let finds_queue = queue.replace("66", "0");
+    let sees = format!("cat /proc/sysvipc/* | wc -l; {finds_queue} 2>/dev/null || echo no queue");
+    for leaves in ["ipcmk -M 100", "ipcmk -Q", "ipcmk -S 1", &queue] {
+        let mut tasks = SuccessiveTasks {
+            c: AgentTestCluster::start(TestIsolation::Isolated).await,
+        };
+        tasks.run("first", "true").await;
+        let second = tasks.run("second", &format!("{leaves} || exit 1")).await;
+        let third = tasks.run("third", &sees).await;
+        assert_eq!(third.init, second.init);
+        let said = tasks.c.stdout("third");
+        assert!(said.starts_with("3\nno queue\n"), "{leaves}: {said}");
+        tasks.c.agent.stop().await;
+    }
+}

@@ -4,8 +4,9 @@
 //! - `task`: a container's init. `exec`: the init of an additional program in a running container.
 //!   `shared_pid`: the init of a PID namespace that several containers share.
 //! - `process`: code common to all of them, mainly reaping.
-//! - `next`: an init can be reused for another container, and `sealed` makes that cheaper. `logs`:
-//!   stdout and stderr. `tree`: process trees without their own PID namespace.
+//! - `next` receives another container for an init, `reuse` prepares the init for it, and `sealed`
+//!   makes that cheaper.
+//! - `logs`: stdout and stderr. `tree`: process trees without their own PID namespace.
 //!
 //! An *init* is a fork of the launcher that supervises one program. An *exec init* supervises an
 //! additional program in a running container.
@@ -14,6 +15,7 @@ pub(super) mod exec;
 mod logs;
 mod next;
 pub(super) mod process;
+mod reuse;
 mod sealed;
 pub(super) mod shared_pid;
 pub(super) mod task;

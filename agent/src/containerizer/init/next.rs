@@ -10,8 +10,8 @@ use super::super::protocol::messages::{InitReuseRequest, LaunchRequest, NEXT_LEN
 use super::super::sys;
 use super::super::sys::CgroupJoinHandle;
 
-/// The journal, the lock, a cgroup for each of six controllers, `/tmp` and the sandbox.
-const PASSED_FDS_MAX: usize = 10;
+/// The journal, the lock, the network, the sandbox, 16 volumes, and two for each of six cgroups.
+const PASSED_FDS_MAX: usize = 32;
 
 /// The next container of a reusable init, as received from the launcher.
 #[derive(Debug)]
@@ -20,6 +20,7 @@ pub(super) struct ReceivedLaunch {
     pub(super) cgroup_handles: Vec<CgroupJoinHandle>,
     pub(super) journal: OwnedFd,
     pub(super) lock: OwnedFd,
+    pub(super) network: Option<OwnedFd>,
     pub(super) trees: Vec<OwnedFd>,
 }
 
@@ -47,8 +48,13 @@ pub(super) fn wait(channel_fd: RawFd) -> Option<ReceivedLaunch> {
     } = InitReuseRequest::decode(buffer.get(..n)?).ok()?;
     let cgroup_handles = (0..n_entrances).map(|_| passed.next().map(CgroupJoinHandle::Open));
     Some(ReceivedLaunch {
-        launch,
         cgroup_handles: cgroup_handles.collect::<Option<_>>()?,
+        network: if launch.network {
+            Some(passed.next()?)
+        } else {
+            None
+        },
+        launch,
         journal,
         lock,
         trees: passed.collect(),

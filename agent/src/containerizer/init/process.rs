@@ -158,6 +158,15 @@ pub(super) fn supervise_main_process(
     }
 }
 
+/// Whether a child exits within a few milliseconds. It is not reaped.
+pub(super) fn exits_at_once(child: Pid) -> bool {
+    const WAIT_MS: u8 = 5;
+    sys::pidfd_open(child.as_raw()).is_ok_and(|process| {
+        let mut exit = [PollFd::new(process.as_fd(), PollFlags::POLLIN)];
+        poll(&mut exit, WAIT_MS) == Ok(1)
+    })
+}
+
 /// Writes a program's remaining output and builds its exit report. The program does not count as
 /// successful if part of its output is missing.
 pub(super) fn last_report(

@@ -3,7 +3,7 @@
 //!
 //! Copying and dropping the mount namespace and compiling the seccomp filter are a large part of what
 //! isolation adds to a short task. A sealed init keeps its namespace and installs the filter in
-//! itself, from where its tasks inherit it. Each container still gets a new IPC namespace.
+//! itself, from where its tasks inherit it. It also keeps its IPC namespace while that is empty.
 
 use std::os::fd::RawFd;
 

@@ -2,12 +2,9 @@
 //! reports the task's exit.
 //!
 //! It is a fork of the launcher that never calls exec, so it adds only a few dozen KiB to a task's
-//! memory. Where possible, it is then reused for the next container ([`super::next`]).
+//! memory. Where possible, it is then reused for the next container ([`super::reuse`]).
 
-use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
@@ -17,21 +14,19 @@ use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, getppid, sethostname};
 
-use super::super::isolators::{Mounts, UserNamespace, clone_reopened};
+use super::super::isolators::{HostHandles, Mounts, UserNamespace, WarmRoot, clone_reopened};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages;
 use super::super::protocol::messages::LaunchRequest;
-use super::super::protocol::plan::{startup_steps, task_plan};
-use super::super::protocol::report::InitReport;
+use super::super::protocol::report::{self, InitReport};
 use super::super::sys;
-use super::super::sys::{ChildStack, SpawnStage, TaskPlan, TaskStreams, WindowSize};
+use super::super::sys::{ChildStack, IpcWatch, SpawnStage, TaskPlan, TaskStreams, WindowSize};
 use super::logs;
 use super::logs::{LogStreamSettings, TaskLogs};
 use super::next;
-use super::next::ReceivedLaunch;
 use super::process::{
     BASE_MOUNTS_FD, CHANNEL_FD, DESTROY, REPORT_FD, SHARED_PID_FD, SignalPolicy, SignalScope,
-    TERMINAL_FD, append, host_pid, last_report, launcher_is_gone, record_init_start,
+    TERMINAL_FD, append, exits_at_once, host_pid, last_report, launcher_is_gone, record_init_start,
     supervise_main_process,
 };
 use super::sealed::SealedInit;
@@ -59,6 +54,8 @@ pub(in super::super) struct ContainerInit {
     pub(in super::super) stop_signal: Option<i32>,
     /// The size of the task's terminal, if it has one.
     pub(in super::super) terminal: Option<WindowSize>,
+    /// Whether the task's start may be reported together with its exit.
+    pub(in super::super) may_be_short: bool,
     /// Whether this process is PID 1 of its own namespace.
     pub(in super::super) pid_namespace: bool,
     /// Set in a shared PID namespace, whose first process lives as long as this descriptor is open.
@@ -73,6 +70,10 @@ pub(in super::super) struct ContainerInit {
     pub(in super::super) recreated_namespaces: CloneFlags,
     /// Set from its second container on, if its containers share their mounts.
     pub(in super::super) sealed: Option<SealedInit>,
+    /// Set if it keeps the root of its image for the next container.
+    pub(in super::super) warm_root: Option<WarmRoot>,
+    /// Set while its containers share one IPC namespace, which each has left empty.
+    pub(in super::super) ipc_watch: Option<IpcWatch>,
     /// This process's PID in the host's namespace, once it is known.
     pub(in super::super) host_pid: Option<i32>,
 }
@@ -112,6 +113,7 @@ impl ContainerInit {
         let mounted = mounted.and_then(|()| self.mount());
         let mut kept_fds = vec![0, 1, 2, REPORT_FD, JOURNAL_FD];
         kept_fds.extend(self.task.descriptors());
+        kept_fds.extend(self.warm_root.iter().flat_map(WarmRoot::descriptors));
         let channel = self.reuse_channel.take();
         let mut is_reusable = channel.is_some_and(|fd| sys::move_fd_to(fd, CHANNEL_FD).is_ok());
         if is_reusable {
@@ -133,6 +135,9 @@ impl ContainerInit {
         // Most importantly, this closes the launcher's socket, which must close when the launcher
         // dies.
         sys::close_all_but(kept_fds);
+        if self.warm_root.is_some() {
+            self.ipc_watch = IpcWatch::new();
+        }
         let isolated = recorded
             .map_err(|errno| (SpawnStage::Journal, errno))
             .and(mounted);
@@ -163,7 +168,7 @@ impl ContainerInit {
         namespace.spawn_port_proxy()
     }
 
-    fn enter_network(&mut self) -> Result<(), (SpawnStage, Errno)> {
+    pub(super) fn enter_network(&mut self) -> Result<(), (SpawnStage, Errno)> {
         let failed = |errno| (SpawnStage::Network, errno);
         if let Some(network) = self.network.take() {
             setns(network, CloneFlags::CLONE_NEWNET).map_err(failed)?;
@@ -183,6 +188,9 @@ impl ContainerInit {
         let Some(mounts) = &mut self.mounts else {
             return Ok(None);
         };
+        if mounts.has_image() {
+            return self.mount_image().map(|()| None);
+        }
         mounts.mount_base()?;
         let mut base_mounts = None;
         if self.reuse_channel.is_some() {
@@ -197,13 +205,35 @@ impl ContainerInit {
         Ok(base_mounts)
     }
 
+    fn mount_image(&mut self) -> Result<(), (SpawnStage, Errno)> {
+        let Some(mounts) = self.mounts.take() else {
+            return Ok(());
+        };
+        let host = self
+            .reuse_channel
+            .as_ref()
+            .and_then(|_| HostHandles::open(&mounts));
+        mounts.mount_base()?;
+        mounts.mount_per_container()?;
+        self.warm_root = host.and_then(|host| WarmRoot::new(mounts, host));
+        if self.warm_root.is_none() {
+            self.reuse_channel = None;
+        }
+        Ok(())
+    }
+
     /// Supervises a container until it exits, or exits if it failed to start. Returns whether this
     /// init can be reused.
     fn supervise(&mut self, started: Result<(Pid, TaskLogs), (SpawnStage, Errno)>) -> bool {
         self.task.close_launch_fds();
         match started {
             Ok((main, mut logs)) => {
-                self.report(InitReport::Started);
+                let started = self.record(InitReport::Started);
+                // A start that is reported with the exit wakes the launcher and the agent only once.
+                let is_short = self.may_be_short && exits_at_once(main);
+                if !is_short {
+                    notify_launcher(&started);
+                }
                 let scope = if self.pid_namespace {
                     SignalScope::Namespace
                 } else {
@@ -215,84 +245,37 @@ impl ContainerInit {
                 };
                 let ended = supervise_main_process(main, scope, signal_policy, Some(&mut logs));
                 let report = last_report(ended, Some(&mut logs));
-                let is_tainted = self.sealed.as_ref().is_some_and(SealedInit::is_tainted);
+                let ipc = self.ipc_watch.as_ref();
+                let is_tainted = self.sealed.as_ref().is_some_and(SealedInit::is_tainted)
+                    || self
+                        .warm_root
+                        .as_mut()
+                        .is_some_and(|root| !root.vacate(ipc));
                 if is_tainted {
                     // Close the socket before the report, after which the launcher may send the
                     // next container.
                     drop(sys::adopt_fd(CHANNEL_FD));
                 }
-                self.report(report);
+                let ended = self.record(report);
+                notify_launcher([started, ended][usize::from(!is_short)..].as_flattened());
                 if matches!(report, InitReport::Failed { .. }) {
                     sys::exit_now(1)
                 }
                 !is_tainted
             }
             Err((stage, errno)) => {
-                self.report(InitReport::Failed {
+                notify_launcher(&self.record(InitReport::Failed {
                     stage: stage as i32,
                     errno: errno as i32,
-                });
+                }));
                 sys::exit_now(1)
             }
         }
     }
 
-    /// Becomes the init of another container with the same isolation as the previous one.
-    fn reuse_for(
-        &mut self,
-        received: ReceivedLaunch,
-        may_seal: bool,
-    ) -> Result<(), (SpawnStage, Errno)> {
-        let ReceivedLaunch {
-            launch,
-            cgroup_handles,
-            journal,
-            lock,
-            trees,
-        } = received;
-        // The journal may have been replaced by another file.
-        let _ = sys::move_fd_to(journal, JOURNAL_FD);
-        let uuid = uuid::Uuid::try_parse(&launch.name).map(|id| id.as_u128());
-        self.container = uuid.map_err(|_| (SpawnStage::Journal, Errno::EINVAL))?;
-        self.logs = log_settings(&launch);
-        // The launcher has already built the same plan and would have rejected an invalid one.
-        let mut hardening = self.task.hardening().clone();
-        if may_seal && self.sealed.is_none() {
-            self.sealed = Some(SealedInit::new(&mut hardening)?);
-            self.recreated_namespaces &= CloneFlags::CLONE_NEWIPC;
-            self.mounts = None;
-        }
-        self.task = task_plan(
-            &launch,
-            cgroup_handles,
-            self.open_files,
-            !self.pid_namespace,
-            hardening,
-        )
-        .and_then(|task| Ok(task.with_startup(startup_steps(&launch)?)))
-        .map_err(|_| (SpawnStage::Exec, Errno::EINVAL))?;
-        self.record_in_journal()
-            .map_err(|errno| (SpawnStage::Journal, errno))?;
-        drop(lock);
-        let failed = |errno| (SpawnStage::Mount, errno);
-        if self.mounts.is_some() {
-            setns(sys::borrow_fd(BASE_MOUNTS_FD), CloneFlags::CLONE_NEWNS).map_err(failed)?;
-        }
-        if !self.recreated_namespaces.is_empty() {
-            unshare(self.recreated_namespaces).map_err(failed)?;
-        }
-        if let Some(mounts) = &mut self.mounts {
-            let sandbox = Path::new(OsStr::from_bytes(&launch.directory));
-            mounts.adopt_trees(trees.into_iter(), sandbox);
-            mounts.mount_per_container()?;
-            mounts.close_trees();
-        }
-        Ok(())
-    }
-
     /// Records this init in the journal. An init that the next launcher could not find must not
     /// start anything.
-    fn record_in_journal(&mut self) -> Result<(), Errno> {
+    pub(super) fn record_in_journal(&mut self) -> Result<(), Errno> {
         let pid = match self.host_pid {
             Some(number) => number,
             None => host_pid(self.is_in_pid_namespace())?,
@@ -364,12 +347,16 @@ impl ContainerInit {
         Ok((main, logs))
     }
 
-    fn report(&self, report: InitReport) {
+    /// Writes a report to the journal, for a later launcher, and returns it for the current one.
+    fn record(&self, report: InitReport) -> [u8; report::LEN] {
         let record = report.encode(self.container);
-        // Write the journal first, for a later launcher. Space was reserved; if the write still
-        // fails, the current launcher receives the report anyway.
+        // Space was reserved. If the write still fails, the current launcher gets the report anyway.
         let _ = append(JOURNAL_FD, &record);
-        // A launcher that is gone needs no report.
-        let _ = append(REPORT_FD, &record);
+        record
     }
+}
+
+fn notify_launcher(records: &[u8]) {
+    // A launcher that is gone needs no report.
+    let _ = append(REPORT_FD, records);
 }

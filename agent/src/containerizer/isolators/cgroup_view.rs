@@ -14,9 +14,9 @@ use super::super::sys;
 use super::super::sys::MountRestriction;
 use super::cgroups::ContainerCgroups;
 use super::hierarchy;
-use super::root::{open_mount_point, to_errno};
+use super::mount_paths::{open_mount_point, to_errno};
 
-const TOP: &str = "/sys/fs/cgroup";
+pub(super) const TOP: &str = "/sys/fs/cgroup";
 
 /// A group in each hierarchy.
 #[derive(Debug, Clone, Default)]
@@ -25,6 +25,8 @@ pub(super) struct CgroupView {
     groups: Vec<(PathBuf, PathBuf)>,
     /// Other names of hierarchies, such as `cpu` for `cpu,cpuacct`: the target and the link.
     links: Vec<(PathBuf, PathBuf)>,
+    /// The entries of `groups` that belong to the container alone.
+    pub(super) own_groups: Vec<(PathBuf, PathBuf)>,
 }
 
 /// A view whose groups are detached mounts.
@@ -59,6 +61,7 @@ impl CgroupView {
         Self {
             groups: below_top.map(group).collect(),
             links: entries.filter_map(link).collect(),
+            own_groups: Vec::new(),
         }
     }
 
@@ -71,6 +74,7 @@ impl CgroupView {
                 .flat_map(|container_cgroups| &container_cgroups.paths);
             if let Some((_, path)) = paths.find(|(_, path)| path.starts_with(&*mount)) {
                 group.clone_from(path);
+                view.own_groups.push((mount.clone(), path.clone()));
             }
         }
         view

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use super::super::sys::CgroupJoinHandle;
 use super::cgroup_ops::{self, is_populated, kill_members};
+use super::control_files::OpenControlFiles;
 use super::controller::{CgroupSetting, Controller, write_existing};
 use super::error::CgroupSetupError;
 use super::hierarchy::{self, file_lists_word, unified};
@@ -100,6 +101,9 @@ pub(in super::super) struct ContainerCgroups {
     pub(super) settings: Vec<CgroupSetting>,
     /// Whether the cgroups may be reused for another container ([`super::spares`]).
     pub(super) is_reusable: bool,
+    /// The container that had them before, if they are reused.
+    pub(super) previous_container: Option<String>,
+    pub(super) files: OpenControlFiles,
 }
 
 /// The memory controller's report on a terminated container.
@@ -165,6 +169,8 @@ impl Cgroups {
             limit_bytes: 0,
             settings: Vec::new(),
             is_reusable: false,
+            previous_container: None,
+            files: OpenControlFiles::default(),
         };
         for (version, root) in &self.previous_roots {
             let path = root.join(container);
@@ -264,7 +270,7 @@ impl Cgroups {
             self.idle_root = cpu.map(|h| h.prepare_idle(&self.agent)).transpose()?;
         }
         let reusable = is_protected && !spec.idle_priority;
-        if reusable && let Some(group) = self.spares.take(container, &spec.settings) {
+        if reusable && let Some(group) = self.spares.take(container, spec) {
             return Ok(Some(group));
         }
         let may_keep = |h: &Hierarchy| spares::is_reusable(h.version, &spec.settings);
@@ -274,6 +280,8 @@ impl Cgroups {
             limit_bytes: spec.memory_limit_bytes.unwrap_or(0),
             settings: spec.settings.clone(),
             is_reusable: reusable && self.hierarchies.iter().all(may_keep),
+            previous_container: None,
+            files: OpenControlFiles::default(),
         };
         for hierarchy in &self.hierarchies {
             let path = match &self.idle_root {
@@ -453,14 +461,24 @@ impl ContainerCgroups {
     pub(in super::super) fn open_join_handles(
         &self,
     ) -> Result<Vec<CgroupJoinHandle>, CgroupSetupError> {
-        let open = |group: &(CgroupVersion, PathBuf)| {
-            let file = join_file(group);
-            let opened = OpenOptions::new().write(true).open(&file);
+        let open = |(index, group): (usize, &(CgroupVersion, PathBuf))| {
+            let opened = self.descriptor((index, join_file_name(group.0)));
             opened
-                .map(|file| CgroupJoinHandle::Open(file.into()))
-                .map_err(|error| CgroupSetupError::Open { path: file, error })
+                .map(CgroupJoinHandle::Open)
+                .map_err(|error| CgroupSetupError::Open {
+                    path: join_file(group),
+                    error,
+                })
         };
-        self.paths.iter().map(open).collect()
+        self.paths.iter().enumerate().map(open).collect()
+    }
+
+    /// The index of the memory cgroup in `paths`.
+    pub(super) fn memory_index(&self) -> Option<usize> {
+        let memory = self.memory.as_ref()?;
+        self.paths
+            .iter()
+            .position(|group| group.1.as_os_str() == memory.1.as_os_str())
     }
 
     /// Whether the launcher must act when the memory limit is hit. On v2 the kernel kills the whole
@@ -472,10 +490,12 @@ impl ContainerCgroups {
     /// The container's memory limit, peak usage and OOM status.
     pub(in super::super) fn memory_report(&self) -> Option<MemoryReport> {
         let (version, path) = self.memory.as_ref()?;
+        let index = self.memory_index()?;
+        let events = self.read((index, memory::events_file(*version)));
         Some(MemoryReport {
-            oom_cause: memory::oom_cause(*version, path),
+            oom_cause: events.and_then(|events| memory::oom_cause_in(&events, *version, path)),
             limit_bytes: self.limit_bytes,
-            peak_bytes: memory::peak_bytes(*version, path),
+            peak_bytes: self.read_number((index, memory::peak_file(*version))),
         })
     }
 
@@ -506,6 +526,7 @@ impl ContainerCgroups {
     /// Removes the cgroups; returns true if none is left. Does not wait: the last process may still
     /// be exiting, and the launcher has other containers to serve.
     pub(in super::super) fn remove(&mut self) -> bool {
+        self.close_files();
         self.paths
             .retain(|(_, path)| match cgroup_ops::remove(path) {
                 Ok(()) => false,
@@ -530,10 +551,14 @@ impl ContainerCgroups {
 /// The file for joining a cgroup. v1's `tasks` moves one thread and needs no lock over all
 /// processes; v2 has only `cgroup.procs`.
 fn join_file((version, group): &(CgroupVersion, PathBuf)) -> PathBuf {
-    group.join(match version {
+    group.join(join_file_name(*version))
+}
+
+const fn join_file_name(version: CgroupVersion) -> &'static str {
+    match version {
         CgroupVersion::V1 => "tasks",
         CgroupVersion::V2 => "cgroup.procs",
-    })
+    }
 }
 
 /// The hierarchy of a controller. v1 is chosen if it has the controller, because the kernel

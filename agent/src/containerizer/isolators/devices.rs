@@ -18,7 +18,7 @@ use super::super::protocol::messages::LaunchRequest;
 use super::super::sys;
 use super::super::sys::{Hardening, MountRestriction};
 use super::error::{IsolateError, IsolatorProbeError};
-use super::root::{open_mount_point, to_errno};
+use super::mount_paths::{open_mount_point, to_errno};
 use super::spec::Mounts;
 use super::{Isolate, IsolationSpec, IsolatorHost};
 use crate::isolation::Isolator;
@@ -80,7 +80,7 @@ impl Isolate for Devices {
         match &mut spec.mounts {
             Some(Mounts {
                 root: Some(root), ..
-            }) => root.use_dev(dev),
+            }) => root.dev = Some(dev),
             Some(mounts) if !dev.requested.is_empty() => mounts.dev = Some(dev),
             _ => {}
         }

@@ -8,7 +8,7 @@
 use std::ffi::{CStr, OsStr};
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -18,15 +18,16 @@ use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
-use super::super::protocol::messages::LaunchRequest;
+use super::super::protocol::messages::{LaunchRequest, RootFsSpec};
 use super::super::sys;
 use super::super::sys::{Hardening, MountRestriction, SpawnStage};
 use super::cgroup_view::CgroupView;
 use super::cgroups::ContainerCgroups;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::root::{RootFs, to_errno};
+use super::mount_paths::to_errno;
+use super::root::RootFs;
 use super::spec::{IsolationSpec, MountTarget, Mounts};
-use super::{Isolate, IsolatorHost, id_mapped, namespaces, populate, root, secret};
+use super::{Isolate, IsolatorHost, mount_paths, namespaces, populate, secret, warm_root};
 use crate::isolation::Isolator;
 
 /// Kernel settings that root can change without any capability, and so escape isolation
@@ -110,13 +111,7 @@ impl Isolate for Filesystem {
             cloned_by_init: false,
         };
         if let Some(root) = &launch.root {
-            spec.id_mapped = launch
-                .id_map
-                .as_deref()
-                .map(id_mapped::create)
-                .transpose()?;
-            let user_namespace = spec.id_mapped.as_ref().map(AsFd::as_fd);
-            let mut root = RootFs::open(launch, root, user_namespace)?;
+            let mut root = RootFs::new(launch, root);
             root.init_is_pid_1 = has_pids;
             mounts.root = Some(root);
             // The image's root mounts its own `/proc` and `/sys`.
@@ -217,7 +212,7 @@ pub(super) struct PrivateTmp {
     sandbox: Option<(OwnedFd, PathBuf)>,
 }
 
-fn sandbox_path(launch: &LaunchRequest) -> &Path {
+pub(super) fn sandbox_path(launch: &LaunchRequest) -> &Path {
     Path::new(OsStr::from_bytes(&launch.directory))
 }
 
@@ -255,7 +250,7 @@ impl Mounts {
                     .map_err(to_errno)
                     .and_then(secret::memfd_to_tmpfs)
             } else {
-                let tree = root::clone_reopened(&volume.tree);
+                let tree = mount_paths::clone_reopened(&volume.tree);
                 tree.and_then(|tree| sys::restrict(tree.as_fd(), volume.restriction).map(|()| tree))
             };
             volume.tree = cloned.map_err(|errno| (SpawnStage::Volume, errno))?;
@@ -309,6 +304,15 @@ impl Mounts {
         if let Some(tmp) = &self.tmp {
             tmp.mount().map_err(stage_error(SpawnStage::Mount))?;
         }
+        self.mount_volumes()?;
+        self.root.as_ref().map_or(Ok(()), RootFs::finish)
+    }
+
+    pub(super) fn mount_volumes(&self) -> Result<(), (SpawnStage, Errno)> {
+        let stage_error = |stage| move |errno| (stage, errno);
+        if self.volumes.is_empty() {
+            return Ok(());
+        }
         // Before any volume hides a part of the image.
         for volume in &self.volumes {
             if let (Some(directory), MountTarget::Image(path)) = (&volume.populate, &volume.target)
@@ -342,30 +346,38 @@ impl Mounts {
             sys::attach(volume.tree.as_fd(), target.as_fd())
                 .map_err(stage_error(SpawnStage::Volume))?;
         }
-        if let Some(root) = &self.root {
-            root.finish()?;
-        }
         Ok(())
+    }
+
+    pub(in super::super) const fn has_image(&self) -> bool {
+        self.root.is_some()
     }
 
     /// Whether [`Self::mount_per_container`] mounts anything.
     pub(in super::super) fn has_per_container_mounts(&self) -> bool {
-        self.layout()
-            .is_none_or(|layout| layout.own_tmp || layout.shm_bytes.is_some())
+        self.has_image()
+            || (self.layout()).is_none_or(|layout| layout.own_tmp || layout.shm_bytes.is_some())
     }
 
     /// Closes the descriptors of the mounted trees.
     pub(in super::super) fn close_trees(&mut self) {
         self.tmp = None;
         self.volumes.clear();
-        self.root = None;
     }
 
     /// The mount settings that must be equal for all containers of a reused init; `None` if this
     /// container has mounts that are unique to it.
     pub(in super::super) fn layout(&self) -> Option<MountLayout> {
-        let is_plain = self.volumes.is_empty() && self.root.is_none() && self.dev.is_none();
-        is_plain.then_some(MountLayout {
+        let image = match &self.root {
+            Some(root) => Some((
+                root.shared_settings()?,
+                warm_root::volume_layout(&self.volumes)?,
+            )),
+            None => None,
+        };
+        let is_plain = image.is_some() || self.volumes.is_empty() && self.dev.is_none();
+        is_plain.then(|| MountLayout {
+            image,
             own_proc: self.own_proc,
             protect_proc: self.protect_proc,
             shm_bytes: self.shm_bytes,
@@ -374,13 +386,24 @@ impl Mounts {
         })
     }
 
-    /// The descriptors that another process needs to mount the same `/tmp`: that directory, and the
-    /// sandbox if it is below the host's `/tmp`.
-    pub(in super::super) fn trees(&self) -> impl Iterator<Item = RawFd> {
-        self.tmp.iter().flat_map(|tmp| {
-            let sandbox = tmp.sandbox.iter().map(|(tree, _)| tree.as_raw_fd());
-            std::iter::once(tmp.tree.as_raw_fd()).chain(sandbox)
-        })
+    /// The mounts of this container that a reused init needs: its `/tmp`, and the sandbox if that is
+    /// below the host's `/tmp`. For an image, see [`warm_root::trees`].
+    ///
+    /// # Errors
+    /// A mount cannot be cloned.
+    pub(in super::super) fn trees(
+        &self,
+        launch: &LaunchRequest,
+        group: Option<&ContainerCgroups>,
+    ) -> Result<Vec<OwnedFd>, IsolateError> {
+        if let Some(root) = &self.root {
+            return warm_root::trees(launch, (root, &self.volumes), group);
+        }
+        let trees = self.tmp.iter().flat_map(|tmp| {
+            std::iter::once(&tmp.tree).chain(tmp.sandbox.iter().map(|(tree, _)| tree))
+        });
+        let trees: io::Result<_> = trees.map(OwnedFd::try_clone).collect();
+        trees.map_err(|error| IsolateError::PrivateTmp { error })
     }
 
     /// Adopts the [`trees`](Self::trees) received from another process, for the container in
@@ -400,6 +423,8 @@ impl Mounts {
 /// The mount settings that containers must have in common to share an init.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct MountLayout {
+    /// The root, and the mount points of the volumes in it.
+    image: Option<(RootFsSpec, Vec<warm_root::VolumeLayout>)>,
     account_files: Option<PathBuf>,
     own_proc: bool,
     protect_proc: bool,
@@ -462,7 +487,7 @@ fn open_target(target: &MountTarget, directory: bool) -> Result<OwnedFd, Errno> 
             let resolve = resolve | ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
             openat2(&root, path, OpenHow::new().flags(flags).resolve(resolve))
         }
-        MountTarget::Image(path) => root::open_mount_point(path, directory),
+        MountTarget::Image(path) => mount_paths::open_mount_point(path, directory),
         MountTarget::Host(path) => {
             openat2(AT_FDCWD, path, OpenHow::new().flags(flags).resolve(resolve))
         }

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::super::protocol::device::OciHook;
 use super::super::sys;
-use super::root::{open_mount_point, to_errno};
+use super::mount_paths::{open_mount_point, to_errno};
 
 const POLLS_PER_SECOND: u64 = 200;
 

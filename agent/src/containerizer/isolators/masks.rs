@@ -21,6 +21,11 @@ const MASKED: [&str; 12] = [
     "/sys/firmware",
 ];
 
+/// The masked directories below `/sys`.
+pub(super) fn in_sys() -> impl Iterator<Item = &'static str> {
+    MASKED.into_iter().filter(|path| path.starts_with("/sys/"))
+}
+
 /// Covers each directory with an empty one and each file with `/dev/null`.
 pub(super) fn mask() -> Result<(), Errno> {
     let nothing: Option<&str> = None;

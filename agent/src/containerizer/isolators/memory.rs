@@ -170,12 +170,20 @@ const OOM_ALLOCATION_BYTES_MAX: u64 = 32 << 10;
 /// and one that did may have been filled with page cache only. Monitoring the notifications
 /// ([`super::oom`]) gives a definite answer.
 pub(super) fn oom_cause(version: CgroupVersion, group: &Path) -> Option<OomCause> {
-    let file = match version {
+    oom_cause_in(&read(group, events_file(version))?, version, group)
+}
+
+/// The file that counts a cgroup's OOM kills.
+pub(super) const fn events_file(version: CgroupVersion) -> &'static str {
+    match version {
         CgroupVersion::V1 => "memory.oom_control",
         CgroupVersion::V2 => "memory.events",
-    };
-    let events = read(group, file)?;
-    classify_oom(parse_counter(&events, "oom_kill"), || match version {
+    }
+}
+
+/// [`oom_cause`], given the text of the [`events_file`].
+pub(super) fn oom_cause_in(events: &str, version: CgroupVersion, group: &Path) -> Option<OomCause> {
+    classify_oom(parse_counter(events, "oom_kill"), || match version {
         CgroupVersion::V1 => {
             // Whichever of the two limits is reached first counts. Their failure counters are
             // unusable: Linux 6.18 leaves them at zero if both limits are equal.
@@ -185,7 +193,7 @@ pub(super) fn oom_cause(version: CgroupVersion, group: &Path) -> Option<OomCause
             is_reached(limit(memory.limit_in_bytes), memory.max_usage_in_bytes)
                 || is_reached(limit(swap.limit_in_bytes), swap.max_usage_in_bytes)
         }
-        CgroupVersion::V2 => parse_counter(&events, "oom") != Some(0),
+        CgroupVersion::V2 => parse_counter(events, "oom") != Some(0),
     })
 }
 
@@ -206,14 +214,12 @@ fn classify_oom(kills: Option<u64>, reached: impl FnOnce() -> bool) -> Option<Oo
     })
 }
 
-/// The cgroup's peak memory usage, in bytes; `None` if the kernel does not report it (v2 before
-/// Linux 5.19).
-pub(super) fn peak_bytes(version: CgroupVersion, group: &Path) -> Option<u64> {
-    let file = match version {
+/// The file with a cgroup's peak memory usage in bytes. v2 has it since Linux 5.19.
+pub(super) const fn peak_file(version: CgroupVersion) -> &'static str {
+    match version {
         CgroupVersion::V1 => "memory.max_usage_in_bytes",
         CgroupVersion::V2 => "memory.peak",
-    };
-    read_number(group, file)
+    }
 }
 
 #[cfg(test)]

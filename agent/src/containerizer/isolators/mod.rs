@@ -8,6 +8,7 @@
 //!   reuse. [`cpu`], [`memory`], [`pids`], [`cpuset`], [`blkio`] and [`freezer`] compute the
 //!   settings for the [`controller`]s of both cgroup versions. [`oom`]: detects which memory limit
 //!   was hit.
+//! - [`control_files`]: the open files of reused cgroups.
 //! - [`cgroup_ops`]: cgroup access through `cgroups-rs`. `trial`: the launch path's cgroup
 //!   operations, for a benchmark.
 //! - [`namespaces`]: private PIDs, IPC and host name; [`filesystem`]: private mounts, and [`root`]
@@ -19,6 +20,9 @@
 //!   are hidden from it.
 //! - For an image: [`cgroup_view`] is its `/sys/fs/cgroup`, [`populate`] fills its empty volumes,
 //!   [`tmpfs`] mounts its in-memory file systems, and [`hooks`] runs the hooks of its GPUs.
+//! - [`mount_paths`]: the sources of mounts, and their mount points.
+//! - [`warm_root`]: an image that stays mounted for the next container, if its [`directory_state`]
+//!   is unchanged.
 //! - [`shared`]: the volumes and the IPC namespace of a task's group.
 //! - `resize`: changes the limits of a running container.
 //! - [`rootless`]: images, networks and host names for an agent that is not root.
@@ -34,10 +38,12 @@ mod capabilities;
 mod cgroup_ops;
 mod cgroup_view;
 pub(super) mod cgroups;
+mod control_files;
 mod controller;
 mod cpu;
 mod cpuset;
 mod devices;
+mod directory_state;
 pub(super) mod error;
 mod filesystem;
 mod filter;
@@ -47,6 +53,7 @@ mod hooks;
 mod id_mapped;
 mod masks;
 mod memory;
+mod mount_paths;
 mod namespaces;
 mod nnp;
 mod oom;
@@ -66,6 +73,7 @@ mod tmpfs;
 #[path = "../../../benches/cgroups/trial.rs"]
 mod trial;
 mod volumes;
+mod warm_root;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -82,14 +90,15 @@ use controller::CgroupSetting;
 use error::{IsolateError, IsolatorProbeError, RootlessProbeError};
 pub(super) use filesystem::{MountLayout, remount_proc};
 pub(super) use id_mapped::user_namespace_of;
+pub(super) use mount_paths::clone_reopened;
 use oom::AncestorOomEvents;
 pub(super) use oom::OomMonitor;
-pub(super) use root::clone_reopened;
 use rootless::RootlessIsolator;
 pub(super) use rootless::UserNamespace;
 pub(super) use spec::{IsolationSpec, Mounts};
 #[cfg(feature = "benchmarks")]
 pub use trial::CgroupTrial;
+pub(super) use warm_root::{HostHandles, WarmRoot};
 
 /// The cgroup version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

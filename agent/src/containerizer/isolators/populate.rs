@@ -15,7 +15,7 @@ use rustix::fs::{
     Timespec, Timestamps, Uid,
 };
 
-use super::root::to_errno;
+use super::mount_paths::to_errno;
 
 const READ: OFlags = OFlags::RDONLY.union(OFlags::CLOEXEC);
 const DIRECTORY: OFlags = READ.union(OFlags::DIRECTORY);

@@ -7,17 +7,17 @@
 
 use std::cell::OnceCell;
 use std::ffi::OsStr;
-use std::fs::{self, File, OpenOptions};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::fs::{self, File};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use allotment_images::layer::UnpackPrivileges;
 use nix::errno::Errno;
-use nix::fcntl::AT_FDCWD;
+use nix::fcntl::{AT_FDCWD, OFlag, open};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sys::stat::{fstat, stat};
+use nix::sys::stat::{Mode, fstat, stat};
 use nix::unistd::{chdir, pivot_root};
 
 use super::super::protocol::id_map::IdMap;
@@ -28,6 +28,9 @@ use super::cgroup_view::{CgroupView, DetachedCgroupView};
 use super::devices::OwnDev;
 use super::error::IsolateError;
 use super::hooks::HostMounts;
+use super::mount_paths::{
+    clone_reopened, clone_source, make_dir, open_mount_point, open_source, restricted, to_errno,
+};
 use super::tmpfs::mount_tmpfs;
 use super::{devices, id_mapped, masks};
 use crate::core::image::SANDBOX;
@@ -51,7 +54,7 @@ pub(super) struct RootFs {
     trees: Vec<(OwnedFd, PathBuf, Option<MountRestriction>)>,
     privileges: UnpackPrivileges,
     /// Set if its host user is not root, with an id-mapped mount of the layers.
-    id_mapped: Option<(IdMap, OwnedFd)>,
+    id_mapped: Option<(IdMap, Option<OwnedFd>)>,
     host_ipc: bool,
     /// Its own `/dev`; `None`: the launcher's.
     pub(super) dev: Option<OwnDev>,
@@ -64,22 +67,41 @@ pub(super) struct RootFs {
 }
 
 impl RootFs {
-    /// Opens the files and directories that come from the host.
+    /// Describes the root of a launch. A new init needs [`Self::open`] too.
+    pub(super) fn new(launch: &LaunchRequest, root: &RootFsSpec) -> Self {
+        Self {
+            id_mapped: None,
+            host_ipc: launch.confinement.as_ref().is_some_and(|c| c.host_ipc),
+            root: root.clone(),
+            working_dir: launch.working_dir.as_ref().map(PathBuf::from),
+            trees: Vec::new(),
+            privileges: match launch.rootless {
+                Some(_) => UnpackPrivileges::User,
+                None => UnpackPrivileges::Root,
+            },
+            dev: None,
+            cgroups: None,
+            init_is_pid_1: false,
+            host_mounts: OnceCell::new(),
+        }
+    }
+
+    /// Opens the files and directories that come from the host. Returns the user namespace of the
+    /// task if its host user is not root.
     ///
     /// # Errors
     /// A path cannot be opened, or its mount cannot be cloned.
-    pub(super) fn open(
-        launch: &LaunchRequest,
-        root: &RootFsSpec,
-        user_namespace: Option<BorrowedFd<'_>>,
-    ) -> Result<Self, IsolateError> {
+    pub(super) fn open(&mut self, launch: &LaunchRequest) -> Result<Option<OwnedFd>, IsolateError> {
+        let (root, privileges, host_ipc) = (&self.root, self.privileges, self.host_ipc);
         let sandbox = Path::new(OsStr::from_bytes(&launch.directory));
         let layers = Path::new(OsStr::from_bytes(&root.layers_dir));
-        let directory = layers.join(&root.overlay_dir);
-        let privileges = match launch.rootless {
-            Some(_) => UnpackPrivileges::User,
-            None => UnpackPrivileges::Root,
-        };
+        let directory = self.directory();
+        if let Some(previous) = &root.previous_container {
+            renew_overlay(&directory, previous).map_err(|error| IsolateError::OpenForRoot {
+                path: directory.clone(),
+                error,
+            })?;
+        }
         let kernel_mounts: &[(&str, Option<MountRestriction>)] = match privileges {
             UnpackPrivileges::Root => &[("/dev", None)],
             // Mounting new instances of these requires privileges over the host's PID and network
@@ -95,57 +117,90 @@ impl RootFs {
         let container_files = OWN_FILES.into_iter().chain(accounts);
         let container_files =
             container_files.map(|file| (directory.join(file), format!("/{file}"), restriction));
-        let host_ipc = launch.confinement.as_ref().is_some_and(|c| c.host_ipc);
         let ipc_mounts = [("/dev/shm", None)];
         let ipc_mounts = ipc_mounts
             .iter()
             .filter(|_| host_ipc && privileges == UnpackPrivileges::Root);
         let kernel_mounts = kernel_mounts.iter().chain(ipc_mounts);
-        let kernel_mounts = kernel_mounts.filter(|(path, _)| Path::new(path).is_dir());
+        let kernel_mounts = kernel_mounts.filter(|(path, _)| {
+            (*path != "/dev" || self.dev.is_none()) && Path::new(path).is_dir()
+        });
         let sources = kernel_mounts
             .map(|(path, restriction)| (PathBuf::from(path), (*path).to_owned(), *restriction))
             .chain([(sandbox.to_owned(), SANDBOX.to_owned(), None)])
             .chain(container_files);
         let mut trees = Vec::new();
         for (from, to, restriction) in sources {
-            let opened = File::open(&from).map_err(|error| IsolateError::OpenForRoot {
-                path: from.clone(),
-                error,
-            })?;
             let tree = match privileges {
-                UnpackPrivileges::User => Ok(opened.into()),
-                UnpackPrivileges::Root => {
-                    sys::clone_tree(opened.as_fd()).and_then(|tree| restricted(tree, restriction))
-                }
+                UnpackPrivileges::User => open_source(&from)?.into(),
+                UnpackPrivileges::Root => clone_source(&from, restriction)?,
             };
-            let tree = tree.map_err(|errno| IsolateError::MountInRoot { path: from, errno })?;
             trees.push((tree, to.into(), restriction));
         }
-        let id_mapped = match launch.id_map.as_deref().zip(user_namespace) {
-            Some((id_map, namespace)) => {
-                Some((id_map.clone(), id_mapped::layers(layers, namespace)?))
-            }
-            None => None,
+        self.trees = trees;
+        let Some(id_map) = launch.id_map.as_deref() else {
+            return Ok(None);
         };
-        Ok(Self {
-            id_mapped,
-            host_ipc,
-            root: root.clone(),
-            working_dir: launch.working_dir.as_ref().map(PathBuf::from),
-            trees,
-            privileges,
-            dev: None,
-            cgroups: None,
-            init_is_pid_1: false,
-            host_mounts: OnceCell::new(),
+        let namespace = id_mapped::create(id_map)?;
+        self.id_mapped = Some((
+            id_map.clone(),
+            Some(id_mapped::layers(layers, namespace.as_fd())?),
+        ));
+        Ok(Some(namespace))
+    }
+
+    /// The container's directory on the host.
+    pub(super) fn directory(&self) -> PathBuf {
+        Path::new(OsStr::from_bytes(&self.root.layers_dir)).join(&self.root.overlay_dir)
+    }
+
+    /// The settings that all containers of this root have in common; `None` if it serves only one.
+    pub(super) fn shared_settings(&self) -> Option<RootFsSpec> {
+        let root = &self.root;
+        let is_plain = root.tmpfs.is_empty() && root.sysctls.is_empty() && root.hooks.is_empty();
+        let is_private = self.init_is_pid_1 && !self.host_ipc && self.dev.is_some();
+        // The files of an image at a path can change.
+        (is_plain && is_private && !root.has_accounts).then(|| RootFsSpec {
+            overlay_dir: String::new(),
+            previous_container: None,
+            ..root.clone()
         })
     }
 
-    /// Replaces the launcher's `/dev`.
-    pub(super) fn use_dev(&mut self, dev: OwnDev) {
-        self.trees
-            .retain(|(_, mount_point, _)| mount_point != Path::new("/dev"));
-        self.dev = Some(dev);
+    /// Closes the descriptors of everything that was mounted, except the sandbox's.
+    pub(super) fn close_host_files(&mut self) {
+        self.trees.retain(|(_, path, _)| path == Path::new(SANDBOX));
+        if let Some((_, layers)) = &mut self.id_mapped {
+            *layers = None;
+        }
+    }
+
+    /// The descriptors that [`Self::close_host_files`] leaves open.
+    pub(super) fn descriptors(&self) -> impl Iterator<Item = RawFd> {
+        self.trees.iter().map(|(tree, ..)| tree.as_raw_fd())
+    }
+
+    /// The mount of the sandbox, after [`Self::close_host_files`].
+    pub(super) fn take_sandbox(&mut self) -> Option<OwnedFd> {
+        self.trees.pop().map(|(tree, ..)| tree)
+    }
+
+    /// Mounts the sandbox of another container in this root.
+    pub(super) fn mount_sandbox(&mut self, tree: OwnedFd) -> Result<(), (SpawnStage, Errno)> {
+        let root_error = |errno| (SpawnStage::Root, errno);
+        let mount_point = open(SANDBOX, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty());
+        sys::attach(tree.as_fd(), mount_point.map_err(root_error)?.as_fd()).map_err(root_error)?;
+        self.trees.push((tree, SANDBOX.into(), None));
+        let mut directories = self
+            .root
+            .directories
+            .iter()
+            .map(Path::new)
+            .chain(self.working_dir.as_deref());
+        if directories.all(Path::is_dir) {
+            return Ok(());
+        }
+        sys::with_file_owner(self.owner(), || self.make_directories()).map_err(root_error)?
     }
 
     /// Clones the mounts that the launcher could only open.
@@ -261,8 +316,7 @@ impl RootFs {
                 nothing,
             )
             .map_err(root_error)?;
-            let read_only = restricted_flags | MsFlags::MS_RDONLY;
-            mount(Some("sysfs"), "/sys", Some("sysfs"), read_only, nothing).map_err(root_error)?;
+            mount_sys().map_err(root_error)?;
         }
         cgroups
             .map(DetachedCgroupView::mount)
@@ -296,6 +350,10 @@ impl RootFs {
         for tmpfs in &self.root.tmpfs {
             mount_tmpfs(tmpfs, id_map).map_err(root_error)?;
         }
+        self.make_directories()
+    }
+
+    fn make_directories(&self) -> Result<(), (SpawnStage, Errno)> {
         for directory in &self.root.directories {
             // The image may have a file there.
             let _ = make_dir(Path::new(directory));
@@ -308,12 +366,9 @@ impl RootFs {
 
     /// Finishes the root after all mounts are in place.
     pub(super) fn finish(&self) -> Result<(), (SpawnStage, Errno)> {
-        if self.id_mapped.is_some() && !self.has_sandbox_in_place() {
-            return Err((SpawnStage::Sandbox, Errno::EBUSY));
-        }
+        self.check_sandbox()?;
         if let Some(host) = self.host_mounts.get() {
-            let layers_dir = Path::new(OsStr::from_bytes(&self.root.layers_dir));
-            let ran = host.run(&self.root.hooks, &layers_dir.join(&self.root.overlay_dir));
+            let ran = host.run(&self.root.hooks, &self.directory());
             ran.map_err(|errno| (SpawnStage::Hook, errno))?;
         }
         if self.init_is_pid_1 {
@@ -322,6 +377,14 @@ impl RootFs {
         if self.root.read_only {
             sys::restrict_path(c"/", MountRestriction::ReadOnly)
                 .map_err(|errno| (SpawnStage::Root, errno))?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a volume covers the sandbox of a host user other than root.
+    pub(super) fn check_sandbox(&self) -> Result<(), (SpawnStage, Errno)> {
+        if self.id_mapped.is_some() && !self.has_sandbox_in_place() {
+            return Err((SpawnStage::Sandbox, Errno::EBUSY));
         }
         Ok(())
     }
@@ -356,7 +419,7 @@ impl RootFs {
 
     fn pivot(&self, directory: Option<File>) -> Result<(), Errno> {
         let layers_dir = Path::new(OsStr::from_bytes(&self.root.layers_dir));
-        if let Some((_, layers)) = &self.id_mapped {
+        if let Some((_, Some(layers))) = &self.id_mapped {
             sys::attach(layers.as_fd(), open_mount_point(layers_dir, true)?.as_fd())?;
         }
         // Use paths relative to the layers directory: the kernel truncates long option lists, and
@@ -370,8 +433,10 @@ impl RootFs {
             flags |= MsFlags::MS_NOSUID;
             top = format!("/proc/self/fd/{}:", directory.as_raw_fd());
         }
+        // The writable layer does not outlive its container. Without `volatile`, unmounting it would
+        // sync the whole file system of the work directory.
         let options = format!(
-            "lowerdir={top}{},upperdir={dir}/upper,workdir={dir}/work{}",
+            "lowerdir={top}{},upperdir={dir}/upper,workdir={dir}/work,volatile{}",
             self.root.layers.join(":"),
             self.privileges.overlay_options()
         );
@@ -412,77 +477,20 @@ fn link_main_streams() -> Result<(), Errno> {
     sys::restrict_path(c"/proc/1/fd", MountRestriction::ReadOnly)
 }
 
-fn restricted(tree: OwnedFd, restriction: Option<MountRestriction>) -> Result<OwnedFd, Errno> {
-    if let Some(restriction) = restriction {
-        sys::restrict(tree.as_fd(), restriction)?;
+/// Mounts `/sys`, which shows the interfaces of this process's network.
+pub(super) fn mount_sys() -> Result<(), Errno> {
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_RDONLY;
+    mount(Some("sysfs"), "/sys", Some("sysfs"), flags, None::<&str>)
+}
+
+/// Replaces the writable directories that an earlier container's overlay may still use.
+fn renew_overlay(directory: &Path, previous_container: &str) -> std::io::Result<()> {
+    for name in ["upper", "work"] {
+        let path = directory.join(name);
+        let old = fs::metadata(&path)?;
+        fs::rename(&path, path.with_extension(previous_container))?;
+        fs::create_dir(&path)?;
+        chown(&path, Some(old.uid()), Some(old.gid()))?;
     }
-    Ok(tree)
-}
-
-/// Clones, in this mount namespace, the mount tree at the path of a file or directory that was
-/// opened earlier.
-///
-/// # Errors
-/// The errno of the failed call.
-pub(in super::super) fn clone_reopened(opened: &OwnedFd) -> Result<OwnedFd, Errno> {
-    let path = fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd())).map_err(to_errno)?;
-    let mut options = OpenOptions::new();
-    let mount_point = options
-        .read(true)
-        .custom_flags(nix::libc::O_PATH)
-        .open(path);
-    let mount_point = mount_point.map_err(to_errno)?;
-    // A running container may have replaced the path with a symlink.
-    let (opened_stat, reopened_stat) = (fstat(opened)?, fstat(&mount_point)?);
-    if (opened_stat.st_dev, opened_stat.st_ino) != (reopened_stat.st_dev, reopened_stat.st_ino) {
-        return Err(Errno::ESTALE);
-    }
-    sys::clone_tree(mount_point.as_fd())
-}
-
-/// Creates a directory and its parents, following any symlinks.
-pub(super) fn make_dir(path: &Path) -> Result<(), Errno> {
-    match fs::create_dir_all(path) {
-        Err(_) if is_dangling(path) => fs::remove_file(path)
-            .and_then(|()| fs::create_dir(path))
-            .map_err(to_errno),
-        // Such as `/var/run`, in an image without `/run`.
-        Err(error) => {
-            let link = path.ancestors().find(|above| is_dangling(above));
-            let target = link.and_then(|link| Some(link.parent()?.join(link.read_link().ok()?)));
-            let created = fs::create_dir_all(target.ok_or_else(|| to_errno(error))?);
-            created
-                .and_then(|()| fs::create_dir_all(path))
-                .map_err(to_errno)
-        }
-        Ok(()) => Ok(()),
-    }
-}
-
-/// Whether `path` is a dangling symlink. Images contain links to paths that exist only on a running
-/// system.
-fn is_dangling(path: &Path) -> bool {
-    path.is_symlink() && !path.exists()
-}
-
-/// Opens a mount point, creating it if it is missing.
-pub(super) fn open_mount_point(path: &Path, directory: bool) -> Result<OwnedFd, Errno> {
-    if directory {
-        make_dir(path)?;
-    } else if !path.exists() {
-        if let Some(parent) = path.parent() {
-            make_dir(parent)?;
-        }
-        if is_dangling(path) {
-            fs::remove_file(path).map_err(to_errno)?;
-        }
-        File::create_new(path).map_err(to_errno)?;
-    }
-    let mut options = OpenOptions::new();
-    options.read(true).custom_flags(nix::libc::O_PATH);
-    options.open(path).map(OwnedFd::from).map_err(to_errno)
-}
-
-pub(super) fn to_errno(error: std::io::Error) -> Errno {
-    Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO))
+    Ok(())
 }

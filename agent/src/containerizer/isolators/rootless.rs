@@ -24,7 +24,8 @@ use super::super::sys::{Fork, SpawnStage};
 use super::capabilities::CapabilitiesIsolator;
 use super::error::{IsolateError, RootlessProbeError};
 use super::filesystem::{SHM_BYTES, make_mounts_slave};
-use super::root::{RootFs, to_errno};
+use super::mount_paths::to_errno;
+use super::root::RootFs;
 use super::spec::{IsolationSpec, Mounts};
 use super::volumes::VolumeIsolator;
 use super::{Isolate, namespaces};
@@ -96,9 +97,7 @@ impl RootlessIsolator {
         });
         self.capabilities.isolate(launch, spec)?;
         let root = launch.root.as_ref();
-        let root = root
-            .map(|root| RootFs::open(launch, root, None))
-            .transpose()?;
+        let root = root.map(|root| RootFs::new(launch, root));
         let shm_bytes = launch.confinement.as_ref().and_then(|c| c.shm_bytes);
         let default = (root.is_some() && !host_ipc).then_some(SHM_BYTES);
         spec.mounts = Some(Mounts {

@@ -9,16 +9,16 @@
 //! [`RESIDUAL_BYTES_MAX`], which the kernel reclaims before a limit is hit.
 
 use std::fs;
-use std::path::Path;
+use std::path::PathBuf;
 
 use super::CgroupVersion;
 use super::cgroups::ContainerCgroups;
-use super::controller::{CgroupSetting, Controller, write_existing};
-use super::hierarchy::{read, read_number};
+use super::controller::{CgroupSetting, Controller};
+use super::hierarchy::read;
 use super::spec::IsolationSpec;
 
 /// The maximum number of spare cgroup sets.
-const SPARES_MAX: usize = 64;
+const SPARES_MAX: usize = 256;
 /// How many launcher retries a spare is kept for: about one second.
 const IDLE_RETRIES_MAX: u32 = 20;
 /// The most memory that may still be charged to a spare cgroup. The kernel charges 256 KiB for each
@@ -48,13 +48,17 @@ impl SpareCgroups {
         None
     }
 
-    /// Takes spare cgroups with exactly these settings and renames them for `container`.
+    /// Takes spare cgroups with exactly the settings of `spec` and renames them for `container`. The
+    /// successor of a container takes only that one's, because the others' roots need theirs.
     pub(super) fn take(
         &mut self,
         container: &str,
-        settings: &[CgroupSetting],
+        spec: &IsolationSpec,
     ) -> Option<ContainerCgroups> {
-        let fits = |(group, _): &(ContainerCgroups, u32)| group.settings == settings;
+        let previous = spec.previous_container.as_ref();
+        let fits = |(group, _): &(ContainerCgroups, u32)| {
+            group.settings == spec.settings && previous.is_none_or(|name| group.name() == *name)
+        };
         let found = self.waiting.iter().rposition(fits)?;
         let (mut group, _) = self.waiting.remove(found);
         if group.rename(container) {
@@ -99,40 +103,38 @@ pub(super) fn is_reusable(version: CgroupVersion, settings: &[CgroupSetting]) ->
 impl ContainerCgroups {
     /// Whether the cgroups have no processes and almost no charged memory.
     fn is_clean(&self) -> bool {
-        let has_no_tasks = |path: &Path| read(path, "tasks").is_some_and(|t| t.is_empty());
+        let has_no_tasks =
+            |(_, path): &(_, PathBuf)| read(path, "tasks").is_some_and(|t| t.is_empty());
         // Every process joins all of the cgroups, and reading one counter is cheaper than a process
         // list for each.
         let is_empty = || {
-            let mut paths = self.paths.iter().map(|(_, path)| path);
-            match paths
-                .clone()
-                .rev()
-                .find_map(|path| read_number(path, "pids.current"))
-            {
+            let mut indexes = (0..self.paths.len()).rev();
+            match indexes.find_map(|index| self.read_number((index, "pids.current"))) {
                 Some(processes) => processes == 0,
-                None => paths.all(|path| has_no_tasks(path)),
+                None => self.paths.iter().all(has_no_tasks),
             }
         };
         self.is_reusable
             && is_empty()
             && self
-                .memory
-                .as_ref()
-                .is_none_or(|(_, path)| self.has_low_charge(path))
+                .memory_index()
+                .is_none_or(|index| self.has_low_charge(index))
     }
 
     /// Whether little memory is charged to the cgroup. Also resets its peak counters.
-    fn has_low_charge(&self, path: &Path) -> bool {
-        let charged = read_number(path, "memory.usage_in_bytes");
+    fn has_low_charge(&self, index: usize) -> bool {
+        let charged = self.read_number((index, "memory.usage_in_bytes"));
         let residual_max = RESIDUAL_BYTES_MAX.min(self.limit_bytes / RESIDUAL_LIMIT_DIVISOR);
         // Not every kernel counts swap.
-        let _ = write_existing(&path.join("memory.memsw.max_usage_in_bytes"), "0");
+        let _ = self.reset((index, "memory.memsw.max_usage_in_bytes"));
         charged.is_some_and(|bytes| bytes <= residual_max)
-            && write_existing(&path.join("memory.max_usage_in_bytes"), "0").is_ok()
+            && self.reset((index, "memory.max_usage_in_bytes")).is_ok()
     }
 
     /// Renames the cgroups for another container. Returns false if the kernel rejects any rename.
     fn rename(&mut self, container: &str) -> bool {
+        self.previous_container = Some(self.name());
+        self.files.keep();
         let paths = self.paths.iter_mut().chain(&mut self.memory);
         let mut renamed = Vec::new();
         for (_, path) in paths {

@@ -9,6 +9,7 @@ use super::super::protocol::messages::LaunchRequest;
 use super::super::sys::{Hardening, MountRestriction};
 use super::controller::CgroupSetting;
 use super::devices::OwnDev;
+use super::error::IsolateError;
 use super::filesystem::PrivateTmp;
 use super::root::RootFs;
 use super::rootless::UserNamespace;
@@ -31,8 +32,8 @@ pub(in super::super) struct IsolationSpec {
     pub(in super::super) hardening: Hardening,
     /// The user namespace to create if the agent is not root.
     pub(in super::super) user_namespace: Option<UserNamespace>,
-    /// The user namespace that its task enters, for an image whose host user is not root.
-    pub(in super::super) id_mapped: Option<OwnedFd>,
+    /// The container whose cgroups it should get, because its root shows them.
+    pub(super) previous_container: Option<String>,
     /// The IPC namespace of its group.
     pub(in super::super) ipc: Option<OwnedFd>,
 }
@@ -43,7 +44,21 @@ impl IsolationSpec {
         let mut spec = Self::default();
         let confinement = launch.confinement.as_ref();
         spec.hardening.no_new_privs = confinement.is_some_and(|c| c.no_new_privileges);
+        spec.previous_container = launch.previous_container().map(str::to_owned);
         spec
+    }
+
+    /// Opens what a new init needs for the container's image. Returns the user namespace that the
+    /// task enters if its host user is not root.
+    ///
+    /// # Errors
+    /// A path cannot be opened or mounted, or the namespace cannot be created.
+    pub(in super::super) fn open_root(
+        &mut self,
+        launch: &LaunchRequest,
+    ) -> Result<Option<OwnedFd>, IsolateError> {
+        let root = self.mounts.as_mut().and_then(|mounts| mounts.root.as_mut());
+        root.map_or(Ok(None), |root| root.open(launch))
     }
 }
 
@@ -57,7 +72,7 @@ impl Default for IsolationSpec {
             mounts: None,
             hardening: Hardening::default(),
             user_namespace: None,
-            id_mapped: None,
+            previous_container: None,
             ipc: None,
         }
     }
@@ -96,7 +111,7 @@ pub(super) struct PreparedVolume {
 }
 
 /// A volume's mount point.
-#[derive(Debug)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum MountTarget {
     /// A path relative to the sandbox.
     Sandbox { sandbox: PathBuf, path: PathBuf },

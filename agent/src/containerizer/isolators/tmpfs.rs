@@ -7,7 +7,7 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 
 use super::super::protocol::id_map::IdMap;
-use super::root::make_dir;
+use super::mount_paths::make_dir;
 use crate::core::docker::Tmpfs;
 
 /// A tmpfs option as the init must pass it: `uid=` and `gid=` take host ids.

@@ -26,6 +26,8 @@ pub(in super::super) struct LaunchedContainer {
     pub(in super::super) parent: Option<u128>,
     /// The channel to its init, if that can be reused afterwards.
     pub(in super::super) reuse_channel: Option<InitChannel>,
+    /// Whether it has ended, and its init keeps the root of its image for a successor.
+    pub(super) keeps_root: bool,
     pub(super) origin: InitOrigin,
     /// The number of the journal file that records it.
     pub(in super::super) journal_file: u64,

@@ -91,7 +91,8 @@ impl LauncherProcess {
             return;
         };
         let init = container.init;
-        if self.agent_gone {
+        container.keeps_root = !self.agent_gone && channel.keeps_root();
+        if self.agent_gone || channel.has_image() && !container.keeps_root {
             // The init exits, which finishes its container.
             return;
         }
@@ -187,6 +188,7 @@ impl LauncherProcess {
                     memory_limit_bytes: oom_cause.and(memory).map(|v| v.limit_bytes),
                     memory_peak_bytes: memory.and_then(|v| v.peak_bytes),
                     machine_was_short: oom_cause == Some(OomCause::Machine),
+                    keeps_root: container.keeps_root,
                 })
             }
         };

@@ -415,6 +415,7 @@ impl LauncherProcess {
             else {
                 continue;
             };
+            group.close_files();
             container.memory_watch = watch_memory(&self.epoll, &mut self.isolators, group, *id);
             // This also detects a limit that was hit before monitoring started.
             let cause = group.memory_report().and_then(|report| report.oom_cause);

@@ -257,6 +257,7 @@ impl LauncherProcess {
             shared_pid: None,
             parent: None,
             reuse_channel: None,
+            keeps_root: false,
             origin: process.map_or(InitOrigin::RecoveredTerminated, InitOrigin::Recovered),
             journal_file: entry.file,
             disowned: false,

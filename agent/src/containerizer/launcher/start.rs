@@ -7,8 +7,8 @@ use nix::sched::CloneFlags;
 use nix::unistd::{Pid, getpid};
 
 use super::super::init::task::{ContainerInit, log_settings};
+use super::super::isolators::IsolationSpec;
 use super::super::isolators::cgroups::ContainerCgroups;
-use super::super::isolators::{IsolationSpec, Mounts};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages::{InitReuseRequest, LaunchRequest};
 use super::super::protocol::plan::{ProgramDescription, add_wrapper, startup_steps, task_plan};
@@ -119,6 +119,7 @@ impl LauncherProcess {
             failure: None,
             ended: None,
             destroying: None,
+            keeps_root: false,
         };
         self.nested
             .extend(container.parent.map(|parent| (parent, id)));
@@ -162,7 +163,7 @@ impl LauncherProcess {
         &mut self,
         launch: &LaunchRequest,
         uuid: u128,
-        isolation: IsolationSpec,
+        mut isolation: IsolationSpec,
         network: Option<OwnedFd>,
         group: Option<&ContainerCgroups>,
     ) -> Result<(Pid, Option<InitChannel>), ContainerSpawnError> {
@@ -175,7 +176,9 @@ impl LauncherProcess {
         let pid_namespace = isolation.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let (shared_process, shared_pid) = shared_pid.unzip();
         let startup = startup_steps(launch)?;
-        let reusable_key = key.as_ref().filter(|key| self.idle_inits.contains(key));
+        let reusable_key = key
+            .as_ref()
+            .filter(|key| self.idle_inits.contains(key, launch));
         // Open the cgroup files in advance: under an image they are not at the same paths. They may
         // also be read-only for a reused init, and for the second attempt at startup steps.
         let opens_cgroup_files =
@@ -194,10 +197,9 @@ impl LauncherProcess {
             cgroup_handles,
             self.open_files,
             !pid_namespace,
-            isolation.hardening,
+            std::mem::take(&mut isolation.hardening),
         )?
-        .with_startup(startup)
-        .with_user_namespace(isolation.id_mapped);
+        .with_startup(startup);
         if !launch.wrapper().is_empty() {
             let wrapper = self
                 .wrapper(launch)
@@ -213,16 +215,23 @@ impl LauncherProcess {
             };
             let mut passed = vec![JOURNAL_FD, lock.as_raw_fd()];
             passed.extend(opened);
-            passed.extend(isolation.mounts.iter().flat_map(Mounts::trees));
+            let trees = isolation
+                .mounts
+                .as_ref()
+                .map(|mounts| mounts.trees(launch, group));
+            let trees = trees.transpose()?.unwrap_or_default();
+            passed.extend(network.iter().chain(&trees).map(AsRawFd::as_raw_fd));
             if let Some((init, channel)) = self.idle_inits.assign(key, &next, &passed) {
                 return Ok((init, Some(channel)));
             }
         }
-        let (launcher_end, init_end) = key.and_then(InitChannel::new).unzip();
+        let task = task.with_user_namespace(isolation.open_root(launch)?);
+        let (launcher_end, init_end) = key.and_then(|key| InitChannel::new(key, launch)).unzip();
         let init = ContainerInit {
             container: uuid,
             task,
             logs: log_settings(launch),
+            may_be_short: launch.may_be_short(),
             terminal: terminal.map(Into::into),
             mounts: isolation.mounts,
             user_namespace: isolation.user_namespace,
@@ -241,6 +250,8 @@ impl LauncherProcess {
             reuse_channel: init_end,
             recreated_namespaces: isolation.namespaces - CloneFlags::CLONE_NEWPID,
             sealed: None,
+            warm_root: None,
+            ipc_watch: None,
             host_pid: None,
         };
         let forked = match shared_process {

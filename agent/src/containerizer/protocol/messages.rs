@@ -207,9 +207,19 @@ impl LaunchRequest {
         self.root.is_some() || self.directory.starts_with(SANDBOX.as_bytes())
     }
 
+    /// The container whose root file system it takes over.
+    pub(in super::super) fn previous_container(&self) -> Option<&str> {
+        self.root.as_ref()?.previous_container.as_deref()
+    }
+
     /// The arguments of its wrapper; empty if it has none.
     pub(in super::super) fn wrapper(&self) -> &[String] {
         self.confinement.as_ref().map_or(&[], |c| &c.wrapper)
+    }
+
+    /// See [`Confinement::may_be_short`].
+    pub(in super::super) fn may_be_short(&self) -> bool {
+        self.confinement.as_ref().is_some_and(|c| c.may_be_short)
     }
 
     /// Whether it shares the host's PID namespace.
@@ -299,12 +309,15 @@ pub(in super::super) struct RootFsSpec {
     /// The files for `/etc` include `passwd` and `group`.
     #[prost(bool, tag = "10")]
     pub(in super::super) has_accounts: bool,
+    /// The container that `overlay_dir` belonged to. Its init may still have the overlay mounted.
+    #[prost(string, optional, tag = "11")]
+    pub(in super::super) previous_container: Option<String>,
 }
 
 /// The next container for a reused init.
 ///
 /// Attached descriptors: the journal, the launcher's lock, the files through which its task joins
-/// its cgroups and, for a container with a private `/tmp`, that directory and its sandbox.
+/// its cgroups, its network namespace if it has one, and its own mounts (`Mounts::trees`).
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct InitReuseRequest {
     #[prost(message, required, tag = "1")]
@@ -508,6 +521,9 @@ pub(in super::super) struct ContainerExited {
     /// Whether the machine ran out of memory before the container reached its limit.
     #[prost(bool, tag = "8")]
     pub(in super::super) machine_was_short: bool,
+    /// It left the root of its image unchanged, and its init keeps that mounted for a successor.
+    #[prost(bool, tag = "9")]
+    pub(in super::super) keeps_root: bool,
 }
 
 /// Appends one message with its length.

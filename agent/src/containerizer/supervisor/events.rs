@@ -97,6 +97,9 @@ impl LauncherSupervisor {
                 self.record_exit(&mut live, failed.id, error.into(), ended);
             }
             launcher_event::Kind::Ended(event) => {
+                if let Some(provided) = live.running(event.id).and_then(|c| c.provided.as_mut()) {
+                    provided.keeps_root = event.keeps_root;
+                }
                 self.record_exit(&mut live, event.id, exit_outcome(&event), ended)
             }
             launcher_event::Kind::Gone(ContainerGone { id, never_begun }) => {
@@ -181,13 +184,18 @@ async fn send_inputs(
     started: Vec<AgentInput>,
     ended: Vec<TerminatedContainer>,
 ) {
-    for input in started {
+    let exits = if ended.is_empty() {
+        Vec::new()
+    } else {
+        exit_inputs(ended).await
+    };
+    for input in started.into_iter().chain(exits) {
         let _ = inputs.send(input).await;
     }
-    if ended.is_empty() {
-        return;
-    }
-    let exit_inputs = spawn_blocking(move || {
+}
+
+async fn exit_inputs(ended: Vec<TerminatedContainer>) -> Vec<AgentInput> {
+    let inputs = spawn_blocking(move || {
         ended
             .into_iter()
             .map(|(container, mut outcome, sandbox)| {
@@ -205,7 +213,5 @@ async fn send_inputs(
             })
             .collect::<Vec<AgentInput>>()
     });
-    for input in exit_inputs.await.unwrap_or_default() {
-        let _ = inputs.send(input).await;
-    }
+    inputs.await.unwrap_or_default()
 }

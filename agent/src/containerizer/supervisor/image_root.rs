@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::chown;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use allotment_images::process::{
 };
 use allotment_images::run_options::mount_point;
 use allotment_images::store::{ImagePin, ImageRootLayers, ImageStore};
-use nix::unistd::{Gid, Uid, chown};
+use allotment_types::FrameworkId;
 use serde::{Deserialize, Serialize};
 
 use super::super::protocol::id_map::{IdMap, IdMapping, RANGE_LEN};
@@ -21,6 +22,7 @@ use super::error::ImageProvisionError;
 use super::etc_files::EtcFiles;
 use super::id_ranges::IdRanges;
 use super::path_image::{self, ImageContents, InspectedImage};
+use super::root_directory::{RootDirectory, RootFile, SpareRoots};
 use super::rootless::is_rootless;
 use super::user::ContainerUser;
 use crate::core::confinement::ContainerVolume;
@@ -35,6 +37,32 @@ pub(super) struct ProvisionedImage {
     pub(super) record: ContainerImageRecord,
     /// `None` for a directory.
     _pin: Option<ImagePin>,
+    /// `None` if no other container can take the directory over.
+    directory: Option<(RootUser, RootDirectory)>,
+    /// The container whose directory it took over.
+    previous_container: Option<String>,
+}
+
+/// The properties of a container, besides its record, that its successor in a root must share. The
+/// launcher compares the rest, and builds a new root if they differ.
+#[derive(Debug, PartialEq)]
+pub(super) struct RootUser {
+    framework: FrameworkId,
+    has_network: bool,
+    mount_points: Vec<String>,
+}
+
+impl RootUser {
+    pub(super) fn for_launch(launch: &ContainerLaunch) -> Self {
+        let volumes = launch.confinement.volumes.iter();
+        Self {
+            framework: launch.sandbox.framework.clone(),
+            has_network: launch.network.kind.is_some(),
+            mount_points: volumes
+                .map(|volume| volume.container_path.clone())
+                .collect(),
+        }
+    }
 }
 
 /// The persisted description of a container's image.
@@ -62,6 +90,22 @@ pub(super) struct ContainerImageRecord {
 }
 
 impl ContainerImageRecord {
+    fn has_same_root(&self, other: &Self) -> bool {
+        (
+            &self.image,
+            self.uid,
+            self.gid,
+            &self.id_map,
+            &self.working_dir,
+        ) == (
+            &other.image,
+            other.uid,
+            other.gid,
+            &other.id_map,
+            &other.working_dir,
+        )
+    }
+
     pub(super) fn user(&self) -> ContainerUser {
         let ids = (self.uid, self.gid, self.groups.clone());
         ContainerUser::in_image(self.home.clone(), ids, self.id_map.clone())
@@ -105,11 +149,12 @@ impl ContainerImageRecord {
     }
 }
 
-/// Creates the directories of a container with an image, and sets the owner of its sandbox. Blocks.
+/// Creates the directory of a container with an image or takes a spare one, and sets the owner of
+/// its sandbox. Blocks.
 pub(super) fn provision_image(
-    (store, id_ranges): (&Arc<ImageStore>, &IdRanges),
+    (store, id_ranges, spares): (&Arc<ImageStore>, &IdRanges, &SpareRoots),
     (contents, requested): (&ImageContents, &ContainerImageSpec),
-    host_user: &ContainerUser,
+    (host_user, root_user): (&ContainerUser, RootUser),
     (directory, sandbox): (&Path, &Path),
     files: &EtcFiles,
 ) -> Result<ProvisionedImage, ImageProvisionError> {
@@ -201,38 +246,57 @@ pub(super) fn provision_image(
         home,
         working_dir,
     };
-    let written = (|| -> io::Result<()> {
-        for part in ["upper", "work", "root", "etc"] {
-            fs::create_dir_all(directory.join(part))?;
+    let accounts = inspected.iter().flat_map(|inspection| &inspection.accounts);
+    let in_etc = files.texts.iter().chain(accounts);
+    let mut root_files: Vec<RootFile> = in_etc
+        .map(|(name, text)| (Path::new("etc").join(name), text.clone().into()))
+        .collect();
+    let encoded = serde_json::to_vec(&record).map_err(|error| directory_error(error.into()))?;
+    root_files.push(("record".into(), encoded));
+    let spare = spares.take(|_, spare| {
+        inspected.is_none()
+            && spare.record.has_same_root(&record)
+            && spare
+                .directory
+                .as_ref()
+                .is_some_and(|(user, _)| *user == root_user)
+    });
+    let mut taken = None;
+    if let Some((
+        container,
+        ProvisionedImage {
+            directory: Some((_, spare)),
+            ..
+        },
+    )) = spare
+    {
+        let from = directory.with_file_name(&container);
+        let renamed = spare.take_over((&from, directory), &root_files);
+        taken = renamed.map_err(directory_error)?.zip(Some(container));
+    }
+    let (written, previous_container) = match taken {
+        Some((written, container)) => (written, Some(container)),
+        None => {
+            let owner = record.id_map.as_ref().map(IdMap::root);
+            let created = RootDirectory::create(directory, (root_files, files.texts.len()), owner);
+            (created.map_err(directory_error)?, None)
         }
-        for (name, text) in &files.texts {
-            fs::write(directory.join("etc").join(name), text)?;
-        }
-        for (name, text) in inspected.iter().flat_map(|inspection| &inspection.accounts) {
-            fs::write(directory.join("etc").join(name), text)?;
-        }
-        let set_owner = |path: &Path, (uid, gid)| {
-            chown(path, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))
-        };
-        if let Some(id_map) = &record.id_map {
-            set_owner(&directory.join("upper"), id_map.root())?;
-            for (name, _) in &files.texts {
-                set_owner(&directory.join("etc").join(name), id_map.root())?;
-            }
-            let main = id_map.uids.host_id(uid).zip(id_map.gids.host_id(gid));
-            if let Some(main) = main.filter(|_| requested.maps_root) {
-                set_owner(sandbox, main)?;
-            }
-        } else if !is_rootless() {
-            set_owner(sandbox, (uid, gid))?;
-        }
-        fs::write(directory.join("record"), serde_json::to_vec(&record)?)
-    })();
-    written.map_err(directory_error)?;
+    };
+    let sandbox_owner = match &record.id_map {
+        Some(_) if !requested.maps_root => None,
+        Some(id_map) => id_map.uids.host_id(uid).zip(id_map.gids.host_id(gid)),
+        None => (!is_rootless()).then_some((uid, gid)),
+    };
+    if let Some((uid, gid)) = sandbox_owner {
+        chown(sandbox, Some(uid), Some(gid)).map_err(directory_error)?;
+    }
     Ok(ProvisionedImage {
         root,
         record,
         _pin: pin,
+        // An image at a path has two more files, which the same image from a registry lacks.
+        directory: inspected.is_none().then_some((root_user, written)),
+        previous_container,
     })
 }
 
@@ -303,6 +367,8 @@ impl ProvisionedImage {
             root,
             record,
             _pin: pin,
+            directory: None,
+            previous_container: None,
         })
     }
 
@@ -385,6 +451,7 @@ impl ProvisionedImage {
             hooks: Vec::new(),
             directory: self.record.directory.clone(),
             has_accounts: matches!(requested.name, ImageName::Path(_)),
+            previous_container: self.previous_container.clone(),
         }
     }
 

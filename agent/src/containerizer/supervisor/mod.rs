@@ -57,6 +57,7 @@ mod permissions;
 mod plugin_discovery;
 pub(super) mod process;
 pub(crate) mod provision;
+mod root_directory;
 mod rootless;
 pub(crate) mod sandbox;
 mod sandbox_login;

@@ -38,9 +38,10 @@ use super::error::{ImageProvisionError, NetworkProvisionError};
 use super::etc_files::{self, EtcFiles};
 use super::group_volumes::{ExecutorVolumes, GroupVolumes, OpenedSharedVolumes};
 use super::id_ranges::IdRanges;
-use super::image_root::{self, ProvisionedImage};
+use super::image_root::{self, ProvisionedImage, RootUser};
 use super::launch_error::LaunchError;
 use super::path_image::{self, ImageContents};
+use super::root_directory::SpareRoots;
 use super::rootless::{RootlessNetwork, is_rootless};
 use super::shared_networks::SharedNetworks;
 use super::user::ContainerUser;
@@ -53,6 +54,9 @@ use crate::provisioning::ProvisionSettings;
 
 /// The interval between progress reports to the core.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long an unchanged root waits for a successor: a little less than the init that has it mounted.
+const SPARE_ROOT_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Provides containers with images and networks, and releases them afterwards.
 #[derive(Debug, Clone)]
@@ -67,6 +71,7 @@ struct ProvisionerState {
     /// Opened at the start for the cluster network, or else for the first container that needs it.
     opened_networks: OnceCell<Result<Networks, Arc<ContainerNetworkError>>>,
     roots: PathBuf,
+    spare_roots: SpareRoots,
     root_removals: OutcomeCounters,
     id_ranges: IdRanges,
     shared_networks: SharedNetworks,
@@ -92,6 +97,8 @@ pub(crate) struct ProvisionedResources {
     pub(super) is_unreachable: bool,
     /// Whether it could not change its network, so that the next container may reuse that.
     pub(super) is_network_reusable: bool,
+    /// Whether it has ended, and its init keeps the root of its image for a successor.
+    pub(super) keeps_root: bool,
     /// Its network on an agent that is not root; `None`: the host's.
     pub(super) rootless_network: Option<RootlessNetwork>,
     /// Its shared volumes, until the launcher has them.
@@ -139,6 +146,7 @@ impl Provisioner {
             orphaned_mounts: plugins.orphaned_containers(&live),
             plugins,
             roots,
+            spare_roots: SpareRoots::default(),
             root_removals,
             id_ranges: IdRanges::new(work_dir),
             volumes: GroupVolumes::new(work_dir),
@@ -184,6 +192,7 @@ impl Provisioner {
             hostname: None,
             is_unreachable: false,
             is_network_reusable: false,
+            keeps_root: false,
             volumes: OpenedSharedVolumes::default(),
             rootless_network,
         })
@@ -329,13 +338,17 @@ impl Provisioner {
                 let files =
                     EtcFiles::generate(hostname.as_deref(), network, (network_kind, gateway), dns);
                 let root = self.0.roots.join(container);
-                let this = self.clone();
+                let (this, root_user) = (self.clone(), RootUser::for_launch(launch));
                 let (requested, sandbox) = (requested.clone(), sandbox.to_owned());
                 let provisioned = spawn_blocking(move || {
                     image_root::provision_image(
-                        (this.0.images.store(), &this.0.id_ranges),
+                        (
+                            this.0.images.store(),
+                            &this.0.id_ranges,
+                            &this.0.spare_roots,
+                        ),
                         (&image, &requested),
-                        &host_user,
+                        (&host_user, root_user),
                         (&root, &sandbox),
                         &files,
                     )
@@ -364,6 +377,7 @@ impl Provisioner {
             image,
             is_unreachable: attached.is_some() && address.is_none(),
             is_network_reusable: false,
+            keeps_root: false,
             volumes: OpenedSharedVolumes::default(),
             rootless_network,
             namespace: attached.map(|attached| attached.namespace),
@@ -435,10 +449,22 @@ impl Provisioner {
     }
 
     /// Releases everything that was provided to a terminated container.
-    pub(super) fn release(&self, container: &ContainerId, provided: Option<ProvisionedResources>) {
+    pub(super) fn release(
+        &self,
+        container: &ContainerId,
+        mut provided: Option<ProvisionedResources>,
+    ) {
         let (this, name) = (self.clone(), container.as_str().to_owned());
         let is_network_reusable = provided.as_ref().is_some_and(|p| p.is_network_reusable);
         let unused_network = self.0.shared_networks.leave(&name);
+        let spare = provided
+            .as_mut()
+            .filter(|p| p.keeps_root)
+            .and_then(|p| p.image.take());
+        let is_spare = spare.is_some();
+        if let Some(image) = spare {
+            self.0.spare_roots.keep(&name, image);
+        }
         let mut cleanups = self.cleanups();
         // Drop the cleanups that have finished.
         while cleanups.try_join_next().is_some() {}
@@ -454,10 +480,18 @@ impl Provisioner {
                 networks.detach(&unused_network).await;
             }
             this.0.plugins.unmount(&name).await;
+            let mut unclaimed = None;
+            if is_spare {
+                tokio::time::sleep(SPARE_ROOT_TIMEOUT).await;
+                unclaimed = this.0.spare_roots.take(|container, _| container == name);
+                if unclaimed.is_none() {
+                    return;
+                }
+            }
             let (root, removals) = (this.0.roots.join(&name), this.root_removals());
             let _ = spawn_blocking(move || {
                 remove_root_directory(&root, &removals);
-                drop(provided);
+                drop((provided, unclaimed));
             })
             .await;
         });

@@ -3,7 +3,8 @@
 //! All `unsafe` code of the agent is here and in `spawn`, which starts a task, `harden`, which
 //! drops its privileges, `mounts` and `pidfd`. `terminal`: pseudo terminals. `fs_user`: file access
 //! as another user. `image_path`: an image opened as its user. `startup`: redirections and other
-//! steps before a task's program. `wrapper`: this program as a task's first program.
+//! steps before a task's program. `wrapper`: this program as a task's first program. `ipc`: the
+//! objects in an IPC namespace.
 //!
 //! Each unsafe block has its own safety comment. Two facts hold for all of them. The launcher and
 //! every container init have exactly one thread, so no other thread can hold a lock at a fork.
@@ -23,6 +24,7 @@ use tokio::io::unix::AsyncFd;
 mod fs_user;
 mod harden;
 mod image_path;
+mod ipc;
 mod mounts;
 mod pidfd;
 mod spawn;
@@ -35,6 +37,7 @@ pub(crate) use fs_user::with_fs_user;
 pub(super) use harden::{BpfInstruction, Hardening, RlimitKind, TaskCapabilities, try_filter};
 pub(super) use harden::{install_filter, make_sys_read_only};
 pub(super) use image_path::open_image;
+pub(super) use ipc::IpcWatch;
 pub(super) use mounts::{
     MountRestriction, attach, clone_tree, map_ids, restrict, restrict_path, stop_propagation,
 };

@@ -232,6 +232,11 @@ impl TaskPlan {
         }
     }
 
+    /// Takes the container's user namespace, for the next container.
+    pub(in super::super) const fn take_user_namespace(&mut self) -> Option<OwnedFd> {
+        self.user_namespace.take()
+    }
+
     /// Forbids symlinks in the sandbox's path. For a sandbox inside another, whose task may have
     /// replaced it with a symlink.
     pub(in super::super) fn refusing_links(self, refuses_links: bool) -> Self {

@@ -7,7 +7,7 @@ use allotment_proto::mesos::network_info::Protocol;
 use allotment_proto::mesos::task_status::{Reason, Source};
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
 use allotment_proto::network::SERVICE;
-use allotment_proto::{allot, convert, details};
+use allotment_proto::{allot, convert, details, policy};
 use allotment_types::ExponentialBackoff;
 use allotment_types::Timestamp;
 
@@ -41,15 +41,10 @@ impl AgentTask {
     /// Queues `TASK_RUNNING`, after the task's configured delay if it has one.
     pub(in super::super) fn report_running(&mut self, now: Timestamp, random: &mut AgentRandom) {
         let status = self.status(now, TaskState::TaskRunning, random);
-        let startup = self
-            .info
-            .container
-            .as_ref()
-            .and_then(|c| c.startup.as_ref());
-        match startup.map_or(0, |startup| startup.running_delay_ms()) {
-            0 => self.push(status),
+        match running_delay(&self.info) {
+            Duration::ZERO => self.push(status),
             delay => {
-                let until = now + Duration::from_millis(delay.into());
+                let until = now + delay;
                 self.delayed_running_update = Some(Box::new((until, status)));
                 self.changed = true;
             }
@@ -268,6 +263,16 @@ impl AgentTask {
     fn is_discoverable(&self) -> bool {
         let mut labels = self.info.labels.iter().flat_map(|all| &all.labels);
         self.info.discovery.is_some() || labels.any(|label| label.key == SERVICE)
+    }
+}
+
+/// How long the task's `TASK_RUNNING` waits for its end.
+pub(in super::super) fn running_delay(task: &mesos::TaskInfo) -> Duration {
+    let startup = task.container.as_ref().and_then(|c| c.startup.as_ref());
+    match startup.and_then(|startup| startup.running_delay_ms) {
+        Some(delay) => Duration::from_millis(delay.into()),
+        None if policy::has_flag(task, policy::SHORT) => policy::SHORT_TASK_DELAY,
+        None => Duration::ZERO,
     }
 }
 
