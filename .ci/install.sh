@@ -52,6 +52,7 @@ fi
 # openssl: a server for health checks over HTTPS.
 # qemu, busybox, cpio, binutils: a virtual machine with cgroup v2 (agent/tests/cgroup2/run.sh).
 # slurmctld, slurmd, slurm-client, munge, openssh-server, python3-openstackclient: the sites of pools.
+# strace: counts the system calls of a job.
 # parallel: compared with `allot map`.
 # musl-tools, g++, e2fsprogs: the packages, and their virtual machine.
 need=()
@@ -94,6 +95,7 @@ command -v sbatch >/dev/null || need+=(slurm-client)
 command -v munged >/dev/null || need+=(munge)
 [ -x /usr/sbin/sshd ] || need+=(openssh-server)
 [ -x /usr/bin/openstack ] || need+=(python3-openstackclient)
+command -v strace >/dev/null || need+=(strace)
 command -v parallel >/dev/null || need+=(parallel)
 command -v musl-gcc >/dev/null || need+=(musl-tools)
 command -v g++ >/dev/null || need+=(g++)

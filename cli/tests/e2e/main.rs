@@ -15,6 +15,7 @@ mod balancer;
 mod batch;
 mod common;
 mod condor;
+mod costs;
 mod demo;
 mod disk_loss;
 mod doctor;
