@@ -20,7 +20,7 @@ pub(crate) const VERSION: &str = env!("ALLOT_VERSION");
 /// A cluster manager in the two-level style of Apache Mesos.
 #[derive(Debug, Parser)]
 #[command(name = "allot", version = VERSION)]
-pub(crate) struct AllotCli {
+pub(crate) struct CliWith<C: Subcommand> {
     #[command(flatten)]
     pub(crate) connection: ConnectionArgs,
 
@@ -40,11 +40,24 @@ pub(crate) struct AllotCli {
     pub(crate) log_level: String,
 
     #[command(subcommand)]
-    command: AllotCommand,
+    command: C,
+}
+
+/// The whole command line.
+pub(crate) type AllotCli = CliWith<AllotCommand>;
+
+#[derive(Debug, Subcommand)]
+enum RunCommand {
+    Run(run::RunArgs),
 }
 
 #[derive(Debug, Subcommand)]
-enum AllotCommand {
+enum JobCommand {
+    Job(job::JobArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AllotCommand {
     /// Run a master, or manage the cluster's masters
     ///
     /// Example: `allot master --bootstrap --data /var/lib/allot/master`
@@ -237,11 +250,38 @@ pub(crate) fn worker_runtime(args: impl Iterator<Item = OsString>) -> Option<Vec
 
 /// Parses the command line. On a usage error, prints it and exits with 2.
 pub(crate) fn parse() -> AllotCli {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    if let Some(cli) = parse_frequent(&words) {
+        return cli;
+    }
     let mut command = help::grouped(command());
     let mut matches = command.get_matches_mut();
     context::keep_to_one_cluster(&mut matches);
     let parsed = AllotCli::from_arg_matches_mut(&mut matches);
     parsed.unwrap_or_else(|error| error.format(&mut command).exit())
+}
+
+/// Parses the commands that scripts call for every task. Building the flags of all other commands
+/// would take as long as running a short one. `None` also for help and errors, which need them.
+fn parse_frequent(words: &[OsString]) -> Option<AllotCli> {
+    match words.get(1)?.to_str()? {
+        "run" => parse_only(words, |RunCommand::Run(args)| AllotCommand::Run(args)),
+        "job" => parse_only(words, |JobCommand::Job(args)| AllotCommand::Job(args)),
+        _ => None,
+    }
+}
+
+fn parse_only<C: Subcommand>(words: &[OsString], widen: fn(C) -> AllotCommand) -> Option<AllotCli> {
+    let command = apply_common_settings(CliWith::<C>::command());
+    let mut matches = command.try_get_matches_from(words).ok()?;
+    context::keep_to_one_cluster(&mut matches);
+    let cli = CliWith::<C>::from_arg_matches_mut(&mut matches).ok()?;
+    Some(AllotCli {
+        connection: cli.connection,
+        wide: cli.wide,
+        log_level: cli.log_level,
+        command: widen(cli.command),
+    })
 }
 
 /// The tree of commands, with the settings that apply to the arguments of all of them.
@@ -351,6 +391,29 @@ mod tests {
                     .unwrap_or_default()
                     .to_owned()
             })
+    }
+
+    #[test]
+    fn frequent_commands_parse_alone_as_in_the_whole_tree() {
+        let alone = |line: &str| {
+            let words: Vec<_> = line.split(' ').map(Into::into).collect();
+            super::parse_frequent(&words).map(|cli| format!("{cli:?}"))
+        };
+        for line in [
+            "allot run --cpus 2 --wide -e A=b --master http://127.0.0.1:1 -- echo --help",
+            "allot job list 12 -w 13 -o json --log-level debug",
+        ] {
+            let whole = AllotCli::from_arg_matches(&command().get_matches_from(line.split(' ')));
+            assert_eq!(alone(line), Some(format!("{:?}", whole.unwrap())));
+        }
+        for line in [
+            "allot run --help",
+            "allot run --cpus",
+            "allot job",
+            "allot node list",
+        ] {
+            assert_eq!(alone(line), None, "{line}");
+        }
     }
 
     #[test]
