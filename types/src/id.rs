@@ -59,6 +59,11 @@ fn check(kind: &'static str, id: &str) -> Result<(), IdError> {
             id: id.to_owned(),
         });
     }
+    // Nearly every id is printable ASCII. Without an early exit, this loop is vectorized.
+    let is_plain = |byte: u8| byte.is_ascii_graphic() & (byte != b'/');
+    if id.bytes().fold(true, |all, byte| all & is_plain(byte)) {
+        return Ok(());
+    }
     // Frameworks choose these two, and Mesos lets them contain spaces.
     let allows_spaces = matches!(kind, "task" | "executor");
     let is_blank = |c: char| c.is_whitespace() && !(allows_spaces && c == ' ');
@@ -155,6 +160,7 @@ mod tests {
             "a\u{a0}b",
             "a\nb",
             "a\0b",
+            "a\x7fb",
             &"x".repeat(256),
         ] {
             assert!(TaskId::parse(id).is_err(), "{id:?} was accepted");

@@ -1,10 +1,11 @@
 //! Resource names.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::fmt;
 
 /// The name of a kind of resource: `cpus`, `mem`, `disk`, `gpus`, `ports` or a custom one.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct ResourceName(Cow<'static, str>);
 
 impl ResourceName {
@@ -33,6 +34,26 @@ impl ResourceName {
     }
 }
 
+impl Ord for ResourceName {
+    /// Alphabetical. Every sum of bundles compares names, so the common cases avoid `memcmp`.
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let (left, right) = (self.0.as_bytes(), other.0.as_bytes());
+        if std::ptr::eq(left, right) {
+            return Ordering::Equal;
+        }
+        let by_initial = left.first().cmp(&right.first());
+        by_initial.then_with(|| left.cmp(right))
+    }
+}
+
+impl PartialOrd for ResourceName {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl From<&str> for ResourceName {
     fn from(name: &str) -> Self {
         match name {
@@ -55,5 +76,22 @@ impl fmt::Display for ResourceName {
 impl fmt::Debug for ResourceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_compare_as_their_texts_do() {
+        let texts = ["", "c", "cpu", "cpus", "cpus2", "disk", "mem", "é"];
+        for (left, right) in texts
+            .iter()
+            .flat_map(|left| texts.map(|right| (*left, right)))
+        {
+            let order = ResourceName::from(left).cmp(&right.into());
+            assert_eq!(order, left.cmp(right), "{left:?} and {right:?}");
+        }
     }
 }
