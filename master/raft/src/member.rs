@@ -205,6 +205,15 @@ impl RaftMember {
         self.last_tick + self.config.tick
     }
 
+    /// Whether ticks have an effect. The leader of a group of one sends no heartbeats and awaits
+    /// no election, so its edge may sleep until the next input.
+    pub fn needs_ticks(&self) -> bool {
+        let is_alone = self.members.members.len() == 1 && self.is_sole_voter();
+        !(is_alone && self.leading.is_some())
+            || self.ticks < u64::from(self.config.election_ticks)
+            || self.node.store().has_snapshot()
+    }
+
     /// The group's time at `now`. Deadlines in the log are measured on this clock.
     pub fn group_time(&self, now: Timestamp) -> Timestamp {
         self.clock.at(now)

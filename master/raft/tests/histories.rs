@@ -52,6 +52,18 @@ fn a_group_of_one_leads_at_once_and_keeps_what_it_acknowledged() {
 }
 
 #[test]
+fn a_group_of_one_needs_no_ticks_until_a_member_joins() {
+    let mut group = RaftTestGroup::new(1, 1);
+    group.run(RaftFaultRates::none(), 40);
+    assert!(!group.needs_ticks(1));
+    group.join(2);
+    group.run(RaftFaultRates::none(), 60);
+    assert_eq!(group.voters(), [1, 2]);
+    assert!(group.needs_ticks(1) && group.needs_ticks(2));
+    group.expect_agreement();
+}
+
+#[test]
 fn a_leader_that_was_stopped_wakes_without_a_lease_and_follows() {
     let mut group = RaftTestGroup::new(3, 5);
     group.run(RaftFaultRates::none(), 40);

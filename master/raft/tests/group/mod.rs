@@ -301,6 +301,10 @@ impl RaftTestGroup {
         }
     }
 
+    pub(crate) fn needs_ticks(&self, id: u64) -> bool {
+        self.running[&id].member.needs_ticks()
+    }
+
     pub(crate) fn has_failed(&self, id: u64) -> bool {
         self.running[&id].failed
     }
@@ -447,7 +451,9 @@ impl RaftTestGroup {
                 .running
                 .iter()
                 .filter(|(id, p)| {
-                    !self.stopped.contains(id) && p.member.next_deadline() <= self.now
+                    !self.stopped.contains(id)
+                        && p.member.needs_ticks()
+                        && p.member.next_deadline() <= self.now
                 })
                 .map(|(id, _)| *id)
                 .collect();
