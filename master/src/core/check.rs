@@ -135,7 +135,7 @@ impl MasterCore {
     fn check_frameworks(&self) -> Result<(), CoreInvariantError> {
         for (id, framework) in &self.frameworks {
             let mut held: BTreeMap<_, (ScalarTotals, ScalarTotals)> = BTreeMap::new();
-            for (task_id, task) in &framework.tasks {
+            for (task_id, task) in framework.tasks.iter() {
                 let key = (id.clone(), task_id.clone());
                 if !self
                     .agents
@@ -159,7 +159,7 @@ impl MasterCore {
                 }
             }
             let mut executors: BTreeMap<&AgentId, Vec<&MasterExecutor>> = BTreeMap::new();
-            for (agent_id, agent) in &self.agents {
+            for (agent_id, agent) in self.agents.iter() {
                 let own_executors = agent.executors.iter().filter(|(key, _)| key.0 == *id);
                 for (_, executor) in own_executors {
                     let sums = held.entry(&executor.grant.role).or_default();

@@ -54,7 +54,7 @@ impl MasterCore {
             // routing/accounting.rs
             AgentMessageKind::Usage(report) => self.on_usage_report(conn, agent, report),
             // The agent's liveness has already been recorded.
-            AgentMessageKind::Pong(pong) => self.on_pong(agent, pong.sequence),
+            AgentMessageKind::Pong(pong) => self.on_pong(conn, pong.sequence),
             // network/
             AgentMessageKind::Network(report) => self.update_network(|network, cluster| {
                 network.on_network_report(cluster, conn, agent, report)
@@ -94,6 +94,13 @@ impl MasterCore {
         let missing = || SchedulerCallError::MissingBody {
             call: kind.as_str_name(),
         };
+        // tasks/ahead.rs; these calls must not miss a task that could still start.
+        if matches!(
+            kind,
+            Type::Kill | Type::Reconcile | Type::Revive | Type::UpdateFramework
+        ) {
+            self.recall_ahead(id, super::tasks::ahead::ReturnCause::Recalled);
+        }
         match kind {
             Type::Subscribe => {
                 return Err(SchedulerCallError::AlreadySubscribed { id: id.clone() });
@@ -230,9 +237,9 @@ impl MasterCore {
             MasterRequest::GetNetwork(request) => Ok(MasterReply::Network(Box::new(
                 self.network.network_view(self.tables(), &request),
             ))),
-            // output.rs
+            // event_history.rs
             MasterRequest::Events(request) => Ok(MasterReply::Events(if request.replay {
-                self.out.recent_events()
+                self.out.history.replay()
             } else {
                 Vec::new()
             })),
@@ -304,7 +311,7 @@ impl MasterCore {
             // agents/liveness.rs
             MasterTimer::RegisterTimeout(conn) => self.on_register_timeout(conn),
             MasterTimer::Ping(conn) => self.on_ping_due(conn),
-            MasterTimer::AgentTimeout(id) => self.on_agent_timeout(&id),
+            MasterTimer::AgentTimeout(id) => self.mark_unreachable_if_due(&id),
             MasterTimer::ForgetAgent(id) => self.on_forget_agent_due(&id),
             // agents/detection.rs
             MasterTimer::ReviewAgents => self.on_review_agents(),
@@ -324,6 +331,8 @@ impl MasterCore {
             MasterTimer::DrainDeadline(id) => self.drain(&id),
             MasterTimer::MaintenanceOver(id) => self.on_maintenance_ended(&id),
             MasterTimer::RecoveryOver => self.on_recovery_timeout(),
+            // tasks/ahead.rs
+            MasterTimer::AheadExpired(id, agent) => self.on_ahead_expired(&id, &agent),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The master as a state machine: inputs in, effects out, with no sockets, clock or randomness.
 //!
 //! - `dispatch`: routes each input; start reading there. [`io`]: inputs and effects. `output`:
-//!   collects the output of one step. `timers`: scheduled deadlines.
+//!   collects the output of one step. `timers`: scheduled deadlines. `event_history`: the latest
+//!   cluster events.
 //! - `agents`, `frameworks`, `offers`, `tasks`: the lifecycle of each.
 //! - `demand`: waiting tasks, and reservation, backfill and preemption for them.
 //! - [`network`]: the endpoint table, from which agents resolve names and balance load.
@@ -13,6 +14,7 @@
 //!   cannot see [`MasterCore`], and carries out their decisions. `tables`: their read-only input.
 //! - `attempts`: finds the newest of several subscriptions or registrations.
 //! - `check`: the invariants. `tally`: sums over agents. `text`: formatting for messages.
+//! - `indexed_map`: the map of agents and tasks. `resource_cache`: parses equal resources once.
 //!
 //! The allocation module decides the offers; see [`allotment_allocator`].
 //!
@@ -27,7 +29,9 @@ mod attempts;
 mod check;
 mod demand;
 mod dispatch;
+mod event_history;
 mod frameworks;
+mod indexed_map;
 mod invariant_error;
 pub mod io;
 pub mod network;
@@ -35,6 +39,7 @@ mod offers;
 mod operator;
 mod output;
 pub mod registry;
+mod resource_cache;
 mod routing;
 pub mod state;
 mod store;
@@ -55,12 +60,14 @@ use allotment_types::{AgentId, Effects, FrameworkId, Timestamp};
 use agents::agent::{AgentState, MasterAgent};
 pub use agents::detection::DetectionConfig;
 use agents::detection::FailureDetector;
+pub(crate) use agents::detection::REREGISTRATIONS_PER_SEC;
 use agents::gone::GoneAgents;
 use agents::liveness;
 use agents::register::AgentSession;
 use demand::ClusterDemand;
 use frameworks::feedback::OperationFeedbackIndex;
 use frameworks::framework::{FrameworkState, MasterFramework, ValidatedFrameworkInfo};
+use indexed_map::IndexedMap;
 pub use invariant_error::CoreInvariantError;
 pub use io::{
     ConnId, CoreRequestId, MasterEffect, MasterInput, MasterReply, MasterRequest,
@@ -68,6 +75,7 @@ pub use io::{
 };
 use network::MasterNetworkState;
 pub use network::NetworkConfig;
+use resource_cache::ResourceCache;
 
 use offers::{OfferTiming, OfferTracker};
 pub use operator::command::MesosOperatorCommand;
@@ -144,13 +152,15 @@ pub struct MasterCore {
     frameworks: BTreeMap<FrameworkId, MasterFramework>,
     /// Connections of frameworks; `None` until they subscribe.
     framework_conns: BTreeMap<ConnId, Option<FrameworkId>>,
-    agents: BTreeMap<AgentId, MasterAgent>,
+    agents: IndexedMap<AgentId, MasterAgent>,
     /// Connections of agents; `None` until they register.
     agent_conns: BTreeMap<ConnId, Option<AgentSession>>,
+    resource_cache: ResourceCache,
     /// Agents that operators removed.
     gone_agents: GoneAgents,
     failure_detector: FailureDetector,
     offers: OfferTracker,
+    ahead: tasks::ahead::TasksAhead,
     operation_feedback: OperationFeedbackIndex,
     machines: MachineMaintenanceSchedule,
     network: MasterNetworkState,
@@ -205,9 +215,11 @@ impl MasterCore {
             allocator,
             out: StepOutput::new(now),
             timers: MasterTimers::default(),
+            ahead: BTreeMap::new(),
             frameworks: BTreeMap::new(),
             framework_conns: BTreeMap::new(),
-            agents: BTreeMap::new(),
+            agents: IndexedMap::default(),
+            resource_cache: ResourceCache::default(),
             agent_conns: BTreeMap::new(),
             gone_agents: GoneAgents::default(),
             failure_detector: FailureDetector::default(),
@@ -308,8 +320,8 @@ impl MasterCore {
             }
             None => {
                 let until = now + self.config.agent_timeout;
-                self.timers
-                    .set(until, MasterTimer::AgentTimeout(id.clone()));
+                self.set_agent_timeout(&id, until);
+                self.failure_detector.n_recovered += 1;
                 self.review_agents_soon();
                 AgentState::Recovering { since: now, until }
             }
@@ -345,6 +357,12 @@ impl MasterCore {
         now: Timestamp,
         input: MasterInput,
     ) -> Effects<RegistryRecord, MasterEffect> {
+        self.step_buffered(now, input);
+        self.take_effects()
+    }
+
+    /// Like [`Self::step`], but the effects of many steps collect until [`Self::take_effects`].
+    pub(crate) fn step_buffered(&mut self, now: Timestamp, input: MasterInput) {
         self.out.now = self.out.now.max(now);
         self.offers.begin_step();
         self.on_input(input);
@@ -352,7 +370,16 @@ impl MasterCore {
         if self.can_offer() {
             self.offers.end_step(self.out.now);
         }
+    }
+
+    pub(crate) fn take_effects(&mut self) -> Effects<RegistryRecord, MasterEffect> {
         self.out.take()
+    }
+
+    /// Sets whether the launches and new states of tasks are published as they happen, which is the
+    /// default. Turn it off while nobody follows the events: a replay has them either way.
+    pub fn set_publishes_task_events(&mut self, publishes: bool) {
+        self.out.publishes_tasks = publishes;
     }
 
     /// When the next [`MasterInput::Tick`] matters; may lie in the past when a round is due.

@@ -1,23 +1,18 @@
 //! Collects the output of one step: records, effects and cluster events.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, Effects, FrameworkId, TaskId, Timestamp};
 
+use super::event_history::EventHistory;
 use super::io::{ConnId, CoreRequestId, MasterEffect, MasterReply, MasterRequestError};
 use super::registry::{RegistryRecord, StoreRecord};
 use super::state::MasterStateChange;
+use super::tasks::event::TaskEvent;
 use super::views::activity::ActivityCounts;
 use super::views::metrics::MasterCounters;
-
-/// The number of events retained for replay.
-const EVENTS_MAX: usize = 10_000;
-/// The number of offer events retained. They have their own buffer so that they do not evict rarer
-/// events.
-const OFFER_EVENTS_MAX: usize = 1000;
 
 /// The ids an event is about.
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,9 +46,9 @@ pub(super) struct StepOutput {
     pub(super) counters: MasterCounters,
     pub(super) activity: ActivityCounts,
     effects: Effects<RegistryRecord, MasterEffect>,
-    events: VecDeque<Arc<allot::ClusterEvent>>,
-    offer_events: VecDeque<Arc<allot::ClusterEvent>>,
-    sequence: u64,
+    pub(super) history: EventHistory,
+    /// Whether launches and new states of tasks are effects, or only go into the history.
+    pub(super) publishes_tasks: bool,
 }
 
 impl StepOutput {
@@ -63,9 +58,8 @@ impl StepOutput {
             counters: MasterCounters::default(),
             activity: ActivityCounts::default(),
             effects: Effects::none(),
-            events: VecDeque::new(),
-            offer_events: VecDeque::new(),
-            sequence: 0,
+            history: EventHistory::default(),
+            publishes_tasks: true,
         }
     }
 
@@ -168,8 +162,7 @@ impl StepOutput {
         subject: EventSubject<'_>,
         message: String,
     ) {
-        let event = self.event(kind.into(), subject, message);
-        push_bounded(&mut self.events, EVENTS_MAX, &event);
+        let event = self.history.add(self.now, kind.into(), subject, message);
         self.effects.then.push(MasterEffect::Publish(event));
     }
 
@@ -179,60 +172,19 @@ impl StepOutput {
         subject: EventSubject<'_>,
         message: String,
     ) {
-        let event = self.event(kind.to_owned(), subject, message);
-        push_bounded(&mut self.offer_events, OFFER_EVENTS_MAX, &event);
+        let event = self
+            .history
+            .add_offer_event(self.now, kind.to_owned(), subject, message);
         self.effects.then.push(MasterEffect::Publish(event));
     }
 
-    fn event(
-        &mut self,
-        kind: String,
-        subject: EventSubject<'_>,
-        message: String,
-    ) -> Arc<allot::ClusterEvent> {
-        self.sequence += 1;
-        Arc::new(allot::ClusterEvent {
-            sequence: self.sequence,
-            time: self.now.as_secs_f64(),
-            kind,
-            agent_id: subject.agent.map(|id| id.as_str().to_owned()),
-            framework_id: subject.framework.map(|id| id.as_str().to_owned()),
-            task_id: subject.task.map(|id| id.as_str().to_owned()),
-            message,
-        })
+    pub(super) fn publish_task(&mut self, event: TaskEvent) {
+        if self.publishes_tasks {
+            self.publish(event.kind(), event.subject(), event.message());
+        } else {
+            self.history.add_unread(self.now, event);
+        }
     }
-
-    /// The retained events of one task.
-    pub(super) fn task_events(&self, task: &allot::TaskView) -> Vec<Arc<allot::ClusterEvent>> {
-        let first = self.events.partition_point(|e| e.time < task.launched_at);
-        let matching = self.events.range(first..).filter(|event| {
-            event.task_id.as_ref() == Some(&task.id)
-                && event.framework_id.as_ref() == Some(&task.framework_id)
-        });
-        matching.cloned().collect()
-    }
-
-    pub(super) fn recent_events(&self) -> Vec<Arc<allot::ClusterEvent>> {
-        let mut events: Vec<_> = self
-            .events
-            .iter()
-            .chain(&self.offer_events)
-            .cloned()
-            .collect();
-        events.sort_unstable_by_key(|event| event.sequence);
-        events
-    }
-}
-
-fn push_bounded(
-    ring: &mut VecDeque<Arc<allot::ClusterEvent>>,
-    max: usize,
-    event: &Arc<allot::ClusterEvent>,
-) {
-    if ring.len() >= max {
-        ring.pop_front();
-    }
-    ring.push_back(Arc::clone(event));
 }
 
 /// An empty event of this type.

@@ -9,20 +9,21 @@ use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
 use super::agents::agent::MasterAgent;
 use super::frameworks::framework::MasterFramework;
+use super::indexed_map::IndexedMap;
 use super::tasks::task::MasterTask;
 
 /// The agents, frameworks and tasks at the time `now`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClusterTables<'a> {
     pub(super) now: Timestamp,
-    pub(super) agents: &'a BTreeMap<AgentId, MasterAgent>,
+    pub(super) agents: &'a IndexedMap<AgentId, MasterAgent>,
     pub(super) frameworks: &'a BTreeMap<FrameworkId, MasterFramework>,
 }
 
 impl<'a> ClusterTables<'a> {
     pub(super) const fn new(
         now: Timestamp,
-        agents: &'a BTreeMap<AgentId, MasterAgent>,
+        agents: &'a IndexedMap<AgentId, MasterAgent>,
         frameworks: &'a BTreeMap<FrameworkId, MasterFramework>,
     ) -> Self {
         Self {

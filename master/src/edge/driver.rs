@@ -35,8 +35,9 @@ use crate::replica::leadership::{Leadership, RegistryProposal};
 /// The maximum number of inputs in one iteration, which share one write and one allocation round.
 const BATCH_MAX: usize = 512;
 /// The capacity of the input queue. When it is full, the tasks that read from peers block, which
-/// applies backpressure to the peers.
-pub(super) const QUEUE_MAX: usize = 4096;
+/// applies backpressure to the peers. Two batches keep the loop busy, and more would leave the CPU's
+/// cache before their turn.
+pub(super) const QUEUE_MAX: usize = 2 * BATCH_MAX;
 /// An iteration that takes longer than this is logged as a warning.
 const SLOW_ITERATION: Duration = Duration::from_millis(500);
 /// The maximum number of operator event streams. The oldest is dropped to admit a new one.
@@ -254,15 +255,16 @@ impl CoreLoop {
         now: Timestamp,
         batch: &mut Vec<CoreLoopEvent>,
     ) -> (CoreStepEffects, Option<StopAckSender>) {
-        let mut effects = Effects::none();
         let internal_inputs = std::mem::take(&mut self.internal_inputs);
         let time = self
             .leadership
             .as_ref()
             .map(|leadership| leadership.time_at(now));
+        let has_followers = self.has_event_followers(batch);
         if let (Some(leadership), Some(time)) = (&mut self.leadership, time) {
+            leadership.core.set_publishes_task_events(has_followers);
             for input in internal_inputs {
-                effects.append(leadership.core.step(time, input));
+                leadership.core.step_buffered(time, input);
             }
         }
         let mut stop = None;
@@ -271,13 +273,13 @@ impl CoreLoop {
                 stop = Some(done);
                 break;
             }
-            effects.append(self.on_event(now, event));
+            self.on_event(now, event);
         }
         if let (Some(leadership), Some(time)) = (&mut self.leadership, time)
             && leadership.core.next_deadline().is_some_and(|at| at <= time)
         {
             let (rounds, start) = (leadership.core.activity().rounds, self.clock.now());
-            effects.append(leadership.core.step(time, MasterInput::Tick));
+            leadership.core.step_buffered(time, MasterInput::Tick);
             let activity = leadership.core.activity();
             if activity.rounds > rounds {
                 // The core's time does not advance during an iteration.
@@ -286,7 +288,22 @@ impl CoreLoop {
                 self.timings.round.record(self.clock.now().since(start));
             }
         }
-        (effects, stop)
+        let core = self
+            .leadership
+            .as_mut()
+            .map(|leadership| &mut leadership.core);
+        (core.map(MasterCore::take_effects).unwrap_or_default(), stop)
+    }
+
+    /// Whether the log or an operator follows the events of tasks, or starts to in this batch.
+    fn has_event_followers(&self, batch: &[CoreLoopEvent]) -> bool {
+        let mut pending = self.pending_replies.values();
+        tracing::enabled!(tracing::Level::DEBUG)
+            || !self.watchers.is_empty()
+            || pending.any(|reply| matches!(reply, PendingReply::Watcher(_)))
+            || batch
+                .iter()
+                .any(|event| matches!(event, CoreLoopEvent::Watch(..)))
     }
 
     fn on_replica_event(&mut self, event: ReplicaEvent) {
@@ -372,10 +389,9 @@ impl CoreLoop {
     }
 
     /// Passes one event to the core, or rejects it if this master is not the leader.
-    fn on_event(&mut self, now: Timestamp, event: CoreLoopEvent) -> CoreStepEffects {
+    fn on_event(&mut self, now: Timestamp, event: CoreLoopEvent) {
         let Some(leadership) = &mut self.leadership else {
-            reject_not_leader(event);
-            return Effects::none();
+            return reject_not_leader(event);
         };
         let time = leadership.time_at(now);
         match event {
@@ -383,13 +399,13 @@ impl CoreLoop {
                 self.frameworks.insert(conn, outbox);
                 leadership
                     .core
-                    .step(time, MasterInput::FrameworkOpened { conn })
+                    .step_buffered(time, MasterInput::FrameworkOpened { conn });
             }
             CoreLoopEvent::Agent(conn, outbox) => {
                 self.agents.insert(conn, outbox);
                 leadership
                     .core
-                    .step(time, MasterInput::AgentOpened { conn })
+                    .step_buffered(time, MasterInput::AgentOpened { conn });
             }
             CoreLoopEvent::Input(input) => {
                 // A peer that closed its sending half has sent everything, so the stream ends
@@ -407,7 +423,7 @@ impl CoreLoop {
                     }
                     _ => {}
                 }
-                leadership.core.step(time, *input)
+                leadership.core.step_buffered(time, *input);
             }
             CoreLoopEvent::Request(request, answer) => {
                 self.submit_request(time, request, PendingReply::Answer(answer))
@@ -441,27 +457,21 @@ impl CoreLoop {
                     offered: leadership.core.offered_scalars(),
                     proposals_queued: self.proposals.n_uncommitted() as u64,
                 });
-                Effects::none()
             }
-            CoreLoopEvent::Stop(_) => Effects::none(),
+            CoreLoopEvent::Stop(_) => {}
         }
     }
 
-    fn submit_request(
-        &mut self,
-        time: Timestamp,
-        request: MasterRequest,
-        waiting: PendingReply,
-    ) -> CoreStepEffects {
+    fn submit_request(&mut self, time: Timestamp, request: MasterRequest, waiting: PendingReply) {
         let Some(leadership) = &mut self.leadership else {
-            return Effects::none();
+            return;
         };
         let id = CoreRequestId(self.next_request);
         self.next_request += 1;
         self.pending_replies.insert(id, waiting);
         leadership
             .core
-            .step(time, MasterInput::Request { id, request })
+            .step_buffered(time, MasterInput::Request { id, request });
     }
 
     /// Carries out one effect of the core, and disconnects a peer whose queue overflows.

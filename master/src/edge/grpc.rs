@@ -27,8 +27,10 @@ use super::driver::{CoreLoopEvent, CoreReplyResult};
 use super::handover::LeaderHandover;
 use super::masters::{MastersService, metadata_text, not_leading, wait_for_leader};
 use super::outbox::{OutboxLimits, OutboxStream, outbox};
-use super::replica::{LeadershipView, MasterCredentials, REREGISTRATIONS_PER_SEC};
-use crate::core::{ConnId, MasterInput, MasterReply, MasterRequest, MasterRequestError};
+use super::replica::{LeadershipView, MasterCredentials};
+use crate::core::{
+    ConnId, MasterInput, MasterReply, MasterRequest, MasterRequestError, REREGISTRATIONS_PER_SEC,
+};
 
 /// Implements the services that the event loop handles while this master is the leader.
 #[derive(Debug, Clone)]

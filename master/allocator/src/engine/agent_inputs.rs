@@ -46,8 +46,14 @@ impl AllocatorState {
         }
         self.update_totals(&total, true);
         self.update_available(slot, true);
-        for grant in &spec.used {
-            self.register_used(slot, grant);
+        // An agent's tasks are listed by framework, so most of them are registered as one sum.
+        let is_same_client = |a: &Grant, b: &Grant| a.framework == b.framework && a.role == b.role;
+        for grants in spec.used.chunk_by(is_same_client) {
+            let mut sum = grants[0].clone();
+            for grant in &grants[1..] {
+                sum.resources.add(&grant.resources);
+            }
+            self.register_used(slot, &sum);
         }
         let offerable = self.agents[slot].is_offerable();
         self.pending_changes.set_has_free_resources(slot, offerable);

@@ -34,6 +34,9 @@ const FRAMEWORK_RECONNECT_MIN: Duration = Duration::from_secs(75);
 /// With fast detection, the ping interval grows by this much per agent, up to `PING_INTERVAL_MAX`.
 const PING_COST: Duration = Duration::from_micros(500);
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(4);
+/// The number of agents that can reregister per second after a leader change without delaying each
+/// other.
+pub(crate) const REREGISTRATIONS_PER_SEC: u32 = 10_000;
 
 /// How the master handles agents that stop responding. The default only applies the timeouts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,6 +50,8 @@ pub struct DetectionConfig {
 /// The state between reviews.
 #[derive(Debug, Default)]
 pub(in super::super) struct FailureDetector {
+    /// The number of agents that this leader awaited at its start.
+    pub(in super::super) n_recovered: u32,
     next_review: Option<Timestamp>,
     partition: Option<SuspectedPartition>,
     /// No agent is marked unreachable before this. Agents need time to reconnect after a partition,
@@ -62,6 +67,17 @@ struct SuspectedPartition {
     n_agents: usize,
     /// When the next agents are marked unreachable.
     release_at: Timestamp,
+}
+
+/// The result of a review's one pass over all agents.
+#[derive(Debug, Default)]
+struct MissingAgents {
+    /// The agents that are not unreachable, and how many of them are missing.
+    n_agents: usize,
+    n_missing: usize,
+    suspects: Vec<AgentId>,
+    /// The agents whose timeout has passed, earliest first.
+    overdue: Vec<(Timestamp, AgentId)>,
 }
 
 fn is_partition(n_missing: usize, n_agents: usize) -> bool {
@@ -105,7 +121,11 @@ impl MasterCore {
             self.config.agent_ping_interval,
             self.config.agent_ping_misses,
         );
-        let n_agents = u32::try_from(self.agent_conns.len()).unwrap_or(u32::MAX);
+        let mut n_agents = u32::try_from(self.agent_conns.len()).unwrap_or(u32::MAX);
+        // After a failover, the first agents to return are already part of a large cluster.
+        if self.out.now < self.started_at + self.config.agent_timeout {
+            n_agents = n_agents.max(self.failure_detector.n_recovered);
+        }
         let stretched = (PING_COST * n_agents).min(PING_INTERVAL_MAX);
         if !self.config.detection.is_fast || stretched <= interval {
             return (interval, misses);
@@ -114,10 +134,19 @@ impl MasterCore {
         (stretched, u32::try_from(fewer).unwrap_or(misses).max(2))
     }
 
+    /// How long an agent has to reach a new leader before it is suspect. In a large cluster it
+    /// waits for its turn.
+    fn reregistration_timeout(&self) -> Duration {
+        let seconds = self.failure_detector.n_recovered / REREGISTRATIONS_PER_SEC;
+        self.response_timeout() + Duration::from_secs(seconds.into()).min(PING_INTERVAL_MAX)
+    }
+
     /// Whether an agent has stopped responding and is not unreachable yet.
     pub(in super::super) fn is_suspect(&self, agent: &MasterAgent) -> bool {
         match agent.state {
-            AgentState::Recovering { since, .. } => since + self.response_timeout() <= self.out.now,
+            AgentState::Recovering { since, .. } => {
+                since + self.reregistration_timeout() <= self.out.now
+            }
             _ => agent.is_missing(),
         }
     }
@@ -146,45 +175,41 @@ impl MasterCore {
                 .held_until
                 .max(now + FAST_RESPONSE_TIMEOUT);
         }
+        let missing = self.missing_agents();
         if self.config.detection.is_fast {
-            for id in self.overdue_agents() {
-                self.mark_unreachable_if_due(&id);
+            let limit = self.review_partition(missing.n_missing, missing.n_agents);
+            for (_, id) in missing.overdue.iter().take(limit) {
+                self.mark_unreachable_if_due(id);
             }
         }
         if self.config.detection.announces {
-            self.announce_suspects();
+            self.announce_suspects(&missing.suspects);
         }
-        if self.failure_detector.partition.is_some()
-            || self.agents.values().any(MasterAgent::is_missing)
-        {
+        if self.failure_detector.partition.is_some() || missing.n_missing > 0 {
             self.review_agents_soon();
         }
     }
 
-    /// The agents to mark unreachable now.
-    fn overdue_agents(&mut self) -> Vec<AgentId> {
-        let now = self.out.now;
-        let limit = self.review_partition();
-        let deadlines = self
-            .agents
-            .values()
-            .filter_map(|a| Some((a.deadline()?, &a.id)));
-        let mut overdue: Vec<_> = deadlines.filter(|(at, _)| *at <= now).collect();
-        overdue.sort_unstable();
-        overdue
-            .into_iter()
-            .take(limit)
-            .map(|(_, id)| id.clone())
-            .collect()
+    fn missing_agents(&self) -> MissingAgents {
+        let mut missing = MissingAgents::default();
+        for agent in self.agents.values() {
+            missing.n_agents += usize::from(!matches!(agent.state, AgentState::Unreachable { .. }));
+            missing.n_missing += usize::from(agent.is_missing());
+            if self.is_suspect(agent) {
+                missing.suspects.push(agent.id.clone());
+            }
+            if let Some(at) = agent.deadline().filter(|at| *at <= self.out.now) {
+                missing.overdue.push((at, agent.id.clone()));
+            }
+        }
+        missing.overdue.sort_unstable();
+        missing
     }
 
     /// Updates the state of the partition, and returns how many agents may be marked unreachable
     /// now.
-    fn review_partition(&mut self) -> usize {
+    fn review_partition(&mut self, n_missing: usize, n_agents: usize) -> usize {
         let now = self.out.now;
-        let counts = |agent: &&MasterAgent| !matches!(agent.state, AgentState::Unreachable { .. });
-        let n_agents = self.agents.values().filter(counts).count();
-        let n_missing = self.agents.values().filter(|a| a.is_missing()).count();
         let before = self.failure_detector.partition.take();
         if !is_partition(n_missing, n_agents) {
             if before.is_some() {
@@ -221,9 +246,11 @@ impl MasterCore {
     }
 
     /// Sends each framework the suspect agents that run its tasks, if they have changed.
-    fn announce_suspects(&mut self) {
+    fn announce_suspects(&mut self, suspects: &[AgentId]) {
         let mut current = BTreeMap::<ConnId, BTreeSet<AgentId>>::new();
-        for agent in self.agents.values().filter(|agent| self.is_suspect(agent)) {
+        let agents = suspects.iter().filter_map(|id| self.agents.get(id));
+        // Some have just been marked unreachable.
+        for agent in agents.filter(|agent| agent.is_missing()) {
             let frameworks: BTreeSet<_> = match agent.state {
                 // A new leader does not know yet whose tasks it runs.
                 AgentState::Recovering { .. } => self.frameworks.keys().collect(),

@@ -22,8 +22,6 @@ const CLAIMANTS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct MachineIdentity {
     boot_id: Option<String>,
-    /// The last ping of the current session that was answered.
-    answered_ping: u64,
     /// Newest first.
     claimants: Vec<AgentIdClaimant>,
     /// The latest rejection.
@@ -88,9 +86,9 @@ impl MasterAgent {
 }
 
 impl MasterCore {
-    pub(in super::super) fn on_pong(&mut self, id: &AgentId, sequence: u64) {
-        if let Some(agent) = self.agents.get_mut(id) {
-            agent.machine.answered_ping = sequence;
+    pub(in super::super) fn on_pong(&mut self, conn: ConnId, sequence: u64) {
+        if let Some(Some(session)) = self.agent_conns.get_mut(&conn) {
+            session.answered_ping = sequence;
         }
     }
 
@@ -155,14 +153,15 @@ impl MasterCore {
         session: ConnId,
         process: Option<u64>,
     ) -> Option<bool> {
-        let next_ping = self.agent_conns.get(&session)?.as_ref()?.ping_sequence + 1;
+        let stream = self.agent_conns.get(&session)?.as_ref()?;
+        let (next_ping, answered_ping) = (stream.ping_sequence + 1, stream.answered_ping);
         let machine = &mut self.agents.get_mut(id)?.machine;
         if let Some(claimant) = machine
             .claimants
             .iter()
             .find(|claimant| claimant.process == process)
         {
-            return Some(machine.answered_ping >= claimant.first_ping);
+            return Some(answered_ping >= claimant.first_ping);
         }
         machine.claimants.insert(
             0,

@@ -42,7 +42,6 @@ impl MasterCore {
     }
 
     pub(in super::super) fn on_ping_due(&mut self, conn: ConnId) {
-        let now = self.out.now;
         let (interval, misses_max) = self.ping_schedule();
         let Some(Some(session)) = self.agent_conns.get_mut(&conn) else {
             return;
@@ -57,11 +56,13 @@ impl MasterCore {
             return;
         }
         session.pings_unanswered += 1;
-        let agent = session.agent.clone();
-        self.announce_end(&agent);
+        if session.has_lifetime {
+            let agent = session.agent.clone();
+            self.announce_end(&agent);
+        }
         self.ping(conn);
-        let at = now + interval;
-        self.timers.set(at, MasterTimer::Ping(conn));
+        self.timers
+            .set(self.out.now + interval, MasterTimer::Ping(conn));
     }
 
     pub(in super::super) fn on_agent_closed(&mut self, conn: ConnId) {
@@ -94,23 +95,24 @@ impl MasterCore {
         );
         self.out
             .publish("agent-disconnected", EventSubject::agent(id), message);
-        self.timers
-            .set(until, MasterTimer::AgentTimeout(id.clone()));
+        self.set_agent_timeout(id, until);
         self.allocator.set_agent_active(id, false);
         self.rescind_offers_of_agent(id);
         self.update_network(|network, cluster| network.unsubscribe_peer(cluster, id));
         self.review_agents_soon();
     }
 
-    pub(in super::super) fn on_agent_timeout(&mut self, id: &AgentId) {
-        // Fast detection decides for all agents together.
+    /// Sets the timer of a missing agent. Fast detection needs none: its review decides for all
+    /// agents together.
+    pub(in super::super) fn set_agent_timeout(&mut self, id: &AgentId, until: Timestamp) {
         if !self.config.detection.is_fast {
-            self.mark_unreachable_if_due(id);
+            self.timers
+                .set(until, MasterTimer::AgentTimeout(id.clone()));
         }
     }
 
     /// Marks an agent unreachable, if its timeout has passed.
-    pub(super) fn mark_unreachable_if_due(&mut self, id: &AgentId) {
+    pub(in super::super) fn mark_unreachable_if_due(&mut self, id: &AgentId) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };

@@ -87,6 +87,9 @@ impl MasterCore {
         tasks: &BTreeMap<(FrameworkId, TaskId), ReportedTask>,
         executors: &BTreeMap<MasterExecutorKey, MasterExecutor>,
     ) {
+        if frameworks.keys().all(|id| self.frameworks.contains_key(id)) {
+            return;
+        }
         let of_tasks = tasks.keys().map(|(framework, _)| framework);
         let of_executors = executors.keys().map(|(framework, _)| framework);
         let needed: BTreeSet<&FrameworkId> = of_tasks.chain(of_executors).collect();
@@ -264,8 +267,10 @@ impl MasterCore {
             return;
         };
         let holds_resources = !convert::is_terminal(reported.state);
-        let role = reported
-            .role
+        // The task shares the framework's copies of the id and the role.
+        let framework_id = &framework.id.clone();
+        let role = (reported.role)
+            .map(|role| framework.roles.get(&role).cloned().unwrap_or(role))
             .or_else(|| framework.roles.first().cloned())
             .unwrap_or_else(Role::star);
         if holds_resources {

@@ -28,6 +28,10 @@ pub(in super::super) struct AgentSession {
     pub(super) last_heard: Timestamp,
     pub(super) ping_sequence: u64,
     pub(super) pings_unanswered: u32,
+    /// The sequence number of the last ping that was answered.
+    pub(super) answered_ping: u64,
+    /// Whether the agent leaves at a known time.
+    pub(super) has_lifetime: bool,
     /// When the outstanding ping was sent.
     pub(in super::super) awaiting_since: Option<Timestamp>,
     /// Whether the response to a ping is overdue.
@@ -114,7 +118,7 @@ impl MasterCore {
     fn on_register(&mut self, conn: ConnId, mut register: allot::Register) {
         let host = register.host.take();
         let boot_id = register.boot_id.clone();
-        let registration = match AgentRegistration::new(register) {
+        let registration = match AgentRegistration::new(register, &mut self.resource_cache) {
             Ok(registration) => registration,
             Err(error) => return self.reject_agent(conn, error.to_string()),
         };
@@ -266,12 +270,15 @@ impl MasterCore {
             last_heard: self.out.now,
             ping_sequence: 0,
             pings_unanswered: 0,
+            answered_ping: 0,
+            has_lifetime: remaining.is_some(),
             awaiting_since: None,
             unresponsive: false,
         };
         self.agent_conns.insert(conn, Some(session));
-        let at = self.out.now + self.config.agent_ping_interval;
-        self.timers.set(at, MasterTimer::Ping(conn));
+        let (interval, _) = self.ping_schedule();
+        self.timers
+            .set(self.out.now + interval, MasterTimer::Ping(conn));
     }
 
     /// Returns an error message if the agent registered earlier with a different certificate.
@@ -461,8 +468,12 @@ impl MasterCore {
             agent.maintenance.announced_unavailability(),
         );
         self.allocator.add_agent(id, spec);
-        self.allocator.set_agent_active(id, offerable);
-        self.allocator.set_unavailability(id, unavailability);
+        if !offerable {
+            self.allocator.set_agent_active(id, false);
+        }
+        if unavailability.is_some() {
+            self.allocator.set_unavailability(id, unavailability);
+        }
         self.offers.request_round();
     }
 

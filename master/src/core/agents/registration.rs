@@ -15,6 +15,7 @@ use allotment_types::{
 use bytes::Bytes;
 use prost::Message;
 
+use super::super::resource_cache::ResourceCache;
 use super::super::tasks::updates::is_agent_reportable_state;
 use super::super::text::truncated;
 use super::agent::{attribute_error, parse_url};
@@ -148,7 +149,10 @@ pub(super) struct AgentRegistration {
 }
 
 impl AgentRegistration {
-    pub(in super::super) fn new(register: allot::Register) -> Result<Self, AgentRegistrationError> {
+    pub(in super::super) fn new(
+        register: allot::Register,
+        cache: &mut ResourceCache,
+    ) -> Result<Self, AgentRegistrationError> {
         let info = register.agent;
         let bounded = |field: &'static str, text: &str, max: usize| {
             if text.is_empty() {
@@ -175,7 +179,8 @@ impl AgentRegistration {
             parse_url(&register.url).ok_or_else(|| AgentRegistrationError::InvalidUrl {
                 url: truncated(&register.url),
             })?;
-        let total = convert::resources_from_wire(&info.resources)
+        let total = cache
+            .parse(&info.resources)
             .map_err(|error| AgentRegistrationError::InvalidResources { error })?;
         if total.is_empty() {
             return Err(AgentRegistrationError::NoResources);
@@ -210,7 +215,7 @@ impl AgentRegistration {
         }
         let mut free = total.clone();
         let executors = checked_executors(register.executors, (&total, &mut free), &frameworks)?;
-        let tasks = checked_tasks(register.tasks, (&total, free), &frameworks)?;
+        let tasks = checked_tasks(register.tasks, (&total, free), &frameworks, cache)?;
         Ok(Self {
             id,
             info,
@@ -231,6 +236,7 @@ fn checked_tasks(
     records: Vec<allot::TaskRecord>,
     (total, mut free): (&Resources, Resources),
     frameworks: &BTreeMap<FrameworkId, mesos::FrameworkInfo>,
+    cache: &mut ResourceCache,
 ) -> Result<BTreeMap<(FrameworkId, TaskId), ReportedTask>, AgentRegistrationError> {
     let mut tasks = BTreeMap::new();
     for record in records {
@@ -246,7 +252,8 @@ fn checked_tasks(
                 state: state.as_str_name(),
             });
         }
-        let resources = convert::resources_from_wire(&record.task.resources)
+        let resources = cache
+            .parse(&record.task.resources)
             .map_err(|error| AgentRegistrationError::InvalidTaskResources {
                 task: task.clone(),
                 error,

@@ -322,7 +322,7 @@ impl MasterCore {
             session,
             Message::Acknowledge(allot::Acknowledge {
                 framework_id: id.into(),
-                task_id: (&task_id).into(),
+                task_id: ack.task_id,
                 uuid: ack.uuid.clone(),
             }),
         );

@@ -10,6 +10,7 @@ use allotment_types::{FrameworkId, Resources, Role, TaskId, Timestamp};
 use prost::Message;
 
 use super::super::attempts::ConnectionAttempts;
+use super::super::indexed_map::IndexedMap;
 use super::super::io::ConnId;
 use super::super::offers::events::PendingOfferEvents;
 use super::super::offers::expiry::OfferExpiryBackoffs;
@@ -84,7 +85,7 @@ pub(in super::super) struct MasterFramework {
     /// Whether it is in the registry. A framework known only from an agent's report may still
     /// change its principal.
     pub(in super::super) registered: bool,
-    pub(in super::super) tasks: BTreeMap<TaskId, MasterTask>,
+    pub(in super::super) tasks: IndexedMap<TaskId, MasterTask>,
     /// How many executors it has on all agents.
     pub(in super::super) n_executors: usize,
     /// Numbers of its outstanding offers.
@@ -288,7 +289,7 @@ impl MasterFramework {
             subscribed_at: None,
             offer_constraints: None,
             registered: false,
-            tasks: BTreeMap::new(),
+            tasks: IndexedMap::default(),
             n_executors: 0,
             offers: BTreeSet::new(),
             offer_summary: PendingOfferEvents::default(),

@@ -20,7 +20,7 @@ fn offer_one_cpu(
         resources: cpus(1),
     };
     let tables = cluster.tables();
-    let agent = &tables.agents[&cluster.agent];
+    let agent = tables.agents.get(&cluster.agent).unwrap();
     let framework = &tables.frameworks[&cluster.framework];
     offers
         .create_offer(
@@ -101,7 +101,7 @@ fn only_its_framework_answers_an_inverse_offer_and_only_once() {
             duration: None,
         },
     };
-    let agent = &cluster.tables().agents[&cluster.agent];
+    let agent = cluster.tables().agents.get(&cluster.agent).unwrap();
     let (wire, _) = offers.make_inverse(cluster.now, asked, agent);
 
     let other = FrameworkId::parse("other").unwrap();

@@ -36,12 +36,15 @@ impl AllocationRecoveryWait {
 impl MasterCore {
     /// Pauses allocation if a quota is set and agents are still recovering.
     pub(in super::super) fn pause_for_recovery(&mut self) {
+        if self.shares.has_no_quota() {
+            return;
+        }
         let recovering = self
             .agents
             .values()
             .filter(|agent| matches!(agent.state, AgentState::Recovering { .. }));
         let missing: BTreeSet<AgentId> = recovering.map(|agent| agent.id.clone()).collect();
-        if self.shares.has_no_quota() || missing.is_empty() {
+        if missing.is_empty() {
             return;
         }
         let until = self.out.now + WAIT_MAX;

@@ -80,7 +80,7 @@ impl MasterCore {
             let after = after
                 .filter(|(cursor_framework, _)| cursor_framework == id)
                 .map(|(_, task)| task);
-            for (task_id, task) in framework.tasks.range::<TaskId, _>(range_after(after)) {
+            for (task_id, task) in framework.tasks.range(range_after(after)) {
                 page.tasks.push(task_row(framework, task_id, task));
                 if is_full(page) {
                     return MasterStateCursor::Tasks(Some((id.clone(), task_id.clone())));
@@ -114,7 +114,7 @@ impl MasterCore {
         after: Option<&AgentId>,
         page: &mut MasterStatePage,
     ) -> MasterStateCursor {
-        for (id, agent) in self.agents.range::<AgentId, _>(range_after(after)) {
+        for (id, agent) in self.agents.range(range_after(after)) {
             page.agents.push(agent_row(agent));
             page.operations.extend_from_slice(&agent.operations);
             let executors = agent.executors.values().map(|executor| ExecutorRow {

@@ -11,6 +11,7 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 use super::ClusterTables;
 use crate::core::agents::agent::{AgentState, MasterAgent};
 use crate::core::frameworks::framework::{FrameworkState, MasterFramework, ValidatedFrameworkInfo};
+use crate::core::indexed_map::IndexedMap;
 use crate::core::io::ConnId;
 use crate::core::offers::{OfferTiming, OfferTracker};
 use crate::core::tasks::task::MasterTask;
@@ -21,7 +22,7 @@ pub(in crate::core) struct ClusterFixture {
     pub(in crate::core) now: Timestamp,
     pub(in crate::core) agent: AgentId,
     pub(in crate::core) framework: FrameworkId,
-    agents: BTreeMap<AgentId, MasterAgent>,
+    agents: IndexedMap<AgentId, MasterAgent>,
     frameworks: BTreeMap<FrameworkId, MasterFramework>,
 }
 
@@ -53,9 +54,11 @@ impl ClusterFixture {
             since,
         };
         let framework = MasterFramework::new(framework_id.clone(), info, checked, state);
+        let mut agents = IndexedMap::default();
+        agents.insert(agent_id.clone(), agent);
         Self {
             now: since,
-            agents: BTreeMap::from([(agent_id.clone(), agent)]),
+            agents,
             frameworks: BTreeMap::from([(framework_id.clone(), framework)]),
             agent: agent_id,
             framework: framework_id,
@@ -68,7 +71,7 @@ impl ClusterFixture {
 
     /// An allocator that knows the agent and the framework.
     pub(in crate::core) fn allocator(&self) -> Box<dyn Allocator> {
-        let agent = &self.agents[&self.agent];
+        let agent = self.agents.get(&self.agent).unwrap();
         let spec = AgentSpec {
             total: agent.capacity(),
             used: Vec::new(),

@@ -38,7 +38,9 @@ impl MasterTask {
     /// Keeps the lifecycle from the task details that the agent registered with, unless a newer one
     /// is known.
     pub(in super::super) fn note_reported_lifecycle(&mut self, reported: &[u8]) {
-        if let Some(status) = details::decode(reported).statuses.last() {
+        if !reported.is_empty()
+            && let Some(status) = details::decode(reported).statuses.last()
+        {
             self.note_lifecycle(status);
         }
     }

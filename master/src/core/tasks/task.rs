@@ -200,8 +200,3 @@ pub(in super::super) fn master_status(
         ..Default::default()
     }
 }
-
-/// `task-running` for TASK_RUNNING.
-pub(super) fn event_kind(state: TaskState) -> String {
-    state.as_str_name().to_ascii_lowercase().replace('_', "-")
-}

@@ -10,12 +10,14 @@ use bytes::Bytes;
 
 use super::super::MasterCore;
 use super::super::io::ConnId;
-use super::super::output::{EventSubject, StepOutput};
+use super::super::output::StepOutput;
 use super::super::state::MasterStateChange;
 use super::super::tables::ClusterTables;
 use super::super::timers::MasterTimer;
 use super::super::views::rows::RUN_HISTORY_MAX;
-use super::task::{event_kind, master_status};
+use super::ahead::ReleaseTarget;
+use super::event::{TaskChange, TaskEvent};
+use super::task::master_status;
 
 /// Whether an agent may report this state. The other states are set only by the master, so an agent
 /// that reports one is in error.
@@ -166,17 +168,14 @@ impl MasterCore {
             .is_none_or(|s| s.state() != reported_state);
         if is_new_state {
             count_status(&mut self.out, &status);
-            let hostname = self.agents.get(agent_id).map(|a| &*a.hostname);
-            let message = status_event_message(&task_id, &framework.info.name, hostname, &status);
-            self.out.publish(
-                event_kind(reported_state),
-                EventSubject {
-                    agent: Some(agent_id),
-                    framework: Some(&framework_id),
-                    task: Some(&task_id),
-                },
-                message,
-            );
+            self.out.publish_task(TaskEvent {
+                agent: agent_id.clone(),
+                framework: framework.id.clone(),
+                task: task_id.clone(),
+                framework_name: framework.info.name.clone(),
+                hostname: self.agents.get(agent_id).map(|a| a.hostname.clone()),
+                change: TaskChange::of(&status),
+            });
         }
         task.unacknowledged = !is_framework_removed;
         task.note_lifecycle(&status);
@@ -203,7 +202,7 @@ impl MasterCore {
             None => {}
         }
         if ended {
-            self.release_task(&framework_id, &task_id);
+            self.release_or_hand_over(&framework_id, &task_id);
         }
         if is_framework_removed && convert::is_terminal(reported_state) {
             self.archive_task(&framework_id, &task_id);
@@ -230,6 +229,15 @@ impl MasterCore {
 
     /// Releases a task's resources. Idempotent.
     pub(in super::super) fn release_task(&mut self, framework_id: &FrameworkId, task_id: &TaskId) {
+        self.release_task_to(framework_id, task_id, ReleaseTarget::Allocator);
+    }
+
+    pub(super) fn release_task_to(
+        &mut self,
+        framework_id: &FrameworkId,
+        task_id: &TaskId,
+        target: ReleaseTarget,
+    ) {
         let Some(framework) = self.frameworks.get_mut(framework_id) else {
             return;
         };
@@ -253,7 +261,7 @@ impl MasterCore {
             }
             let resources =
                 agent.release_extra_shared_copies(framework_id, &grant.role, &grant.resources);
-            if agent.is_allocatable() {
+            if agent.is_allocatable() && target == ReleaseTarget::Allocator {
                 let released = Grant {
                     resources,
                     ..grant.clone()
@@ -268,7 +276,9 @@ impl MasterCore {
                 }
             }
         }
-        self.keep_released_room(framework_id, task_id);
+        if target == ReleaseTarget::Allocator {
+            self.keep_released_room(framework_id, task_id);
+        }
         self.update_network(|network, cluster| {
             network.refresh_endpoint(cluster, framework_id, task_id)
         });
@@ -288,7 +298,7 @@ impl MasterCore {
         };
         self.network.on_task_forgotten(framework_id, task_id);
         let is_framework_removed = framework.is_removed();
-        let (mut hostname, mut url) = ("".into(), "".into());
+        let (mut hostname, mut url) = Default::default();
         if let Some(agent) = self.agents.get_mut(&task.agent) {
             let key = (framework_id.clone(), task_id.clone());
             agent.tasks.remove(&key);
@@ -299,13 +309,15 @@ impl MasterCore {
             }
             hostname = agent.hostname.clone();
             url = agent.url.clone();
-            let has_other_tasks = agent
-                .tasks
-                .range((framework_id.clone(), first_task_id(task_id))..)
-                .next()
-                .is_some_and(|(framework, _)| framework == framework_id);
+            let has_other_tasks = || {
+                let mut later =
+                    (agent.tasks).range((framework_id.clone(), first_task_id(task_id))..);
+                later
+                    .next()
+                    .is_some_and(|(framework, _)| framework == framework_id)
+            };
             if is_framework_removed
-                && !has_other_tasks
+                && !has_other_tasks()
                 && let Some(session) = agent.session()
             {
                 let shutdown = allot::ShutdownFramework {
@@ -354,17 +366,14 @@ impl MasterCore {
         task.status = Some(Box::new(status.clone()));
         task.unacknowledged = false;
         count_status(&mut self.out, &status);
-        let hostname = self.agents.get(&agent_id).map(|a| &*a.hostname);
-        let message = status_event_message(task_id, &framework.info.name, hostname, &status);
-        self.out.publish(
-            event_kind(state),
-            EventSubject {
-                agent: Some(&agent_id),
-                framework: Some(framework_id),
-                task: Some(task_id),
-            },
-            message,
-        );
+        self.out.publish_task(TaskEvent {
+            framework: framework_id.clone(),
+            task: task_id.clone(),
+            framework_name: framework.info.name.clone(),
+            hostname: self.agents.get(&agent_id).map(|a| a.hostname.clone()),
+            agent: agent_id,
+            change: TaskChange::of(&status),
+        });
         framework.send_update(&mut self.out, status);
         self.task_changed(MasterStateChange::TaskUpdated, framework_id, task_id);
         self.archive_task(framework_id, task_id);
@@ -398,42 +407,4 @@ fn count_status(out: &mut StepOutput, status: &TaskStatus) {
         | TaskState::TaskUnknown => return,
     };
     *counter += 1;
-}
-
-fn status_event_message(
-    task: &TaskId,
-    framework: &str,
-    hostname: Option<&str>,
-    status: &allotment_proto::mesos::TaskStatus,
-) -> String {
-    let host = hostname.unwrap_or("a removed agent");
-    let verb = match status.state() {
-        TaskState::TaskStaging => "is staging",
-        TaskState::TaskStarting => "is starting",
-        TaskState::TaskRunning => "is running",
-        TaskState::TaskKilling => "is being killed",
-        TaskState::TaskFinished => "finished",
-        TaskState::TaskFailed => "failed",
-        TaskState::TaskKilled => "was killed",
-        TaskState::TaskError => "was rejected",
-        TaskState::TaskLost => "was lost",
-        TaskState::TaskDropped => "was never started",
-        TaskState::TaskUnreachable => "is unreachable",
-        TaskState::TaskGone | TaskState::TaskGoneByOperator => "is gone",
-        TaskState::TaskUnknown => "is unknown",
-    };
-    let reason = status.message.as_deref().filter(|m| !m.is_empty());
-    match reason {
-        Some(reason) => format!(
-            "task {task} of {framework} {verb} on {host}: {}",
-            first_line(reason)
-        ),
-        None => format!("task {task} of {framework} {verb} on {host}"),
-    }
-}
-
-/// The first line of a text, truncated for use in events.
-fn first_line(text: &str) -> String {
-    let line = text.lines().next().unwrap_or_default();
-    super::super::text::shortened(line, 500)
 }

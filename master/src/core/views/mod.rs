@@ -260,7 +260,7 @@ impl MasterCore {
             if !filter.framework(&framework.id) {
                 continue;
             }
-            for (id, task) in &framework.tasks {
+            for (id, task) in framework.tasks.iter() {
                 if !filter.task(id, task.agent.as_str()) {
                     continue;
                 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-use allotment_types::{AgentId, FrameworkId, Role, TaskId};
+use allotment_types::{FrameworkId, Role, TaskId};
 
 use super::super::MasterCore;
 use super::super::agents::agent::{MasterAgent, print_attribute};
@@ -32,7 +32,7 @@ impl MasterCore {
         Ok(match query {
             UiQuery::Summary => UiQueryReply::Summary(Box::new(self.summary())),
             UiQuery::Agents(after) => {
-                let agents = self.agents.range::<AgentId, _>(range_after(after.as_ref()));
+                let agents = self.agents.range(range_after(after.as_ref()));
                 UiQueryReply::Agents(
                     agents
                         .take(PAGE_SIZE)
@@ -104,7 +104,7 @@ impl MasterCore {
             let after = after
                 .filter(|(cursor_framework, _)| cursor_framework == id)
                 .map(|(_, task)| task);
-            let tasks = framework.tasks.range::<TaskId, _>(range_after(after));
+            let tasks = framework.tasks.range(range_after(after));
             tasks.map(move |(id, task)| {
                 let agent = self.agents.get(&task.agent);
                 UiTaskRow {
@@ -177,7 +177,7 @@ impl MasterCore {
         })?;
         let agent = self.agents.get(agent);
         Ok(TaskDetail {
-            events: self.out.task_events(&view),
+            events: self.out.history.of_task(&view),
             view,
             running_at,
             agent_certificate: agent.and_then(|agent| agent.info.certificate.clone()),

@@ -30,6 +30,7 @@ use super::claims::MembershipClaim;
 use super::clock::MasterClock;
 use super::data_dir::{MasterDataDir, MemberDiskState, RegistryError};
 use crate::access::{AccessControl, KEY, NAMESPACE};
+use crate::core::REREGISTRATIONS_PER_SEC;
 use crate::core::registry::{MasterRegistry, RegistryRecord};
 use crate::replica::{RegistryReplica, ReplicaEffect, ReplicaInput, entry};
 pub(super) use peers::{
@@ -51,9 +52,6 @@ pub(crate) const ELECTION_TICKS: u32 = 12;
 const COMPACT_BYTES: usize = 16 * 1024 * 1024;
 /// How much of the log is kept in memory for masters that lag slightly.
 const KEEP_BYTES: usize = 4 * 1024 * 1024;
-/// The number of agents that can reregister per second after a leader change without delaying each
-/// other.
-pub(super) const REREGISTRATIONS_PER_SEC: u32 = 10_000;
 /// How long a removed master keeps running, so that the others learn of its removal.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 /// How long a new, empty cluster waits before serving, in case another cluster claims this master
@@ -335,13 +333,16 @@ impl ReplicaLoop {
         let mut batch = Vec::with_capacity(BATCH_MAX);
         loop {
             let due = self.replica.next_deadline().since(self.clock.now());
+            let has_timers = self.replica.member().needs_ticks()
+                || self.quiet_until.is_some()
+                || self.exit_at.is_some();
             tokio::select! {
                 n = self.inbox.recv_many(&mut batch, BATCH_MAX) => {
                     if n == 0 {
                         return Ok(());
                     }
                 }
-                () = tokio::time::sleep(due) => {}
+                () = tokio::time::sleep(due), if has_timers => {}
             }
             for message in batch.drain(..) {
                 if let ToReplica::Stop(done) = message {

@@ -50,6 +50,30 @@ fn a_hung_agent_is_suspect_within_5_s_and_unreachable_within_16_s() {
     c.closed(all[0].conn);
 }
 
+/// The number of pings that the agent gets in the next `seconds`.
+fn count_pings(c: &mut CoreTestCluster, seconds: u32, agent: &TestAgentHandle) -> usize {
+    let end = c.now + seconds * SECOND;
+    while let Some(at) = c.core.next_deadline().filter(|at| *at <= end) {
+        c.now = c.now.max(at);
+        c.step(MasterInput::Tick);
+    }
+    c.now = end;
+    c.drain_agent_inbox(agent).len()
+}
+
+#[test]
+fn a_new_leader_of_10_000_agents_gives_them_time_before_it_pings_or_suspects() {
+    let mut c = CoreTestCluster::with_fast_detection();
+    c.checked = false;
+    let all = agents(&mut c, 10_000);
+    c.master_restarts();
+    let back = c.reregisters(&all[0], Vec::new(), &[]);
+    assert_eq!(count_pings(&mut c, 3, &back), 0);
+    assert_eq!(missing(&mut c), (0, 0));
+    assert_eq!(count_pings(&mut c, 1, &back), 1);
+    assert_eq!(missing(&mut c), (9_999, 0));
+}
+
 #[test]
 fn a_partition_replaces_nothing_even_while_it_heals() {
     let mut c = CoreTestCluster::with_fast_detection();

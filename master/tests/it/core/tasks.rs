@@ -446,3 +446,31 @@ fn a_wrapper_is_rejected_for_an_agent_that_would_ignore_it() {
         "{status:?}"
     );
 }
+
+#[test]
+fn task_events_that_nobody_follows_are_no_effects_and_are_replayed_the_same() {
+    use allotment_master::core::{MasterReply, MasterRequest};
+    let run = |is_followed| {
+        let mut c = CoreTestCluster::new();
+        c.core.set_publishes_task_events(is_followed);
+        let agent = c.agent("a", "cpus:1; mem:32");
+        let fw = c.framework("web");
+        let offer = c.only_offer_to(&fw);
+        c.accepts(&fw, &offer, vec![task("t", &offer, "cpus:1; mem:32")]);
+        c.launched(&agent);
+        c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
+        c.transitions(&agent, &fw, "t", TaskState::TaskFinished);
+        let request = allotment_proto::allot::EventsRequest {
+            replay: true,
+            follow: None,
+        };
+        let Ok(MasterReply::Events(replayed)) = c.ask(MasterRequest::Events(request)) else {
+            panic!("no events");
+        };
+        let published = c.events.iter().filter(|event| event.task_id.is_some());
+        (published.count(), replayed)
+    };
+    let ((n_followed, expected), (n_unfollowed, replayed)) = (run(true), run(false));
+    assert_eq!((n_followed, n_unfollowed), (3, 0));
+    assert_eq!(replayed, expected);
+}

@@ -21,6 +21,7 @@ use super::super::frameworks::accept::AcceptedResources;
 use super::super::offers::operations::OperationFault;
 use super::super::output::EventSubject;
 use super::super::state::MasterStateChange;
+use super::super::tasks::event::{TaskChange, TaskEvent};
 use super::super::tasks::task::{MasterTask, master_status};
 use super::super::text::truncated;
 use super::super::views::rows::CpuMemSize;
@@ -57,12 +58,11 @@ impl MasterCore {
     ) {
         let mut batch = TaskLaunchBatch::default();
         let mut in_transit = InTransitBytes::default();
-        let mut previous_resources = Resources::EMPTY;
         for mut info in tasks {
             self.forget_lost_task(id, &info.task_id);
             let checked = match (self.frameworks.get(id), self.agents.get(&accepted.agent)) {
                 (Some(framework), Some(agent)) => {
-                    validate_single(framework, agent, accepted, &info)
+                    validate_single(framework, agent, accepted, &info, &mut self.resource_cache)
                 }
                 _ => break,
             };
@@ -102,12 +102,6 @@ impl MasterCore {
                 self.reject_task(id, &accepted.agent, info.task_id, end, &message);
                 continue;
             }
-            // Hundreds of tasks in one launch often request the same resources, so they share one
-            // bundle.
-            if validated.resources == previous_resources {
-                validated.resources = previous_resources.clone();
-            }
-            previous_resources = validated.resources.clone();
             if batch.is_full(validated.len) {
                 self.send_launch_batch(id, accepted, &mut batch);
             }
@@ -157,9 +151,13 @@ impl MasterCore {
             self.forget_lost_task(id, &task.task_id);
         }
         let checked = match (self.frameworks.get(id), self.agents.get(&accepted.agent)) {
-            (Some(framework), Some(agent)) => {
-                validate_group(framework, agent, accepted, (&group.executor, &tasks))
-            }
+            (Some(framework), Some(agent)) => validate_group(
+                framework,
+                agent,
+                accepted,
+                (&group.executor, &tasks),
+                &mut self.resource_cache,
+            ),
             _ => return Ok(()),
         };
         let published = || {
@@ -322,18 +320,14 @@ impl MasterCore {
             });
         }
         self.out.counters.tasks_launched += 1;
-        self.out.publish(
-            "task-staging",
-            EventSubject {
-                agent: Some(&accepted.agent),
-                framework: Some(id),
-                task: Some(&task_id),
-            },
-            format!(
-                "launching task {task_id} of {} on {} with {resources}",
-                framework.info.name, agent.hostname
-            ),
-        );
+        self.out.publish_task(TaskEvent {
+            agent: accepted.agent.clone(),
+            framework: id.clone(),
+            task: task_id.clone(),
+            framework_name: framework.info.name.clone(),
+            hostname: Some(agent.hostname.clone()),
+            change: TaskChange::Launched(resources.clone()),
+        });
         let executor = info.executor.as_ref().map(|e| &e.executor_id);
         let wanted_at = framework
             .backlog

@@ -26,14 +26,17 @@ use crate::core::frameworks::accept::AcceptedResources;
 use crate::core::frameworks::framework::MasterFramework;
 use crate::core::network::error::PublishPortsError;
 use crate::core::offers::operations::{PartialDiskError, check_whole_disks};
+use crate::core::resource_cache::ResourceCache;
 use crate::core::text::truncated;
 
 /// The longest task name, in bytes.
 const NAME_MAX: usize = 4096;
 
-/// The maximum number of one framework's tasks that are live or await an acknowledgement: ten times
-/// the most that one framework is known to run, and about 100 MB of memory.
+/// The maximum number of one framework's tasks that are live or await an acknowledgement: about
+/// 100 MB of memory. Beyond it, the framework can launch only on agents that have fewer than the
+/// second number, so the bound grows with the cluster.
 const TASKS_MAX: usize = 100_000;
+const AGENT_TASKS_MAX: usize = 1000;
 
 /// Why a task was not launched.
 #[derive(Debug, thiserror::Error)]
@@ -53,8 +56,9 @@ pub(super) enum TaskFault {
     )]
     Unacknowledged(TaskId),
     #[error(
-        "the framework has reached the limit of {TASKS_MAX} active or unacknowledged tasks; \
-         acknowledge updates or wait for tasks to finish"
+        "the framework has reached the limit of {TASKS_MAX} active or unacknowledged tasks, \
+         and the agent has {AGENT_TASKS_MAX} or more; acknowledge updates, wait for tasks to finish, \
+         or use other agents"
     )]
     TooMany,
     #[error("the name has {0} bytes; the limit is {NAME_MAX}")]
@@ -107,6 +111,8 @@ pub(super) enum TaskFault {
     LimitsInGroup,
     #[error("task {0} appears twice in the group; remove the duplicate")]
     DuplicateInGroup(TaskId),
+    #[error("the tasks of a group cannot be sent ahead; remove the label `allot.ahead`")]
+    AheadInGroup,
     #[error(
         "the executor has type DEFAULT, which only runs task groups; use LAUNCH_GROUP, or give \
          the task a `command`"
@@ -192,8 +198,9 @@ pub(super) fn validate_single(
     agent: &MasterAgent,
     accepted: &AcceptedResources,
     info: &mesos::TaskInfo,
+    cache: &mut ResourceCache,
 ) -> Result<ValidatedSingleLaunch, TaskFault> {
-    let validated = validate_task(framework, agent, accepted, info)?;
+    let validated = validate_task(framework, agent, accepted, info, cache)?;
     if framework.has_mesos_semantics {
         reject_gpu_fraction(&validated.resources, "in the Mesos API")?;
     } else if info.executor.is_some() {
@@ -243,6 +250,7 @@ pub(super) fn validate_group(
     agent: &MasterAgent,
     accepted: &AcceptedResources,
     (executor, tasks): (&mesos::ExecutorInfo, &[mesos::TaskInfo]),
+    cache: &mut ResourceCache,
 ) -> Result<(Vec<ValidatedTask>, ResolvedExecutor), TaskGroupError> {
     let group_error = |cause: TaskFault| TaskGroupError::Group { cause };
     if executor.r#type() == mesos::executor_info::Type::Unknown {
@@ -260,9 +268,13 @@ pub(super) fn validate_group(
             let id = truncated(&info.task_id.value);
             TaskGroupError::Task { id, cause }
         };
-        let validated = validate_task(framework, agent, accepted, info).map_err(task_error)?;
+        let validated =
+            validate_task(framework, agent, accepted, info, cache).map_err(task_error)?;
         if validated_tasks.iter().any(|other| other.id == validated.id) {
             return Err(group_error(TaskFault::DuplicateInGroup(validated.id)));
+        }
+        if allotment_proto::policy::has_flag(info, allotment_proto::policy::AHEAD) {
+            return Err(task_error(TaskFault::AheadInGroup));
         }
         let owner = match is_default(executor) {
             true => groups::ContainerOwnerKind::GroupTask,
@@ -415,7 +427,8 @@ fn resolve_executor(
         len,
         max,
     })?;
-    let resources = checked_resources(agent, accepted, &info.resources)?;
+    let parsed = convert::resources_from_wire(&info.resources)?;
+    let resources = checked_resources(agent, accepted, &info.resources, &parsed)?;
     reject_gpu_fraction(&resources, "for an executor")?;
     if !resources.shared().is_empty() && !is_default(info) {
         return Err(TaskFault::Unsupported(
@@ -442,6 +455,7 @@ fn validate_task(
     agent: &MasterAgent,
     accepted: &AcceptedResources,
     info: &mesos::TaskInfo,
+    cache: &mut ResourceCache,
 ) -> Result<ValidatedTask, TaskFault> {
     let id = TaskId::try_from(&info.task_id)?;
     if let Some(task) = framework.tasks.get(&id) {
@@ -451,7 +465,7 @@ fn validate_task(
             TaskFault::Live(id)
         });
     }
-    if framework.tasks.len() >= TASKS_MAX {
+    if framework.tasks.len() >= TASKS_MAX && agent.tasks.len() >= AGENT_TASKS_MAX {
         return Err(TaskFault::TooMany);
     }
     if info.name.len() > NAME_MAX {
@@ -463,7 +477,8 @@ fn validate_task(
             offered: accepted.agent.clone(),
         });
     }
-    let resources = checked_resources(agent, accepted, &info.resources)?;
+    let parsed = cache.parse(&info.resources)?;
+    let resources = checked_resources(agent, accepted, &info.resources, &parsed)?;
     fields::task(info, &resources).map_err(TaskFault::Field)?;
     fields::wrapper(&agent.info, info.command.as_ref()).map_err(TaskFault::Field)?;
     let len = size::task_len(info, &accepted.role);
@@ -487,15 +502,15 @@ fn check_description_len(framework: &MasterFramework, len: usize) -> Result<(), 
     Ok(())
 }
 
-/// Parses resources, which must be allocated to the offers' role and must not mix revocable and
+/// Checks resources, which must be allocated to the offers' role and must not mix revocable and
 /// non-revocable amounts of one name.
 fn checked_resources(
     agent: &MasterAgent,
     accepted: &AcceptedResources,
     wire: &[mesos::Resource],
+    parsed: &Resources,
 ) -> Result<Resources, TaskFault> {
-    let resources = convert::resources_from_wire(wire)?;
-    let resources = resources.naming_volumes_of(&accepted.remaining.plus(&accepted.shared));
+    let resources = parsed.naming_volumes_of(&accepted.remaining.plus(&accepted.shared));
     let named = wire
         .iter()
         .filter_map(|r| r.allocation_info.as_ref()?.role.as_deref())
