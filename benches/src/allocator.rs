@@ -23,8 +23,9 @@ mod others;
 mod timing;
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::ValueEnum;
@@ -90,6 +91,31 @@ enum AllocatorWorkload {
     Growth,
 }
 
+impl AllocatorWorkload {
+    fn name(self) -> anyhow::Result<String> {
+        let value = self
+            .to_possible_value()
+            .context("every workload has a name")?;
+        Ok(value.get_name().to_owned())
+    }
+}
+
+/// The median CPU time of a steady cycle of `empty10k`, in the allocator that is built into another
+/// `allot-bench`.
+pub(crate) fn steady_cycle_of(driver: &Path) -> anyhow::Result<Duration> {
+    let figures = in_own_process(
+        driver,
+        AllocatorWorkload::Empty10k,
+        &AllocatorBenchArgs::default(),
+    )?;
+    let steady = figures
+        .iter()
+        .find(|figure| figure.what.ends_with("steady cycle"));
+    steady
+        .and_then(|figure| timing::parse_median_cpu(&figure.measured))
+        .with_context(|| format!("{} printed no steady cycle", driver.display()))
+}
+
 /// Runs the benchmark.
 pub(crate) fn measure(args: &AllocatorBenchArgs) -> anyhow::Result<()> {
     if args.here {
@@ -113,7 +139,8 @@ pub(crate) fn measure(args: &AllocatorBenchArgs) -> anyhow::Result<()> {
     };
     let mut numbers = Vec::new();
     for workload in workloads {
-        numbers.extend(in_own_process(workload, args)?);
+        progress(&format!("… {}", workload.name()?));
+        numbers.extend(in_own_process(&std::env::current_exe()?, workload, args)?);
     }
     table(&numbers);
     Ok(())
@@ -147,22 +174,19 @@ fn progress(line: &str) {
 
 /// Runs a workload in a child process, to measure its memory separately.
 fn in_own_process(
+    driver: &Path,
     workload: AllocatorWorkload,
     args: &AllocatorBenchArgs,
 ) -> anyhow::Result<Vec<BenchFigure>> {
-    let name = workload
-        .to_possible_value()
-        .context("every workload has a name")?;
-    progress(&format!("… {}", name.get_name()));
-    let out = Command::new(std::env::current_exe()?)
-        .args(["allocator", name.get_name(), "--here", "--svg"])
+    let name = workload.name()?;
+    let out = Command::new(driver)
+        .args(["allocator", &name, "--here", "--svg"])
         .arg(&args.svg)
         .stderr(std::process::Stdio::inherit())
         .output()?;
     anyhow::ensure!(
         out.status.success(),
-        "workload {} exited with {}",
-        name.get_name(),
+        "workload {name} exited with {}",
         out.status
     );
     let lines = String::from_utf8(out.stdout)?;

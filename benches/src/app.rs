@@ -103,30 +103,41 @@ pub(crate) fn measure(allot: &Path, args: &AppBenchArgs) -> anyhow::Result<()> {
 }
 
 fn address(cluster: &BenchCluster) -> anyhow::Result<String> {
-    let url = cluster.services_url()?;
-    Ok(url
-        .trim_start_matches("http://")
-        .trim_end_matches('/')
-        .to_owned())
+    Ok(address_of(cluster.services_url()?).to_owned())
+}
+
+/// The `host:port` of a URL.
+pub(crate) fn address_of(url: &str) -> &str {
+    url.trim_start_matches("http://").trim_end_matches('/')
 }
 
 /// Starts an app of `count` sleeping instances, and returns the time from the request until all of
 /// them run.
 pub(crate) fn start_sleepers(cluster: &BenchCluster, count: usize) -> anyhow::Result<Duration> {
-    let address = address(cluster)?;
+    start_sleepers_at(&address(cluster)?, count)
+}
+
+/// Like [`start_sleepers`], for the services framework at `address`.
+pub(crate) fn start_sleepers_at(address: &str, count: usize) -> anyhow::Result<Duration> {
     let app = json!({
         "id": "/sleepers", "args": SLEEP, "cpus": 0.01, "mem": 16, "instances": count,
         "portDefinitions": [],
     });
     let start = clock();
-    let (status, body) = send(&address, &AppsRequest::create(), Some(&app))?;
+    let (status, body) = send(address, &AppsRequest::create(), Some(&app))?;
     ensure!(status == 201, "POST /v2/apps returned {status}: {body}");
     poll(&format!("{count} instances to run"), || {
-        // Unlike the app's own route, the list leaves out the tasks.
-        let (_, body) = send(&address, &AppsRequest::list(), None)?;
-        Ok(body["apps"][0]["tasksRunning"] == count)
+        Ok(n_sleepers_at(address)? == count)
     })?;
     Ok(start.elapsed())
+}
+
+/// The number of that app's instances that run.
+pub(crate) fn n_sleepers_at(address: &str) -> anyhow::Result<usize> {
+    // Unlike the app's own route, the list leaves out the tasks.
+    let (_, body) = send(address, &AppsRequest::list(), None)?;
+    let n_running = body["apps"][0]["tasksRunning"].as_u64().unwrap_or(0);
+    Ok(usize::try_from(n_running)?)
 }
 
 /// Deletes that app, and waits until the agent has none of its containers left.

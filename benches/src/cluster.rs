@@ -108,7 +108,27 @@ impl BenchCluster {
     /// Starts a cluster. `resources` is in Mesos' text form, and `isolation` is as for
     /// `allot agent`.
     pub(crate) fn start(allot: &Path, resources: &str, isolation: &str) -> anyhow::Result<Self> {
-        let directory = tempfile::tempdir()?;
+        Self::start_with_directory(tempfile::tempdir()?, allot, resources, isolation)
+    }
+
+    /// Like [`Self::start`], but the cluster's files are in `parent`, and stay there afterwards.
+    pub(crate) fn start_in(
+        parent: &Path,
+        allot: &Path,
+        resources: &str,
+        isolation: &str,
+    ) -> anyhow::Result<Self> {
+        let mut directory = tempfile::tempdir_in(parent)?;
+        directory.disable_cleanup(true);
+        Self::start_with_directory(directory, allot, resources, isolation)
+    }
+
+    fn start_with_directory(
+        directory: tempfile::TempDir,
+        allot: &Path,
+        resources: &str,
+        isolation: &str,
+    ) -> anyhow::Result<Self> {
         let path = |name: &str| directory.path().join(name).display().to_string();
         let (master_dir, agent_dir, batch_dir) = (path("master"), path("agent"), path("batch"));
         let master =

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 
 /// The CPU time that a process has used so far.
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,6 +47,30 @@ pub(crate) fn times(pid: u32) -> anyhow::Result<ProcessCpuTimes> {
     })
 }
 
+/// Like [`times`], summed, with the process's own time to the nanosecond. In ticks, a thousand
+/// nearly idle processes would add up to nothing.
+pub(crate) fn precise(pid: u32) -> anyhow::Result<Duration> {
+    let reaped = times(pid)?.reaped;
+    let clock = clock_getcpuclockid(Pid::from_raw(i32::try_from(pid)?))?;
+    Ok(Duration::from(clock.now()?) + reaped)
+}
+
+/// How often each live thread of a process has gone to sleep, by the thread's directory.
+pub(crate) fn wakeups(pid: u32) -> impl Iterator<Item = (PathBuf, u64)> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+    threads
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|thread| {
+            let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
+            let count = status
+                .lines()
+                .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
+            Some((thread.path(), count.trim().parse().ok()?))
+        })
+}
+
 /// The live children of a process.
 pub(crate) fn children(pid: u32) -> Vec<u32> {
     let tasks = std::fs::read_dir(PathBuf::from(format!("/proc/{pid}/task")));
@@ -71,7 +97,8 @@ mod tests {
             .spawn()
             .unwrap();
         assert!(children(std::process::id()).contains(&child.id()));
-        assert!(times(child.id()).is_ok());
+        assert!(precise(child.id()).unwrap() > Duration::ZERO);
+        assert_eq!(wakeups(child.id()).count(), 1);
         child.kill().unwrap();
         child.wait().unwrap();
     }

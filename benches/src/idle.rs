@@ -1,12 +1,16 @@
 //! The memory and CPU usage of all processes of an idle `allot local` with three agents, and the
 //! memory that each sleeping task adds.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use crate::cluster::{BenchCluster, BenchProcess};
 use crate::report::{BenchFigure, clock, table};
 use crate::{app, cpu};
+
+/// The pause between the last start of a task and the first sample.
+pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
@@ -39,11 +43,9 @@ pub(crate) fn measure(allot: &Path, args: &IdleBenchArgs) -> anyhow::Result<()> 
         6,
     )?;
     std::thread::sleep(Duration::from_secs(5));
-    let before = usage(local.pid())?;
-    let start = clock();
-    std::thread::sleep(Duration::from_secs(args.seconds));
+    let cpu =
+        IdleCost::of_process_tree(local.pid(), Duration::from_secs(args.seconds))?.cpu_percent;
     let after = usage(local.pid())?;
-    let cpu = (after.cpu_s - before.cpu_s) / start.elapsed().as_secs_f64() * 100.0;
     let mib = |kib: u64| format!("{:.1} MiB", kib as f64 / 1024.0);
     let of = format!("idle, 3 agents, {} processes", after.processes);
     table(&[
@@ -69,6 +71,78 @@ pub(crate) fn measure(allot: &Path, args: &IdleBenchArgs) -> anyhow::Result<()> 
     drop(local);
     table(&per_task(allot, args.tasks)?);
     Ok(())
+}
+
+/// The cost of a process and its descendants while nothing happens.
+#[derive(Debug)]
+pub(crate) struct IdleCost {
+    /// In percent of one core.
+    pub(crate) cpu_percent: f64,
+    /// Threads that exit within the window are not counted.
+    pub(crate) wakeups_per_second: f64,
+}
+
+impl IdleCost {
+    pub(crate) fn of_process_tree(root: u32, window: Duration) -> anyhow::Result<Self> {
+        let sample = || {
+            let (at, mut used) = (clock(), cpu::precise(root)?);
+            let mut wakeups = BTreeMap::from_iter(cpu::wakeups(root));
+            let mut todo = cpu::children(root);
+            while let Some(pid) = todo.pop() {
+                // The time of a process that has exited is in its parent's.
+                used += cpu::precise(pid).unwrap_or_default();
+                wakeups.extend(cpu::wakeups(pid));
+                todo.extend(cpu::children(pid));
+            }
+            anyhow::Ok((at, used, wakeups))
+        };
+        let (start, used_before, wakeups_before) = sample()?;
+        std::thread::sleep(window.saturating_sub(start.elapsed()));
+        let (end, used, wakeups) = sample()?;
+        let n_wakeups: u64 = wakeups
+            .iter()
+            .map(|(thread, n)| n.saturating_sub(*wakeups_before.get(thread).unwrap_or(&0)))
+            .sum();
+        Ok(Self {
+            cpu_percent: used
+                .saturating_sub(used_before)
+                .div_duration_f64(end - start)
+                * 100.0,
+            wakeups_per_second: n_wakeups as f64 / (end - start).as_secs_f64(),
+        })
+    }
+}
+
+/// `allot local` with one agent and sleeping tasks.
+#[derive(Debug)]
+pub(crate) struct IdleLocalCluster {
+    local: BenchProcess,
+    n_tasks: usize,
+}
+
+impl IdleLocalCluster {
+    /// Starts the cluster in a new directory in `parent`, which stays afterwards.
+    pub(crate) fn start(allot: &Path, parent: &Path, n_tasks: usize) -> anyhow::Result<Self> {
+        let data = format!("--data={}", tempfile::tempdir_in(parent)?.keep().display());
+        let args = ["local", "--port=0", "--resources=cpus:128;mem:65536", &data];
+        // Ready lines: master, agent, services, batch.
+        let local = BenchProcess::start(allot, &args, 4)?;
+        app::start_sleepers_at(app::address_of(local.url("services")?), n_tasks)?;
+        std::thread::sleep(SETTLE_TIME);
+        Ok(Self { local, n_tasks })
+    }
+
+    /// The cost of all its processes. Fails unless the tasks still run afterwards.
+    pub(crate) fn watch(&self, window: Duration) -> anyhow::Result<IdleCost> {
+        let cost = IdleCost::of_process_tree(self.local.pid(), window)?;
+        let n_running = app::n_sleepers_at(app::address_of(self.local.url("services")?))?;
+        anyhow::ensure!(
+            n_running == self.n_tasks,
+            "only {n_running} of {} sleeping tasks still run",
+            self.n_tasks
+        );
+        Ok(cost)
+    }
 }
 
 /// The growth of each component's private memory, without the tasks' own processes.
@@ -107,7 +181,6 @@ struct IdleClusterUsage {
     pss_kib: u64,
     /// The private memory, excluding `sleep` processes.
     private_kib: u64,
-    cpu_s: f64,
 }
 
 /// Sums over the process and all its descendants.
@@ -134,7 +207,6 @@ fn usage(root: u32) -> anyhow::Result<IdleClusterUsage> {
         if std::fs::read_to_string(format!("{dir}/comm")).is_ok_and(|name| name != "sleep\n") {
             sum.private_kib += field("Private_Clean:") + field("Private_Dirty:");
         }
-        sum.cpu_s += cpu::times(pid)?.own.as_secs_f64();
         todo.extend(cpu::children(pid));
     }
     Ok(sum)

@@ -47,15 +47,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs the benchmark. Requires root.
 pub(crate) fn measure(allot: &Path, args: &ImagesBenchArgs) -> anyhow::Result<()> {
-    // Unshare before starting any thread, so that later threads inherit the namespace.
-    unshare(CloneFlags::CLONE_NEWNET).context("images and their networks need root")?;
-    run("ip", &["link", "set", "lo", "up"])?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()?;
-    let small = serve(&runtime, 0)?;
-    let large = serve(&runtime, args.mib)?;
+    enter_network_namespace()?;
+    let registry = LocalRegistry::start()?;
+    let small = registry.serve(0)?;
+    let large = registry.serve(args.mib)?;
     let resources = "cpus:64;mem:16384;disk:16384;ports:[31000-31999]";
     let cluster = BenchCluster::start(allot, resources, "auto")?;
     let mut numbers = Vec::new();
@@ -67,25 +62,44 @@ pub(crate) fn measure(allot: &Path, args: &ImagesBenchArgs) -> anyhow::Result<()
     Ok(())
 }
 
-/// Serves an image with a shell, `true`, `sleep` and `mib` MiB of incompressible data, and returns
-/// its name.
-fn serve(runtime: &tokio::runtime::Runtime, mib: usize) -> anyhow::Result<String> {
-    let mut image = LocalImageBuilder::default();
-    for program in ["/bin/sh", "/bin/true", "/bin/sleep"] {
-        image.program(Path::new(program), program)?;
+/// Moves this thread into a new network namespace that has only a loopback interface. Threads and
+/// processes that it starts later inherit the namespace.
+pub(crate) fn enter_network_namespace() -> anyhow::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNET).context("images and their networks need root")?;
+    run("ip", &["link", "set", "lo", "up"])
+}
+
+/// Serves images on the loopback interface until it is dropped.
+pub(crate) struct LocalRegistry(tokio::runtime::Runtime);
+
+impl LocalRegistry {
+    pub(crate) fn start() -> anyhow::Result<Self> {
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        Ok(Self(runtime.worker_threads(1).enable_all().build()?))
     }
-    let mut random = fastrand::Rng::with_seed(7);
-    for part in 0..mib {
-        let bytes: Vec<u8> = std::iter::repeat_with(|| random.u8(..))
-            .take(1 << 20)
-            .collect();
-        image.file(&format!("/data/{part}"), 0o644, &bytes)?;
+
+    /// Serves an image with a shell, `true`, `sleep` and `mib` MiB of incompressible data, and
+    /// returns its name.
+    pub(crate) fn serve(&self, mib: usize) -> anyhow::Result<String> {
+        let mut image = LocalImageBuilder::default();
+        for program in ["/bin/sh", "/bin/true", "/bin/sleep"] {
+            image.program(Path::new(program), program)?;
+        }
+        let mut random = fastrand::Rng::with_seed(7);
+        for part in 0..mib {
+            let bytes: Vec<u8> = std::iter::repeat_with(|| random.u8(..))
+                .take(1 << 20)
+                .collect();
+            image.file(&format!("/data/{part}"), 0o644, &bytes)?;
+        }
+        let made = image.finish(&ImageProcess::default())?;
+        let listener = self
+            .0
+            .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
+        let name = format!("{}/bench:{mib}", listener.local_addr()?);
+        self.0.spawn(made.serve(listener));
+        Ok(name)
     }
-    let made = image.finish(&ImageProcess::default())?;
-    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
-    let name = format!("{}/bench:{mib}", listener.local_addr()?);
-    runtime.spawn(made.serve(listener));
-    Ok(name)
 }
 
 fn measure_command(

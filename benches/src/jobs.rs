@@ -80,7 +80,7 @@ pub(crate) fn measure(allot: &Path, args: &JobsBenchArgs) -> anyhow::Result<()> 
             "",
             "",
         ));
-        let run = through_the_queue(&cluster, args)?;
+        let run = through_the_queue(&cluster, args, "")?;
         clusters.push(cluster);
         let what = format!("{} times true, isolation {isolation}", args.jobs);
         take(BenchFigure::new(
@@ -109,11 +109,20 @@ pub(crate) fn measure(allot: &Path, args: &JobsBenchArgs) -> anyhow::Result<()> 
 
 /// The time from submission until all of `jobs` jobs that run `true` are complete.
 pub(crate) fn time(cluster: &BenchCluster, jobs: usize) -> anyhow::Result<Duration> {
+    time_with(cluster, jobs, "")
+}
+
+/// Like [`time`], with more lines for the submit file.
+pub(crate) fn time_with(
+    cluster: &BenchCluster,
+    jobs: usize,
+    commands: &str,
+) -> anyhow::Result<Duration> {
     let args = JobsBenchArgs {
         jobs,
         ..JobsBenchArgs::default()
     };
-    Ok(through_the_queue(cluster, &args)?.took)
+    Ok(through_the_queue(cluster, &args, commands)?.took)
 }
 
 struct QueueRunTimes {
@@ -126,13 +135,14 @@ struct QueueRunTimes {
 fn through_the_queue(
     cluster: &BenchCluster,
     args: &JobsBenchArgs,
+    commands: &str,
 ) -> anyhow::Result<QueueRunTimes> {
     let file = cluster.directory().join("true.sub");
     std::fs::write(
         &file,
         format!(
             "executable = /bin/true\ntransfer_executable = false\nrequest_cpus = 1\n\
-             request_memory = 16\nqueue {}\n",
+             request_memory = 16\n{commands}queue {}\n",
             args.jobs
         ),
     )?;

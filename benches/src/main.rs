@@ -8,6 +8,8 @@
 //! - [`report`]: hardware line, percentiles, the table of numbers and targets.
 //! - [`svg`]: plots usage over time.
 //! - [`allocator`]: the allocation module alone, on the workloads that Mesos' was measured with.
+//! - [`compare`]: two binaries in alternation, over the headline measures.
+//! - [`busy_site`]: masters, services and the queue at once, with 10,000 simulated agents.
 //! - [`fairness`]: simulated shares over hours.
 //! - [`gpus`]: how fully real agents' GPUs are packed.
 //! - [`masters`]: three masters, with thousands of simulated agents.
@@ -29,7 +31,9 @@
 
 mod allocator;
 mod app;
+mod busy_site;
 mod cluster;
+mod compare;
 mod contention;
 mod cpu;
 mod fairness;
@@ -81,6 +85,10 @@ enum BenchCommand {
     All,
     /// The allocation module alone: cycles, filters, quota, memory, growth
     Allocator(allocator::AllocatorBenchArgs),
+    /// Compare two `allot` binaries in alternation, and print ratios with their spread
+    ///
+    /// Example: allot-bench compare old/allot target/release/allot run rate
+    Compare(compare::CompareArgs),
     /// Who gets what over hours, and how long anybody waits, simulated
     Fairness(fairness::FairnessBenchArgs),
     /// POST /v2/apps to TASK_RUNNING, one instance, idle cluster
@@ -128,6 +136,8 @@ enum BenchCommand {
     Masters(masters::MastersBenchArgs),
     /// The services framework with 5,000 apps, large deployments and 1,000 listeners
     Services(masters::services::ServicesBenchArgs),
+    /// Measure a full cluster of 10,000 simulated agents with quotas, services and 1,000,000 waiting jobs
+    BusySite(busy_site::BusySiteArgs),
     /// A cluster under load while masters, agents, links and disks fail; needs root
     Faults(allotment_benches::faults::FaultsBenchArgs),
     /// Apply random operator actions and failures to three hosts, and check that no data is lost (needs root)
@@ -146,16 +156,15 @@ fn main() -> anyhow::Result<()> {
     if let BenchCommand::ServiceTask(program) = &cli.what {
         return contention::service::run(program);
     }
-    let allot = cli.allot.canonicalize().map_err(|e| {
-        anyhow::anyhow!(
-            "no binary at {}: {e}; build it with `cargo build --release`",
-            cli.allot.display()
-        )
-    })?;
-    report::measured_build(&allot)?;
+    if let BenchCommand::Compare(args) = &cli.what {
+        return compare::measure(args);
+    }
+    let allot = report::find_binary(&cli.allot)?;
+    println!("binary:   {}", report::version_of(&allot)?);
     report::heading();
     match cli.what {
         BenchCommand::Allocator(args) => allocator::measure(&args),
+        BenchCommand::Compare(args) => compare::measure(&args),
         BenchCommand::Fairness(args) => fairness::measure(&args),
         BenchCommand::All => {
             allocator::measure(&allocator::AllocatorBenchArgs::default())?;
@@ -191,6 +200,7 @@ fn main() -> anyhow::Result<()> {
         BenchCommand::Simulated(args) => simulated::measure(&args),
         BenchCommand::Services(args) => masters::services::measure(&allot, &args),
         BenchCommand::Masters(args) => masters::measure(&allot, &args),
+        BenchCommand::BusySite(args) => busy_site::measure(&allot, &args),
         BenchCommand::Site(args) => {
             allotment_benches::site_test::run(&allot, &args, &|line| println!("{line}"))
         }

@@ -1,21 +1,27 @@
 //! Output shared by all benchmarks: hardware, percentiles, and numbers beside targets.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 pub(crate) use allotment_benches::clock;
 use anyhow::Context as _;
 
-/// Prints the version and build profile of the measured binary.
-pub(crate) fn measured_build(allot: &Path) -> anyhow::Result<()> {
+/// The absolute path of a binary to measure.
+pub(crate) fn find_binary(allot: &Path) -> anyhow::Result<PathBuf> {
+    allot.canonicalize().map_err(|error| {
+        anyhow::anyhow!(
+            "no binary at {}: {error}; build it with `cargo build --release`",
+            allot.display()
+        )
+    })
+}
+
+/// The version and build profile of a binary.
+pub(crate) fn version_of(allot: &Path) -> anyhow::Result<String> {
     let output = Command::new(allot).arg("--version").output();
     let output = output.with_context(|| format!("cannot run {}", allot.display()))?;
-    println!(
-        "binary:   {}",
-        String::from_utf8_lossy(&output.stdout).trim()
-    );
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Prints this program's build profile, the hardware, and the command line that repeats this run.

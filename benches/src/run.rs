@@ -1,6 +1,7 @@
 //! `allot run -- true`: from the start of the command to its end, as a shell sees it.
 
 use std::path::Path;
+use std::time::Duration;
 
 use crate::cluster::{BenchCluster, output};
 use crate::report::{BenchFigure, clock, ms, percentile, table};
@@ -24,16 +25,7 @@ pub(crate) fn measure(allot: &Path, args: &RunBenchArgs) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
     for isolation in ["none", "auto"] {
         let cluster = BenchCluster::start(allot, "cpus:2;mem:2048;disk:4096", isolation)?;
-        let mut samples = Vec::with_capacity(args.times);
-        // The first run connects and warms caches, and is not counted.
-        for i in 0..=args.times {
-            let command = cluster.allot(&["run", "--cpus", "0.5", "--mem", "64", "--", "true"])?;
-            let start = clock();
-            output(command)?;
-            if i > 0 {
-                samples.push(start.elapsed());
-            }
-        }
+        let mut samples = times(&cluster, args.times)?;
         let what = format!(
             "allot run -- true, isolation {isolation}, {} runs",
             args.times
@@ -53,4 +45,16 @@ pub(crate) fn measure(allot: &Path, args: &RunBenchArgs) -> anyhow::Result<()> {
     }
     table(&numbers);
     Ok(())
+}
+
+/// The durations of `n` runs. One more run before them connects and warms caches.
+pub(crate) fn times(cluster: &BenchCluster, n: usize) -> anyhow::Result<Vec<Duration>> {
+    let time = || {
+        let command = cluster.allot(&["run", "--cpus", "0.5", "--mem", "64", "--", "true"])?;
+        let start = clock();
+        output(command)?;
+        Ok(start.elapsed())
+    };
+    time()?;
+    (0..n).map(|_| time()).collect()
 }

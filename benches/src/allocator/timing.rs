@@ -69,6 +69,19 @@ pub(super) fn short(duration: Duration) -> String {
     }
 }
 
+/// The median CPU time in the output of [`TimingSamples::median`].
+pub(super) fn parse_median_cpu(text: &str) -> Option<Duration> {
+    let mut words = text.split_once(" / ")?.1.split(' ');
+    let value: f64 = words.next()?.parse().ok()?;
+    let per_second = match words.next()? {
+        "µs" => 1e6,
+        "ms" => 1e3,
+        "s" => 1.0,
+        _ => return None,
+    };
+    Duration::try_from_secs_f64(value / per_second).ok()
+}
+
 /// The current and peak resident memory of this process, in bytes.
 pub(super) fn resident() -> anyhow::Result<(u64, u64)> {
     let status = std::fs::read_to_string("/proc/self/status")?;
@@ -87,4 +100,21 @@ pub(super) fn resident() -> anyhow::Result<(u64, u64)> {
 pub(super) fn peak() -> anyhow::Result<String> {
     let (_, peak) = resident()?;
     Ok(format!("{} MB", peak / 1_000_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_printed_median_is_read_back_in_every_unit() {
+        for median in [750, 7_500, 75_000_000].map(Duration::from_micros) {
+            let samples = TimingSamples {
+                cpu: vec![median * 2, median / 2, median],
+                wall: vec![median * 3],
+            };
+            assert_eq!(parse_median_cpu(&samples.median()), Some(median));
+        }
+        assert_eq!(parse_median_cpu("24 MB"), None);
+    }
 }

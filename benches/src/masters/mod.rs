@@ -4,20 +4,23 @@
 //! Agents and frameworks run in this process and use real gRPC; see [`fleet`] and [`load_clients`].
 //! They share the machine with the masters, so the numbers describe the whole system.
 //!
-//! - [`processes`]: the masters. [`fleet`], [`shared_connection`], [`wire`], [`encoded`]: agents.
-//!   [`load_clients`]: frameworks.
+//! - [`processes`]: the masters. [`fleet`], [`fleet_agent`], [`observer`], [`shared_connection`],
+//!   [`wire`], [`encoded`]: agents. [`load_clients`]: frameworks.
 //! - [`failover`], [`state_recovery`], [`rate`], [`reconnect`], [`writes`]: one measurement each.
 //!   [`encrypted`]: their cost with TLS. [`page`]: the web UI in a browser.
-//! - [`mesos`]: the Mesos HTTP APIs.
+//! - [`mesos`]: the Mesos HTTP APIs. [`headline`]: single samples for `allot-bench compare`.
 
 mod encoded;
 mod encrypted;
 mod failover;
-mod fleet;
+pub(crate) mod fleet;
+mod fleet_agent;
+pub(crate) mod headline;
 mod load_clients;
 mod mesos;
+pub(crate) mod observer;
 mod page;
-mod processes;
+pub(crate) mod processes;
 pub(crate) mod rate;
 mod reconnect;
 pub(crate) mod services;
@@ -181,15 +184,15 @@ pub(crate) fn measure(allot: &Path, args: &MastersBenchArgs) -> anyhow::Result<(
 }
 
 /// The environment of one benchmark.
-struct MastersBenchContext<'a> {
-    allot: &'a Path,
-    directory: &'a Path,
-    runtime: &'a tokio::runtime::Runtime,
-    shrink: usize,
+pub(crate) struct MastersBenchContext<'a> {
+    pub(crate) allot: &'a Path,
+    pub(crate) directory: &'a Path,
+    pub(crate) runtime: &'a tokio::runtime::Runtime,
+    pub(crate) shrink: usize,
     /// Whether the masters have certificates and reject plaintext.
-    is_secured: bool,
+    pub(crate) is_secured: bool,
     /// With TLS, agents keep a connection to the successor, as real ones do.
-    has_standby: bool,
+    pub(crate) has_standby: bool,
 }
 
 /// Prints a number immediately, and returns it for the table.
@@ -200,7 +203,7 @@ fn number(what: &str, measured: String, target: &str, peer: &str) -> BenchFigure
 
 /// Raises the open file limit, which child processes inherit. Masters and fleets hold a file for
 /// each connection.
-fn raise_file_limit() -> anyhow::Result<()> {
+pub(crate) fn raise_file_limit() -> anyhow::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if soft >= OPEN_FILES_LIMIT {
         return Ok(());

@@ -19,7 +19,7 @@ use crate::report::clock;
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(super) struct MasterTrio {
+pub(crate) struct MasterTrio {
     allot: PathBuf,
     directory: tempfile::TempDir,
     ports: [u16; 3],
@@ -38,7 +38,7 @@ const ADMIN: &str = "0/admin.pem";
 impl MasterTrio {
     /// Starts the masters in their own directory, and waits until all three vote. Also installs the
     /// credentials that clients in this process need.
-    pub(super) fn start(context: &MastersBenchContext<'_>) -> anyhow::Result<Self> {
+    pub(crate) fn start(context: &MastersBenchContext<'_>) -> anyhow::Result<Self> {
         Self::start_with(context, &[])
     }
 
@@ -103,13 +103,13 @@ impl MasterTrio {
     }
 
     /// Credentials for one machine, with their own cache of TLS sessions.
-    pub(super) fn agent(&self) -> Credentials {
+    pub(crate) fn agent(&self) -> Credentials {
         let made = self.agents.clone().map(Credentials::new);
         made.and_then(Result::ok).unwrap_or_default()
     }
 
     /// The output of `allot token add OF`.
-    pub(super) fn token(&self, of: &[&str]) -> anyhow::Result<String> {
+    pub(crate) fn token(&self, of: &[&str]) -> anyhow::Result<String> {
         let made = self.run_allot(&[&["token", "add"], of].concat())?;
         Ok(made.trim().to_owned())
     }
@@ -127,12 +127,12 @@ impl MasterTrio {
     }
 
     /// `host:port` of each.
-    pub(super) fn addresses(&self) -> Vec<String> {
+    pub(crate) fn addresses(&self) -> Vec<String> {
         self.ports.map(|port| format!("127.0.0.1:{port}")).into()
     }
 
     /// The output of `allot ARGS`.
-    pub(super) fn run_allot(&self, args: &[&str]) -> anyhow::Result<String> {
+    pub(crate) fn run_allot(&self, args: &[&str]) -> anyhow::Result<String> {
         let mut command = Command::new(&self.allot);
         let running = self.addresses().into_iter().zip(&self.running);
         let running = running.filter_map(|(at, role)| role.as_ref().map(|_| at));
@@ -167,13 +167,13 @@ impl MasterTrio {
     }
 
     /// The leader's process ID.
-    pub(super) fn leader_pid(&self) -> anyhow::Result<u32> {
+    pub(crate) fn leader_pid(&self) -> anyhow::Result<u32> {
         let leader = self.running.get(self.leader()?).and_then(Option::as_ref);
         Ok(leader.context("the leader runs")?.pid())
     }
 
     /// The CPU time of each running master so far, by process ID.
-    pub(super) fn cpu(&self) -> anyhow::Result<BTreeMap<u32, Duration>> {
+    pub(crate) fn cpu(&self) -> anyhow::Result<BTreeMap<u32, Duration>> {
         let pids = self.running.iter().flatten().map(BenchProcess::pid);
         pids.map(|pid| Ok((pid, cpu::times(pid)?.own))).collect()
     }
@@ -187,6 +187,16 @@ impl MasterTrio {
     /// Restarts one master.
     pub(super) fn restart(&mut self, i: usize) -> anyhow::Result<()> {
         self.start_master(i, &[])
+    }
+}
+
+impl Drop for MasterTrio {
+    /// Kills the masters. In a clean shutdown each would first take over the whole fleet.
+    fn drop(&mut self) {
+        for master in self.running.iter_mut().filter_map(Option::take) {
+            // It may have exited already.
+            let _ = master.kill_9();
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use super::{MastersBenchContext, number};
 use crate::cpu;
 use crate::report::{BenchFigure, clock, note};
 
-const AGENTS: usize = 500;
+pub(super) const AGENTS: usize = 500;
 pub(super) const FRAMEWORKS: usize = 4;
 /// The time for connections, queues and the allocator to reach a steady state.
 const WARM_UP: Duration = Duration::from_secs(3);

@@ -8,7 +8,7 @@ use allotment_benches::hosts::until;
 use super::ensure_in_sync;
 use crate::cluster::BenchCluster;
 use crate::jobs;
-use crate::report::{BenchFigure, measured_build, ms, note, percentile};
+use crate::report::{BenchFigure, ms, note, percentile, version_of};
 
 const RESOURCES: &str = "cpus:128;mem:65536;disk:1000000";
 
@@ -39,7 +39,7 @@ pub(super) fn measure(allot: &Path, args: &RateBenchArgs) -> anyhow::Result<Vec<
         ("three replicas", replicated, Vec::new()),
     ];
     if let Some(before) = &args.before {
-        measured_build(before)?;
+        println!("binary:   {}", version_of(before)?);
         let cluster = start(&before.canonicalize()?)?;
         clusters.push(("one process of the older build", cluster, Vec::new()));
     }
