@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_proto::{features, gpus::FREE_ATTRIBUTE};
+use allotment_proto::{features, gpus::FREE_ATTRIBUTE, policy};
 use allotment_types::gpus::{FreeGpus, is_fraction};
 use allotment_types::packing::{Packer, PackingCost, TaskSize};
 use allotment_types::{Fixed, OfferId, ResourceName, Resources, TaskId, Timestamp};
@@ -218,6 +218,26 @@ impl OpenOffer {
         let id = task.id.clone();
         self.tasks.push(task);
         id
+    }
+
+    /// Sends a task ahead, and returns its id; `None` if nothing was launched on this offer. Call it
+    /// after the offer's last launch, whose resources the task asks for.
+    ///
+    /// The master launches it when a task of this framework with those resources ends on the agent.
+    /// It answers `TASK_DROPPED` after 250 ms, when another framework wants offers, or when this one
+    /// revives, reconciles or kills. A master without this feature answers `TASK_ERROR`.
+    pub fn send_ahead(&mut self, task: TaskBuilder) -> Option<TaskId> {
+        let resources = self.tasks.last()?.resources.clone();
+        let id = || format!("{}.{}", self.offer.id, self.tasks.len());
+        let task = task.label(policy::AHEAD, "true").complete(&resources, id);
+        let task = Task {
+            resources,
+            ..task.build(&mut self.extras)
+        };
+        self.len += task_len(&task);
+        let id = task.id.clone();
+        self.tasks.push(task);
+        Some(id)
     }
 
     /// Adds an operation, which uses exactly the resources that it names. Operations precede the

@@ -13,6 +13,7 @@ use allotment_framework_sdk::scheduling::{
     Workload,
 };
 use allotment_framework_sdk::{Task, Update};
+use allotment_proto::policy;
 use allotment_types::{AgentId, Role, TaskId};
 
 use super::ports::{self, PublishedRunPort};
@@ -195,6 +196,7 @@ impl Workload for SingleTaskScheduler {
                     .host_user(self.host_user.clone())
                     .priority(PRIORITY_INTERACTIVE)
                     .run_time(self.run_time)
+                    .label(policy::SHORT, "true")
                     .demand_key(DEMAND);
                 offer.launch(task);
                 (self.agent, self.reached) = (Some(offer.agent.clone()), reached);

@@ -23,6 +23,8 @@ pub(super) enum MasterTimer {
     Failover(FrameworkId),
     /// The summary event about a framework's offers is due.
     OfferSummary(FrameworkId),
+    /// Tasks that a framework sent ahead to an agent have waited too long.
+    AheadExpired(FrameworkId, AgentId),
     /// Usage reports are waiting to be committed.
     UsageCommit,
     /// A disconnected or recovering agent's timeout expires.

@@ -8,7 +8,7 @@ use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::offer::{Operation, operation};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{OperationState, TaskState};
-use allotment_proto::{allot, convert, mesos, scheduler};
+use allotment_proto::{allot, convert, mesos, policy, scheduler};
 use allotment_types::{AgentId, FrameworkId, Resources, Role};
 
 use super::super::MasterCore;
@@ -37,6 +37,27 @@ pub(in super::super) struct AcceptedResources {
     converted: bool,
     /// Whether the converted resources still have to be sent to the agent.
     needs_agent_update: bool,
+}
+
+impl AcceptedResources {
+    /// The resources of an ended task, for the task that was sent ahead.
+    pub(in super::super) fn handed_over(agent: AgentId, role: Role, remaining: Resources) -> Self {
+        Self::new(agent, role, remaining, 0)
+    }
+
+    fn new(agent: AgentId, role: Role, remaining: Resources, n_offers: usize) -> Self {
+        Self {
+            agent,
+            role,
+            shared: remaining.shared(),
+            remaining,
+            n_offers,
+            n_launched: 0,
+            used: Resources::EMPTY,
+            converted: false,
+            needs_agent_update: false,
+        }
+    }
 }
 
 impl MasterCore {
@@ -74,8 +95,11 @@ impl MasterCore {
             }
             if operation.r#type() == operation::Type::Launch {
                 self.flush_agent_resources(&mut accepted);
-                let tasks = operation.launch.unwrap_or_default().task_infos;
+                let mut tasks = operation.launch.unwrap_or_default().task_infos;
+                let ahead = tasks.extract_if(.., |task| policy::has_flag(task, policy::AHEAD));
+                let ahead = ahead.collect();
                 self.launch(id, &mut accepted, tasks);
+                self.queue_ahead(id, &accepted, ahead);
             } else if operation.r#type() == operation::Type::LaunchGroup
                 && let Some(group) = operation.launch_group.take()
             {
@@ -393,16 +417,6 @@ impl MasterCore {
                 remaining.add(&offer.grant.resources);
             }
         }
-        Ok(AcceptedResources {
-            agent,
-            role,
-            shared: remaining.shared(),
-            remaining,
-            n_offers: ids.len(),
-            n_launched: 0,
-            used: Resources::EMPTY,
-            converted: false,
-            needs_agent_update: false,
-        })
+        Ok(AcceptedResources::new(agent, role, remaining, ids.len()))
     }
 }
