@@ -142,6 +142,16 @@ pub trait Allocator: fmt::Debug + Send {
     ) {
     }
 
+    /// Sets the amounts that every waiting task of the framework in this role needs. A module may
+    /// leave out offers that lack them. `None` and [`Self::add_framework`] remove the setting.
+    fn set_smallest_task(
+        &mut self,
+        _framework: &FrameworkId,
+        _role: &Role,
+        _amounts: Option<Amounts>,
+    ) {
+    }
+
     /// The pending tasks reported by frameworks that accept offers in this role or its descendants.
     fn pending(&self, _role: &Role) -> Vec<PendingTasks> {
         Vec::new()

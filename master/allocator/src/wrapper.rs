@@ -105,6 +105,7 @@ around! {
     tell revive(framework: &FrameworkId, roles: &BTreeSet<Role>);
     tell set_demand(framework: &FrameworkId, role: &Role, demand: Option<Demand>);
     tell set_pending(framework: &FrameworkId, role: &Role, pending: Option<Vec<PendingTasks>>);
+    tell set_smallest_task(framework: &FrameworkId, role: &Role, amounts: Option<Amounts>);
     tell set_weight(role: &Role, weight_thousandths: u64);
     tell set_quota(role: &Role, quota: Quota);
     tell restrict(restrictions: &Restrictions);

@@ -59,6 +59,8 @@ pub(crate) struct ClientSubscription {
     pub(crate) suppressed: bool,
     /// Its minimum offer size, as it specified or as configured.
     pub(crate) min_allocatable: MinimumRequest,
+    /// The minimum without the client's smallest task, while `min_allocatable` includes that.
+    pub(crate) own_minimum: Option<MinimumRequest>,
     pub(crate) constraints: Option<CachedConstraints>,
     pub(crate) demand: Option<ActiveDemand>,
     /// The pending tasks that it reported, by size.
@@ -87,6 +89,7 @@ impl ClientSubscription {
         Self {
             suppressed: false,
             min_allocatable,
+            own_minimum: None,
             constraints: None,
             demand: None,
             pending: None,

@@ -42,6 +42,7 @@ impl AllocatorState {
         let revived = subscription.suppressed && !role_spec.suppressed;
         subscription.suppressed = role_spec.suppressed;
         subscription.constraints = role_spec.constraints.map(CachedConstraints::new);
+        subscription.own_minimum = None;
         subscription.min_allocatable = role_spec.min_allocatable.as_ref().map_or_else(
             || std::sync::Arc::clone(&self.min_allocatable),
             |min| to_minimum_request(min, &mut self.bundles.kinds),
@@ -228,7 +229,7 @@ impl AllocatorState {
     }
 
     /// Handles a change after which the client may accept resources that it did not before.
-    fn on_interest_increased(&mut self, client: SlabSlot) {
+    pub(crate) fn on_interest_increased(&mut self, client: SlabSlot) {
         self.refresh_client(client);
         if self.clients[client].sort_key.is_some() {
             self.pending_changes.mark_client(client);

@@ -54,6 +54,7 @@ mod roles;
 mod round;
 mod sizes;
 mod slab;
+mod smallest;
 mod state;
 mod sums;
 mod views;
@@ -164,6 +165,16 @@ impl<P: AllocationPolicy> Allocator for AllocatorEngine<P> {
         tasks: Option<Vec<PendingTasks>>,
     ) {
         self.state.set_pending(framework, role, tasks.as_deref());
+    }
+
+    fn set_smallest_task(
+        &mut self,
+        framework: &FrameworkId,
+        role: &Role,
+        amounts: Option<Amounts>,
+    ) {
+        self.state
+            .set_smallest_task(framework, role, amounts.as_ref());
     }
 
     fn set_weight(&mut self, role: &Role, weight_thousandths: u64) {

@@ -106,6 +106,7 @@ impl RoundState {
         }
         agents.extend(expired_filters.iter().map(|(agent, _)| *agent as usize));
         agents.intersect_with(&state.pending_changes.agents_with_free_resources);
+        state.remove_agents_below_every_minimum(&mut agents);
         // If over a quarter of the active clients changed, evaluate all of them in the policy's
         // order.
         let all_clients =
