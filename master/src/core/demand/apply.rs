@@ -93,9 +93,11 @@ impl ClusterDemand {
     pub(in crate::core) fn plan_once(&mut self, view: PlanningView<'_>) -> PlanDecisions {
         let now = view.cluster.now;
         let holds = std::mem::take(&mut self.holds);
+        let mut summary = std::mem::take(&mut self.summary);
         let plan = self
-            .snapshot(view)
+            .snapshot(view, &mut summary)
             .map_or_else(DemandPlan::default, |snapshot| plan::plan(snapshot, holds));
+        self.summary = summary;
         if plan.work > WORK_WITHOUT_PAUSE {
             self.next_plan = self.next_plan.max(now)
                 + PAUSE_PER_WORK * u32::try_from(plan.work).unwrap_or(u32::MAX);
@@ -189,24 +191,23 @@ impl ClusterDemand {
         }
     }
 
-    /// Allocates the room of ready holds. The caller offers each allocation, reports it with
-    /// [`Self::on_offered`], and then calls [`Self::end_offering`].
+    /// Allocates the room of the ready holds whose index `selects` accepts. The caller offers each
+    /// allocation, reports it with [`Self::on_offered`], and then calls [`Self::end_offering`].
     pub(in crate::core) fn grant_ready_holds(
         &mut self,
         cluster: ClusterTables<'_>,
         shares: &RoleWeightsAndQuotas,
         allocator: &mut dyn Allocator,
+        selects: impl Fn(usize) -> bool,
     ) -> (Vec<(Allocation, OfferEarmark)>, ObstructedHolds) {
         let mut holds = std::mem::take(&mut self.holds);
         let mut granted: BTreeMap<(DemandEntryId, AgentId), (Resources, BTreeSet<usize>)> =
             BTreeMap::new();
         let mut obstructed: BTreeSet<DemandEntryId> = BTreeSet::new();
         let mut agents: BTreeSet<AgentId> = BTreeSet::new();
-        for (at, hold) in holds
-            .iter_mut()
-            .enumerate()
-            .filter(|(_, hold)| matches!(hold.stage, HoldStage::Ready | HoldStage::Backfill))
-        {
+        for (at, hold) in holds.iter_mut().enumerate().filter(|(at, hold)| {
+            matches!(hold.stage, HoldStage::Ready | HoldStage::Backfill) && selects(*at)
+        }) {
             let is_silent =
                 cluster
                     .frameworks

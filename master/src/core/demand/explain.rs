@@ -26,7 +26,7 @@ impl ClusterDemand {
     ) -> Option<WaitReason> {
         let waiting = &entry.waiting;
         if let Some(at) = waiting.not_before {
-            let room = self.kept_room_of(framework, entry)?;
+            let room = self.kept_room_of(framework, role, entry)?;
             return Some(WaitReason {
                 role: role.to_string(),
                 key: waiting.key.to_string(),
@@ -38,14 +38,10 @@ impl ClusterDemand {
                 advice: format!("wait: it starts at {}", at.utc()),
             });
         }
+        let wait_cause = entry.outcome.cause.as_ref().filter(|_| waiting.count > 0)?;
         let needs = describe_needs(waiting);
         let add_agent = format!("add an agent that it may use, with room for {needs}");
-        let (kind, cause, advice) = match entry
-            .outcome
-            .cause
-            .as_ref()
-            .filter(|_| waiting.count > 0)?
-        {
+        let (kind, cause, advice) = match wait_cause {
             WaitCause::Reserved {
                 agent,
                 n_awaited,

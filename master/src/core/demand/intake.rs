@@ -11,8 +11,9 @@ use allotment_proto::policy::{DELAY_PREFIX, KEY_LEN_MAX};
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
 use super::DemandStatementError;
+use super::minimum::smallest_task;
 use super::statement::{ENTRIES_MAX, WaitingUnits};
-use super::{ClusterDemand, DemandEntry, DemandHold, HoldStage};
+use super::{ClusterDemand, DemandEntry, DemandHold, HoldStage, LARGE_CLUSTER};
 use crate::core::offers::OfferTracker;
 use crate::core::tables::ClusterTables;
 use crate::core::text::truncated;
@@ -89,6 +90,9 @@ impl ClusterDemand {
         } else if framework_demand.idle_roles.remove(&role) {
             allocator.set_demand(id, &role, None);
         }
+        let is_screened = cluster.agents.len() > LARGE_CLUSTER && !statement.keep_offers();
+        let smallest = is_screened.then(|| smallest_task(&waiting)).flatten();
+        allocator.set_smallest_task(id, &role, smallest);
         for name in &statement.removed_budgets {
             framework_demand.budgets.remove(name);
         }
@@ -318,7 +322,10 @@ impl ClusterDemand {
         if let Some((at, _)) =
             holds.max_by_key(|(_, hold)| (is_accepted(hold), is_offered(hold), is_here(hold)))
         {
-            self.holds.remove(at);
+            let hold = self.holds.remove(at);
+            if !is_offered(&hold) {
+                self.release_agents(&hold);
+            }
         }
     }
 

@@ -3,8 +3,8 @@
 //! The room is withheld from the moment of the release, before the framework can state anything. It
 //! becomes a hold once the task's entry can start, and ends with the next launch for that entry.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_allocator::Grant;
@@ -50,6 +50,8 @@ pub(super) struct KeptRoom {
 #[derive(Debug, Default)]
 pub(super) struct KeptRooms {
     rooms: BTreeMap<(FrameworkId, RoomOwner), KeptRoom>,
+    /// The owners of each entry's rooms.
+    by_entry: BTreeMap<DemandEntryId, BTreeSet<RoomOwner>>,
 }
 
 /// Kept room as the planner's input.
@@ -71,6 +73,28 @@ impl KeptRooms {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &KeptRoom> {
         self.rooms.values()
+    }
+
+    fn of_entry<'a>(
+        &'a self,
+        entry: &DemandEntryId,
+    ) -> impl Iterator<Item = (&'a (FrameworkId, RoomOwner), &'a KeptRoom)> + use<'a> {
+        let owners = self.by_entry.get_key_value(entry).into_iter();
+        let keys = owners.flat_map(|(entry, owners)| {
+            (owners.iter()).map(|owner| (entry.framework.clone(), owner.clone()))
+        });
+        keys.filter_map(|key| self.rooms.get_key_value(&key))
+    }
+
+    fn remove(&mut self, key: &(FrameworkId, RoomOwner)) {
+        if let Some(room) = self.rooms.remove(key)
+            && let Entry::Occupied(mut owners) = self.by_entry.entry(room.entry)
+        {
+            owners.get_mut().remove(&key.1);
+            if owners.get().is_empty() {
+                owners.remove();
+            }
+        }
     }
 }
 
@@ -181,12 +205,15 @@ impl ClusterDemand {
                 let Some(key) = key() else {
                     return;
                 };
+                let entry = DemandEntryId {
+                    framework: grant.framework.clone(),
+                    role: grant.role.clone(),
+                    key: key.into(),
+                };
+                let owners = self.kept.by_entry.entry(entry.clone()).or_default();
+                owners.insert(vacant.key().1.clone());
                 vacant.insert(KeptRoom {
-                    entry: DemandEntryId {
-                        framework: grant.framework.clone(),
-                        role: grant.role.clone(),
-                        key: key.into(),
-                    },
+                    entry,
                     agent: agent.id.clone(),
                     resources: Resources::EMPTY,
                     released_at: now + if is_away { KEPT_MAX } else { NOTICE_TIME },
@@ -252,15 +279,13 @@ impl ClusterDemand {
         let Some(key) = service_key(policy) else {
             return;
         };
-        let rooms = self
-            .kept
-            .rooms
-            .iter()
-            .filter(|(_, KeptRoom { entry, .. })| {
-                *entry.key == *key && entry.framework == *id && entry.role == *role
-            });
+        let rooms = self.kept.of_entry(&DemandEntryId {
+            framework: id.clone(),
+            role: role.clone(),
+            key: key.into(),
+        });
         if let Some((owner, _)) = rooms.min_by_key(|(_, room)| room.agent != *agent) {
-            self.kept.rooms.remove(&owner.clone());
+            self.kept.remove(&owner.clone());
         }
     }
 
@@ -268,9 +293,7 @@ impl ClusterDemand {
     pub(in crate::core) fn on_task_returned(&mut self, (id, task): (&TaskId, &MasterTask)) {
         let group = (task.executor.clone()).map(|it| RoomOwner::Group(task.agent.clone(), it));
         for owner in group.into_iter().chain([RoomOwner::Task(id.clone())]) {
-            self.kept
-                .rooms
-                .remove(&(task.grant.framework.clone(), owner));
+            self.kept.remove(&(task.grant.framework.clone(), owner));
         }
     }
 
@@ -279,8 +302,8 @@ impl ClusterDemand {
         let now = view.cluster.now;
         let mut kept = std::mem::take(&mut self.kept);
         let mut n_rooms: BTreeMap<DemandEntryId, u32> = BTreeMap::new();
-        let mut next_release = None;
-        kept.rooms.retain(|(id, _), room| {
+        let (mut next_release, mut ended) = (None, Vec::new());
+        for (key @ (id, _), room) in &mut kept.rooms {
             let n_earlier = n_rooms.entry(room.entry.clone()).or_default();
             let entry = self
                 .entry(&room.entry)
@@ -304,8 +327,9 @@ impl ClusterDemand {
                 .into_iter()
                 .chain(is_kept.then_some(room.released_at))
                 .min();
-            is_kept
-        });
+            ended.extend((!is_kept).then(|| key.clone()));
+        }
+        ended.iter().for_each(|key| kept.remove(key));
         self.kept = kept;
         self.wake_at = self.wake_at.into_iter().chain(next_release).min();
     }
@@ -339,9 +363,14 @@ impl ClusterDemand {
     pub(super) fn kept_room_of(
         &self,
         framework: &FrameworkId,
+        role: &Role,
         entry: &DemandEntry,
     ) -> Option<&KeptRoom> {
-        (self.kept.iter())
-            .find(|room| room.entry.framework == *framework && room.entry.key == entry.waiting.key)
+        let mut rooms = self.kept.of_entry(&DemandEntryId {
+            framework: framework.clone(),
+            role: role.clone(),
+            key: entry.waiting.key.clone(),
+        });
+        rooms.next().map(|(_, room)| room)
     }
 }

@@ -4,6 +4,8 @@
 //! - `statement`: the wire format. `intake`: statements and launches change the state below.
 //! - `snapshot`: the cluster as the planner sees it. `plan`: the decisions. `apply`: offers and
 //!   kills.
+//! - `summary`, `totals`: the part of the snapshot that is kept between plans.
+//! - `handover`: holds that are offered between plans. `minimum`: offers that fit no entry.
 //! - `kept`: the room of services' ended tasks. `devices`: GPUs as the planner counts them.
 //! - `explain`: causes and advice. `report`: updates for frameworks. `operator`: views and
 //!   settings.
@@ -30,8 +32,10 @@ mod apply;
 mod devices;
 mod error;
 mod explain;
+mod handover;
 mod intake;
 mod kept;
+mod minimum;
 mod operator;
 mod plan;
 mod pools;
@@ -39,8 +43,10 @@ mod report;
 mod shortfall;
 mod snapshot;
 mod statement;
+mod summary;
 #[cfg(test)]
 mod tests;
+mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,6 +66,10 @@ pub(super) use pools::{agents_to_deactivate, agents_to_remove};
 use report::AgentCatalog;
 pub(super) use report::first_plan_update;
 use statement::WaitingUnits;
+
+/// A cluster with more agents is *large*. There the planner compares samples of agents and keeps
+/// fewer holds, and frameworks get no offers that are too small for their entries.
+const LARGE_CLUSTER: usize = 256;
 
 /// The read-only inputs of planning, and of the explanations of a plan.
 #[derive(Debug, Clone, Copy)]
@@ -91,6 +101,7 @@ pub(super) struct ClusterDemand {
     planned_at: Timestamp,
     /// When the planner next needs a round.
     wake_at: Option<Timestamp>,
+    summary: summary::ClusterSummary,
     catalog: AgentCatalog,
     pools: pools::AgentPools,
 }

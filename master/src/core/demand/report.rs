@@ -20,10 +20,13 @@ const COMPARE_PAUSE: Duration = Duration::from_micros(100);
 /// One update describes agents up to about this many bytes; the next round continues.
 const AGENTS_LEN_MAX: usize = 512 * 1024;
 
+/// An agent's session, resources and maintenance window.
+type CatalogEntry = (Option<ConnId>, Resources, Option<Unavailability>);
+
 /// The agents that take tasks, as frameworks know them. Attributes change only with the session.
 #[derive(Debug, Default)]
 pub(super) struct AgentCatalog {
-    agents: BTreeMap<AgentId, (Option<ConnId>, Resources, Option<Unavailability>)>,
+    agents: BTreeMap<AgentId, CatalogEntry>,
     next_comparison: Timestamp,
 }
 
@@ -90,6 +93,7 @@ impl ClusterDemand {
             .agents
             .values()
             .filter(|agent| agent.is_offerable());
+        let mut known = offerable.clone();
         let current = offerable.map(|agent| {
             (
                 agent.id.clone(),
@@ -100,10 +104,16 @@ impl ClusterDemand {
                 ),
             )
         });
-        let before = std::mem::replace(&mut catalog.agents, current.collect());
-        if before == catalog.agents {
+        let is_known = |(id, (session, total, window)): (&AgentId, &CatalogEntry)| {
+            known.next().is_some_and(|agent| {
+                (&agent.id, agent.session(), &agent.total) == (id, *session, total)
+                    && agent.maintenance.unavailability == *window
+            })
+        };
+        if catalog.agents.iter().all(is_known) && known.next().is_none() {
             return;
         }
+        let before = std::mem::replace(&mut catalog.agents, current.collect());
         let changed: Vec<_> = before
             .keys()
             .chain(catalog.agents.keys())

@@ -8,9 +8,10 @@ use allotment_types::{ExecutorId, FrameworkId, Resources, Role};
 
 use super::devices::PlanningDevices;
 use super::plan::{HostOccupant, PlannerShares, PlannerSnapshot, PlanningHost, QuotaLedger};
-use super::{ClusterDemand, DemandEntry, PlanningView, quota_charge};
+use super::summary::ClusterSummary;
+use super::{ClusterDemand, DemandEntry, FrameworkDemand, PlanningView, quota_charge};
 use crate::core::agents::agent::MasterAgent;
-use crate::core::tally::ScalarTotals;
+use crate::core::tables::ClusterTables;
 
 /// The policy of a task without labels.
 static UNLABELLED: TaskPolicy = TaskPolicy {
@@ -46,8 +47,12 @@ impl ClusterDemand {
     }
 
     /// `None` when there is nothing to plan.
-    pub(super) fn snapshot<'a>(&'a self, view: PlanningView<'a>) -> Option<PlannerSnapshot<'a>> {
-        let (now, preempt_after) = (view.cluster.now, self.preempt_after);
+    pub(super) fn snapshot<'a>(
+        &'a self,
+        view: PlanningView<'a>,
+        summary: &'a mut ClusterSummary,
+    ) -> Option<PlannerSnapshot<'a>> {
+        let preempt_after = self.preempt_after;
         let frameworks = &self.frameworks;
         let kept = self.planning_kept_rooms(view);
         if view.is_recovering
@@ -67,63 +72,35 @@ impl ClusterDemand {
             return None;
         }
         let has_fractions = entries.iter().any(|(.., it)| it.waiting.has_gpu_fraction());
-        let (mut hosts, mut total, mut ledger) =
-            (Vec::new(), ScalarTotals::default(), Self::ledger(view));
-        let mut disruptions: BTreeMap<(&FrameworkId, &str), u32> = BTreeMap::new();
-        for agent in view
-            .cluster
-            .agents
-            .values()
-            .filter(|agent| agent.is_offerable())
-        {
-            let mut devices = PlanningDevices::of(agent, has_fractions);
-            let mut idle = agent.total.minus(&agent.allocated).unshared();
-            let (mut all, occupants) = (
-                agent.total.clone(),
-                self.occupants(view, agent, &mut devices),
-            );
-            total.add(&agent.total);
-            if !ledger.quotas.is_empty() {
-                ledger.free.add(&quota_charge(&idle));
-            }
-            for occupant in occupants
-                .iter()
-                .filter(|occupant| occupant.running && !occupant.stopping)
-            {
-                if let Some(budget) = &occupant.policy.budget {
-                    *disruptions.entry((occupant.framework, budget)).or_default() += 1;
-                }
-            }
-            let leaves_at = agent.maintenance.unavailability.map(|window| window.start);
-            if let Some(devices) = devices {
-                all.add(&devices.total);
-                idle.add(&devices.idle);
-            }
-            hosts.push(PlanningHost::new(
-                now, &agent.id, all, idle, occupants, leaves_at,
-            ));
-        }
-        for ((framework, budget), running) in &mut disruptions {
-            let minimum = frameworks
-                .get(*framework)
-                .and_then(|framework_demand| framework_demand.budgets.get(*budget));
-            *running = minimum.map_or(0, |minimum| running.saturating_sub(*minimum));
-        }
+        let source = OccupantSource {
+            cluster: view.cluster,
+            demands: frameworks,
+            has_fractions,
+        };
+        let (agents, work) = summary.refresh(source);
+        let ClusterSummary {
+            agents: summaries,
+            totals,
+            ..
+        } = &*summary;
+        let hosts = agents.into_iter().zip(summaries);
+        let hosts = hosts.map(|(agent, summary)| PlanningHost::new(source, agent, summary));
+        let mut ledger = Self::ledger(view);
+        ledger.free = totals.idle_charge();
         let excluded = view
             .allocator
             .plan_settings()
             .unwrap_or_default()
             .share_excluded;
         let mut shares = PlannerShares::new(
-            total
-                .to_resources()
-                .filter(|name, _| !excluded.contains(name)),
+            totals.capacity().filter(|name, _| !excluded.contains(name)),
             &view.shares.weights,
         );
-        let mut unstated = Vec::new();
+        let (mut unstated, mut offer_holders) = (Vec::new(), BTreeSet::new());
         for (id, framework) in view.cluster.frameworks {
             for (role, held) in &framework.role_allocations {
                 shares.add(id, role, &held.allocated.to_resources());
+                offer_holders.extend((!held.offered.is_empty()).then_some((id, role)));
             }
             if framework.conn().is_some()
                 && !frameworks
@@ -139,15 +116,18 @@ impl ClusterDemand {
             }
         }
         Some(PlannerSnapshot {
-            now,
+            cluster: view.cluster,
             allocator: view.allocator,
             preempt_after,
-            hosts,
+            hosts: hosts.collect(),
             unlent: &self.restrictions.unlent,
             entries,
             kept,
             unstated,
-            disruptions,
+            offer_holders,
+            demands: frameworks,
+            totals,
+            work,
             ledger,
             shares,
         })
@@ -184,16 +164,7 @@ impl ClusterDemand {
                     sum.with_scalar(name, amount)
                 })
         };
-        let used = quotas
-            .keys()
-            .map(|role| (role.clone(), consumed(role)))
-            .collect();
-        let mut ledger = QuotaLedger {
-            quotas,
-            used,
-            free: Resources::EMPTY,
-            promised: Resources::EMPTY,
-        };
+        let mut ledger = QuotaLedger::new(quotas, consumed);
         for (_, offer) in view.offers.iter().filter(|_| !quotas.is_empty()) {
             ledger.change_used(
                 &offer.grant.role,
@@ -203,17 +174,24 @@ impl ClusterDemand {
         }
         ledger
     }
+}
 
-    fn occupants<'a>(
-        &'a self,
-        view: PlanningView<'a>,
-        agent: &'a MasterAgent,
-        devices: &mut Option<PlanningDevices>,
-    ) -> Vec<HostOccupant<'a>> {
+/// Reads the occupants of agents.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OccupantSource<'a> {
+    pub(super) cluster: ClusterTables<'a>,
+    pub(super) demands: &'a BTreeMap<FrameworkId, FrameworkDemand>,
+    /// Whether a fraction of a GPU waits, so that agents need their devices.
+    pub(super) has_fractions: bool,
+}
+
+impl<'a> OccupantSource<'a> {
+    pub(super) fn occupants(self, agent: &'a MasterAgent) -> Vec<HostOccupant<'a>> {
+        let mut devices = PlanningDevices::of(agent, self.has_fractions);
         let mut occupants: Vec<HostOccupant<'a>> = Vec::with_capacity(agent.tasks.len());
         let mut groups: BTreeMap<&(FrameworkId, ExecutorId), usize> = BTreeMap::new();
         for key @ (framework, id) in &agent.tasks {
-            let task = view
+            let task = self
                 .cluster
                 .frameworks
                 .get(framework)
@@ -222,7 +200,7 @@ impl ClusterDemand {
                 continue;
             };
             let mut resources = task.grant.resources.clone();
-            if let Some(devices) = devices {
+            if let Some(devices) = &mut devices {
                 resources = devices.attach(resources, agent.gpus.shares.get(key));
             }
             let executor = task.executor.as_ref().and_then(|executor| {
@@ -248,7 +226,7 @@ impl ClusterDemand {
             }
             let policy = task.policy.as_deref().unwrap_or_else(|| {
                 if self
-                    .frameworks
+                    .demands
                     .get(framework)
                     .is_some_and(|framework_demand| framework_demand.protect_unlabelled)
                 {

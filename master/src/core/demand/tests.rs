@@ -114,3 +114,27 @@ fn a_launch_counts_against_its_entry_at_once() {
     );
     assert!(fixture.plan().is_empty());
 }
+
+#[test]
+fn an_agent_is_summarized_again_only_after_its_tasks_have_changed() {
+    let (mut cluster, mut summary) = (ClusterFixture::new(), summary::ClusterSummary::default());
+    let mut refresh = |cluster: &ClusterFixture| {
+        let source = snapshot::OccupantSource {
+            cluster: cluster.tables(),
+            demands: &BTreeMap::new(),
+            has_fractions: false,
+        };
+        let (_, work) = summary.refresh(source);
+        let charges = summary.totals.impermanent().map(|(_, charge)| charge);
+        (work, Vec::from_iter(charges))
+    };
+    for (id, n_tasks) in [("t1", 1), ("t2", 2)] {
+        let mut info = mesos::TaskInfo::default();
+        id.clone_into(&mut info.task_id.value);
+        cluster.run(&info);
+        let (work, charges) = refresh(&cluster);
+        assert!(work > 1);
+        assert_eq!(charges, [cpus(n_tasks)]);
+        assert_eq!(refresh(&cluster), (1, charges));
+    }
+}

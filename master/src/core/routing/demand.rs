@@ -67,6 +67,7 @@ impl MasterCore {
         let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
         self.demand
             .record_bundle_demand(cluster, id, role, tasks, is_demand);
+        self.allocator.set_smallest_task(id, role, None);
         self.offers.request_round();
     }
 
@@ -110,7 +111,12 @@ impl MasterCore {
             if self.plan_once() {
                 self.plan_once();
             }
-            self.offer_ready_holds(outgoing);
+            self.offer_ready_holds(outgoing, |_| true);
+        } else {
+            let ready = self.demand.ready_free_holds(planning_view!(self));
+            if !ready.is_empty() {
+                self.offer_ready_holds(outgoing, |at| ready.contains(&at));
+            }
         }
         self.demand.restrict(&mut *self.allocator);
     }
@@ -165,12 +171,12 @@ impl MasterCore {
 
     /// Offers the resources that the plan held for waiting tasks and that are now free, with one
     /// offer for each demand entry and agent.
-    fn offer_ready_holds(&mut self, outgoing: &mut OfferBatches) {
+    fn offer_ready_holds(&mut self, outgoing: &mut OfferBatches, selects: impl Fn(usize) -> bool) {
         let now = self.out.now;
         let cluster = ClusterTables::new(now, &self.agents, &self.frameworks);
         let (earmarked, obstructed) =
             self.demand
-                .grant_ready_holds(cluster, &self.shares, &mut *self.allocator);
+                .grant_ready_holds(cluster, &self.shares, &mut *self.allocator, selects);
         for (allocation, earmark) in earmarked {
             if let Some(number) = self.make_offer(allocation, true, outgoing) {
                 self.demand

@@ -7,8 +7,8 @@ use allotment_proto::scheduler::call::Type;
 use allotment_proto::{allot, convert};
 
 use crate::core::cluster::{
-    CoreTestCluster, SECOND, TestFrameworkHandle, call_of, offered_resources, record, resources,
-    task,
+    CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, call_of, offered_resources,
+    record, resources, task,
 };
 use crate::core::preemption::guarantees;
 
@@ -215,4 +215,87 @@ fn a_new_leader_knows_the_preemption_setting_and_the_policies_of_tasks() {
     c.pass(3 * SECOND, &[&agent]);
     assert_eq!(c.killed(&agent), "c");
     c.drain_framework_inbox(&prod);
+}
+
+/// The smallest cluster that the planner treats as large.
+const LARGE: usize = 257;
+
+#[test]
+fn a_large_cluster_offers_only_what_some_entry_can_use() {
+    let mut c = CoreTestCluster::new();
+    for number in 0..LARGE {
+        c.agent(&format!("a{number}"), "cpus:1; mem:4096");
+    }
+    let fw = c.framework("dev");
+    send_demand(&mut c, &fw, vec![entry("cpus:2; mem:64")]);
+    assert_eq!(offers(&mut c, &fw).len(), 0);
+    let small = allot::WaitingTasks {
+        key: "small".to_owned(),
+        ..entry("cpus:1; mem:128")
+    };
+    send_demand(&mut c, &fw, vec![entry("cpus:2; mem:64"), small]);
+    assert_eq!(offers(&mut c, &fw).len(), LARGE);
+}
+
+/// A large cluster whose agents each run eight tasks of `dev`, named `AGENT-0` to `AGENT-7`.
+fn full_large_cluster() -> (CoreTestCluster, TestFrameworkHandle, Vec<TestAgentHandle>) {
+    let mut c = CoreTestCluster::new();
+    c.checked = false;
+    let agents = (0..LARGE).map(|number| c.agent(&format!("a{number}"), "cpus:8; mem:256"));
+    let agents: Vec<_> = agents.collect();
+    let dev = c.framework("dev");
+    for offer in offers(&mut c, &dev) {
+        let id = |number| format!("{}-{number}", offer.hostname);
+        let tasks = (0..8).map(|number| task(&id(number), &offer, "cpus:1; mem:32"));
+        c.accepts(&dev, &offer, tasks.collect());
+    }
+    for agent in &agents {
+        assert_eq!(c.launched(agent).len(), 8);
+    }
+    (c, dev, agents)
+}
+
+fn waiting(c: &mut CoreTestCluster) -> Vec<allot::WaitingView> {
+    match c.ask(MasterRequest::GetDemand) {
+        Ok(MasterReply::Demand(view)) => view.waiting,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn held_room_is_offered_while_the_planner_pauses() {
+    let (mut c, dev, agents) = full_large_cluster();
+    let wide = c.framework("wide");
+    send_demand(&mut c, &wide, vec![entry("cpus:2; mem:64")]);
+    assert_eq!(offers(&mut c, &wide).len(), 0);
+    let cause = waiting(&mut c).remove(0).cause.unwrap();
+    let held: usize = cause.rsplit_once("agent a").unwrap().1.parse().unwrap();
+    // The plan over 2,056 tasks pauses the planner for much longer than these two rounds.
+    for (number, n_offers) in [(0, 0), (1, 1)] {
+        let id = format!("a{held}-{number}");
+        c.transitions(&agents[held], &dev, &id, TaskState::TaskFinished);
+        assert_eq!(offers(&mut c, &wide).len(), n_offers);
+    }
+    c.receives_nothing(&dev);
+    c.check();
+}
+
+#[test]
+fn one_plan_explains_a_thousand_entries_on_a_large_cluster() {
+    let (mut c, _dev, _agents) = full_large_cluster();
+    let frameworks = Vec::from_iter((0..10).map(|team| c.framework(&format!("team{team}"))));
+    for fw in &frameworks {
+        let entries = (0..100).map(|number| allot::WaitingTasks {
+            key: format!("k{number}"),
+            count: 1000,
+            ..entry("cpus:2; mem:64")
+        });
+        send_demand(&mut c, fw, entries.collect());
+    }
+    c.turn();
+    let explained = waiting(&mut c).into_iter().filter(|it| it.state.is_some());
+    assert_eq!(explained.count(), 1000);
+    for fw in &frameworks {
+        c.drain_framework_inbox(fw);
+    }
 }

@@ -8,10 +8,16 @@ use super::order::SHARE_SCALE;
 use super::{DemandPlanner, PlanningEntry, PlanningHost};
 use crate::core::demand::statement::WaitingUnits;
 
+/// Every plan reviews every hold. On a large cluster the budget therefore also ends at this many,
+/// and guaranteed units are exempt from it only up to the second number.
+const HOLDS_MAX: usize = 256;
+const GUARANTEED_HOLDS_MAX: usize = 4 * HOLDS_MAX;
+
 #[derive(Debug, Default)]
 pub(super) struct HoldBudget<'a> {
     /// The size of all holds on agents.
     reserved: Resources,
+    n_holds: usize,
     /// The entry of each hold, by framework and role.
     holders: BTreeMap<(&'a FrameworkId, &'a Role), Vec<&'a WaitingUnits>>,
     /// Entries that got no hold. Units behind them get none on the agents that they could use.
@@ -24,6 +30,7 @@ impl<'a> HoldBudget<'a> {
     pub(super) fn add_hold(&mut self, item: &PlanningEntry<'a>, is_on_agents: bool) {
         if is_on_agents {
             self.reserved.add(&item.size);
+            self.n_holds += 1;
         }
         self.holders
             .entry((item.framework, item.role))
@@ -49,9 +56,12 @@ impl<'a> DemandPlanner<'a> {
         &self,
         item: &PlanningEntry<'a>,
     ) -> impl Fn(&PlanningHost<'a>) -> bool {
-        let (is_guaranteed, is_allowed) = (item.guarantee.is_some(), self.allows_another(item));
-        let is_in_budget = self.shares.dominant(&self.budget.reserved.plus(&item.size)) * 100
-            <= SHARE_SCALE * u128::from(self.settings.reserved_percent);
+        let has_fewer_holds = |max: usize| !self.is_large() || self.budget.n_holds < max;
+        let is_guaranteed = item.guarantee.is_some() && has_fewer_holds(GUARANTEED_HOLDS_MAX);
+        let is_allowed = self.allows_another(item);
+        let is_in_budget = has_fewer_holds(HOLDS_MAX)
+            && self.shares.dominant(&self.budget.reserved.plus(&item.size)) * 100
+                <= SHARE_SCALE * u128::from(self.settings.reserved_percent);
         let item_holds = if is_in_budget || self.is_exempt_replica(item) {
             &[]
         } else {

@@ -5,6 +5,11 @@ use allotment_types::{Fixed, ResourceName};
 use super::{DemandPlanner, PlanningEntry};
 use crate::core::agents::gpus::gpus_of;
 use crate::core::demand::devices::free_for_other_teams;
+use crate::core::demand::summary::MainAmounts;
+
+/// On a large cluster a plan examines about this many agents to explain fragmentation. The entries
+/// after that get their cause without it.
+const EXAMINED_MAX: usize = 2000;
 
 /// Where a resource is free that a waiting task cannot use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +32,9 @@ impl<'a> DemandPlanner<'a> {
         let [shape] = waiting.shapes.as_slice() else {
             return None;
         };
+        if self.is_large() && self.n_examined.get() >= EXAMINED_MAX {
+            return None;
+        }
         let needs = &shape.resources;
         let name = if gpus_of(needs).is_zero() {
             ResourceName::CPUS
@@ -41,12 +49,11 @@ impl<'a> DemandPlanner<'a> {
             of_other_teams: Fixed::ZERO,
         };
         let mut mem = Fixed::ZERO;
-        for host in self
-            .hosts
-            .iter()
-            .filter(|host| !host.idle.scalar(&name).is_zero())
-        {
+        let least = MainAmounts::least_of(&name);
+        for at in self.hosts_with_idle(least) {
+            let host = &self.hosts[at];
             self.spend(1);
+            self.n_examined.set(self.n_examined.get() + 1);
             let pool = host.idle.minus(&host.claimed);
             let is_eligible =
                 (shape.eligible.as_ref()).is_none_or(|it| it.group_of.contains_key(host.id));

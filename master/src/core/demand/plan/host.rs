@@ -1,9 +1,15 @@
 //! One agent during planning: its idle and claimed resources, and when more becomes free.
 
+use std::cell::OnceCell;
 use std::time::Duration;
 
 use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
+
+use crate::core::agents::agent::MasterAgent;
+use crate::core::demand::devices::PlanningDevices;
+use crate::core::demand::snapshot::OccupantSource;
+use crate::core::demand::summary::{AgentSummary, MainAmounts};
 
 /// A task without a declared run time is expected to run as long again as it has, and at least
 /// this long. Among younger tasks the agent with the fewest to wait for is therefore chosen.
@@ -29,7 +35,7 @@ pub(in crate::core::demand) struct HostOccupant<'a> {
 }
 
 impl HostOccupant<'_> {
-    pub(super) fn is_permanent(&self) -> bool {
+    pub(in crate::core::demand) fn is_permanent(&self) -> bool {
         self.policy.run_time == RunTime::Unlimited && !self.stopping
     }
 }
@@ -58,7 +64,10 @@ pub(in crate::core::demand) struct PlanningHost<'a> {
     pub(super) total: Resources,
     /// Not used by a task or by a planned start.
     pub(super) idle: Resources,
-    pub(super) occupants: Vec<HostOccupant<'a>>,
+    /// The main amounts of `idle`, and of its part that is not claimed.
+    pub(super) idle_amounts: MainAmounts,
+    unclaimed_amounts: MainAmounts,
+    pub(super) summary: &'a AgentSummary,
     /// The start of its maintenance window.
     pub(super) leaves_at: Option<Timestamp>,
     /// The resources that waiting units will take.
@@ -69,57 +78,122 @@ pub(in crate::core::demand) struct PlanningHost<'a> {
     pub(super) backfill_until: Option<Timestamp>,
     /// The part of `claimed` that is kept for delayed restarts, and until when it may be lent.
     pub(super) lendable: Vec<(Resources, Timestamp)>,
+    source: OccupantSource<'a>,
+    agent: &'a MasterAgent,
+    /// Loaded on first use, because a plan examines few agents of a large cluster.
+    tasks: OnceCell<HostTasks<'a>>,
+    /// The releases of the starts that were planned before `tasks` was loaded.
+    planned_releases: Vec<(RoomForecast, Resources)>,
+}
+
+#[derive(Debug)]
+struct HostTasks<'a> {
+    occupants: Vec<HostOccupant<'a>>,
     /// The expected releases, earliest first.
     releases: Vec<(RoomForecast, Resources)>,
 }
 
 impl<'a> PlanningHost<'a> {
     pub(in crate::core::demand) fn new(
-        now: Timestamp,
-        id: &'a AgentId,
-        total: Resources,
-        idle: Resources,
-        occupants: Vec<HostOccupant<'a>>,
-        leaves_at: Option<Timestamp>,
+        source: OccupantSource<'a>,
+        agent: &'a MasterAgent,
+        summary: &'a AgentSummary,
     ) -> Self {
-        let releases = occupants.iter().filter_map(|occupant| {
-            let end = if occupant.stopping {
-                RoomForecast {
-                    at: now,
-                    certainty: ForecastCertainty::Guessed,
-                    ..RoomForecast::default()
-                }
-            } else if occupant.is_movable {
-                // It ends soon after it is the last obstacle.
-                expected_end(now, now, RunTime::Finite)?
-            } else {
-                expected_end(now, occupant.launched_at, occupant.policy.run_time)?
-            };
-            Some((end, occupant.resources.unshared()))
-        });
-        let mut releases: Vec<_> = releases.collect();
-        releases.sort_by_key(|(end, _)| *end);
+        let (mut total, mut idle) = (agent.total.clone(), summary.idle.clone());
+        if let Some(devices) = PlanningDevices::of(agent, source.has_fractions) {
+            total.add(&devices.total);
+            idle.add(&devices.idle);
+        }
         Self {
-            id,
+            id: &agent.id,
             total,
             idle,
-            occupants,
-            leaves_at,
+            idle_amounts: summary.idle_amounts,
+            unclaimed_amounts: summary.idle_amounts,
+            summary,
+            leaves_at: agent.maintenance.unavailability.map(|window| window.start),
             claimed: Resources::EMPTY,
             withheld: Resources::EMPTY,
             backfill_until: Some(Timestamp::MAX),
             lendable: Vec::new(),
-            releases,
+            source,
+            agent,
+            tasks: OnceCell::new(),
+            planned_releases: Vec::new(),
         }
+    }
+
+    fn tasks(&self) -> &HostTasks<'a> {
+        self.tasks.get_or_init(|| {
+            let (now, occupants) = (self.source.cluster.now, self.source.occupants(self.agent));
+            let releases = occupants.iter().filter_map(|occupant| {
+                let end = if occupant.stopping {
+                    RoomForecast {
+                        at: now,
+                        certainty: ForecastCertainty::Guessed,
+                        ..RoomForecast::default()
+                    }
+                } else if occupant.is_movable {
+                    // It ends soon after it is the last obstacle.
+                    expected_end(now, now, RunTime::Finite)?
+                } else {
+                    expected_end(now, occupant.launched_at, occupant.policy.run_time)?
+                };
+                Some((end, occupant.resources.unshared()))
+            });
+            let mut releases: Vec<_> = releases.collect();
+            releases.extend_from_slice(&self.planned_releases);
+            releases.sort_by_key(|(end, _)| *end);
+            HostTasks {
+                occupants,
+                releases,
+            }
+        })
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.tasks.get().is_some()
+    }
+
+    pub(super) fn occupants(&self) -> &[HostOccupant<'a>] {
+        &self.tasks().occupants
+    }
+
+    pub(super) fn occupants_mut(&mut self) -> &mut [HostOccupant<'a>] {
+        self.tasks();
+        (self.tasks.get_mut()).map_or(&mut [], |tasks| &mut tasks.occupants)
     }
 
     /// Plans a task that starts now.
     pub(super) fn occupy(&mut self, now: Timestamp, resources: &Resources, run_time: RunTime) {
         self.idle.subtract(resources);
+        self.update_amounts();
         if let Some(end) = expected_end(now, now, run_time) {
-            let at = self.releases.partition_point(|(other, _)| *other <= end);
-            self.releases.insert(at, (end, resources.clone()));
+            let releases = match self.tasks.get_mut() {
+                Some(tasks) => &mut tasks.releases,
+                None => &mut self.planned_releases,
+            };
+            let at = releases.partition_point(|(other, _)| *other <= end);
+            releases.insert(at, (end, resources.clone()));
         }
+    }
+
+    /// Sets resources aside for a waiting unit.
+    pub(super) fn claim(&mut self, resources: &Resources) {
+        self.claimed.add(resources);
+        self.update_amounts();
+    }
+
+    fn update_amounts(&mut self) {
+        self.idle_amounts = MainAmounts::of(&self.idle);
+        self.unclaimed_amounts = MainAmounts::of(&self.idle.minus(&self.claimed));
+    }
+
+    /// A quick test that a task must pass to start now, in unclaimed room or as backfill.
+    pub(super) fn may_start(&self, needs: MainAmounts) -> bool {
+        self.unclaimed_amounts.covers(needs)
+            || (self.idle_amounts.covers(needs)
+                && (self.backfill_until.is_some() || !self.lendable.is_empty()))
     }
 
     /// When `take` first succeeds on what earlier claims leave, and its result.
@@ -128,7 +202,7 @@ impl<'a> PlanningHost<'a> {
         take: impl Fn(&Resources) -> Option<Resources>,
     ) -> Option<(RoomForecast, Resources)> {
         let (mut pool, mut forecast) = (self.idle.clone(), RoomForecast::default());
-        let mut releases = self.releases.iter();
+        let mut releases = self.tasks().releases.iter();
         loop {
             if let Some(claim) = take(&pool.minus(&self.claimed)) {
                 return Some((forecast, claim));
@@ -151,6 +225,7 @@ impl<'a> PlanningHost<'a> {
             return Some(self.idle.clone());
         }
         let in_time = self
+            .tasks()
             .releases
             .iter()
             .filter(|(end, _)| end.at <= until && end.certainty == ForecastCertainty::Declared);
@@ -179,7 +254,8 @@ impl<'a> PlanningHost<'a> {
     /// The resources that are idle once all finite tasks have ended.
     pub(super) fn lasting_room(&self) -> Resources {
         let mut pool = self.idle.clone();
-        self.releases
+        self.tasks()
+            .releases
             .iter()
             .for_each(|(_, resources)| pool.add(resources));
         pool
@@ -188,7 +264,7 @@ impl<'a> PlanningHost<'a> {
     /// The resources that are idle without the selected occupants.
     pub(super) fn idle_without(&self, is_gone: impl Fn(&HostOccupant<'_>) -> bool) -> Resources {
         let mut pool = self.idle.clone();
-        for occupant in self.occupants.iter().filter(|occupant| is_gone(occupant)) {
+        for occupant in self.occupants().iter().filter(|occupant| is_gone(occupant)) {
             pool.add(&occupant.resources);
         }
         pool

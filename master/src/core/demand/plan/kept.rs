@@ -130,7 +130,7 @@ impl<'a> DemandPlanner<'a> {
             let unclaimed = host.idle.minus(&host.claimed);
             let claim = with_devices(room.resources.clone(), &unclaimed, "");
             let claim = claim.as_ref().unwrap_or(&room.resources);
-            host.claimed.add(claim);
+            host.claim(claim);
             host.withheld.add(claim);
             host.lendable
                 .extend(lent_until.map(|until| (claim.clone(), until)));

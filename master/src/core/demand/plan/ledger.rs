@@ -1,6 +1,6 @@
 //! Quota arithmetic on a hypothetical state of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_allocator::Quota;
 use allotment_types::{Fixed, ResourceName, Resources, Role};
@@ -25,13 +25,39 @@ pub(in crate::core::demand) enum QuotaBlock {
 pub(in crate::core::demand) struct QuotaLedger<'a> {
     pub(in crate::core::demand) quotas: &'a BTreeMap<Role, Quota>,
     /// The consumption of each role with a quota, including its descendants.
-    pub(in crate::core::demand) used: BTreeMap<Role, Resources>,
+    used: BTreeMap<Role, Resources>,
+    /// The roles that consume less than their guarantee of some resource.
+    unmet: BTreeSet<&'a Role>,
     /// `free` less `promised` is available. Promises may exceed what is free.
     pub(in crate::core::demand) free: Resources,
-    pub(in crate::core::demand) promised: Resources,
+    promised: Resources,
 }
 
-impl QuotaLedger<'_> {
+impl<'a> QuotaLedger<'a> {
+    /// A ledger with nothing free.
+    pub(in crate::core::demand) fn new(
+        quotas: &'a BTreeMap<Role, Quota>,
+        consumed: impl Fn(&Role) -> Resources,
+    ) -> Self {
+        let used: BTreeMap<Role, Resources> = quotas
+            .keys()
+            .map(|role| (role.clone(), consumed(role)))
+            .collect();
+        let unmet = quotas.iter().zip(used.values());
+        let unmet = unmet.filter_map(|((role, quota), used)| is_unmet(quota, used).then_some(role));
+        Self {
+            quotas,
+            unmet: unmet.collect(),
+            used,
+            free: Resources::EMPTY,
+            promised: Resources::EMPTY,
+        }
+    }
+
+    pub(super) fn n_unmet(&self) -> usize {
+        self.unmet.len()
+    }
+
     pub(in crate::core::demand) fn charge(&mut self, role: &Role, amounts: &Resources) {
         self.promised.add(amounts);
         self.change_used(role, amounts, Resources::add);
@@ -52,8 +78,15 @@ impl QuotaLedger<'_> {
             return;
         }
         for node in role.path() {
-            if let Some(used) = self.used.get_mut(&node) {
+            if let Some(used) = self.used.get_mut(&node)
+                && let Some((node, quota)) = self.quotas.get_key_value(&node)
+            {
                 change(used, amounts);
+                if is_unmet(quota, used) {
+                    self.unmet.insert(node);
+                } else {
+                    self.unmet.remove(node);
+                }
             }
         }
     }
@@ -144,7 +177,8 @@ impl QuotaLedger<'_> {
         let mut below: BTreeMap<Option<Role>, Fixed> = BTreeMap::new();
         let mut neediest = (Fixed::ZERO, None);
         // In reverse order a role comes before its ancestors.
-        for ((node, quota), used) in self.quotas.iter().zip(self.used.values()).rev() {
+        for node in self.unmet.iter().rev().copied() {
+            let (quota, used) = (&self.quotas[node], &self.used[node]);
             let used = used.scalar(name).saturating_add(if is_within(role, node) {
                 more
             } else {
@@ -162,7 +196,7 @@ impl QuotaLedger<'_> {
             if !need.is_zero() {
                 let parent = node
                     .path()
-                    .filter(|above| above != node && self.quotas.contains_key(above))
+                    .filter(|above| above != node && self.unmet.contains(above))
                     .max();
                 let sum = below.entry(parent).or_default();
                 *sum = sum.saturating_add(need);
@@ -170,6 +204,10 @@ impl QuotaLedger<'_> {
         }
         (below.remove(&None).unwrap_or_default(), neediest.1)
     }
+}
+
+fn is_unmet(quota: &Quota, used: &Resources) -> bool {
+    (quota.guarantees.iter()).any(|(name, amount)| used.scalar(name) < *amount)
 }
 
 /// Whether a task is within a guarantee, given the role's consumption with the task.

@@ -3,8 +3,9 @@
 //! It walks the waiting units in order. Each one starts, gets a hold, or is skipped. A new hold is
 //! tentative, and is kept only if a later unit would otherwise overtake it.
 //!
-//! - `order`: the serving order. `serve`: the decision for one unit. `outcome`: its reason.
-//! - `search`, `host`: placement. `victims`: preemption. `ledger`: quotas.
+//! - `entries`: the entries and their turns. `order`: shares. `serve`: the decision for one unit.
+//! - `room`, `quota`: a unit that waits for either. `outcome`: its reason. `units`: the result.
+//! - `search`, `candidates`, `host`: placement. `victims`: preemption. `ledger`: quota arithmetic.
 //! - `budget`: limits on reserved room. `fragmentation`: free room that a unit cannot use.
 //! - `kept`: the room of services that restart. `spread`: their replicas. `yielding`: movable tasks.
 //!
@@ -12,28 +13,36 @@
 //! The parent module defines the other terms.
 
 mod budget;
+mod candidates;
+mod entries;
 mod fragmentation;
 mod host;
 mod kept;
 mod ledger;
 mod order;
 mod outcome;
+mod quota;
+mod room;
 mod search;
 mod serve;
 mod spread;
+mod units;
 mod victims;
 mod yielding;
 
 use std::cell::{Cell, OnceCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_allocator::{Allocator, PlanSettings, Restrictions};
 use allotment_types::packing::{Packer, TaskSize};
+use allotment_types::random::mix;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
 use super::kept::PlanningKeptRoom;
-use super::{DemandEntry, DemandEntryId, DemandHold, HoldStage, quota_charge};
+use super::totals::OccupantTotals;
+use super::{DemandEntry, DemandEntryId, DemandHold, FrameworkDemand, HoldStage};
+use crate::core::tables::ClusterTables;
 pub(super) use fragmentation::Fragmentation;
 pub(super) use host::{HostOccupant, PlanningHost};
 pub(super) use ledger::{QuotaBlock, QuotaLedger};
@@ -45,11 +54,13 @@ pub(super) use yielding::YieldRequest;
 const WORK_MAX: usize = 200_000;
 /// The most units of one entry in a plan. Further ones start on ordinary offers.
 const UNITS_MAX: u32 = 256;
+/// Comparing the shares of this many roles costs about as much as one evaluation.
+const RIVALS_PER_WORK: usize = 16;
 
 /// The cluster at one instant.
 #[derive(Debug)]
 pub(super) struct PlannerSnapshot<'a> {
-    pub(super) now: Timestamp,
+    pub(super) cluster: ClusterTables<'a>,
     pub(super) allocator: &'a dyn Allocator,
     pub(super) preempt_after: Option<Duration>,
     /// Roles whose guarantee is not lent out.
@@ -60,8 +71,12 @@ pub(super) struct PlannerSnapshot<'a> {
     pub(super) kept: Vec<PlanningKeptRoom<'a>>,
     /// Frameworks that take offers without a statement, and whether each used its last offer.
     pub(super) unstated: Vec<(&'a FrameworkId, &'a Role, bool)>,
-    /// How many more occupants each disruption budget can lose.
-    pub(super) disruptions: BTreeMap<(&'a FrameworkId, &'a str), u32>,
+    /// The frameworks and roles that have outstanding offers.
+    pub(super) offer_holders: BTreeSet<(&'a FrameworkId, &'a Role)>,
+    pub(super) demands: &'a BTreeMap<FrameworkId, FrameworkDemand>,
+    pub(super) totals: &'a OccupantTotals,
+    /// The work that it took to make this snapshot.
+    pub(super) work: usize,
     pub(super) ledger: QuotaLedger<'a>,
     pub(super) shares: PlannerShares<'a>,
 }
@@ -146,7 +161,18 @@ struct DemandPlanner<'a> {
     unlent: &'a BTreeSet<Role>,
     preempt_after: Option<Duration>,
     hosts: Vec<PlanningHost<'a>>,
-    disruptions: BTreeMap<(&'a FrameworkId, &'a str), u32>,
+    /// The indexes of the hosts, fewest idle cores first.
+    by_idle_cores: OnceCell<Vec<usize>>,
+    /// Where the next sample of hosts begins.
+    sample_offset: Cell<usize>,
+    /// The hosts examined so far to explain fragmentation.
+    n_examined: Cell<usize>,
+    cluster: ClusterTables<'a>,
+    totals: &'a OccupantTotals,
+    demands: &'a BTreeMap<FrameworkId, FrameworkDemand>,
+    offer_holders: BTreeSet<(&'a FrameworkId, &'a Role)>,
+    /// How many occupants each disruption budget loses in this plan.
+    disrupted: BTreeMap<(&'a FrameworkId, &'a str), u32>,
     shares: PlannerShares<'a>,
     /// Quota consumption with all planned units.
     ledger: QuotaLedger<'a>,
@@ -170,7 +196,7 @@ struct DemandPlanner<'a> {
     waiting_sizes: Vec<(TaskSize, u32)>,
     packer: OnceCell<Packer>,
     /// The units planned so far. The holds among the first `n_confirmed` are kept.
-    units: Vec<serve::PlannedUnit>,
+    units: Vec<units::PlannedUnit>,
     n_confirmed: usize,
     has_tentative: bool,
     budget: budget::HoldBudget<'a>,
@@ -195,41 +221,41 @@ pub(super) fn plan(mut snapshot: PlannerSnapshot<'_>, holds: Vec<DemandHold>) ->
 impl<'a> DemandPlanner<'a> {
     fn new(snapshot: PlannerSnapshot<'a>, holds: &[DemandHold]) -> Self {
         let PlannerSnapshot {
-            now,
+            cluster,
             allocator,
             preempt_after,
             hosts,
             entries,
             unlent,
             unstated,
-            disruptions,
+            offer_holders,
+            demands,
+            totals,
+            work,
             ledger,
             shares,
             ..
         } = snapshot;
         let (mut surviving, mut permanent) = (ledger.clone(), ledger.clone());
-        let occupants = hosts.iter().flat_map(|host| &host.occupants);
-        for occupant in occupants
-            .clone()
-            .filter(|occupant| !ledger.quotas.is_empty() && !occupant.is_permanent())
-        {
-            let charge = quota_charge(&occupant.resources);
-            permanent.release(occupant.role, &charge);
-            if occupant.stopping {
-                surviving.release(occupant.role, &charge);
+        if !ledger.quotas.is_empty() {
+            for (role, charge) in totals.impermanent() {
+                permanent.release(role, &charge);
+            }
+            for (role, charge) in totals.stopping() {
+                surviving.release(role, &charge);
             }
         }
         let positions = unstated
             .iter()
             .map(|(framework, role, is_eager)| (shares.position(framework, role), *is_eager));
-        let movable = occupants.clone().filter(|occupant| occupant.is_movable);
+
         let waiting_sizes = entries.iter().flat_map(|(.., entry)| {
             let count = entry.waiting.count.min(UNITS_MAX);
             (entry.waiting.shapes.iter())
                 .map(move |shape| (TaskSize::of(&shape.resources), count * shape.copies))
         });
         Self {
-            movable_owners: movable.map(|it| (it.framework, it.role)).collect(),
+            movable_owners: totals.movable_owners().collect(),
             waiting_sizes: waiting_sizes.collect(),
             packer: OnceCell::new(),
             kept_quota: Vec::new(),
@@ -239,7 +265,7 @@ impl<'a> DemandPlanner<'a> {
                 .min(),
             work: Cell::new(0),
             plan: DemandPlan {
-                work: 2 * (hosts.len() + occupants.count() + unstated.len() + ledger.quotas.len()),
+                work: work + 2 * (unstated.len() + ledger.quotas.len()),
                 ..DemandPlan::default()
             },
             settings: allocator.plan_settings().unwrap_or_default(),
@@ -259,148 +285,25 @@ impl<'a> DemandPlanner<'a> {
             n_confirmed: 0,
             has_tentative: false,
             budget: budget::HoldBudget::default(),
-            now,
+            by_idle_cores: OnceCell::new(),
+            sample_offset: Cell::new(
+                usize::try_from(mix(cluster.now.as_nanos()) >> 32).unwrap_or(0),
+            ),
+            n_examined: Cell::new(0),
+            disrupted: BTreeMap::new(),
+            now: cluster.now,
+            cluster,
+            totals,
+            demands,
+            offer_holders,
             allocator,
             preempt_after,
             hosts,
             unlent,
-            disruptions,
             shares,
             ledger,
             surviving,
             permanent,
-        }
-    }
-
-    fn planning_entries(
-        &self,
-        entries: Vec<(&'a FrameworkId, &'a Role, &'a DemandEntry)>,
-    ) -> Vec<PlanningEntry<'a>> {
-        let with_reservations: Vec<&PlanningHost<'_>> = self
-            .hosts
-            .iter()
-            .filter(|host| {
-                !self.ledger.quotas.is_empty()
-                    && host
-                        .total
-                        .iter()
-                        .any(|(_, lot, _)| lot.reserved_for().is_some())
-            })
-            .collect();
-        let (mut items, mut spread, mut replaced) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-        for (framework, role, entry) in entries {
-            let (mut size, mut charge) = (Resources::EMPTY, Resources::EMPTY);
-            for shape in &entry.waiting.shapes {
-                // Reserved resources count against the quota whether they are used or not.
-                let full_charge = quota_charge(&shape.resources);
-                let cheaper = with_reservations
-                    .iter()
-                    .filter_map(|host| Some(quota_charge(&shape.claim_from(&host.total, role)?)));
-                let cheapest = cheaper.min_by_key(|charge| self.shares.dominant(charge));
-                self.spend(with_reservations.len() + shape.copies as usize);
-                for _ in 0..shape.copies {
-                    size.add(&full_charge);
-                    charge.add(cheapest.as_ref().unwrap_or(&full_charge));
-                }
-            }
-            spread.extend(
-                entry
-                    .waiting
-                    .spread
-                    .then_some(((framework, &*entry.waiting.key), items.len())),
-            );
-            replaced.extend(
-                entry
-                    .waiting
-                    .replaces
-                    .iter()
-                    .map(|task| ((framework, role, task), items.len())),
-            );
-            items.push(PlanningEntry {
-                framework,
-                role,
-                entry,
-                size,
-                charge,
-                n_replaced: 0,
-                credit: Resources::EMPTY,
-                n_planned: 0,
-                in_group: BTreeMap::new(),
-                on_host: BTreeMap::new(),
-                guarantee: None,
-                held: BTreeSet::new(),
-                has_no_room: false,
-                is_done: false,
-                outcome: EntryOutcome::default(),
-            });
-        }
-        for (at, host) in self.hosts.iter().enumerate() {
-            for occupant in &host.occupants {
-                if let Some(item) = occupant
-                    .tasks
-                    .iter()
-                    .find_map(|task| replaced.get(&(occupant.framework, occupant.role, *task)))
-                {
-                    items[*item].n_replaced += 1;
-                    items[*item].credit.add(&quota_charge(&occupant.resources));
-                } else if let Some(item) = occupant
-                    .policy
-                    .demand
-                    .as_deref()
-                    .and_then(|key| spread.get(&(occupant.framework, key)))
-                {
-                    *items[*item].on_host.entry(at).or_default() += 1;
-                }
-            }
-        }
-        items
-    }
-
-    /// Serves the units that `is_next` selects: replacements, then roles below their guarantee,
-    /// then by share. Each framework's own order is kept.
-    fn serve_in_order(
-        &mut self,
-        items: &mut [PlanningEntry<'a>],
-        is_next: impl Fn(&PlanningEntry<'a>) -> bool,
-    ) {
-        let mut queues: BTreeMap<(&FrameworkId, &Role), VecDeque<usize>> = BTreeMap::new();
-        for (at, item) in items.iter().enumerate() {
-            queues
-                .entry((item.framework, item.role))
-                .or_default()
-                .push_back(at);
-        }
-        while self.work.get() < WORK_MAX {
-            queues.retain(|_, queue| {
-                while queue
-                    .front()
-                    .map(|at| &items[*at])
-                    .is_some_and(|item| item.is_done || !item.has_more() || !is_next(item))
-                {
-                    queue.pop_front();
-                }
-                !queue.is_empty()
-            });
-            self.spend(queues.len());
-            let heads = queues.values().filter_map(|queue| queue.front().copied());
-            let next = heads.min_by_key(|at| {
-                let item = &items[*at];
-                (
-                    !item.is_replacement(),
-                    !self.ledger.is_below_guarantee(item.role),
-                    self.shares.position(item.framework, item.role),
-                    item.entry.since,
-                )
-            });
-            let Some(item) = next.map(|at| &mut items[at]) else {
-                return;
-            };
-            let before = item.n_planned;
-            self.serve(item, None);
-            item.is_done |= item.n_planned == before;
-            if item.n_planned == UNITS_MAX {
-                self.budget.refuse(item);
-            }
         }
     }
 
@@ -410,21 +313,22 @@ impl<'a> DemandPlanner<'a> {
         shares_before: &PlannerShares<'a>,
     ) -> DemandPlan {
         self.keep_confirmed();
-        let roles: BTreeSet<&Role> = items
-            .iter()
-            .filter(|item| item.outcome.is_contending())
-            .map(|item| item.role)
+        let contending = items.iter().filter(|item| item.outcome.is_contending());
+        let roles: BTreeSet<&Role> = contending.map(|item| item.role).collect();
+        let standings: BTreeMap<&Role, _> = roles
+            .into_iter()
+            .map(|role| (role, shares_before.standing(role)))
             .collect();
         for mut item in items {
             if item.outcome.cause == Some(WaitCause::Queued)
                 && item.outcome.remedy == WaitRemedy::None
                 && self.work.get() < WORK_MAX
             {
-                self.spend(roles.len());
-                let weights = roles
-                    .iter()
-                    .filter_map(|rival| shares_before.weight_to_pass(item.role, rival, &item.size));
+                self.spend(standings.len().div_ceil(RIVALS_PER_WORK));
+                let (own, moved) = (&standings[item.role], shares_before.dominant(&item.size));
+                let weights = (standings.values()).filter_map(|it| own.weight_to_pass(it, moved));
                 if let Some((role, weight)) = weights.max_by_key(|(_, weight)| *weight) {
+                    let role = role.clone();
                     item.outcome.remedy = WaitRemedy::Weight { role, weight };
                 }
             }

@@ -90,26 +90,37 @@ impl<'a> PlannerShares<'a> {
             .collect()
     }
 
-    /// The role on the path of `role`, and the weight it needs, for `role` to stay ahead of `rival`
-    /// while a unit of `size` moves between them.
+    /// The shares and weights on the path of a role.
+    pub(super) fn standing(&self, role: &Role) -> RoleStanding {
+        let levels = role.path().map(|node| RoleLevel {
+            share: self.share(self.subtrees.get(&node)),
+            weight: self.weight(&node),
+            role: node,
+        });
+        RoleStanding(levels.collect())
+    }
+}
+
+/// A role's ancestors and the role itself, from the top down.
+#[derive(Debug)]
+pub(super) struct RoleStanding(Vec<RoleLevel>);
+
+#[derive(Debug)]
+struct RoleLevel {
+    role: Role,
+    share: u128,
+    weight: u128,
+}
+
+impl RoleStanding {
+    /// The role on this path, and the weight it needs, to stay ahead of `rival` while a unit with
+    /// the dominant share `moved` moves between them.
     ///
     /// `None` if it already does, or if no weight would be enough.
-    pub(super) fn weight_to_pass(
-        &self,
-        role: &Role,
-        rival: &Role,
-        size: &Resources,
-    ) -> Option<(Role, u128)> {
-        let (own_ancestor, other) = role
-            .path()
-            .zip(rival.path())
-            .find(|(own_ancestor, other)| own_ancestor != other)?;
-        let rival_share = self
-            .share(self.subtrees.get(&other))
-            .saturating_sub(self.dominant(size));
-        let needed = (self.share(self.subtrees.get(&own_ancestor)) * self.weight(&other))
-            .checked_div(rival_share)?;
-        (needed >= self.weight(&own_ancestor) && own_ancestor != Role::star())
-            .then_some((own_ancestor, needed / 1000 + 1))
+    pub(super) fn weight_to_pass(&self, rival: &Self, moved: u128) -> Option<(&Role, u128)> {
+        let mut levels = self.0.iter().zip(&rival.0);
+        let (own, other) = levels.find(|(own, other)| own.role != other.role)?;
+        let needed = (own.share * other.weight).checked_div(other.share.saturating_sub(moved))?;
+        (needed >= own.weight && own.role.as_str() != "*").then_some((&own.role, needed / 1000 + 1))
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use allotment_types::packing::{Packer, TaskSize};
 use allotment_types::{ResourceName, Resources};
 
+pub(super) use super::candidates::SearchScope;
 use super::host::{PlanningHost, RoomForecast};
 use super::{DemandPlanner, PlanningEntry};
 use crate::core::demand::HoldClaim;
@@ -52,6 +53,7 @@ impl<'a> DemandPlanner<'a> {
         &self,
         item: &PlanningEntry<'a>,
         pinned: &[HoldClaim],
+        scope: SearchScope,
         cost_of: impl Fn(&PlacementCandidate<'_, 'a>) -> Option<(C, PlannedTask)>,
     ) -> Option<Vec<PlannedTask>> {
         let waiting = &item.entry.waiting;
@@ -61,6 +63,7 @@ impl<'a> DemandPlanner<'a> {
             let mut in_group: BTreeMap<usize, u32> = BTreeMap::new();
             // Costs in the heap may be stale; the cheapest is evaluated again before it is used.
             let mut heap = BinaryHeap::new();
+            let mut scan = pinned.is_empty().then(|| self.scan(shape, scope));
             for copy in 0..shape.copies {
                 let evaluate = |at: usize| {
                     self.spend(1);
@@ -90,13 +93,18 @@ impl<'a> DemandPlanner<'a> {
                         },
                         n_here + item.on_host.get(&at).unwrap_or(&0),
                     );
-                    let (cost, placement) = cost_of(&PlacementCandidate {
+                    let was_loaded = host.is_loaded();
+                    let found = cost_of(&PlacementCandidate {
                         at,
                         host,
                         take: &|pool| shape.claim_on(&pool.minus(&used), item.role, &waiting.team),
                         earlier: &placements,
                         crowding: if waiting.spread { crowding } else { (0, 0) },
-                    })?;
+                    });
+                    if !was_loaded && host.is_loaded() {
+                        self.spend(host.occupants().len());
+                    }
+                    let (cost, placement) = found?;
                     let may_offer = self.allocator.may_offer(item.framework, item.role, host.id);
                     may_offer.then_some((
                         cost,
@@ -108,14 +116,12 @@ impl<'a> DemandPlanner<'a> {
                         },
                     ))
                 };
-                let (group, placement) = if pinned.is_empty() {
-                    if copy == 0 {
-                        heap.extend(
-                            (0..self.hosts.len())
-                                .filter_map(|at| Some(Reverse((evaluate(at)?.0, at)))),
-                        );
-                    }
+                let (group, placement) = if let Some(scan) = &mut scan {
+                    scan.begin_task();
                     loop {
+                        while let Some(at) = scan.next_host(self, heap.len(), copy) {
+                            heap.extend(evaluate(at).map(|(cost, ..)| Reverse((cost, at))));
+                        }
                         let Reverse((stale, at)) = heap.pop()?;
                         let Some((cost, group, placement)) = evaluate(at) else {
                             continue;
@@ -149,8 +155,7 @@ impl<'a> DemandPlanner<'a> {
     /// Packs for the mix of the waiting and the running tasks.
     fn packer(&self) -> &Packer {
         self.packer.get_or_init(|| {
-            let running = self.hosts.iter().flat_map(|host| &host.occupants);
-            let running = running.map(|occupant| (TaskSize::of(&occupant.resources), 1));
+            let running = self.totals.sizes();
             Packer::new(self.waiting_sizes.iter().copied().chain(running))
         })
     }
@@ -169,7 +174,7 @@ impl<'a> DemandPlanner<'a> {
         item: &PlanningEntry<'a>,
         pinned: &[HoldClaim],
     ) -> Option<Vec<PlannedTask>> {
-        self.search(item, pinned, |candidate| {
+        self.search(item, pinned, SearchScope::BestIdle, |candidate| {
             let host = candidate.host;
             (candidate.take)(&host.idle)?;
             let placement = (candidate.take)(&host.idle.minus(&host.claimed))
@@ -216,7 +221,7 @@ impl<'a> DemandPlanner<'a> {
         allows: impl Fn(&PlanningHost<'a>) -> bool,
     ) -> Option<Vec<PlannedTask>> {
         let is_spreading = self.is_spreading(item);
-        self.search(item, pinned, |candidate| {
+        self.search(item, pinned, SearchScope::BestNearby, |candidate| {
             let host = candidate.host;
             if !self.may_claim(item, host)
                 || !allows(host)
@@ -224,7 +229,7 @@ impl<'a> DemandPlanner<'a> {
             {
                 return None;
             }
-            self.spend(host.occupants.len() / 4);
+            self.spend(host.summary.n_occupants / 4);
             let (forecast, claim) = host.forecast(candidate.take)?;
             let crowding = is_spreading.then_some(candidate.crowding);
             let cost = (crowding, forecast.at, candidate.crowding, forecast);
@@ -242,9 +247,10 @@ impl<'a> DemandPlanner<'a> {
     pub(super) fn would_fit(
         &self,
         item: &PlanningEntry<'a>,
+        scope: SearchScope,
         pool: impl Fn(&PlanningHost<'a>) -> Resources,
     ) -> bool {
-        self.search(item, &[], |candidate| {
+        self.search(item, &[], scope, |candidate| {
             Some((
                 (),
                 PlannedTask::with_claim((candidate.take)(&pool(candidate.host))?),

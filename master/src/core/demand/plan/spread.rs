@@ -5,7 +5,7 @@
 
 use allotment_proto::policy::RunTime;
 
-use super::search::PlannedTask;
+use super::search::{PlannedTask, SearchScope};
 use super::{DemandPlanner, PlanningEntry};
 
 /// This many replicas get a hold beyond the budget, because they protect against the loss of an agent.
@@ -33,7 +33,7 @@ impl<'a> DemandPlanner<'a> {
         placements: &[PlannedTask],
     ) -> bool {
         let has_own_agent = || {
-            self.search(item, &[], |candidate| {
+            self.search(item, &[], SearchScope::Any, |candidate| {
                 let host = candidate.host;
                 if candidate.crowding.1 > 0
                     || item.entry.timed_out.contains_key(&Some(host.id.clone()))

@@ -6,7 +6,7 @@ use allotment_types::{FrameworkId, Resources, Role};
 
 use super::host::HostOccupant;
 use super::ledger::covers;
-use super::search::{PlacementCandidate, PlannedTask};
+use super::search::{PlacementCandidate, PlannedTask, SearchScope};
 use super::{DemandPlanner, PlanningEntry, PreemptionVictim};
 use crate::core::demand::{HoldClaim, is_within, quota_charge};
 
@@ -49,7 +49,7 @@ impl<'a> DemandPlanner<'a> {
         item: &PlanningEntry<'a>,
         pinned: &[HoldClaim],
     ) -> Option<Vec<PlannedTask>> {
-        self.search(item, pinned, |candidate| {
+        self.search(item, pinned, SearchScope::Best, |candidate| {
             let (harm, placement) = self.victims_on(item, candidate)?;
             Some((
                 (
@@ -71,7 +71,7 @@ impl<'a> DemandPlanner<'a> {
     ) -> Option<(PreemptionHarm, PlannedTask)> {
         let host = candidate.host;
         let needs = (candidate.take)(&host.total)?;
-        self.spend(host.occupants.len() + candidate.earlier.len());
+        self.spend(host.occupants().len() + candidate.earlier.len());
         let mut pool = host.idle_without(|occupant| occupant.stopping);
         let (mut losses, mut gone, mut demanded) = (
             PreemptionLosses::default(),
@@ -82,17 +82,17 @@ impl<'a> DemandPlanner<'a> {
             placement
                 .victims
                 .iter()
-                .for_each(|at| losses.add(&self.hosts[placement.host].occupants[*at]));
+                .for_each(|at| losses.add(&self.hosts[placement.host].occupants()[*at]));
             if placement.host == candidate.at {
                 gone.extend(&placement.victims);
                 demanded.add(&placement.claim);
             }
         }
         gone.iter()
-            .for_each(|at: &usize| pool.add(&host.occupants[*at].resources));
+            .for_each(|at: &usize| pool.add(&host.occupants()[*at].resources));
         let take = |pool: &Resources| (candidate.take)(&pool.minus(&host.claimed));
         let others = host
-            .occupants
+            .occupants()
             .iter()
             .enumerate()
             .filter(|(at, _)| !gone.contains(at));
@@ -106,7 +106,7 @@ impl<'a> DemandPlanner<'a> {
             if take(&pool).is_some() {
                 break;
             }
-            let occupant = &host.occupants[at];
+            let occupant = &host.occupants()[at];
             let helps = demanded
                 .minus(&pool)
                 .iter()
@@ -119,7 +119,7 @@ impl<'a> DemandPlanner<'a> {
         }
         // A large victim can make smaller ones unnecessary.
         for index in (0..chosen.len()).rev() {
-            let without = pool.minus(&host.occupants[chosen[index].1].resources);
+            let without = pool.minus(&host.occupants()[chosen[index].1].resources);
             if take(&without).is_some() {
                 pool = without;
                 chosen.remove(index);
@@ -155,7 +155,7 @@ impl<'a> DemandPlanner<'a> {
         }
         if let Some(budget) = occupant.policy.budget.as_deref() {
             let key = (occupant.framework, budget);
-            if self.disruptions.get(&key).unwrap_or(&0) <= losses.budgets.get(&key).unwrap_or(&0) {
+            if self.disruptions_left(key) <= losses.budgets.get(&key).copied().unwrap_or(0) {
                 return None;
             }
         }
@@ -193,24 +193,35 @@ impl<'a> DemandPlanner<'a> {
         })
     }
 
+    /// How many more occupants a disruption budget can lose. None, unless its minimum is stated.
+    fn disruptions_left(&self, key @ (framework, budget): (&'a FrameworkId, &'a str)) -> u32 {
+        let minimum = (self.demands.get(framework)).and_then(|demand| demand.budgets.get(budget));
+        minimum.map_or(0, |minimum| {
+            let running = self.totals.n_running(framework, budget);
+            let lost = self.disrupted.get(&key).copied().unwrap_or(0);
+            running.saturating_sub(*minimum).saturating_sub(lost)
+        })
+    }
+
     pub(super) fn preempt(&mut self, item: &PlanningEntry<'a>, placements: &[PlannedTask]) {
         for placement in placements {
             let host = &mut self.hosts[placement.host];
+            let agent = host.id;
             for at in &placement.victims {
-                let occupant = &mut host.occupants[*at];
+                let occupant = &mut host.occupants_mut()[*at];
                 occupant.stopping = true;
                 self.surviving
                     .release(occupant.role, &quota_charge(&occupant.resources));
-                let budget = occupant.policy.budget.as_deref();
-                if let Some(remaining) = budget
-                    .and_then(|budget| self.disruptions.get_mut(&(occupant.framework, budget)))
-                {
-                    *remaining = remaining.saturating_sub(1);
+                if let Some(budget) = occupant.policy.budget.as_deref() {
+                    *self
+                        .disrupted
+                        .entry((occupant.framework, budget))
+                        .or_default() += 1;
                 }
                 self.plan
                     .victims
                     .extend(occupant.tasks.iter().map(|task| PreemptionVictim {
-                        agent: host.id.clone(),
+                        agent: agent.clone(),
                         framework: occupant.framework.clone(),
                         task: (*task).clone(),
                         for_role: item.role.clone(),

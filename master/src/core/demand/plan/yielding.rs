@@ -10,7 +10,7 @@ use std::time::Duration;
 use allotment_types::{FrameworkId, Resources, Role, TaskId};
 
 use super::host::HostOccupant;
-use super::search::PlannedTask;
+use super::search::{PlannedTask, SearchScope};
 use super::{DemandPlanner, PlanningEntry};
 use crate::core::demand::devices::without_devices;
 use crate::core::demand::{DemandEntryId, DemandHold, is_within, quota_charge};
@@ -52,17 +52,18 @@ impl<'a> DemandPlanner<'a> {
             hosts.iter().any(|other| *other != at)
         };
         let search = |pinned| {
-            self.search(item, pinned, |candidate| {
+            self.search(item, pinned, SearchScope::Best, |candidate| {
                 let host = candidate.host;
-                if (is_new && !reservable(host))
+                if !host.summary.has_movable
+                    || (is_new && !reservable(host))
                     || item.entry.timed_out.contains_key(&Some(host.id.clone()))
                 {
                     return None;
                 }
-                self.spend(host.occupants.len() / 4);
-                let mut movable: Vec<usize> = (0..host.occupants.len())
+                self.spend(host.occupants().len() / 4);
+                let mut movable: Vec<usize> = (0..host.occupants().len())
                     .filter(|at| {
-                        let occupant = &host.occupants[*at];
+                        let occupant = &host.occupants()[*at];
                         self.may_ask(item, occupant)
                             && (hold.has_asked
                                 || self.has_turn(item, occupant)
@@ -76,11 +77,11 @@ impl<'a> DemandPlanner<'a> {
                 let mut pool = host.idle_without(|occupant| occupant.stopping);
                 movable
                     .iter()
-                    .for_each(|at| pool.add(&host.occupants[*at].resources));
+                    .for_each(|at| pool.add(&host.occupants()[*at].resources));
                 take(&pool)?;
                 // The order is fixed, so that successive plans ask the same tasks.
                 movable.retain(|at| {
-                    let without = pool.minus(&host.occupants[*at].resources);
+                    let without = pool.minus(&host.occupants()[*at].resources);
                     let is_needed = take(&without).is_none();
                     if !is_needed {
                         pool = without;
@@ -115,9 +116,13 @@ impl<'a> DemandPlanner<'a> {
             return 0;
         }
         let (mut ledger, mut movable) = (self.ledger.clone(), Vec::new());
-        for (host_at, host) in self.hosts.iter().enumerate() {
-            self.spend(host.occupants.len() / 4);
-            let occupants = host.occupants.iter().enumerate();
+        // Tasks that this plan has preempted are on hosts that it has loaded.
+        let hosts = self.hosts.iter().enumerate().filter(|(_, host)| {
+            host.summary.has_movable || !host.summary.is_settled || host.is_loaded()
+        });
+        for (host_at, host) in hosts {
+            self.spend(host.occupants().len() / 4);
+            let occupants = host.occupants().iter().enumerate();
             for (at, occupant) in occupants.filter(|(_, it)| is_within(it.role, limited)) {
                 if occupant.stopping {
                     ledger.release(occupant.role, &quota_charge(&occupant.resources));
@@ -133,7 +138,7 @@ impl<'a> DemandPlanner<'a> {
             let Some((host, at)) = movable.pop() else {
                 return 0;
             };
-            let occupant = &self.hosts[host].occupants[at];
+            let occupant = &self.hosts[host].occupants()[at];
             ledger.release(occupant.role, &quota_charge(&occupant.resources));
             asked.push((host, at));
         }
@@ -145,7 +150,7 @@ impl<'a> DemandPlanner<'a> {
 
     /// Records the request for one occupant. No other unit of this plan counts on it.
     pub(super) fn ask(&mut self, item: &PlanningEntry<'a>, host: usize, at: usize) {
-        let occupant = &mut self.hosts[host].occupants[at];
+        let occupant = &mut self.hosts[host].occupants_mut()[at];
         if std::mem::take(&mut occupant.is_movable) {
             (self.plan.yield_requests).extend(occupant.tasks.iter().map(|task| YieldRequest {
                 framework: occupant.framework.clone(),
