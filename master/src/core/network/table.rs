@@ -8,9 +8,9 @@ use allotment_proto::allot::{
 use allotment_types::AgentId;
 use prost::Message;
 
-/// A message ends after the row that takes its size past this limit, which is far below the message
-/// limit of agents' streams.
-const CHUNK_LEN: usize = 256 * 1024;
+/// A message ends after the row that takes its size past this limit. Each agent's stream keeps a
+/// buffer as large as its largest message, so the limit is small.
+const CHUNK_LEN: usize = 32 * 1024;
 
 #[derive(Debug, Default)]
 struct TrackedRows<T> {

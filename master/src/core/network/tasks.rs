@@ -23,8 +23,14 @@ use super::{NetworkAction, NetworkTaskKey, endpoint, peers};
 const PLAIN_TASK_DELAY: Duration = Duration::from_secs(1);
 /// The minimum interval between two batches of plain tasks.
 const PLAIN_TASK_INTERVAL: Duration = Duration::from_millis(500);
+/// The most rows times agents of one such batch. Further tasks wait, so that the start of many jobs
+/// on a large cluster leaves the leader time to launch them.
+const PLAIN_BATCH_COPIES_MAX: usize = 50_000;
 /// A table of this size takes no more plain tasks, so that a snapshot fits an agent's outbox.
-pub(super) const PLAIN_ENDPOINTS_MAX: usize = 100_000;
+const PLAIN_ENDPOINTS_MAX: usize = 100_000;
+/// Every agent gets every row, so the limit also applies to rows times agents. This many are
+/// several gigabytes, which a new leader must send again.
+const PLAIN_COPIES_MAX: usize = 20_000_000;
 /// The maximum number of task ids in one readiness call, and of readiness decisions kept for
 /// unknown tasks.
 const READINESS_IDS_MAX: usize = 100_000;
@@ -45,6 +51,11 @@ impl PlainTaskQueue {
         let (due, _) = self.queue.front()?;
         Some((self.ran_at + PLAIN_TASK_INTERVAL).max(*due))
     }
+}
+
+/// The number of endpoints at which the table of a cluster takes no more plain tasks.
+pub(super) fn plain_endpoints_max(n_agents: usize) -> usize {
+    PLAIN_ENDPOINTS_MAX.min(PLAIN_COPIES_MAX / n_agents.max(1))
 }
 
 /// Describes a task from its agent's report, or from the master's stored details.
@@ -163,7 +174,7 @@ impl MasterNetworkState {
         // Subscribers drop the agent's stale endpoints with this batch, so plain tasks cannot wait.
         let is_needed = verdict.is_some()
             || self.declared.has_task(&key.0, &key.1)
-            || self.has_room_for_plain() && self.table.is_watched();
+            || self.has_room_for_plain(cluster) && self.table.is_watched();
         if let Some(member) = self.get_or_create_member(cluster, key, Some(&details), is_needed) {
             member.framework_readiness = verdict.or(member.framework_readiness);
             match details.statuses.last() {
@@ -210,16 +221,19 @@ impl MasterNetworkState {
         }
     }
 
-    fn has_room_for_plain(&self) -> bool {
-        self.table.n_endpoints() < PLAIN_ENDPOINTS_MAX
+    fn has_room_for_plain(&self, cluster: ClusterTables<'_>) -> bool {
+        self.table.n_endpoints() < plain_endpoints_max(cluster.agents.len())
     }
 
     fn add_plain_task(&mut self, cluster: ClusterTables<'_>, key: &NetworkTaskKey) {
+        if !self.has_room_for_plain(cluster) {
+            return;
+        }
         let task = cluster.task(&key.0, &key.1);
         let is_waiting = |task: &MasterTask| {
             task.state == TaskState::TaskRunning && !self.is_member(&key.0, &key.1)
         };
-        if task.is_some_and(is_waiting) && self.has_room_for_plain() {
+        if task.is_some_and(is_waiting) {
             self.get_or_create_member(cluster, key, None, true);
             self.refresh_endpoint(cluster, &key.0, &key.1);
         }
@@ -239,8 +253,12 @@ impl MasterNetworkState {
             return;
         }
         plain_tasks.ran_at = now;
-        let n_due = plain_tasks.queue.partition_point(|(due, _)| *due <= now);
-        for (_, key) in Vec::from_iter(plain_tasks.queue.drain(..n_due)) {
+        let n_new_max = PLAIN_BATCH_COPIES_MAX.div_ceil(self.feed.n_subscribers().max(1));
+        let full_at = self.table.n_endpoints() + n_new_max;
+        while self.table.n_endpoints() < full_at
+            && (self.plain_task_queue.queue.front()).is_some_and(|(due, _)| *due <= now)
+            && let Some((_, key)) = self.plain_task_queue.queue.pop_front()
+        {
             self.add_plain_task(cluster, &key);
         }
         self.table.flush_lazy_removals();

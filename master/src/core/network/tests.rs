@@ -84,3 +84,61 @@ fn only_the_first_refused_commit_is_announced() {
         [NetworkAction::PublishProblem { .. }]
     ));
 }
+
+#[test]
+fn a_batch_reaches_many_agents_in_several_flushes_and_later_changes_share_the_next() {
+    let mut cluster = ClusterFixture::new();
+    let mut network = subscribed(&cluster);
+    for number in 2..=250 {
+        let id = AgentId::parse(&format!("a{number}")).unwrap();
+        network.feed.subscribe(&id, ConnId(number));
+    }
+    // The number of messages of one flush, and of the records in each.
+    let mut flush = |network: &mut MasterNetworkState| {
+        cluster.now = cluster.now + Duration::from_millis(10);
+        network.flush_network(cluster.tables());
+        let sent = actions(network)
+            .into_iter()
+            .filter_map(|action| match action {
+                NetworkAction::SendUpdate(_, update) => Some(update.records.len()),
+                _ => None,
+            });
+        let sent = Vec::from_iter(sent);
+        (sent.len(), sent.into_iter().max().unwrap_or(0))
+    };
+    assert_eq!(flush(&mut network).0, 250);
+    for (name, n_messages) in [("a", 100), ("b", 100), ("c", 50)] {
+        network.table.set_record(name, vec!["10.0.0.1".to_owned()]);
+        assert_eq!(flush(&mut network), (n_messages, 1));
+    }
+    for expected in [(100, 2), (100, 2), (50, 2), (0, 0)] {
+        assert_eq!(flush(&mut network), expected);
+    }
+}
+
+#[test]
+fn a_large_cluster_names_fewer_plain_tasks() {
+    let limits = [0, 200, 10_000].map(tasks::plain_endpoints_max);
+    assert_eq!(limits, [100_000, 100_000, 2000]);
+}
+
+#[test]
+fn plain_tasks_are_named_at_a_rate_that_falls_with_the_number_of_agents() {
+    let mut cluster = ClusterFixture::new();
+    let mut network = subscribed(&cluster);
+    for number in 2..=5000 {
+        let id = AgentId::parse(&format!("a{number}")).unwrap();
+        network.feed.subscribe(&id, ConnId(number));
+    }
+    for number in 0..25 {
+        let mut info = plain_task();
+        info.task_id.value = format!("t{number}");
+        let task = cluster.run(&info);
+        network.schedule_task_naming(cluster.tables(), &cluster.framework, &task);
+    }
+    for n_named in [10, 20, 25] {
+        cluster.now = cluster.now + Duration::from_secs(1);
+        network.run_due_network_work(cluster.tables());
+        assert_eq!(network.table.n_endpoints(), n_named);
+    }
+}

@@ -16,7 +16,7 @@ use super::super::views::metrics::NetworkMetrics;
 use super::MasterNetworkState;
 use super::member::{NetworkMember, NotReadyReason};
 use super::service::NetworkServiceState;
-use super::tasks::PLAIN_ENDPOINTS_MAX;
+use super::tasks::plain_endpoints_max;
 use super::{NetworkTaskKey, labels, range_from_wire};
 
 impl MasterNetworkState {
@@ -280,10 +280,11 @@ impl MasterNetworkState {
         }
         let failure = self.store_failure.clone();
         problems.extend(failure.map(|message| public_problem("vip", "cluster", message)));
-        if self.table.n_endpoints() >= PLAIN_ENDPOINTS_MAX {
+        let limit = plain_endpoints_max(cluster.agents.len());
+        if self.table.n_endpoints() >= limit {
             let message = format!(
-                "the table has {PLAIN_ENDPOINTS_MAX} endpoints, so further tasks without ports \
-                 get no names; add discovery info to those that need one"
+                "the table has {limit} endpoints or more, so further tasks without ports get no \
+                 names; add discovery info to those that need one"
             );
             problems.push(public_problem("domain", "cluster", message));
         }

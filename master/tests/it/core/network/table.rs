@@ -45,7 +45,7 @@ fn a_large_snapshot_comes_in_bounded_chunks_and_one_change_is_one_row() {
     let late = s.add_node(|_| {});
     let heard = &s.nodes[late].replica.received;
     assert!(heard[0].more() && heard[0].reset() && !heard[0].complete());
-    assert!(heard.iter().all(|update| update.encoded_len() < 300_000));
+    assert!(heard.iter().all(|update| update.encoded_len() < 40_000));
     assert_eq!(s.nodes[late].replica.rows.services.len(), 1501);
     assert_eq!(&s.nodes[late].replica.rows, s.rows());
     s.update("w1", |status| status.healthy = Some(false));
