@@ -264,7 +264,7 @@ impl OfferScheduler {
                 self.reconciler.on_launch(&task.id, &offer.agent, ask_at);
                 self.mix.add_launch(&task.resources);
             }
-            (self.reconciler).reconcile_by(now + self.options.reconcile_interval);
+            (self.reconciler).start_period(now, self.options.reconcile_interval);
             self.statements.demands.on_launch(&offer.role);
             self.demand_changed(&offer.role);
             self.calls.push(offer.into_call(refuse_for));
