@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::api::Update;
 use allotment_framework_sdk::scheduling::{OfferScheduler, Workload as _};
-use allotment_framework_sdk::{Call, Event, Extras, Plan};
+use allotment_framework_sdk::{Call, Event, Extras, Offer, Plan};
 use allotment_types::{AgentId, Effects, FrameworkId, Random, Role, TaskId, Timestamp};
 
 use api::{authorize, task_stats, view};
@@ -368,6 +368,8 @@ pub struct ServicesCore {
     last_version: AppVersion,
     scheduler: OfferScheduler,
     app_demands: BTreeMap<AppId, waiting::AppDemand>,
+    /// The agents of the plan that some app without constraints cannot use.
+    restricted_agents: Vec<Arc<Offer>>,
     /// The roles of groups that the framework needs beside its own.
     roles: BTreeSet<Role>,
     /// The master's region.
@@ -421,6 +423,7 @@ impl ServicesCore {
             last_version: AppVersion::default(),
             scheduler: placement::workload::scheduler(&settings),
             app_demands: BTreeMap::new(),
+            restricted_agents: Vec::new(),
             roles: BTreeSet::new(),
             region: None,
             agents: BTreeMap::new(),

@@ -201,10 +201,7 @@ impl ServicesCore {
         if app.constraints.is_empty()
             && self.region.is_none()
             && !self
-                .scheduler
-                .plan()
-                .agents
-                .values()
+                .agents_that_may_refuse()
                 .any(|agent| is_leaving(agent) || is_unsuited(agent))
         {
             return None;
@@ -256,6 +253,31 @@ impl ServicesCore {
                 .push(agent.agent.clone());
         }
         Some(Arc::new(groups.into_values().collect()))
+    }
+
+    /// The agents that may be leaving, or unsuited to an app without constraints.
+    fn agents_that_may_refuse(&self) -> impl Iterator<Item = &Offer> {
+        let all = self.scheduler.plan().agents.values();
+        let n_vacating_max = if self.scheduler.is_vacating_any() {
+            usize::MAX
+        } else {
+            0
+        };
+        (self
+            .restricted_agents
+            .iter()
+            .chain(all.take(n_vacating_max)))
+        .map(|agent| &**agent)
+    }
+
+    /// Finds the agents that have a maintenance window, serve one user, or are ephemeral.
+    pub(in crate::core) fn find_restricted_agents(&mut self) {
+        let restricted = self.scheduler.plan().agents.values().filter(|agent| {
+            agent.unavailability.is_some()
+                || agent.is_single_user()
+                || has_attribute(agent, pools::EPHEMERAL)
+        });
+        self.restricted_agents = restricted.cloned().collect();
     }
 
     /// Lets the master preempt the ready instances above the app's minimum capacity.

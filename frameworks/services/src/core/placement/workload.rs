@@ -61,6 +61,7 @@ impl Workload for ServicesCore {
                 if !Arc::ptr_eq(&previous.agents, &self.scheduler.plan().agents) =>
             {
                 self.app_demands.clear();
+                self.find_restricted_agents();
                 self.recheck_balances();
             }
             SchedulingEvent::AgentLost(agent) => self.forget_agent(&agent),
