@@ -60,6 +60,9 @@ struct BatchArgs {
     /// Load an HTCondor map file for the ClassAd function `userMap` (repeatable)
     #[arg(long, value_name = "NAME=FILE")]
     user_map: Vec<String>,
+    /// Reject submissions beyond this many unfinished jobs, at most 10,000,000
+    #[arg(long, default_value_t = 1_000_000, value_name = "N")]
+    queue_max: u64,
 }
 
 /// Parses a limit such as `licence=10`, in thousandths.
@@ -111,6 +114,7 @@ async fn run(
         file_system_domain: args.file_system_domain,
         unreachable_grace: args.unreachable_grace,
         order: args.job_order,
+        queue_max: args.queue_max,
         limits: args.limit.into_iter().collect(),
         ..launch.into()
     };

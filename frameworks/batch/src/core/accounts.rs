@@ -227,6 +227,11 @@ impl FairShareAccounts {
         })
     }
 
+    /// The names of all accounts, by number.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.all.iter().map(|account| &*account.name)
+    }
+
     pub(super) fn name(&self, number: u32) -> &str {
         self.get(number).map_or("", |account| &account.name)
     }

@@ -110,6 +110,11 @@ impl Autoclusters {
         self.n_after_collection = self.ads.len();
     }
 
+    /// Whether the jobs of any autocluster consume a concurrency limit.
+    pub(super) fn has_limits(&self) -> bool {
+        !self.shares.is_empty()
+    }
+
     /// The concurrency limits that the jobs of an autocluster consume.
     pub(super) fn shares(&self, number: u32) -> Arc<[LimitShare]> {
         self.shares.get(&number).cloned().unwrap_or_default()

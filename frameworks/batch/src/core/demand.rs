@@ -13,7 +13,7 @@ use allotment_framework_sdk::demand::{
     AgentGroup, PRIORITY_INTERACTIVE, RunTime, Shape, TaskPolicy, Waiting,
 };
 use allotment_framework_sdk::plan::WaitReason;
-use allotment_types::{Role, Timestamp};
+use allotment_types::Timestamp;
 
 use super::QueueCore;
 use super::accounts::FairShareRank;
@@ -40,18 +40,17 @@ pub(super) struct Eligibility {
 }
 
 impl QueueCore {
-    /// The lines that the queue's own limits allow to start, by role and in scheduling order.
-    pub(super) fn heads_by_role(&self) -> BTreeMap<Role, Vec<IdleLineHead>> {
-        let mut heads: BTreeMap<Role, Vec<IdleLineHead>> = BTreeMap::new();
-        for (size, position) in self.idle.heads() {
-            if let Some(rank) = self.fair_share_rank(self.now, size) {
-                heads
-                    .entry(self.role_of(size))
-                    .or_default()
-                    .push((rank, position, size));
-            }
-        }
-        heads.values_mut().for_each(|heads| heads.sort_unstable());
+    /// Those of the lines that the queue's own limits allow to start, in scheduling order.
+    pub(super) fn heads_of(&self, lines: &[JobSize]) -> Vec<IdleLineHead> {
+        let head = |size: &JobSize| {
+            Some((
+                self.fair_share_rank(self.now, *size)?,
+                self.idle.head(*size)?,
+                *size,
+            ))
+        };
+        let mut heads: Vec<IdleLineHead> = lines.iter().filter_map(head).collect();
+        heads.sort_unstable();
         heads
     }
 
@@ -141,10 +140,25 @@ impl QueueCore {
     }
 
     fn is_stuck(&self, size: JobSize) -> bool {
-        let mut stuck = self.scheduler.plan().reasons.iter().filter(|reason| {
+        !self.stuck_keys.is_empty() && {
+            let key = self.demand_key(size);
+            self.stuck_keys.contains(&key) && self.is_reported_as(size, &key)
+        }
+    }
+
+    /// Whether the line was reported under this key.
+    fn is_reported_as(&self, size: JobSize, key: &str) -> bool {
+        let reported = self.reported_demand.get(&self.role_of(size));
+        reported.and_then(|sizes| sizes.get(key)) == Some(&size)
+    }
+
+    /// Reads the master's reasons. Returns whether other lines are stuck than before.
+    pub(super) fn update_stuck_lines(&mut self) -> bool {
+        let stuck = self.scheduler.plan().reasons.iter().filter(|reason| {
             ["occupied", "too-large", "no-agent", "exceeds-quota"].contains(&reason.kind.as_str())
         });
-        stuck.any(|reason| self.reported_demand.get(&reason.key) == Some(&size))
+        let keys = stuck.map(|reason| reason.key.clone()).collect();
+        std::mem::replace(&mut self.stuck_keys, keys) != self.stuck_keys
     }
 
     fn shape(&mut self, size: JobSize, copies: u32) -> Shape {
@@ -244,7 +258,7 @@ impl QueueCore {
         self.scheduler
             .plan()
             .earmark(&offer.id)
-            .is_none_or(|key| self.reported_demand.get(key) == Some(&size))
+            .is_none_or(|key| self.is_reported_as(size, key))
             && self.role_of(size) == offer.role
             && self.accepts_user(size, offer)
     }
@@ -299,10 +313,9 @@ impl QueueCore {
             .filter(|job| job.state == BatchJobState::Idle)?;
         let submitted = self.clusters.get(&key.cluster)?.submitted;
         let position = self.idle.position(job.size, job.priority, submitted, key);
-        let mut heads = self
-            .heads_by_role()
-            .remove(&self.role_of(job.size))
-            .unwrap_or_default();
+        let role = self.role_of(job.size);
+        let lines = self.lines_by_role(|other| *other == role).remove(&role);
+        let mut heads = self.heads_of(&lines.unwrap_or_default());
         heads.retain(|(.., size)| *size != job.size && !self.is_stuck(*size));
         let in_line = self.idle.before(job.size, Some(position)).count();
         let is_reserved = self

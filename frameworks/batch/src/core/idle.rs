@@ -1,7 +1,8 @@
 //! Idle jobs in scheduling order, grouped by resource request.
 //!
 //! Jobs of one size form a line (a sorted queue), so filling an offer examines only the head of
-//! each line and not every job. The cost of a launch grows with the number of distinct sizes.
+//! each line and not every job. The cost of a launch grows with the number of distinct sizes in its
+//! role.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +24,10 @@ pub struct IdleJobs {
     len: usize,
     /// The clusters whose idle jobs are only counted, because they wait for their files.
     parked: BTreeMap<u32, usize>,
-    /// A version counter, incremented on each insertion and removal.
-    changes: u64,
+    /// The sizes of each account's lines.
+    by_account: BTreeMap<u32, BTreeSet<JobSize>>,
+    /// The accounts whose lines have changed since [`Self::take_changed_accounts`].
+    changed_accounts: BTreeSet<u32>,
 }
 
 impl IdleJobs {
@@ -57,9 +60,19 @@ impl IdleJobs {
         self.len == 0
     }
 
-    /// A version counter, incremented on each insertion and removal.
-    pub const fn changes(&self) -> u64 {
-        self.changes
+    /// The accounts whose lines have changed since the last call.
+    pub fn take_changed_accounts(&mut self) -> BTreeSet<u32> {
+        std::mem::take(&mut self.changed_accounts)
+    }
+
+    /// The accounts that have lines, each with their sizes.
+    pub fn accounts(&self) -> impl Iterator<Item = (u32, &BTreeSet<JobSize>)> {
+        (self.by_account.iter()).map(|(account, sizes)| (*account, sizes))
+    }
+
+    /// The first job of a line.
+    pub fn head(&self, size: JobSize) -> Option<IdleOrderKey> {
+        self.lines.get(&size)?.first().copied()
     }
 
     /// Keeps the jobs of a cluster out of the lines. None of them may be inserted at this time.
@@ -89,9 +102,16 @@ impl IdleJobs {
             return;
         }
         let position = self.position(size, priority, submitted, job);
-        if self.lines.entry(size).or_default().insert(position) {
+        let line = self.lines.entry(size).or_insert_with(|| {
+            self.by_account
+                .entry(size.account)
+                .or_default()
+                .insert(size);
+            BTreeSet::new()
+        });
+        if line.insert(position) {
             self.len += 1;
-            self.changes += 1;
+            self.changed_accounts.insert(size.account);
         }
     }
 
@@ -111,10 +131,15 @@ impl IdleJobs {
         };
         if line.remove(&position) {
             self.len -= 1;
-            self.changes += 1;
+            self.changed_accounts.insert(size.account);
         }
         if line.is_empty() {
             self.lines.remove(&size);
+            let sizes = self.by_account.entry(size.account).or_default();
+            sizes.remove(&size);
+            if sizes.is_empty() {
+                self.by_account.remove(&size.account);
+            }
         }
     }
 

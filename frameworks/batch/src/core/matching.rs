@@ -208,6 +208,7 @@ impl QueueCore {
             self.request_reschedule();
         }
         self.record_usage(running.charged_to, false);
+        self.ahead.forget(&running.run);
     }
 
     /// Records that an account starts or stops using CPUs. A group that was at its quota may then
@@ -221,11 +222,15 @@ impl QueueCore {
                 .persist
                 .push(QueueRecord::Account(name.to_string(), Box::new(stored)));
         }
-        // The order of the accounts may have changed.
-        if self.reported_demand.len() > 1 {
+        if !accounts.has_quotas() {
+            // The order of the role's accounts may have changed.
+            let role = self.role_of_account(charge.account);
+            if (self.reported_demand.get(&role)).is_some_and(|entries| entries.len() > 1) {
+                self.scheduler.demand_changed(&role);
+            }
+        } else if is_start {
             self.scheduler.all_demand_changed();
-        }
-        if !is_start && accounts.has_quotas() {
+        } else {
             self.request_reschedule();
         }
     }
@@ -353,6 +358,9 @@ impl QueueCore {
         };
         let shares = self.autoclusters.shares(job.size.autocluster);
         self.limits.acquire(&shares);
+        if !shares.is_empty() {
+            self.scheduler.all_demand_changed();
+        }
         let charged_to = job.size.charge();
         job.starts = job.starts.saturating_add(1);
         job.since = now;

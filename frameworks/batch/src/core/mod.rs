@@ -21,6 +21,7 @@
 //!   jobs.
 //! - `demand`: idle jobs as demand reported to the master; `teams`: the role of an accounting
 //!   group.
+//! - `launch_window`: the limit on launches that have no status update yet.
 //! - `unreachable`: the grace period of runs on unreachable agents.
 //! - `error`: the errors of an invalid job description.
 //! - [`framework`]: the queue as the SDK's runtime drives it.
@@ -40,6 +41,7 @@ pub mod accounts;
 mod actions;
 mod ads;
 mod agent_unavailability;
+mod ahead;
 mod autoclusters;
 pub mod checkpoints;
 pub mod chirp;
@@ -59,6 +61,7 @@ pub mod job;
 pub mod job_ad;
 mod jobs;
 mod launch;
+mod launch_window;
 mod lifecycle;
 mod lifetimes;
 mod limits;
@@ -394,7 +397,7 @@ pub enum QueueRejection {
     /// The queue is full.
     #[error(
         "the queue has {unfinished} unfinished jobs and the limit is {max}, so {requested} more do not \
-         fit; wait for some to finish, or raise the batch framework's queue_max"
+         fit; wait for some to finish, or raise `allot batch --queue-max`"
     )]
     Full {
         /// The current number of unfinished jobs.
@@ -477,6 +480,10 @@ pub struct QueueCounters {
     pub removed: u64,
     /// Runs that were lost and go back to idle.
     pub lost: u64,
+    /// Runs that were sent ahead. They also count as launched.
+    pub sent_ahead: u64,
+    /// Those of them that the master returned.
+    pub returned: u64,
 }
 
 /// The queue's state machine.
@@ -485,11 +492,14 @@ pub struct QueueCore {
     settings: QueueSettings,
     framework: Option<FrameworkId>,
     scheduler: OfferScheduler,
-    /// The job size of each reported demand entry, and the version of the idle queue that it
-    /// reflects.
-    reported_demand: BTreeMap<String, job::JobSize>,
-    reported_demand_version: u64,
+    /// The job size of each reported demand entry, by role and key.
+    reported_demand: BTreeMap<Role, BTreeMap<String, job::JobSize>>,
+    /// The keys of the entries that the master reports as stuck.
+    stuck_keys: BTreeSet<String>,
+    account_teams: teams::AccountTeams,
+    launch_window: launch_window::LaunchWindow,
     eligibility: demand::Eligibility,
+    ahead: ahead::JobsAhead,
     lifetimes: lifetimes::AgentLifetimes,
     next_cluster: u32,
     /// Cluster ids that are reserved and not yet used.
@@ -535,8 +545,11 @@ impl QueueCore {
             settings,
             framework: durable.framework.clone(),
             reported_demand: BTreeMap::new(),
-            reported_demand_version: 0,
+            stuck_keys: BTreeSet::new(),
+            account_teams: teams::AccountTeams::default(),
+            launch_window: launch_window::LaunchWindow::default(),
             eligibility: demand::Eligibility::default(),
+            ahead: ahead::JobsAhead::default(),
             lifetimes: lifetimes::AgentLifetimes::default(),
             next_cluster: durable.next_cluster.max(1),
             reserved: BTreeSet::new(),
@@ -563,6 +576,9 @@ impl QueueCore {
     /// Handles one input and returns the resulting records and effects.
     pub fn step(&mut self, now: Timestamp, input: QueueInput) -> QueueEffects {
         self.now = now;
+        let Some(input) = self.merge_results(now, input) else {
+            return QueueEffects::none();
+        };
         match input {
             QueueInput::Tick => self.on_tick(now),
             QueueInput::Reserve { ticket, count } => self.on_reserve(ticket, count),
@@ -633,6 +649,7 @@ impl QueueCore {
             QueueInput::Transferred { task, outcome } => self.on_transferred(now, &task, outcome),
         }
         self.materialize(now);
+        self.recall_if_contended();
         self.report_to_master(now);
         std::mem::take(&mut self.out)
     }
@@ -646,6 +663,7 @@ impl QueueCore {
             self.unreachable.values().map(|(at, _)| *at).min(),
             self.next_policy_round(),
             self.gang_offers.next_deadline(),
+            self.ahead.next_deadline(),
         ]
         .into_iter()
         .flatten()

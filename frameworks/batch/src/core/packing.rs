@@ -4,17 +4,17 @@
 //! it.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use allotment_framework_sdk::Offer;
 use allotment_framework_sdk::scheduling::{OfferSet, OpenOffer, PackingCost};
-use allotment_types::{Fixed, Resources, Timestamp};
+use allotment_types::{Fixed, Resources, Role, Timestamp};
 
-use super::QueueCore;
 use super::autoclusters::MatchCache;
 use super::job::JobSize;
 use super::offer_remainder::OfferRemainder;
+use super::{QueueCore, launch_window};
 
 /// The most offers among which a job chooses. Further ones are filled afterwards, so that time and
 /// memory grow no faster than the offers.
@@ -55,37 +55,76 @@ impl QueueCore {
             .iter_mut()
             .filter(|it| !it.is_used() && !it.is_held());
         let mut unused: Vec<&mut OpenOffer> = unused.collect();
-        if unused.len() > CHOICE_MAX {
-            unused.sort_by_cached_key(|it| (it.earmark().is_none(), it.free().cpus()));
+        let roles: BTreeSet<Role> = unused.iter().map(|it| it.role.clone()).collect();
+        let mut lines = self.lines_by_role(|role| roles.contains(role));
+        // Only these limits let a job of one role keep that of another waiting.
+        let are_roles_coupled =
+            self.autoclusters.has_limits() || self.autoclusters.accounts.has_quotas();
+        let mut room = self.launch_window.room(now);
+        if are_roles_coupled {
+            let sizes: Vec<JobSize> = lines.into_values().flatten().collect();
+            return self.place_lines(now, &sizes, &mut unused, &mut room);
         }
-        for group in unused.chunks_mut(CHOICE_MAX) {
-            let arrived: Vec<Arc<Offer>> = group.iter().map(|open| open.offer()).collect();
-            let candidates = group
-                .iter_mut()
-                .zip(&arrived)
-                .map(|(open, offer)| OfferCandidate {
-                    open,
-                    remainder: OfferRemainder::from_offer(now, offer),
-                    match_cache: self.match_cache(now, offer),
-                    version: 0,
-                });
-            let candidates = candidates.collect();
-            self.fill_offers(now, candidates);
+        unused.sort_by(|a, b| a.role.cmp(&b.role));
+        for offers in unused.chunk_by_mut(|a, b| a.role == b.role) {
+            if let Some(sizes) = lines.remove(&offers[0].role) {
+                self.place_lines(now, &sizes, offers, &mut room);
+            }
         }
     }
 
-    fn fill_offers(&mut self, now: Timestamp, mut candidates: Vec<OfferCandidate<'_>>) {
+    /// Launches jobs of these sizes, and counts them against the `room` in the launch window.
+    fn place_lines(
+        &mut self,
+        now: Timestamp,
+        sizes: &[JobSize],
+        offers: &mut [&mut OpenOffer],
+        room: &mut usize,
+    ) {
+        if offers.len() > CHOICE_MAX && *room > 0 {
+            offers.sort_by_cached_key(|it| (it.earmark().is_none(), it.free().cpus()));
+        }
+        for group in offers.chunks_mut(CHOICE_MAX) {
+            if *room > 0 {
+                let arrived: Vec<Arc<Offer>> = group.iter().map(|open| open.offer()).collect();
+                let candidates =
+                    group
+                        .iter_mut()
+                        .zip(&arrived)
+                        .map(|(open, offer)| OfferCandidate {
+                            open,
+                            remainder: OfferRemainder::from_offer(now, offer),
+                            match_cache: self.match_cache(now, offer),
+                            version: 0,
+                        });
+                let candidates = candidates.collect();
+                self.fill_offers(now, sizes, candidates, room);
+            }
+            if *room == 0 {
+                (group.iter_mut()).for_each(|offer| launch_window::postpone(now, offer));
+            }
+        }
+    }
+
+    fn fill_offers(
+        &mut self,
+        now: Timestamp,
+        sizes: &[JobSize],
+        mut candidates: Vec<OfferCandidate<'_>>,
+        room: &mut usize,
+    ) {
         let mut lines: BTreeMap<JobSize, LineChoices> = BTreeMap::new();
         // The offer of each launch.
         let mut launches: Vec<usize> = Vec::new();
-        loop {
+        while *room > 0 {
             let may_fit = |size: &JobSize| match candidates.as_slice() {
                 [only] if !only.remainder.fits(*size, &self.autoclusters) => false,
                 _ => size.nodes == 0 && lines.get(size).is_none_or(|line| !line.has_no_offer),
             };
-            let heads = self.idle.heads().filter(|(size, _)| may_fit(size));
+            let heads = sizes.iter().copied().filter(may_fit);
             let mut heads: BinaryHeap<_> = heads
-                .filter_map(|(size, position)| {
+                .filter_map(|size| {
+                    let position = self.idle.head(size)?;
                     Some(Reverse((self.fair_share_rank(now, size)?, position, size)))
                 })
                 .collect();
@@ -98,12 +137,21 @@ impl QueueCore {
                     ))
                 });
             let Some((index, size, position)) = next else {
-                return;
+                break;
             };
             self.idle.remove_at(size, position);
             self.launch_job(now, position.2, size, &mut candidates[index]);
+            self.launch_window.on_launch(now);
+            *room -= 1;
             launches.push(index);
             candidates[index].version = launches.len();
+        }
+        // No offer has room for the jobs that are left.
+        if let ([size], true) = (sizes, *room > 0) {
+            launches.sort_unstable();
+            for on_offer in launches.chunk_by(usize::eq) {
+                self.send_ahead(now, (*size, on_offer.len()), &mut candidates[on_offer[0]]);
+            }
         }
     }
 

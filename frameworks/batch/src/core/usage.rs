@@ -1,5 +1,6 @@
 //! Resource usage of running jobs, for `MemoryUsage` and the CPU times in their ads.
 
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use allotment_types::{TaskId, Timestamp};
 
 use super::QueueCore;
 use super::event_log::JobLogEvent;
-use super::job::{BatchJob, RunExit};
+use super::job::{BatchJob, JobKey, RunExit};
 
 /// Shorter runs are not measured. Their usage comes with their exit.
 const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(5);
@@ -18,6 +19,20 @@ const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(5);
 const INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// The maximum sampling interval for jobs with periodic policies.
 const POLICY_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// The most runs without periodic policies that one round measures, and that it examines. The next
+/// round continues after them, so a very large queue measures each run less often.
+const MEASURED_MAX: usize = 2500;
+const EXAMINED_MAX: usize = 100_000;
+
+/// The runs that one round measures.
+#[derive(Debug, Default)]
+pub struct UsageRound {
+    /// The runs, with the URLs of their agents.
+    pub due: Vec<(TaskId, Arc<str>)>,
+    /// The run after which the next round begins.
+    pub last: Option<TaskId>,
+}
 
 /// A run's resource usage so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,23 +46,50 @@ pub struct RunUsageSample {
 }
 
 impl QueueCore {
-    /// The runs that are due to be measured, with the URLs of their agents.
-    pub fn to_measure(&self, now: Timestamp) -> Vec<(TaskId, Arc<str>)> {
-        let due = self.tasks.iter().filter_map(|(task, key)| {
-            let running = self.jobs.get(key)?.running()?;
-            let longest = match self.has_periodic_policies(key.cluster) {
-                true => POLICY_INTERVAL_MAX,
-                false => INTERVAL_MAX,
-            };
-            let since = running.usage.map_or(running.run.launched, |(_, at)| at);
-            let interval = since
-                .since(running.run.launched)
-                .clamp(FIRST_SAMPLE_DELAY, longest);
-            let runs = running.run.task == *task && running.ending.is_none();
-            (runs && now.since(since) >= interval)
-                .then(|| (task.clone(), Arc::clone(&running.run.agent_url)))
-        });
-        due.collect()
+    /// The runs that are due to be measured. `after` is the previous round's last run.
+    pub fn to_measure(&self, now: Timestamp, after: Option<&TaskId>) -> UsageRound {
+        let mut round = UsageRound::default();
+        let later = (
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        );
+        let earlier = after.into_iter().flat_map(|last| self.tasks.range(..=last));
+        let in_rotation = self.tasks.range::<TaskId, _>(later).chain(earlier);
+        let mut last = None;
+        for (task, key) in in_rotation.take(EXAMINED_MAX) {
+            if round.due.len() == MEASURED_MAX {
+                break;
+            }
+            last = Some(task);
+            if !self.has_periodic_policies(key.cluster) {
+                round.due.extend(self.due_run(now, task, key, INTERVAL_MAX));
+            }
+        }
+        round.last = last.cloned();
+        if self.next_policy_round().is_some() {
+            let with_policies = (self.tasks.iter())
+                .filter(|(_, key)| self.has_periodic_policies(key.cluster))
+                .filter_map(|(task, key)| self.due_run(now, task, key, POLICY_INTERVAL_MAX));
+            round.due.extend(with_policies);
+        }
+        round
+    }
+
+    fn due_run(
+        &self,
+        now: Timestamp,
+        task: &TaskId,
+        key: &JobKey,
+        interval_max: Duration,
+    ) -> Option<(TaskId, Arc<str>)> {
+        let running = self.jobs.get(key)?.running()?;
+        let since = running.usage.map_or(running.run.launched, |(_, at)| at);
+        let interval = since
+            .since(running.run.launched)
+            .clamp(FIRST_SAMPLE_DELAY, interval_max);
+        let runs = running.run.task == *task && running.ending.is_none();
+        (runs && now.since(since) >= interval)
+            .then(|| (task.clone(), Arc::clone(&running.run.agent_url)))
     }
 
     pub(super) fn on_measured(&mut self, now: Timestamp, sample: &RunUsageSample) {

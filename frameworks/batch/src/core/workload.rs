@@ -16,6 +16,7 @@ use allotment_framework_sdk::scheduling::{
 use allotment_types::{AgentId, Role, TaskId, Timestamp};
 
 use super::demand::Eligibility;
+use super::teams::AccountTeams;
 use super::{QueueCore, QueueEffect};
 
 /// Mesos' default. Matching an offer evaluates requirements, so it is repeated less often than in
@@ -33,15 +34,26 @@ impl Workload for QueueCore {
         &mut self.scheduler
     }
 
-    fn waiting(&mut self, _: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
-        let (mut reported, mut waiting) = (BTreeMap::new(), BTreeMap::new());
-        for (role, heads) in self.heads_by_role() {
+    fn waiting(&mut self, stale: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
+        // The scheduler does not know the roles that have reported nothing yet.
+        let lines = self
+            .lines_by_role(|role| stale.contains(role) || !self.reported_demand.contains_key(role));
+        let mut waiting = BTreeMap::new();
+        for (role, lines) in lines {
+            let heads = self.heads_of(&lines);
+            if heads.is_empty() {
+                continue;
+            }
             let (sizes, entries): (Vec<_>, Vec<_>) =
                 self.demand_entries(&heads).into_iter().unzip();
-            reported.extend(entries.iter().map(|it| it.key.clone()).zip(sizes));
+            let reported = entries.iter().map(|it| it.key.clone()).zip(sizes);
+            self.reported_demand
+                .insert(role.clone(), reported.collect());
             waiting.insert(role, entries);
         }
-        self.reported_demand = reported;
+        for role in stale.iter().filter(|role| !waiting.contains_key(role)) {
+            self.reported_demand.remove(role);
+        }
         waiting
     }
 
@@ -60,7 +72,10 @@ impl Workload for QueueCore {
     fn on_event(&mut self, event: SchedulingEvent) {
         match event {
             SchedulingEvent::Subscribed(framework) => self.on_subscribed(self.now, framework),
-            SchedulingEvent::Update(update) => self.receive_update(self.now, update),
+            SchedulingEvent::Update(update) => {
+                self.launch_window.on_update();
+                self.receive_update(self.now, update);
+            }
             SchedulingEvent::PlanChanged { previous, .. } => self.on_plan(&previous),
             SchedulingEvent::AgentLost(agent) => self.on_agent_lost(self.now, &agent),
             SchedulingEvent::OfferLost(id) => self.gang_offers.offers.retain(|it| it.id != id),
@@ -94,9 +109,10 @@ impl QueueCore {
 
     /// Sends the calls that result from this step to the master.
     pub(super) fn report_to_master(&mut self, now: Timestamp) {
-        let changes = self.idle.changes();
-        if std::mem::replace(&mut self.reported_demand_version, changes) != changes {
-            self.scheduler.all_demand_changed();
+        self.learn_teams();
+        for account in self.idle.take_changed_accounts() {
+            let role = self.role_of_account(account);
+            self.scheduler.demand_changed(&role);
         }
         for call in self.finish_turn(now) {
             self.out.then.push(match call.into_parts() {
@@ -114,10 +130,11 @@ impl QueueCore {
             self.lifetimes.on_agents(self.now, &plan);
             self.eligibility = Eligibility::default();
         }
-        if !Arc::ptr_eq(&previous.reasons, &plan.reasons) {
+        if !Arc::ptr_eq(&previous.reasons, &plan.reasons) && self.update_stuck_lines() {
             self.scheduler.all_demand_changed();
         }
         if previous.configured_roles != plan.configured_roles {
+            self.account_teams = AccountTeams::default();
             self.request_reschedule();
         }
     }

@@ -53,18 +53,23 @@ async fn measure(
 }
 
 impl QueueServer {
-    /// Measures the runs that are due. A run without a response is retried in the next round.
+    /// Measures the runs that are due. A run without a response is retried in a later round.
     pub(crate) async fn run_usage_polling(&self, credentials: &Credentials) -> Infallible {
         let agents = &Pool::new(credentials.dial(PrincipalKind::Agent).within(TIMEOUT));
+        let mut last = None;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let due =
-                self.inspect(|core| (core.framework().cloned(), core.to_measure(runtime::now())));
-            let Ok((Some(framework), due)) = due.await else {
+            let after = last.take();
+            let round = self.inspect(move |core| {
+                let round = core.to_measure(runtime::now(), after.as_ref());
+                (core.framework().cloned(), round)
+            });
+            let Ok((Some(framework), round)) = round.await else {
                 continue;
             };
+            last = round.last;
             let mut requests = Vec::new();
-            for (task, url) in due {
+            for (task, url) in round.due {
                 let framework = &framework;
                 requests.push(async move {
                     let sample =

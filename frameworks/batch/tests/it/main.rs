@@ -2,10 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod ahead;
 mod common;
 mod containers;
 mod crash;
 mod event_log;
+mod large;
 mod macros;
 mod oracle;
 mod policies;

@@ -100,11 +100,12 @@ fn measured_memory_decides_policies_and_the_next_request() {
                  request_memory = ifThenElse(MemoryUsage =?= undefined, 400, 3 * MemoryUsage)\nqueue";
     submitted(&mut queue, lines);
     let task = queue.offer("cpus:1; mem:400").remove(0).id;
-    assert!(queue.core.to_measure(queue.now).is_empty());
+    assert!(queue.core.to_measure(queue.now, None).due.is_empty());
     assert_eq!(
         queue
             .core
-            .to_measure(queue.now + Duration::from_secs(5))
+            .to_measure(queue.now + Duration::from_secs(5), None)
+            .due
             .len(),
         1
     );
