@@ -27,6 +27,19 @@ def shuffle(spark: SparkContext, n_records: int) -> float:
     return n_records / (time.time() - began)
 
 
+def executors(spark: SparkContext, n_executors: int) -> float:
+    """Seconds until this many executors take tasks at the same time."""
+
+    def executor_of(_: int) -> str:
+        time.sleep(0.5)
+        return os.getcwd()
+
+    began = time.time()
+    while len(set(spark.range(8, numSlices=8).map(executor_of).collect())) < n_executors:
+        assert time.time() - began < 180, f"fewer than {n_executors} executors take tasks"
+    return time.time() - began
+
+
 def sleep(spark: SparkContext, n_tasks: int) -> float:
     """Seconds for tasks of one second each."""
     began = time.time()
@@ -58,6 +71,7 @@ def kills(spark: SparkContext, n_tasks: int) -> float:
 JOBS: dict[str, Callable[[SparkContext, int], float]] = {
     "ready": lambda _spark, _size: 0,
     "first": first,
+    "executors": executors,
     "shuffle": shuffle,
     "sleep": sleep,
     "kills": kills,

@@ -27,13 +27,16 @@ pub(crate) struct SparkBenchArgs {
     /// Records of the shuffle whose throughput is compared; 0 leaves real Spark out
     #[arg(long, default_value_t = 20_000_000)]
     records: usize,
+    /// Leave out the shuffle whose executors are killed
+    #[arg(long)]
+    no_kills: bool,
 }
 
 /// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &SparkBenchArgs) -> anyhow::Result<()> {
     table(&pods(allot, args.pods)?);
     if args.records > 0 {
-        table(&real(allot, args.records)?);
+        table(&real(allot, args)?);
     }
     Ok(())
 }
@@ -102,8 +105,8 @@ fn seconds(seconds: f64) -> String {
     format!("{seconds:.2} s")
 }
 
-fn real(allot: &Path, n_records: usize) -> anyhow::Result<Vec<BenchFigure>> {
-    let wheel = wheel()?;
+fn real(allot: &Path, args: &SparkBenchArgs) -> anyhow::Result<Vec<BenchFigure>> {
+    let (wheel, n_records) = (wheel()?, args.records);
     let local = SparkBenchCluster::start(allot, 1, 2)?;
     note("a first application, which leaves a class archive unless there is one");
     local.submit(&wheel, &[])?.run("first", 0)?;
@@ -133,14 +136,9 @@ fn real(allot: &Path, n_records: usize) -> anyhow::Result<Vec<BenchFigure>> {
     let start = clock();
     local.wait_until_released()?;
     let back = start.elapsed().as_secs_f64() - f64::from(IDLE_SECS);
-    note("a shuffle whose executors are killed");
-    session.run("sleep", 8)?;
-    let killed = match session.run("kills", 50) {
-        Ok(n) => format!("correct result, {n} killed"),
-        Err(error) => {
-            note(&error.to_string());
-            "FAILED".to_owned()
-        }
+    let killed = match args.no_kills {
+        true => "not run".to_owned(),
+        false => shuffle_with_kills(&mut session)?,
     };
     drop(session);
     local.wait_until_released()?;
@@ -170,11 +168,35 @@ fn real(allot: &Path, n_records: usize) -> anyhow::Result<Vec<BenchFigure>> {
     ])
 }
 
-/// Records per second, once both executors are running and warm.
-fn throughput(session: &mut SparkDriverSession, n_records: usize) -> anyhow::Result<f64> {
+/// Runs a shuffle during which executors are killed, and describes the result.
+fn shuffle_with_kills(session: &mut SparkDriverSession) -> anyhow::Result<String> {
+    note("a shuffle whose executors are killed");
     session.run("sleep", 8)?;
-    session.run("shuffle", n_records / 10)?;
-    session.run("shuffle", n_records)
+    Ok(match session.run("kills", 50) {
+        Ok(n) => format!("correct result, {n} killed"),
+        Err(error) => {
+            note(&error.to_string());
+            "FAILED".to_owned()
+        }
+    })
+}
+
+/// The median of three shuffles in records per second, once both executors are running and warm.
+///
+/// Standalone starts all executors with the application. Here the second one starts when tasks wait,
+/// and a shuffle must not include that.
+fn throughput(session: &mut SparkDriverSession, n_records: usize) -> anyhow::Result<f64> {
+    let waited = session.run("executors", 2)?;
+    session.run("shuffle", n_records / 2)?;
+    let mut rates = [0.0; 3];
+    for rate in &mut rates {
+        *rate = session.run("shuffle", n_records)?;
+    }
+    note(&format!(
+        "both executors took tasks after {waited:.1} s; records a second: {rates:.0?}"
+    ));
+    rates.sort_by(f64::total_cmp);
+    Ok(rates[1])
 }
 
 struct SparkDaemon(Child);
