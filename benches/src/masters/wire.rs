@@ -29,6 +29,8 @@ const COMMIT: &str = "/allot.v1.Store/Commit";
 
 /// The length of a message's prefix: the compression flag and the length.
 const PREFIX_LEN: usize = 5;
+/// The buffer of a larger message is freed, because thousands of streams each keep one.
+const KEPT_BUFFER_MAX: usize = 16 << 10;
 
 /// A buffer with the prefix for a message of `len` bytes.
 pub(super) fn frame(len: usize) -> BytesMut {
@@ -201,9 +203,17 @@ impl GrpcMessageReader {
 
     /// The next message, or `None` if the stream has ended or is malformed.
     pub(super) async fn next<M: Message + Default>(&mut self) -> Option<M> {
+        M::decode(self.next_frame().await?).ok()
+    }
+
+    /// The next message, still encoded. Cancelling the call loses nothing.
+    pub(super) async fn next_frame(&mut self) -> Option<Bytes> {
         loop {
             if let Some(message) = take_complete_message(&mut self.partial) {
-                return M::decode(message).ok();
+                if message.len() > KEPT_BUFFER_MAX && self.partial.is_empty() {
+                    self.partial = BytesMut::new();
+                }
+                return Some(message.freeze());
             }
             let data = self.body.data().await?.ok()?;
             self.body.flow_control().release_capacity(data.len()).ok()?;
