@@ -394,6 +394,8 @@ pub struct ActiveRun {
     pub usage: Option<(RunExit, Timestamp)>,
     /// An earlier leader launched it, so its input URLs are invalid.
     pub is_inherited: bool,
+    /// It was sent ahead, so the master may return it.
+    pub is_sent_ahead: bool,
     /// How much of its output waits in the spool.
     pub kept: KeptOutput,
 }
@@ -425,6 +427,7 @@ impl ActiveRun {
             eviction: None,
             usage: None,
             is_inherited: false,
+            is_sent_ahead: false,
             kept: KeptOutput::Nothing,
         }
     }

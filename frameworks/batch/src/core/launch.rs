@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use allotment_framework_sdk::{Offer, Task, Uri};
+use allotment_framework_sdk::{Command, Offer, Task, Uri};
 use allotment_proto::allot::{FileTransfer, JobContainer, JobSpec};
-use allotment_proto::output_files;
 use allotment_proto::usage::OWNER_LABEL;
+use allotment_proto::{features, output_files, policy};
 use allotment_types::{Ranges, ResourceName, TaskId};
 
 use super::ads::{self, LaunchContext};
@@ -239,12 +239,18 @@ pub(super) fn build(
         .size
         .resources()
         .with_ranges(ResourceName::PORTS, ports);
+    let mut labels = BTreeMap::from([(OWNER_LABEL.to_owned(), context.cluster.owner.to_string())]);
+    // Startup steps ask for the same delay themselves, in the form that older agents know.
+    let is_bare = matches!(command, Command::Exec { .. }) && offer.has_feature(features::STARTUP);
+    if (image.is_some() || is_bare) && !chirp::is_enabled(spec) {
+        labels.insert(policy::SHORT.to_owned(), "true".to_owned());
+    }
     Task {
         name,
         env,
         uris,
         user,
-        labels: [(OWNER_LABEL.to_owned(), context.cluster.owner.to_string())].into(),
+        labels,
         ..Task::new(id, resources, command)
     }
 }

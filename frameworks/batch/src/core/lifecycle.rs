@@ -76,9 +76,13 @@ impl QueueCore {
         let Some(key) = self.tasks.get(&update.task).copied() else {
             return self.scheduler.discard_orphan(&update, None);
         };
+        if self.take_back(now, key, &update) {
+            return;
+        }
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
         };
+        let size = job.size;
         let BatchJobState::Running(running) = &mut job.state else {
             return;
         };
@@ -108,9 +112,10 @@ impl QueueCore {
             }
             return;
         }
+        let (is_evicted, has_started) = (running.eviction.is_some(), running.run.started.is_some());
+        self.pass_slot_on(key, &update);
         let image = self.clusters.get(&key.cluster);
         let image = image.and_then(|cluster| cluster.image(key.proc));
-        let (is_evicted, has_started) = (running.eviction.is_some(), running.run.started.is_some());
         let run_update = match interpret_update(&update, failed_step, image) {
             // Every kill has a grace period, in which the job can save its state.
             RunUpdate::Lost(reason)
@@ -136,6 +141,7 @@ impl QueueCore {
             RunUpdate::Waiting(wait_reason) => running.waits_for = Some(wait_reason.into()),
             RunUpdate::Started => self.on_started(now, key),
             RunUpdate::Exited(exit, remark) => {
+                self.ahead.on_exit(size, now.since(running.run.launched));
                 let ending = RunEnding {
                     exit,
                     at: now,

@@ -327,6 +327,16 @@ impl Service for BatchQueueService {
                 counts.launched,
             ),
             Metric::counter(
+                "runs_sent_ahead",
+                "Launched runs that waited in the master for the slot of a short job",
+                counts.sent_ahead,
+            ),
+            Metric::counter(
+                "runs_returned",
+                "Runs sent ahead that the master returned without starting them",
+                counts.returned,
+            ),
+            Metric::counter(
                 "jobs_completed",
                 "Jobs completed since the process started",
                 counts.completed,
