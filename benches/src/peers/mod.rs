@@ -111,8 +111,8 @@ fn compare_jobs(
         )
     };
     Ok([
-        row("xargs -P2", xargs, ">= 0.7 x"),
-        row(&hyperqueue.name, peer, ">= 2.5 x"),
+        row("xargs -P2", xargs, ">= 0.85 x"),
+        row(&hyperqueue.name, peer, ">= 3 x"),
     ])
 }
 
