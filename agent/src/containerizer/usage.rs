@@ -144,8 +144,14 @@ mod tests {
         assert_eq!(sampler.usage().processes, 1);
         writeln!(input).unwrap();
         lines.next().unwrap().unwrap();
-        sampler.update(pid);
-        assert_eq!((sampler.usage().processes, sampler.n_repeats), (2, 0));
+        // The clock of a process on another CPU advances only at a tick or when it leaves the CPU.
+        let is_noticed = (0..10_000).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+            sampler.n_repeats = 0;
+            sampler.update(pid);
+            sampler.usage().processes == 2
+        });
+        assert!(is_noticed);
         drop(input);
         init.wait().unwrap();
     }
