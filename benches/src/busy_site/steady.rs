@@ -17,6 +17,8 @@ const AGENTS: usize = 10_000;
 const CORES_PER_AGENT: usize = 16;
 const WAITING_JOBS: usize = 1_000_000;
 const APPS: usize = 5000;
+/// This many fit the limit of a request's body.
+const APPS_PER_REQUEST: usize = 2500;
 /// The cluster counts as full when this much of its cores is used. The rest may be held for wide jobs.
 const FULL_PERCENT: usize = 97;
 /// The load runs this long before anything is measured.
@@ -54,8 +56,10 @@ pub(super) fn measure(
         do_limits_bind: true,
     };
     let site = Site::start(context, size)?;
-    let apps = (0..n_apps).map(|app| site.teams.app(app, 0));
-    site.ask_services(AppsRequest::put_all(), &apps.collect())?;
+    let apps = Vec::from_iter((0..n_apps).map(|app| site.teams.app(app, 0)));
+    for some in apps.chunks(APPS_PER_REQUEST) {
+        site.ask_services(AppsRequest::put_all(), &some.into())?;
+    }
     site.wait_for_tables(n_apps)?;
     wait_for_deployments(&site)?;
     let clusters @ (cluster_len, n_clusters) = site.submit(MIXED_WIDTHS)?;
