@@ -275,6 +275,11 @@ impl QueueCore {
             || (self.autoclusters.uids.get(&size.account)).is_none_or(|all| all.iter().any(accepts))
     }
 
+    /// The number of agents that take tasks, and of pools.
+    pub(crate) fn n_agents(&self) -> usize {
+        self.scheduler.plan().agents.len()
+    }
+
     /// How many agents and pools serve only another user.
     pub(crate) fn n_refusing_user(&self, size: JobSize) -> usize {
         self.scheduler

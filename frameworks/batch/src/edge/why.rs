@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use allotment_classads::{AdEnvironment, AdExpression, ClassAd, matches};
 use allotment_framework_sdk::cluster::{Agent, Cluster};
+use allotment_framework_sdk::plan::WaitReason;
 use allotment_framework_sdk::sandbox::Sandbox;
 use allotment_proto::allot::JobView;
 use allotment_types::{Fixed, Resources};
@@ -13,8 +14,12 @@ use allotment_types::{Fixed, Resources};
 use crate::core::job::{BatchJobState, JobKey};
 use crate::core::{QueueCore, machine, scalar};
 
+/// Listing more agents than this stalls the master's scheduling noticeably.
+const LISTED_AGENTS_MAX: usize = 1000;
+
 /// The queue's data about a job that the explanation needs.
 #[derive(Debug)]
+#[cfg_attr(test, derive(Default))]
 pub(crate) struct JobDiagnosis {
     requested: Resources,
     /// The number of host ports that it requests in addition.
@@ -36,6 +41,8 @@ pub(crate) struct JobDiagnosis {
     held_offers: Option<(JobKey, usize)>,
     /// Running it would exceed its accounting group's quota.
     is_over_quota: bool,
+    /// The number of agents that take tasks.
+    n_agents: usize,
     /// How many agents leave before its declared run time has passed.
     n_leaving: usize,
     /// How many agents and pools serve only another user.
@@ -43,7 +50,7 @@ pub(crate) struct JobDiagnosis {
     /// Whether the cluster has agent pools. The master's advice then includes their decision.
     has_pools: bool,
     /// The master's reason for the wait.
-    reason: Option<allotment_framework_sdk::plan::WaitReason>,
+    reason: Option<WaitReason>,
     environment: AdEnvironment,
 }
 
@@ -56,6 +63,7 @@ impl JobDiagnosis {
             held_offers: core.job_with_held_offers(),
             reason: core.wait_reason(key),
             n_leaving: core.n_leaving_during(allotment_framework_sdk::runtime::now(), job.size),
+            n_agents: core.n_agents(),
             n_refusing: core.n_refusing_user(job.size),
             has_pools: core.has_pools(),
             is_over_quota: core.is_over_quota(job.size),
@@ -159,9 +167,13 @@ impl JobDiagnosis {
                 "free resources on {n} agents are held until all nodes of parallel job {key} fit"
             ));
         }
-        match cluster.agents().await {
-            Ok(agents) => lines.extend(self.closest_fit(&agents)),
-            Err(error) => lines.push(format!("cannot list the agents: {error}")),
+        if self.needs_agents() {
+            match cluster.agents().await {
+                Ok(agents) => lines.extend(self.closest_fit(&agents)),
+                Err(error) => lines.push(format!("cannot list the agents: {error}")),
+            }
+        } else {
+            lines.push(format!("it requests {}", self.requested));
         }
         if self.n_refusing > 0 {
             lines.push(format!(
@@ -179,7 +191,7 @@ impl JobDiagnosis {
         }
         if let Some(reason) = &self.reason {
             // For a job that fits nowhere, the lines above are more specific than the master's.
-            if !["too-large", "no-agent"].contains(&reason.kind.as_str()) {
+            if !fits_nowhere(reason) {
                 lines.extend([reason.cause.clone(), reason.advice.clone()]);
             } else if self.has_pools {
                 lines.push(reason.advice.clone());
@@ -191,6 +203,15 @@ impl JobDiagnosis {
             None => {}
         }
         lines
+    }
+
+    /// Whether to compare the job with every agent. On a large cluster, the master's reason is
+    /// enough for a plain job that only waits for its turn.
+    fn needs_agents(&self) -> bool {
+        let is_plain = self.requirements.is_none() && self.nodes <= 1 && self.ports == 0;
+        self.n_agents <= LISTED_AGENTS_MAX
+            || !is_plain
+            || self.reason.as_ref().is_none_or(fits_nowhere)
     }
 
     /// Describes the job's request and what the closest-fitting agent is missing.
@@ -333,6 +354,10 @@ impl JobDiagnosis {
     }
 }
 
+fn fits_nowhere(reason: &WaitReason) -> bool {
+    ["too-large", "no-agent"].contains(&reason.kind.as_str())
+}
+
 /// The cause and the fix, if the queue cannot connect to the agent of a job.
 async fn unreachable(job: &JobView) -> Option<String> {
     const TIMEOUT: Duration = Duration::from_secs(1);
@@ -464,5 +489,37 @@ pub(crate) fn explain_finished(job: &JobView) -> String {
     match &job.reason {
         Some(reason) => format!("{}: {reason}; {exit_description}", job.state),
         None => format!("{}: {exit_description}", job.state),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn waiting(n_agents: usize, kind: Option<&str>) -> JobDiagnosis {
+        let reason = kind.map(|kind| {
+            let mut reason = WaitReason::default();
+            kind.clone_into(&mut reason.kind);
+            reason
+        });
+        JobDiagnosis {
+            n_agents,
+            reason,
+            ..JobDiagnosis::default()
+        }
+    }
+
+    #[test]
+    fn a_large_cluster_is_listed_only_if_the_masters_reason_is_not_enough() {
+        let large = LISTED_AGENTS_MAX + 1;
+        assert!(!waiting(large, Some("queued")).needs_agents());
+        assert!(waiting(LISTED_AGENTS_MAX, Some("queued")).needs_agents());
+        assert!(waiting(large, Some("too-large")).needs_agents());
+        assert!(waiting(large, None).needs_agents());
+        let constrained = JobDiagnosis {
+            requirements: Some(ClassAd::default()),
+            ..waiting(large, Some("queued"))
+        };
+        assert!(constrained.needs_agents());
     }
 }
