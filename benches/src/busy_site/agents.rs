@@ -157,6 +157,13 @@ impl SiteBooks {
         self.started.get(&cluster).and_then(|all| all.get(process)) == Some(&true)
     }
 
+    /// A job that has not started although a later one of its cluster has.
+    pub(super) fn skipped_job(&self) -> Option<(usize, usize)> {
+        self.started.iter().find_map(|(cluster, all)| {
+            Some((*cluster, all.iter().position(|has_started| !has_started)?))
+        })
+    }
+
     /// Chooses jobs of an agent that together have at least `cores`, and starts its clock. `None` if
     /// it has too few, or still waits for a launch.
     pub(super) fn free_room(&mut self, agent: usize, cores: usize) -> Option<Vec<FleetTaskKey>> {

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use allotment_client::apps::AppsRequest;
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 
 use super::load::{self, StopOnDrop};
 use super::site::{ProcessUsage, Site, SiteSize};
@@ -29,6 +29,8 @@ const WARM_UP: Duration = Duration::from_secs(3);
 pub(super) struct SteadyResults {
     description: String,
     launches: Vec<Duration>,
+    /// The same, while one `allot why` follows the other.
+    launches_during_whys: Vec<Duration>,
     whys: Vec<Duration>,
     window: MeasuredWindow,
     used_percent: f64,
@@ -73,7 +75,7 @@ pub(super) fn measure(
 
     let (leader, n_leaderships) = (site.masters.leader_pid()?, site.fleet.n_leaderships());
     let stop = AtomicBool::new(false);
-    let (window, whys, n_warm, n_updates) = std::thread::scope(|scope| {
+    let (window, whys, measured, n_updates) = std::thread::scope(|scope| {
         let running = StopOnDrop(&stop);
         let jobs = scope.spawn(|| load::end_jobs(&site, &stop));
         let reports = scope.spawn(|| load::report_usage(&site, &stop));
@@ -82,25 +84,28 @@ pub(super) fn measure(
         let n_warm = site.agents.books().latencies().len();
         note("measuring");
         let window = measure_window(&site, leader, Duration::from_secs(args.seconds))?;
+        let measured = n_warm..site.agents.books().latencies().len();
         let whys = ask_why(&site, clusters, args.whys)?;
         drop(running);
         load::join(jobs)?;
         load::join(reports)?;
-        anyhow::Ok((window, whys, n_warm, load::join(updates)?))
+        anyhow::Ok((window, whys, measured, load::join(updates)?))
     })?;
     wait_for("agents refilled", n_agents, || {
         Ok(site.agents.books().n_refilled())
     })?;
     let books = site.agents.books();
-    let launches = books.latencies().split_off(n_warm);
+    let mut launches = books.latencies();
+    let launches_during_whys = launches.split_off(measured.end);
+    let launches = launches.split_off(measured.start);
     let (n_cores_used, n_left) = (
         books.n_cores_used,
         cluster_len * n_clusters - books.n_jobs_started,
     );
     drop(books);
     ensure!(
-        !launches.is_empty(),
-        "no job ended in time; raise --seconds"
+        !launches.is_empty() && !launches_during_whys.is_empty(),
+        "no job ended in time; raise --seconds and --whys"
     );
     ensure!(
         n_left >= n_waiting,
@@ -112,6 +117,7 @@ pub(super) fn measure(
     );
     check_updates(&site, n_apps, n_updates)?;
     site.check_accounting()?;
+    check_order(&site)?;
     site.check()?;
     Ok(SteadyResults {
         description: format!(
@@ -121,6 +127,7 @@ pub(super) fn measure(
             site.teams.n_shapes()
         ),
         launches,
+        launches_during_whys,
         whys,
         window,
         used_percent: n_cores_used as f64 * 100.0 / n_cores as f64,
@@ -166,6 +173,20 @@ fn check_updates(site: &Site<'_>, n_apps: usize, n_updates: usize) -> anyhow::Re
     Ok(())
 }
 
+/// Checks that no launch was lost: the jobs of a cluster start in order.
+fn check_order(site: &Site<'_>) -> anyhow::Result<()> {
+    let skipped = || site.agents.books().skipped_job();
+    if skipped().is_some() {
+        std::thread::sleep(WARM_UP);
+    }
+    let Some((cluster, process)) = skipped() else {
+        return Ok(());
+    };
+    let job = format!("{cluster}.{process}");
+    let answer = site.masters.run_allot(&["why", &job])?;
+    bail!("job {job} did not reach an agent, but a later one of its cluster did:\n{answer}")
+}
+
 fn measure_window(
     site: &Site<'_>,
     leader: u32,
@@ -193,8 +214,8 @@ fn ask_why(
 ) -> anyhow::Result<Vec<Duration>> {
     let (mut random, process) = (fastrand::Rng::with_seed(1), cluster_len - 1);
     let mut times = Vec::new();
-    for round in 0..n {
-        // The first half of a cluster has not started, so its last job will not start meanwhile.
+    while times.len() < n.into() {
+        // The first half of a cluster has not started, so its last job rarely starts meanwhile.
         let clusters = std::iter::repeat_with(|| random.usize(1..=n_clusters)).take(1000);
         let cluster = { clusters }
             .find(|cluster| !site.agents.books().has_started(*cluster, process / 2))
@@ -203,14 +224,20 @@ fn ask_why(
         let answer = site
             .masters
             .run_allot(&["why", &format!("{cluster}.{process}")])?;
-        times.push(begun.elapsed());
-        ensure!(
-            answer.contains("it requests") && answer.contains("idle jobs are ahead of it"),
-            "`allot why {cluster}.{process}` does not explain a waiting job:\n{answer}"
-        );
-        if round == 0 {
+        let time = begun.elapsed();
+        if !answer.contains("it requests") || !answer.contains("idle jobs are ahead of it") {
+            std::thread::sleep(WARM_UP);
+            ensure!(
+                site.agents.books().has_started(cluster, process),
+                "`allot why {cluster}.{process}` does not explain a waiting job:\n{answer}"
+            );
+            note(&format!("job {cluster}.{process} started meanwhile"));
+            continue;
+        }
+        if times.is_empty() {
             note(answer.trim_end());
         }
+        times.push(time);
     }
     Ok(times)
 }
@@ -222,6 +249,11 @@ impl SteadyResults {
         let mut figures = vec![BenchFigure::new(&self.description, used, "", "")];
         for (what, times, target) in [
             ("freed room to the next launch", &self.launches, "250 ms"),
+            (
+                "the same during `allot why`",
+                &self.launches_during_whys,
+                "",
+            ),
             ("`allot why` on a waiting job", &self.whys, "1000 ms"),
         ] {
             let times = &mut times.clone();
