@@ -54,8 +54,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use allotment_allocator::Allocator;
-use allotment_proto::mesos;
+use allotment_proto::{allot, mesos};
 use allotment_types::{AgentId, Effects, FrameworkId, Timestamp};
+use bytes::Bytes;
 
 use agents::agent::{AgentState, MasterAgent};
 pub use agents::detection::DetectionConfig;
@@ -380,6 +381,17 @@ impl MasterCore {
     /// default. Turn it off while nobody follows the events: a replay has them either way.
     pub fn set_publishes_task_events(&mut self, publishes: bool) {
         self.out.publishes_tasks = publishes;
+    }
+
+    /// From now on, a message that many agents get is encoded once, and left out of its effects. The
+    /// caller must pass every message to an agent to [`Self::take_shared_part`], in order.
+    pub(crate) fn share_agent_messages(&mut self) {
+        self.out.share_agent_messages();
+    }
+
+    /// The encoded fields that were left out of `message`, if any.
+    pub(crate) fn take_shared_part(&mut self, message: &allot::MasterMessage) -> Bytes {
+        self.out.take_shared_part(message)
     }
 
     /// When the next [`MasterInput::Tick`] matters; may lie in the past when a round is due.

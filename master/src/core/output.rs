@@ -1,10 +1,13 @@
 //! Collects the output of one step: records, effects and cluster events.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, Effects, FrameworkId, TaskId, Timestamp};
+use bytes::Bytes;
+use prost::Message as _;
 
 use super::event_history::EventHistory;
 use super::io::{ConnId, CoreRequestId, MasterEffect, MasterReply, MasterRequestError};
@@ -38,6 +41,25 @@ impl<'a> EventSubject<'a> {
     }
 }
 
+/// A part of the endpoint table that many agents get.
+#[derive(Debug)]
+pub(super) struct SharedNetworkUpdate {
+    pub(super) update: allot::NetworkUpdate,
+    /// The `MasterMessage` with this update, and without a term.
+    pub(super) encoded: Bytes,
+}
+
+impl SharedNetworkUpdate {
+    pub(super) fn new(update: allot::NetworkUpdate) -> Self {
+        let message = allot::MasterMessage {
+            message: Some(Message::Network(update.clone())),
+            term: None,
+        };
+        let encoded = message.encode_to_vec().into();
+        Self { update, encoded }
+    }
+}
+
 /// Collects the outcome of a step; also holds what belongs to every step: the time, the ring of
 /// recent events and the counters.
 #[derive(Debug)]
@@ -49,6 +71,9 @@ pub(super) struct StepOutput {
     pub(super) history: EventHistory,
     /// Whether launches and new states of tasks are effects, or only go into the history.
     pub(super) publishes_tasks: bool,
+    /// The content of each empty message to an agent, in the order of the effects. `None` if
+    /// messages are complete.
+    shared_parts: Option<VecDeque<Bytes>>,
 }
 
 impl StepOutput {
@@ -60,6 +85,7 @@ impl StepOutput {
             effects: Effects::none(),
             history: EventHistory::default(),
             publishes_tasks: true,
+            shared_parts: None,
         }
     }
 
@@ -130,6 +156,33 @@ impl StepOutput {
             .push(MasterEffect::ToAgent { conn, message });
     }
 
+    pub(super) fn share_agent_messages(&mut self) {
+        self.shared_parts.get_or_insert_default();
+    }
+
+    pub(super) fn take_shared_part(&mut self, message: &allot::MasterMessage) -> Bytes {
+        let parts = (self.shared_parts.as_mut()).filter(|_| message.message.is_none());
+        parts.and_then(VecDeque::pop_front).unwrap_or_default()
+    }
+
+    pub(super) fn send_network_update(
+        &mut self,
+        conn: ConnId,
+        shared: &SharedNetworkUpdate,
+        settings: Option<allot::NetworkSettings>,
+    ) {
+        let Some(parts) = self.shared_parts.as_mut().filter(|_| settings.is_none()) else {
+            let mut update = shared.update.clone();
+            update.settings = settings;
+            return self.send_agent(conn, Message::Network(update));
+        };
+        parts.push_back(shared.encoded.clone());
+        let message = allot::MasterMessage::default();
+        self.effects
+            .then
+            .push(MasterEffect::ToAgent { conn, message });
+    }
+
     pub(super) fn close_agent(&mut self, conn: ConnId, reason: String) {
         self.effects
             .then
@@ -192,5 +245,45 @@ pub(super) fn empty_event(kind: scheduler::event::Type) -> scheduler::Event {
     scheduler::Event {
         r#type: Some(kind.into()),
         ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The messages as agents decode them.
+    fn received(mut out: StepOutput) -> Vec<(ConnId, allot::MasterMessage)> {
+        for revision in 1..=2 {
+            let shared = SharedNetworkUpdate::new(allot::NetworkUpdate {
+                revision,
+                removed_endpoints: vec![format!("task{revision}")],
+                ..Default::default()
+            });
+            out.send_network_update(ConnId(1), &shared, None);
+            out.send_network_update(ConnId(2), &shared, Some(Default::default()));
+            out.send_agent(ConnId(1), Message::Ping(Default::default()));
+            out.send_network_update(ConnId(3), &shared, None);
+        }
+        let effects = out.take().then.into_iter();
+        let decode = |effect| {
+            let MasterEffect::ToAgent { conn, mut message } = effect else {
+                panic!("unexpected effect {effect:?}");
+            };
+            let mut bytes = out.take_shared_part(&message).to_vec();
+            message.term = Some(7);
+            bytes.extend(message.encode_to_vec());
+            (conn, allot::MasterMessage::decode(&bytes[..]).unwrap())
+        };
+        effects.map(decode).collect()
+    }
+
+    #[test]
+    fn agents_receive_the_same_messages_when_they_are_shared() {
+        let mut sharing = StepOutput::new(Timestamp::default());
+        sharing.share_agent_messages();
+        let complete = received(StepOutput::new(Timestamp::default()));
+        assert_eq!(complete.len(), 8);
+        assert_eq!(received(sharing), complete);
     }
 }

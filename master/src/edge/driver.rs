@@ -16,6 +16,7 @@ use tonic::Status;
 use tracing::{debug, info, warn};
 
 use super::MasterRunError;
+use super::agent_stream::OutgoingAgentMessage;
 use super::clock::MasterClock;
 use super::masters::not_leading;
 use super::outbox::{OutboxOverflow, PeerOutbox};
@@ -54,7 +55,7 @@ pub(super) enum CoreLoopEvent {
     /// A framework's stream opened.
     Framework(ConnId, PeerOutbox<scheduler::Event>),
     /// An agent's stream opened.
-    Agent(ConnId, PeerOutbox<allot::MasterMessage>),
+    Agent(ConnId, PeerOutbox<OutgoingAgentMessage>),
     /// An input for the core.
     Input(Box<MasterInput>),
     /// A request and the channel for its reply.
@@ -104,7 +105,7 @@ pub(super) struct CoreLoop {
     proposals: ProposalBatcher,
     timings: Timings,
     frameworks: BTreeMap<ConnId, PeerOutbox<scheduler::Event>>,
-    agents: BTreeMap<ConnId, PeerOutbox<allot::MasterMessage>>,
+    agents: BTreeMap<ConnId, PeerOutbox<OutgoingAgentMessage>>,
     watchers: Vec<PeerOutbox<Arc<allot::ClusterEvent>>>,
     store_watchers: StoreKeyWatchers,
     observers: Vec<ChangeObserver>,
@@ -320,7 +321,8 @@ impl CoreLoop {
                 config.info.id = uuid::Uuid::new_v4().to_string();
                 super::defaults::apply(&mut config, self.detection, &registry);
                 let start = self.clock.now();
-                let core = MasterCore::new(config, time.0, *registry, (self.make_allocator)());
+                let mut core = MasterCore::new(config, time.0, *registry, (self.make_allocator)());
+                core.share_agent_messages();
                 self.timings = Timings::default();
                 self.timings.recovery = self.clock.now().since(start);
                 self.proposals = ProposalBatcher::default();
@@ -501,12 +503,20 @@ impl CoreLoop {
                 }
             }
             MasterEffect::ToAgent { conn, mut message } => {
+                let Some(leadership) = &mut self.leadership else {
+                    return;
+                };
+                let shared = leadership.core.take_shared_part(&message);
                 let Some(outbox) = self.agents.get(&conn) else {
                     return;
                 };
                 // Fencing: an agent that has seen a later term rejects messages from an earlier
                 // leader.
-                message.term = self.leadership.as_ref().map(|leadership| leadership.term);
+                message.term = Some(leadership.term);
+                let message = OutgoingAgentMessage {
+                    shared,
+                    own: message,
+                };
                 let bytes = message.encoded_len();
                 if !is_within_size_limit(bytes) {
                     return;

@@ -6,11 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::agent_server::{Agent, AgentServer};
 use allotment_proto::allot::operator_server::OperatorServer;
 use allotment_proto::allot::store_server::StoreServer;
 use allotment_proto::session::{HEIR, LOST, OF_CLUSTER, SPREAD, TERM};
-use allotment_proto::{CALL_LEN_MAX, MESSAGE_LEN_MAX, allot};
+use allotment_proto::{MESSAGE_LEN_MAX, allot};
 use allotment_security::{Caller, Object, PrincipalKind, Right};
 use futures_util::Stream;
 use prost::Message as _;
@@ -23,6 +22,7 @@ use tracing::warn;
 
 use super::access::gate::AuthenticatedCall;
 use super::access::{PublishedAccessTable, Security};
+use super::agent_stream::{self, OutgoingAgentMessage};
 use super::driver::{CoreLoopEvent, CoreReplyResult};
 use super::handover::LeaderHandover;
 use super::masters::{MastersService, metadata_text, not_leading, wait_for_leader};
@@ -168,8 +168,7 @@ impl CoreService {
 
     pub(super) fn routes(self, masters: MastersService) -> Routes {
         // Peers may send large calls. Replies are bounded by what the core generates.
-        Routes::new(masters.server())
-            .add_service(AgentServer::new(self.clone()).max_decoding_message_size(CALL_LEN_MAX))
+        agent_stream::add_route(Routes::new(masters.server()), self.clone())
             .add_service(OperatorServer::new(self.clone()))
             .add_service(StoreServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX))
     }
@@ -265,14 +264,12 @@ pub(super) fn reply_mismatch() -> Status {
     Status::internal("the master's response does not match the request; this is a bug")
 }
 
-#[tonic::async_trait]
-impl Agent for CoreService {
-    type ConnectStream = OutboxStream<allot::MasterMessage>;
-
-    async fn connect(
+impl CoreService {
+    /// Serves `Agent.Connect`.
+    pub(super) async fn connect_agent(
         &self,
         request: GrpcRequest<Streaming<allot::AgentMessage>>,
-    ) -> Result<Response<Self::ConnectStream>, Status> {
+    ) -> Result<Response<OutboxStream<OutgoingAgentMessage>>, Status> {
         self.wait_for_leadership(request.metadata()).await?;
         self.check_term(request.metadata())?;
         let conn = self.next_conn_id();

@@ -4,13 +4,14 @@
 //! binds the port, and runs two loops. `replica` owns this master's copy of the registry and takes
 //! part in leader election. `driver` owns the core while this master is the leader (`leadership`).
 //!
-//! A server (`grpc`, `operator`, `store`, `http`, `masters`) communicates with the loops through
-//! bounded queues (`outbox`), and `access` authenticates every request. The web UI can share the
-//! port (`mount`). `schedulers` receives framework calls from gRPC and from Mesos' HTTP APIs
-//! (`mesos`). `relay` carries connections to agents behind NAT. All decisions are made in
+//! A server (`grpc`, `agent_stream`, `operator`, `store`, `http`, `masters`) communicates with the
+//! loops through bounded queues (`outbox`), and `access` authenticates every request. The web UI
+//! can share the port (`mount`). `schedulers` receives framework calls from gRPC and from Mesos'
+//! HTTP APIs (`mesos`). `relay` carries connections to agents behind NAT. All decisions are made in
 //! [`super::core`] and [`super::replica`].
 
 mod access;
+mod agent_stream;
 mod backup_files;
 mod claims;
 mod clock;

@@ -6,13 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
-use prost::Message as _;
 
 use super::super::io::ConnId;
+use super::super::output::SharedNetworkUpdate;
 use super::super::tables::ClusterTables;
 use super::MasterNetworkState;
 use super::table::MasterEndpointTable;
@@ -46,9 +47,9 @@ pub(super) struct NetworkTableFeed {
     reconfigured: BTreeSet<AgentId>,
     /// The batch that some subscribers have not been sent yet.
     batch: Option<UnsentBatch>,
-    /// The table as it was at some time since the latest batch was taken, and its size. It is kept
-    /// while subscribers wait for it.
-    snapshot: Option<(Vec<allot::NetworkUpdate>, usize)>,
+    /// The table as it was at some time since the latest batch was taken. It is kept while
+    /// subscribers wait for it.
+    snapshot: Option<SharedUpdates>,
     in_flight: VecDeque<SentBytes>,
     /// Delayed kills by revision and time limit, which grow together.
     kills: BTreeSet<(u64, Timestamp, NetworkTaskKey)>,
@@ -63,8 +64,7 @@ struct Subscriber {
 
 #[derive(Debug)]
 struct UnsentBatch {
-    updates: Vec<allot::NetworkUpdate>,
-    len: usize,
+    updates: SharedUpdates,
     /// Otherwise it has no changes, and only carries the settings of the `reconfigured`.
     is_for_all: bool,
     reconfigured: BTreeSet<AgentId>,
@@ -84,8 +84,20 @@ struct SentBytes {
 /// An agent that a flush sends to, and whether it gets its settings too.
 type Recipient = (AgentId, ConnId, bool);
 
-fn encoded_len(updates: &[allot::NetworkUpdate]) -> usize {
-    updates.iter().map(|update| update.encoded_len()).sum()
+/// The messages of one revision, and their bytes.
+#[derive(Debug)]
+struct SharedUpdates {
+    parts: Vec<Arc<SharedNetworkUpdate>>,
+    len: usize,
+}
+
+impl SharedUpdates {
+    fn new(updates: Vec<allot::NetworkUpdate>) -> Self {
+        let parts = updates.into_iter().map(SharedNetworkUpdate::new);
+        let parts = Vec::from_iter(parts.map(Arc::new));
+        let len = parts.iter().map(|part| part.encoded.len()).sum();
+        Self { parts, len }
+    }
 }
 
 impl NetworkTableFeed {
@@ -188,10 +200,8 @@ impl NetworkTableFeed {
         }
         self.revision += 1;
         self.snapshot = None;
-        let updates = table.take_changes(self.revision);
         self.batch = Some(UnsentBatch {
-            len: encoded_len(&updates),
-            updates,
+            updates: SharedUpdates::new(table.take_changes(self.revision)),
             is_for_all,
             reconfigured: std::mem::take(&mut self.reconfigured),
             after: Bound::Unbounded,
@@ -207,7 +217,7 @@ impl NetworkTableFeed {
             (is_behind && (batch.is_for_all || configure))
                 .then(|| (id.clone(), subscriber.conn, configure))
         });
-        let n_recipients = RECIPIENTS_MAX.min(1 + FLUSH_BUDGET / batch.len.max(1));
+        let n_recipients = RECIPIENTS_MAX.min(1 + FLUSH_BUDGET / batch.updates.len.max(1));
         let recipients = remaining.by_ref().take(n_recipients).collect();
         (recipients, remaining.next().is_none())
     }
@@ -237,7 +247,7 @@ impl MasterNetworkState {
         self.feed.start_batch(&mut self.table);
         if let Some(mut batch) = self.feed.batch.take() {
             let (recipients, is_complete) = self.feed.batch_recipients(&batch);
-            self.send_updates(now, &recipients, &batch.updates, batch.len);
+            self.send_updates(now, &recipients, &batch.updates);
             if let Some((last, ..)) = recipients.last().filter(|_| !is_complete) {
                 batch.after = Bound::Excluded(last.clone());
                 self.feed.batch = Some(batch);
@@ -247,31 +257,21 @@ impl MasterNetworkState {
         if self.feed.awaiting_snapshot.is_empty() {
             return;
         }
-        let (updates, len) = kept.unwrap_or_else(|| {
-            let updates = self.table.snapshot(self.feed.revision);
-            let len = encoded_len(&updates);
-            (updates, len)
-        });
-        let recipients = self.feed.snapshot_recipients(len);
-        self.send_updates(now, &recipients, &updates, len);
-        self.feed.snapshot = (!self.feed.awaiting_snapshot.is_empty()).then_some((updates, len));
+        let updates =
+            kept.unwrap_or_else(|| SharedUpdates::new(self.table.snapshot(self.feed.revision)));
+        let recipients = self.feed.snapshot_recipients(updates.len);
+        self.send_updates(now, &recipients, &updates);
+        self.feed.snapshot = (!self.feed.awaiting_snapshot.is_empty()).then_some(updates);
     }
 
-    /// Sends updates of the current revision, `len` bytes in all, to each recipient.
-    fn send_updates(
-        &mut self,
-        now: Timestamp,
-        recipients: &[Recipient],
-        updates: &[allot::NetworkUpdate],
-        len: usize,
-    ) {
+    /// Sends updates of the current revision to each recipient.
+    fn send_updates(&mut self, now: Timestamp, recipients: &[Recipient], updates: &SharedUpdates) {
         let revision = self.feed.revision;
         for (id, conn, configure) in recipients {
-            let mut settings = configure.then(|| self.settings_for(id));
-            for update in updates {
-                let mut update = update.clone();
-                update.settings = settings.take();
-                (self.actions).push_back(NetworkAction::SendUpdate(*conn, Box::new(update)));
+            let mut settings = configure.then(|| Box::new(self.settings_for(id)));
+            for part in &updates.parts {
+                let send = NetworkAction::SendUpdate(*conn, Arc::clone(part), settings.take());
+                self.actions.push_back(send);
             }
             if let Some(subscriber) = self.feed.subscribers.get_mut(id) {
                 subscriber.sent = revision;
@@ -279,7 +279,7 @@ impl MasterNetworkState {
         }
         let sent = recipients.last().map(|(last, ..)| SentBytes {
             at: now,
-            len: len * recipients.len(),
+            len: updates.len * recipients.len(),
             last: last.clone(),
             revision,
         });

@@ -55,6 +55,7 @@ mod vips;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use allotment_proto::{allot, scheduler};
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
@@ -62,6 +63,7 @@ use ipnet::Ipv4Net;
 
 use super::agents::agent::AgentState;
 use super::io::{ConnId, MasterRequestError};
+use super::output::SharedNetworkUpdate;
 use super::registry::StoreNamespace;
 use super::tables::ClusterTables;
 use super::timers::MasterTimer;
@@ -125,8 +127,12 @@ impl NetworkDiagnostic {
 /// A decision of the network, for its caller to carry out.
 #[derive(Debug)]
 pub(super) enum NetworkAction {
-    /// Send a part of the endpoint table to an agent.
-    SendUpdate(ConnId, Box<allot::NetworkUpdate>),
+    /// Send a part of the endpoint table to an agent, with its settings if it needs them.
+    SendUpdate(
+        ConnId,
+        Arc<SharedNetworkUpdate>,
+        Option<Box<allot::NetworkSettings>>,
+    ),
     /// Send a framework the problems of its declared services.
     SendProblems(ConnId, Box<scheduler::Event>),
     /// Publish a cluster event of the kind [`PROBLEM_EVENT`].

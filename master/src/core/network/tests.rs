@@ -45,11 +45,11 @@ fn a_new_subscriber_gets_a_snapshot_with_its_settings() {
 
     network.flush_network(cluster.tables());
     let sent = actions(&mut network);
-    let [NetworkAction::SendUpdate(conn, update)] = &sent[..] else {
+    let [NetworkAction::SendUpdate(conn, _, settings)] = &sent[..] else {
         panic!("expected one update: {sent:?}");
     };
     assert_eq!(*conn, ClusterFixture::AGENT_CONN);
-    assert_eq!(update.settings.as_ref().unwrap().agent_id, "a1");
+    assert_eq!(settings.as_ref().unwrap().agent_id, "a1");
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_batch_reaches_many_agents_in_several_flushes_and_later_changes_share_the_ne
         let sent = actions(network)
             .into_iter()
             .filter_map(|action| match action {
-                NetworkAction::SendUpdate(_, update) => Some(update.records.len()),
+                NetworkAction::SendUpdate(_, part, _) => Some(part.update.records.len()),
                 _ => None,
             });
         let sent = Vec::from_iter(sent);

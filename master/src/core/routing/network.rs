@@ -1,7 +1,5 @@
 //! Calls the network, and carries out its actions and store commits.
 
-use allotment_proto::allot::master_message::Message;
-
 use crate::core::network::{MasterNetworkState, NetworkAction, PROBLEM_EVENT};
 use crate::core::output::EventSubject;
 use crate::core::tables::ClusterTables;
@@ -23,8 +21,8 @@ impl MasterCore {
 
     fn perform_network_action(&mut self, action: NetworkAction) {
         match action {
-            NetworkAction::SendUpdate(conn, update) => {
-                self.out.send_agent(conn, Message::Network(*update))
+            NetworkAction::SendUpdate(conn, update, settings) => {
+                (self.out).send_network_update(conn, &update, settings.map(|it| *it))
             }
             NetworkAction::SendProblems(conn, event) => self.out.send_framework(conn, *event),
             NetworkAction::PublishProblem {
