@@ -43,9 +43,10 @@ impl Default for AppBenchArgs {
 pub(crate) fn measure(allot: &Path, args: &AppBenchArgs) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
     for isolation in ["none", "auto"] {
+        // The master keeps the room of each deleted app for half a second, which must not fill the agent.
         let cluster = BenchCluster::start(
             allot,
-            "cpus:2;mem:2048;disk:4096;ports:[31000-31999]",
+            "cpus:32;mem:8192;disk:4096;ports:[31000-31999]",
             isolation,
         )?;
         let address = address(&cluster)?;

@@ -157,11 +157,17 @@ impl SiteBooks {
         self.started.get(&cluster).and_then(|all| all.get(process)) == Some(&true)
     }
 
-    /// A job that has not started although a later one of its cluster has.
-    pub(super) fn skipped_job(&self) -> Option<(usize, usize)> {
-        self.started.iter().find_map(|(cluster, all)| {
+    /// The process number after the last started job of a cluster.
+    pub(super) fn next_process(&self, cluster: usize) -> usize {
+        self.started.get(&cluster).map_or(0, Vec::len)
+    }
+
+    /// The first job of each cluster that has not started although a later one has.
+    pub(super) fn skipped_jobs(&self) -> Vec<(usize, usize)> {
+        let first = |(cluster, all): (&usize, &Vec<bool>)| {
             Some((*cluster, all.iter().position(|has_started| !has_started)?))
-        })
+        };
+        self.started.iter().filter_map(first).collect()
     }
 
     /// Chooses jobs of an agent that together have at least `cores`, and starts its clock. `None` if

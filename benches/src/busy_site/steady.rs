@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use allotment_client::apps::AppsRequest;
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 
 use super::load::{self, StopOnDrop};
 use super::site::{ProcessUsage, Site, SiteSize};
@@ -117,7 +117,7 @@ pub(super) fn measure(
     );
     check_updates(&site, n_apps, n_updates)?;
     site.check_accounting()?;
-    check_order(&site)?;
+    check_skipped_jobs(&site)?;
     site.check()?;
     Ok(SteadyResults {
         description: format!(
@@ -173,18 +173,31 @@ fn check_updates(site: &Site<'_>, n_apps: usize, n_updates: usize) -> anyhow::Re
     Ok(())
 }
 
-/// Checks that no launch was lost: the jobs of a cluster start in order.
-fn check_order(site: &Site<'_>) -> anyhow::Result<()> {
-    let skipped = || site.agents.books().skipped_job();
-    if skipped().is_some() {
-        std::thread::sleep(WARM_UP);
+/// Checks that no launch was lost. A job whose offer was rescinded must wait again.
+fn check_skipped_jobs(site: &Site<'_>) -> anyhow::Result<()> {
+    let skipped = site.agents.books().skipped_jobs();
+    for job in skipped {
+        explain_waiting(site, job)?;
     }
-    let Some((cluster, process)) = skipped() else {
-        return Ok(());
-    };
+    Ok(())
+}
+
+/// The output of `allot why` for a job that no agent has got. `None` if it has started meanwhile.
+fn explain_waiting(
+    site: &Site<'_>,
+    (cluster, process): (usize, usize),
+) -> anyhow::Result<Option<String>> {
     let job = format!("{cluster}.{process}");
     let answer = site.masters.run_allot(&["why", &job])?;
-    bail!("job {job} did not reach an agent, but a later one of its cluster did:\n{answer}")
+    if answer.contains("it requests") {
+        return Ok(Some(answer));
+    }
+    std::thread::sleep(WARM_UP);
+    ensure!(
+        site.agents.books().has_started(cluster, process),
+        "job {job} has reached no agent, but `allot why` does not say that it waits:\n{answer}"
+    );
+    Ok(None)
 }
 
 fn measure_window(
@@ -214,26 +227,21 @@ fn ask_why(
 ) -> anyhow::Result<Vec<Duration>> {
     let (mut random, process) = (fastrand::Rng::with_seed(1), cluster_len - 1);
     let mut times = Vec::new();
-    while times.len() < n.into() {
+    while times.len() < usize::from(n) {
         // The first half of a cluster has not started, so its last job rarely starts meanwhile.
         let clusters = std::iter::repeat_with(|| random.usize(1..=n_clusters)).take(1000);
         let cluster = { clusters }
-            .find(|cluster| !site.agents.books().has_started(*cluster, process / 2))
+            .find(|cluster| site.agents.books().next_process(*cluster) <= process / 2)
             .context("no job waits")?;
         let begun = clock();
-        let answer = site
-            .masters
-            .run_allot(&["why", &format!("{cluster}.{process}")])?;
-        let time = begun.elapsed();
-        if !answer.contains("it requests") || !answer.contains("idle jobs are ahead of it") {
-            std::thread::sleep(WARM_UP);
-            ensure!(
-                site.agents.books().has_started(cluster, process),
-                "`allot why {cluster}.{process}` does not explain a waiting job:\n{answer}"
-            );
-            note(&format!("job {cluster}.{process} started meanwhile"));
+        let Some(answer) = explain_waiting(site, (cluster, process))? else {
             continue;
-        }
+        };
+        let time = begun.elapsed();
+        ensure!(
+            answer.contains("idle jobs are ahead of it"),
+            "`allot why {cluster}.{process}` does not give the job's position:\n{answer}"
+        );
         if times.is_empty() {
             note(answer.trim_end());
         }
