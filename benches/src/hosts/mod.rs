@@ -205,8 +205,11 @@ impl ThreeHostCluster {
         kind: &str,
     ) -> anyhow::Result<()> {
         let token = self.outside.ok(&format!("allot token add {kind}"))?;
+        // The log may have the line of an earlier start.
+        let n_ready = format!("$(cat $HOME/{unit}.log 2> /dev/null | grep -c ^ready || true)");
+        let n_before = host.ok(&format!("echo {n_ready}"))?;
         host.start_unit(unit, &format!("{command} --join '{}'", token.trim()))?;
-        host.until(&format!("grep ^ready $HOME/{unit}.log"))?;
+        host.until(&format!("[ {n_ready} -gt {} ]", n_before.trim()))?;
         host.write_unit(unit, command)
     }
 
