@@ -88,8 +88,10 @@ fn a_user_deploys_breaks_understands_and_repairs_an_app() {
     user.sees("serving the shop")
         .sees("3 of 3 running,")
         .sees_no("Deployment");
+    // The crashes may have left two instances on one agent, which takes minutes to repair itself.
     user.chooses("Cluster")
-        .sees("Nothing needs attention")
+        .until("/Nothing needs attention|One instance is moved in/.test(document.body.innerText)")
+        .sees_no("Exited with code 3")
         .leaves();
 }
 
