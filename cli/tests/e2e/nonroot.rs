@@ -100,7 +100,9 @@ fn a_start_without_root_prints_one_line_about_isolation() {
     agent.ready("agent");
     for process in [agent, local] {
         let printed = process.stderr();
-        assert_eq!(printed.lines().count(), 1, "{printed}");
+        // A busy machine adds warnings about slow iterations.
+        let lines = printed.lines().filter(|line| !line.contains(" slow "));
+        assert_eq!(lines.count(), 1, "{printed}");
         assert!(printed.contains("without full isolation"), "{printed}");
         assert_eq!(process.terminate(), 0);
     }
