@@ -24,6 +24,7 @@ mod offered;
 mod outcomes;
 mod provisioning;
 
+pub use allotment_ingress::proxy_main as ingress_main;
 pub use allotment_network::{Subnet, firewall_advice, standby_main};
 pub use allotment_proto::attributes::{self, Attributes};
 pub use config::{AgentConfig, AgentConfigError, Isolation, Isolator, LauncherCommand};

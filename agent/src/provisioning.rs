@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use allotment_images::login::Logins;
 use allotment_images::{RegistrySettings, TagResolver};
+use allotment_ingress::IngressNodeSettings;
 use allotment_network::{ClusterSettings, Subnet};
 
 use crate::config::AgentConfig;
@@ -104,6 +105,23 @@ impl ProvisionSettings {
 }
 
 impl AgentConfig {
+    /// How the agent runs the ingress' proxy, should the operator pick it.
+    pub(crate) fn ingress(&self, work_dir: &Path) -> IngressNodeSettings {
+        let mut command: Vec<OsString> = vec![self.launcher.program.clone().into()];
+        command.extend(self.launcher.args.iter().map(OsString::from));
+        command.push("--ingress".into());
+        let lifetime = if self.tasks_outlive_agent {
+            "detached"
+        } else {
+            "attached"
+        };
+        command.push(lifetime.into());
+        IngressNodeSettings {
+            directory: work_dir.join("ingress"),
+            command,
+        }
+    }
+
     /// How an agent with the advertised address `ip` takes part in the cluster network.
     pub(crate) fn cluster_network(&self, ip: Option<IpAddr>) -> Option<ClusterSettings> {
         let advertised = match ip {

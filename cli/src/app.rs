@@ -16,6 +16,7 @@ mod logs;
 mod network;
 mod pods;
 mod run;
+mod traffic;
 mod versions;
 mod view;
 
@@ -133,7 +134,7 @@ enum AppCommand {
         #[command(flatten)]
         change: AppChangeFlags,
     },
-    /// Update an app's image, variables or the fields in a JSON file, and keep the rest
+    /// Update an app's image, variables, hosts or the fields in a JSON file, and keep the rest
     ///
     /// Example: `allot app update /web --image nginx:1.27 --wait`
     Update {
@@ -141,7 +142,7 @@ enum AppCommand {
         app: String,
         /// Read the changes from this file; `-` reads stdin. A group's `apps` list must name every
         /// app to keep
-        #[arg(required_unless_present_any = ["image", "env"], conflicts_with_all = ["image", "env"])]
+        #[arg(required_unless_present_any = ["image", "env", "traffic"], conflicts_with_all = ["image", "env", "traffic"])]
         file: Option<String>,
         /// Set the app's image
         #[arg(long)]
@@ -150,7 +151,19 @@ enum AppCommand {
         #[arg(long, short, value_parser = run::pair, value_name = "NAME=VALUE")]
         env: Vec<(String, String)>,
         #[command(flatten)]
+        traffic: Box<traffic::TrafficArgs>,
+        #[command(flatten)]
         change: AppChangeFlags,
+    },
+    /// Promote the canaries of a paused update, so that it replaces the other instances
+    ///
+    /// Example: `allot app promote /web --wait`
+    Promote {
+        /// App or pod id
+        app: String,
+        /// Wait until the update is complete
+        #[arg(long)]
+        wait: bool,
     },
     /// Block connections from other teams' containers to a group, with a rolling update
     ///
@@ -292,11 +305,12 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
             file,
             image,
             env,
+            traffic,
             change,
         } => {
             let body = match file {
                 Some(file) => read(&file)?,
-                None => changes(api.app(&app).await?, image, env)?,
+                None => changes(api.app(&app).await?, image, env, &traffic)?,
             };
             let (method, target, kind) = if is_group(&body) {
                 (Method::PUT, group_path(&app, change.force)?, "group")
@@ -310,7 +324,9 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
             let reply = api.request(method, &target, Some(body)).await?;
             let summary = format!("{kind} {} updated", path(&app));
             report_deployment(ctx, &api, &summary, &reply, change.wait).await?;
+            traffic.report(ctx, &path(&app)).await?;
         }
+        AppCommand::Promote { app, wait } => traffic::promote(ctx, &api, &app, wait).await?,
         AppCommand::Rm { app, group, wait } => {
             let (target, kind) = if group {
                 (group_path(&app, true)?, "group")
@@ -342,11 +358,12 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-/// The fields that `--image` and `--env` change. Each replaces the whole field.
+/// The fields that the flags of `allot app update` change. Each replaces the whole field.
 fn changes(
     mut app: AppDetails,
     image: Option<String>,
     env: Vec<(String, String)>,
+    traffic: &traffic::TrafficArgs,
 ) -> Result<Value, CliError> {
     let id = &app.id;
     if app.rest.contains_key("pod") {
@@ -357,6 +374,16 @@ fn changes(
     let mut body = json!({ "env": app.rest.remove("env") });
     for (name, value) in env {
         body["env"][name] = value.into();
+    }
+    if *traffic != traffic::TrafficArgs::default() {
+        body["labels"] = app.rest.remove("labels").unwrap_or_default();
+        for (name, value) in traffic
+            .labels()
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+        {
+            body["labels"][name] = value.into();
+        }
     }
     if let Some(image) = image {
         body["container"] = app.rest.remove("container").unwrap_or_default();
@@ -454,8 +481,15 @@ async fn report_deployment(
     };
     note_warnings(&answer);
     let id = reply.deployment.clone().unwrap_or_default();
-    if wait {
-        api.wait_with(&id, async || Ok(())).await?;
+    if wait && let Some(app) = api.wait_with(&id, async || Ok(())).await? {
+        output::note(&format!(
+            "continue with `allot app promote {app}`, or undo it with `allot app rollback {app}`"
+        ));
+        let line = format!("{summary}: deployment {id} is paused, and its canaries are ready");
+        return match ctx.output {
+            OutputFormat::Table => output::line(&line),
+            format => output::one(format, &answer, &[]),
+        };
     }
     report(ctx, summary, &answer, &id, wait)
 }

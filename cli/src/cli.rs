@@ -10,8 +10,9 @@ use crate::components::shipped;
 use crate::context::{self, COMMON_HEADING, CliContext, ConnectionArgs};
 use crate::{
     access, app, backup, completions, components, condor, demo, doctor, events, framework,
-    function, help, image, job, kubernetes, local, manual, map, network, node, output, pool,
-    replica, role, run, serve, setup, sim, stack, status, store, task, top, usage, volume, why,
+    function, help, image, ingress, job, kubernetes, local, manual, map, network, node, output,
+    pool, replica, role, run, serve, setup, sim, stack, status, store, task, top, usage, volume,
+    why,
 };
 
 /// The release, the commit if it is known, and the build profile.
@@ -96,10 +97,14 @@ pub(crate) enum AllotCommand {
     Node(node::NodeArgs),
     /// Manage pools of agents that grow with demand (autoscaling)
     Pool(pool::PoolArgs),
-    /// Show subnets, service names, virtual IPs, published ports and network problems
+    /// Show subnets, service names, virtual IPs, published ports, routes and network problems
     ///
     /// Example: `allot network --output json`
     Network(network::NetworkArgs),
+    /// Show and manage the ingress, which routes requests by host name and serves TLS
+    ///
+    /// Example: `allot ingress enable --agent edge1`
+    Ingress(ingress::IngressArgs),
     /// Manage the container images cached on nodes
     Image(image::ImageArgs),
     /// List, back up, move and delete volumes
@@ -240,6 +245,15 @@ pub(crate) fn standby_dns_directory(args: impl Iterator<Item = OsString>) -> Opt
     (args.next()? == "launcher" && args.next()? == "--standby-dns").then(|| args.next())?
 }
 
+/// The directory of `allot launcher --ingress attached|detached DIRECTORY`, an internal command that
+/// agents start, and whether the proxy ends with its agent.
+pub(crate) fn ingress_directory(args: impl Iterator<Item = OsString>) -> Option<(OsString, bool)> {
+    let mut args = args.skip(1);
+    (args.next()? == "launcher" && args.next()? == "--ingress").then_some(())?;
+    let is_attached = args.next()? == "attached";
+    Some((args.next()?, is_attached))
+}
+
 /// The remaining arguments of `allot function-worker -- ...`, the first process of a function's
 /// task.
 pub(crate) fn worker_runtime(args: impl Iterator<Item = OsString>) -> Option<Vec<OsString>> {
@@ -332,6 +346,7 @@ pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
         AllotCommand::Node(args) => node::run(&ctx, args).boxed_local(),
         AllotCommand::Pool(args) => pool::run(&ctx, args).boxed_local(),
         AllotCommand::Network(args) => network::run(&ctx, args).boxed_local(),
+        AllotCommand::Ingress(args) => ingress::run(&ctx, args).boxed_local(),
         AllotCommand::Image(args) => image::run(&ctx, args).boxed_local(),
         AllotCommand::Volume(args) => volume::run(&ctx, args).boxed_local(),
         AllotCommand::Framework(args) => framework::run(&ctx, args).boxed_local(),

@@ -34,6 +34,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "node",
             "pool",
             "network",
+            "ingress",
             "role",
             "framework",
             "store",

@@ -9,6 +9,9 @@ use allotment_backup::OldAgents;
 use allotment_batch::core::sharing::FILE_SYSTEM_DOMAIN;
 use allotment_operator::ClusterClient;
 use allotment_operator::host::create_directory;
+use allotment_operator::ingress;
+use allotment_routes::route::DEFAULT_GROUP;
+use allotment_routes::wire::IngressGroup;
 use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 
@@ -58,6 +61,9 @@ pub(crate) struct LocalArgs {
     /// Rescind an offer that a framework has not answered within this time [default: 5m]
     #[arg(long, value_parser = components::duration, value_name = "DURATION")]
     offer_timeout: Option<Duration>,
+    /// Serve the ingress' routes in plain HTTP on this port of 127.0.0.1; 0 selects a free one
+    #[arg(long, value_name = "PORT")]
+    ingress_port: Option<u16>,
     #[command(flatten)]
     network: components::network::MasterFlags,
     #[command(flatten)]
@@ -69,7 +75,7 @@ pub(crate) struct LocalArgs {
 /// Runs the cluster until SIGINT, SIGTERM or the failure of a component.
 pub(crate) async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
     let mut ended = std::pin::pin!(signals::shutdown_requested()?);
-    let backup = args.backup.clone();
+    let (backup, ingress_port) = (args.backup.clone(), args.ingress_port);
     let settings = settings(args)?;
     let kubernetes = restore(&backup, &settings)?;
     // All agents share the machine, so the note is printed only for the first.
@@ -91,6 +97,12 @@ pub(crate) async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
         () = &mut ended => return Ok(ExitCode::SUCCESS),
     };
     let ctx = ClusterClient::of_master(cluster.url("master"), output::note);
+    if let Some(port) = ingress_port
+        && let Err(error) = enable_ingress(&ctx, port).await
+    {
+        cluster.stop().await;
+        return Err(error);
+    }
     let finishing_restore = async {
         if let Some(file) = &kubernetes {
             match allotment_backup::restore_kubernetes(&ctx, file).await {
@@ -107,6 +119,40 @@ pub(crate) async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
     };
     cluster.stop().await;
     died.map_or(Ok(ExitCode::SUCCESS), Err)
+}
+
+/// Enables the ingress as `allot ingress enable` would, and prints its `ready` line.
+async fn enable_ingress(ctx: &ClusterClient, port: u16) -> anyhow::Result<()> {
+    let ip = std::net::Ipv4Addr::LOCALHOST;
+    let port = match port {
+        0 => std::net::TcpListener::bind((ip, 0))?.local_addr()?.port(),
+        port => port,
+    };
+    let view = ingress::configure(ctx, Vec::new(), |settings| {
+        // The default port needs root, and a restored cluster's names do not lead here.
+        if settings.https_port == 443 {
+            (settings.https_port, settings.acme) = (0, None);
+        }
+        (settings.http_port, settings.listen_address) = (port.into(), ip.to_string());
+        settings.groups.retain(|group| group.name != DEFAULT_GROUP);
+        let name = DEFAULT_GROUP.to_owned();
+        settings.groups.push(IngressGroup {
+            name,
+            has_all_agents: true,
+            ..IngressGroup::default()
+        });
+        Ok(())
+    });
+    let view = view.await?;
+    let is_serving = view.nodes.iter().any(|node| node.state == "serving");
+    anyhow::ensure!(
+        is_serving,
+        "the ingress cannot start: {}",
+        ingress::node_problems(&view).join("; ")
+    );
+    // A script may have closed the pipe after an earlier line.
+    let _ = output::line(&format!("ready ingress http://{ip}:{port}"));
+    Ok(())
 }
 
 /// Fills the cluster's directory from a backup, if one is given. Returns the file with its

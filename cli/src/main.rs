@@ -32,6 +32,7 @@ mod function;
 mod function_client;
 mod help;
 mod image;
+mod ingress;
 mod inventory;
 mod job;
 mod kubernetes;
@@ -48,6 +49,7 @@ mod queue;
 mod reference;
 mod replica;
 mod role;
+mod routes;
 mod run;
 mod serve;
 mod setup;
@@ -94,6 +96,12 @@ fn main() -> ExitCode {
     if let Some(directory) = cli::standby_dns_directory(std::env::args_os()) {
         // Its standard streams are sockets, so it cannot print an error.
         return exit::status(allotment_agent::standby_main(directory.as_ref()).map_or(1, |()| 0));
+    }
+    if let Some((directory, is_attached)) = cli::ingress_directory(std::env::args_os()) {
+        return match allotment_agent::ingress_main(directory.as_ref(), is_attached) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => exit::report(&error.into()),
+        };
     }
     // When invoked under the name of an HTCondor command, act as that command.
     if let Some(tool) = condor::invoked_tool(std::env::args_os().next()) {

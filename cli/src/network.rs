@@ -1,15 +1,17 @@
-//! `allot network`: subnets, services and problems of the cluster network.
+//! `allot network`: subnets, services, routes and problems of the cluster network.
 
 use std::process::ExitCode;
 
+use allotment_operator::ingress;
 use allotment_operator::network::fetch;
 use allotment_proto::allot::{
-    NetworkAgentView, NetworkEndpointView, NetworkProblem, NetworkServiceView, NetworkView,
+    NetworkAgentView, NetworkEndpointView, NetworkProblem, NetworkServiceView,
 };
 
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
+use crate::routes;
 
 /// Arguments of `allot network`.
 #[derive(Debug, clap::Args)]
@@ -32,21 +34,41 @@ enum NetworkCommand {
 /// Runs the command.
 pub(crate) async fn run(ctx: &CliContext, args: NetworkArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        None => overview(ctx, &fetch(ctx, None).await?)?,
+        None => overview(ctx).await?,
         Some(NetworkCommand::Show { name }) => show(ctx, &name).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn overview(ctx: &CliContext, view: &NetworkView) -> anyhow::Result<()> {
+async fn overview(ctx: &CliContext) -> anyhow::Result<()> {
+    let mut view = fetch(ctx, None).await?;
+    // An older master of a secured cluster denies the calls that it does not know.
+    let ingress = ingress::fetch(ctx, "", "")
+        .await
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    view.problems.extend(
+        routes::problems(&ingress)
+            .into_iter()
+            .map(|message| NetworkProblem {
+                kind: "route".to_owned(),
+                subject: "ingress".to_owned(),
+                message,
+                ..NetworkProblem::default()
+            }),
+    );
+    let mut document = serde_json::to_value(&view)?;
+    document["routes"] = serde_json::to_value(&ingress.routes)?;
     let settings = [
         ("virtual IPs", listed(&view.vip_ranges)),
         ("tunnel port", format!("{}/udp", view.tunnel_port).into()),
     ];
-    output::one(ctx.output, view, &settings)?;
+    output::one(ctx.output, &document, &settings)?;
     if ctx.output == OutputFormat::Table {
         section(&view.agents)?;
         section(&view.services)?;
+        section(&ingress.routes)?;
         problems(&view.problems)?;
     }
     Ok(())

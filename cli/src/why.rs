@@ -1,7 +1,7 @@
 //! `allot why`: explains the state of an object by asking the component that is responsible for it.
 //!
 //! Apps (`/x`) go to the services framework, jobs (`12` or `12.3`) to the batch framework, and
-//! `NAME/ID` to the framework of that name. Anything else goes to the master, and then to every
+//! `NAME/ID` to the framework of that name. A URL is looked up in the ingress. Anything else goes to the master, and then to every
 //! framework.
 
 use std::process::ExitCode;
@@ -12,12 +12,13 @@ use allotment_proto::allot::{WhyRequest, WhyResponse};
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::explanations::{self, print_explanation};
+use crate::output;
 
 /// Arguments of `allot why`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WhyArgs {
     /// App (/web), job (12 or 12.3), work of any framework (NAME/ID, such as spark/word-count),
-    /// task, framework, node or role. If the name is ambiguous, put the kind first: `allot why role web`
+    /// URL of the ingress (http://shop.example/cart), task, framework, node or role. If the name is ambiguous, put the kind first: `allot why role web`
     #[arg(value_name = "[KIND] SUBJECT", num_args = 1..=2, required = true)]
     subject: Vec<String>,
 }
@@ -48,6 +49,14 @@ pub(crate) async fn run(ctx: &CliContext, args: &WhyArgs) -> anyhow::Result<Exit
     };
     if kind.is_some() {
         ask_master(ctx, subject, kind).await?;
+    } else if subject.contains("://") {
+        let answer = allotment_operator::ingress::why_url(ctx, subject).await?;
+        print_explanation(
+            ctx.output,
+            &output::sanitize(subject),
+            &answer,
+            &answer.lines,
+        )?;
     } else if subject.starts_with('/') {
         let answer = why_app(ctx, subject).await?;
         print_explanation(

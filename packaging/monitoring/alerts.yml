@@ -274,8 +274,22 @@ groups:
         annotations:
           summary: "A CA certificate expires in {{ $value | humanizeDuration }}."
           description: "If your site's CA signed it, repeat `allot ca request` and `allot ca certify`. Otherwise rotate the CA."
+      - alert: AllotmentIngressCertificateExpiring
+        expr: ingress_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of the host {{ $labels.host }} expires in {{ $value | humanizeDuration }}."
+          description: "Run `allot ingress`. Store a new one in its secret, or fix the problem of ACME."
 
       # --- Apps, jobs, pools and functions ---
+      - alert: AllotmentIngressNodeDown
+        expr: ingress_nodes - ingress_nodes_serving > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} ingress nodes do not serve, or get no changes."
+          description: "Run `allot ingress` for the cause."
       - alert: AllotmentInstancesWait
         expr: services_instances_waiting > 0
         for: 15m

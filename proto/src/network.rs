@@ -32,6 +32,10 @@ pub const CLOSED: &str = "allot.network.closed";
 /// as ready.
 pub const READINESS: &str = "allot.readiness";
 
+/// A task label: with the value `true`, the agent repeats the task's TCP check quickly until it first
+/// succeeds, and then never again. An older agent keeps repeating it at its interval.
+pub const CHECK_UNTIL_LISTENING: &str = "allot.check.until-listening";
+
 /// A framework label, which a task label overrides: with the value `migrate`, a drain leaves the
 /// task to its framework until the deadline. With `kill`, the default, it kills the task at once.
 pub const DRAIN: &str = "allot.drain";

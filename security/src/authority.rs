@@ -160,6 +160,31 @@ impl Authority {
         Ok(signed.der().clone())
     }
 
+    /// Signs a certificate for a web server's host name or address. It has no identity and no client
+    /// usage, so no member of the cluster accepts it as another.
+    ///
+    /// # Errors
+    /// The host is not ASCII, or the key cannot sign.
+    pub fn sign_for_host(
+        &self,
+        public_key: &[u8],
+        host: &str,
+        now: Timestamp,
+        lifetime: Duration,
+    ) -> Result<CertificateDer<'static>, AuthorityError> {
+        let mut params = CertificateParams::new([host.to_owned()])?;
+        params.distinguished_name = DistinguishedName::new();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "Allotment ingress");
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        set_validity(&mut params, now, lifetime)?;
+        let signed = params.signed_by(&LeafPublicKey(public_key), &self.issuer(now)?)?;
+        Ok(signed.der().clone())
+    }
+
     /// A certificate signing request for this CA, in PEM (RFC 2986), for an external CA to sign.
     ///
     /// # Errors

@@ -40,7 +40,7 @@ mod store;
 pub mod subnet;
 mod table;
 
-pub use cluster::standby_main;
+pub use cluster::{ChangedServices, ServiceEndpoints, ServiceInstance, standby_main};
 pub use error::{ContainerNetworkError, HostPortError};
 pub use kernel::firewall_advice;
 pub use networks::Networks;

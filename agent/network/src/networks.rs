@@ -202,6 +202,20 @@ impl Networks {
         self.agent.follow(updates).await;
     }
 
+    /// Updates that rebuild the endpoint table.
+    pub fn table_snapshot(&self) -> Vec<NetworkUpdate> {
+        let cluster = self.agent.cluster.as_ref();
+        cluster
+            .map(ClusterNetworkState::snapshot)
+            .unwrap_or_default()
+    }
+
+    /// The agent's id according to the endpoint table, and whether that has the record that
+    /// `name_of` derives from the id.
+    pub fn own_record(&self, name_of: fn(&str) -> String) -> Option<(String, bool)> {
+        self.agent.cluster.as_ref()?.own_record(name_of)
+    }
+
     /// The `resolv.conf` with which a task resolves the cluster's names, if this host serves them.
     pub async fn cluster_dns(&self, scope: &NetworkScope) -> Option<Dns> {
         if let Some(cluster) = &self.agent.cluster {

@@ -34,6 +34,10 @@ fn main() -> ExitCode {
         ["launcher", "--standby-dns", directory] => {
             report_result(allotment_agent::standby_main(directory.as_ref()).map_err(Into::into))
         }
+        ["launcher", "--ingress", lifetime, directory] => {
+            let done = allotment_agent::ingress_main(directory.as_ref(), lifetime == "attached");
+            report_result(done.map_err(Into::into))
+        }
         ["agent", master, work_dir, isolation] => agent(master, work_dir, isolation),
         ["run", program, ref arguments @ ..] => {
             match Command::new(program).args(arguments).status() {

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use allotment_proto::mesos::{self, check_info, check_status_info, health_check};
+use allotment_proto::network::CHECK_UNTIL_LISTENING;
 use allotment_types::Timestamp;
 
 use super::exec::{ExecCommand, ExecCommandError};
@@ -15,6 +16,8 @@ use super::exec::{ExecCommand, ExecCommandError};
 /// The minimum pause between two probes. In Mesos an interval of 0 means "repeat immediately",
 /// which must not starve the agent's other work.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The longest pause while a task is awaited to listen, which it may never do.
+const LISTENING_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The retry delay for a probe that could not be attempted, if its interval is longer. The cause, a
 /// launcher that is being replaced, is resolved by then.
@@ -125,6 +128,8 @@ pub(super) struct Checker {
     /// When the next probe is due; `None` while one is in progress, or before the task runs.
     due_at: Option<Timestamp>,
     last_status: Option<mesos::CheckStatusInfo>,
+    /// See [`CHECK_UNTIL_LISTENING`].
+    ends_when_listening: bool,
 }
 
 /// The additional state of a health check.
@@ -185,7 +190,12 @@ pub(super) enum CheckSpecError {
 /// # Errors
 /// The invalid part. The message follows "asks for".
 pub(super) fn parse_checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, CheckSpecError> {
-    let check = info.check.as_deref().map(parse_check).transpose()?;
+    let mut check = info.check.as_deref().map(parse_check).transpose()?;
+    if let Some(check) = &mut check {
+        let mut labels = info.labels.iter().flat_map(|all| &all.labels);
+        check.ends_when_listening =
+            labels.any(|it| it.key == CHECK_UNTIL_LISTENING && it.value() == "true");
+    }
     let health = info
         .health_check
         .as_deref()
@@ -232,6 +242,7 @@ fn parse_check(info: &mesos::CheckInfo) -> Result<Checker, CheckSpecError> {
         health: HealthCheckState::default(),
         started_at: None,
         due_at: None,
+        ends_when_listening: false,
         last_status: Some(empty),
     })
 }
@@ -274,6 +285,7 @@ fn parse_health_check(info: &mesos::HealthCheck) -> Result<Checker, CheckSpecErr
         },
         started_at: None,
         due_at: None,
+        ends_when_listening: false,
         last_status: None,
     })
 }
@@ -383,9 +395,14 @@ impl Checker {
     pub(super) fn on_probed(&mut self, now: Timestamp, result: &CheckProbeResult) -> CheckOutcome {
         let pause = match result {
             CheckProbeResult::NotAttempted(_) => self.interval.min(NOT_ATTEMPTED_RETRY_DELAY),
+            // The pause adds a twentieth to the time that the task has taken so far.
+            _ if self.ends_when_listening => {
+                (now.since(self.started_at.unwrap_or(now)) / 20).min(LISTENING_PAUSE_MAX)
+            }
             _ => self.interval,
         };
-        self.due_at = Some(now + pause.max(PAUSE_MIN));
+        let is_done = self.ends_when_listening && *result == CheckProbeResult::Connected;
+        self.due_at = (!is_done).then(|| now + pause.max(PAUSE_MIN));
         match (self.kind, result) {
             (_, CheckProbeResult::NotAttempted(_)) => CheckOutcome::Unchanged,
             (CheckKind::Health, _) => self.on_health(now, result),

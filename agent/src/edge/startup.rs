@@ -257,8 +257,15 @@ impl AgentStartup {
                 (work_dir.clone(), config.provisioning.clone(), fetcher.web());
             let unpacker = config.launcher.unpacker();
             let cluster = config.cluster_network(self.ip);
+            let ingress = config.ingress(&directory);
             let opened = tokio::task::spawn_blocking(move || {
-                Provisioner::open(&directory, (&settings, unpacker, cluster), web, live)
+                Provisioner::open(
+                    &directory,
+                    (&settings, unpacker),
+                    (cluster, ingress),
+                    web,
+                    live,
+                )
             });
             let opened = opened
                 .await

@@ -21,6 +21,8 @@ pub(super) struct ServicesApiClient {
     pub(super) url: String,
 }
 
+/// How often a waiting command asks whether the deployment has paused for its canaries.
+const CANARY_INTERVAL: Duration = Duration::from_secs(1);
 /// The poll interval while waiting for a deployment.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -103,14 +105,28 @@ impl ServicesApiClient {
         )
     }
 
+    /// An app of this deployment whose canaries wait for a command.
+    async fn paused_app(&self, deployment: &str) -> anyhow::Result<Option<String>> {
+        let list = self.find("/v2/why").await?.unwrap_or_default();
+        let mut apps = list["attention"].as_array().into_iter().flatten();
+        let is_paused = |it: &Value| {
+            it["deploymentId"] == deployment && it["paused"] == true && it["automatic"] == false
+        };
+        Ok(apps
+            .find(|app| is_paused(&app["canary"]))
+            .and_then(|app| app["id"].as_str())
+            .map(str::to_owned))
+    }
+
     /// Waits until this deployment has finished, printing what its tasks are waiting for. Fails if
-    /// it is rolled back or replaced, or if `check` fails.
+    /// it is rolled back or replaced, or if `check` fails. Returns early with an app whose canaries wait for a command.
     pub(super) async fn wait_with(
         &self,
         deployment: &str,
         mut check: impl AsyncFnMut() -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Option<String>> {
         let (mut last_note, mut apps) = (None, Vec::new());
+        let mut canaries_at = tokio::time::Instant::now() + CANARY_INTERVAL;
         loop {
             let running: Vec<Value> = self.get("/v2/deployments").await?;
             let id = |d: &&Value| d.get("id").and_then(Value::as_str) == Some(deployment);
@@ -122,10 +138,16 @@ impl ServicesApiClient {
                         "deployment {deployment} was replaced by deployment {other}; check the \
                          apps with `allot app list`"
                     )),
-                    None => Ok(()),
+                    None => Ok(None),
                 };
             };
             check().await?;
+            if canaries_at <= tokio::time::Instant::now() {
+                canaries_at = tokio::time::Instant::now() + CANARY_INTERVAL;
+                if let Some(app) = self.paused_app(deployment).await? {
+                    return Ok(Some(app));
+                }
+            }
             apps = affected(current);
             let actions = current.get("currentActions").and_then(Value::as_array);
             let results = actions.into_iter().flatten();

@@ -30,6 +30,7 @@ pub(super) fn rows(explanation: &Value) -> Vec<(&'static str, String)> {
         );
         rows.push(("published", line));
     }
+    rows.extend(texts("routes").map(|route| ("route", route.into())));
     if network["closed"] == true {
         rows.push(("closed", "to other teams' containers".into()));
     }

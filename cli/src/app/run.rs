@@ -41,6 +41,8 @@ pub(super) struct AppRunArgs {
     #[arg(long, short, value_parser = pair, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
     #[command(flatten)]
+    traffic: super::traffic::TrafficArgs,
+    #[command(flatten)]
     health: HealthCheckArgs,
     /// Count an instance without a health check as ready before it listens
     #[arg(long, conflicts_with = "health")]
@@ -84,7 +86,7 @@ pub(super) struct AppRunArgs {
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 struct HealthCheckArgs {
-    /// Check health with a GET of this path at the first published TCP port
+    /// Check health with a GET of this path at the first published TCP port, or that of --host
     #[arg(long = "health-http", group = "health", value_name = "PATH")]
     http: Option<String>,
     /// Check health with this shell command in the container
@@ -127,7 +129,8 @@ impl HealthCheckArgs {
             }
             (Some(_), _, None) => {
                 return Err(CliError::Usage(
-                    "--health-http needs a TCP port; add --publish, or use --health-cmd".to_owned(),
+                    "--health-http needs a TCP port; add --publish or --host, or use --health-cmd"
+                        .to_owned(),
                 ));
             }
             (None, Some(line), _) => json!({ "protocol": "COMMAND", "command": { "value": line } }),
@@ -150,8 +153,18 @@ impl HealthCheckArgs {
 impl AppRunArgs {
     fn definition(&self) -> Result<Value, CliError> {
         let tcp = || self.publish.iter().filter(|port| port.protocol == "tcp");
-        let check = self.health.check(tcp().next().map(|port| port.target))?;
-        let can_wait = check.is_none() && tcp().any(|port| port.address.is_none());
+        let is_routed = !self.traffic.host.is_empty();
+        let target = tcp().next().map(|port| port.target);
+        let target = self
+            .traffic
+            .port
+            .or(target)
+            .or_else(|| is_routed.then_some(80));
+        let check = self.health.check(target)?;
+        // Port 80 is only a guess, so the wait for it has a limit.
+        let has_port =
+            tcp().any(|port| port.address.is_none()) || is_routed && self.traffic.port.is_some();
+        let can_wait = check.is_none() && has_port;
         let list = |items: Vec<String>| (!items.is_empty()).then(|| items.join(","));
         let time = |time: Duration| format!("{}s", time.as_secs_f64());
         let from_flags = [
@@ -180,7 +193,7 @@ impl AppRunArgs {
             .iter()
             .map(|(name, value)| (name.clone(), json!(value)))
             .collect();
-        for (name, value) in from_flags {
+        for (name, value) in from_flags.into_iter().chain(self.traffic.labels()) {
             if value.is_some() && labels.insert(name.to_owned(), json!(value)).is_some() {
                 return Err(CliError::Usage(format!(
                     "the label {name} is also set by a flag; remove `--label {name}=…`"
@@ -233,7 +246,7 @@ pub(super) async fn run(
             output::line(&format!("{name}: {text}"))?;
         }
     }
-    Ok(())
+    args.traffic.report(ctx, &id).await
 }
 
 /// Fails if the master rejects the app's tasks, or if they keep failing. `failed` has their ids.

@@ -61,9 +61,15 @@ pub(super) async fn rollback(
     api: &ServicesApiClient,
     app: &str,
     version: Option<String>,
-    change: AppChangeFlags,
+    mut change: AppChangeFlags,
 ) -> anyhow::Result<()> {
-    let version = match version {
+    // An update on trial waits for just this, so its lock needs no --force.
+    let explanation = api.explanation(&path(app)).await.unwrap_or_default();
+    let before_canaries = explanation["canary"]["previousVersion"]
+        .as_str()
+        .map(str::to_owned);
+    change.force |= before_canaries.is_some();
+    let version = match version.or(before_canaries) {
         Some(version) => version,
         None => {
             let all = list_versions(api, app).await?;

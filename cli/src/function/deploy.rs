@@ -44,6 +44,9 @@ struct TriggerArgs {
     /// Let anyone call that URL, without authentication
     #[arg(long, requires = "http")]
     public: bool,
+    /// Also serve it at this host name of the ingress
+    #[arg(long, requires = "http", value_name = "NAME")]
+    host: Option<String>,
     /// Call it on a schedule in UTC, such as `rate(5 minutes)` or `cron(0 12 * * ? *)` (repeatable)
     #[arg(long, value_name = "EXPRESSION")]
     schedule: Vec<String>,
@@ -91,6 +94,7 @@ impl TriggerArgs {
         let http = self.http.then(|| {
             Trigger::Http(Http {
                 public: self.public,
+                host: self.host,
                 ..Http::default()
             })
         });

@@ -206,7 +206,7 @@ fn core_is_found_in_code_but_not_in_comments() {
 }
 
 /// The modules of `cli/src` that are not commands. Any module may import them.
-const SHARED_MODULES: [&str; 19] = [
+const SHARED_MODULES: [&str; 20] = [
     "amount",
     "cli",
     "components",
@@ -222,6 +222,7 @@ const SHARED_MODULES: [&str; 19] = [
     "output",
     "queue",
     "reference",
+    "routes",
     "signals",
     "task_io",
     "values",

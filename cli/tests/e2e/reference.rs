@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::common::{ComponentProcess, allot, command, finish, get, temp_dir, text};
+use crate::common::{ComponentProcess, allot, command, eventually, finish, get, temp_dir, text};
 
 const REGENERATE: &str =
     "ALLOT_WRITE_REFERENCE=1 cargo test -p allotment-cli --test e2e reference::";
@@ -92,14 +92,21 @@ Each component serves these metrics at `/metrics`. [Monitoring](../monitoring.md
 - On the master, other scalar resources, such as `gpus`, get `_total`, `_used` and `_percent` gauges like those of `cpus`.
 - A metric with labels appears only while it has a value.
 - On a secured cluster, every component also has the gauge `certificate_expiry_timestamp_seconds` with its prefix, and masters have `master_ca_expiry_timestamp_seconds`, the earliest expiry among the CA certificates. Both are in Unix time.
+- While the ingress serves HTTPS, the leading master has the gauge `ingress_certificate_expiry_timestamp_seconds` for each `host`, in Unix time.
 ";
 
 #[test]
 fn the_metrics_reference_is_current() {
     let data = temp_dir();
     let resources = "--resources=cpus:2;mem:1024;disk:1024";
-    let mut local =
-        ComponentProcess::start(&["local", "--port=0", resources, "--data", text(data.path())]);
+    let mut local = ComponentProcess::start(&[
+        "local",
+        "--port=0",
+        "--ingress-port=0",
+        resources,
+        "--data",
+        text(data.path()),
+    ]);
     let components = [
         "Master",
         "Agent",
@@ -111,9 +118,11 @@ fn the_metrics_reference_is_current() {
     ];
     let urls = components.map(|name| local.ready(&name.to_lowercase()));
 
-    // The metrics of roles need a quota and a running task.
+    let ingress = local.ready("ingress");
+
+    // The metrics of roles need a quota and a running task, and those of routes a request.
     let app = data.path().join("app.json");
-    std::fs::write(&app, r#"{"id": "/app", "cmd": "sleep 1000"}"#).unwrap();
+    std::fs::write(&app, r#"{"id": "/app", "cmd": "sleep 1000", "labels": {"ALLOT_INGRESS_HOSTS": "*", "ALLOT_WAIT_FOR_PORT": "false"}}"#).unwrap();
     let run = |args: &[&str]| allot(&[&["--master", &urls[0]], args].concat()).ok();
     run(&[
         "role",
@@ -124,6 +133,11 @@ fn the_metrics_reference_is_current() {
         "--guarantee=cpus=1",
     ]);
     run(&["app", "add", text(&app), "--wait"]);
+    eventually("the master has counted a request", || {
+        get(&ingress)?;
+        let (_, served) = get(&format!("{}/metrics", urls[0]))?;
+        served.contains("ingress_requests_total{").then_some(())
+    });
 
     let mut page = METRICS_INTRODUCTION.to_owned();
     for (component, url) in components.iter().zip(&urls) {
@@ -147,10 +161,18 @@ fn metric_rows(served: &str) -> BTreeMap<&str, String> {
         let sample = lines.find(|line| !line.starts_with('#')).unwrap();
         let (series, _value) = sample.rsplit_once(' ').unwrap();
         let (name, labels) = series.split_once('{').unwrap_or((series, ""));
+        let name = name
+            .strip_suffix("_sum")
+            .filter(|_| kind == "histogram")
+            .unwrap_or(name);
+        let help = help.trim_end_matches('.');
         let labels = labels.split(',').filter_map(|label| label.split_once('='));
         let labels: Vec<_> = labels.map(|(label, _)| format!("`{label}`")).collect();
         let labels = labels.join(", ");
-        (name, format!("| `{name}` | {kind} | {labels} | {help} |\n"))
+        (
+            name,
+            format!("| `{name}` | {kind} | {labels} | {help}. |\n"),
+        )
     });
     rows.collect()
 }

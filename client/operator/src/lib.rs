@@ -21,6 +21,7 @@ pub mod failure;
 pub mod framework;
 pub mod host;
 pub mod http;
+pub mod ingress;
 pub mod leader;
 pub mod master;
 pub mod message;

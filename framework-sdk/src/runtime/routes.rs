@@ -74,6 +74,8 @@ pub struct Routes<S: Service> {
     process: Arc<Process<S>>,
     router: Router<Arc<Process<S>>>,
     paths: Vec<String>,
+    /// The fixed beginnings of the paths with [`Access::Token`].
+    token_prefixes: Vec<String>,
 }
 
 struct RouteRule<S: Service> {
@@ -100,6 +102,7 @@ impl<S: Service> Routes<S> {
             process,
             router: Router::new(),
             paths: Vec::new(),
+            token_prefixes: Vec::new(),
         }
     }
 
@@ -166,6 +169,11 @@ impl<S: Service> Routes<S> {
         rule: (Access, Scope, RuntimeRouteKind),
         handlers: Handlers<S>,
     ) -> Self {
+        if let (Access::Token, Some((prefix, _))) = (rule.0, path.split_once("/{"))
+            && !prefix.is_empty()
+        {
+            self.token_prefixes.push(format!("{prefix}/"));
+        }
         let handlers = self.guarded(path, rule, handlers);
         self.router = self.router.route(path, handlers);
         self.paths.push(path.to_owned());
@@ -211,9 +219,20 @@ impl<S: Service> Routes<S> {
                 response
             }
         };
-        Router::new()
-            .fallback(serve)
-            .layer(from_fn(refuse_foreign_pages))
+        // A foreign page cannot know a path's token.
+        let token_prefixes: Arc<[String]> = self.token_prefixes.into();
+        let check_origin = move |request: Request, next: Next| {
+            let has_token = token_prefixes
+                .iter()
+                .any(|it| request.uri().path().starts_with(it));
+            async move {
+                match has_token {
+                    true => next.run(request).await,
+                    false => refuse_foreign_pages(request, next).await,
+                }
+            }
+        };
+        Router::new().fallback(serve).layer(from_fn(check_origin))
     }
 }
 

@@ -246,11 +246,15 @@ pub(crate) fn response(
     headers
         .entry(header::CONTENT_TYPE)
         .or_insert(HeaderValue::from_static("application/json"));
-    headers.append(
-        header::CONTENT_SECURITY_POLICY,
-        HeaderValue::from_static(SANDBOX),
-    );
     Ok(response)
+}
+
+/// Isolates a response that is served from the framework's own origin.
+pub(crate) fn sandbox(response: &mut Response<Vec<u8>>) {
+    let policy = HeaderValue::from_static(SANDBOX);
+    response
+        .headers_mut()
+        .append(header::CONTENT_SECURITY_POLICY, policy);
 }
 
 fn explicit(status: &Value, result: &Value) -> Result<Response<Vec<u8>>, GatewayResponseError> {

@@ -64,6 +64,9 @@ pub struct Http {
     pub public: bool,
     /// The format of events and results.
     pub format: GatewayPayloadFormat,
+    /// A host name in the ingress that leads to the whole API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
 }
 
 /// A payload format of API Gateway.
@@ -88,6 +91,10 @@ pub fn s3_endpoint(environment: &BTreeMap<String, String>) -> Option<&str> {
 impl Http {
     fn validate(&self) -> Result<(), FunctionDefinitionError> {
         self.api.as_deref().map_or(Ok(()), check_name)?;
+        self.host
+            .as_deref()
+            .map(allotment_routes::route::parse_host)
+            .transpose()?;
         if let Some(method) = self.method.as_deref().filter(|it| !METHODS.contains(it)) {
             return Err(FunctionDefinitionError::InvalidMethod {
                 method: method.to_owned(),
@@ -154,7 +161,13 @@ impl fmt::Display for Trigger {
             Self::Http(route) => {
                 f.write_str(if route.public { "public http" } else { "http" })?;
                 let words = [&route.method, &route.path].into_iter().flatten();
-                words.into_iter().try_for_each(|word| write!(f, " {word}"))
+                words
+                    .into_iter()
+                    .try_for_each(|word| write!(f, " {word}"))?;
+                route
+                    .host
+                    .iter()
+                    .try_for_each(|host| write!(f, " at {host}"))
             }
             Self::Schedule { expression, .. } => f.write_str(expression),
             Self::Directory { path, suffix } => write!(f, "{path}/*{suffix}"),

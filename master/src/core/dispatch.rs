@@ -5,6 +5,7 @@
 use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::scheduler;
 use allotment_proto::scheduler::call::Type;
+use allotment_routes::publisher::is_for_routes;
 use allotment_types::{AgentId, FrameworkId};
 
 use super::MasterCore;
@@ -153,8 +154,16 @@ impl MasterCore {
             Type::UpdateFramework => {
                 self.on_update_framework(id, *call.update_framework.ok_or_else(missing)?)?;
             }
-            // agents/executors.rs
-            Type::Message => self.on_message_call(id, *call.message.ok_or_else(missing)?)?,
+            Type::Message => match *call.message.ok_or_else(missing)? {
+                // network/ingress/
+                message if is_for_routes(&message.agent_id.value, &message.executor_id.value) => {
+                    self.update_network(|network, cluster| {
+                        network.on_definitions(cluster, id, &message.data)
+                    })?;
+                }
+                // agents/executors.rs
+                message => self.on_message_call(id, message)?,
+            },
             Type::Shutdown => self.on_shutdown_call(id, &*call.shutdown.ok_or_else(missing)?)?,
             // routing/offers.rs
             Type::AcceptInverseOffers => {
@@ -237,6 +246,14 @@ impl MasterCore {
             MasterRequest::GetNetwork(request) => Ok(MasterReply::Network(Box::new(
                 self.network.network_view(self.tables(), &request),
             ))),
+            // network/ingress/
+            MasterRequest::ConfigureIngress(request) => self
+                .update_network(|network, cluster| network.configure_ingress(cluster, *request))
+                .map(|settings| MasterReply::IngressSettings(Box::new(settings))),
+            MasterRequest::IngressTraffic(traffic) => {
+                self.network.on_ingress_traffic(traffic);
+                Ok(MasterReply::Done)
+            }
             // event_history.rs
             MasterRequest::Events(request) => Ok(MasterReply::Events(if request.replay {
                 self.out.history.replay()

@@ -134,6 +134,10 @@ pub enum MasterRequest {
     GetUsage(allot::GetUsageRequest),
     /// Subnets, services and problems of the cluster network.
     GetNetwork(allot::GetNetworkRequest),
+    /// Replaces the ingress' settings.
+    ConfigureIngress(Box<allotment_routes::wire::ConfigureIngressRequest>),
+    /// Passes the nodes' request counts on to frameworks. Each key is `FRAMEWORK/KEY`.
+    IngressTraffic(Vec<allotment_routes::wire::DefinitionTraffic>),
     /// Kill a task.
     KillTask(allot::KillTaskRequest),
     /// Remove a framework permanently.
@@ -211,6 +215,8 @@ pub enum MasterReply {
     Usage(Box<super::accounting::UsageSelection>),
     /// To [`MasterRequest::GetNetwork`].
     Network(Box<allot::NetworkView>),
+    /// The ingress' new settings.
+    IngressSettings(Box<allotment_routes::wire::IngressSettings>),
     /// To requests that return no data.
     Done,
     /// To requests that change a role.

@@ -31,6 +31,7 @@ const RECOUNT_DELAY: Duration = Duration::from_millis(150);
 #[derive(Debug, Clone)]
 pub(super) struct HealthMetrics {
     pub(super) core: CoreService,
+    pub(super) ingress: super::ingress::IngressService,
     pub(super) replica: mpsc::Sender<ToReplica>,
     pub(super) data_dir: Arc<Path>,
     pub(super) certificates: Credentials,
@@ -181,7 +182,7 @@ fn backup_finished_at(record: &[u8]) -> Option<u64> {
 }
 
 /// The end of a certificate's validity. The library reveals it only in the error for a later time.
-fn expiry_secs(certificate: &CertificateDer<'_>) -> Option<u64> {
+pub(super) fn expiry_secs(certificate: &CertificateDer<'_>) -> Option<u64> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let end_of_time = UnixTime::since_unix_epoch(Duration::MAX);
     let usage = KeyUsage::server_auth();

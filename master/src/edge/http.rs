@@ -143,6 +143,9 @@ async fn metrics(State(health): State<HealthMetrics>, visitor: HttpVisitor) -> R
     register_resource_gauges(&mut registry, &snapshot);
     register_counters(&mut registry, &snapshot.counters);
     health.register_cluster(&mut registry).await;
+    health
+        .ingress
+        .register_metrics(&mut registry, &visitor.caller);
     metrics_response(&registry)
 }
 

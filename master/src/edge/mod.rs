@@ -7,7 +7,8 @@
 //! A server (`grpc`, `agent_stream`, `operator`, `store`, `http`, `masters`) communicates with the
 //! loops through bounded queues (`outbox`), and `access` authenticates every request. The web UI
 //! can share the port (`mount`). `schedulers` receives framework calls from gRPC and from Mesos'
-//! HTTP APIs (`mesos`). `relay` carries connections to agents behind NAT. All decisions are made in
+//! HTTP APIs (`mesos`). `relay` carries connections to agents behind NAT, and `ingress`
+//! serves routes and certificates to its nodes. All decisions are made in
 //! [`super::core`] and [`super::replica`].
 
 mod access;
@@ -22,6 +23,7 @@ mod grpc;
 mod handover;
 mod health_metrics;
 mod http;
+mod ingress;
 mod join;
 mod legacy_registry;
 mod masters;
@@ -183,6 +185,7 @@ pub struct RunningMaster {
     replica: JoinHandle<Result<(), MasterRunError>>,
     server: JoinHandle<Result<(), tonic::transport::Error>>,
     certificate_renewer: JoinHandle<()>,
+    ingress_controller: JoinHandle<()>,
     _raft: RaftThread,
 }
 
@@ -388,13 +391,16 @@ async fn prepare(
     );
     let relay =
         relay::RelayService::server(service.clone(), relay::RelayPorts::new(&config, &host));
+    let ingress = ingress::IngressService::new(access.clone());
     let health = health_metrics::HealthMetrics {
+        ingress: ingress.clone(),
         core: service.clone(),
         replica: handle.inbox.clone(),
         data_dir: config.data_dir.as_path().into(),
         certificates: certificates.clone(),
     };
     let routes = http::router(schedulers, masters, access, api, health);
+    let routes = routes.route_service(ingress::PATH, ingress.server());
     let gated = routes.route_service(relay::PATH, relay).layer(gate.clone());
     let mount = WebUiMount {
         core: service,
@@ -429,6 +435,7 @@ async fn prepare(
             replica,
             server,
             certificate_renewer: tokio::spawn(renewer.run()),
+            ingress_controller: tokio::spawn(ingress.run()),
             _raft: raft,
         };
         if is_sole_voter && let Err(error) = running.wait_for_leadership().await {
@@ -709,5 +716,6 @@ impl Drop for RunningMaster {
         self.replica.abort();
         self.server.abort();
         self.certificate_renewer.abort();
+        self.ingress_controller.abort();
     }
 }

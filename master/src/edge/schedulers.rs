@@ -14,6 +14,7 @@ use super::access::streams::{AuthorizedSubscription, admit};
 use super::clock::MasterClock;
 use super::driver::CoreLoopEvent;
 use super::grpc::{CoreService, stopping};
+use super::ingress::admit_definitions;
 use super::outbox::{OutboxLimits, OutboxStream, outbox};
 use crate::core::{ConnId, MasterInput};
 use crate::rate_limits::{CapacityExceeded, RateLimits, Throttle};
@@ -116,6 +117,9 @@ impl Schedulers {
         // trigger such a read.
         if has_mesos_semantics && call.accept.is_some() {
             Box::pin(self.access.resolve_references(request, &mut call)).await;
+        }
+        if call.message.is_some() {
+            Box::pin(admit_definitions(&self.access, request, &mut call)).await;
         }
         call
     }

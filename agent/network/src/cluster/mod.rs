@@ -4,6 +4,7 @@
 //! - `table`: the rows and the backends derived from them; pure. `journal`: its copy on disk.
 //! - `install`: applies the table to the host, through `routes` and `published`.
 //! - `dns`: the name server, with the zones of `names`. `probe`: checks the tunnel.
+//! - `services`: a copy of the table for the ingress.
 
 mod dns;
 mod install;
@@ -12,6 +13,7 @@ mod names;
 mod probe;
 mod published;
 mod routes;
+mod services;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
@@ -28,6 +30,7 @@ pub use dns::standby_main;
 use install::{ClusterNetworkComponent, InstalledHostNetwork};
 use journal::EndpointJournal;
 use probe::TunnelProber;
+pub use services::{ChangedServices, ServiceEndpoints, ServiceInstance};
 use table::{EndpointTableChanges, LocalEndpointTable, range, subnet};
 
 use crate::error::KernelNetworkError;
@@ -150,6 +153,17 @@ impl ClusterNetworkState {
 
     fn table(&self) -> RwLockReadGuard<'_, LocalEndpointTable> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn snapshot(&self) -> Vec<NetworkUpdate> {
+        self.table().snapshot().into()
+    }
+
+    /// The agent's id, and whether the table has the record that `name_of` derives from it.
+    pub(crate) fn own_record(&self, name_of: fn(&str) -> String) -> Option<(String, bool)> {
+        let table = self.table();
+        let id = &table.settings.as_ref()?.agent_id;
+        Some((id.clone(), table.records.contains_key(&name_of(id))))
     }
 
     /// Applies updates of the master. Blocks.

@@ -144,7 +144,7 @@ pub(crate) struct LocalEndpointTable {
     pub(super) services_by_frontend: EndpointTableIndex<BalancerFrontend>,
     pub(super) parents: Parents,
     /// A container has a row for each of its tasks, and for each declared service that it is in.
-    by_address: EndpointTableIndex<u32>,
+    pub(super) by_address: EndpointTableIndex<u32>,
     /// Addresses that have lost a row with backends, while another row still has them.
     former_backends: BTreeSet<u32>,
 }

@@ -92,7 +92,8 @@ fn ask(table: &LocalEndpointTable, name: &str, kind: RecordType) -> String {
     let Some(response) = ask_over(Protocol::Udp, table, name, kind) else {
         return "forwarded".to_owned();
     };
-    let records = response.all_sections().map(|one| format!(", {}", one.data));
+    let records = response.answers.iter().chain(&response.additionals);
+    let records = records.map(|one| format!(", {}", one.data));
     format!(
         "{:?}{}",
         response.metadata.response_code,
@@ -134,6 +135,63 @@ fn names_resolve_to_ready_endpoints_at_an_address_that_is_reachable() {
         port: 8082,
     });
     assert_eq!(format!("{backends:?}"), "[10.213.2.2:80, 192.0.2.3:31000]");
+}
+
+#[test]
+fn addresses_zones_and_parents_have_answers() {
+    use RecordType::{A, NS, PTR, SOA};
+    let mut table = table([web(2, 2)]);
+    let soa = "NoError, allot. hostmaster.allot. 1 3600 600 86400 1";
+    for (name, kind, expected) in [
+        ("2.2.213.10.in-addr.arpa.", PTR, "NoError, web-2-2.f.mesos."),
+        (
+            "1.0.214.10.in-addr.arpa.",
+            PTR,
+            "NoError, db.local.shop.f.allot.",
+        ),
+        ("7.2.213.10.in-addr.arpa.", PTR, "NXDomain"),
+        ("2.2.0.192.in-addr.arpa.", PTR, "forwarded"),
+        ("allot.", SOA, soa),
+        ("allot.", NS, "NoError"),
+        ("shop.f.allot.", A, "NoError"),
+        ("_tcp.f.mesos.", A, "NoError"),
+        // A group is not a short name.
+        ("shop.", A, "forwarded"),
+    ] {
+        assert_eq!(ask(&table, name, kind), expected, "{name} {kind}");
+    }
+    let missing = ask_over(Protocol::Udp, &table, "nobody.f.allot.", A).unwrap();
+    assert_eq!(missing.authorities[0].record_type(), SOA);
+    let removal = NetworkUpdate {
+        removed_endpoints: vec![web(2, 2).id],
+        ..NetworkUpdate::default()
+    };
+    table.apply(removal, &mut EndpointTableChanges::default());
+    assert_eq!(ask(&table, "_tcp.f.mesos.", A), "NXDomain");
+    assert_eq!(ask(&table, "f.mesos.", A), "NXDomain");
+}
+
+#[test]
+fn unready_instances_have_a_name_and_an_empty_service_never_leads_to_its_namesake() {
+    let starting = NetworkEndpoint {
+        ready: Some(false),
+        ..web(2, 9)
+    };
+    let mut table = table([starting]);
+    let ask = |table: &LocalEndpointTable, name| ask(table, name, RecordType::A);
+    assert_eq!(ask(&table, "all.web."), "NoError, 10.213.2.9");
+    assert_eq!(ask(&table, "all.web.shop.f.allot."), "NoError, 10.213.2.9");
+    assert_eq!(ask(&table, "tasks.web."), "NoError");
+    let namesake = NetworkUpdate {
+        services: vec![rows::service(
+            "web.f.allot",
+            Ipv4Addr::new(10, 214, 0, 2),
+            &[],
+        )],
+        ..NetworkUpdate::default()
+    };
+    table.apply(namesake, &mut EndpointTableChanges::default());
+    assert_eq!(ask(&table, "tasks.web."), "NoError, 10.214.0.1");
 }
 
 #[test]

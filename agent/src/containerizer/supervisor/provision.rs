@@ -27,6 +27,7 @@ use allotment_images::login::DockerConfig;
 use allotment_images::remove::remove_all;
 use allotment_images::store::ImageStore;
 use allotment_images::{ImagePuller, ImageReference, LayerUnpacker, layer};
+use allotment_ingress::{IngressNode, IngressNodeSettings};
 use allotment_network::{
     ClusterSettings, ContainerNetworkError, NetworkAttachRequest, Networks, RequestedNetwork,
 };
@@ -68,6 +69,7 @@ struct ProvisionerState {
     importer: Importer,
     images_max: u64,
     networks: allotment_network::AgentNetworkSettings,
+    ingress: IngressNode,
     /// Opened at the start for the cluster network, or else for the first container that needs it.
     opened_networks: OnceCell<Result<Networks, Arc<ContainerNetworkError>>>,
     roots: PathBuf,
@@ -112,7 +114,8 @@ impl Provisioner {
     /// An I/O error.
     pub(crate) fn open(
         work_dir: &Path,
-        (settings, unpacker, cluster): (&ProvisionSettings, LayerUnpacker, Option<ClusterSettings>),
+        (settings, unpacker): (&ProvisionSettings, LayerUnpacker),
+        (cluster, ingress): (Option<ClusterSettings>, IngressNodeSettings),
         web: allotment_images::DownloadClient,
         mut live: BTreeSet<String>,
     ) -> io::Result<Self> {
@@ -142,6 +145,7 @@ impl Provisioner {
             images_max: settings.images_max,
             networks: settings.networks(&work_dir.join("network"), cluster),
             opened_networks: OnceCell::new(),
+            ingress: IngressNode::new(ingress),
             shared_networks,
             orphaned_mounts: plugins.orphaned_containers(&live),
             plugins,
@@ -202,6 +206,10 @@ impl Provisioner {
         let open = || Networks::open(self.0.networks.clone(), &self.0.live).map_err(Arc::new);
         let opened = self.0.opened_networks.get_or_init(open).await;
         opened.as_ref().map_err(|error| Arc::clone(error).into())
+    }
+
+    pub(crate) fn ingress(&self) -> &IngressNode {
+        &self.0.ingress
     }
 
     pub(crate) fn opened_networks(&self) -> Option<&Networks> {
@@ -565,6 +573,7 @@ impl Provisioner {
     pub(crate) async fn shut_down(&self) {
         let cleanups = std::mem::take(&mut *self.cleanups());
         cleanups.join_all().await;
+        self.0.ingress.dismiss().await;
         if let Some(Ok(networks)) = self.0.opened_networks.get() {
             networks.leave().await;
         }

@@ -10,6 +10,7 @@ use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::agent_info::Feature;
 use allotment_proto::{MESSAGE_LEN_MAX, allot};
 use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
@@ -255,10 +256,16 @@ async fn run(
     let background = async {
         if is_registered.await.is_ok() {
             let (provisioner, outgoing) = (reports.provisioner.clone(), reports.outgoing.clone());
-            let network = network::follow(provisioner, updates, outgoing);
+            let network = network::follow(provisioner.clone(), updates, outgoing);
+            let ingress = (provisioner.opened_networks()).map(|networks| {
+                provisioner
+                    .ingress()
+                    .serve(networks, leader.channel.clone())
+            });
             tokio::join!(
                 reports.forward(),
                 network,
+                OptionFuture::from(ingress),
                 leader.watch(),
                 leader.stand_by()
             );

@@ -32,7 +32,7 @@ pub(super) async fn follow(
                     return None;
                 }
                 let Some((complete, revision)) = take_complete(&mut received) else { continue };
-                networks.follow(complete).await;
+                provisioner.ingress().follow_table(networks, complete).await;
                 AgentMessageKind::NetworkApplied(NetworkApplied { revision })
             }
         };

@@ -31,6 +31,9 @@ healthy:
     master_data_disk_available_inodes: 500
     master_certificate_expiry_timestamp_seconds: 3.8e6
     master_ca_expiry_timestamp_seconds: 6e8
+    ingress_nodes: 2
+    ingress_nodes_serving: 2
+    ingress_certificate_expiry_timestamp_seconds{host="shop.example"}: 3.8e6
   master-2: &follower
     master_elected: 0
     master_data_disk_bytes: 1e11
@@ -176,6 +179,12 @@ cases:
   - name: the CA expires
     set: { master-1: { master_ca_expiry_timestamp_seconds: 2.5e6 } }
     firing: { 15: [CaExpiring] }
+  - name: an ingress with a failed node and an old certificate
+    set:
+      master-1:
+        ingress_nodes_serving: 1
+        ingress_certificate_expiry_timestamp_seconds{host="shop.example"}: 5e5
+    firing: { 5: [IngressNodeDown], 15: [IngressNodeDown, IngressCertificateExpiring] }
 
   - name: a full cluster
     set:

@@ -96,7 +96,7 @@ impl FunctionsCore {
         self.functions.values().map(|function| &function.stored)
     }
 
-    fn members(&self, api: &str) -> impl Iterator<Item = &Arc<StoredFunction>> {
+    pub(super) fn members(&self, api: &str) -> impl Iterator<Item = &Arc<StoredFunction>> {
         let names = self.apis.get(api).into_iter().flatten();
         names.filter_map(|name| Some(&self.functions.get(name)?.stored))
     }
@@ -220,6 +220,7 @@ impl FunctionsCore {
             }
         }
         for (api, _) in routes(&stored) {
+            self.apis_to_publish.insert(api.to_owned());
             self.apis
                 .entry(api.to_owned())
                 .or_default()
@@ -242,6 +243,8 @@ impl FunctionsCore {
     }
 
     fn unindex(&mut self, function: &StoredFunction) {
+        self.apis_to_publish
+            .extend(routes(function).map(|(api, _)| api.to_owned()));
         routes(function).for_each(|(api, _)| unlist(&mut self.apis, api, &function.name));
         buckets(function).for_each(|bucket| unlist(&mut self.buckets, bucket, &function.name));
     }

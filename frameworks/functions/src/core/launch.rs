@@ -34,7 +34,7 @@ impl WorkerPathSigner {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }
 
-    fn sign(&self, path: &str) -> String {
+    pub(super) fn sign(&self, path: &str) -> String {
         format!(
             "{path}/{}",
             hex::encode(hmac::sign(&self.0, path.as_bytes()))

@@ -12,6 +12,7 @@ mod dispatch;
 mod events;
 mod explain;
 mod function;
+mod ingress;
 mod launch;
 mod placement;
 mod scaling;
@@ -31,6 +32,7 @@ use allotment_framework_sdk::runtime::{
 };
 use allotment_framework_sdk::scheduling::{OfferScheduler, SchedulingOptions, Workload as _};
 use allotment_framework_sdk::{Call, Extras, FrameworkId, Role, TaskId, Timestamp};
+use allotment_routes::publisher::RoutePublisher;
 use anyhow::Context as _;
 
 pub use self::definitions::FunctionChange;
@@ -171,6 +173,9 @@ pub struct FunctionsCore {
     functions: BTreeMap<String, FunctionState>,
     /// The functions that have routes in each API.
     apis: BTreeMap<String, BTreeSet<String>>,
+    /// The APIs' routes in the ingress, and the APIs for which those may have changed.
+    publisher: RoutePublisher,
+    apis_to_publish: BTreeSet<String>,
     /// The functions that have triggers for each bucket.
     buckets: BTreeMap<String, BTreeSet<String>>,
     /// The number of functions in each role.
@@ -199,6 +204,8 @@ impl Framework for FunctionsCore {
             framework: None,
             functions: BTreeMap::new(),
             apis: BTreeMap::new(),
+            publisher: RoutePublisher::default(),
+            apis_to_publish: BTreeSet::new(),
             buckets: BTreeMap::new(),
             roles: BTreeMap::new(),
             dirty: BTreeSet::new(),
@@ -294,6 +301,7 @@ impl FunctionsCore {
         while let Some(name) = self.dirty.pop_first() {
             self.settle(&name);
         }
+        self.publish_routes();
         for call in self.finish_turn(now) {
             let (call, extras) = call.into_parts();
             self.shared

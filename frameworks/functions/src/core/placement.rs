@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use allotment_framework_sdk::ExecutorEvent;
 use allotment_framework_sdk::proto::features::WRAPPER;
 use allotment_framework_sdk::proto::pools::is_model;
 use allotment_framework_sdk::scheduling::{
@@ -9,6 +10,7 @@ use allotment_framework_sdk::scheduling::{
     VacateRequest, Waiting, Workload,
 };
 use allotment_framework_sdk::{AgentId, Offer, Role, TaskId};
+use allotment_routes::publisher::is_for_routes;
 
 use super::function::FunctionState;
 use super::{FRAMEWORK_KEY, FunctionsCore, FunctionsSharedState};
@@ -81,10 +83,20 @@ impl Workload for FunctionsCore {
 
     fn on_event(&mut self, event: SchedulingEvent) {
         match event {
-            SchedulingEvent::Subscribed(id) if self.framework.as_ref() != Some(&id) => {
-                self.shared.put(FRAMEWORK_KEY.to_owned(), &id);
-                self.framework = Some(id);
+            SchedulingEvent::Subscribed(id) => {
+                self.publisher.on_subscribed();
+                if self.framework.as_ref() != Some(&id) {
+                    self.shared.put(FRAMEWORK_KEY.to_owned(), &id);
+                    self.framework = Some(id);
+                }
             }
+            SchedulingEvent::Disconnected(_) => self.publisher.on_disconnected(),
+            SchedulingEvent::Executor {
+                agent,
+                executor,
+                event: ExecutorEvent::Message(data),
+                ..
+            } if is_for_routes(agent.as_str(), executor.as_str()) => self.on_route_status(&data),
             SchedulingEvent::Update(update) => self.on_update(&update),
             SchedulingEvent::YieldRequested(task) => self.on_yield_requested(&task),
             SchedulingEvent::AgentsWithdrawn(agents) => {

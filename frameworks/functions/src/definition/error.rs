@@ -11,6 +11,8 @@ use crate::trigger::{METHODS, Trigger};
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message describes its variant")]
 pub enum FunctionDefinitionError {
+    #[error(transparent)]
+    InvalidHost(#[from] allotment_routes::route::RouteError),
     #[error("invalid name {name:?}: use 1 to 64 letters, digits, hyphens and underscores")]
     InvalidName { name: String },
     #[error(transparent)]

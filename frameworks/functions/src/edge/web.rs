@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use allotment_framework_sdk::runtime::{Access, Failure, OriginalTarget, Routes, now, read_body};
 use allotment_framework_sdk::security::{AuthContext, Object, Peer, Right};
+use allotment_security::origin;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request, State};
@@ -21,6 +22,7 @@ use crate::{gateway, s3};
 pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
     routes
         .call("/http/{*path}", Access::Public, any(call))
+        .call("/ingress/{*path}", Access::Token, any(call))
         .call("/v1/s3-events", Access::Public, post(notify))
 }
 
@@ -48,15 +50,44 @@ async fn call(
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
 ) -> Result<Response, Failure> {
-    let (head, body) = request.into_parts();
-    let below = uri
-        .path()
-        .trim_start_matches('/')
-        .strip_prefix("http/")
-        .unwrap_or_default();
-    let (api, path) = below
-        .find('/')
-        .map_or((below, "/"), |at| below.split_at(at));
+    let (kind, below) = first_segment(uri.path());
+    let (api, mut path) = first_segment(below);
+    let has_own_origin = kind == "ingress";
+    if has_own_origin {
+        let signature;
+        (signature, path) = first_segment(path);
+        if !leader
+            .state
+            .settings
+            .signer
+            .verify(&format!("/ingress/{api}/{signature}"))
+        {
+            return Err(Failure::unavailable(
+                "the ingress does not have this leader's routes yet; try again",
+            ));
+        }
+    }
+    let host = origin::addressed(&request).map(|it| it.host().to_owned());
+    let is_cross_origin = origin::is_foreign(&request, host.as_slice());
+    let (mut head, body) = request.into_parts();
+    let forwarded = |name: &str| {
+        head.headers
+            .get(name)
+            .and_then(|it| it.to_str().ok())
+            .filter(|_| has_own_origin)
+    };
+    let source_ip =
+        forwarded("x-forwarded-for").map_or_else(|| peer.address.ip().to_string(), str::to_owned);
+    let is_plaintext = forwarded("x-forwarded-proto") == Some("http");
+    if has_own_origin {
+        // The client has signed the target that it sent.
+        let query = uri
+            .query()
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
+        let target = format!("{path}{query}").parse().map_err(Failure::invalid)?;
+        head.extensions.insert(OriginalTarget(target));
+    }
     let route_key = (api.to_owned(), head.method.clone(), path.to_owned());
     let found = leader
         .handle
@@ -72,6 +103,18 @@ async fn call(
     let body = read_payload(&head.headers, body, PAYLOAD_LEN_MAX).await?;
     let mut user = None;
     if !found.route.public {
+        if is_cross_origin {
+            return Err(Failure::new(
+                StatusCode::FORBIDDEN,
+                "a page of another origin may not call a private function; make it public",
+            ));
+        }
+        if is_plaintext && peer.is_encrypted {
+            return Err(Failure::new(
+                StatusCode::UPGRADE_REQUIRED,
+                "this function needs credentials, so it needs TLS: use https",
+            ));
+        }
         auth.about(format!("function {}", function.name));
         let caller = process
             .verify_signature(auth, &head, &body)
@@ -90,7 +133,7 @@ async fn call(
         query: uri.query().unwrap_or_default(),
         headers: &head.headers,
         body: &body,
-        source_ip: peer.address.ip().to_string(),
+        source_ip,
         user: user.as_deref(),
         request_id: &request_id,
         now: now(),
@@ -125,5 +168,15 @@ async fn call(
             format!("Internal server error: {cause}"),
         )
     };
-    Ok(response.map_err(failure)?.map(Body::from))
+    let mut response = response.map_err(failure)?;
+    if !has_own_origin {
+        gateway::sandbox(&mut response);
+    }
+    Ok(response.map(Body::from))
+}
+
+/// A path's first segment, and the rest, which starts with a slash.
+fn first_segment(path: &str) -> (&str, &str) {
+    let path = path.trim_start_matches('/');
+    path.find('/').map_or((path, "/"), |at| path.split_at(at))
 }

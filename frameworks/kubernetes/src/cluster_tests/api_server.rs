@@ -73,7 +73,7 @@ impl TestEdge for ApiServer {
         }
         for kind in [
             Pods, Nodes, Namespaces, ConfigMaps, Secrets, Services, Slices, Claims, Volumes,
-            Classes, Budgets, Policies,
+            Classes, Budgets, Ingresses, Policies,
         ] {
             // Listing can end before or after the subscription.
             let delay = WATCH_DELAY + Duration::from_millis(context.random_below(20));

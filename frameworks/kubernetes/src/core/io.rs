@@ -9,6 +9,7 @@ use allotment_framework_sdk::runtime::RequestId;
 use allotment_framework_sdk::{AgentId, Call, Extras, TaskId};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
@@ -62,6 +63,7 @@ pub enum WatchedKind {
     Volumes,
     Classes,
     Budgets,
+    Ingresses,
     Policies,
 }
 
@@ -91,6 +93,7 @@ pub enum KubernetesObjectChange {
     /// The provisioner and reclaim policy of a StorageClass.
     Class(Option<StorageClassSettings>),
     Budget(Option<Box<PodDisruptionBudget>>),
+    Ingress(Option<Box<Ingress>>),
     Policy(Option<Box<ObjectMeta>>),
 }
 

@@ -17,6 +17,7 @@ mod claims;
 mod error;
 mod extender;
 mod files;
+mod ingress;
 mod io;
 mod lifecycle;
 mod nodes;
@@ -41,6 +42,8 @@ use allotment_framework_sdk::runtime::{
 };
 use allotment_framework_sdk::scheduling::{OfferScheduler, SchedulingOptions, Workload as _};
 use allotment_framework_sdk::{AgentId, Call, FrameworkId, Role, Timestamp};
+use allotment_routes::publisher::RoutePublisher;
+use k8s_openapi::api::networking::v1::Ingress;
 
 pub(crate) use self::error::AgentAddressError;
 use self::error::NamespaceRoleError;
@@ -70,6 +73,7 @@ enum KubernetesSyncWork {
     /// The disruption budgets of a namespace.
     Budgets(String),
     Service(NamespacedName),
+    Ingress(NamespacedName),
     Vacancies,
     Offers,
 }
@@ -96,6 +100,8 @@ pub struct KubernetesCore {
     early_filters: BTreeMap<PodUid, extender::EarlyFilter>,
     offers: offers::PodOffers,
     services: services::DeclaredKubernetesServices,
+    ingresses: BTreeMap<NamespacedName, Box<Ingress>>,
+    publisher: RoutePublisher,
     claims: claims::VolumeClaimState,
     budgets: budgets::Budgets,
     due: BTreeSet<KubernetesSyncWork>,
@@ -136,6 +142,8 @@ impl Framework for KubernetesCore {
             early_filters: BTreeMap::new(),
             offers: offers::PodOffers::default(),
             services: services::DeclaredKubernetesServices::default(),
+            ingresses: BTreeMap::new(),
+            publisher: RoutePublisher::default(),
             claims: claims::VolumeClaimState::default(),
             budgets: budgets::Budgets::default(),
             due: BTreeSet::new(),
@@ -215,6 +223,7 @@ impl KubernetesCore {
         if self.is_active() {
             self.mark(KubernetesSyncWork::Nodes);
             self.declare_all();
+            self.publisher.on_subscribed();
             self.wake_refused();
         }
     }
@@ -238,12 +247,14 @@ impl KubernetesCore {
                 KubernetesSyncWork::Volume(name) => self.sync_volume(&name),
                 KubernetesSyncWork::Budgets(namespace) => self.sync_budgets(&namespace),
                 KubernetesSyncWork::Service(key) => self.sync_service(&key),
+                KubernetesSyncWork::Ingress(key) => self.sync_ingress(&key),
                 KubernetesSyncWork::Vacancies => self.sync_vacancies(),
                 KubernetesSyncWork::Offers => self.match_offers(),
             }
         }
         if self.is_active() {
             self.send_declarations();
+            self.send_routes();
         }
         // Without the pods, every task would be an orphan. The scheduler waits for them.
         let calls = match self.has_listed {

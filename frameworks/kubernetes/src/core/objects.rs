@@ -38,6 +38,7 @@ impl KubernetesCore {
             KubernetesObjectChange::Secret(data) => {
                 store(&mut self.objects.secrets, key.clone(), data);
                 self.on_data(PodDataSource::Secret, &key);
+                self.review_ingresses(&key.0);
             }
             KubernetesObjectChange::Service(service) => {
                 store(
@@ -78,6 +79,10 @@ impl KubernetesCore {
             }
             KubernetesObjectChange::Class(class) => self.on_class(key.1, class),
             KubernetesObjectChange::Budget(budget) => self.on_budget(key, budget),
+            KubernetesObjectChange::Ingress(ingress) => {
+                store(&mut self.ingresses, key.clone(), ingress);
+                self.mark(KubernetesSyncWork::Ingress(key));
+            }
             KubernetesObjectChange::Policy(Some(meta)) => {
                 self.warn(
                     ("NetworkPolicy", &meta),
@@ -172,6 +177,7 @@ impl KubernetesCore {
                 .put_other("", ApiServerWrite::new(ApiWriteVerb::Apply, path, &binding));
         }
         self.retry_obstructed(&name);
+        self.review_ingresses(&name);
         store(&mut self.roles, name, role);
     }
 

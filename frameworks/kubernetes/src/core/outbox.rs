@@ -129,7 +129,7 @@ impl KubernetesCore {
         let stem = format!("{object:.200}");
         let hash = fingerprint(&(&meta.uid, reason, message));
         let name = format!("{}.{hash:x}", stem.trim_end_matches(['-', '.']));
-        let version = if kind == "NetworkPolicy" {
+        let version = if matches!(kind, "NetworkPolicy" | "Ingress") {
             "networking.k8s.io/v1"
         } else {
             "v1"

@@ -106,7 +106,13 @@ impl KubernetesCore {
         Some((agent.clone(), main.task.clone()))
     }
 
+    /// A Service as the master has it.
+    pub(super) fn declared_service(&self, key: &NamespacedName) -> Option<&DeclaredService> {
+        self.services.declared.get(&service::dns_name(key))
+    }
+
     pub(super) fn sync_service(&mut self, key: &NamespacedName) {
+        self.review_ingresses_of(key);
         let Some(service) = self.objects.services.get(key) else {
             let name = service::dns_name(key);
             if self.services.declared.remove(&name).is_some() {

@@ -16,7 +16,7 @@ const KINDS: [WatchedKind; WatchedKind::COUNT] = {
     use WatchedKind::*;
     [
         Pods, Nodes, Namespaces, ConfigMaps, Secrets, Services, Slices, Claims, Volumes, Classes,
-        Budgets, Policies,
+        Budgets, Ingresses, Policies,
     ]
 };
 

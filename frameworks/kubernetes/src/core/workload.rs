@@ -7,6 +7,7 @@ use allotment_framework_sdk::scheduling::{
     OfferScheduler, OfferSet, SchedulingEvent, VacateReply, VacateRequest, Waiting, Workload,
 };
 use allotment_framework_sdk::{AgentId, ExecutorEvent, Plan, Role, TaskId};
+use allotment_routes::publisher::is_for_routes;
 
 use super::pod::PodRunState;
 use super::{KubernetesCore, KubernetesSyncWork};
@@ -44,6 +45,12 @@ impl Workload for KubernetesCore {
             SchedulingEvent::PlanChanged { previous, .. } => self.on_plan(&previous),
             SchedulingEvent::OfferLost(offer) => self.drop_offer(&offer),
             SchedulingEvent::AgentLost(_) => self.mark(KubernetesSyncWork::Nodes),
+            SchedulingEvent::Executor {
+                agent,
+                executor,
+                event: ExecutorEvent::Message(data),
+                ..
+            } if is_for_routes(agent.as_str(), executor.as_str()) => self.on_route_status(&data),
             SchedulingEvent::Executor {
                 executor,
                 event: ExecutorEvent::Message(data),

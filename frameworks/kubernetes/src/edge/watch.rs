@@ -51,6 +51,7 @@ pub(super) fn start(client: &Client, handle: &Handle<KubernetesCore>, tasks: &mu
     all.add(WatchedKind::Claims, KubernetesObjectChange::Claim);
     all.add(WatchedKind::Volumes, KubernetesObjectChange::Volume);
     all.add(WatchedKind::Budgets, KubernetesObjectChange::Budget);
+    all.add(WatchedKind::Ingresses, KubernetesObjectChange::Ingress);
     all.add_metadata::<Node>(WatchedKind::Nodes, KubernetesObjectChange::Node);
     all.add_metadata::<Namespace>(WatchedKind::Namespaces, KubernetesObjectChange::Namespace);
     all.add_metadata::<NetworkPolicy>(WatchedKind::Policies, KubernetesObjectChange::Policy);

@@ -10,6 +10,7 @@ mod container;
 mod environment;
 mod error;
 pub(crate) mod group;
+pub(crate) mod ingress;
 pub(crate) mod node;
 mod probes;
 pub(crate) mod resources;

@@ -132,6 +132,19 @@ pub(super) fn read(
         );
         ports.clear();
     }
+    // All ports are open at the container's own address, so these only show when it has started.
+    for entry in mapping.list("expose") {
+        let text = mapping.text_of("expose", &entry)?;
+        let (numbers, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
+        let numbers = range(numbers).filter(|numbers| *numbers.start() > 0);
+        let numbers =
+            numbers.ok_or_else(|| mapping.invalid("expose", &entry, "a port such as \"5432\""))?;
+        service.exposed.extend(
+            protocol
+                .eq_ignore_ascii_case("tcp")
+                .then(|| numbers.start().to_string()),
+        );
+    }
     let mut mappings = Vec::new();
     for port in ports {
         if let Some(published) = port.on_every_agent() {

@@ -22,6 +22,9 @@ pub(super) fn read(
     {
         service.app["instances"] = json!(instances);
     }
+    for (key, value) in deploy.pairs("labels")? {
+        service.app["labels"][key] = value.unwrap_or_default().into();
+    }
     placement(deploy.inner("placement")?, service)?;
     let mut resources = deploy.inner("resources")?;
     let (mut limits, mut reserved) = (resources.inner("limits")?, resources.inner("reservations")?);

@@ -8,7 +8,7 @@ use super::error::ComposeError;
 use super::fields::ComposeMapping;
 use super::mounts::NamedMount;
 use super::{Project, command, dotenv, health, label, mounts, names, network, options, resources};
-use crate::core::options::{ALIASES, PUBLISH};
+use crate::core::options::{ALIASES, EXPOSE, PUBLISH};
 
 /// The note for keys that combine several definitions.
 pub(super) const RESOLVE_FIRST: &str =
@@ -35,6 +35,8 @@ pub(super) struct ComposeService {
     pub(super) links: Vec<String>,
     /// The ports that every agent forwards to it.
     pub(super) published: Vec<String>,
+    /// The TCP ports on which it listens for other containers.
+    pub(super) exposed: Vec<String>,
 }
 
 impl ComposeService {
@@ -44,7 +46,11 @@ impl ComposeService {
 
     pub(super) fn into_app(mut self) -> Value {
         let aliases = Vec::from_iter(self.aliases);
-        for (label, mut items) in [(ALIASES, aliases), (PUBLISH, self.published)] {
+        for (label, mut items) in [
+            (ALIASES, aliases),
+            (PUBLISH, self.published),
+            (EXPOSE, self.exposed),
+        ] {
             if !items.is_empty() {
                 items.extend(self.app["labels"][label].as_str().map(str::to_owned));
                 self.app["labels"][label] = items.join(",").into();
@@ -94,9 +100,8 @@ pub(super) fn read(
     if mapping.is_set("tty")? {
         service.app["tty"] = json!(true);
     }
-    // Every container has an init process, and all its ports are open at its own address.
+    // Every container has an init process.
     mapping.accept_values("init", &["true"]);
-    mapping.take("expose");
     mapping.accept_values("stdin_open", &["false"]);
     mapping.accept_values("restart", &["always", "unless-stopped"]);
     if mapping.take("restart").is_some() {

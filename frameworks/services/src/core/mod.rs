@@ -28,6 +28,7 @@ use std::time::Duration;
 use allotment_framework_sdk::api::Update;
 use allotment_framework_sdk::scheduling::{OfferScheduler, Workload as _};
 use allotment_framework_sdk::{Call, Event, Extras, Offer, Plan};
+use allotment_routes::publisher::RoutePublisher;
 use allotment_types::{AgentId, Effects, FrameworkId, Random, Role, TaskId, Timestamp};
 
 use api::{authorize, task_stats, view};
@@ -250,6 +251,10 @@ struct AppState {
     resolving_tag: Option<AppVersion>,
     /// Some instance is ready.
     has_ready: bool,
+    /// The container port on which the agent of a ready instance has seen it listen.
+    listens_on: Option<u16>,
+    /// The configuration whose canaries were promoted last.
+    promoted: Option<AppVersion>,
     rollback: Option<rollback::Rollback>,
     balance: rebalance::AppBalance,
 }
@@ -266,6 +271,8 @@ impl AppState {
             fit_explanation: None,
             resolving_tag: None,
             has_ready: false,
+            listens_on: None,
+            promoted: None,
             rollback: None,
             balance: rebalance::AppBalance::default(),
         }
@@ -388,6 +395,11 @@ pub struct ServicesCore {
     dirty: BTreeSet<AppId>,
     /// Apps that changed and whose image may have a tag.
     apps_to_resolve: BTreeSet<AppId>,
+    app_index: deployments::app_index::AppIndex,
+    /// The apps' names and routes, as the master gets them.
+    publisher: RoutePublisher,
+    /// The apps for which those may have changed in this step.
+    apps_to_publish: BTreeSet<AppId>,
     /// The stored size of each key with its value, in bytes.
     stored_len_by_key: BTreeMap<String, usize>,
     /// The total stored size in bytes.
@@ -434,6 +446,9 @@ impl ServicesCore {
             suspects: Arc::default(),
             dirty: BTreeSet::new(),
             apps_to_resolve: BTreeSet::new(),
+            app_index: deployments::app_index::AppIndex::default(),
+            publisher: RoutePublisher::default(),
+            apps_to_publish: BTreeSet::new(),
             stored_len_by_key: BTreeMap::new(),
             stored_len: 0,
             counters: ServicesStats::default(),
@@ -477,6 +492,7 @@ impl ServicesCore {
         if has_consequences {
             self.converge_changed_apps(now);
         }
+        self.publish_routes();
         let calls = self.scheduler.take_calls();
         self.emit(calls);
         std::mem::take(&mut self.out)
@@ -569,7 +585,12 @@ impl ServicesCore {
         match self.held_apps.get(app) {
             Some(HeldApp::NotStarted) => None,
             Some(HeldApp::Runs(definition)) => Some(Arc::clone(definition)),
-            None => self.apps.get(app).map(|state| Arc::clone(&state.spec)),
+            None => match self.trial(app) {
+                Some((watch, trial)) if trial.launches_previous => {
+                    Some(Arc::clone(&watch.previous))
+                }
+                Some(_) | None => self.apps.get(app).map(|state| Arc::clone(&state.spec)),
+            },
         }
     }
 

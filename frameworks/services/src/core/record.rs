@@ -13,6 +13,7 @@
 //! | `deployment/<n>#<i>` | its continuation, if one value cannot hold it |
 //! | `failure/<path>` | the app's latest failure |
 //! | `rollback/<path>` | the app's latest automatic rollback |
+//! | `promoted/<path>` | the configuration whose canaries were promoted last |
 //! | `away/<agent>` | an agent that is being vacated, and its maintenance window |
 
 use std::collections::BTreeMap;
@@ -305,6 +306,18 @@ impl ServicesCore {
         self.delete(format!("app{app}"));
         self.delete(format!("failure{app}"));
         self.save_rollback(app, None);
+        self.save_promotion(app, None);
+    }
+
+    pub(super) fn save_promotion(&mut self, app: &AppId, config: Option<AppVersion>) {
+        let key = format!("promoted{app}");
+        match &config {
+            Some(config) => self.put(key, config),
+            None => self.delete(key),
+        }
+        if let Some(state) = self.apps.get_mut(app) {
+            state.promoted = config;
+        }
     }
 
     /// Sets or clears an app's latest rollback.
@@ -476,6 +489,7 @@ impl ServicesCore {
                 if let Some(role) = core.own_role(&spec) {
                     core.subscribe_to_role(role);
                 }
+                core.app_index.add(&spec);
                 core.apps.insert(id, AppState::new(spec));
             }
         }
@@ -509,6 +523,10 @@ impl ServicesCore {
             } else if let Some(app) = key.strip_prefix("rollback") {
                 if let Some(state) = core.apps.get_mut(app) {
                     state.rollback = Some(read(key, value)?);
+                }
+            } else if let Some(app) = key.strip_prefix("promoted") {
+                if let Some(state) = core.apps.get_mut(app) {
+                    state.promoted = Some(read(key, value)?);
                 }
             } else if key.starts_with("failure/") {
                 let failure: LastTaskFailure = read(key, value)?;

@@ -54,6 +54,7 @@ fn requested_apps(request: &ServicesRequest) -> RequestedApps {
         | ServicesRequest::PutApp { id, .. }
         | ServicesRequest::DeleteApp { id, .. }
         | ServicesRequest::Restart { id, .. }
+        | ServicesRequest::Promote { id }
         | ServicesRequest::KillAppTasks { id, .. }
         | ServicesRequest::KillTask { id, .. }
         | ServicesRequest::Versions { id }

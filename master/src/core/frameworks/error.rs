@@ -18,6 +18,8 @@ pub(in crate::core) enum SchedulerCallError {
     UnknownType,
     #[error("the call specifies framework {named}, but this stream belongs to framework {id}")]
     ForeignFramework { named: String, id: FrameworkId },
+    #[error("the message is not an encoded ServiceDefinitions ({0}); see allot/v1/routes.proto")]
+    Definitions(#[from] prost::DecodeError),
     #[error("framework {id} no longer exists")]
     FrameworkGone { id: FrameworkId },
     #[error(

@@ -49,6 +49,20 @@ impl MasterNetworkState {
         cluster: ClusterTables<'_>,
         port: FrontendPort,
     ) -> Option<PortClashError> {
+        // The published port's rule would take the ingress' connections.
+        if !port.is_udp && self.ingress.uses_port(port.port) {
+            let user = "the ingress".to_owned();
+            return Some(PortClashError::InUse { port, user });
+        }
+        self.host_port_clash(cluster, port)
+    }
+
+    /// Why neither a service nor the ingress can have a port on agents.
+    pub(super) fn host_port_clash(
+        &self,
+        cluster: ClusterTables<'_>,
+        port: FrontendPort,
+    ) -> Option<PortClashError> {
         let in_use_error = |by: &str| PortClashError::InUse {
             port,
             user: by.to_owned(),

@@ -64,6 +64,12 @@ pub(super) struct ServiceClaim {
     /// When the service lost its last task, in nanoseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "7")]
     pub(super) unused_since: Option<u64>,
+    /// The `FRAMEWORK/KEY` of the definition that keeps it in use without tasks.
+    #[prost(string, optional, tag = "8")]
+    pub(super) definition: Option<String>,
+    /// The aliases of that definition.
+    #[prost(string, repeated, tag = "9")]
+    pub(super) defined_aliases: Vec<String>,
 }
 
 /// A published port, or a port from a `VIP_` label.

@@ -129,6 +129,15 @@ pub(in crate::core) enum ReadinessReportError {
     InvalidTaskId { error: IdError },
 }
 
+/// Why a defined service gets no name.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::core) enum ServiceDefinitionError {
+    #[error(transparent)]
+    Limit(#[from] ServiceClaimError),
+    #[error(transparent)]
+    Vip(#[from] VipAssignmentError),
+}
+
 /// Why agents cannot listen on a published port.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::core) enum PortClashError {

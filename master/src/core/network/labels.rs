@@ -141,6 +141,18 @@ pub(super) fn service(
     }))
 }
 
+/// The first name that the labels of a task could not have either.
+pub(super) fn first_invalid_name(names: &ServiceLabels) -> Option<&String> {
+    let is_valid = |name: &String| service_name(SERVICE, name).is_ok_and(|normal| normal == *name);
+    let aliases = names.aliases.iter().enumerate();
+    let mut invalid = aliases.filter(|(index, alias)| {
+        *index >= ALIASES_MAX || !is_valid(alias) || alias.starts_with(TASKS)
+    });
+    Some(&names.name)
+        .filter(|name| !is_valid(name))
+        .or_else(|| Some(invalid.next()?.1))
+}
+
 fn list<'a>(
     labels: Option<&'a mesos::Labels>,
     key: &str,

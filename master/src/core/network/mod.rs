@@ -6,6 +6,7 @@
 //! - `domains`: which principal owns a framework's names.
 //! - `service`, `services`, `aliases`, `vips`: virtual IPs, names and ports, with their owners.
 //! - `declared`: services whose names, virtual IPs and endpoints a framework chooses itself.
+//! - `ingress`: names and routes that frameworks define, and the agents that serve those routes.
 //! - `subnets`: agents' reports and subnets. `peers`: the handlers for agents.
 //! - `table`: the rows and their changes. `feed`: subscribers, batches and delayed kills.
 //! - `durable`: the format in the store. `view`: the operator's view, and problems.
@@ -39,6 +40,7 @@ mod durable;
 mod endpoint;
 pub(super) mod error;
 mod feed;
+pub(crate) mod ingress;
 mod labels;
 mod member;
 mod peers;
@@ -72,6 +74,7 @@ use domains::Domains;
 pub use durable::NAMESPACE;
 use durable::PendingNetworkWrites;
 use feed::NetworkTableFeed;
+use ingress::IngressState;
 pub(super) use labels::value as label_value;
 use member::MemberTable;
 use services::NetworkServiceRegistry;
@@ -133,7 +136,7 @@ pub(super) enum NetworkAction {
         Arc<SharedNetworkUpdate>,
         Option<Box<allot::NetworkSettings>>,
     ),
-    /// Send a framework the problems of its declared services.
+    /// Send a framework the problems of its declared services, or the status of its definitions.
     SendProblems(ConnId, Box<scheduler::Event>),
     /// Publish a cluster event of the kind [`PROBLEM_EVENT`].
     PublishProblem {
@@ -159,6 +162,7 @@ pub(super) struct MasterNetworkState {
     domains: Domains,
     services: NetworkServiceRegistry,
     declared: Declarations,
+    ingress: IngressState,
     subnets: Subnets,
     table: MasterEndpointTable,
     feed: NetworkTableFeed,
@@ -184,6 +188,7 @@ impl MasterNetworkState {
             actions: VecDeque::new(),
             domains: Domains::load(stored),
             declared: Declarations::load(stored, &mut services),
+            ingress: IngressState::load(stored),
             services,
             subnets: Subnets::load(config, stored),
             table: MasterEndpointTable::default(),
@@ -209,6 +214,7 @@ impl MasterNetworkState {
             self.feed.next_kill(),
             self.plain_task_queue.next_run(),
             self.services.next_expiry(),
+            self.ingress.next_expiry(),
         ];
         due.into_iter().flatten().min()
     }
@@ -241,6 +247,7 @@ impl MasterNetworkState {
             .set_record("leader.mesos", host.clone().collect());
         self.table.set_record("master.mesos", host.collect());
         self.recover_declarations(cluster);
+        self.recover_ingress(cluster);
     }
 
     /// Sets the DNS record `master.mesos`. `addresses` has the `host:port` of each master.
@@ -257,12 +264,14 @@ impl MasterNetworkState {
         let info = cluster.frameworks.get(id).map(|framework| &framework.info);
         self.domains.set(id, info);
         self.review_framework_zone(cluster, id);
+        self.review_definitions(cluster, id);
     }
 
     /// Names the plain tasks that are due, and releases expired services.
     pub(super) fn run_due_network_work(&mut self, cluster: ClusterTables<'_>) {
         self.run_plain_task_queue(cluster);
         self.services.expire(cluster.now);
+        self.expire_hosts(cluster);
     }
 
     /// Updates the table after changes. [`Self::take_commit`] then returns the writes to persist.
@@ -297,6 +306,7 @@ impl MasterNetworkState {
     /// Retries declarations and tasks with problems after a port or virtual IP is released.
     fn retry_after_release(&mut self, cluster: ClusterTables<'_>) {
         self.retry_declared(cluster);
+        self.retry_routes(cluster);
         for (framework, task) in self.tasks_with_problems.clone() {
             self.rejoin(cluster, &framework, &task);
         }

@@ -60,6 +60,7 @@ impl MasterNetworkState {
         self.unsubscribe_peer(cluster, id);
         self.table.remove_peer(id);
         self.stop_awaiting(cluster, id);
+        self.review_node(cluster, id);
     }
 
     /// An agent has left the registry.
@@ -158,6 +159,7 @@ impl MasterNetworkState {
             has_tunnel: entry.and_then(|entry| entry.report.has_tunnel),
         };
         self.table.set_peer(row);
+        self.review_node(cluster, id);
     }
 
     pub(super) fn subnet_problem(

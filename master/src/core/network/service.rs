@@ -61,7 +61,7 @@ pub(super) fn team(role: &str) -> &str {
 impl NetworkServiceState {
     pub(super) fn add(&mut self, task: JoiningTask<'_>, membership: &Membership) {
         let claim = &mut self.claim;
-        if claim.domain != task.domain || claim.role != task.role {
+        if claim.domain != task.domain || claim.role != task.role || claim.task_id.is_empty() {
             task.domain.clone_into(&mut claim.domain);
             task.role.clone_into(&mut claim.role);
             claim.task_id = task.key.1.to_string();
@@ -93,14 +93,15 @@ impl NetworkServiceState {
             *since = unused.filter(|_| !is_used);
         };
         let (claim, has_members) = (&mut self.claim, !self.members.is_empty());
-        update(&mut claim.unused_since, has_members);
+        let is_used = has_members || claim.definition.is_some();
+        update(&mut claim.unused_since, is_used);
         for port in &mut claim.ports {
             update(
                 &mut port.unused_since,
                 self.port_uses.contains_key(&port.frontend),
             );
         }
-        if is_complete && has_members {
+        if is_complete && is_used {
             claim
                 .aliases
                 .retain(|alias| self.alias_uses.contains_key(alias));
@@ -117,6 +118,7 @@ impl NetworkServiceState {
             .claim
             .aliases
             .iter()
+            .chain(&self.claim.defined_aliases)
             .map(|alias| (alias.clone(), rank(true)));
         let primary_name = name
             .parse::<Ipv4Addr>()

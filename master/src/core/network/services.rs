@@ -8,7 +8,7 @@ use allotment_types::Timestamp;
 use super::super::registry::StoreNamespace;
 use super::aliases::ServiceNameIndex;
 use super::durable::{self, PendingNetworkWrites, PortClaim, ServiceClaim};
-use super::error::ServiceClaimError;
+use super::error::{ServiceClaimError, ServiceDefinitionError};
 use super::labels::FrontendPort;
 use super::service::{
     JoiningTask, Membership, NetworkServiceState, VIP_RETENTION, decrement_uses, expiry_after,
@@ -32,10 +32,21 @@ pub(super) struct NetworkServiceRegistry {
     publishers: BTreeMap<(u32, bool), String>,
     /// The declared service that holds each published port and protocol.
     declared: BTreeMap<(u32, bool), String>,
+    /// The service of each definition, by `FRAMEWORK/KEY`.
+    defined: BTreeMap<String, String>,
     expiries: BTreeSet<(Timestamp, String)>,
     dirty: BTreeSet<String>,
     /// All tasks are known, so a service without members really has none.
     is_complete: bool,
+}
+
+/// The definition that keeps a service in use.
+#[derive(Debug)]
+pub(super) struct DefinedService<'a> {
+    /// `FRAMEWORK/KEY`.
+    pub(super) id: String,
+    pub(super) domain: &'a str,
+    pub(super) role: &'a str,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +64,7 @@ impl NetworkServiceRegistry {
             names: ServiceNameIndex::default(),
             publishers: BTreeMap::new(),
             declared: BTreeMap::new(),
+            defined: BTreeMap::new(),
             expiries: BTreeSet::new(),
             dirty: BTreeSet::new(),
             is_complete: false,
@@ -68,6 +80,9 @@ impl NetworkServiceRegistry {
                     .publishers
                     .insert(port_and_protocol(port.frontend), name.to_owned());
             }
+            services
+                .defined
+                .extend(claim.definition.clone().map(|id| (id, name.to_owned())));
             let service = NetworkServiceState {
                 claim,
                 saved,
@@ -92,6 +107,58 @@ impl NetworkServiceRegistry {
         self.publishers
             .get(&port_and_protocol(port))
             .map(String::as_str)
+    }
+
+    /// Whether any service, declared or not, publishes this port.
+    pub(super) fn is_published(&self, port: FrontendPort) -> bool {
+        self.publisher(port).is_some() || self.declared.contains_key(&port_and_protocol(port))
+    }
+
+    pub(super) const fn defined(&self) -> &BTreeMap<String, String> {
+        &self.defined
+    }
+
+    /// Gives a service its names and its virtual IP, with or without tasks.
+    pub(super) fn define(
+        &mut self,
+        definition: DefinedService<'_>,
+        requested: Membership,
+    ) -> Result<(), ServiceDefinitionError> {
+        let name = &requested.service;
+        if self.defined.get(&definition.id) != Some(name) {
+            self.undefine(&definition.id);
+        }
+        self.check_limits(&requested)?;
+        let vip = match self.by_name.get(name).and_then(|service| service.claim.vip) {
+            Some(vip) => vip,
+            None => self.vips.allocate(name)?,
+        };
+        let service = self.by_name.entry(name.clone()).or_default();
+        let claim = &mut service.claim;
+        if let Some(previous) = claim.definition.replace(definition.id.clone()) {
+            self.defined.remove(&previous);
+        }
+        if service.members.is_empty()
+            && (claim.domain != definition.domain || claim.role != definition.role)
+        {
+            (claim.domain, claim.role) = (definition.domain.to_owned(), definition.role.to_owned());
+            claim.task_id.clear();
+        }
+        (claim.vip, claim.defined_aliases) = (Some(vip), requested.aliases);
+        self.defined.insert(definition.id, name.clone());
+        self.dirty.insert(requested.service);
+        Ok(())
+    }
+
+    /// From now on, a definition's service is kept like one that only tasks have named.
+    pub(super) fn undefine(&mut self, id: &str) {
+        if let Some(name) = self.defined.remove(id)
+            && let Some(service) = self.by_name.get_mut(&name)
+        {
+            service.claim.definition = None;
+            service.claim.defined_aliases.clear();
+            self.dirty.insert(name);
+        }
     }
 
     /// Whether a service of a framework's domain may publish a port.

@@ -226,7 +226,9 @@ impl MasterNetworkState {
             }
             // The service was most likely removed on purpose, so it is listed as a problem only
             // when it is queried.
-            (None, Some(_)) if is_queried => {
+            (None, unused)
+                if is_queried && (unused.is_some() || service.claim.definition.is_some()) =>
+            {
                 "no ready backends, so connections are refused (it has no tasks); start an \
                  instance, unless you removed the service"
                     .to_owned()

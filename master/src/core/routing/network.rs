@@ -69,6 +69,7 @@ impl MasterCore {
         self.update_network(MasterNetworkState::apply_network_changes);
         self.commit_network();
         self.update_network(MasterNetworkState::report_declared);
+        self.update_network(MasterNetworkState::report_definitions);
     }
 
     fn commit_network(&mut self) {

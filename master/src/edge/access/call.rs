@@ -116,7 +116,7 @@ impl AuthenticatedCall {
     }
 
     /// Calls `read` with the caller's current permissions.
-    pub(super) fn with_current<T>(&self, read: impl FnOnce(&Caller) -> T) -> T {
+    pub(in super::super) fn with_current<T>(&self, read: impl FnOnce(&Caller) -> T) -> T {
         let latest = self
             .latest
             .lock()

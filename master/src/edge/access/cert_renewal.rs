@@ -68,7 +68,7 @@ fn sealed_name(id: &str) -> String {
 
 impl MasterSealingKeys {
     /// As [`Self::seal`], but a master without a secret creates one.
-    pub(super) async fn seal_or_create_secret(&self) -> Result<Seal, ClusterKeyError> {
+    pub(in crate::edge) async fn seal_or_create_secret(&self) -> Result<Seal, ClusterKeyError> {
         if self.secret.is_none() {
             let (directory, generated) = &*self.generated_secret;
             let make = async || super::super::data_dir::create_secret(directory);
@@ -80,7 +80,7 @@ impl MasterSealingKeys {
         self.seal()
     }
 
-    pub(super) fn seal(&self) -> Result<Seal, ClusterKeyError> {
+    pub(in crate::edge) fn seal(&self) -> Result<Seal, ClusterKeyError> {
         let secret = self
             .secret
             .as_ref()
@@ -90,7 +90,7 @@ impl MasterSealingKeys {
     }
 
     /// Decrypts and returns the signing CA.
-    pub(super) fn signing_authority(
+    pub(in crate::edge) fn signing_authority(
         &self,
         access: &AccessControl,
     ) -> Result<Authority, ClusterKeyError> {

@@ -108,7 +108,14 @@ fn path_requirement(path: &str) -> (PathRequirement, AuditRule) {
         ("Secrets", "Put" | "Delete") => {
             (PathRequirement::AnyObject(Right::Run), AuditRule::Always)
         }
-        ("Agent", "Connect") | ("Relay", _) => (
+        ("Ingress", "Get" | "ReadLog") => {
+            (PathRequirement::AnyObject(Right::View), AuditRule::OnDenial)
+        }
+        ("Ingress", "Configure") => (
+            PathRequirement::WholeCluster(Right::Operate),
+            AuditRule::Always,
+        ),
+        ("Agent", "Connect") | ("Relay", _) | ("Ingress", "Follow") => (
             PathRequirement::Kind(PrincipalKind::Agent),
             AuditRule::OnDenial,
         ),

@@ -49,6 +49,7 @@ use super::clock::now;
 use crate::access::AccessControl;
 use crate::access::jwt::{self, OidcTokenPurpose};
 use passwords::{PasswordAttempt, PasswordVerdict, PasswordVerifier};
+pub(super) use secrets::sealed_name as sealed_secret_name;
 pub(super) use service::AccessService;
 
 /// The maximum number of unauthenticated callers that are recorded.

@@ -47,7 +47,7 @@ fn permitted(call: &AuthenticatedCall, path: &str) -> Result<String, Status> {
     Ok(path)
 }
 
-fn sealed_name(path: &str) -> String {
+pub(in crate::edge) fn sealed_name(path: &str) -> String {
     format!("secret{path}")
 }
 
@@ -83,7 +83,7 @@ impl AccessService {
     }
 
     /// The value at a normalized path. The caller checks the permission.
-    pub(super) async fn reveal(&self, path: &str) -> Result<Bytes, Status> {
+    pub(in crate::edge) async fn reveal(&self, path: &str) -> Result<Bytes, Status> {
         let record = self.secret(path).await?;
         let seal = self.keys.seal().ok();
         let value = seal.and_then(|seal| seal.open(&sealed_name(path), &record.sealed));

@@ -3,17 +3,21 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use allotment_proto::allot::NetworkEndpoint;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::{A, CNAME, SRV};
+use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use crate::cluster::names::{is_below, is_built_in};
+use super::reverse;
+use crate::cluster::names::{ALL, BUILT_IN, TASKS, is_below, is_built_in};
 use crate::cluster::table::LocalEndpointTable;
 use crate::request::Protocol;
 
 /// The longest chain of aliases that is followed.
 const ALIASES_MAX: usize = 8;
 const TTL_SECONDS: u32 = 5;
+/// How long the absence of a name may be cached. Clients often ask just before it exists.
+const NEGATIVE_TTL_SECONDS: u32 = 1;
 /// The most endpoints in one response.
 const ENDPOINTS_MAX: usize = 1000;
 /// The largest UDP response, which fits through the tunnel unfragmented.
@@ -56,6 +60,10 @@ struct FoundDnsRecords<'a> {
     hosts: &'a [String],
     /// The targets of CNAME records, in order. The other records are the last one's.
     aliases: Vec<String>,
+    /// The name of an address.
+    pointer: Option<&'a str>,
+    /// The zone of a full name.
+    zone: Option<&'a str>,
 }
 
 pub(in crate::cluster) fn decide(
@@ -74,20 +82,31 @@ pub(in crate::cluster) fn decide(
     };
     let name = question.name.to_ascii().to_ascii_lowercase();
     let name = name.trim_end_matches('.');
-    let found = if is_own(table, name) {
-        follow(table, name)
+    let zone = zone_of(table, name);
+    // An app may have the name of a top-level zone, such as `mesos`.
+    let is_short = zone.is_none() || !name.contains('.') && question.query_type != RecordType::SOA;
+    let mut names = expansions(name, client.search).filter(|_| is_short);
+    let found = if let Some(found) = names.find_map(|name| find(table, &name)) {
+        Some(found)
+    } else if zone.is_some() {
+        let is_node = zone == Some(name) || table.parents.contains(name);
+        let found = follow(table, name).or_else(|| is_node.then(FoundDnsRecords::default));
+        found.map(|found| FoundDnsRecords { zone, ..found })
+    } else if let Some(address) = reverse::address_of(name)
+        && let pointer = reverse::name_of(table, address)
+        && (pointer.is_some() || reverse::is_in_cluster(table, address))
+    {
+        pointer.map(|_| FoundDnsRecords {
+            pointer,
+            ..FoundDnsRecords::default()
+        })
     } else {
-        let mut names = expansions(name, client.search);
-        match names.find_map(|name| find(table, &name)) {
-            None => return DnsQueryDecision::Forward(query),
-            found => found,
-        }
+        return DnsQueryDecision::Forward(query);
     };
     let Some(found) = found else {
-        return DnsQueryDecision::Respond(encode(
-            response(&query, ResponseCode::NXDomain),
-            usize::MAX,
-        ));
+        let mut response = response(&query, ResponseCode::NXDomain);
+        response.add_authorities(zone.and_then(start_of_authority));
+        return DnsQueryDecision::Respond(encode(response, usize::MAX));
     };
     if !found.hosts.is_empty() && question.query_type == RecordType::A {
         let (hosts, aliases) = (found.hosts.to_vec(), found.aliases);
@@ -96,10 +115,30 @@ pub(in crate::cluster) fn decide(
     DnsQueryDecision::Respond(respond(&query, &found, client))
 }
 
-/// Whether a name is never forwarded.
-fn is_own(table: &LocalEndpointTable, name: &str) -> bool {
-    let mut zones = table.zones().iter();
-    is_built_in(name) || zones.any(|zone| name == zone || is_below(name, zone))
+/// The zone of a name that is never forwarded.
+fn zone_of<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<&'a str> {
+    let mut zones = table.zones().iter().map(String::as_str).chain(BUILT_IN);
+    zones.find(|zone| name == *zone || is_below(name, zone))
+}
+
+/// Nothing transfers these zones, so only the last number, for negative caching, has a meaning.
+fn start_of_authority(zone: &str) -> Option<Record> {
+    let name = parse(zone)?;
+    let contact = name.prepend_label("hostmaster").ok()?;
+    let data = SOA::new(
+        name.clone(),
+        contact,
+        1,
+        3600,
+        600,
+        86_400,
+        NEGATIVE_TTL_SECONDS,
+    );
+    Some(Record::from_rdata(
+        name,
+        NEGATIVE_TTL_SECONDS,
+        RData::SOA(data),
+    ))
 }
 
 /// As [`find`], through aliases. The host's resolver is asked for a target outside the cluster.
@@ -115,7 +154,7 @@ fn follow<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecor
         aliases.push(next.clone());
         target = next;
     }
-    let found = match is_own(table, target) {
+    let found = match zone_of(table, target).is_some() {
         true => find(table, target).unwrap_or_default(),
         false => FoundDnsRecords {
             hosts: std::slice::from_ref(target),
@@ -128,8 +167,14 @@ fn follow<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecor
 /// The full names that a short one may stand for. A name with dots is looked up in the client's
 /// own group alone, so that no other team's app can take the place of a public name.
 fn expansions(name: &str, search: &[String]) -> impl Iterator<Item = String> {
-    let has_dots = name.strip_prefix("tasks.").unwrap_or(name).contains('.');
+    let has_dots = name.strip_prefix(TASKS).unwrap_or(name).contains('.');
     let n_domains = match has_dots {
+        true if name
+            .strip_prefix(ALL)
+            .is_some_and(|rest| !rest.contains('.')) =>
+        {
+            1
+        }
         // The last domain is the framework's, which all groups share.
         true => usize::from(search.len() > 1),
         false => search.len(),
@@ -141,9 +186,7 @@ fn expansions(name: &str, search: &[String]) -> impl Iterator<Item = String> {
 fn find<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords<'a>> {
     let name = name.to_owned();
     let mut found = FoundDnsRecords::default();
-    let services = table.services_by_name.keys(&name);
-    let vips = services.filter_map(|service| table.services.get(service)?.vip);
-    found.addresses.extend(vips.map(Ipv4Addr::from));
+    found.addresses.extend(virtual_ips(table, &name));
     if let Some(record) = table.records.get(&name) {
         found.hosts = &record.hosts;
     }
@@ -151,9 +194,7 @@ fn find<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords
     let endpoints = endpoints.filter_map(|id| table.endpoints.get(id));
     for endpoint in endpoints.filter(|one| one.ready()).take(ENDPOINTS_MAX) {
         if endpoint.names.contains(&name) {
-            let has_host_ports = endpoint.srv.iter().any(|srv| srv.host_port.is_some());
-            let socket = table.socket(endpoint, Some(0), has_host_ports.then_some(0));
-            found.addresses.extend(socket.map(|socket| *socket.ip()));
+            found.addresses.extend(instance_address(table, endpoint));
         }
         if endpoint.agent_names.contains(&name) {
             found.addresses.extend(table.agent_address(endpoint));
@@ -171,16 +212,55 @@ fn find<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords
             }
         }
     }
-    let service = name.strip_prefix("tasks.").filter(|_| is_built_in(&name));
-    let service = service.unwrap_or(&name).to_owned();
-    let is_parent = table.parents.contains(&name) && is_own(table, &name);
     let exists = !found.addresses.is_empty()
-        || is_parent
-        || table.zones().contains(&name)
         || table.by_name.contains(&name)
         || table.records.contains_key(&name)
-        || table.services_by_name.contains(&service);
-    exists.then_some(found)
+        || table.services_by_name.contains(&name);
+    let service = [TASKS, ALL]
+        .iter()
+        .find_map(|prefix| name.strip_prefix(prefix));
+    let service = service.filter(|_| is_built_in(&name)).map(str::to_owned);
+    let Some(service) = service.filter(|service| table.services_by_name.contains(service)) else {
+        return exists.then_some(found);
+    };
+    if name.starts_with(ALL) && !exists {
+        let endpoints = table.by_name.keys(&format!("{TASKS}{service}"));
+        let endpoints = endpoints
+            .filter_map(|id| table.endpoints.get(id))
+            .take(ENDPOINTS_MAX);
+        found
+            .addresses
+            .extend(endpoints.filter_map(|one| instance_address(table, one)));
+    }
+    if found.addresses.is_empty() && hides_another(table, &service) {
+        found.addresses.extend(virtual_ips(table, &service));
+    }
+    Some(found)
+}
+
+fn virtual_ips<'a>(
+    table: &'a LocalEndpointTable,
+    name: &String,
+) -> impl Iterator<Item = Ipv4Addr> + use<'a> {
+    let services = table.services_by_name.keys(name);
+    services.filter_map(|service| table.services.get(service)?.vip.map(Ipv4Addr::from))
+}
+
+fn instance_address(table: &LocalEndpointTable, endpoint: &NetworkEndpoint) -> Option<Ipv4Addr> {
+    let has_host_ports = endpoint.srv.iter().any(|srv| srv.host_port.is_some());
+    let socket = table.socket(endpoint, Some(0), has_host_ports.then_some(0));
+    socket.map(|socket| *socket.ip())
+}
+
+/// Whether the framework's top level has a service with the same short name. After an empty answer,
+/// glibc goes on to that search domain, and would find the wrong service's instances.
+fn hides_another(table: &LocalEndpointTable, service: &str) -> bool {
+    match Vec::from_iter(service.split('.'))[..] {
+        [short, _, .., framework, top] => table
+            .services_by_name
+            .contains(&format!("{short}.{framework}.{top}")),
+        _ => false,
+    }
 }
 
 /// The response for a name whose hosts have these addresses.
@@ -224,6 +304,15 @@ fn respond(query: &Message, found: &FoundDnsRecords<'_>, client: &DnsQueryClient
         if matches!(kind, RecordType::A | RecordType::ANY) {
             response.add_answers(found.addresses.iter().map(|address| a(name, *address)));
         }
+        if let (RecordType::PTR | RecordType::ANY, Some(target)) =
+            (kind, found.pointer.and_then(parse))
+        {
+            response.add_answer(record(name, RData::PTR(PTR(target))));
+        }
+        if kind == RecordType::SOA {
+            let authority = found.zone.and_then(start_of_authority);
+            response.add_answers(authority.filter(|record| record.name == *name));
+        }
         if matches!(kind, RecordType::SRV | RecordType::ANY) {
             for &(target, port, address) in &found.services {
                 let Some(target) = parse(target) else {
@@ -233,6 +322,9 @@ fn respond(query: &Message, found: &FoundDnsRecords<'_>, client: &DnsQueryClient
                 response.add_answer(record(name, RData::SRV(SRV::new(0, 1, port, target))));
             }
         }
+    }
+    if response.answers.is_empty() {
+        response.add_authorities(found.zone.and_then(start_of_authority));
     }
     // Clients that take the first record spread over all of them.
     let records = response.answers.get_mut(found.aliases.len()..);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use hickory_proto::op::ResponseCode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -177,7 +178,15 @@ impl Responder {
                     (&lookup, resolve(&lookup.hosts).await),
                     &client,
                 )),
-                None => forward(bytes, protocol).await,
+                None => {
+                    let servers = Resolver::servers_of_this_machine().into_iter();
+                    forward(
+                        servers.map(|server| SocketAddr::new(server, 53)),
+                        bytes,
+                        protocol,
+                    )
+                    .await
+                }
             }
         };
         let response = timeout(QUERY_TIMEOUT, ask).await.ok().flatten();
@@ -198,19 +207,34 @@ async fn resolve(hosts: &[String]) -> BTreeSet<Ipv4Addr> {
     addresses
 }
 
-/// The first response of one of the host's name servers.
-async fn forward(query: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
-    let mut servers = Resolver::servers_of_this_machine().into_iter();
+/// The first answer of one of the servers. If they all fail or refuse, the last of those responses.
+async fn forward(
+    mut servers: impl Iterator<Item = SocketAddr>,
+    query: &[u8],
+    protocol: Protocol,
+) -> Option<Vec<u8>> {
     let mut pending_queries = FuturesUnordered::new();
+    let mut refusal = None;
     loop {
-        let next = servers.next().map(|server| SocketAddr::new(server, 53));
-        pending_queries.extend(next.map(|server| ask(server, query, protocol)));
-        if let Ok(finished) = timeout(HEAD_START, pending_queries.next()).await
-            && let Ok(response) = finished?
-        {
-            return Some(response);
+        pending_queries.extend(servers.next().map(|server| ask(server, query, protocol)));
+        match timeout(HEAD_START, pending_queries.next()).await {
+            Ok(None) => return refusal,
+            Ok(Some(Ok(response))) if is_refusal(&response) => refusal = Some(response),
+            Ok(Some(Ok(response))) => return Some(response),
+            Ok(Some(Err(_))) | Err(_) => {}
         }
     }
+}
+
+/// Whether the response has a code after which glibc asks its next server.
+fn is_refusal(response: &[u8]) -> bool {
+    let code = response
+        .get(3)
+        .map(|flags| ResponseCode::from_low(flags & 0x0f));
+    matches!(
+        code,
+        None | Some(ResponseCode::ServFail | ResponseCode::NotImp | ResponseCode::Refused)
+    )
 }
 
 async fn ask(server: SocketAddr, query: &[u8], protocol: Protocol) -> io::Result<Vec<u8>> {
@@ -242,4 +266,36 @@ async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     stream
         .write_all(&[&length.to_be_bytes(), message].concat())
         .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A name server that answers one query with this code.
+    async fn server(code: ResponseCode) -> SocketAddr {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut header = [0; 12];
+            let (_, client) = socket.recv_from(&mut header).await.unwrap();
+            header[3] = code.low();
+            socket.send_to(&header, client).await.unwrap();
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn the_next_server_is_asked_after_a_refusal_but_not_after_an_answer() {
+        use ResponseCode::{NXDomain, NoError, Refused, ServFail};
+        for (codes, expected) in [
+            (vec![ServFail, Refused, NoError], NoError),
+            (vec![NXDomain, NoError], NXDomain),
+            (vec![ServFail, Refused], Refused),
+        ] {
+            let servers = futures_util::future::join_all(codes.into_iter().map(server)).await;
+            let response = forward(servers.into_iter(), &[0; 12], Protocol::Udp).await;
+            assert_eq!(response.unwrap()[3], expected.low());
+        }
+    }
 }

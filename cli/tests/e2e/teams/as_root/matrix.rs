@@ -88,6 +88,11 @@ fn every_route_and_rpc_has_a_row() {
     };
     let mut missing = allotment_proto::json::methods();
     assert!(missing.len() > 50);
+    let ingress = source("proto/routes/proto/allot/v1/ingress.proto".as_ref());
+    let calls = ingress
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
+    missing.extend(calls.map(|call| format!("Ingress/{call}")));
     missing.retain(|method| !rows.iter().any(|row| row.target == method));
 
     for (component, directory) in [
@@ -194,7 +199,10 @@ async fn send_request(
     let (target, text) = (fill(&expand(row.target, true)), fill(row.body));
     let (request, body) = if row.method == "RPC" {
         let json = serde_json::from_str(if text.is_empty() { "{}" } else { &text }).unwrap();
-        let message = allotment_proto::json::request_of(&target, &json).expect(&target);
+        let message = match target.starts_with("Ingress/") {
+            true => Vec::new(),
+            false => allotment_proto::json::request_of(&target, &json).expect(&target),
+        };
         let len = u32::try_from(message.len()).unwrap().to_be_bytes();
         let request = http::Request::post(format!("/allot.v1.{target}"));
         let request = request.header("content-type", "application/grpc");
@@ -220,6 +228,7 @@ async fn send_request(
         (401, _) | (_, Some(Code::Unauthenticated)) => "401",
         (403, _) | (_, Some(Code::PermissionDenied)) => "403",
         (501, _) => "501",
+        (503, _) => "503",
         (405 | 500.., _) | (_, Some(Code::Internal | Code::Unimplemented | Code::Unavailable)) => {
             "error"
         }
@@ -267,7 +276,7 @@ fn every_row_holds_on_a_secured_cluster() {
     });
     let operator = site.cluster.add_user("user3", &["operate"]);
     site.set_secret(OWNER, "/alpha/widget", "value").ok();
-    site.add_app(OWNER, json!({"id": "/alpha/widget", "cmd": "sleep 1000"}))
+    site.add_app(OWNER, json!({"id": "/alpha/widget", "cmd": "sleep 1000", "labels": {"ALLOT_INGRESS_HOSTS": "widget.example", "ALLOT_WAIT_FOR_PORT": "false"}}))
         .ok();
     let stuck = json!({"id": "/alpha/widget-stuck", "cmd": "true", "constraints": [["hostname", "IS", "none"]]});
     site.add_app(OWNER, stuck).ok();

@@ -37,12 +37,16 @@ fn check_secrets(caller: &Caller, app: &AppDefinition) -> Result<(), Denied> {
         Some(pod) => pod.secrets(&app.env),
         None => secret::used(app.container.as_ref(), &app.env).collect(),
     };
-    used.into_iter().try_for_each(|(_, name)| {
-        let path = format!("/{}", app.source_of(name).trim_start_matches('/'));
-        let permission = caller.may(Right::Run, Object::App(&path));
-        permission
-            .map_err(|error| Denied::because(format!("the secret {path} cannot be used: {error}")))
-    })
+    let sources = used.into_iter().map(|(_, name)| app.source_of(name));
+    sources
+        .chain(app.certificate_secret())
+        .try_for_each(|source| {
+            let path = format!("/{}", source.trim_start_matches('/'));
+            let permission = caller.may(Right::Run, Object::App(&path));
+            permission.map_err(|error| {
+                Denied::because(format!("the secret {path} cannot be used: {error}"))
+            })
+        })
 }
 
 /// An alias requires the permission to create an app with that name.

@@ -51,6 +51,7 @@ impl ServicesCore {
             | ServicesRequest::PutApp { .. }
             | ServicesRequest::DeleteApp { .. }
             | ServicesRequest::Restart { .. }
+            | ServicesRequest::Promote { .. }
             | ServicesRequest::KillAppTasks { .. }
             | ServicesRequest::KillTask { .. }
             | ServicesRequest::DeleteTasks { .. }

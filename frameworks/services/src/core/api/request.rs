@@ -93,6 +93,11 @@ pub enum ServicesRequest {
         /// Proceed even if a deployment locks the apps.
         force: bool,
     },
+    /// `POST /v2/apps/{id}/promote`
+    Promote {
+        /// The id of the app or pod.
+        id: String,
+    },
     /// `GET /v2/apps/{id}/tasks`
     AppTasks {
         /// An app, or a group with `/*`.
@@ -211,6 +216,7 @@ impl ServicesRequest {
             | Self::PutApp { .. }
             | Self::DeleteApp { .. }
             | Self::Restart { .. }
+            | Self::Promote { .. }
             | Self::KillAppTasks { .. }
             | Self::KillTask { .. }
             | Self::DeleteTasks { .. }
@@ -393,6 +399,9 @@ fn parse_app_request(
             }
         }
         ("GET", [app @ .., "why"]) if !app.is_empty() => ServicesRequest::Why { id: path_of(app) },
+        ("POST", [app @ .., "promote"]) if !app.is_empty() => {
+            ServicesRequest::Promote { id: path_of(app) }
+        }
         ("POST", [app @ .., "restart"]) if !app.is_empty() => ServicesRequest::Restart {
             id: path_of(app),
             force: force()?,

@@ -314,6 +314,8 @@ impl ServicesCore {
         if dying > 0 {
             lines.push(format!("{dying} instances are being killed"));
         }
+        lines.extend(self.explain_routes(id));
+        lines.extend(self.explain_canary(id));
         lines.extend(self.explain_rollback(id));
         for deployment in self.deployments.values().filter(|d| d.locks(id)) {
             lines.push(format!(
@@ -336,6 +338,7 @@ impl ServicesCore {
             "asked": describe_request(app),
             "nearest": nearest,
             "network": self.network_view(app),
+            "canary": self.canary_view(id),
             "lastRollback": state.rollback,
             "placementWarning": warning,
             "processedOffersSummary": state.offer_stats.summary(),

@@ -47,6 +47,7 @@ impl ServicesCore {
                 must_exist,
             } => self.put_one(now, &id, &body, force, partial, must_exist),
             ServicesRequest::DeleteApp { id, force } => self.remove(now, &id, force),
+            ServicesRequest::Promote { id } => self.promote(&id),
             ServicesRequest::Restart { id, force } => self.restart(now, &id, force),
             ServicesRequest::KillAppTasks { id, host, options } => {
                 self.kill_app_tasks(now, &id, host.as_deref(), options)

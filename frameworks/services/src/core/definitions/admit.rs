@@ -132,6 +132,10 @@ impl ServicesCore {
                 ));
             }
         }
+        let mut containers = new.values().flat_map(|app| &app.container);
+        if containers.all(|it| it.exclusive_volumes().next().is_none()) {
+            return Ok(());
+        }
         let others = self
             .apps
             .values()

@@ -162,6 +162,7 @@ impl ServicesCore {
         json!({
             "names": app.names(&names::domain(&self.settings.name)),
             "published": app.published_ports().map(|port| port.to_string()).collect::<Value>(),
+            "routes": self.routes_view(&app.id),
             "closed": app.closed,
         })
     }

@@ -5,11 +5,12 @@
 //! - [`parse`], [`json`], [`label`]: parsing and validation.
 //! - `admit`: rules that need more than the definition. [`history`]: earlier versions.
 //! - [`options`]: settings in labels. [`names`]: DNS names. `exposure`: published ports, closed
-//!   groups.
+//!   groups. `routes`: ingress routes in labels. `canary`: canaries in labels.
 
 pub(super) mod admit;
 pub mod amounts;
 pub mod app;
+pub(super) mod canary;
 pub mod constraint;
 pub mod container;
 pub(super) mod exposure;
@@ -22,4 +23,5 @@ pub mod names;
 pub mod options;
 pub mod parse;
 pub mod pod;
+pub(super) mod routes;
 pub mod secret;

@@ -25,6 +25,31 @@ pub const PROGRESS_DEADLINE: &str = "ALLOT_PROGRESS_DEADLINE";
 /// Whether instances that are concentrated on one agent are moved. The default is true.
 pub const REBALANCE: &str = "ALLOT_REBALANCE";
 
+/// Container ports on which it listens without publishing them. An update waits for the first.
+pub const EXPOSE: &str = "ALLOT_EXPOSE";
+
+/// The start of the labels for the ingress.
+pub const INGRESS_PREFIX: &str = "ALLOT_INGRESS_";
+/// Its addresses in the ingress: a list of `HOST[/PATH]`.
+pub const INGRESS_HOSTS: &str = "ALLOT_INGRESS_HOSTS";
+/// The number or name of the port that gets those requests.
+pub const INGRESS_PORT: &str = "ALLOT_INGRESS_PORT";
+/// `acme`, `cluster`, or the path of a secret.
+pub const INGRESS_CERTIFICATE: &str = "ALLOT_INGRESS_CERTIFICATE";
+/// Whether plain requests are redirected to HTTPS.
+pub const INGRESS_REDIRECT: &str = "ALLOT_INGRESS_REDIRECT";
+/// The group of ingress nodes that serves it.
+pub const INGRESS_GROUP: &str = "ALLOT_INGRESS_GROUP";
+
+/// The number of new instances after which an update pauses.
+pub const CANARY: &str = "ALLOT_CANARY";
+/// Their share of the ingress' requests.
+pub const CANARY_TRAFFIC: &str = "ALLOT_CANARY_TRAFFIC";
+/// How long they must be ready before they are promoted automatically.
+pub const CANARY_DURATION: &str = "ALLOT_CANARY_DURATION";
+/// The share of their requests whose failure rolls the update back.
+pub const CANARY_MAX_ERRORS: &str = "ALLOT_CANARY_MAX_ERRORS";
+
 /// The maximum number of published ports of one app, which is the master's limit.
 pub const PUBLISHED_MAX: usize = 64;
 /// The longest shutdown delay.
@@ -175,14 +200,18 @@ impl AppDefinition {
 
     /// Its progress deadline, if it is rolled back automatically.
     pub fn progress_deadline(&self) -> Option<Duration> {
-        self.label_flag(AUTO_ROLLBACK)?.then(|| {
-            let from_label = self
-                .labels
-                .get(PROGRESS_DEADLINE)
-                .and_then(|text| duration(text));
-            from_label
-                .unwrap_or(PROGRESS_DEADLINE_DEFAULT)
-                .min(PROGRESS_DEADLINE_MAX)
-        })
+        let has_automatic_trial =
+            || matches!(self.canary_plan(), Ok(Some(plan)) if plan.errors_max.is_some());
+        self.label_flag(AUTO_ROLLBACK)
+            .unwrap_or_else(has_automatic_trial)
+            .then(|| {
+                let from_label = self
+                    .labels
+                    .get(PROGRESS_DEADLINE)
+                    .and_then(|text| duration(text));
+                from_label
+                    .unwrap_or(PROGRESS_DEADLINE_DEFAULT)
+                    .min(PROGRESS_DEADLINE_MAX)
+            })
     }
 }

@@ -56,7 +56,7 @@ impl StartedDeployment {
     }
 }
 
-/// The service ports that apps have or are about to get.
+/// The service ports that a change asks for or assigns.
 #[derive(Default)]
 struct ServicePorts {
     /// The number of definitions that use each port.
@@ -94,8 +94,6 @@ impl ServicesCore {
     ) -> Result<Vec<(AppId, AppTarget)>, ServicesResponse> {
         let mut effective = Vec::new();
         let mut ports = ServicePorts::default();
-        let current = self.apps.values().map(|state| &*state.spec);
-        current.for_each(|app| ports.add_uses(app.service_ports()));
         for (_, target) in &targets {
             if let AppTarget::Defined { app, .. } = target {
                 ports.add_uses(app.service_ports());
@@ -119,6 +117,29 @@ impl ServicesCore {
         }
         effective.sort_by(|(a, _), (b, _)| a.cmp(b));
         Ok(effective)
+    }
+
+    /// Whether a change can close a cycle or needs an order. Finding out reads every app.
+    fn needs_layers(
+        &self,
+        named: &BTreeSet<AppId>,
+        effective: &[(AppId, AppTarget)],
+        groups: &GroupChanges,
+    ) -> bool {
+        let mut new = effective.iter().filter_map(|(_, target)| match target {
+            AppTarget::Defined { app, .. } => Some(app),
+            AppTarget::Deleted => None,
+        });
+        let has_dependencies = self.app_index.has_dependencies()
+            || new.clone().any(|app| !app.dependencies.is_empty())
+            || self.groups.values().any(|it| !it.dependencies.is_empty());
+        let keeps_graph = new.all(|app| {
+            self.apps
+                .get(&app.id)
+                .is_some_and(|it| it.spec.dependencies == app.dependencies)
+        });
+        let is_alone = named.len() == 1 && self.deployments_on(named.iter()).is_empty();
+        !groups.is_empty() || has_dependencies && !(keeps_graph && is_alone)
     }
 
     /// The dependency layers of the apps once these changes are applied.
@@ -210,7 +231,10 @@ impl ServicesCore {
         let effective = self.effective_changes(targets)?;
         self.check_combined_changes(&effective)?;
         self.check_published(&effective)?;
-        let layers = self.dependency_layers(&effective, &groups)?;
+        let layers = match self.needs_layers(&named, &effective, &groups) {
+            true => self.dependency_layers(&effective, &groups)?,
+            false => Layers::new(),
+        };
         let Inherited {
             conflicts,
             joined,
@@ -355,6 +379,9 @@ impl ServicesCore {
     ) -> DeploymentAppChange {
         let from = self.apps.get(&id).map(|state| Arc::clone(&state.spec));
         let interim_definition = self.current_definition(&id);
+        if let Some(from) = &from {
+            self.app_index.remove(from);
+        }
         let AppTarget::Defined { mut app, restart } = target else {
             self.apps.remove(&id);
             self.delete_app(&id);
@@ -370,6 +397,7 @@ impl ServicesCore {
         self.reuse_digest(&mut app, from.as_deref(), restart);
         let reverts = self.assign_version(&mut app, from.as_deref(), restart, version);
         self.save_app(&app);
+        self.app_index.add(&app);
         if let Some(role) = self.own_role(&app) {
             self.subscribe_to_role(role);
         }
@@ -609,6 +637,9 @@ impl ServicesCore {
             false => "/portDefinitions",
         };
 
+        let n_uses = |new: &ServicePorts, port: u16| {
+            self.app_index.n_uses(port) + new.uses.get(&port).unwrap_or(&0)
+        };
         for (i, service_port) in app.service_ports_mut().enumerate() {
             if *service_port != 0 {
                 continue;
@@ -618,10 +649,10 @@ impl ServicesCore {
                 .filter(|port| (min..=max).contains(port));
             let port = previous_port
                 .copied()
-                .filter(|port| used_ports.uses.get(port) == Some(&1))
+                .filter(|port| n_uses(used_ports, *port) == 1)
                 .or_else(|| {
                     used_ports.lowest = (used_ports.lowest.max(min)..=max)
-                        .find(|port| !used_ports.uses.contains_key(port))?;
+                        .find(|port| n_uses(used_ports, *port) == 0)?;
                     Some(used_ports.lowest)
                 });
             let Some(port) = port else {

@@ -31,6 +31,7 @@ impl ServicesCore {
                 self.converge(now, &app);
                 self.app_demands.remove(&app);
                 self.update_budget(&app);
+                self.apps_to_publish.insert(app);
             }
             if !self.advance_deployments() {
                 break;
@@ -55,14 +56,18 @@ impl ServicesCore {
         };
         self.expunge_replaced(&spec);
         self.advance_move(now, &spec);
-        if spec.has_exclusive_data() {
-            self.converge_resident(now, &spec);
-        } else if self.is_restarting(app) || self.has_vacating_instances(app) {
-            self.converge_rolling(now, &spec);
+        if let Some(state) = self.apps.get(app).filter(|_| self.trial(app).is_some()) {
+            self.converge_canary(now, &Arc::clone(&state.spec));
         } else {
-            self.converge_steady(now, &spec);
+            if spec.has_exclusive_data() {
+                self.converge_resident(now, &spec);
+            } else if self.is_restarting(app) || self.has_vacating_instances(app) {
+                self.converge_rolling(now, &spec);
+            } else {
+                self.converge_steady(now, &spec);
+            }
+            self.refresh_waiting(&spec);
         }
-        self.refresh_waiting(&spec);
         let waits = self.instances_of(app).any(|i| i.task.is_none());
         if let Some(state) = self.apps.get_mut(app) {
             if waits {
@@ -144,11 +149,27 @@ impl ServicesCore {
 
     /// Replaces outgoing instances as fast as the upgrade strategy allows.
     fn converge_rolling(&mut self, now: Timestamp, spec: &Arc<AppDefinition>) {
-        let restart_config = self.restart_config(spec);
+        let (to_stop, launch) =
+            self.rolling_moves(spec, self.restart_config(spec), spec.instances, &|_| true);
+        for id in to_stop {
+            self.stop_instance(now, &spec.id, &id);
+        }
+        self.add_instances(spec, launch);
+    }
+
+    /// The instances to stop and the number to add, so that those for which `is_counted` holds
+    /// approach `target` instances that are not outgoing.
+    pub(in crate::core) fn rolling_moves(
+        &self,
+        spec: &AppDefinition,
+        restart_config: Option<AppVersion>,
+        target: u32,
+        is_counted: &dyn Fn(&AppInstance) -> bool,
+    ) -> (Vec<InstanceId>, usize) {
         let mut counts = RestartCounts::default();
         let (mut unready, mut ready, mut replacements) = (Vec::new(), Vec::new(), Vec::new());
         let mut never_launched = Vec::new();
-        for instance in self.instances_of(&spec.id) {
+        for instance in self.instances_of(&spec.id).filter(|it| is_counted(it)) {
             let dying = instance.goal == InstanceGoal::Stop;
             let is_outgoing = self.is_outgoing(instance, restart_config);
             if dying {
@@ -175,7 +196,7 @@ impl ServicesCore {
         {
             strategy.minimum_health_capacity = 1.0;
         }
-        let moves = rolling::next_actions(&strategy, spec.instances, counts);
+        let moves = rolling::next_actions(&strategy, target, counts);
         let mut to_stop = never_launched;
         for (list, count) in [
             (unready, moves.kill_unready),
@@ -185,11 +206,7 @@ impl ServicesCore {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             to_stop.extend(spread::surplus(spec, list, count));
         }
-        for id in to_stop {
-            self.stop_instance(now, &spec.id, &id);
-        }
-        let launch = usize::try_from(moves.launch).unwrap_or(usize::MAX);
-        self.add_instances(spec, launch);
+        (to_stop, usize::try_from(moves.launch).unwrap_or(usize::MAX))
     }
 
     /// Adds instances that wait for offers. Parked instances return before new ones are created.
@@ -221,7 +238,7 @@ impl ServicesCore {
     }
 
     /// Updates waiting instances to the current definition.
-    fn refresh_waiting(&mut self, spec: &Arc<AppDefinition>) {
+    pub(in crate::core) fn refresh_waiting(&mut self, spec: &Arc<AppDefinition>) {
         for instance in self
             .instances
             .get_mut(&spec.id)
@@ -376,6 +393,9 @@ impl ServicesCore {
         let Some(state) = self.apps.get(app) else {
             return self.instances_of(app).next().is_none();
         };
+        if self.trial(app).is_some() {
+            return false;
+        }
         let config = state.spec.version_info.last_config_change_at;
         // The replacement of an instance on an agent that is being vacated may wait for a long
         // time.

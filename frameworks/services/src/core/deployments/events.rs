@@ -6,6 +6,7 @@ use allotment_framework_sdk::api::{Call, TaskState, Update};
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 use serde_json::json;
 
+use crate::core::health::listening;
 use crate::core::id::{AppId, InstanceId, iso};
 use crate::core::instance::{AppInstance, InstanceGoal};
 use crate::core::record::LastTaskFailure;
@@ -39,6 +40,7 @@ impl ServicesCore {
             self.resume_kill(now, &app, &id);
         }
         self.restart_deadlines(now);
+        self.publisher.on_subscribed();
     }
 
     /// Handles an agent that starts or stops being vacated.
@@ -327,6 +329,7 @@ impl ServicesCore {
         self.dirty.extend(watched.map(|(app, _)| app.clone()));
         let mut probes = Vec::new();
         let mut kills = Vec::new();
+        let mut no_longer_waiting = Vec::new();
         for (app, instances) in &mut self.instances {
             for instance in instances.values_mut() {
                 let key = || (app.clone(), instance.id.clone());
@@ -347,12 +350,19 @@ impl ServicesCore {
                 if task.state != TaskState::TaskRunning {
                     continue;
                 }
+                if listening::expire(spec, task, now) {
+                    no_longer_waiting.push(key());
+                }
                 probes.extend(probes::due_probes(spec, task, now));
             }
         }
         self.out
             .then
             .extend(probes.into_iter().map(ServicesEffect::Probe));
+        for (app, id) in no_longer_waiting {
+            self.save_instance(&app, &id);
+            self.dirty.insert(app);
+        }
         for (app, id) in kills {
             self.kill_task(now, &app, &id);
         }

@@ -2,8 +2,10 @@
 //!
 //! - [`deployment`], [`rolling`], `change`: the steps of a change. [`dependencies`]: their order.
 //! - `supersede`: the unfinished work that a new deployment inherits. `dry_run`: dry runs.
+//! - `app_index`: what a change needs to know about the other apps.
 //! - [`instance`], [`backoff`], `converge`: reconciles desired and running instances.
 //! - [`traffic`]: readiness and withdrawal. `rollback`: automatic rollback.
+//! - `canary`: updates on trial. `routes`: the names and routes that the master gets.
 //! - [`resident`]: instances with persistent data. `volume_claims`: an operator moves or abandons
 //!   that data.
 //! - `unreachable`: instances on unreachable agents. `rebalance`: moves that spread an app.
@@ -18,7 +20,9 @@
 //!   earlier definition, if it has one.
 //! - An agent is *vacated* by moving the instances off it, for a drain or a maintenance window.
 
+pub(super) mod app_index;
 pub mod backoff;
+pub(super) mod canary;
 pub(super) mod change;
 pub(super) mod converge;
 pub mod dependencies;
@@ -30,6 +34,7 @@ pub(super) mod rebalance;
 pub mod resident;
 pub(super) mod rollback;
 pub mod rolling;
+mod routes;
 pub(super) mod supersede;
 pub(super) mod tags;
 pub mod traffic;

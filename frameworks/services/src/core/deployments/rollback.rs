@@ -12,6 +12,7 @@ use allotment_framework_sdk::api::{TaskState, Update};
 use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::canary::CanaryTrial;
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
 use crate::core::deployment::{Deployment, DeploymentActionKind, DeploymentAppChange};
@@ -40,18 +41,20 @@ pub(in crate::core) struct Rollback {
     pub(in crate::core) reason: String,
 }
 
-/// An update that is rolled back if it fails.
+/// An update that has canaries, or is rolled back if it fails.
 #[derive(Debug)]
 pub(in crate::core) struct RollbackWatch {
     /// The new configuration.
-    config: AppVersion,
-    previous: Arc<AppDefinition>,
+    pub(in crate::core) config: AppVersion,
+    pub(in crate::core) previous: Arc<AppDefinition>,
+    /// Present until its canaries are promoted.
+    pub(in crate::core) trial: Option<CanaryTrial>,
     progress_at: Timestamp,
     /// The highest number of new instances that were stable at once.
     n_stable: usize,
     n_stopping: usize,
     n_crashes: u32,
-    failure: Option<String>,
+    pub(in crate::core) failure: Option<String>,
     /// Why the previous definition is no longer accepted.
     rejection: Option<String>,
     /// When the update must be examined again.
@@ -74,15 +77,33 @@ impl ServicesCore {
         let Some(spec) = self.apps.get(app).map(|state| Arc::clone(&state.spec)) else {
             return;
         };
-        let Some(deadline) = spec.progress_deadline().filter(|_| self.is_restarting(app)) else {
+        let (deadline, plan) = (spec.progress_deadline(), self.pending_canary(&spec));
+        if deadline.is_none() && plan.is_none() || !self.is_restarting(app) {
             return;
-        };
+        }
         let config = spec.version_info.last_config_change_at;
         let watch = watch.filter(|watch| watch.config == config);
         let Some(mut watch) = watch.or_else(|| self.new_watch(now, &spec)) else {
             return;
         };
-        self.check_progress(now, &spec, deadline, &mut watch);
+        // An app that had no instances has nothing to compare with.
+        let plan = plan.filter(|_| watch.previous.instances > 0);
+        if watch.trial.is_some() && plan.is_none() {
+            watch.progress_at = now;
+        }
+        watch.trial = plan.map(|plan| {
+            let mut trial = watch.trial.take().unwrap_or_else(|| CanaryTrial::new(plan));
+            trial.plan = plan;
+            trial
+        });
+        let n_stable = self.check_progress(now, &spec, deadline, &mut watch);
+        if self.judge_trial(now, app, &mut watch, n_stable) {
+            self.save_promotion(app, Some(config));
+            (watch.trial, watch.progress_at) = (None, now);
+            self.dirty.insert(app.clone());
+        }
+        let is_automatic = deadline.is_some() || plan.is_some_and(|plan| plan.errors_max.is_some());
+        watch.failure.take_if(|_| !is_automatic);
         if let Some(reason) = watch.failure.clone().filter(|_| {
             self.connection == MasterConnectionState::Connected && watch.rejection.is_none()
         }) {
@@ -121,9 +142,12 @@ impl ServicesCore {
             self.instances_of(&spec.id)
                 .filter(|i| i.is_ready() && i.config() != config)
         };
-        let from_serves = serving().any(|i| i.config() == from.version_info.last_config_change_at);
+        let from_config = from.version_info.last_config_change_at;
+        // Canaries that were never promoted do not count as having worked.
+        let has_worked =
+            self.pending_canary(from).is_none() && serving().any(|i| i.config() == from_config);
         let previous = serving()
-            .find(|_| !from_serves)
+            .find(|i| !has_worked && i.config() != from_config)
             .map_or(from, |instance| &instance.app);
         let comparable = AppDefinition {
             closed: spec.closed,
@@ -132,6 +156,7 @@ impl ServicesCore {
         (!comparable.same_config(spec)).then(|| RollbackWatch {
             config,
             previous: Arc::clone(previous),
+            trial: None,
             progress_at: now,
             n_stable: 0,
             n_stopping: 0,
@@ -143,13 +168,14 @@ impl ServicesCore {
     }
 
     /// Records an update's progress, and marks it as failed if it has made none within `deadline`.
+    /// Returns the number of stable new instances.
     fn check_progress(
         &self,
         now: Timestamp,
         spec: &AppDefinition,
-        deadline: Duration,
+        deadline: Option<Duration>,
         watch: &mut RollbackWatch,
-    ) {
+    ) -> usize {
         let new = || {
             self.instances_of(&spec.id)
                 .filter(|i| i.config() == watch.config)
@@ -170,11 +196,18 @@ impl ServicesCore {
         }
         (watch.n_stable, watch.n_stopping) = (watch.n_stable.max(stable.len()), n_stopping);
         watch.wake_at = maturing.into_iter().min();
-        let is_overdue_possible =
-            watch.wake_at.is_none() && n_stopping == 0 && stable.len() < spec.instances as usize;
-        if !is_overdue_possible || self.connection != MasterConnectionState::Connected {
-            return;
+        let trial = watch.trial.as_ref();
+        let n_wanted = trial.map_or(spec.instances, |trial| trial.plan.instances) as usize;
+        // The time of a pause does not count.
+        if trial.is_some_and(|trial| trial.paused_since.is_some()) {
+            watch.progress_at = now;
         }
+        let is_overdue_possible =
+            watch.wake_at.is_none() && n_stopping == 0 && stable.len() < n_wanted;
+        let is_connected = self.connection == MasterConnectionState::Connected;
+        let Some(deadline) = deadline.filter(|_| is_overdue_possible && is_connected) else {
+            return stable.len();
+        };
         if now < watch.progress_at + deadline {
             watch.wake_at = Some(watch.progress_at + deadline);
         } else {
@@ -186,6 +219,7 @@ impl ServicesCore {
                 )
             });
         }
+        stable.len()
     }
 
     /// Restarts all progress deadlines, because time without a master does not count towards them.
@@ -283,7 +317,8 @@ impl ServicesCore {
 
     /// The line in `allot why` about an app's rollback.
     pub(in crate::core) fn explain_rollback(&self, app: &AppId) -> Option<String> {
-        if let Some(watch) = self.rollback_watches.get(app) {
+        let is_automatic = self.apps.get(app)?.spec.progress_deadline().is_some();
+        if let Some(watch) = self.rollback_watches.get(app).filter(|_| is_automatic) {
             return Some(match (&watch.failure, &watch.rejection) {
                 (Some(failure), Some(rejection)) => format!(
                     "the update has failed ({failure}), but it cannot be rolled back: {rejection}"

@@ -14,11 +14,11 @@ use allotment_framework_sdk::scheduling::SchedulingCall;
 use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
 use crate::core::health::listening::PortWait;
 use crate::core::id::{AppId, InstanceId};
 use crate::core::instance::InstanceTask;
+use crate::core::{ServicesCore, ports};
 
 /// A task's state for load balancers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -32,6 +32,12 @@ pub struct TaskTrafficState {
     pub(in crate::core) is_withdrawn: bool,
     /// Present until the task listens.
     pub(in crate::core) port_wait: Option<PortWait>,
+    /// The container port that its agent checks, because it has no host port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::core) inner_port: Option<u16>,
+    /// That check has succeeded.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::core) has_listened: bool,
     /// The master was asked to kill it.
     #[serde(skip)]
     pub(in crate::core) is_signalled: bool,
@@ -89,9 +95,13 @@ impl AppDefinition {
 }
 
 impl ServicesCore {
-    /// The shutdown delay. It is zero without ports, where no external load balancer can have the app.
+    /// The shutdown delay. It is zero without ports, where the app has no requests to finish.
     pub(in crate::core) fn shutdown_delay(&self, app: &AppDefinition) -> Duration {
-        if app.n_ports() == 0 && app.published_ports().next().is_none() {
+        let mut ports = app
+            .published_ports()
+            .map(|port| port.target)
+            .chain(app.exposed_ports());
+        if app.n_ports() == 0 && ports.next().is_none() && app.routed_port().is_none() {
             return app.shutdown_delay(Duration::ZERO);
         }
         app.shutdown_delay(self.settings.shutdown_delay)
@@ -105,12 +115,26 @@ impl ServicesCore {
     ) -> TaskTrafficState {
         let has_peers = self.apps.get(&app.id).is_some_and(|state| state.has_ready)
             && !self.shutdown_delay(app).is_zero();
-        let port_wait = PortWait::for_instance(app, ports, has_peers);
+        let mut port_wait = PortWait::for_instance(app, ports, has_peers);
+        let state = self.apps.get(&app.id);
+        let is_checked = port_wait.is_none() && app.waits_for_port() != Some(false);
+        let inner_port = app
+            .inner_port()
+            .filter(|_| is_checked && ports::readiness_ports(app, ports).is_empty());
+        // A first instance is only watched: no client can get a better one.
+        let has_ready = state.is_some_and(|state| state.has_ready);
+        if inner_port.is_some()
+            && (has_ready || app.waits_for_port().is_some() || app.routed_port().is_some())
+        {
+            let wait = port_wait.insert(PortWait::default());
+            wait.is_unlimited = state.is_some_and(|state| state.listens_on == inner_port);
+        }
         let is_reported = port_wait.is_some() || app.needs_readiness_calls();
         TaskTrafficState {
             is_reported,
             is_hidden: has_peers && app.pod.is_none() && (port_wait.is_some() || app.has_checks()),
             port_wait,
+            inner_port,
             // The task's label already marks it as not ready.
             told: is_reported.then_some(false),
             ..TaskTrafficState::default()
@@ -120,6 +144,7 @@ impl ServicesCore {
     /// Reports readiness changes to the master and the event stream.
     pub(in crate::core) fn report_readiness(&mut self, now: Timestamp, app: &AppId) {
         let (mut changes, mut revealed, mut has_ready) = (Vec::new(), Vec::new(), false);
+        let mut listens_on = None;
         for instance in self
             .instances
             .get_mut(app)
@@ -132,6 +157,11 @@ impl ServicesCore {
             };
             has_ready |= is_ready;
             let traffic = &mut task.traffic;
+            listens_on = listens_on.or_else(|| {
+                traffic
+                    .inner_port
+                    .filter(|_| is_ready && traffic.has_listened)
+            });
             traffic.ready_since = is_ready.then(|| traffic.ready_since.unwrap_or(now));
             if is_ready && std::mem::take(&mut traffic.is_hidden) {
                 revealed.push(instance.id.clone());
@@ -143,7 +173,7 @@ impl ServicesCore {
             }
         }
         if let Some(state) = self.apps.get_mut(app) {
-            state.has_ready = has_ready;
+            (state.has_ready, state.listens_on) = (has_ready, listens_on);
         }
         if !changes.is_empty() {
             self.scheduler.send(SchedulingCall::Readiness(changes));

@@ -30,6 +30,9 @@ pub struct PortWait {
     /// Why the latest probe failed.
     #[serde(skip)]
     pub(in crate::core) cause: Option<String>,
+    /// The instance that it replaces listens on the same port, so the wait has no limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::core) is_unlimited: bool,
 }
 
 impl PortWait {
@@ -41,8 +44,9 @@ impl PortWait {
         has_peers: bool,
     ) -> Option<Self> {
         let is_wanted = || {
-            app.waits_for_port()
-                .unwrap_or_else(|| has_peers || app.published_ports().next().is_some())
+            app.waits_for_port().unwrap_or_else(|| {
+                has_peers || app.published_ports().next().is_some() || app.routed_port().is_some()
+            })
         };
         (!app.has_checks() && is_wanted() && !ports::readiness_ports(app, host_ports).is_empty())
             .then(Self::default)
@@ -55,7 +59,11 @@ pub(super) fn due_probe(
     task: &mut InstanceTask,
     now: Timestamp,
 ) -> Option<InstanceProbe> {
-    let wait = task.traffic.port_wait.as_mut()?;
+    let wait = task
+        .traffic
+        .port_wait
+        .as_mut()
+        .filter(|_| task.traffic.inner_port.is_none())?;
     wait.due.take_if(|at| *at <= now)?;
     let ports = ports::readiness_ports(app, &task.ports);
     let turn = (wait.attempts as usize).checked_rem(ports.len())?;
@@ -69,6 +77,25 @@ pub(super) fn due_probe(
         may_be_proxied: app.has_own_network(),
         timeout: TIMEOUT,
     })
+}
+
+/// Ends the wait for a port that the agent checks, once its time is up. Returns whether it has.
+pub(in crate::core) fn expire(
+    app: &AppDefinition,
+    task: &mut InstanceTask,
+    now: Timestamp,
+) -> bool {
+    let limit = task.started_at.unwrap_or(task.staged_at) + WAIT_MAX;
+    let (Some(wait), Some(port)) = (&mut task.traffic.port_wait, task.traffic.inner_port) else {
+        return false;
+    };
+    wait.cause
+        .get_or_insert_with(|| format!("it does not listen on port {port} yet"));
+    wait.due = Some(limit).filter(|_| !wait.is_unlimited && app.waits_for_port() != Some(true));
+    task.traffic
+        .port_wait
+        .take_if(|wait| wait.due.is_some_and(|at| at <= now))
+        .is_some()
 }
 
 /// Applies the outcome of a probe, and returns whether the wait has ended.
@@ -92,6 +119,24 @@ pub(super) fn on_outcome(
 }
 
 impl AppDefinition {
+    /// The port that shows that an instance has started, if only its agent can reach it.
+    pub(in crate::core) fn inner_port(&self) -> Option<u16> {
+        let can_check = self.has_own_network() && self.pod.is_none() && self.executor.is_empty();
+        if !can_check || self.check.is_some() || self.has_checks() {
+            return None;
+        }
+        let mappings = self.port_mappings().iter();
+        let unpublished =
+            mappings.filter(|it| it.host_port.is_none() && it.protocol.contains("tcp"));
+        let declared = self
+            .exposed_ports()
+            .chain(unpublished.map(|it| it.container_port));
+        self.routed_port()
+            .into_iter()
+            .chain(declared)
+            .find(|port| *port != 0)
+    }
+
     /// Whether it has a health check or a readiness check.
     pub(in crate::core) fn has_checks(&self) -> bool {
         !self.health_checks.is_empty() || !self.readiness_checks.is_empty()

@@ -129,6 +129,16 @@ impl ServicesCore {
         let Some(task) = task.filter(|task| task.has_id(task_id)) else {
             return;
         };
+        if task.traffic.inner_port.is_some() {
+            if result == Some(MarathonCheckResult::Tcp { succeeded: true })
+                && !task.traffic.has_listened
+            {
+                (task.traffic.has_listened, task.traffic.port_wait) = (true, None);
+                self.save_instance(&app, &id);
+                self.dirty.insert(app);
+            }
+            return;
+        }
         let container_task = task
             .containers
             .iter_mut()

@@ -3,6 +3,8 @@
 
 use allotment_framework_sdk::api::{Command, Executor, Operation, Task};
 use allotment_framework_sdk::{Extras, carve};
+use allotment_proto::mesos;
+use allotment_proto::network::CHECK_UNTIL_LISTENING;
 use allotment_types::{ExecutorId, ResourceName, Resources, TaskId};
 
 use crate::core::amounts::AppResourceLimits;
@@ -15,6 +17,19 @@ use crate::core::pod;
 use crate::core::ports::{self, InstancePort};
 use crate::core::task_labels;
 use crate::core::waiting::policy;
+
+/// The check with which an agent reports that a container listens.
+fn listening_check(port: u16) -> mesos::CheckInfo {
+    mesos::CheckInfo {
+        r#type: Some(mesos::check_info::Type::Tcp.into()),
+        tcp: Some(mesos::check_info::Tcp { port: port.into() }),
+        delay_seconds: Some(0.0),
+        // Only older agents use the interval.
+        interval_seconds: Some(2.0),
+        timeout_seconds: Some(2.0),
+        ..Default::default()
+    }
+}
 
 /// The id of a task's own custom executor, named as in Marathon.
 pub(in crate::core) fn custom_executor_id(
@@ -80,6 +95,11 @@ impl CandidateOffer<'_> {
             app.check.as_ref(),
             &ports,
         );
+        if let Some(port) = launched.traffic.inner_port {
+            self.offer.extras().task(&task.id).check = Some(listening_check(port));
+            task.labels
+                .insert(CHECK_UNTIL_LISTENING.to_owned(), "true".to_owned());
+        }
         let executor = custom_executor_id(app, &task.id);
         let executors = app.executor_resources.filter(|_| executor.is_some());
         let executors = executors.map_or(Resources::EMPTY, |amounts| amounts.resources());

@@ -346,6 +346,8 @@ impl ServicesCore {
             &place::accepted_resources(spec, &candidate.remaining).ports(),
             &mut self.random,
         );
+        // The ingress must know a canary, or a task with its own port, before it is ready.
+        self.apps_to_publish.insert(spec.id.clone());
         let traffic = self.new_traffic(spec, &ports);
         let domain = crate::core::names::domain(&self.settings.name);
         let give_up_at = Some(now + self.settings.launch_timeout);

@@ -19,7 +19,7 @@ pub struct InstancePort<'a> {
     /// The port on which the instance listens. On the host's network this is the host port.
     pub inside: u16,
     /// The port in the definition: a service port or a container port, or 0 for none.
-    declared: u16,
+    pub(in crate::core) declared: u16,
     pub(in crate::core) name: Option<&'a str>,
     /// `tcp`, `udp` or `udp,tcp`.
     protocol: &'a str,
@@ -130,6 +130,7 @@ pub fn readiness_ports(app: &AppDefinition, host_ports: &[u16]) -> Vec<u16> {
         .published_ports()
         .filter(|port| port.protocol == "tcp")
         .map(|port| port.target)
+        .chain(app.routed_port())
         .collect();
     let is_declared = |port: &InstancePort<'_>| {
         port.name != Some("default")

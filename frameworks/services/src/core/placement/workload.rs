@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_framework_sdk::ExecutorEvent;
 use allotment_framework_sdk::scheduling::{
     OfferScheduler, OfferSet, SchedulingCall, SchedulingEvent, SchedulingOptions, VacateReply,
     VacateRequest, Waiting, Workload,
 };
+use allotment_routes::publisher::is_for_routes;
 use allotment_types::{AgentId, Role, TaskId, Timestamp};
 use serde_json::json;
 
@@ -54,6 +56,7 @@ impl Workload for ServicesCore {
             SchedulingEvent::Subscribed(framework) => self.on_subscribed(self.now, framework),
             SchedulingEvent::Disconnected(reason) => {
                 self.connection = MasterConnectionState::Disconnected { reason };
+                self.publisher.on_disconnected();
                 self.publish_event("scheduler_disconnected_event", Vec::new(), json!({}));
             }
             SchedulingEvent::Update(update) => self.on_update(self.now, &update),
@@ -66,6 +69,12 @@ impl Workload for ServicesCore {
             }
             SchedulingEvent::AgentLost(agent) => self.forget_agent(&agent),
             SchedulingEvent::VacatingChanged(agent) => self.on_vacating_change(&agent),
+            SchedulingEvent::Executor {
+                agent,
+                executor,
+                event: ExecutorEvent::Message(data),
+                ..
+            } if is_for_routes(agent.as_str(), executor.as_str()) => self.on_route_status(&data),
             SchedulingEvent::Executor {
                 agent,
                 executor,

@@ -11,6 +11,7 @@ use allotment_framework_sdk::api::{
     TaskState, Unavailability, Update,
 };
 use allotment_framework_sdk::{Extras, Pending};
+use allotment_routes::wire::{DefinitionStatus, ServiceDefinition, ServiceDefinitions};
 use allotment_services::ServicesConfig;
 use allotment_services::core::events::MarathonEvent;
 use allotment_services::core::health::HealthProbeOutcome;
@@ -62,6 +63,8 @@ pub(crate) struct ServicesScenario {
     pub(crate) reconciled: Vec<TaskId>,
     /// The readiness reports that the master received, in order.
     pub(crate) readiness: Vec<(TaskId, bool)>,
+    /// The names and routes that the master has, by app.
+    pub(crate) definitions: BTreeMap<String, ServiceDefinition>,
     pub(crate) settings: ServicesSettings,
     /// The master rejects reservations and volumes.
     pub(crate) refuses_operations: bool,
@@ -113,6 +116,7 @@ impl ServicesScenario {
             tags: Vec::new(),
             reconciled: Vec::new(),
             readiness: Vec::new(),
+            definitions: BTreeMap::new(),
             settings,
             refuses_operations: false,
             vacated: Vec::new(),
@@ -154,6 +158,21 @@ impl ServicesScenario {
         self.roles = vec![self.settings.role.clone()];
         let framework = "F1".parse().unwrap();
         self.event(Event::Subscribed { framework });
+        self.report_routes(&DefinitionStatus {
+            is_complete: true,
+            ..DefinitionStatus::default()
+        });
+    }
+
+    /// The master's status of the definitions.
+    pub(crate) fn report_routes(&mut self, status: &DefinitionStatus) {
+        self.event(Event::Executor {
+            agent: allotment_routes::MASTER_AGENT_ID.parse().unwrap(),
+            executor: allotment_routes::ROUTES_EXECUTOR_ID.parse().unwrap(),
+            news: allotment_framework_sdk::api::ExecutorEvent::Message(
+                prost::Message::encode_to_vec(status).into(),
+            ),
+        });
     }
 
     pub(crate) fn event(&mut self, event: Event) {
@@ -283,8 +302,19 @@ impl ServicesScenario {
                 ..
             } => self.on_operations(&agent, &offers, operations),
             Call::Pending { tasks, .. } => self.pending = tasks.unwrap_or_default(),
+            Call::Message { data, .. } => {
+                let sent: ServiceDefinitions = prost::Message::decode(data).unwrap();
+                let is_kept = |key: &String| {
+                    sent.only
+                        .as_ref()
+                        .is_none_or(|only| only.keys.contains(key))
+                };
+                self.definitions
+                    .retain(|key, _| is_kept(key) && !sent.removed.contains(key));
+                self.definitions
+                    .extend(sent.definitions.into_iter().map(|it| (it.key.clone(), it)));
+            }
             unheard @ (Call::Demand { .. }
-            | Call::Message { .. }
             | Call::ShutdownExecutor { .. }
             | Call::DeclineInverse { .. }
             | Call::Teardown) => panic!("services never says {unheard:?}"),

@@ -157,7 +157,17 @@ fn a_fetched_definition_can_be_sent_back() {
         fields.remove("version");
         let answer = w.ask("PUT", "/v2/apps/web?force=true", &app.to_string());
         assert_eq!(answer.status, 200, "{answer:?}");
-        assert_eq!(answer.body.unwrap().get("warnings"), None);
+        // The ingress cannot publish the UDP port.
+        let warnings = answer.body.unwrap()["warnings"].take();
+        let paths = warnings
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|it| &it["path"]);
+        assert!(
+            paths.eq((definition == OLD).then_some("/labels/HAPROXY_GROUP")),
+            "{warnings}"
+        );
         let versions = w.get("/v2/apps/web/versions")["versions"].clone();
         assert_eq!(versions.as_array().unwrap().len(), 1, "{app}");
     }

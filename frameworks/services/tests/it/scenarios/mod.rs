@@ -3,8 +3,10 @@
 mod attention;
 mod auto_rollback;
 mod away;
+mod canaries;
 mod deployments;
 mod drain;
+mod exposed_ports;
 mod failures;
 mod groups;
 mod habits;

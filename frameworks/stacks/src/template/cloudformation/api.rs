@@ -160,6 +160,7 @@ impl CloudFormationReader<'_> {
         if let Some(target) = f.text("Target") {
             let (method, path) = route_key(f.text("RouteKey").as_deref());
             let route = Http {
+                host: None,
                 api: Some(self.api_name(id)),
                 method,
                 path,
@@ -245,6 +246,7 @@ impl CloudFormationReader<'_> {
             ("ApiId", IMPLIED[1])
         };
         let route = Http {
+            host: None,
             method: f.text("Method").as_deref().and_then(method),
             path: f
                 .text("Path")
@@ -313,6 +315,7 @@ impl CloudFormationReader<'_> {
         integration.one_of("ResponseTransferMode", &["BUFFERED"]);
         integration.ignore(&["Credentials"], NO_IAM);
         let route = Http {
+            host: None,
             api,
             method,
             path,
@@ -380,6 +383,7 @@ impl CloudFormationReader<'_> {
             f.line,
             function,
             [Trigger::Http(Http {
+                host: None,
                 api,
                 method,
                 path,

@@ -114,6 +114,12 @@ impl Declarations {
         claims.filter(|c| c.has_name).map(|claim| &claim.name)
     }
 
+    /// The zone that a framework has been granted.
+    pub(super) fn zone_of(&self, id: &FrameworkId) -> Option<&str> {
+        let claim = &self.zones.get(id)?.claim;
+        claim.has_name.then_some(&claim.name)
+    }
+
     pub(super) fn ranges(&self) -> impl Iterator<Item = Ipv4Net> {
         self.zones.values().filter_map(Zone::range)
     }
@@ -273,6 +279,7 @@ impl MasterNetworkState {
         zone.needs_report = true;
         self.announce_zones();
         self.reapply_services(cluster, id, |zone| zone.services.keys().cloned().collect());
+        self.retry_routes(cluster);
         true
     }
 

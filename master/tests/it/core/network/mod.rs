@@ -3,6 +3,7 @@
 mod declared;
 mod drain;
 mod histories;
+mod ingress;
 mod lifecycles;
 mod names;
 mod owners;

@@ -112,7 +112,9 @@ impl ServicesCore {
                 .fit_explanation
                 .as_ref()
                 .and_then(|(_, brief)| brief.clone());
-            let problem = self.problem(now, state, fit_explanation)?;
+            let problem = self
+                .problem(now, state, fit_explanation)
+                .or_else(|| self.paused(state))?;
             let tasks = self
                 .instances_of(&state.spec.id)
                 .filter_map(|i| i.task.as_ref());
@@ -132,9 +134,28 @@ impl ServicesCore {
             if let Some(rollback) = &state.rollback {
                 entry["lastRollback"] = json!(rollback);
             }
+            if let Some(canary) = self.canary_view(&state.spec.id) {
+                entry["canary"] = canary;
+            }
             Some(entry)
         });
         ServicesResponse::named("attention", Value::Array(entries.collect()))
+    }
+
+    /// An update whose canaries wait for a command.
+    fn paused(&self, state: &AppState) -> Option<AppProblem> {
+        let id = &state.spec.id;
+        let (_, trial) = self
+            .trial(id)
+            .filter(|(_, trial)| trial.plan.duration.is_none())?;
+        Some(AppProblem {
+            state: "paused",
+            since: trial.paused_since?,
+            brief: BriefExplanation::new(
+                "its update is paused, with its canaries ready",
+                format!("run `allot app promote {id}` or `allot app rollback {id}`"),
+            ),
+        })
     }
 
     /// Compares waiting apps with the agents, least recently checked first.

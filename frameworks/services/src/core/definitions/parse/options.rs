@@ -7,7 +7,8 @@ use crate::core::app::AppDefinition;
 use crate::core::container::{AppContainerType, AppPortMapping, Parameter};
 use crate::core::id::APP_ID_LEN_MAX;
 use crate::core::options::{
-    ALIASES, AUTO_ROLLBACK, AppPublishedPort, PROGRESS_DEADLINE, PROGRESS_DEADLINE_MAX, PUBLISH,
+    ALIASES, AUTO_ROLLBACK, AppPublishedPort, CANARY, CANARY_DURATION, CANARY_MAX_ERRORS,
+    CANARY_TRAFFIC, EXPOSE, INGRESS_HOSTS, PROGRESS_DEADLINE, PROGRESS_DEADLINE_MAX, PUBLISH,
     PUBLISHED_MAX, REBALANCE, SHUTDOWN_DELAY, SHUTDOWN_DELAY_MAX, WAIT_FOR_PORT, duration,
 };
 use crate::core::response::ValidationProblems;
@@ -29,6 +30,8 @@ pub(super) fn read(app: &mut AppDefinition, p: &mut ValidationProblems) {
     for port in published {
         map_published_port(app, port, p);
     }
+    read_routes(app, p);
+    check_canary(app, p);
     check_values(app, p);
     let containers = app.containers().iter().map(|container| &container.labels);
     for labels in containers.chain([&app.labels]) {
@@ -49,6 +52,65 @@ pub(super) fn read(app: &mut AppDefinition, p: &mut ValidationProblems) {
                 format!("is \"{value:.100}\"; use kill or migrate"),
             );
         }
+    }
+}
+
+fn read_routes(app: &mut AppDefinition, p: &mut ValidationProblems) {
+    let all = app.routes();
+    for (label, message) in all.errors {
+        p.rule_error(label_path(&label), message);
+    }
+    for (label, message) in all.warnings {
+        p.ignored(label_path(&label), message);
+    }
+    // A node without root, or one whose backend has none, reaches a container only at a host port.
+    let is_mappable = app.pod.is_none() && app.has_own_network() && !app.has_own_address();
+    let first = all
+        .routes
+        .first()
+        .filter(|_| is_mappable && app.labels.contains_key(INGRESS_HOSTS));
+    if let Some(target) = first
+        .and_then(|it| it.target.common_port(app))
+        .filter(|port| *port != 0)
+    {
+        map_published_port(
+            app,
+            AppPublishedPort {
+                address: None,
+                port: 0,
+                target,
+                protocol: "tcp",
+            },
+            p,
+        );
+    }
+    if app.label_items(EXPOSE).count() != app.exposed_ports().count() {
+        p.rule_error(
+            label_path(EXPOSE),
+            "is not a list of ports; use numbers from 1 to 65535, separated by commas",
+        );
+    }
+}
+
+fn check_canary(app: &AppDefinition, p: &mut ValidationProblems) {
+    let has = |label: &str| app.labels.contains_key(label);
+    match app.canary_plan() {
+        Err(error) => p.rule_error(label_path(error.label), error.to_string()),
+        Ok(Some(_)) if app.has_exclusive_data() => p.rule_error(
+            label_path(CANARY),
+            "cannot be used with persistent or exclusive volumes, which allow one version at a time; remove it",
+        ),
+        Ok(Some(_)) if app.routed_port().is_none() => {
+            for label in [CANARY_TRAFFIC, CANARY_MAX_ERRORS].into_iter().filter(|label| has(label)) {
+                p.ignored(label_path(label), "concerns only requests through the ingress, and the app has no route");
+            }
+        }
+        Ok(None) if !has(CANARY) => {
+            for label in [CANARY_DURATION, CANARY_MAX_ERRORS].into_iter().filter(|label| has(label)) {
+                p.ignored(label_path(label), format!("is ignored without {CANARY} or {CANARY_TRAFFIC}"));
+            }
+        }
+        Ok(_) => {}
     }
 }
 
@@ -229,7 +291,7 @@ fn check_values(app: &AppDefinition, p: &mut ValidationProblems) {
                 label_path(WAIT_FOR_PORT),
                 "is ignored, because the app's checks decide readiness",
             );
-        } else if ports::readiness_ports(app, &any_ports).is_empty() {
+        } else if ports::readiness_ports(app, &any_ports).is_empty() && app.inner_port().is_none() {
             p.ignored(
                 label_path(WAIT_FOR_PORT),
                 "is ignored, because the app has no TCP port on all addresses of its agent",

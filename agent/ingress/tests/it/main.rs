@@ -1,0 +1,9 @@
+//! The proxy between real clients and servers on the loopback network.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod backends;
+mod changes;
+mod harness;
+mod protocols;
+mod requests;

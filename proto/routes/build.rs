@@ -1,0 +1,29 @@
+//! Compiles the .proto files without a system `protoc`.
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let files = ["allot/v1/routes.proto", "allot/v1/ingress.proto"];
+    for file in files {
+        println!("cargo::rerun-if-changed=proto/{file}");
+    }
+    let mut config = tonic_prost_build::configure()
+        .build_transport(false)
+        .bytes(".")
+        .btree_map(".")
+        // These hold private keys.
+        .skip_debug([".allot.v1.InlineCertificate", ".allot.v1.ServedCertificate"]);
+    // The command line prints these as JSON and YAML.
+    for message in [
+        "AcmeSettings",
+        "CertificateView",
+        "IngressGroup",
+        "IngressNodeView",
+        "IngressSettings",
+        "IngressView",
+        "RouteView",
+    ] {
+        config =
+            config.message_attribute(format!("allot.v1.{message}"), "#[derive(serde::Serialize)]");
+    }
+    config.compile_fds(protox::compile(files, ["proto"])?)?;
+    Ok(())
+}
