@@ -45,7 +45,8 @@ fi
 # docker-registry, skopeo, umoci, buildah, mmdebstrap: container images that are not ours, and who serves them.
 # haproxy: a load balancer that follows the event stream of services.
 # nginx, redis-server, postgresql, bind9-dnsutils: the programs in the images of the cluster network's tests.
-# dnsmasq-base: their upstream name server. wrk: `allot-bench network`.
+# dnsmasq-base: their upstream name server. wrk: `allot-bench network` and `ingress`.
+# pebble: an ACME server.
 # chromium, a font, tmux, prometheus: the page, `allot top`, the alert rules. npm: lints and types of the page.
 # default-jre-headless: Apache Spark.
 # libnss-extrausers: accounts that only getent finds.
@@ -65,6 +66,7 @@ command -v nft >/dev/null || need+=(nftables)
 command -v iptables >/dev/null || need+=(iptables)
 command -v docker-registry >/dev/null || need+=(docker-registry)
 command -v skopeo >/dev/null || need+=(skopeo)
+command -v pebble >/dev/null || need+=(pebble)
 command -v umoci >/dev/null || need+=(umoci)
 command -v buildah >/dev/null || need+=(buildah)
 command -v mmdebstrap >/dev/null || need+=(mmdebstrap)

@@ -31,6 +31,7 @@ mod functions;
 mod holes;
 mod htcondor;
 mod images;
+mod ingress;
 mod jobs;
 mod kubernetes;
 mod local;

@@ -5,6 +5,7 @@
 
 mod chart;
 mod guards;
+mod ingress;
 mod recovery;
 mod site;
 mod three_nodes;
@@ -19,10 +20,11 @@ use self::site::KubernetesTestCluster;
 type KubernetesTestStep = fn(&KubernetesTestCluster) -> anyhow::Result<()>;
 
 /// Each step builds on the objects of the earlier ones.
-const STEPS: [(&str, KubernetesTestStep); 20] = [
+const STEPS: [(&str, KubernetesTestStep); 21] = [
     ("up and config", KubernetesTestCluster::start_kubernetes),
     ("two tiers beside batch jobs", workloads::two_tiers),
     ("volumes and the token", workloads::volumes_and_token),
+    ("an Ingress", ingress::with_tls),
     ("logs and exec", workloads::logs_and_exec),
     ("a Job", workloads::job),
     ("rollout and scale", workloads::rollout_and_scale),

@@ -5,6 +5,7 @@
 mod cleanup;
 mod closed_groups;
 mod compose;
+mod early_names;
 mod errors;
 mod guide;
 mod names;
@@ -21,7 +22,11 @@ use serde_json::{Value, json};
 
 use crate::common::require_root;
 
-fn allot() -> &'static Path {
+/// Root only makes the test host, so that the published port is not opened on this machine.
+pub(crate) const AS_NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups \
+                         env -u ALLOT_CREDENTIALS -u ALLOT_MASTER HOME=$PWD/home allot";
+
+pub(crate) fn allot() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_allot"))
 }
 

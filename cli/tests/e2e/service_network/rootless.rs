@@ -2,12 +2,8 @@
 
 use allotment_benches::hosts::{Requests, ThreeHostCluster};
 
-use super::{allot, assert_none_failed};
+use super::{AS_NOBODY, allot, assert_none_failed};
 use crate::common::require_root;
-
-/// Root only makes the test host, so that the published port is not opened on this machine.
-const AS_NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups \
-                         env -u ALLOT_CREDENTIALS -u ALLOT_MASTER HOME=$PWD/home allot";
 
 #[test]
 #[ignore = "needs root, user namespaces, docker-registry, skopeo and nginx"]
