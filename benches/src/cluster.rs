@@ -22,6 +22,21 @@ pub(crate) struct BenchProcess {
 impl BenchProcess {
     /// Starts `allot ARGS…` and waits for `n_ready` ready lines.
     pub(crate) fn start(allot: &Path, args: &[&str], n_ready: usize) -> anyhow::Result<Self> {
+        Self::start_with(allot, args, |ready| ready.len() >= n_ready)
+    }
+
+    /// Starts `allot ARGS…` and waits for the ready line of the component `role`.
+    pub(crate) fn start_until(allot: &Path, args: &[&str], role: &str) -> anyhow::Result<Self> {
+        Self::start_with(allot, args, |ready| {
+            ready.iter().any(|(name, _)| name == role)
+        })
+    }
+
+    fn start_with(
+        allot: &Path,
+        args: &[&str],
+        is_ready: impl Fn(&[(String, String)]) -> bool,
+    ) -> anyhow::Result<Self> {
         let mut child = Command::new(allot)
             .args(args)
             .env("ALLOT_SHUTDOWN_DELAY", "0s")
@@ -32,7 +47,7 @@ impl BenchProcess {
         let stdout = child.stdout.take().context("the role's stdout")?;
         let mut lines = BufReader::new(stdout).lines();
         let mut ready = Vec::new();
-        while ready.len() < n_ready {
+        while !is_ready(&ready) {
             let Some(line) = lines.next() else {
                 let status = child.wait()?;
                 bail!(

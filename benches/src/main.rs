@@ -12,6 +12,7 @@
 //! - [`busy_site`]: masters, services and the queue at once, with 10,000 simulated agents.
 //! - [`fairness`]: simulated shares over hours.
 //! - [`gpus`]: how fully real agents' GPUs are packed.
+//! - [`ingress`]: the ingress beside HAProxy, its lost requests, and changes of routes.
 //! - [`masters`]: three masters, with thousands of simulated agents.
 //! - [`network`]: load balancing, and requests during updates and drains.
 //! - [`peers`]: Allotment compared with `xargs`, HyperQueue and Nomad.
@@ -40,6 +41,7 @@ mod fairness;
 mod gpus;
 mod idle;
 mod images;
+mod ingress;
 mod jobs;
 mod masters;
 mod network;
@@ -53,6 +55,7 @@ mod sharing;
 mod simulated;
 mod spark;
 mod svg;
+mod wrk;
 
 use std::path::PathBuf;
 
@@ -111,6 +114,8 @@ enum BenchCommand {
     Images(images::ImagesBenchArgs),
     /// Measure load balancing, and count failed requests during updates and drains; needs root
     Network(network::NetworkBenchArgs),
+    /// Compare the ingress with HAProxy, count its failed requests, and time a route change; needs root
+    Ingress(ingress::IngressBenchArgs),
     /// Memory and CPU of an idle local cluster with three agents, and memory per task
     Idle(idle::IdleBenchArgs),
     /// Two elastic frameworks on one shared cluster against a static half-half split
@@ -181,6 +186,7 @@ fn main() -> anyhow::Result<()> {
         BenchCommand::Run(args) => run::measure(&allot, &args),
         BenchCommand::Images(args) => images::measure(&allot, &args),
         BenchCommand::Network(args) => network::measure(&allot, &args),
+        BenchCommand::Ingress(args) => ingress::measure(&allot, &args),
         BenchCommand::Jobs(args) => jobs::measure(&allot, &args),
         BenchCommand::Peers(args) => peers::measure(&allot, &args),
         BenchCommand::Queue(args) => queue::measure(&allot, &args),

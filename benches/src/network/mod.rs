@@ -67,8 +67,17 @@ pub(crate) fn measure(allot: &Path, args: &NetworkBenchArgs) -> anyhow::Result<(
 
 /// Deploys nginx as an app, with one instance on each of `hosts`.
 fn deploy(cluster: &ThreeHostCluster, id: &str, hosts: &[&str]) -> anyhow::Result<()> {
+    deploy_with_labels(cluster, id, hosts, &serde_json::json!({}))
+}
+
+pub(crate) fn deploy_with_labels(
+    cluster: &ThreeHostCluster,
+    id: &str,
+    hosts: &[&str],
+    labels: &serde_json::Value,
+) -> anyhow::Result<()> {
     let app = serde_json::json!({
-        "id": id, "instances": hosts.len(), "cpus": 1, "mem": 128,
+        "id": id, "instances": hosts.len(), "cpus": 1, "mem": 128, "labels": labels,
         "backoffSeconds": 1, "backoffFactor": 1,
         "constraints": [["hostname", "LIKE", hosts.join("|")], ["hostname", "UNIQUE"]],
         "networks": [{"mode": "container/bridge"}],

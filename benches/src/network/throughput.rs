@@ -1,9 +1,9 @@
 //! Requests per second from one host to nginx on another: direct, by virtual IP, and by HAProxy.
 
 use allotment_benches::hosts::{TestHost, ThreeHostCluster};
-use anyhow::Context as _;
 
 use crate::report::{BenchFigure, note};
+use crate::wrk::{WrkReport, median};
 
 pub(super) fn measure(
     cluster: &ThreeHostCluster,
@@ -59,18 +59,10 @@ pub(super) fn measure(
 
 /// Requests per second.
 fn wrk(client: &TestHost, url: &str, connection: &str, seconds: u16) -> anyhow::Result<f64> {
-    let line = format!("wrk -t 1 -c 32 -d {seconds}s -H 'Connection: {connection}' {url}");
-    let printed = client.ok(&line)?;
-    let is_error = |line: &&str| line.contains("Socket errors") || line.contains("Non-2xx");
-    for errors in printed.lines().filter(is_error) {
-        note(&format!("{line}: {}", errors.trim()));
+    let arguments = format!("-c 32 -d {seconds}s -H 'Connection: {connection}' {url}");
+    let report = WrkReport::run(client, &arguments)?;
+    if report.n_failed > 0 {
+        note(&format!("{arguments}: {} requests failed", report.n_failed));
     }
-    let mut lines = printed.lines();
-    let rate = lines.find_map(|line| line.strip_prefix("Requests/sec:")?.trim().parse().ok());
-    rate.with_context(|| format!("wrk printed no rate:\n{printed}"))
-}
-
-fn median(mut rates: Vec<f64>) -> f64 {
-    rates.sort_by(f64::total_cmp);
-    rates.get(rates.len() / 2).copied().unwrap_or_default()
+    Ok(report.rate)
 }
