@@ -20,7 +20,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     if let Some(log) = log.filter(|log| Path::new(log).exists()) {
         println!("cargo::rerun-if-changed={log}");
     }
-    println!("cargo::rerun-if-changed=build.rs");
+    // This path is right for both packages.
+    println!("cargo::rerun-if-changed=../cli/build.rs");
 
     let commit = git(&["rev-parse", "--short=12", "HEAD"]);
     let commit = commit.map(|commit| format!("commit {commit}, "));
