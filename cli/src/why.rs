@@ -18,7 +18,7 @@ use crate::output;
 #[derive(Debug, clap::Args)]
 pub(crate) struct WhyArgs {
     /// App (/web), job (12 or 12.3), work of any framework (NAME/ID, such as spark/word-count),
-    /// URL of the ingress (http://shop.example/cart), task, framework, node or role. If the name is ambiguous, put the kind first: `allot why role web`
+    /// URL of the ingress (`http://shop.example/cart`), task, framework, node or role. If the name is ambiguous, put the kind first: `allot why role web`
     #[arg(value_name = "[KIND] SUBJECT", num_args = 1..=2, required = true)]
     subject: Vec<String>,
 }
