@@ -175,6 +175,10 @@ fn a_removed_agent_exits_when_it_comes_back() {
     let site = EphemeralTestCluster::start();
     let mut agent = site.agent("removed", &[]);
     assert!(has_attribute(&site.node("removed"), "allot.ephemeral:true"));
+    // The master lists it before it has learnt its id. Without one, it would come back as a new agent.
+    eventually("it has stored its id", || {
+        site.path("removed/meta/agent.json").exists().then_some(())
+    });
     // Only an agent that does not respond can be removed.
     agent.signal("STOP");
     eventually("it is removed", || {
