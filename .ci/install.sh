@@ -46,7 +46,7 @@ fi
 # haproxy: a load balancer that follows the event stream of services.
 # nginx, redis-server, postgresql, bind9-dnsutils: the programs in the images of the cluster network's tests.
 # dnsmasq-base: their upstream name server. wrk: `allot-bench network` and `ingress`.
-# pebble: an ACME server.
+# pebble: an ACME server. rsyslog: receives forwarded logs.
 # chromium, a font, tmux, prometheus: the page, `allot top`, the alert rules. npm: lints and types of the page.
 # default-jre-headless: Apache Spark.
 # libnss-extrausers: accounts that only getent finds.
@@ -67,6 +67,7 @@ command -v iptables >/dev/null || need+=(iptables)
 command -v docker-registry >/dev/null || need+=(docker-registry)
 command -v skopeo >/dev/null || need+=(skopeo)
 command -v pebble >/dev/null || need+=(pebble)
+command -v rsyslogd >/dev/null || need+=(rsyslog)
 command -v umoci >/dev/null || need+=(umoci)
 command -v buildah >/dev/null || need+=(buildah)
 command -v mmdebstrap >/dev/null || need+=(mmdebstrap)
@@ -157,6 +158,11 @@ fill_templates() {
     "$1/bin/pip" install --quiet --no-compile $2
 }
 
+# Debian has no OpenTelemetry collector. This wheel is the program's own release.
+fill_rotel() {
+    "$cache/aws/bin/pip" install --quiet --no-compile --no-deps --target "$1" "rotel==$2"
+}
+
 # Debian 12 has no cargo-deny.
 fill_cargo-deny() {
     if command -v micromamba >/dev/null; then
@@ -180,3 +186,4 @@ cached htcondor trixie
 cached templates 'tosca-parser==2.15.0 aws-sam-translator==1.115.0'
 cached aws 'awscli==1.45.11 boto3==1.43.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
 cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0'
+cached rotel 0.0.1a15

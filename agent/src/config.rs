@@ -96,6 +96,8 @@ pub struct AgentConfig {
     pub log_size_max: Option<u64>,
     /// How many rotated files are kept for each stream.
     pub log_files_max: u32,
+    /// The collector that gets the output of all tasks.
+    pub log_destination: Option<crate::LogDestination>,
     /// How long a custom executor may take from its start to its first SUBSCRIBE (Mesos: 1 min).
     pub executor_registration_timeout: Duration,
     /// How long a custom executor may take to resubscribe after an agent restart (Mesos: 2 s).
@@ -257,6 +259,7 @@ impl Default for AgentConfig {
             lifecycle: AgentLifecycle::default(),
             relay: None,
             log_size_max: None,
+            log_destination: None,
             log_files_max: 9,
             executor_registration_timeout: executors.registration_timeout,
             executor_reregistration_timeout: executors.reregistration_timeout,

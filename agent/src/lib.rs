@@ -5,6 +5,7 @@
 //! - `provisioning`: the settings for images and networks.
 //! - `lifecycle`: when the agent exits by itself, and whether it uses the master's relay.
 //! - `isolation`: the isolators by name, and the operator's selection.
+//! - `log_index`: when output was written. `log_destination`: where it is forwarded.
 //! - `outcomes`: counts of successes and failures, for the metrics.
 //! - [`core`]: the decision logic, without sockets, clocks or processes.
 //! - [`containerizer`]: the launcher process and the containers; [`launcher_main`],
@@ -20,6 +21,8 @@ mod fetcher;
 mod gpus;
 mod isolation;
 mod lifecycle;
+mod log_destination;
+mod log_index;
 mod offered;
 mod outcomes;
 mod provisioning;
@@ -36,6 +39,7 @@ pub use edge::{
 pub use fetcher::{FetcherSettings, Proxies};
 pub use isolation::{IsolatorSettings, LinuxCapabilities};
 pub use lifecycle::{AgentLifecycle, RelayMode};
+pub use log_destination::{LogDestination, LogDestinationError};
 pub use offered::{
     DeclaredResources, DiskRootError, ResourcesFlagError, UnusableDiskError, resources,
 };

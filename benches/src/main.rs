@@ -19,6 +19,7 @@
 //! - [`pools`]: how soon a pool grows, and many jobs on pools under failures.
 //! - [`queue`]: the batch queue at scale.
 //! - [`replicas`]: the replicated queue's takeover, job rate and catch-up.
+//! - [`schedules`]: how late scheduled jobs start. [`autoscale`]: how soon an app follows its load.
 //! - [`contention`]: backfill, a full cluster and oversubscription.
 //! - the library's `faults`: a cluster under load with every kind of failure.
 //! - [`app`], [`run`], [`images`], [`jobs`], [`idle`], [`sharing`], [`simulated`]: one benchmark
@@ -32,6 +33,7 @@
 
 mod allocator;
 mod app;
+mod autoscale;
 mod busy_site;
 mod cluster;
 mod compare;
@@ -51,6 +53,7 @@ mod queue;
 mod replicas;
 mod report;
 mod run;
+mod schedules;
 mod sharing;
 mod simulated;
 mod spark;
@@ -104,6 +107,10 @@ enum BenchCommand {
     Peers(peers::PeersBenchArgs),
     /// The batch queue at size: a million jobs, `condor_q`, matching, short jobs, a DAG
     Queue(queue::QueueBenchArgs),
+    /// How late the jobs of 10,000 schedules start
+    Schedules(schedules::SchedulesBenchArgs),
+    /// How soon an app follows a tenfold load; needs python3
+    Autoscale(autoscale::AutoscaleBenchArgs),
     /// Measure the replicated batch queue: takeover, job rate, or a new replica
     #[command(subcommand)]
     Replicas(replicas::ReplicasBenchCommand),
@@ -190,6 +197,8 @@ fn main() -> anyhow::Result<()> {
         BenchCommand::Jobs(args) => jobs::measure(&allot, &args),
         BenchCommand::Peers(args) => peers::measure(&allot, &args),
         BenchCommand::Queue(args) => queue::measure(&allot, &args),
+        BenchCommand::Schedules(args) => schedules::measure(&allot, &args),
+        BenchCommand::Autoscale(args) => autoscale::measure(&allot, &args),
         BenchCommand::Replicas(part) => replicas::measure(&allot, &part),
         BenchCommand::Pools(mode) => pools::measure(&allot, &mode),
         BenchCommand::Gpus(args) => gpus::measure(&allot, &args),

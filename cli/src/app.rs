@@ -7,7 +7,7 @@
 //! - [`view`]: lists and details of apps.
 //! - [`diff`]: previews of a change.
 //! - `run`: an app from flags. `network`: names, published ports and closed groups.
-//! - `import`, `pods`, `versions`, `logs`: the features of the same names.
+//! - `import`, `pods`, `policies`, `versions`, `logs`: the features of the same names.
 
 mod api;
 mod diff;
@@ -15,6 +15,7 @@ mod import;
 mod logs;
 mod network;
 mod pods;
+mod policies;
 mod run;
 mod traffic;
 mod versions;
@@ -33,6 +34,7 @@ use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::http::RestResponse;
 use crate::output::{self, OutputFormat, WatchArgs};
+use crate::task_io::logs::LogArgs;
 use crate::values::shutdown_delay;
 use api::{ServicesApiClient, checked_id, force_query, group_path, path};
 use logs::logs;
@@ -125,7 +127,7 @@ enum AppCommand {
         #[command(flatten)]
         change: AppChangeFlags,
     },
-    /// Replace all instances of an app in a rolling restart
+    /// Replace all instances of an app in a rolling restart, or run a step again
     ///
     /// Example: `allot app restart /web --wait`
     Restart {
@@ -134,7 +136,7 @@ enum AppCommand {
         #[command(flatten)]
         change: AppChangeFlags,
     },
-    /// Update an app's image, variables, hosts or the fields in a JSON file, and keep the rest
+    /// Update an app's image, variables, hosts, policies or the fields in a JSON file, and keep the rest
     ///
     /// Example: `allot app update /web --image nginx:1.27 --wait`
     Update {
@@ -142,7 +144,7 @@ enum AppCommand {
         app: String,
         /// Read the changes from this file; `-` reads stdin. A group's `apps` list must name every
         /// app to keep
-        #[arg(required_unless_present_any = ["image", "env", "traffic"], conflicts_with_all = ["image", "env", "traffic"])]
+        #[arg(required_unless_present_any = ["image", "env", "traffic", "policies"], conflicts_with_all = ["image", "env", "traffic", "policies"])]
         file: Option<String>,
         /// Set the app's image
         #[arg(long)]
@@ -153,9 +155,11 @@ enum AppCommand {
         #[command(flatten)]
         traffic: Box<traffic::TrafficArgs>,
         #[command(flatten)]
+        policies: Box<policies::AppPolicyArgs>,
+        #[command(flatten)]
         change: AppChangeFlags,
     },
-    /// Promote the canaries of a paused update, so that it replaces the other instances
+    /// Continue an update that has paused for its canaries or after a failure
     ///
     /// Example: `allot app promote /web --wait`
     Promote {
@@ -215,18 +219,14 @@ enum AppCommand {
         #[command(flatten)]
         change: AppChangeFlags,
     },
-    /// Print the output of an app's instances
+    /// Print the merged output of an app's instances, also of those that have ended
     ///
     /// Example: `allot app logs /web --follow`
     Logs {
         /// App id
         app: String,
-        /// Stream new output until the instances exit
-        #[arg(long, short)]
-        follow: bool,
-        /// Print stderr instead of stdout
-        #[arg(long)]
-        stderr: bool,
+        #[command(flatten)]
+        log: LogArgs,
     },
 }
 
@@ -306,11 +306,15 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
             image,
             env,
             traffic,
+            policies,
             change,
         } => {
             let body = match file {
                 Some(file) => read(&file)?,
-                None => changes(api.app(&app).await?, image, env, &traffic)?,
+                None => {
+                    let labels = traffic.labels().into_iter().chain(policies.labels());
+                    changes(api.app(&app).await?, image, env, labels)?
+                }
             };
             let (method, target, kind) = if is_group(&body) {
                 (Method::PUT, group_path(&app, change.force)?, "group")
@@ -346,14 +350,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
             version,
             change,
         } => rollback(ctx, &api, &app, version, change).await?,
-        AppCommand::Logs {
-            app,
-            follow,
-            stderr,
-        } => {
-            let file = if stderr { "stderr" } else { "stdout" };
-            return logs(ctx, &api, &app, file, follow).await;
-        }
+        AppCommand::Logs { app, log } => return logs(ctx, &api, &app, log).await,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -363,7 +360,7 @@ fn changes(
     mut app: AppDetails,
     image: Option<String>,
     env: Vec<(String, String)>,
-    traffic: &traffic::TrafficArgs,
+    labels: impl Iterator<Item = (&'static str, Option<String>)>,
 ) -> Result<Value, CliError> {
     let id = &app.id;
     if app.rest.contains_key("pod") {
@@ -375,15 +372,11 @@ fn changes(
     for (name, value) in env {
         body["env"][name] = value.into();
     }
-    if *traffic != traffic::TrafficArgs::default() {
-        body["labels"] = app.rest.remove("labels").unwrap_or_default();
-        for (name, value) in traffic
-            .labels()
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value?)))
-        {
-            body["labels"][name] = value.into();
+    for (name, value) in labels.filter_map(|(name, value)| Some((name, value?))) {
+        if let Some(current) = app.rest.remove("labels") {
+            body["labels"] = current;
         }
+        body["labels"][name] = value.into();
     }
     if let Some(image) = image {
         body["container"] = app.rest.remove("container").unwrap_or_default();

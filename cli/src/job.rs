@@ -2,6 +2,7 @@
 //!
 //! - [`submit`]: submit files and single commands, parsed on the client.
 //! - [`account`]: fair-share accounts. [`dag`]: DAG workflows.
+//! - [`schedule`]: jobs at recurring times.
 //! - [`list`]: clusters, jobs and the history.
 //! - [`follow`]: waiting for jobs and reading their output.
 
@@ -9,6 +10,7 @@ mod account;
 mod dag;
 mod follow;
 mod list;
+mod schedule;
 mod submit;
 
 use std::process::ExitCode;
@@ -35,10 +37,14 @@ enum JobCommand {
     ///
     /// Example: `allot job submit wordcount.sub --wait`
     Submit(submit::JobSubmitArgs),
-    /// Submit a command as a job or job array
+    /// Submit a command as a job or job array, now or on a schedule
     ///
     /// Example: `allot job run --mem 256 --stdout date.txt --wait -- /bin/date`
-    Run(submit::JobRunArgs),
+    Run(Box<submit::JobRunArgs>),
+    /// Manage the schedules that `allot job run --schedule` creates
+    ///
+    /// Example: `allot job schedule list`
+    Schedule(schedule::JobScheduleArgs),
     /// Run a DAG workflow in the foreground; use `condor_submit_dag` to run it in the background
     ///
     /// Example: `allot job dag pipeline.dag --max-jobs 50`
@@ -148,7 +154,8 @@ struct JobActionArgs {
 pub(crate) async fn run(ctx: &CliContext, args: JobArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         JobCommand::Submit(args) => submit::submit(ctx, args).await,
-        JobCommand::Run(args) => submit::run(ctx, args).await,
+        JobCommand::Run(args) => submit::run(ctx, *args).await,
+        JobCommand::Schedule(args) => schedule::run(ctx, args).await,
         JobCommand::Dag(args) => dag::run(ctx, args).await,
         JobCommand::List(args) => list::list(ctx, args).await,
         JobCommand::Show { job } => list::show(ctx, &job).await,

@@ -8,7 +8,8 @@ use allotment_proto::allot::{KillTaskRequest, TaskView};
 use crate::context::CliContext;
 use crate::exit;
 use crate::output::{self, TableCell, TableRow, WatchArgs};
-use crate::task_io::{attach, exec, logs};
+use crate::task_io::logs::{LogArgs, print_task_log};
+use crate::task_io::{attach, exec};
 use crate::view;
 
 /// Arguments of `allot task`.
@@ -50,12 +51,8 @@ enum TaskCommand {
     Logs {
         /// Task id or id prefix
         task: String,
-        /// Stream new output until the task exits
-        #[arg(long, short)]
-        follow: bool,
-        /// Print stderr instead of stdout
-        #[arg(long)]
-        stderr: bool,
+        #[command(flatten)]
+        log: LogArgs,
     },
     /// Run a command in a task's container
     ///
@@ -107,13 +104,8 @@ pub(crate) async fn run(ctx: &CliContext, args: TaskArgs) -> anyhow::Result<Exit
             output::listing(ctx.output, watch, chosen).await?;
         }
         TaskCommand::Show { task } => show(ctx, &find(ctx, &task).await?)?,
-        TaskCommand::Logs {
-            task,
-            follow,
-            stderr,
-        } => {
-            let task = find(ctx, &task).await?;
-            logs(&task, if stderr { "stderr" } else { "stdout" }, follow).await?;
+        TaskCommand::Logs { task, log } => {
+            print_task_log(&find(ctx, &task).await?, log, ctx.output).await?
         }
         TaskCommand::Exec(args) => {
             let ended = async {

@@ -2,10 +2,12 @@
 //!
 //! - [`exec`]: runs a command in a task's container. [`attach`]: connects to a task's live output
 //!   and terminal.
+//! - [`mod@logs`]: output with its times, merged from several tasks.
 //! - `terminal`: the local terminal. `writer`: this process's output.
 
 pub(crate) mod attach;
 pub(crate) mod exec;
+pub(crate) mod logs;
 mod terminal;
 mod writer;
 

@@ -61,6 +61,11 @@ pub(crate) fn amounts(text: &str) -> Result<QuotaAmounts, String> {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct QuotaAmounts(pub(crate) Vec<ScalarView>);
 
+/// Reads a duration, which may be `0` without a unit.
+pub(crate) fn delay(text: &str) -> Result<Duration, &'static str> {
+    options::duration(text).ok_or("use a duration such as 30s or 5m")
+}
+
 /// Reads a shutdown delay, which may be `0` without a unit.
 pub(crate) fn shutdown_delay(text: &str) -> Result<Duration, String> {
     let delay = options::duration(text).filter(|delay| *delay <= options::SHUTDOWN_DELAY_MAX);

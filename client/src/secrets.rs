@@ -45,11 +45,36 @@ impl SecretReader {
         read.map_err(|status| status.message().to_owned())
     }
 
-    /// Requests a secret once, and connects first if necessary. A failure drops the connection.
+    /// The visible secrets at or below `prefix`, each with the time of its last change in seconds.
+    ///
+    /// # Errors
+    /// No master leads.
+    pub async fn change_times(&mut self, prefix: &str) -> Result<Vec<(String, f64)>, String> {
+        let path = prefix.to_owned();
+        let list = |mut client: SecretsClient<Channel>| async move {
+            Ok(client.list(SecretPath { path }).await?.into_inner().secrets)
+        };
+        let listed = self.call(list).await;
+        let listed = listed.map_err(|status| status.message().to_owned())?;
+        let all = listed.into_iter().flatten();
+        Ok(all.map(|secret| (secret.path, secret.changed_at)).collect())
+    }
+
     fn read_from_leader<'a>(
         &'a mut self,
-        path: &'a str,
+        path: &str,
     ) -> BoxFuture<'a, Result<Option<Bytes>, Status>> {
+        let request = SecretPath {
+            path: path.to_owned(),
+        };
+        self.call(|mut client| async move { Ok(client.get(request).await?.into_inner().value) })
+    }
+
+    /// Sends one request, and connects first if necessary. A failure drops the connection.
+    fn call<'a, T: Send, F: Future<Output = Result<T, Status>> + Send>(
+        &'a mut self,
+        send: impl FnOnce(SecretsClient<Channel>) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<Option<T>, Status>> {
         Box::pin(async move {
             let request = async {
                 let leader = match self.leader.take() {
@@ -65,10 +90,8 @@ impl SecretReader {
                             .channel
                     }
                 };
-                let path = path.to_owned();
-                let mut client = SecretsClient::new(leader.clone());
-                let value = match client.get(SecretPath { path }).await {
-                    Ok(response) => Some(response.into_inner().value),
+                let value = match send(SecretsClient::new(leader.clone())).await {
+                    Ok(value) => Some(value),
                     Err(status) if is_absent(&status) => None,
                     Err(status) => return Err(status),
                 };

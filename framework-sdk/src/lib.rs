@@ -49,6 +49,7 @@ pub mod plan;
 mod provisioning;
 pub mod runtime;
 pub mod sandbox;
+pub mod schedule;
 pub mod scheduling;
 pub mod security;
 pub mod session;

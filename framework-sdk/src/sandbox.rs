@@ -17,8 +17,11 @@ use tonic::{Code, Status};
 use crate::channel;
 
 pub use allotment_proto::allot::SandboxEntry;
+pub use allotment_proto::timed_logs::LogStart;
+pub use logs::LogEvent;
 pub use sandboxes::{Sandboxes, SandboxesError};
 
+mod logs;
 mod sandboxes;
 
 /// How long an agent may take to respond. The data of a followed file has no timeout.

@@ -158,6 +158,25 @@ impl DownloadClient {
         Err(WebRequestError::TooManyRedirects)
     }
 
+    /// Sends a POST request and follows no redirect. A user and password in the URL are sent as
+    /// basic authentication.
+    ///
+    /// # Errors
+    /// Why there is no response.
+    pub async fn post(
+        &self,
+        url: &Url,
+        headers: &HeaderMap,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Response<HttpResponseBody>, WebRequestError> {
+        let mut request = request_to(url, headers)?;
+        (*request.method_mut(), *request.body_mut()) = (http::Method::POST, Full::new(body));
+        let login = login_in(url).map(|login| (header::AUTHORIZATION, login));
+        request.headers_mut().extend(login);
+        self.send(request, timeout).await
+    }
+
     /// Sends one request and follows no redirect.
     pub(crate) async fn send(
         &self,

@@ -11,6 +11,7 @@
 //! - [`usage`]: limits and arithmetic of usage reports.
 //! - [`volumes`]: the label for one writer on a shared volume, and references to volumes.
 //! - [`single_user`]: agents that serve one user. [`output_files`]: the names of a task's streams.
+//! - [`timed_logs`]: those streams with their times.
 //! - [`convert`]: checked conversions between wire resources and [`allotment_types`].
 //!
 //! The messages are documented in this crate's `.proto` files.
@@ -68,6 +69,7 @@ pub mod pools;
 pub mod recordio;
 pub mod session;
 pub mod single_user;
+pub mod timed_logs;
 pub mod usage;
 pub mod volumes;
 

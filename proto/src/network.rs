@@ -38,7 +38,22 @@ pub const CHECK_UNTIL_LISTENING: &str = "allot.check.until-listening";
 
 /// A framework label, which a task label overrides: with the value `migrate`, a drain leaves the
 /// task to its framework until the deadline. With `kill`, the default, it kills the task at once.
+/// See also [`DRAIN_LAST`].
 pub const DRAIN: &str = "allot.drain";
+
+/// The value of [`DRAIN`] for a task that only serves its agent, such as a log shipper. A drain
+/// kills it after all other tasks, and an agent that has only such tasks counts as idle.
+pub const DRAIN_LAST: &str = "last";
+
+/// With an alias that is this prefix and its own name, a service resolves to its ready instances
+/// instead of its virtual IP.
+pub const ROUND_ROBIN_PREFIX: &str = "dnsrr.";
+
+/// Whether a task's labels have [`DRAIN_LAST`].
+pub fn drains_last(labels: Option<&crate::mesos::Labels>) -> bool {
+    let drain = labels.and_then(|all| all.labels.iter().rfind(|label| label.key == DRAIN));
+    drain.is_some_and(|label| label.value() == DRAIN_LAST)
+}
 
 /// The longest DNS label, in bytes.
 pub const LABEL_LEN_MAX: usize = 63;

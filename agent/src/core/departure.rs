@@ -116,10 +116,19 @@ impl AgentCore {
     /// terminal update is acknowledged.
     fn has_work(&self) -> bool {
         let mut resources = self.settings.resources.iter();
+        let is_work = |key| self.tasks.get(key).is_none_or(|task| !task.drains_last());
+        // A group that drains last has an executor.
+        let is_work_of = |framework| {
+            let mut tasks = self.framework_tasks();
+            !tasks.any(|task| task.framework() == framework && task.drains_last())
+        };
         self.departure_state.n_streams > 0
-            || !self.containers.is_empty()
-            || !self.executors.is_empty()
-            || self.framework_tasks().next().is_some()
+            || self.containers.values().any(is_work)
+            || self
+                .executors
+                .keys()
+                .any(|(framework, _)| is_work_of(framework))
+            || self.framework_tasks().any(|task| !task.drains_last())
             || resources.any(|(_, lot, _)| lot.volume().is_some())
     }
 

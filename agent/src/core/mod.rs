@@ -61,6 +61,7 @@ pub mod io;
 pub mod launch;
 mod lifecycle;
 mod listing;
+mod log_source;
 pub mod logs;
 pub mod master_session;
 mod metering;
@@ -104,6 +105,7 @@ pub use listing::{
     AgentListing, ContainerPart, ExecutorRunIds, ListedContainer, ListedExecutor, ListedFramework,
     ListedTask, ListedTaskStage,
 };
+pub(crate) use log_source::LogSource;
 pub use logs::{LogBound, LogBounds};
 use master_session::MasterSession;
 use metering::Metering;

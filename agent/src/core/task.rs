@@ -297,6 +297,10 @@ impl AgentTask {
         self.resources.clone()
     }
 
+    pub(super) fn drains_last(&self) -> bool {
+        allotment_proto::network::drains_last(self.info.labels.as_ref())
+    }
+
     pub(super) fn is_standalone(&self) -> bool {
         self.framework.as_str() == super::STANDALONE
     }

@@ -66,6 +66,7 @@ pub(super) struct AgentEventLoop {
     pub(super) relay: Arc<AgentRelay>,
     pub(super) host: watch::Receiver<HostReport>,
     pub(super) provisioner: Provisioner,
+    pub(super) log_forwarder: Option<super::log_forwarding::LogForwarder>,
     pub(super) waiting: BTreeMap<(FrameworkId, TaskId), Vec<oneshot::Sender<()>>>,
     /// Requests that wait for nested containers.
     pub(super) watchers: Vec<NestedWaiter>,
@@ -129,6 +130,10 @@ impl AgentEventLoop {
             link.close().await;
         }
         self.containerizer.stop().await;
+        drop(queries);
+        if let Some(forwarder) = self.log_forwarder.take() {
+            forwarder.finish().await;
+        }
         let removal = self
             .core
             .removal()
@@ -230,6 +235,11 @@ impl AgentEventLoop {
             AgentEffect::Send { session, message } => self.send(session, *message),
             AgentEffect::Start(launch) => {
                 tracing::debug!(of = %launch.sandbox.owner, container = %launch.container, "starting");
+                if let Some(forwarder) = &self.log_forwarder
+                    && let Some(source) = self.core.log_source(&launch)
+                {
+                    forwarder.add(source);
+                }
                 self.containerizer
                     .send(ContainerizerCommand::Start(launch))
                     .await;

@@ -14,8 +14,10 @@ use allotment_proto::allot::{
     SandboxChunk, SandboxEntry, SandboxListRequest, SandboxListResponse, SandboxReadRequest,
 };
 use allotment_proto::output_files;
+use allotment_proto::timed_logs::{self, LogStart};
 use allotment_security::Right;
 use allotment_types::{AgentId, FrameworkId, TaskId};
+use futures_util::FutureExt as _;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use tokio::sync::{mpsc, oneshot};
@@ -23,11 +25,12 @@ use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::follow::{FilePosition, POLL, SandboxFileReader, file_number};
+use super::follow::{FilePosition, POLL, SandboxFileReader};
 use super::guard::auth_context;
 use super::query::AgentQuery;
 use crate::containerizer::supervisor::sandbox::{CONTAINERS, TASKS};
 use crate::core::{ContainerId, STANDALONE, SandboxId};
+use crate::log_index::file_number;
 
 /// How many chunks may be queued for a slow reader, which then blocks only its own stream.
 const CHUNK_QUEUE_LEN: usize = 4;
@@ -69,6 +72,7 @@ impl Sandbox for SandboxService {
         request: Request<SandboxReadRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         let auth = auth_context(&request)?;
+        let timed_start = timed_start(&request)?;
         let request = request.into_inner();
         let (framework, task) = parse_task_ids(&request.framework_id, &request.task_id)?;
         let permit = auth
@@ -87,19 +91,44 @@ impl Sandbox for SandboxService {
             file: request.file,
             offset: request.offset,
         };
-        let opened = reader.open(from).await?;
         let (chunks, stream) = mpsc::channel(CHUNK_QUEUE_LEN);
+        let sender = chunks.clone();
+        let read = match timed_start {
+            Some(start) => async move { reader.send_timed(start, &sender).await }.boxed(),
+            None => {
+                let opened = reader.open(from).await?;
+                async move { reader.run(opened, &sender).await }.boxed()
+            }
+        };
         tokio::spawn(async move {
             let read = tokio::select! {
-                read = reader.run(opened, &chunks) => read,
+                read = read => read,
                 status = permit.is_over() => Err(status),
             };
             if let Err(status) = read {
                 let _ = chunks.send(Err(status)).await;
             }
         });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        let mut response = Response::new(ReceiverStream::new(stream));
+        if timed_start.is_some() {
+            response.metadata_mut().insert(timed_logs::HEADER, 1.into());
+        }
+        Ok(response)
     }
+}
+
+/// Where the request wants output with times to start, if it does.
+fn timed_start<T>(request: &Request<T>) -> Result<Option<LogStart>, Status> {
+    let Some(value) = request.metadata().get(timed_logs::HEADER) else {
+        return Ok(None);
+    };
+    let start = value.to_str().ok().and_then(LogStart::from_header);
+    start.map(Some).ok_or_else(|| {
+        Status::invalid_argument(format!(
+            "the metadata {} is {value:?}; use SINCE,TAIL with two optional numbers",
+            timed_logs::HEADER
+        ))
+    })
 }
 
 impl SandboxService {
@@ -262,6 +291,9 @@ fn list(sandbox: &Path, path: &str) -> Result<Vec<SandboxEntry>, Status> {
     let mut listed = Vec::new();
     for entry in entries.take(ENTRIES_MAX) {
         let entry = entry.map_err(internal)?;
+        if (entry.file_name().to_string_lossy()).starts_with(timed_logs::INDEX_PREFIX) {
+            continue;
+        }
         // The metadata of a link itself, not of its target.
         let Ok(metadata) = entry.metadata() else {
             continue;

@@ -5,11 +5,10 @@
 //! loses nothing when the file is renamed. It looks for the successor only at the end of the file.
 //! Once a successor exists, nothing more is written to the older file.
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, SeekFrom};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use allotment_proto::allot::SandboxChunk;
 use allotment_types::ExponentialBackoff;
@@ -21,13 +20,14 @@ use tonic::{Code, Status};
 
 use super::files::{SandboxService, open_file};
 use super::query::AgentQuery;
+use crate::log_index::file_number;
 
 const CHUNK_LEN: usize = 64 * 1024;
 /// The polling intervals for non-interactive readers.
 pub(super) const POLL: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(5), Duration::from_millis(200));
 /// The most rotated files that the log limits allow (`core/logs.rs`).
-const ROTATED_FILES_MAX: u32 = 1000;
+pub(super) const ROTATED_FILES_MAX: u32 = 1000;
 
 /// A byte position in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,25 +65,10 @@ pub(super) struct OpenSandboxFile {
 
 /// A file found by its number, or the closest remaining successor.
 #[derive(Debug)]
-struct LocatedFile {
-    file: File,
-    number: u64,
-    gap: bool,
-}
-
-/// Identifies a file by its inode and, because inodes are reused, by its creation time if the file
-/// system reports one.
-pub(super) fn file_number(metadata: &Metadata) -> u64 {
-    let created_at = metadata.created().ok();
-    let since = created_at.and_then(|created_at| created_at.duration_since(UNIX_EPOCH).ok());
-    let nanos = since.map_or(0, |since| since.as_nanos());
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "the years repeat after 584 of them"
-    )]
-    let nanos = nanos as u64;
-    // Spread over all bits, so that the two do not cancel each other out.
-    metadata.ino().wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ nanos
+pub(super) struct LocatedFile {
+    pub(super) file: File,
+    pub(super) number: u64,
+    pub(super) gap: bool,
 }
 
 impl SandboxFileReader {
@@ -242,7 +227,7 @@ impl SandboxFileReader {
         )
     }
 
-    async fn is_live(&self) -> bool {
+    pub(super) async fn is_live(&self) -> bool {
         let (reply, answer) = oneshot::channel();
         let query = AgentQuery::IsLive {
             framework: self.framework.clone(),
@@ -254,7 +239,7 @@ impl SandboxFileReader {
     }
 
     /// Resolves when the task has no processes left, or the agent stops.
-    fn when_ended(&self) -> oneshot::Receiver<()> {
+    pub(super) fn when_ended(&self) -> oneshot::Receiver<()> {
         let (reply, answer) = oneshot::channel();
         let query = AgentQuery::Ended {
             framework: self.framework.clone(),
@@ -284,7 +269,7 @@ impl OpenSandboxFile {
 }
 
 impl LocatedFile {
-    fn current(sandbox: &Path, path: &str) -> Result<Self, Status> {
+    pub(super) fn current(sandbox: &Path, path: &str) -> Result<Self, Status> {
         let file = open_file(sandbox, path)?;
         let metadata = file
             .metadata()
@@ -297,13 +282,13 @@ impl LocatedFile {
     }
 
     /// Opens the rotated file with suffix `n`; `None` if it does not exist.
-    fn rotated(sandbox: &Path, path: &str, n: u32) -> Option<Self> {
+    pub(super) fn rotated(sandbox: &Path, path: &str, n: u32) -> Option<Self> {
         Self::current(sandbox, &format!("{path}.{n}")).ok()
     }
 }
 
 /// The file with this number under its current name, or else its oldest remaining successor.
-fn find(sandbox: &Path, path: &str, wanted: u64) -> Result<LocatedFile, Status> {
+pub(super) fn find(sandbox: &Path, path: &str, wanted: u64) -> Result<LocatedFile, Status> {
     let current = LocatedFile::current(sandbox, path)?;
     if current.number == wanted {
         return Ok(current);
@@ -330,7 +315,11 @@ fn find(sandbox: &Path, path: &str, wanted: u64) -> Result<LocatedFile, Status> 
 ///
 /// Searches from newest to oldest. Rotation only increases suffixes, so the wanted file is always
 /// ahead of the search, and the last file seen before it is its successor.
-fn successor(sandbox: &Path, path: &str, number: u64) -> Result<Option<LocatedFile>, Status> {
+pub(super) fn successor(
+    sandbox: &Path,
+    path: &str,
+    number: u64,
+) -> Result<Option<LocatedFile>, Status> {
     let mut newer = match LocatedFile::current(sandbox, path) {
         // A rotation is in progress, or the task removed the file.
         Err(status) if status.code() == Code::NotFound => return Ok(None),
@@ -359,11 +348,11 @@ fn successor(sandbox: &Path, path: &str, number: u64) -> Result<Option<LocatedFi
     Ok(Some(newer))
 }
 
-fn read_error(error: io::Error) -> Status {
+pub(super) fn read_error(error: io::Error) -> Status {
     Status::internal(format!("cannot read the file: {error}"))
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
     spawn_blocking(work)

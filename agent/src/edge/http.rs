@@ -42,6 +42,7 @@ struct AgentHttpState {
     instance: String,
     work_dir: PathBuf,
     credentials: Credentials,
+    log_counters: super::log_forwarding::ForwardingCounters,
 }
 
 /// The header of `/health` by which a master recognizes this process; see `master::relay`.
@@ -63,6 +64,7 @@ pub(super) fn router(
         instance: instance.to_owned(),
         work_dir: files.work_dir.clone(),
         credentials,
+        log_counters: process.log_counters.clone(),
     };
     let usage = super::usage::router(files.queries.clone());
     let (queries, sessions) = (files.queries.clone(), MesosSessions::new(exec.clone()));
@@ -134,6 +136,7 @@ async fn metrics(State(state): State<AgentHttpState>) -> Response {
     };
     let uptime = clock::now().since(state.started).as_secs_f64();
     let mut registry = registry(&overview, uptime);
+    state.log_counters.register(&mut registry);
     let report =
         tokio::task::spawn_blocking(move || host::report(&state.work_dir, &state.credentials));
     register_host(&mut registry, &report.await.unwrap_or_default());

@@ -13,6 +13,7 @@
 //! - `executors`: connections of custom executors; `executor_grpc`: their gRPC transport.
 //! - `guard`: access control for the port. `http`: the port, with `files`, `follow`, `usage` and
 //!   `mesos`, the Mesos-compatible APIs.
+//! - `log_cursor`: reads output with its times, for `timed_read` and `log_forwarding`.
 //! - `store`: the work directory. `checkpoint`: the state persisted there. `detect`: the machine's
 //!   resources and identity.
 //! - `platform`: the attribute that describes the host. `address`: the host's IP address.
@@ -39,6 +40,8 @@ mod guard;
 mod host_sampler;
 mod http;
 mod images;
+mod log_cursor;
+mod log_forwarding;
 mod master;
 mod mesos;
 mod nested;
@@ -52,6 +55,7 @@ mod startup;
 mod store;
 mod streams;
 mod sync_barrier;
+mod timed_read;
 mod usage;
 mod volumes;
 

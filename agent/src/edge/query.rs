@@ -1,7 +1,7 @@
 //! Queries to the event loop. Most are answered at once, some when a task or a nested container
 //! reaches a given state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_types::{ExecutorId, FrameworkId, TaskId};
 use tokio::sync::oneshot;
@@ -26,6 +26,8 @@ pub(super) enum AgentQuery {
     TokenlessExecutors(oneshot::Sender<Vec<TokenlessExecutor>>),
     /// Answers at once with the containers to sample for oversubscription.
     CpuTargets(oneshot::Sender<Vec<CpuTarget>>),
+    /// Answers at once with the sandboxes in which more output may be written.
+    LiveSandboxes(oneshot::Sender<BTreeSet<String>>),
     /// Answers at once whether the task runs or is about to.
     IsLive {
         framework: FrameworkId,
@@ -144,6 +146,9 @@ impl AgentEventLoop {
             }
             AgentQuery::CpuTargets(reply) => {
                 let _ = reply.send(self.core.cpu_targets());
+            }
+            AgentQuery::LiveSandboxes(reply) => {
+                let _ = reply.send(self.core.live_sandboxes());
             }
             AgentQuery::IsLive {
                 framework,

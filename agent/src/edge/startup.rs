@@ -21,8 +21,8 @@ use super::settings::{advertised_host, settings, total_resources};
 use super::store::{self, WorkDirError, cgroup_name};
 use super::{
     AgentStartError, RunningAgent, address, allocation, checkpoint, copy_marker, cpu_sampler,
-    detect, driver, ephemeral, exec, executors, files, guard, host_sampler, http, images, mesos,
-    nested, sampler, streams, sync_barrier,
+    detect, driver, ephemeral, exec, executors, files, guard, host_sampler, http, images,
+    log_forwarding, mesos, nested, sampler, streams, sync_barrier,
 };
 use crate::clock;
 use crate::config::AgentConfig;
@@ -119,6 +119,15 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
         garbage_queue,
         sandbox_removals.clone(),
     ));
+    let log_counters = log_forwarding::ForwardingCounters::default();
+    let log_forwarder = startup.config.log_destination.clone().map(|destination| {
+        log_forwarding::LogForwarder::start(
+            (destination, fetcher.web()),
+            (startup.work_dir.clone(), settings.hostname.clone()),
+            startup.queries.clone(),
+            log_counters.clone(),
+        )
+    });
     let process = mesos::AgentProcessInfo {
         work_dir: startup.work_dir.clone(),
         flags,
@@ -128,6 +137,7 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
         recovery_errors: found.damage.len(),
         fetcher,
         sandbox_removals,
+        log_counters,
         root_removals: provisioner.root_removals(),
     };
     let server = startup.serve(listener, &settings, &containerizer, &provisioner, process);
@@ -158,6 +168,7 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
         relay: server.relay,
         host,
         provisioner: provisioner.clone(),
+        log_forwarder,
         waiting: BTreeMap::new(),
         watchers: Vec::new(),
         sync_barrier: sync_barrier::SyncBarrier::default(),

@@ -147,6 +147,32 @@ impl TestHost {
         Ok(printed.stdout)
     }
 
+    /// The script must succeed, and print something that contains `expected`.
+    pub fn says(&self, script: &str, expected: &str) -> anyhow::Result<()> {
+        self.check(script, true, expected)
+    }
+
+    /// The script must fail, and name this cause.
+    pub fn fails(&self, script: &str, cause: &str) -> anyhow::Result<()> {
+        self.check(script, false, cause)
+    }
+
+    fn check(&self, script: &str, must_succeed: bool, expected: &str) -> anyhow::Result<()> {
+        let printed = self.run(script)?;
+        ensure!(
+            (printed.code == 0) == must_succeed
+                && format!("{}{}", printed.stdout, printed.stderr).contains(expected),
+            "`{script}` should {} and print {expected:?}: {printed:#?}",
+            if must_succeed { "succeed" } else { "fail" }
+        );
+        Ok(())
+    }
+
+    /// Repeats a script until it succeeds and prints something that contains `expected`.
+    pub fn awaits(&self, script: &str, expected: &str) -> anyhow::Result<()> {
+        until(|| self.says(script, expected))
+    }
+
     /// Repeats a script until it succeeds, and returns its output.
     pub fn until(&self, script: &str) -> anyhow::Result<String> {
         until(|| self.ok(script))

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use allotment_operator::apps::AppsRequest;
 use allotment_operator::message::existing_group;
+use allotment_services::core::STATUS_FIELD;
 use allotment_types::shell;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -119,7 +120,7 @@ impl ServicesApiClient {
     }
 
     /// Waits until this deployment has finished, printing what its tasks are waiting for. Fails if
-    /// it is rolled back or replaced, or if `check` fails. Returns early with an app whose canaries wait for a command.
+    /// it is stopped, rolled back or replaced, or if `check` fails. Returns early with an app whose canaries wait for a command.
     pub(super) async fn wait_with(
         &self,
         deployment: &str,
@@ -141,6 +142,9 @@ impl ServicesApiClient {
                     None => Ok(None),
                 };
             };
+            if let Some(cause) = current[STATUS_FIELD]["stopped"].as_str() {
+                anyhow::bail!("deployment {deployment} has stopped: {cause}");
+            }
             check().await?;
             if canaries_at <= tokio::time::Instant::now() {
                 canaries_at = tokio::time::Instant::now() + CANARY_INTERVAL;

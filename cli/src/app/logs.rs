@@ -1,170 +1,107 @@
-//! The output of an app's tasks, read from the agents' sandboxes.
+//! The merged output of an app's tasks, read from the agents' sandboxes.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use allotment_framework_sdk::sandbox::{self, Window};
 use allotment_operator::task;
 use allotment_proto::allot::TaskView;
-use allotment_services::core::id::InstanceId;
-use allotment_types::{FrameworkId, TaskId};
-use futures_util::StreamExt as _;
-use serde_json::Value;
+use tokio::time::Instant;
 
 use super::api::ServicesApiClient;
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output;
+use crate::task_io::logs::{LogArgs, LogMerger};
 
-/// Prints the output of every live task of an app, with a task prefix on each line if there are
-/// several. If none is running, prints the output of the last one, which usually shows why.
+/// An app that crashes in a loop has more ended tasks than anybody reads.
+const ENDED_TASKS_MAX: usize = 100;
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+
+fn has_ended(task: &TaskView) -> bool {
+    !matches!(
+        task.state.as_str(),
+        "TASK_STAGING" | "TASK_STARTING" | "TASK_RUNNING" | "TASK_KILLING" | "TASK_UNREACHABLE"
+    )
+}
+
+/// The tasks of an app that have a sandbox, in the order of their launch.
+async fn tasks_of(ctx: &CliContext, app: &str) -> anyhow::Result<Vec<TaskView>> {
+    let prefix = format!("{}.instance-", app.trim_matches('/').replace('/', "_"));
+    let mut tasks = task::list(ctx, Some(&prefix), true).await?;
+    tasks.retain(|task| {
+        !matches!(
+            task.state.as_str(),
+            "TASK_STAGING" | "TASK_ERROR" | "TASK_DROPPED"
+        )
+    });
+    tasks.sort_by(|a, b| a.launched_at.total_cmp(&b.launched_at));
+    Ok(tasks)
+}
+
 pub(super) async fn logs(
     ctx: &CliContext,
     api: &ServicesApiClient,
     id: &str,
-    file: &'static str,
-    follow: bool,
+    args: LogArgs,
 ) -> anyhow::Result<ExitCode> {
-    let app = api.app(id).await?;
-    let tasks = app.rest.get("tasks").and_then(Value::as_array);
-    let tasks = tasks.into_iter().flatten();
-    let runs = |task: &Value| match task["state"].as_str() {
-        Some("TASK_RUNNING") => true,
-        // It is running, but is not ready yet or is being withdrawn.
-        Some("TASK_STARTING" | "TASK_KILLING") => task["startedAt"].is_string(),
-        _ => false,
-    };
-    if !tasks.clone().any(runs)
-        && let Some(last) = last_ended(ctx, &app.id).await?
-    {
+    let app = api.app(id).await?.id;
+    let mut tasks = tasks_of(ctx, &app).await?;
+    if tasks.is_empty() && !args.follow {
+        return Err(CliError::NotFound(format!(
+            "app {app} has no running or recently ended task; `allot why {app}` shows why"
+        ))
+        .into());
+    }
+    if let Some(last) = tasks.last().filter(|_| tasks.iter().all(has_ended)) {
         output::note(&format!(
-            "no instance of {} is running; showing the logs of the last one, {} on {}, which \
-             terminated with {} at {} (`allot why {0}` shows when the next one starts)",
-            app.id,
+            "no instance of {app} is running; the last one, {} on {}, terminated with {} at {} (`allot why {app}` shows when the next one starts)",
             last.id,
             last.hostname,
             last.state,
             output::format_unix_time(last.since)
         ));
-        print(last, file, follow, None).await?;
-        return Ok(ExitCode::SUCCESS);
     }
-    let names = tasks.filter_map(|t| t.get("id")?.as_str());
-    let names: Vec<String> = names.map(str::to_owned).collect();
-    if names.is_empty() {
-        return Err(CliError::NotFound(format!(
-            "app {} has no running task; `allot why {0}` shows why, and `allot task list --all` \
-             lists terminated tasks",
-            app.id
-        ))
-        .into());
-    }
-    let several = names.len() > 1;
-    let mut readers = tokio::task::JoinSet::new();
-    for (i, name) in names.into_iter().enumerate() {
-        let found = task::list(ctx, Some(&name), true).await?;
-        let Some(task) = found.into_iter().find(|task| task.id == name) else {
-            continue;
-        };
-        let prefix = several.then(|| format!("{i}| "));
-        if let Some(prefix) = &prefix {
-            output::error_bytes(format!("{prefix}{name} on {}\n", task.hostname).as_bytes());
-        }
-        let one = print(task, file, follow, prefix);
-        if follow {
-            readers.spawn(one);
-        } else {
-            one.await?;
-        }
-    }
-    while let Some(read) = readers.join_next().await {
-        read??;
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The most recently ended task of an app that the master still knows.
-async fn last_ended(ctx: &CliContext, app: &str) -> anyhow::Result<Option<TaskView>> {
-    let instances = format!("{}.instance-", app.trim_matches('/').replace('/', "_"));
-    let mut tasks = task::list(ctx, None, true).await?;
-    tasks.retain(|task| {
-        task.id.starts_with(&instances)
-            && !matches!(
-                task.state.as_str(),
-                "TASK_STAGING"
-                    | "TASK_STARTING"
-                    | "TASK_RUNNING"
-                    | "TASK_KILLING"
-                    | "TASK_UNREACHABLE"
-            )
-    });
-    tasks.sort_by(|a, b| b.since.total_cmp(&a.since));
-    // For a pod, prefer the container that failed over those that were killed with it.
-    let launch = |task: &TaskView| InstanceId::parse_task_id(&task.id);
-    let last = tasks.first();
-    let failed = tasks
+    let mut known = BTreeSet::from_iter(tasks.iter().map(|task| task.id.clone()));
+    tasks.retain(|task| !has_ended(task) || args.covers(task.since));
+    let n_older = tasks
         .iter()
-        .find(|task| task.state == "TASK_FAILED" && launch(task) == last.and_then(launch));
-    Ok(failed.or(last).cloned())
-}
-
-async fn print(
-    task: TaskView,
-    file: &'static str,
-    follow: bool,
-    prefix: Option<String>,
-) -> anyhow::Result<()> {
-    let framework: FrameworkId = task.framework_id.parse()?;
-    let id: TaskId = task.id.parse()?;
-    let window = Window {
-        follow,
-        ..Window::default()
-    };
-    let mut stream = sandbox::read(&task.agent_url, &framework, &id, file, window).await?;
-    let mut rest = Vec::new();
-    while let Some(piece) = stream.next().await {
-        let piece = piece?;
-        match &prefix {
-            None => output::bytes(&piece)?,
-            Some(prefix) => {
-                rest.extend_from_slice(&piece);
-                output::bytes(&whole_lines(prefix, &mut rest))?;
-            }
+        .filter(|task| has_ended(task))
+        .count()
+        .saturating_sub(ENDED_TASKS_MAX);
+    if n_older > 0 {
+        output::note(&format!(
+            "{n_older} older tasks are left out; read them with `allot task logs`"
+        ));
+        tasks
+            .extract_if(.., |task| has_ended(task))
+            .take(n_older)
+            .for_each(drop);
+    }
+    let (mut merger, is_empty) = (LogMerger::new(args, ctx.output), tasks.is_empty());
+    merger.add(tasks).await?;
+    let mut is_expecting = args.follow;
+    while is_expecting {
+        let next_discovery = Instant::now() + DISCOVERY_INTERVAL;
+        tokio::time::timeout_at(next_discovery, merger.follow())
+            .await
+            .unwrap_or(Ok(()))?;
+        tokio::time::sleep_until(next_discovery).await;
+        // A failover of the framework or the master does not end the command.
+        is_expecting = match api.app(id).await {
+            Ok(app) => !app.has_stopped(),
+            Err(error) => !matches!(error.downcast_ref(), Some(CliError::NotFound(_))),
+        };
+        let mut new = tasks_of(ctx, &app).await.unwrap_or_default();
+        new.retain(|task| known.insert(task.id.clone()));
+        if !new.is_empty() {
+            merger.add(new).await?;
         }
     }
-    if let (Some(prefix), false) = (&prefix, rest.is_empty()) {
-        rest.push(b'\n');
-        output::bytes(&whole_lines(prefix, &mut rest))?;
-    }
-    Ok(())
-}
-
-/// Removes the complete lines from `rest` and returns them, each with `prefix`. A line is split
-/// after a megabyte, so that memory stays bounded.
-fn whole_lines(prefix: &str, rest: &mut Vec<u8>) -> Vec<u8> {
-    if rest.len() > 1024 * 1024 {
-        rest.push(b'\n');
-    }
-    let Some(end) = rest.iter().rposition(|b| *b == b'\n') else {
-        return Vec::new();
-    };
-    let tail = rest.split_off(end + 1);
-    let lines = std::mem::replace(rest, tail);
-    let mut out = Vec::with_capacity(lines.len());
-    for line in lines.split_inclusive(|b| *b == b'\n') {
-        out.extend_from_slice(prefix.as_bytes());
-        out.extend_from_slice(line);
-    }
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_whole_lines_are_printed_with_their_prefix() {
-        let mut rest = b"a\nb\nhal".to_vec();
-        assert_eq!(whole_lines("0| ", &mut rest), b"0| a\n0| b\n");
-        assert_eq!(rest, b"hal");
-    }
+    merger.follow().await?;
+    Ok(if is_empty || merger.has_read_any() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

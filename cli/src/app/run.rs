@@ -26,7 +26,7 @@ pub(super) struct AppRunArgs {
     #[arg(long)]
     name: String,
     /// Set the number of instances
-    #[arg(long, default_value_t = 1, value_name = "N")]
+    #[arg(long, default_value_t = 1, value_name = "N", conflicts_with = "global")]
     replicas: u32,
     /// Forward a port of every agent to the ready instances (repeatable)
     #[arg(long, short, value_name = "[127.0.0.1:]PUBLISHED:TARGET[/udp]")]
@@ -42,6 +42,8 @@ pub(super) struct AppRunArgs {
     label: Vec<(String, String)>,
     #[command(flatten)]
     traffic: super::traffic::TrafficArgs,
+    #[command(flatten)]
+    policies: super::policies::AppPolicyArgs,
     #[command(flatten)]
     health: HealthCheckArgs,
     /// Count an instance without a health check as ready before it listens
@@ -193,7 +195,11 @@ impl AppRunArgs {
             .iter()
             .map(|(name, value)| (name.clone(), json!(value)))
             .collect();
-        for (name, value) in from_flags.into_iter().chain(self.traffic.labels()) {
+        for (name, value) in from_flags
+            .into_iter()
+            .chain(self.traffic.labels())
+            .chain(self.policies.labels())
+        {
             if value.is_some() && labels.insert(name.to_owned(), json!(value)).is_some() {
                 return Err(CliError::Usage(format!(
                     "the label {name} is also set by a flag; remove `--label {name}=…`"

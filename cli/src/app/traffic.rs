@@ -141,7 +141,7 @@ pub(super) async fn promote(
     report_deployment(
         ctx,
         api,
-        &format!("canaries of {} promoted", path(app)),
+        &format!("update of {} promoted", path(app)),
         &reply,
         wait,
     )

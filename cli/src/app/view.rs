@@ -1,5 +1,6 @@
 //! The display of apps: a row of the list, and the details of one app.
 
+use allotment_services::core::STATUS_FIELD;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -46,9 +47,32 @@ impl AppDetails {
         container.pointer("/docker/image")?.as_str()
     }
 
+    /// A value of the framework's own status; null if there is none.
+    fn status(&self, key: &str) -> &Value {
+        self.rest
+            .get(STATUS_FIELD)
+            .map_or(&Value::Null, |status| &status[key])
+    }
+
+    /// Whether no instance will start until a user acts.
+    pub(super) fn has_stopped(&self) -> bool {
+        let has_ended = matches!(self.status("state").as_str(), Some("completed" | "failed"));
+        let is_idle =
+            self.tasks_staged + self.tasks_running == 0 && self.status("nextRun").is_null();
+        is_idle && (has_ended || self.instances == 0)
+    }
+
     pub(super) fn state(&self) -> TableCell {
         if self.rest.contains_key("tasksSuspect") {
             return TableCell::new("suspect", CellTone::Bad);
+        }
+        if let Some(state) = self.status("state").as_str() {
+            let tone = match state {
+                "failed" | "paused" => CellTone::Bad,
+                "no-agents" => CellTone::Busy,
+                _ => CellTone::Good,
+            };
+            return TableCell::new(state, tone);
         }
         if !self.deployments.is_empty() {
             let waits = self.tasks_staged + self.tasks_running < self.instances;
@@ -58,11 +82,15 @@ impl AppDetails {
         if self.instances == 0 {
             return TableCell::new("suspended", CellTone::Dim);
         }
-        if self.tasks_running < self.instances {
+        let n_completed = self.status("completed").as_u64().unwrap_or_default();
+        if u64::from(self.tasks_running) + n_completed < self.instances.into() {
             return TableCell::new("waiting", CellTone::Busy);
         }
         if self.tasks_unhealthy > 0 {
             return TableCell::new("unhealthy", CellTone::Bad);
+        }
+        if !self.status("stale").is_null() {
+            return TableCell::new("stale", CellTone::Busy);
         }
         TableCell::new("running", CellTone::Good)
     }
@@ -146,6 +174,18 @@ pub(super) async fn show(
     if let Some(gpus) = gpus.filter(|gpus| *gpus > 0.0) {
         fields.insert(fields.len() - 1, ("gpus", gpus.to_string().into()));
     }
+    fields.extend(
+        app.status("message")
+            .as_str()
+            .map(|text| ("status", text.into())),
+    );
+    for run in app.status("runs").as_array().into_iter().flatten() {
+        let text = |key: &str| run[key].as_str().unwrap_or_default();
+        fields.push((
+            "run",
+            format!("{}  {}", text("due"), text("outcome")).into(),
+        ));
+    }
     let network = super::network::rows(&explanation).into_iter();
     fields.extend(network.map(|(name, text)| (name, text.into())));
     if let Some(rollback) = app.rest.get("lastRollback") {
@@ -182,13 +222,17 @@ pub(super) async fn show(
             .flatten()
             .map(Value::to_string)
             .collect();
-        let line = format!(
+        let mut line = format!(
             "{}  {}  {}:{}",
             text("id"),
             text("state"),
             text("host"),
             ports.join(",")
         );
+        if let Some(secrets) = task[STATUS_FIELD]["staleSecrets"].as_array() {
+            let names = Vec::from_iter(secrets.iter().filter_map(Value::as_str));
+            line += &format!("  stale: {}", names.join(", "));
+        }
         fields.push(("task", line.into()));
     }
     let results = app.rest.get("readinessCheckResults");

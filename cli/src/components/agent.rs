@@ -101,6 +101,10 @@ pub(crate) struct AgentArgs {
     /// Keep this many rotated files per stream [default: 9]
     #[arg(long, value_name = "N", requires = "log_size_max")]
     log_files_max: Option<u32>,
+    /// Forward the output of all tasks to this collector: `http://HOST:4318` for OTLP,
+    /// `syslog+tcp://HOST:514` or `syslog+udp://HOST:514` [default: none]
+    #[arg(long, value_name = "URL")]
+    log_forward: Option<allotment_agent::LogDestination>,
     #[command(flatten)]
     executors: ExecutorFlags,
     #[command(flatten)]
@@ -387,6 +391,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AgentArgs) -> anyhow::Result<Exi
         lifecycle,
         relay: args.relay,
         log_size_max: args.log_size_max,
+        log_destination: args.log_forward,
         min_free_disk: args.min_free_disk,
         ..AgentConfig::default()
     };

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use allotment_batch::client::submit::{SubmitFileSource, expand, submit_cluster, submit_file};
+use allotment_batch::command_job::CommandJob;
 use allotment_batch::submit::{self, SubmissionForm};
-use allotment_proto::allot::{
-    ClusterSubmission, JobSpec, ProcRun, StringList, SubmittedCluster, WaitJobsRequest,
-};
+use allotment_proto::allot::{SubmittedCluster, WaitJobsRequest};
 use anyhow::Context as _;
 
 use super::StdioOutput;
+use super::schedule::{self, ScheduleFlags};
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output;
@@ -47,7 +47,7 @@ pub(super) struct JobRunArgs {
     /// Retry a failed job at most this many times [default: no retries]
     #[arg(long, value_name = "N")]
     max_retries: Option<u32>,
-    /// Set the batch name shown in job lists
+    /// Set the batch name shown in job lists, which also names a schedule
     #[arg(long, default_value = "")]
     name: String,
     /// Write stdout to this file [default: none]
@@ -62,6 +62,8 @@ pub(super) struct JobRunArgs {
     /// Wait until all submitted jobs have finished
     #[arg(long, short)]
     wait: bool,
+    #[command(flatten)]
+    schedule: ScheduleFlags,
     /// Program and its arguments; the program must be installed on the agent
     #[arg(required = true, trailing_var_arg = true)]
     command: Vec<String>,
@@ -88,50 +90,29 @@ pub(super) async fn submit(ctx: &CliContext, args: JobSubmitArgs) -> anyhow::Res
 }
 
 pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<ExitCode> {
-    let mut words = args.command.into_iter();
-    let program = words.next().unwrap_or_default();
-    if !(args.cpus >= 0.001 && args.cpus <= 1e6) {
-        let text = format!(
-            "--cpus {} is not a valid number of cores; use 0.001 or more",
-            args.cpus
-        );
-        return Err(CliError::Usage(text).into());
-    }
     let directory = std::env::current_dir().context("cannot determine the current directory")?;
     let absolute = |path: Option<PathBuf>| path.map(|p| text(&directory.join(p)));
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "between 1 and 10^9"
-    )]
-    let cpus_milli = (args.cpus * 1000.0).round() as u64;
-    let mut template = JobSpec {
-        executable: Some(program),
-        arguments: Some(StringList {
-            items: words.collect(),
-        }),
-        transfer_executable: Some(false),
-        output: absolute(args.stdout),
-        error: absolute(args.stderr),
+    let job = CommandJob {
+        command: args.command,
+        cpus: Some(args.cpus),
+        mem: args.mem,
+        gpus: Some(args.gpus.unwrap_or_default().as_f64()),
+        retries: args.max_retries,
+        count: Some(args.count),
+        directory: Some(text(&directory)),
+        stdout: absolute(args.stdout),
+        stderr: absolute(args.stderr),
         log: absolute(args.log),
-        initial_dir: Some(text(&directory)),
-        cpus_milli: Some(cpus_milli),
-        memory_mib: args.mem,
-        max_retries: args.max_retries,
-        ..Default::default()
+        ..CommandJob::default()
     };
-    submit::spec::set_gpus(&mut template, args.gpus.unwrap_or_default());
-    let cluster = ClusterSubmission {
-        cluster: None,
-        owner: allotment_operator::host::user(),
-        batch_name: args.name,
-        template,
-        tables: Vec::new(),
-        procs: vec![ProcRun {
-            count: args.count,
-            changes: None,
-        }],
-    };
+    let cluster = job
+        .clone()
+        .into_submission(allotment_operator::host::user());
+    let mut cluster = cluster.map_err(|error| CliError::Usage(format!("--{error}")))?;
+    if args.schedule.schedule.is_some() {
+        return schedule::create(ctx, args.name, args.schedule, job).await;
+    }
+    cluster.batch_name = args.name;
     let accepted = submit_cluster(ctx, &StdioOutput, &cluster).await?;
     wait_if(ctx, args.wait, print_submitted(&accepted)?).await
 }

@@ -41,6 +41,10 @@ def started() -> Iterator[None]:
             path.rmdir()
 
 
+def docker(*arguments: str) -> str:
+    return host.run(*_DOCKER, *arguments)
+
+
 def version() -> str:
     return host.run(*_DOCKER, "version", "--format={{.Server.Version}}").strip()
 

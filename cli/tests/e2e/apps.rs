@@ -59,7 +59,7 @@ fn app_problems_are_reported_with_a_fix() {
         let logs = ask(&["app", "logs", "/loops"]);
         (logs.code == 0 && logs.stderr.contains("no instance of /loops is running")).then_some(logs)
     });
-    let task = logs.stdout.trim_start_matches("I am ").trim_end();
+    let task = logs.stdout.rsplit("I am ").next().unwrap().trim_end();
     assert!(task.starts_with("loops.instance-"), "{}", logs.stdout);
     assert!(logs.stderr.contains(task), "{}", logs.stderr);
     assert_eq!(local.terminate(), 0);

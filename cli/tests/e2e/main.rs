@@ -47,6 +47,7 @@ mod operator;
 mod oversubscription;
 mod page;
 mod pods;
+mod policies;
 mod pools;
 mod providers;
 mod reference;

@@ -2,6 +2,7 @@
 //!
 //! - [`submit`]: client-side parsing of submit files.
 //! - [`client`]: the typed client. [`condor`]: HTCondor's commands, built on it.
+//! - [`command_job`]: a job without a submit file. [`schedule_api`]: the JSON of schedules.
 //! - [`core`]: the queue as a pure state machine.
 //! - [`dag`]: DAGMan-compatible workflows.
 //! - [`store`]: persistent state and event logs.
@@ -12,6 +13,7 @@
 //! - [`file_chunks`]: chunked file transfer to and from remote submitters.
 
 pub mod client;
+pub mod command_job;
 pub mod condor;
 pub mod config;
 pub mod core;
@@ -21,6 +23,7 @@ pub mod file_chunks;
 pub mod local_files;
 mod owner;
 pub mod protocol;
+pub mod schedule_api;
 pub mod store;
 pub mod submit;
 pub mod table;

@@ -32,7 +32,7 @@ use redb::{
 use crate::core::event_log::TEXT_MAX;
 use crate::core::job::JobKey;
 use crate::core::record::{QueueRecord, StoredQueue};
-use load::{ACCOUNT_PREFIX, FACTORY_PREFIX, FORMAT, FORMAT_KEY, FORMAT_PLAIN};
+use load::{ACCOUNT_PREFIX, FACTORY_PREFIX, FORMAT, FORMAT_KEY, FORMAT_PLAIN, SCHEDULE_PREFIX};
 use logs::{EventLogFiles, OutboxText, UNKNOWN_OFFSET, restore_text};
 
 pub use reader::{HistoryJob, HistoryReader};
@@ -387,6 +387,15 @@ impl QueueStore {
                     QueueRecord::Account(name, stored) => {
                         let key = format!("{ACCOUNT_PREFIX}{name}");
                         meta.insert(key.as_str(), stored.encode_to_vec().as_slice())?;
+                    }
+                    QueueRecord::Schedule(name, stored) => {
+                        let key = format!("{SCHEDULE_PREFIX}{name}");
+                        match stored {
+                            Some(stored) => {
+                                meta.insert(&*key, stored.encode_to_vec().as_slice())?
+                            }
+                            None => meta.remove(&*key)?,
+                        };
                     }
                     QueueRecord::Log {
                         path,

@@ -2,7 +2,7 @@
 //!
 //! A worker is a task, and a call is not: a warm call touches neither the master nor the disk.
 //!
-//! - [`definition`], [`trigger`], [`schedule`], [`runtimes`], [`archive`], [`detect`]: what users define.
+//! - [`definition`], [`trigger`], [`runtimes`], [`archive`], [`detect`]: what users define.
 //! - [`core`]: all decisions. `gateway`: HTTP requests as events. Both are pure.
 //! - `edge`: the routes and the data directory. [`s3`]: the client for buckets.
 //! - [`worker`]: the program in each task. [`map`]: the client of a map. [`link`]: their streams.
@@ -24,7 +24,6 @@ pub mod map;
 pub mod replacement;
 pub mod runtimes;
 pub mod s3;
-pub mod schedule;
 pub mod trigger;
 pub mod worker;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use allotment_framework_sdk::schedule::Timetable;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::{FunctionDefinitionError, check_name};
-use crate::schedule::Schedule;
 
 pub(crate) const METHODS: [&str; 8] = [
     "ANY", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS",
@@ -125,7 +125,7 @@ impl Trigger {
         match self {
             Self::Http(route) => route.validate(),
             Self::Schedule { expression, input } => {
-                Schedule::parse(expression)?;
+                Timetable::parse_eventbridge(expression)?;
                 let input = input.as_deref().unwrap_or("{}");
                 serde_json::from_str::<serde::de::IgnoredAny>(input)
                     .map(drop)

@@ -17,5 +17,5 @@ pub mod template;
 pub use name::StackName;
 pub use resource::{
     OWNER_LABEL, Resource, Stack, StackJob, StackQuota, StackResourceKey, StackResourceKind,
-    StackTeam,
+    StackSchedule, StackTeam,
 };

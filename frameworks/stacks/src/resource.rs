@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use allotment_batch::command_job::CommandJob;
 use allotment_framework_sdk::Role;
 use allotment_functions::definition::{Code, Definition};
 use allotment_pools::core::PoolSpec;
@@ -36,6 +37,8 @@ pub enum StackResourceKind {
     Function,
     /// [`StackJob`].
     Job,
+    /// [`StackSchedule`].
+    Schedule,
 }
 
 impl fmt::Display for StackResourceKind {
@@ -131,6 +134,43 @@ pub struct StackJob {
     pub retries: Option<u32>,
     /// How many identical jobs.
     pub count: Option<u32>,
+}
+
+impl StackJob {
+    /// The job without its submit file.
+    pub(crate) fn into_command(self) -> CommandJob {
+        CommandJob {
+            command: self.command,
+            image: self.image,
+            force_pull: self.force_pull,
+            cpus: self.cpus,
+            mem: self.mem.map(u64::from),
+            gpus: self.gpus.and_then(|number| number.as_f64()),
+            env: self.env,
+            uris: self.uris,
+            retries: self.retries,
+            count: self.count,
+            ..CommandJob::default()
+        }
+    }
+}
+
+/// A job that the queue submits at recurring times.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StackSchedule {
+    /// When it runs.
+    pub schedule: String,
+    /// `None` means UTC.
+    pub time_zone: Option<String>,
+    /// The policy for overlapping runs.
+    pub overlap: Option<String>,
+    /// The policy for missed runs.
+    pub missed: Option<String>,
+    /// What runs.
+    #[serde(flatten)]
+    pub job: StackJob,
 }
 
 /// Reads an app as *services* does.
@@ -282,6 +322,10 @@ impl Resource {
                     .into_iter()
                     .chain(function.triggers.iter().map(ToString::to_string))
                     .collect()
+            }
+            StackResourceKind::Schedule => {
+                let it: StackSchedule = self.typed();
+                vec![it.schedule, first_line(&it.job.command.join(" "))]
             }
             StackResourceKind::Job => {
                 let job: StackJob = self.typed();

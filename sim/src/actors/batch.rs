@@ -318,6 +318,9 @@ impl BatchActor {
                 self.durable.clusters.retain(|(known, _)| *known != id);
                 self.durable.clusters.push((id, *stored));
             }
+            QueueRecord::Schedule(name, _) => {
+                return Err(broken!("only a user creates a schedule: {name} was stored"));
+            }
             QueueRecord::Factory(id, stored) => {
                 self.durable.factories.insert(id, *stored);
             }

@@ -1,5 +1,6 @@
 //! Stdout and stderr: the task writes into pipes, and its init copies them into files, which it
-//! rotates if they have a size limit. This works without an agent.
+//! rotates if they have a size limit. It records the times in an index ([`crate::log_index`]). This
+//! works without an agent.
 //!
 //! A task never gets the files themselves, because `>/dev/stdout` opens the stream again and would
 //! truncate them. A task with a terminal writes to that instead of the pipes.
@@ -10,6 +11,7 @@ use std::io::Write;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use allotment_proto::output_files::{HIDDEN, PLAIN};
+use allotment_types::Timestamp;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, FcntlArg, OFlag, fcntl, openat, renameat};
 use nix::sys::prctl;
@@ -18,6 +20,8 @@ use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, pipe2, read, unlinkat};
 
 use super::super::sys;
 use super::super::sys::WindowSize;
+use crate::clock;
+use crate::log_index::{LogIndexEntry, RESOLUTION, count_lines, file_number, index_name};
 
 /// The number of bytes copied at a time.
 const CHUNK_LEN: usize = 16 * 1024;
@@ -54,6 +58,12 @@ struct CapturedStream {
     pipe: OwnedFd,
     file: File,
     len: u64,
+    /// The file's index, once it has an entry.
+    index: Option<File>,
+    /// The first and the latest write since the last entry.
+    unindexed: Option<(Timestamp, Timestamp)>,
+    /// The line ends in all files of a stream with a size limit.
+    n_lines: u64,
     /// Whether the pipe has reached EOF or failed.
     ended: bool,
     /// Why some output could not be written.
@@ -195,6 +205,9 @@ impl CapturedStream {
             pipe,
             file,
             len: 0,
+            index: None,
+            unindexed: None,
+            n_lines: 0,
             ended: false,
             write_error: None,
         })
@@ -235,8 +248,12 @@ impl CapturedStream {
                 let bytes_left = usize::try_from(bytes_left).unwrap_or(usize::MAX);
                 part = bytes.get(..bytes_left).unwrap_or(bytes);
             }
+            self.note_write(clock::now());
             match self.file.write(part) {
                 Ok(n) if n > 0 => {
+                    if self.settings.size_max > 0 {
+                        self.n_lines += count_lines(part.get(..n).unwrap_or_default());
+                    }
                     self.len += n as u64;
                     bytes = bytes.get(n..).unwrap_or_default();
                 }
@@ -252,10 +269,48 @@ impl CapturedStream {
         }
     }
 
+    /// Adds an entry for the earlier writes, unless this one is close enough to share it.
+    fn note_write(&mut self, now: Timestamp) {
+        let (mut first, latest) = self.unindexed.unwrap_or((now, now));
+        if now < first || now.since(first) >= RESOLUTION {
+            let (end, time) = (self.len, latest);
+            self.add_to_index(LogIndexEntry::Written { end, time });
+            first = now;
+        }
+        self.unindexed = Some((first, now));
+    }
+
+    /// Output matters more than its times, so errors are ignored.
+    fn add_to_index(&mut self, entry: LogIndexEntry) {
+        if self.index.is_none()
+            && let Ok(metadata) = self.file.metadata()
+        {
+            let name = index_name(file_number(&metadata));
+            self.index = create(self.directory.as_fd(), &name, self.owner).ok();
+        }
+        if let Some(index) = &mut self.index {
+            let _ = index.write(&entry.encode());
+        }
+    }
+
+    /// Deletes the index of the file with this name.
+    fn remove_index(&self, name: &str) {
+        let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+        let file = openat(&self.directory, name, flags, Mode::empty()).map(File::from);
+        if let Ok(Ok(metadata)) = file.map(|file| file.metadata()) {
+            let name = index_name(file_number(&metadata));
+            let _ = unlinkat(&self.directory, name.as_str(), UnlinkatFlags::NoRemoveDir);
+        }
+    }
+
     /// Renames `stdout` to `stdout.1`, `stdout.1` to `stdout.2`, and so on. The oldest file is
     /// dropped.
     fn rotate(&mut self) {
         let older = |n: u32| format!("{}.{n}", self.name);
+        match self.settings.files_max {
+            0 => self.remove_index(self.name),
+            oldest => self.remove_index(&older(oldest)),
+        }
         let directory = self.directory.as_fd();
         for n in (1..self.settings.files_max).rev() {
             let _ = renameat(
@@ -279,6 +334,8 @@ impl CapturedStream {
                 let _ = self.file.set_len(0);
             }
         }
+        (self.index, self.unindexed) = (None, None);
+        self.add_to_index(LogIndexEntry::LinesBefore(self.n_lines));
     }
 }
 

@@ -20,6 +20,7 @@ pub(super) fn reuse_sandbox(sandbox: &Path, launch: &ContainerLaunch) -> io::Res
     if attempt.rotates_logs {
         keep_previous(sandbox, "stdout");
         keep_previous(sandbox, "stderr");
+        remove_log_indexes(sandbox);
     }
     if attempt.is_restart {
         return Ok(true);
@@ -27,6 +28,16 @@ pub(super) fn reuse_sandbox(sandbox: &Path, launch: &ContainerLaunch) -> io::Res
     // The program never ran. Start over, because the earlier attempt may have stopped halfway.
     allotment_images::remove::remove_all(sandbox)?;
     Ok(false)
+}
+
+/// Otherwise each restart would leave more of them.
+fn remove_log_indexes(sandbox: &Path) {
+    for entry in fs::read_dir(sandbox).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        if (name.to_string_lossy()).starts_with(allotment_proto::timed_logs::INDEX_PREFIX) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
 }
 
 /// Renames a log to `NAME.previous`, and deletes the older parts of its run.

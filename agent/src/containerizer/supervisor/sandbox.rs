@@ -167,6 +167,9 @@ pub(crate) fn summarize_sandbox(sandbox: &Path) -> allot::SandboxSummary {
         let Ok(name) = entry.file_name().into_string() else {
             continue;
         };
+        if name.starts_with(allotment_proto::timed_logs::INDEX_PREFIX) {
+            continue;
+        }
         let size_bytes = metadata.len();
         let is_plain = PLAIN.contains(&name.as_str());
         let streams = if is_plain && !output_files::are_hidden(sandbox) {

@@ -57,6 +57,7 @@ pub(super) struct AgentProcessInfo {
     pub(super) sandbox_removals: OutcomeCounters,
     /// The outcomes of removing containers' root file systems.
     pub(super) root_removals: OutcomeCounters,
+    pub(super) log_counters: super::log_forwarding::ForwardingCounters,
 }
 
 /// The state of the operator API and the older endpoints.

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use allotment_benches::clock;
-use allotment_benches::hosts::{Requests, Tally, ThreeHostCluster, until};
+use allotment_benches::hosts::{Requests, Tally, ThreeHostCluster};
 use anyhow::ensure;
 
 use crate::common::require_root;
@@ -104,30 +104,16 @@ impl IngressSite {
         Ok(self.cluster.outside.ok(script)?.trim().to_owned())
     }
 
-    /// The script must succeed, and print something that contains `expected`.
     fn says(&self, script: &str, expected: &str) -> anyhow::Result<()> {
-        self.check(script, true, expected)
+        self.cluster.outside.says(script, expected)
     }
 
-    /// The script must fail, and name this cause.
     fn fails(&self, script: &str, cause: &str) -> anyhow::Result<()> {
-        self.check(script, false, cause)
+        self.cluster.outside.fails(script, cause)
     }
 
-    fn check(&self, script: &str, must_succeed: bool, expected: &str) -> anyhow::Result<()> {
-        let printed = self.cluster.outside.run(script)?;
-        ensure!(
-            (printed.code == 0) == must_succeed
-                && format!("{}{}", printed.stdout, printed.stderr).contains(expected),
-            "`{script}` should {} and print {expected:?}: {printed:#?}",
-            if must_succeed { "succeed" } else { "fail" }
-        );
-        Ok(())
-    }
-
-    /// Repeats a script until it succeeds and prints something that contains `expected`.
     fn awaits(&self, script: &str, expected: &str) -> anyhow::Result<()> {
-        until(|| self.says(script, expected))
+        self.cluster.outside.awaits(script, expected)
     }
 
     fn write(&self, name: &str, content: impl ToString) -> anyhow::Result<()> {

@@ -67,6 +67,15 @@ impl Reconnection {
 
 /// The request for a submission, with the description of this machine and its directories.
 pub fn submit_request(clusters: Vec<ClusterSubmission>) -> Request<SubmitJobsRequest> {
+    let origin = describe_machine(&clusters);
+    let mut request = Request::new(SubmitJobsRequest { clusters });
+    let origin = BinaryMetadataValue::from_bytes(&origin.encode_to_vec());
+    request.metadata_mut().insert_bin(ORIGIN_HEADER, origin);
+    request
+}
+
+/// This machine, as far as the files of these clusters are concerned.
+pub(crate) fn describe_machine(clusters: &[ClusterSubmission]) -> SubmitMachine {
     let paths = clusters.iter().map(ClusterPaths::of_submission);
     let paths: BTreeSet<String> = paths.flat_map(|paths| paths.directories).collect();
     let host = nix::unistd::gethostname().unwrap_or_default();
@@ -77,10 +86,7 @@ pub fn submit_request(clusters: Vec<ClusterSubmission>) -> Request<SubmitJobsReq
         ..SubmitMachine::default()
     };
     while origin.encoded_len() > ORIGIN_BYTES_MAX && origin.directories.pop().is_some() {}
-    let mut request = Request::new(SubmitJobsRequest { clusters });
-    let origin = BinaryMetadataValue::from_bytes(&origin.encode_to_vec());
-    request.metadata_mut().insert_bin(ORIGIN_HEADER, origin);
-    request
+    origin
 }
 
 /// The ids that a submission needs.

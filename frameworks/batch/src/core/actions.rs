@@ -225,6 +225,7 @@ impl QueueCore {
         match std::mem::replace(&mut job.state, BatchJobState::Idle) {
             BatchJobState::Idle => {
                 self.idle.remove(job.size, job.priority, submitted, key);
+                self.forget_start_time(key);
                 Some(StoppedJob::default())
             }
             BatchJobState::Held { .. } => Some(StoppedJob::default()),

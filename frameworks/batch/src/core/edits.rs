@@ -199,13 +199,16 @@ impl QueueCore {
         let (submitted, is_idle) = (cluster.submitted, job.state == BatchJobState::Idle);
         if is_idle {
             self.idle.remove(job.size, job.priority, submitted, key);
+            self.forget_start_time(key);
         }
+        self.register_start_times(key.cluster, [changes]);
         self.register_periodic_policies(key.cluster, [changes]);
         self.set_edits(key, edits);
         if let Some(job) = self.jobs.get(&key).filter(|_| is_idle) {
             self.idle.insert(job.size, job.priority, submitted, key);
             self.scheduler.wake();
         }
+        self.review_start_time(key);
         self.persist_job(key);
         true
     }

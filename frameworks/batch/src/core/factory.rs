@@ -168,6 +168,7 @@ impl QueueCore {
         self.register_job(key, &mut job, cluster.submitted);
         self.jobs.push(key, job);
         self.clusters.insert(id, cluster);
+        self.review_start_time(key);
         if let Some(edits) = edits {
             self.edit(key, &edits);
         }

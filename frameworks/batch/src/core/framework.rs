@@ -42,6 +42,8 @@ pub enum QueueRequest {
     Edit(JobSelection, Box<JobSpec>),
     /// [`QueueInput::SetAccount`].
     SetAccount(SetAccountRequest),
+    /// [`QueueInput::Schedule`].
+    Schedule(super::schedules::ScheduleRequest),
     /// [`QueueInput::Chirp`].
     Chirp(TaskId, Chirp),
 }
@@ -73,6 +75,7 @@ impl QueueRequest {
                 task,
                 chirp,
             },
+            Self::Schedule(request) => QueueInput::Schedule { ticket, request },
             Self::SetAccount(request) => QueueInput::SetAccount { ticket, request },
             Self::Edit(selection, changes) => QueueInput::Edit {
                 ticket,
@@ -146,7 +149,7 @@ impl Framework for QueueCore {
 
     /// Explains the clusters with held or idle jobs. The I/O layer adds the reasons, which depend
     /// on the agents, and the jobs in the history.
-    fn explain(&mut self, _: Timestamp, query: &Query) -> Vec<Explanation> {
+    fn explain(&mut self, now: Timestamp, query: &Query) -> Vec<Explanation> {
         let mut clusters = self.clusters();
         if let Some(subject) = &query.subject {
             clusters.retain(|cluster| subject.parse() == Ok(cluster.cluster));
@@ -174,7 +177,8 @@ impl Framework for QueueCore {
             next: format!("Run `allot why {}` for details.", cluster.cluster),
             ..about_cluster(cluster.cluster, &cluster.batch_name, state)
         });
-        explained.collect()
+        let schedules = self.explain_schedules(now, query.subject.as_deref());
+        explained.chain(schedules).collect()
     }
 }
 

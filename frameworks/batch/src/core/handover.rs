@@ -165,7 +165,7 @@ impl QueueCore {
     fn has_startable_job(&self, now: Timestamp, id: u32) -> bool {
         let mut rejected = BTreeSet::new();
         let jobs = self.jobs.of_cluster(id, 0);
-        jobs.filter(|(_, job)| job.state == BatchJobState::Idle)
+        jobs.filter(|(key, job)| job.state == BatchJobState::Idle && !self.idle.is_deferred(*key))
             .any(|(_, job)| rejected.insert(job.size) && self.could_start(now, job.size))
     }
 

@@ -24,6 +24,8 @@ pub struct IdleJobs {
     len: usize,
     /// The clusters whose idle jobs are only counted, because they wait for their files.
     parked: BTreeMap<u32, usize>,
+    /// The idle jobs that are in no line, because they wait for their start time.
+    deferred: BTreeSet<JobKey>,
     /// The sizes of each account's lines.
     by_account: BTreeMap<u32, BTreeSet<JobSize>>,
     /// The accounts whose lines have changed since [`Self::take_changed_accounts`].
@@ -95,8 +97,29 @@ impl IdleJobs {
         self.parked.values().sum()
     }
 
+    /// Makes insertions and removals of a job do nothing, or work again. It must be in no line.
+    pub fn set_deferred(&mut self, job: JobKey, is_deferred: bool) {
+        match is_deferred {
+            true => self.deferred.insert(job),
+            false => self.deferred.remove(&job),
+        };
+    }
+
+    /// Whether a job waits for its start time.
+    pub fn is_deferred(&self, job: JobKey) -> bool {
+        self.deferred.contains(&job)
+    }
+
+    /// The number of such jobs.
+    pub fn n_deferred(&self) -> usize {
+        self.deferred.len()
+    }
+
     /// Adds a job to its line.
     pub fn insert(&mut self, size: JobSize, priority: i32, submitted: Timestamp, job: JobKey) {
+        if self.is_deferred(job) {
+            return;
+        }
         if let Some(n_parked) = self.parked.get_mut(&job.cluster) {
             *n_parked += 1;
             return;
@@ -122,6 +145,9 @@ impl IdleJobs {
 
     /// Removes the job with this sort key.
     pub fn remove_at(&mut self, size: JobSize, position: IdleOrderKey) {
+        if self.is_deferred(position.2) {
+            return;
+        }
         if let Some(n_parked) = self.parked.get_mut(&position.2.cluster) {
             *n_parked = n_parked.saturating_sub(1);
             return;

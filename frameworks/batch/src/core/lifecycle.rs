@@ -59,6 +59,8 @@ impl QueueCore {
     /// Performs the work that is due: grace periods, periodic policies, held offers and node kills.
     pub(super) fn on_tick(&mut self, now: Timestamp) {
         self.expire_unreachable(now);
+        self.fire_schedules(now);
+        self.review_due_start_times(now);
         self.run_policy_round(now);
         self.review_held_offers(now);
         self.kill_lingering_nodes(now);
@@ -561,6 +563,7 @@ impl QueueCore {
         job.reason = reason;
         self.idle.insert(job.size, job.priority, submitted, key);
         self.scheduler.wake();
+        self.review_start_time(key);
         self.persist_job(key);
     }
 
@@ -611,6 +614,7 @@ impl QueueCore {
             self.counts.failed += u64::from(!success);
         }
         self.lifetimes.forget(key);
+        self.forget_start_time(key);
         self.note_for_factory(key);
         self.close_if_done(now, key.cluster);
         self.out.then.push(QueueEffect::Ended(FinishedJob {
@@ -629,6 +633,8 @@ impl QueueCore {
             job_cluster.completed + job_cluster.failed + job_cluster.removed >= job_cluster.total
         }) {
             self.end_factory(now, id);
+            self.end_scheduled_run(id);
+            self.deferrals.forget_cluster(id);
             self.clusters.remove(&id);
             self.remote.clusters.remove(&id);
             self.idle.unpark(id);

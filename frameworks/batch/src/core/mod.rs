@@ -21,6 +21,7 @@
 //!   jobs.
 //! - `demand`: idle jobs as demand reported to the master; `teams`: the role of an accounting
 //!   group.
+//! - [`schedules`]: recurring jobs; `deferral`: jobs with a start time.
 //! - `launch_window`: the limit on launches that have no status update yet.
 //! - `unreachable`: the grace period of runs on unreachable agents.
 //! - `error`: the errors of an invalid job description.
@@ -46,6 +47,7 @@ mod autoclusters;
 pub mod checkpoints;
 pub mod chirp;
 pub(crate) mod container;
+pub(crate) mod deferral;
 mod demand;
 pub(crate) mod edits;
 mod error;
@@ -76,6 +78,7 @@ pub mod plugins;
 mod policies;
 pub mod record;
 pub mod remote_files;
+pub mod schedules;
 pub mod sharing;
 mod shell;
 pub mod spool;
@@ -209,6 +212,13 @@ pub enum QueueInput {
         selection: JobSelection,
         /// The user's reason, if given.
         reason: Option<String>,
+    },
+    /// A user changes a schedule.
+    Schedule {
+        /// The request to reply to.
+        ticket: QueueTicket,
+        /// The change.
+        request: schedules::ScheduleRequest,
     },
     /// An operator changes a fair-share account.
     SetAccount {
@@ -378,6 +388,8 @@ pub enum QueueReply {
         /// The number of jobs that were already in the target state or cannot change.
         unchanged: u32,
     },
+    /// The schedule after a change.
+    Schedule(Box<crate::schedule_api::ScheduleView>),
     /// The request was rejected.
     Refused(QueueRejection),
 }
@@ -388,6 +400,9 @@ pub enum QueueRejection {
     /// The request is invalid.
     #[error(transparent)]
     Invalid(InvalidQueueRequest),
+    /// A change of a schedule was rejected.
+    #[error(transparent)]
+    Schedule(schedules::ScheduleRejection),
     /// The cluster already exists.
     #[error("cluster {0} was already submitted; see `allot job list {0}`")]
     Exists(u32),
@@ -484,6 +499,10 @@ pub struct QueueCounters {
     pub sent_ahead: u64,
     /// Those of them that the master returned.
     pub returned: u64,
+    /// Runs that schedules started.
+    pub scheduled_runs: u64,
+    /// Runs that schedules skipped.
+    pub skipped_runs: u64,
 }
 
 /// The queue's state machine.
@@ -515,6 +534,8 @@ pub struct QueueCore {
     autoclusters: Autoclusters,
     limits: ConcurrencyLimits,
     policy_rounds: PolicyRounds,
+    schedules: schedules::JobSchedules,
+    deferrals: deferral::JobDeferrals,
     /// The time of the current step.
     now: Timestamp,
     remote: RemoteFiles,
@@ -539,6 +560,8 @@ impl QueueCore {
             nonces: Random::new(settings.seed),
             limits: ConcurrencyLimits::new(settings.limits.clone()),
             policy_rounds: PolicyRounds::default(),
+            schedules: schedules::JobSchedules::default(),
+            deferrals: deferral::JobDeferrals::default(),
             now,
             scheduler: workload::scheduler(settings.role.clone()),
             idle: IdleJobs::new(settings.order),
@@ -616,6 +639,10 @@ impl QueueCore {
             QueueInput::Measured(samples) => {
                 samples.iter().for_each(|it| self.on_measured(now, it))
             }
+            QueueInput::Schedule { ticket, request } => {
+                let answer = self.on_schedule_request(now, request);
+                self.reply(ticket, answer.unwrap_or_else(QueueReply::Refused));
+            }
             QueueInput::SetAccount { ticket, request } => self.on_set_account(ticket, &request),
             QueueInput::Subscribed(framework) => self.receive(now, Event::Subscribed { framework }),
             QueueInput::Dismiss { ticket, jobs } => self.on_dismiss(ticket, jobs),
@@ -662,6 +689,8 @@ impl QueueCore {
             next_node_kill,
             self.unreachable.values().map(|(at, _)| *at).min(),
             self.next_policy_round(),
+            self.schedules.next_deadline(),
+            self.deferrals.next_deadline(),
             self.gang_offers.next_deadline(),
             self.ahead.next_deadline(),
         ]
@@ -685,9 +714,9 @@ impl QueueCore {
         self.clusters.is_empty()
     }
 
-    /// Unfinished jobs that wait for an offer or for their files.
+    /// Unfinished jobs that wait for an offer, their files or their start time.
     pub fn idle(&self) -> usize {
-        self.idle.len() + self.idle.n_parked()
+        self.idle.len() + self.idle.n_parked() + self.idle.n_deferred()
     }
 
     /// Runs that were launched and whose output has not arrived.

@@ -49,7 +49,7 @@ pub(super) enum ExitPolicyVerdict {
     },
 }
 
-fn policy_text<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {
+pub(super) fn policy_text<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {
     let mut policies = spec.policies.iter().flat_map(|list| &list.items);
     policies
         .find(|policy| policy.name == name)
@@ -137,6 +137,18 @@ impl QueueCore {
             ad: job_ad::from_view(&view, now.as_secs_f64()),
             environment: self.ad_environment(now),
         })
+    }
+
+    /// The value of a job's policy, if it is a whole number.
+    pub(super) fn policy_number(
+        &self,
+        now: Timestamp,
+        key: JobKey,
+        spec: &JobSpec,
+        name: &str,
+    ) -> Option<u32> {
+        let literal = policy_text(spec, name)?.parse().ok();
+        literal.or_else(|| self.policy_evaluator(now, key, spec)?.number(name))
     }
 
     /// Decides what happens to a job whose run ended with `exit`. HTCondor: `OnExitRemove =

@@ -18,6 +18,7 @@ use super::job::{
     ParallelNode, RunEnding, RunExit,
 };
 use super::remote_files::needs_machine;
+use super::schedules::StoredSchedule;
 use super::sharing::DirectFileAccess;
 use super::submit_machine::SubmitMachine;
 use crate::table::IndexedJobTable;
@@ -47,6 +48,8 @@ pub enum QueueRecord {
     ClusterEnded(u32),
     /// The fair-share state of an account.
     Account(String, Box<StoredAccount>),
+    /// A schedule. `None` deletes it.
+    Schedule(String, Option<Box<StoredSchedule>>),
     /// Event-log text, to be appended to `path` exactly once.
     Log {
         /// The absolute path of the log.
@@ -308,6 +311,10 @@ pub struct StoredQueue {
     pub ended: BTreeMap<JobKey, FinishedJobOutcome>,
     /// The clusters whose files this process does not see. The I/O layer adds them.
     pub remote: BTreeSet<u32>,
+    /// The schedules, by name.
+    pub schedules: BTreeMap<String, StoredSchedule>,
+    /// As `remote`, for schedules.
+    pub remote_schedules: BTreeSet<String>,
 }
 
 impl From<RunExit> for StoredExit {
@@ -471,6 +478,8 @@ impl QueueCore {
             mut jobs,
             ended,
             remote,
+            schedules,
+            remote_schedules,
             ..
         } = durable;
         self.remote.clusters = remote;
@@ -484,6 +493,10 @@ impl QueueCore {
             if let Some(factory) = factory {
                 self.add_factory(id, factory);
             }
+        }
+        for (name, stored) in schedules {
+            let is_remote = remote_schedules.contains(&name);
+            self.schedules.insert(name, stored, is_remote);
         }
         self.resume_remote_files();
     }
@@ -504,6 +517,7 @@ impl QueueCore {
             self.idle.park(id);
         }
         let mut variants = BTreeMap::new();
+        let mut has_start_times = self.register_start_times(id, cluster.descriptions());
         for key in (0..n_materialized).map(key) {
             if let Some(end) = ended.get(&key) {
                 match end {
@@ -520,12 +534,18 @@ impl QueueCore {
                 restore_job_state(&mut job, &stored);
                 self.recompute_size((id, &cluster), key.proc, &mut job);
                 self.register_periodic_policies(id, job.edits.as_deref());
+                has_start_times |= self.register_start_times(id, job.edits.as_deref());
             }
             self.register_job(key, &mut job, cluster.submitted);
             self.jobs.push(key, job);
         }
         self.register_periodic_policies(id, cluster.descriptions());
         self.clusters.insert(id, cluster);
+        if has_start_times {
+            for key in Vec::from_iter(self.jobs_of(id)) {
+                self.review_start_time(key);
+            }
+        }
     }
 
     /// Job `proc` of a new cluster.

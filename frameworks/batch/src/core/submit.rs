@@ -74,7 +74,7 @@ impl QueueCore {
     }
 
     /// Validates all clusters of a request, then numbers them and adds them to the queue.
-    fn accept_submission(
+    pub(super) fn accept_submission(
         &mut self,
         now: Timestamp,
         request: SubmitJobsRequest,
@@ -215,7 +215,7 @@ impl QueueCore {
 }
 
 /// Repeats the CLI's validation, because any client can send a request.
-fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecError> {
+pub(super) fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecError> {
     const NAME_MAX: usize = 1000;
     if cluster.owner.len() > NAME_MAX || cluster.batch_name.len() > NAME_MAX {
         return Err(JobSpecError::NameTooLong { max: NAME_MAX });

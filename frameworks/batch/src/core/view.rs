@@ -207,7 +207,9 @@ impl QueueCore {
             _ => None,
         };
         view.reason = waits_for.or(job.reason.as_deref()).map(str::to_owned);
-        if let Some(machine) = self.awaited_machine(key) {
+        if let Some(reason) = self.explain_deferral(key) {
+            view.reason = Some(reason);
+        } else if let Some(machine) = self.awaited_machine(key) {
             view.reason = Some(match job.state {
                 BatchJobState::Idle => format!("its files are on machine {}", machine.host),
                 _ => format!("its output waits for machine {}", machine.host),
@@ -234,6 +236,12 @@ impl QueueCore {
                 value: value.to_string(),
             })
         };
+        if let Some(secs) = self
+            .start_time(key)
+            .and_then(|at| (at.as_millis() / 1000).try_into().ok())
+        {
+            add_attribute(super::deferral::DEFERRAL_TIME, AdValue::Int(secs));
+        }
         if spec::is_late_materialized(&cluster.template) {
             add_attribute("TotalSubmitProcs", AdValue::Int(cluster.total.into()));
         }

@@ -30,6 +30,10 @@ impl QueueServer {
             let lines = vec![why::explain_finished(&job)];
             return Ok(WhyJobResponse { job, lines });
         }
+        if let Some(line) = self.inspect(move |core| core.explain_deferral(key)).await? {
+            let lines = vec![line];
+            return Ok(WhyJobResponse { job, lines });
+        }
         let awaited = self.inspect(move |core| {
             let (machine, job) = core.awaited_machine(key).zip(core.job(key))?;
             let is_stuck = job.running().is_none() && !core.could_start(runtime::now(), job.size);
@@ -106,7 +110,8 @@ impl QueueServer {
         let lists_all = query.subject.is_none();
         let mut clusters = self.handle.explain(query).await?;
         for state in ["held", "waiting", "undelivered"] {
-            let in_state = clusters.iter_mut().filter(|cluster| cluster.state == state);
+            let in_state = clusters.iter_mut();
+            let in_state = in_state.filter(|it| it.kind == "cluster" && it.state == state);
             for cluster in in_state.take(EXPLAINED_MAX).collect::<Vec<_>>() {
                 self.add_reason(cluster, state).await?;
             }

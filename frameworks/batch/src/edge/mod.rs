@@ -2,7 +2,7 @@
 //!
 //! - [`service`]: the queue as a service of the SDK's runtime; `database`: its storage.
 //! - `routes`: the endpoints and their permissions; [`serve`](mod@serve): the gRPC methods.
-//! - `explain`: `/v1/why`.
+//! - `explain`: `/v1/why`. `schedules`: `/v1/schedules`.
 //! - [`http`]: the HTTP endpoints; [`output_paths`]: checks of the paths that jobs will write.
 //! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
 //!   local files.
@@ -30,6 +30,7 @@ mod output_files;
 mod output_paths;
 pub(crate) mod permissions;
 mod routes;
+mod schedules;
 pub(crate) mod serve;
 pub(crate) mod service;
 pub(crate) mod spool;

@@ -101,11 +101,15 @@ pub(crate) fn describe_selection(selection: &JobSelection) -> String {
 }
 
 impl QueueCaller {
-    /// A caller that claims no Unix user.
-    pub(crate) fn without_claim(caller: Caller, rules: &Arc<QueueAccessRules>) -> Self {
+    /// A caller that may claim to be a Unix user.
+    pub(crate) fn new(
+        caller: Caller,
+        claimed: Option<String>,
+        rules: &Arc<QueueAccessRules>,
+    ) -> Self {
         Self {
             caller,
-            claimed: None,
+            claimed,
             rules: Arc::clone(rules),
         }
     }

@@ -44,14 +44,17 @@ pub(super) fn declare(routes: Routes<BatchQueueService>) -> Routes<BatchQueueSer
     let chirp = ("Chirp", Access::Token, Audit::IfDenied);
     let methods = changes.into_iter().chain(others).chain([chirp]);
     methods
-        .fold(routes, |routes, (method, access, audit)| {
-            routes.rpc(
-                &format!("/allot.v1.Batch/{method}"),
-                access,
-                audit,
-                any(grpc),
-            )
-        })
+        .fold(
+            super::schedules::declare(routes),
+            |routes, (method, access, audit)| {
+                routes.rpc(
+                    &format!("/allot.v1.Batch/{method}"),
+                    access,
+                    audit,
+                    any(grpc),
+                )
+            },
+        )
         .route("/spool/{token}/{at}", Access::Token, get(serve_input))
         .fallback(Access::Public, any(not_found))
 }

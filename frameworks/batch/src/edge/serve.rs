@@ -23,6 +23,9 @@ use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
 use super::{QueueRequest, output_paths, spool_dir, submit_machines};
 use crate::core::job::JobKey;
+use crate::core::remote_files::FileLocation;
+use crate::core::schedules::ScheduleRejection;
+use crate::core::submit_machine::SubmitMachine;
 use crate::core::{InvalidQueueRequest, JobAction, QueueCore, QueueRejection, QueueReply, view};
 use crate::edge::spool::InputFileServer;
 use crate::local_files::LocalFiles;
@@ -151,6 +154,32 @@ impl QueueServer {
         permissions::restrict_to_own(selection, (&owned, &others), caller)
     }
 
+    /// Authorizes and checks a submission, and locates the files of its clusters.
+    pub(super) async fn prepare_submission(
+        &self,
+        caller: QueueCaller,
+        origin: Option<SubmitMachine>,
+        mut request: allot::SubmitJobsRequest,
+    ) -> Result<(allot::SubmitJobsRequest, Vec<FileLocation>), Status> {
+        self.assign_groups(&caller, &mut request).await?;
+        let server = self.clone();
+        blocking(move || {
+            caller.authorize_submission(&mut request)?;
+            spool_dir::take_rows(&server.spool_dir, &caller, &mut request)?;
+            let (group, mut locations) = (server.directory.group(), Vec::new());
+            for cluster in &request.clusters {
+                let location = server.locate(group.as_ref(), origin.as_ref(), cluster);
+                if !location.is_remote {
+                    let checked = output_paths::check(cluster);
+                    checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
+                }
+                locations.push(location);
+            }
+            Ok((request, locations))
+        })
+        .await
+    }
+
     /// Authorizes an action and applies it to the selected jobs.
     async fn act(
         &self,
@@ -206,6 +235,11 @@ fn rejection_status(refusal: &QueueRejection) -> Status {
             protocol::expired(Status::invalid_argument(message))
         }
         QueueRejection::Invalid(_) => Status::invalid_argument(message),
+        QueueRejection::Schedule(ScheduleRejection::NotFound(_)) => Status::not_found(message),
+        QueueRejection::Schedule(ScheduleRejection::OtherOwner { .. }) => {
+            Status::permission_denied(message)
+        }
+        QueueRejection::Schedule(_) => Status::invalid_argument(message),
         QueueRejection::Exists(_) => Status::already_exists(message),
         QueueRejection::NoJob(_) => Status::not_found(message),
         QueueRejection::Full { .. } => Status::resource_exhausted(message),
@@ -253,24 +287,8 @@ impl Batch for QueueServer {
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
         let origin = submit_machines::origin(request.metadata())?;
-        let mut request = request.into_inner();
-        self.assign_groups(&caller, &mut request).await?;
-        let server = self.clone();
-        let (request, locations) = blocking(move || {
-            caller.authorize_submission(&mut request)?;
-            spool_dir::take_rows(&server.spool_dir, &caller, &mut request)?;
-            let (group, mut locations) = (server.directory.group(), Vec::new());
-            for cluster in &request.clusters {
-                let location = server.locate(group.as_ref(), origin.as_ref(), cluster);
-                if !location.is_remote {
-                    let checked = output_paths::check(cluster);
-                    checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
-                }
-                locations.push(location);
-            }
-            Ok((request, locations))
-        })
-        .await?;
+        let prepared = self.prepare_submission(caller, origin, request.into_inner());
+        let (request, locations) = prepared.await?;
         for cluster in &request.clusters {
             if let Some(spool) = &cluster.template.spool {
                 self.mirror(&Path::new(&self.spool_dir).join(spool)).await?;

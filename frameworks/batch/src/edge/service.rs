@@ -282,7 +282,7 @@ impl Service for BatchQueueService {
         query: Query,
     ) -> Result<Vec<Explanation>, Failure> {
         let server = &leader.state;
-        QueueCaller::without_claim(query.caller.clone(), &server.rules)
+        QueueCaller::new(query.caller.clone(), None, &server.rules)
             .check_permission(sdk::security::Right::View)?;
         Ok(server.explain(query).await?)
     }
@@ -309,6 +309,17 @@ impl Service for BatchQueueService {
                 "jobs_undelivered",
                 "Jobs that have run and whose output waits for the machine with their files",
                 core.undelivered().len(),
+            ),
+            Metric::gauge("schedules", "Schedules", core.n_schedules()),
+            Metric::counter(
+                "schedule_runs",
+                "Runs that schedules have started",
+                counts.scheduled_runs,
+            ),
+            Metric::counter(
+                "schedule_runs_skipped",
+                "Runs that schedules have skipped, for overlap, an outage or a full queue",
+                counts.skipped_runs,
             ),
             Metric::gauge("jobs_held", "Held jobs waiting to be released", held),
             Metric::gauge(

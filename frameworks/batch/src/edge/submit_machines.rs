@@ -44,6 +44,9 @@ pub(super) fn mark_remote(stored: &mut StoredQueue, local: &LocalFiles) {
     let clusters = stored.clusters.iter();
     let remote = clusters.filter(|(_, it)| it.machine.as_ref().is_some_and(|it| !local.sees(it)));
     stored.remote = remote.map(|(id, _)| *id).collect();
+    let schedules = stored.schedules.iter();
+    let remote = schedules.filter(|(_, it)| it.machine.as_ref().is_some_and(|it| !local.sees(it)));
+    stored.remote_schedules = remote.map(|(name, _)| name.clone()).collect();
 }
 
 /// The id of the replica on `host`.

@@ -8,6 +8,7 @@ use super::{
     CLUSTERS, FRAMEWORK, HISTORY, JOBS, LIVE, META, NEXT_CLUSTER, ORDER, QueueStore,
     QueueStoreError, READ, database_error, decode, key_of,
 };
+use crate::core::deferral::has_start_time;
 use crate::core::record::{
     QueueRecord, StoredCluster, StoredEnd, StoredJob, StoredQueue, StoredRun,
 };
@@ -16,7 +17,9 @@ use crate::core::record::{
 ///
 /// It is incremented whenever an earlier version would misread what a later one wrote. New record
 /// fields do not require that, unless ignoring them changes what runs.
-pub(super) const FORMAT: u32 = 7;
+pub(super) const FORMAT: u32 = 8;
+/// Versions up to this format would ignore schedules, and run a job before its start time.
+const FORMAT_GPU_FRACTIONS: u32 = 7;
 /// Versions up to this format would not find a GPU for a job that requests a fraction.
 const FORMAT_KEPT_OUTPUT: u32 = 6;
 /// Versions up to this format would run a job again whose output is kept in the spool.
@@ -39,6 +42,9 @@ pub(super) const FORMAT_KEY: &str = "format";
 /// The key prefix of fair-share accounts.
 pub(super) const ACCOUNT_PREFIX: &str = "account/";
 
+/// The key prefix of schedules.
+pub(super) const SCHEDULE_PREFIX: &str = "schedule/";
+
 /// The key prefix of factories.
 pub(super) const FACTORY_PREFIX: &str = "factory/";
 
@@ -48,6 +54,8 @@ pub(super) fn format_of(record: &QueueRecord) -> u32 {
     match record {
         QueueRecord::Cluster(_, cluster) => format_of_cluster(cluster),
         QueueRecord::Factory(..) => FORMAT_TABLES,
+        QueueRecord::Schedule(..) => FORMAT,
+        QueueRecord::Job(_, job) if job.edits.as_ref().is_some_and(has_start_time) => FORMAT,
         QueueRecord::Job(_, job) if job.has_kept_output => FORMAT_KEPT_OUTPUT,
         QueueRecord::Job(_, job) if job.evicting || job.run.as_ref().is_some_and(writes) => {
             FORMAT_TABLES
@@ -73,11 +81,14 @@ fn format_of_cluster(cluster: &StoredCluster) -> u32 {
         flags.contains(&Some(true)) || files || runs || spec.resources.is_some()
     };
     let needs_tables_format = |spec: &&JobSpec| spec.java.is_some() || spec.output_on_evict();
-    if all
+    let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
+    if all.iter().copied().chain(patterns).any(has_start_time) {
+        FORMAT
+    } else if all
         .iter()
         .any(|spec| crate::submit::spec::gpu_fraction(spec).is_some())
     {
-        FORMAT
+        FORMAT_GPU_FRACTIONS
     } else if !cluster.tables.is_empty() || all.iter().any(needs_tables_format) {
         FORMAT_TABLES
     } else if all.iter().any(needs_owners_format) {
@@ -127,12 +138,17 @@ impl QueueStore {
             {
                 raw.next_cluster = u32::from_be_bytes(bytes);
             }
-            for row in meta.range(ACCOUNT_PREFIX..)? {
-                let (key, value) = row?;
-                let Some(name) = key.value().strip_prefix(ACCOUNT_PREFIX) else {
-                    break;
-                };
-                raw.accounts.push((name.to_owned(), value.value().to_vec()));
+            for (prefix, rows) in [
+                (ACCOUNT_PREFIX, &mut raw.accounts),
+                (SCHEDULE_PREFIX, &mut raw.schedules),
+            ] {
+                for row in meta.range(prefix..)? {
+                    let (key, value) = row?;
+                    let Some(name) = key.value().strip_prefix(prefix) else {
+                        break;
+                    };
+                    rows.push((name.to_owned(), value.value().to_vec()));
+                }
             }
             if let Some((last, _)) = txn.open_table(ORDER)?.last()? {
                 raw.next_sequence = last.value() + 1;
@@ -167,6 +183,9 @@ impl QueueStore {
         for (name, bytes) in raw.accounts {
             durable.accounts.insert(name, decode("account", &bytes)?);
         }
+        for (name, bytes) in raw.schedules {
+            durable.schedules.insert(name, decode("schedule", &bytes)?);
+        }
         for (id, bytes) in raw.clusters {
             self.live.insert(id);
             durable.clusters.push((id, decode("cluster", &bytes)?));
@@ -192,6 +211,7 @@ struct RawQueueRecords {
     next_cluster: u32,
     next_sequence: u64,
     accounts: Vec<(String, Vec<u8>)>,
+    schedules: Vec<(String, Vec<u8>)>,
     clusters: Vec<(u32, Vec<u8>)>,
     factories: Vec<(u32, Vec<u8>)>,
     jobs: Vec<((u32, u32), Vec<u8>)>,

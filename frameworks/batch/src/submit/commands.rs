@@ -212,7 +212,7 @@ const CONTAINER: &str =
 const UNIVERSE: &str = "the grid and vm universes are not supported";
 const TRANSFER: &str = "every new or changed file at the top of the sandbox is transferred back, or the files \
      listed in transfer_output_files; remove it";
-const SCHEDULE: &str = "jobs run as soon as resources are available; remove it";
+const SCHEDULE: &str = "see docs/schedules.md for the commands that set a start time";
 
 /// The rejected commands, in lower case. A trailing `*` matches any suffix.
 const REFUSED: &[(&str, &str)] = &[
@@ -296,7 +296,36 @@ pub const POLICIES: &[PolicyCommand] = &[
 fn is_policy(name: &str) -> bool {
     let mut policies = POLICIES.iter();
     policies.any(|p| name == p.command || name.eq_ignore_ascii_case(p.attribute))
+        || START_TIMES.iter().any(|(names, _)| names.contains(&name))
 }
+
+/// The commands for a job's start time, each with its spellings and its attribute.
+pub(super) const START_TIMES: [(&[&str], &str); 8] = [
+    (&["cron_minute", "cronminute"], "CronMinute"),
+    (&["cron_hour", "cronhour"], "CronHour"),
+    (&["cron_day_of_month", "crondayofmonth"], "CronDayOfMonth"),
+    (&["cron_month", "cronmonth"], "CronMonth"),
+    (&["cron_day_of_week", "crondayofweek"], "CronDayOfWeek"),
+    (&["deferral_time", "deferraltime"], "DeferralTime"),
+    (
+        &[
+            "deferral_window",
+            "cron_window",
+            "deferralwindow",
+            "cronwindow",
+        ],
+        "DeferralWindow",
+    ),
+    (
+        &[
+            "deferral_prep_time",
+            "cron_prep_time",
+            "deferralpreptime",
+            "cronpreptime",
+        ],
+        "DeferralPrepTime",
+    ),
+];
 
 /// The attributes that are equivalent to a command, by the command's alternative spelling.
 const ATTRIBUTES_KNOWN: &[&str] = &[

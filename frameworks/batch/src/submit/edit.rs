@@ -176,7 +176,8 @@ fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEdi
             return Ok(false);
         }
         _ => {
-            let mut policies = POLICIES.iter().map(|policy| policy.attribute);
+            let start_times = commands::START_TIMES.map(|(_, attribute)| attribute);
+            let mut policies = POLICIES.iter().map(|it| it.attribute).chain(start_times);
             let Some(policy) = policies.find(|candidate| candidate.eq_ignore_ascii_case(name))
             else {
                 return Ok(false);

@@ -1,12 +1,13 @@
 //! Builds one job's description from the expanded commands.
 //!
 //! Submodules: `container` (its image), `policies` (its policy expressions), `parallel` (its
-//! nodes), `transfers` (checkpoints and URLs) and `java` (the Java universe).
+//! nodes), `start_time`, `transfers` (checkpoints and URLs) and `java` (the Java universe).
 
 mod container;
 mod java;
 pub(super) mod parallel;
 pub(super) mod policies;
+mod start_time;
 mod transfers;
 
 use std::convert::Infallible;
@@ -261,6 +262,7 @@ impl<'a> JobSpecBuilder<'a> {
         spec.attributes = variables(attributes);
         Self::read_requests(reader, &mut spec);
         self.read_policies(reader, &mut spec);
+        self.read_start_time(reader, &mut spec);
         let wanted = |text: &str| expression(text, &["true", "undefined"]);
         spec.requirements = reader.value(SubmitCommand::Requirements, wanted).flatten();
         Self::read_gpus(reader, &mut spec);

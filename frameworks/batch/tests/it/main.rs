@@ -14,6 +14,7 @@ mod policies;
 mod refusals;
 mod remote_files;
 mod scenarios;
+mod schedules;
 mod store;
 mod tables;
 mod trouble;

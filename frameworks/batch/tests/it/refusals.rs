@@ -22,7 +22,9 @@ fn unsupported_commands_are_rejected_with_line_and_fix() {
     for (command, name) in [
         ("checkpoint_destination = s3://x", "checkpoint_destination"),
         ("kill_sig = SIGUSR1", "kill_sig"),
-        ("deferral_time = 5", "deferral_time"),
+        ("deferral_time = -5", "deferral_time"),
+        ("cron_minute = 77", "cron_minute"),
+        ("cron_second = 1", "cron_second"),
     ] {
         let text = format!("executable = /bin/true\n{command}\nqueue\n");
         refused(&text, 2, &[name, "not supported yet"]);

@@ -20,8 +20,8 @@ use crate::archive::hash;
 use crate::definition::{ACCOUNT, REGION};
 use crate::link::CallItem;
 use crate::s3::S3BucketError;
-use crate::schedule::Schedule;
 use crate::trigger::{Trigger, s3_endpoint};
+use allotment_framework_sdk::schedule::Timetable;
 
 /// The most files or objects that one trigger watches.
 pub(crate) const ENTRIES_MAX: usize = 100_000;
@@ -83,7 +83,7 @@ pub(super) struct FunctionTriggers {
 
 #[derive(Debug)]
 struct ScheduleTimer {
-    schedule: Schedule,
+    schedule: Timetable,
     input: Option<String>,
     /// The record `function/NAME/timer/TRIGGER`.
     next: Option<Timestamp>,
@@ -189,9 +189,9 @@ impl FunctionState {
                 && let key = key_of(&(expression, input))
                 && keys.insert(key.clone())
                 && !self.triggers.timers.contains_key(&key)
-                && let Ok(schedule) = Schedule::parse(expression)
+                && let Ok(schedule) = Timetable::parse_eventbridge(expression)
             {
-                let next = schedule.next(shared.now, shared.now);
+                let next = schedule.next_after(shared.now, shared.now);
                 shared.put(self.key("timer", &key), &next.map(Timestamp::as_millis));
                 self.triggers.timers.insert(
                     key,
@@ -300,7 +300,7 @@ impl FunctionState {
             if let Err(error) = self.fire(payload, shared) {
                 self.last_error = Some((now, format!("a scheduled event was skipped: {error}")));
             }
-            timer.next = timer.schedule.next(due, now);
+            timer.next = timer.schedule.next_after(due, now);
             shared.put(
                 self.key("timer", key),
                 &timer.next.map(Timestamp::as_millis),

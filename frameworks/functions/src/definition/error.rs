@@ -3,8 +3,8 @@
 use allotment_framework_sdk::types::role::RoleError;
 
 use crate::definition::{ENVIRONMENT_LEN_MAX, TRIGGERS_MAX};
-use crate::schedule::ScheduleParseError;
 use crate::trigger::{METHODS, Trigger};
+use allotment_framework_sdk::schedule::TimetableError;
 
 /// Why a function's name or definition is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +59,7 @@ pub enum FunctionDefinitionError {
     #[error("invalid route {path:?}: use a path such as /items, /items/{{id}} or /{{proxy+}}")]
     InvalidRoute { path: String },
     #[error(transparent)]
-    Schedule(#[from] ScheduleParseError),
+    Schedule(#[from] TimetableError),
     #[error("the input of {expression} is not JSON: {error}")]
     InvalidScheduleInput {
         expression: String,

@@ -7,12 +7,13 @@
 //! - `fields`: typed access to a mapping.
 //! - `error`: why a file cannot be imported.
 //! - `service`: one service as an app.
-//! - `command`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a
+//! - `command`, `deploy`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a
 //!   service.
 //!
 //! A *note* is a warning for the user about a difference from Docker Compose.
 
 mod command;
+mod deploy;
 mod dotenv;
 mod error;
 mod fields;
@@ -114,6 +115,10 @@ pub fn import(bytes: &[u8], context: &ComposeContext<'_>) -> Result<Imported, Co
                 app: label(&name),
             });
         }
+    }
+    for step in Vec::from_iter(apps.values().flat_map(|it| it.awaited_steps.clone())) {
+        apps.entry(step)
+            .and_modify(service::ComposeService::make_step);
     }
     names::link(&mut apps, &notes);
     let mut apps: Vec<service::ComposeService> = apps.into_values().collect();

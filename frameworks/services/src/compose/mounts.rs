@@ -121,7 +121,8 @@ impl ComposeStorage {
                 service.named_mounts.iter().any(|m| m.volume == *key)
             };
             let users: Vec<&mut ComposeService> = services.iter_mut().filter(uses).collect();
-            let is_on_agent = volume.is_external || users.len() > 1;
+            let is_on_agent =
+                volume.is_external || users.len() > 1 || users.iter().any(|user| user.is_global());
             let hosts: BTreeSet<_> = users.iter().map(|user| &user.host).collect();
             if is_on_agent && (hosts.len() > 1 || hosts.contains(&None)) {
                 notes.add(format!(

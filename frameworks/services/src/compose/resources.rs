@@ -15,7 +15,6 @@ pub(super) fn read(
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
     let mut deploy = mapping.inner("deploy")?;
-    deploy.accept_values("mode", &["replicated"]);
     if let Some(instances) = deploy
         .number::<u32>("replicas")?
         .or(mapping.number("scale")?)
@@ -25,6 +24,7 @@ pub(super) fn read(
     for (key, value) in deploy.pairs("labels")? {
         service.app["labels"][key] = value.unwrap_or_default().into();
     }
+    super::deploy::read(mapping, &mut deploy, service)?;
     placement(deploy.inner("placement")?, service)?;
     let mut resources = deploy.inner("resources")?;
     let (mut limits, mut reserved) = (resources.inner("limits")?, resources.inner("reservations")?);
@@ -114,26 +114,41 @@ fn gpus(mapping: &mut ComposeMapping<'_>, key: &str) -> Result<u32, ComposeError
     Ok(total)
 }
 
-/// Converts the constraints `node.hostname == NAME` and `node.labels.KEY == VALUE`.
+/// Converts `max_replicas_per_node`, and the constraints on `node.hostname` and `node.labels.KEY`.
 fn placement(
     mut mapping: ComposeMapping<'_>,
     service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
     let mut constraints = Vec::new();
     for text in mapping.texts("constraints")? {
-        let (field, value) = text.split_once("==").unwrap_or_default();
-        let (field, value) = (field.trim(), value.trim());
-        if field == "node.hostname" {
-            service.host = Some(value.to_owned());
-            constraints.push(json!(["hostname", "IS", value]));
-        } else if let Some(attribute) = field.strip_prefix("node.labels.") {
-            constraints.push(json!([attribute, "IS", value]));
-        } else {
-            mapping.note(
+        let sides = text.split_once("==").or_else(|| text.split_once("!="));
+        let (field, value) = sides.map_or(("", ""), |(field, value)| (field.trim(), value.trim()));
+        let hostname = (field == "node.hostname").then_some("hostname");
+        match (
+            hostname.or_else(|| field.strip_prefix("node.labels.")),
+            text.contains("=="),
+        ) {
+            (Some(attribute), true) => {
+                service.host = hostname
+                    .map(|_| value.to_owned())
+                    .or_else(|| service.host.take());
+                constraints.push(json!([attribute, "IS", value]));
+            }
+            (Some(attribute), false) => {
+                constraints.push(json!([attribute, "UNLIKE", regex::escape(value)]))
+            }
+            (None, true) if (field, value) == ("node.platform.os", "linux") => {}
+            (None, _) => mapping.note(
                 "constraints",
                 &format!("{text:?} is not supported and is ignored"),
-            );
+            ),
         }
+    }
+    if let Some(max) = mapping
+        .number::<u32>("max_replicas_per_node")?
+        .filter(|max| *max > 0)
+    {
+        constraints.push(json!(["hostname", "MAX_PER", max.to_string()]));
     }
     if !constraints.is_empty() {
         service.app["constraints"] = constraints.into();

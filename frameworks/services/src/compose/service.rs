@@ -8,7 +8,7 @@ use super::error::ComposeError;
 use super::fields::ComposeMapping;
 use super::mounts::NamedMount;
 use super::{Project, command, dotenv, health, label, mounts, names, network, options, resources};
-use crate::core::options::{ALIASES, EXPOSE, PUBLISH};
+use crate::core::options::{ALIASES, EXPOSE, ON_SECRET_CHANGE, PUBLISH, SCHEDULE, STEP};
 
 /// The note for keys that combine several definitions.
 pub(super) const RESOLVE_FIRST: &str =
@@ -37,6 +37,8 @@ pub(super) struct ComposeService {
     pub(super) published: Vec<String>,
     /// The TCP ports on which it listens for other containers.
     pub(super) exposed: Vec<String>,
+    /// The apps that must have completed before it starts.
+    pub(super) awaited_steps: Vec<String>,
 }
 
 impl ComposeService {
@@ -45,6 +47,10 @@ impl ComposeService {
     }
 
     pub(super) fn into_app(mut self) -> Value {
+        // `docker compose up` and `docker stack deploy` also replace such containers.
+        if !self.secrets.is_empty() && self.label(STEP).or_else(|| self.label(SCHEDULE)).is_none() {
+            self.default_label(ON_SECRET_CHANGE, "restart");
+        }
         let aliases = Vec::from_iter(self.aliases);
         for (label, mut items) in [
             (ALIASES, aliases),
@@ -72,10 +78,11 @@ pub(super) fn read(
         .map(|(key, value)| (key, value.unwrap_or_default()))
         .collect();
     let links = mapping.texts("links")?;
+    let mut awaited_steps = Vec::new();
     let app = json!({
         "id": label(name),
         "container": { "type": "DOCKER", "docker": image(&mut mapping)? },
-        "dependencies": dependencies(&mut mapping, &links, project)?,
+        "dependencies": dependencies(&mut mapping, &links, project, &mut awaited_steps)?,
         "env": dotenv::service(&mut mapping, project)?,
         "labels": labels,
     });
@@ -83,6 +90,7 @@ pub(super) fn read(
         name: name.to_owned(),
         app,
         links,
+        awaited_steps,
         ..ComposeService::default()
     };
     names::read(&mut mapping, &mut service)?;
@@ -103,12 +111,6 @@ pub(super) fn read(
     // Every container has an init process.
     mapping.accept_values("init", &["true"]);
     mapping.accept_values("stdin_open", &["false"]);
-    mapping.accept_values("restart", &["always", "unless-stopped"]);
-    if mapping.take("restart").is_some() {
-        let message = "is ignored, because apps are always restarted; use `allot run` for a task that \
-                    runs once";
-        mapping.note("restart", message);
-    }
     Ok(service)
 }
 
@@ -152,6 +154,7 @@ fn dependencies(
     mapping: &mut ComposeMapping<'_>,
     links: &[String],
     project: &Project<'_>,
+    awaited_steps: &mut Vec<String>,
 ) -> Result<BTreeSet<String>, ComposeError> {
     let mut names = Vec::new();
     for (name, mut dependency) in mapping.named("depends_on")? {
@@ -161,11 +164,14 @@ fn dependencies(
         }
         dependency.accept_values("restart", &["false"]);
         dependency.accept_values("condition", &["service_started", "service_healthy"]);
-        if dependency.take("condition").is_some() {
-            dependency.note(
-                "condition",
-                &format!("is ignored; the app starts once {name} is running"),
-            );
+        match dependency.text("condition")? {
+            Some(it) if it == "service_completed_successfully" => awaited_steps.push(label(&name)),
+            Some(other) => {
+                let expected =
+                    "one of service_started, service_healthy, service_completed_successfully";
+                return Err(dependency.invalid("condition", &other.into(), expected));
+            }
+            None => {}
         }
         names.push(name);
     }

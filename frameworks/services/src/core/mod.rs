@@ -5,6 +5,7 @@
 //!
 //! - `definitions/`: apps, pods and groups. `deployments/`: how they change and converge.
 //! - `placement/`: offers and tasks. [`health`]: checks. `api/`: the REST API without HTTP.
+//! - `policies/`: steps, global apps, autoscaling, paced updates and stale secrets.
 //! - `framework`: the core as the SDK's runtime drives it.
 //! - [`record`]: the persisted state, and how a core is loaded from it.
 //!
@@ -16,6 +17,7 @@ mod deployments;
 mod framework;
 pub mod health;
 mod placement;
+mod policies;
 pub mod record;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -43,6 +45,8 @@ pub use health::check;
 use health::probes;
 use placement::{concentration, disks, launch, offers, task_labels, waiting};
 pub use placement::{container_info, funnel, place, ports, spread};
+pub use policies::status::STATUS_FIELD;
+pub use policies::{autoscale, stale};
 
 use app::AppDefinition;
 use backoff::LaunchBackoff;
@@ -175,6 +179,15 @@ pub enum ServicesInput {
     },
     /// All agents with their free resources. Fetched before a `why` request is answered.
     Agents(Vec<AgentCapacity>),
+    /// Readings of the tasks in [`ServicesCore::tasks_to_measure`].
+    Usage(Vec<(TaskId, autoscale::UsageReading)>),
+    /// The current versions of secrets.
+    SecretVersions {
+        /// The versions.
+        versions: stale::SecretVersions,
+        /// The tasks that are being launched with them.
+        launched: Vec<TaskId>,
+    },
     /// The agents that have stopped responding.
     Suspects(Arc<BTreeSet<AgentId>>),
     /// The master removed the framework while no process was connected, and is killing its tasks.
@@ -257,6 +270,7 @@ struct AppState {
     promoted: Option<AppVersion>,
     rollback: Option<rollback::Rollback>,
     balance: rebalance::AppBalance,
+    policy: policies::PolicyState,
 }
 
 impl AppState {
@@ -275,6 +289,7 @@ impl AppState {
             promoted: None,
             rollback: None,
             balance: rebalance::AppBalance::default(),
+            policy: policies::PolicyState::default(),
         }
     }
 }
@@ -335,6 +350,12 @@ pub struct ServicesStats {
     pub concentrated: u64,
     /// Instances moved by rebalancing since the start of this process.
     pub moved: u64,
+    /// Instances that have an old value of a secret.
+    pub stale: u64,
+    /// Deployments that wait for a user after a failure.
+    pub stopped: u64,
+    /// Changes by autoscaling since the start of this process.
+    pub autoscaled: u64,
     /// 1 while a master is connected.
     pub connected: u64,
 }
@@ -391,6 +412,7 @@ pub struct ServicesCore {
     /// The agents that have stopped responding. No instance on them is killed as unhealthy, or
     /// replaced before the master marks its agent unreachable.
     suspects: Arc<BTreeSet<AgentId>>,
+    secret_versions: stale::SecretVersions,
     /// The apps that must be converged at the end of this step.
     dirty: BTreeSet<AppId>,
     /// Apps that changed and whose image may have a tag.
@@ -444,6 +466,7 @@ impl ServicesCore {
             may_have_vacated: false,
             agent_capacities: None,
             suspects: Arc::default(),
+            secret_versions: BTreeMap::new(),
             dirty: BTreeSet::new(),
             apps_to_resolve: BTreeSet::new(),
             app_index: deployments::app_index::AppIndex::default(),
@@ -486,6 +509,7 @@ impl ServicesCore {
                     | ServicesInput::Checked { .. }
                     | ServicesInput::Plan(_)
                     | ServicesInput::Suspects(_)
+                    | ServicesInput::Usage(_)
             );
             self.handle_input(now, input);
         }
@@ -532,6 +556,14 @@ impl ServicesCore {
             }
             ServicesInput::Checked { task, found } => self.on_checked(&task, found),
             ServicesInput::Suspects(agents) => self.suspects = agents,
+            ServicesInput::Usage(readings) => {
+                for (task, reading) in readings {
+                    self.on_usage(now, task, reading);
+                }
+            }
+            ServicesInput::SecretVersions { versions, launched } => {
+                self.on_secret_versions(versions, &launched)
+            }
             ServicesInput::Region(region) => self.region = region,
             ServicesInput::Plan(plan) => self.receive_plan(plan),
             ServicesInput::Removed => self.on_removed(),
@@ -550,7 +582,12 @@ impl ServicesCore {
         };
         let concentrated = |state: &&AppState| state.balance.concentration.is_some();
         stats.concentrated = self.apps.values().filter(concentrated).count() as u64;
+        let deployments = self.deployments.values();
+        stats.stopped = deployments
+            .filter_map(|it| self.deployment_status(it))
+            .count() as u64;
         for instance in self.instances.values().flat_map(BTreeMap::values) {
+            stats.stale += u64::from(self.stale_secrets(instance).next().is_some());
             match instance.task.as_ref().map(|task| task.state) {
                 // Its app is complete without it.
                 None if self.move_targets(&instance.app.id).is_some() => {}

@@ -14,6 +14,8 @@
 //! | `failure/<path>` | the app's latest failure |
 //! | `rollback/<path>` | the app's latest automatic rollback |
 //! | `promoted/<path>` | the configuration whose canaries were promoted last |
+//! | `policy/<path>` | its autoscaled number, its paused update and its schedule |
+//! | `ended/<path>@<task>` | one instance that does not start again |
 //! | `away/<agent>` | an agent that is being vacated, and its maintenance window |
 
 use std::collections::BTreeMap;
@@ -34,8 +36,10 @@ use super::health::CheckState;
 use super::id::{AppId, AppVersion, GroupId, InstanceId};
 use super::instance::{AppInstance, InstanceGoal, InstanceTask};
 use super::pod::PodContainerTask;
+use super::policies::ended::EndedInstance;
 use super::resident::{InstanceVolumeLocation, ParkedInstance};
 use super::rollback::Rollback;
+use super::stale::SecretVersions;
 use super::traffic::TaskTrafficState;
 use super::{AppState, ServicesCore, ServicesSettings};
 
@@ -67,7 +71,8 @@ pub(super) fn instance_len(app: &AppDefinition) -> usize {
     let constraints = constraints + if app.is_resident() { 100 } else { 0 };
     let checks = app.health_checks.len() + app.readiness_checks.len();
     let parts = app.containers().len() * (250 + app.id.as_str().len());
-    parts + 460 + 4 * app.id.as_str().len() + constraints + addresses + 250 * checks
+    let secrets: usize = app.secrets.values().map(|it| it.source.len() + 24).sum();
+    parts + secrets + 460 + 4 * app.id.as_str().len() + constraints + addresses + 250 * checks
 }
 
 /// Why the stored state cannot be used.
@@ -136,6 +141,8 @@ struct StoredTask {
     found: Option<MarathonCheckResult>,
     #[serde(default, skip_serializing_if = "TaskTrafficState::is_default")]
     traffic: TaskTrafficState,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    secrets: SecretVersions,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -148,6 +155,8 @@ struct StoredInstance {
     /// The location of the instance's volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     home: Option<StoredVolumeLocation>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    restarts: Vec<AppVersion>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -307,6 +316,35 @@ impl ServicesCore {
         self.delete(format!("failure{app}"));
         self.save_rollback(app, None);
         self.save_promotion(app, None);
+        self.delete(format!("policy{app}"));
+        let ended = self
+            .apps
+            .get(app)
+            .map(|state| state.policy.ended.keys().cloned());
+        for task in Vec::from_iter(ended.into_iter().flatten()) {
+            self.save_ended(app, &task, None);
+        }
+    }
+
+    pub(super) fn save_policy_state(&mut self, app: &AppId) {
+        if let Some(stored) = self.apps.get(app).map(|it| it.policy.stored.clone()) {
+            self.put(format!("policy{app}"), &stored);
+        }
+    }
+
+    /// Sets or deletes the record of the instance that ended with this task.
+    pub(super) fn save_ended(&mut self, app: &AppId, task: &str, ended: Option<EndedInstance>) {
+        let key = format!("ended{app}@{task}");
+        match &ended {
+            Some(ended) => self.put(key, ended),
+            None => self.delete(key),
+        }
+        if let Some(all) = self.apps.get_mut(app).map(|state| &mut state.policy.ended) {
+            match ended {
+                Some(ended) => all.insert(task.to_owned(), ended),
+                None => all.remove(task),
+            };
+        }
     }
 
     pub(super) fn save_promotion(&mut self, app: &AppId, config: Option<AppVersion>) {
@@ -349,6 +387,7 @@ impl ServicesCore {
             app: app.clone(),
             version: instance.app.version,
             incarnation: instance.incarnation,
+            restarts: instance.restarts.clone(),
             stop: instance.goal == InstanceGoal::Stop,
             home: instance
                 .volume_location
@@ -373,6 +412,7 @@ impl ServicesCore {
                 parts: task.containers.clone(),
                 found: task.check_result,
                 traffic: task.traffic.clone(),
+                secrets: task.secret_versions.clone(),
             }),
         };
         self.put(format!("instance/{id}"), &stored);
@@ -528,6 +568,21 @@ impl ServicesCore {
                 if let Some(state) = core.apps.get_mut(app) {
                     state.promoted = Some(read(key, value)?);
                 }
+            } else if let Some(app) = key.strip_prefix("policy") {
+                if let Some(state) = core.apps.get_mut(app) {
+                    state.policy.stored = read(key, value)?;
+                    let app = state.spec.id.clone();
+                    core.restore_scale(&app);
+                }
+            } else if let Some((app, task)) =
+                key.strip_prefix("ended").and_then(|it| it.split_once('@'))
+            {
+                if let Some(state) = core.apps.get_mut(app) {
+                    state
+                        .policy
+                        .ended
+                        .insert(task.to_owned(), read(key, value)?);
+                }
             } else if key.starts_with("failure/") {
                 let failure: LastTaskFailure = read(key, value)?;
                 if let Some(state) = core.apps.get_mut(&failure.app_id) {
@@ -591,9 +646,19 @@ impl ServicesCore {
             None => None,
             Some(task) => Some(load_task(key, task)?),
         };
+        // One step can take several commits, and `ended` is in an earlier one than this deletion.
+        let ended = self.apps.get(&stored.app).map(|state| &state.policy.ended);
+        if ended
+            .zip(task.as_ref())
+            .is_some_and(|(all, task)| all.contains_key(task.id.as_str()))
+        {
+            self.delete(key.to_owned());
+            return Ok(());
+        }
         let instance = AppInstance {
             id: id.clone(),
             app,
+            restarts: stored.restarts,
             incarnation: stored.incarnation,
             goal: if stored.stop {
                 InstanceGoal::Stop
@@ -712,6 +777,7 @@ fn load_task(key: &str, task: StoredTask) -> Result<InstanceTask, ServicesLoadEr
         containers: task.parts,
         check_result: task.found,
         traffic: task.traffic.resumed(),
+        secret_versions: task.secrets,
         address: task.address,
         agent_fields: task.place,
         ports: task.ports,

@@ -23,7 +23,7 @@ use crate::core::id::AppId;
 use crate::core::json::BODY_LEN_MAX;
 use crate::core::request::PodRequest;
 use crate::core::response::ServicesResponse;
-use crate::core::{ServicesInput, ServicesRequest, request, why};
+use crate::core::{STATUS_FIELD, ServicesInput, ServicesRequest, request, why};
 
 pub(super) type ServicesProcessState = State<Arc<Process<ServicesEdge>>>;
 
@@ -148,10 +148,23 @@ async fn marathon(
     let answer =
         handle_marathon_request((&process, &leader), (&auth, &caller, &peer), &head, body).await;
     let mut answer = answer.unwrap_or_else(|refused| refused);
-    if let (true, Some(Value::Object(fields))) = (is_strict(&head.headers), &mut answer.body) {
-        fields.remove("warnings");
+    if let Some(body) = answer.body.as_mut().filter(|_| is_strict(&head.headers)) {
+        body.as_object_mut()
+            .and_then(|fields| fields.remove("warnings"));
+        remove_status(body);
     }
     with_leader_header(&process, answer)
+}
+
+fn remove_status(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_status),
+        Value::Object(fields) => {
+            fields.retain(|key, value| key != STATUS_FIELD || !value.is_object());
+            fields.values_mut().for_each(remove_status);
+        }
+        _ => {}
+    }
 }
 
 /// Adds the leading process to a response, as Marathon does.
@@ -183,6 +196,10 @@ async fn handle_marathon_request(
         permissions::check_with_state(caller, &request, &state)?;
     }
     permissions::check_roles(caller, &request, process.role().as_str())?;
+    // A secret may have been set just before.
+    if request.is_write() || matches!(request, ServicesRequest::Why { .. }) {
+        process.service.secrets.refresh(&leader.handle).await;
+    }
     match request {
         ServicesRequest::Why { .. } => refresh_agents(process, leader, true).await,
         ServicesRequest::Attention => refresh_agents(process, leader, false).await,

@@ -40,6 +40,21 @@ pub(super) fn from_stats(stats: &ServicesStats, probes: u64) -> Vec<Metric> {
             "Instances moved to spread their app",
             stats.moved,
         ),
+        Metric::gauge(
+            "instances_stale",
+            "Instances that have an old value of a secret",
+            stats.stale,
+        ),
+        Metric::gauge(
+            "deployments_stopped",
+            "Deployments that a failed step or a paused update has stopped",
+            stats.stopped,
+        ),
+        Metric::counter(
+            "autoscale_changes",
+            "Changes of an app's number of instances by autoscaling",
+            stats.autoscaled,
+        ),
         Metric::counter("probes", "Health probes performed", probes),
         Metric::counter("launches", "Tasks launched", stats.launched),
         Metric::counter("kills", "Kills requested", stats.killed),

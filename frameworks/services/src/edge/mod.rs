@@ -2,8 +2,8 @@
 //!
 //! - `http`: the routes. `about`: those that every process answers itself.
 //! - `permissions`: access control for apps. `stream`: the event stream.
-//! - `probe`, `tls`: health probes. `registries`: tag resolution. `secrets`, `metrics`, `traces`,
-//!   `volumes`: the I/O for each of these.
+//! - `probe`, `tls`: health probes. `registries`: tag resolution. `secrets`, `secret_versions`,
+//!   `metrics`, `traces`, `usage`, `volumes`: the I/O for each of these.
 
 mod about;
 mod http;
@@ -11,10 +11,12 @@ mod metrics;
 mod permissions;
 mod probe;
 mod registries;
+mod secret_versions;
 mod secrets;
 mod stream;
 mod tls;
 mod traces;
+mod usage;
 mod volumes;
 
 use std::net::SocketAddr;
@@ -89,6 +91,7 @@ pub fn start_with(
                 ..ServicesSettings::from(&config)
             },
             secrets: TaskSecretFiller::new(Some(stored), config.secrets_dir),
+            credentials: config.credentials.clone(),
             registries,
             hub: MarathonEventHub::new(),
             probe_slots: Arc::new(Semaphore::new(PROBES_MAX)),
@@ -120,6 +123,7 @@ pub fn start_with(
 struct ServicesEdge {
     settings: ServicesSettings,
     secrets: TaskSecretFiller,
+    credentials: allotment_framework_sdk::security::Credentials,
     registries: RegistryLookups,
     hub: MarathonEventHub,
     probe_slots: Arc<Semaphore>,
@@ -144,7 +148,15 @@ impl Service for ServicesEdge {
         http::routes(routes)
     }
 
-    async fn lead(&self, _: Term<'_, Self>) -> anyhow::Result<(ServicesSettings, (), ())> {
+    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(ServicesSettings, (), ())> {
+        let (secrets, credentials) = (self.secrets.clone(), self.credentials.clone());
+        let handle = term.handle;
+        term.tasks.spawn(async move {
+            tokio::select! {
+                never = usage::poll(&handle, &credentials) => match never {},
+                never = secrets.watch(&handle) => match never {},
+            }
+        });
         Ok((self.settings.clone(), (), ()))
     }
 
@@ -234,6 +246,7 @@ impl ServicesEdge {
     async fn call(&self, mut call: Call, extras: Extras, context: &mut Context<Self>) {
         // Log the call before its secrets are filled in.
         debug!(?call, "call");
+        self.secrets.report_launch(&call, context).await;
         let failed = self.secrets.fill_call(&mut call).await;
         if !failed.is_empty() {
             context.notify(ServicesInput::Updates(failed));

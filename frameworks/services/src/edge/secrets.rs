@@ -2,10 +2,12 @@
 //!
 //! Secrets are read again for each launch, so a change applies from the next instance on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use allotment_framework_sdk::api::{
     Call, Command, ContainerInfo, Operation, Reason, Source, Task, TaskState, Update,
@@ -17,6 +19,7 @@ use tokio::io::AsyncReadExt;
 
 use crate::core::container_info::secrets;
 use crate::core::secret::{LEN_MAX, placeholder_source};
+use crate::core::stale::SecretVersions;
 use allotment_framework_sdk::runtime;
 
 /// The sources of secrets.
@@ -119,6 +122,40 @@ impl TaskSecretFiller {
             };
         }
         Ok(())
+    }
+
+    /// The versions of those of `sources` that can be found now: the times of their last changes, in
+    /// microseconds.
+    pub(super) async fn versions(&self, sources: BTreeSet<String>) -> SecretVersions {
+        let path = |source: &str| format!("/{}", source.trim_matches('/'));
+        let (mut versions, mut stored) = (SecretVersions::new(), BTreeMap::new());
+        if let (Some(masters), Some(first)) = (&self.masters, sources.first()) {
+            let mut prefix = path(first);
+            while !sources
+                .iter()
+                .all(|it| Path::new(&path(it)).starts_with(&prefix))
+            {
+                prefix.truncate(prefix.rfind('/').unwrap_or(0));
+            }
+            let Ok(times) = masters.lock().await.change_times(&prefix).await else {
+                return versions;
+            };
+            stored.extend(times);
+        }
+        for source in sources {
+            let time = stored.get(&path(&source));
+            let mut time = time.and_then(|secs| Duration::try_from_secs_f64(*secs).ok());
+            if let (None, Some(directory)) = (time, &self.directory)
+                && let Ok(file) =
+                    tokio::fs::metadata(directory.join(source.trim_start_matches('/'))).await
+            {
+                let nanos = Duration::from_nanos(file.ctime_nsec().unsigned_abs());
+                time = Some(Duration::from_secs(file.ctime().unsigned_abs()) + nanos);
+            }
+            versions
+                .extend(time.and_then(|time| Some((source, time.as_micros().try_into().ok()?))));
+        }
+        versions
     }
 
     async fn read(&self, source: &str) -> Result<Vec<u8>, String> {

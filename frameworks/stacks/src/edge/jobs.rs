@@ -6,14 +6,12 @@ use std::path::Path;
 use allotment_batch::client::BatchConnection;
 use allotment_batch::client::failover::submit_request;
 use allotment_batch::submit::{self, LocalSubmitEnvironment};
-use allotment_framework_sdk::Fixed;
 use allotment_operator::ClusterClient;
 use allotment_operator::failure::CliError;
 use allotment_operator::rpc::{self, PeerComponent};
 use allotment_proto::allot::{
-    ClusterSubmission, FileTransfer, JobActionRequest, JobClusterView, JobContainer, JobSelection,
-    JobSpec, JobVariable, JobVariables, ListClustersRequest, ListJobsRequest, ProcRun,
-    ReserveClustersRequest, StringList, WaitJobsRequest,
+    ClusterSubmission, JobActionRequest, JobClusterView, JobSelection, ListClustersRequest,
+    ListJobsRequest, ReserveClustersRequest, WaitJobsRequest,
 };
 use anyhow::{anyhow, ensure};
 use serde::Deserialize as _;
@@ -49,57 +47,9 @@ fn clusters(
             .map_err(|error| anyhow!("its submit file, {error}"))?;
         return Ok((read.clusters, read.warnings));
     }
-    let mut words = job.command.into_iter();
-    let variables = job
-        .env
-        .into_iter()
-        .map(|(name, value)| JobVariable { name, value });
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "the reader has checked the range"
-    )]
-    let cpus_milli = job.cpus.map(|cpus| (cpus * 1000.0).round() as u64);
-    let mut template = JobSpec {
-        executable: words.next(),
-        arguments: Some(StringList {
-            items: words.collect(),
-        }),
-        environment: Some(JobVariables {
-            items: variables.collect(),
-        }),
-        // It runs in its sandbox and returns no files, so it needs none of the submitter's paths.
-        initial_dir: Some("/".to_owned()),
-        file_transfer: Some(FileTransfer::Yes.into()),
-        transfer_executable: Some(false),
-        transfer_input: Some(StringList { items: job.uris }),
-        transfer_output: Some(StringList::default()),
-        container: job.image.map(|image| JobContainer {
-            image,
-            always_pull: Some(job.force_pull),
-            ..JobContainer::default()
-        }),
-        cpus_milli,
-        memory_mib: job.mem.map(u64::from),
-        max_retries: job.retries,
-        ..JobSpec::default()
-    };
-    if let Some(gpus) = job.gpus.and_then(|number| number.as_f64()) {
-        submit::spec::set_gpus(&mut template, Fixed::from_f64(gpus)?);
-    }
-    let procs = vec![ProcRun {
-        count: job.count.unwrap_or(1),
-        changes: None,
-    }];
-    Ok((
-        vec![ClusterSubmission {
-            cluster: Some(first),
-            owner,
-            template,
-            procs,
-            ..ClusterSubmission::default()
-        }],
-        Vec::new(),
-    ))
+    let mut cluster = job.into_command().into_submission(owner)?;
+    cluster.cluster = Some(first);
+    Ok((vec![cluster], Vec::new()))
 }
 
 /// Reads all submit files. `plan` does not, because a submit file can run commands.
@@ -213,6 +163,12 @@ async fn health(
 }
 
 impl StackSession<'_> {
+    /// The account that a user's jobs in this stack are charged to.
+    pub(super) fn account_of(&self, user: &str) -> Option<String> {
+        let team = self.name.team()?;
+        Some(format!("{team}.{}", user.replace('.', "_")))
+    }
+
     pub(super) async fn jobs(
         &self,
         wanted: &RecordsByName<'_>,
@@ -277,10 +233,7 @@ impl StackSession<'_> {
         );
         for cluster in &mut clusters {
             cluster.batch_name.clone_from(name);
-            let account = self
-                .name
-                .team()
-                .map(|team| format!("{team}.{}", cluster.owner.replace('.', "_")));
+            let account = self.account_of(&cluster.owner);
             cluster.template.accounting_group =
                 cluster.template.accounting_group.take().or(account);
         }

@@ -8,6 +8,7 @@ pub mod identity;
 pub mod jobs;
 pub mod lease;
 mod resources;
+mod schedules;
 pub mod secrets;
 pub mod session;
 

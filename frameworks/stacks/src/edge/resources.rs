@@ -43,6 +43,7 @@ impl StackSession<'_> {
         let url = match (self.urls.get(&kind), kind) {
             (Some(url), _) => return Ok(url.clone()),
             (None, StackResourceKind::App) => self.ctx.services_url().await?,
+            (None, StackResourceKind::Schedule) => self.ctx.batch_url().await?,
             (None, StackResourceKind::Function) => {
                 discover::framework(
                     self.ctx,
@@ -66,8 +67,8 @@ impl StackSession<'_> {
         Ok(url)
     }
 
-    /// Sends a request to the services, functions or pools framework.
-    async fn request(
+    /// Sends a request to the framework that has resources of this kind.
+    pub(super) async fn request(
         &mut self,
         kind: StackResourceKind,
         method: Method,
@@ -77,6 +78,7 @@ impl StackSession<'_> {
         let peer = match kind {
             StackResourceKind::App => PeerComponent::Services,
             StackResourceKind::Function => PeerComponent::Functions,
+            StackResourceKind::Schedule => PeerComponent::Batch,
             _ => PeerComponent::Pools,
         };
         http::request(peer, method, &(self.url(kind).await? + target), body)
@@ -91,7 +93,7 @@ impl StackSession<'_> {
         apps::send(&self.url(StackResourceKind::App).await?, request, body).await
     }
 
-    async fn get<T: serde::de::DeserializeOwned>(
+    pub(super) async fn get<T: serde::de::DeserializeOwned>(
         &mut self,
         kind: StackResourceKind,
         target: &str,
@@ -133,6 +135,7 @@ impl StackSession<'_> {
         let mut found: ObservedResources = match kind {
             StackResourceKind::App => self.apps(wanted).await?,
             StackResourceKind::Job => self.jobs(wanted).await?,
+            StackResourceKind::Schedule => self.schedules(wanted).await?,
             StackResourceKind::Function => {
                 *runtimes = self.get(kind, "/v1/function-runtimes").await?;
                 self.functions().await?
@@ -286,6 +289,7 @@ impl StackSession<'_> {
                 return self.put_quota(name, StackQuota::deserialize(spec)?).await;
             }
             StackResourceKind::Job => return self.submit(record, spec).await,
+            StackResourceKind::Schedule => return self.put_schedule(name, spec).await,
             StackResourceKind::Bucket => {
                 return self
                     .bucket(name)?
@@ -463,6 +467,7 @@ impl StackSession<'_> {
             }
             StackResourceKind::Quota => return self.put_quota(name, StackQuota::default()).await,
             StackResourceKind::Job => return self.remove_jobs(record).await,
+            StackResourceKind::Schedule => allotment_batch::schedule_api::target(name)?,
             StackResourceKind::Bucket => return Ok(()),
             StackResourceKind::Pool => format!("/v1/pools/{name}?mode=graceful"),
             StackResourceKind::App => {

@@ -47,6 +47,12 @@ pub(super) fn aligned(resource: &Resource, live: &Value) -> Value {
     {
         map.insert(open.to_owned(), live[open].clone());
     }
+    // The framework chooses the count, unless the app is suspended.
+    let has_managed_count = resource.kind == StackResourceKind::App
+        && parse_app(&spec).is_ok_and(|(app, _)| app.has_managed_count());
+    if has_managed_count && spec["instances"] != 0 && live["instances"] != 0 {
+        spec["instances"] = live["instances"].clone();
+    }
     for (list, key) in [
         ("/portDefinitions", "port"),
         ("/container/portMappings", "servicePort"),

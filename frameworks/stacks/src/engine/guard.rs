@@ -44,7 +44,7 @@ pub(super) fn outside(stack: &StackName, resource: &Resource) -> Option<String> 
             definition::check_name(name).is_ok()
                 && role.is_some_and(|role| role == team || is_below(role, team))
         }
-        StackResourceKind::Job => is_below(name, &stack.to_string()),
+        StackResourceKind::Job | StackResourceKind::Schedule => is_below(name, &stack.to_string()),
         StackResourceKind::Bucket => true,
     };
     (!is_inside).then(|| format!("the {kind} {name} is outside team {team}: apps must be below /{team}, and functions in its role"))

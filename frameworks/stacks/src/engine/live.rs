@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use allotment_functions::definition::FunctionView;
 use allotment_pools::core::PoolMachinePhase;
 use allotment_pools::core::view::PoolView;
+use allotment_services::core::STATUS_FIELD;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -71,8 +72,20 @@ impl Observed {
             false => (count("tasksRunning"), "running"),
         };
         let failure = Some(&app["lastTaskFailure"]).filter(|it| it["version"] == app["version"]);
+        let (status, is_deploying) = (&app[STATUS_FIELD], has_entries("deployments"));
+        let state = status["state"].as_str();
+        let n_ready = n_ready + status["completed"].as_u64().unwrap_or(0);
+        // A run that fails long after its deployment is not the definition's fault.
+        let is_resting = matches!(state, Some("completed" | "scheduled" | "no-agents"))
+            || !status["nextRun"].is_null();
         let health = match failure.and_then(|it| it["message"].as_str()) {
-            _ if n_ready >= wanted && !has_entries("deployments") => StackResourceHealth::Ready,
+            _ if is_resting && !is_deploying => StackResourceHealth::Ready,
+            _ if matches!(state, Some("failed" | "paused")) && !is_resting => {
+                StackResourceHealth::Failed(
+                    status["message"].as_str().unwrap_or_default().to_owned(),
+                )
+            }
+            _ if n_ready >= wanted && !is_deploying => StackResourceHealth::Ready,
             Some(reason) => StackResourceHealth::Waiting(format!(
                 "{n_ready} of {wanted} instances are {word}; the last failure: {reason}"
             )),

@@ -135,7 +135,10 @@ impl<C: StackCluster> StackRun<'_, C> {
             is_template || !matches!(it.kind, StackResourceKind::Bucket | StackResourceKind::Job)
         });
         let new = new.filter(|it| {
-            it.kind != StackResourceKind::Job || !self.state.records.contains_key(&it.key())
+            !matches!(
+                it.kind,
+                StackResourceKind::Job | StackResourceKind::Schedule
+            ) || !self.state.records.contains_key(&it.key())
         });
         let new: Vec<_> = new
             .map(|it| StackRecord::new(it.clone(), StackResourcePhase::Creating))

@@ -11,6 +11,7 @@ mod fields;
 mod inputs;
 mod native;
 mod order;
+mod schedule;
 mod tosca;
 mod tree;
 

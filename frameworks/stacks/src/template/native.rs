@@ -71,7 +71,7 @@ pub(super) fn name(
         }
         (StackResourceKind::App, Some(path)) => format!("/{stack}/{}", path.trim_end_matches('/')),
         (StackResourceKind::App, None) => format!("/{stack}/{}", slug(id)),
-        (StackResourceKind::Job, explicit_name) => {
+        (StackResourceKind::Job | StackResourceKind::Schedule, explicit_name) => {
             format!("{stack}/{}", explicit_name.unwrap_or(id))
         }
         (_, Some(name)) => name.to_owned(),
@@ -162,9 +162,17 @@ pub(super) fn read(cx: &TemplateContext, kind: StackResourceKind, properties: &T
                 );
             }
         }
-        StackResourceKind::Job => {
-            let spec = job(cx, &mut f);
-            cx.create(kind, name, json!(spec));
+        StackResourceKind::Job | StackResourceKind::Schedule => {
+            let (spec, at) = (job(cx, &mut f), f.line_of("schedule"));
+            match f.text("schedule") {
+                Some(text) => super::schedule::create(
+                    cx,
+                    at,
+                    name,
+                    &super::schedule::read(&mut f, &text, spec),
+                ),
+                None => cx.create(kind, name, json!(spec)),
+            }
         }
     }
 }

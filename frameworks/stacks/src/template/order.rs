@@ -10,7 +10,10 @@ const fn floor(kind: StackResourceKind) -> u32 {
     match kind {
         StackResourceKind::Team | StackResourceKind::Quota => 0,
         StackResourceKind::Pool | StackResourceKind::Bucket => 1,
-        StackResourceKind::App | StackResourceKind::Function | StackResourceKind::Job => 2,
+        StackResourceKind::App
+        | StackResourceKind::Function
+        | StackResourceKind::Job
+        | StackResourceKind::Schedule => 2,
     }
 }
 

@@ -209,7 +209,7 @@ fn no_port_is_published_twice() {
 }
 
 #[test]
-fn a_chronos_job_runs_once() {
+fn a_chronos_job_runs_once_or_on_its_schedule() {
     let job = |repeats| {
         TOSCA.to_owned()
             + &container(
@@ -226,7 +226,13 @@ fn a_chronos_job_runs_once() {
             .iter()
             .any(|it| (it.line, it.severity) == (6, Severity::NoEffect))
     );
-    assert_rejected(&job("R"), &["line 6: app0: a repeating schedule"]);
+    let repeating = read(&job("R"), &[]).unwrap().stack.resources.remove(0);
+    assert_eq!(
+        repeating.kind,
+        allotment_stacks::StackResourceKind::Schedule
+    );
+    assert_eq!(repeating.spec["schedule"], "R/2015-01-01T00:00:00Z/PT1M");
+    assert_rejected(&job("Rx"), &["line 6: app0: schedule: "]);
 }
 
 #[test]

@@ -69,11 +69,45 @@ pub(in super::super) struct MasterAgent {
     pub(in super::super) registered_at: Option<Timestamp>,
     /// The last time that it had a task or an executor, or its first registration with this leader.
     pub(in super::super) idle_since: Timestamp,
+    /// Those of its tasks that have the label value `DRAIN_LAST`.
+    pub(in super::super) last_tasks: BTreeSet<(FrameworkId, TaskId)>,
+    /// As `idle_since`, but without those tasks.
+    pub(in super::super) without_work_since: Timestamp,
     /// Operations whose status is not acknowledged, oldest first.
     pub(in super::super) operations: Vec<mesos::Operation>,
 }
 
 impl MasterAgent {
+    /// Records that a task or an executor has come or gone. `is_work`: it does not drain last.
+    pub(in super::super) const fn note_activity(&mut self, now: Timestamp, is_work: bool) {
+        self.idle_since = now;
+        if is_work {
+            self.without_work_since = now;
+        }
+    }
+
+    pub(in super::super) fn add_task(
+        &mut self,
+        now: Timestamp,
+        key: (FrameworkId, TaskId),
+        drains_last: bool,
+    ) {
+        self.note_activity(now, !drains_last);
+        if drains_last {
+            self.last_tasks.insert(key.clone());
+        }
+        self.tasks.insert(key);
+    }
+
+    /// The number of its tasks and executors, without the tasks that drain last and the executors of
+    /// their frameworks.
+    pub(in super::super) fn n_workloads(&self) -> usize {
+        let is_work = |(framework, _): &&MasterExecutorKey| {
+            self.last_tasks.iter().all(|(other, _)| other != framework)
+        };
+        self.tasks.len() - self.last_tasks.len() + self.executors.keys().filter(is_work).count()
+    }
+
     pub(in super::super) fn new(
         id: AgentId,
         info: mesos::AgentInfo,
@@ -106,6 +140,8 @@ impl MasterAgent {
             host: None,
             registered_at: None,
             idle_since: Timestamp::ZERO,
+            last_tasks: BTreeSet::new(),
+            without_work_since: Timestamp::ZERO,
             operations: Vec::new(),
         }
     }

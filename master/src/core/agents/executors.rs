@@ -164,7 +164,7 @@ impl MasterCore {
             task: None,
         };
         self.out.publish("executor-added", subject, message);
-        agent.idle_since = self.out.now;
+        agent.note_activity(self.out.now, true);
         track_executor(agent, framework, id, executor);
     }
 
@@ -176,7 +176,7 @@ impl MasterCore {
         let Some(MasterExecutor { mut grant, info }) = agent.executors.remove(key) else {
             return false;
         };
-        agent.idle_since = self.out.now;
+        agent.note_activity(self.out.now, true);
         agent.allocated.subtract(&grant.resources);
         if let Some(framework) = self.frameworks.get_mut(&key.0) {
             framework.n_executors = framework.n_executors.saturating_sub(1);
@@ -424,7 +424,7 @@ impl MasterCore {
                 },
                 ..executor
             };
-            agent.idle_since = self.out.now;
+            agent.note_activity(self.out.now, true);
             track_executor(agent, framework, key.1, executor);
         }
         for key in unwanted {

@@ -97,6 +97,9 @@ impl MasterCore {
     }
 
     pub(in super::super) fn on_drained(&mut self, id: &AgentId) {
+        if (self.agents.get(id)).is_some_and(MasterAgent::has_only_last_tasks_to_drain) {
+            self.drain(id);
+        }
         if self
             .agents
             .get(id)

@@ -278,8 +278,9 @@ impl MasterCore {
             held.allocated.add(&reported.resources);
             agent.allocated.add(&reported.resources);
         }
-        agent.idle_since = now;
-        agent.tasks.insert((framework_id.clone(), task_id.clone()));
+        let labels = allotment_proto::details::decode(&reported.details).labels;
+        let drains_last = allotment_proto::network::drains_last(labels.as_ref());
+        agent.add_task(now, (framework_id.clone(), task_id.clone()), drains_last);
         let launched_at = reported.launched_at.map_or(now, |at| at.min(now));
         let mut task = MasterTask {
             name: reported.name,

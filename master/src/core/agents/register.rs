@@ -230,7 +230,7 @@ impl MasterCore {
             .on_admitted(boot_id, is_renamed.then_some(&agent.hostname));
         agent.registered_at.get_or_insert(self.out.now);
         if !was_allocatable {
-            agent.idle_since = self.out.now;
+            agent.note_activity(self.out.now, true);
         }
         if changed || must_report_tasks {
             self.out.persist(agent.record());

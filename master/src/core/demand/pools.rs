@@ -101,7 +101,7 @@ pub(super) fn membership(agent: &MasterAgent) -> Option<(&str, &str)> {
 }
 
 pub(super) fn is_empty(agent: &MasterAgent) -> bool {
-    agent.tasks.is_empty() && agent.executors.is_empty()
+    agent.n_workloads() == 0
 }
 
 impl ClusterDemand {
@@ -267,10 +267,10 @@ fn pool_agents(cluster: ClusterTables<'_>) -> Vec<allot::PoolAgent> {
             connected: agent.session().is_some() && !agent.unresponsive,
             unreachable: matches!(agent.state, AgentState::Unreachable { .. }),
             active: agent.maintenance.activity == Activity::Active,
-            tasks: count(agent.tasks.len() + agent.executors.len()),
+            tasks: count(agent.n_workloads()),
             volumes: count(agent.total.volumes().count()),
             idle_seconds: match is_empty(agent) {
-                true => now.since(agent.idle_since).as_secs_f64(),
+                true => now.since(agent.without_work_since).as_secs_f64(),
                 false => 0.0,
             },
             unused: convert::resources_to_wire(&unused, None),

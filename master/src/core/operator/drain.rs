@@ -19,6 +19,13 @@ impl MasterAgent {
     pub(in super::super) fn is_due_to_be_gone(&self) -> bool {
         self.maintenance.drain.mark_gone && self.tasks.is_empty() && self.session().is_some()
     }
+
+    /// Whether the agent is draining, and its remaining tasks are those that drain last.
+    pub(in super::super) fn has_only_last_tasks_to_drain(&self) -> bool {
+        matches!(self.maintenance.activity, Activity::Draining { .. })
+            && !self.last_tasks.is_empty()
+            && self.last_tasks.len() == self.tasks.len()
+    }
 }
 
 /// The kill policy that replaces the task's own, if any.
@@ -54,7 +61,8 @@ fn migrates(task: &MasterTask, framework: &mesos::FrameworkInfo) -> bool {
 }
 
 impl MasterCore {
-    /// Kills the live tasks of an agent if it is draining. Those that migrate have until the deadline.
+    /// Kills the live tasks of an agent if it is draining. Those that migrate have until the deadline,
+    /// and those that drain last until all others are gone.
     pub(in super::super) fn drain(&mut self, id: &AgentId) {
         let Some(agent) = self.agents.get(id) else {
             return;
@@ -71,10 +79,12 @@ impl MasterCore {
             .drain
             .deadline
             .is_some_and(|at| at > self.out.now);
+        let has_other_tasks = agent.tasks.len() > agent.last_tasks.len();
         let kills = agent.tasks.iter().filter_map(|key| {
             let framework = self.frameworks.get(&key.0)?;
             let task = framework.tasks.get(&key.1)?;
-            if has_time && migrates(task, &framework.info) {
+            let outlasts_others = agent.last_tasks.contains(key) && has_other_tasks;
+            if outlasts_others || (has_time && migrates(task, &framework.info)) {
                 return None;
             }
             let kill = || {

@@ -302,8 +302,9 @@ impl MasterCore {
         if let Some(agent) = self.agents.get_mut(&task.agent) {
             let key = (framework_id.clone(), task_id.clone());
             agent.tasks.remove(&key);
-            agent.idle_since = self.out.now;
-            if agent.is_due_to_be_gone() {
+            let is_work = !agent.last_tasks.remove(&key);
+            agent.note_activity(self.out.now, is_work);
+            if agent.is_due_to_be_gone() || (is_work && agent.has_only_last_tasks_to_drain()) {
                 let drained = MasterTimer::Drained(agent.id.clone());
                 self.timers.set(self.out.now, drained);
             }

@@ -143,6 +143,10 @@ impl Secrets for AccessService {
                 value.len()
             )));
         }
+        // Instances that have this value must not become stale.
+        if self.reveal(&path).await.is_ok_and(|stored| stored == value) {
+            return Ok(Response::new(self.secret(&path).await?.view));
+        }
         self.check_size_limit(&path, value.len()).await?;
         let seal = self.keys.seal_or_create_secret().await;
         let seal = seal.map_err(failed_precondition)?;

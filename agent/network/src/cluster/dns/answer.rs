@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use allotment_proto::allot::NetworkEndpoint;
+use allotment_proto::network::ROUND_ROBIN_PREFIX;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -186,7 +187,10 @@ fn expansions(name: &str, search: &[String]) -> impl Iterator<Item = String> {
 fn find<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords<'a>> {
     let name = name.to_owned();
     let mut found = FoundDnsRecords::default();
-    found.addresses.extend(virtual_ips(table, &name));
+    found.addresses.extend(round_robin_addresses(table, &name));
+    if found.addresses.is_empty() {
+        found.addresses.extend(virtual_ips(table, &name));
+    }
     if let Some(record) = table.records.get(&name) {
         found.hosts = &record.hosts;
     }
@@ -236,6 +240,26 @@ fn find<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords
         found.addresses.extend(virtual_ips(table, &service));
     }
     Some(found)
+}
+
+/// The ready instances of a service that has chosen round-robin DNS.
+fn round_robin_addresses(table: &LocalEndpointTable, name: &String) -> Vec<Ipv4Addr> {
+    let services = table.services_by_name.keys(name);
+    let chosen = services
+        .filter_map(|id| table.services.get(id))
+        .find(|row| {
+            let mut names = row.names.iter();
+            names.any(|alias| alias.strip_prefix(ROUND_ROBIN_PREFIX) == Some(&row.name))
+        });
+    let Some(service) = chosen else {
+        return Vec::new();
+    };
+    let endpoints = table.by_name.keys(&format!("{TASKS}{}", service.name));
+    let endpoints = endpoints.filter_map(|id| table.endpoints.get(id));
+    let ready = endpoints.filter(|one| one.ready()).take(ENDPOINTS_MAX);
+    ready
+        .filter_map(|one| instance_address(table, one))
+        .collect()
 }
 
 fn virtual_ips<'a>(

@@ -12,7 +12,7 @@ use crate::core::id::{AppId, InstanceId, iso};
 use crate::core::instance::{AppInstance, InstanceTask};
 use crate::core::request::Embed;
 use crate::core::task_stats::AppTaskCounts;
-use crate::core::{AppState, ServicesCore};
+use crate::core::{AppState, STATUS_FIELD, ServicesCore};
 
 /// A definition, with the legacy `ports` that old clients read. An app with its own network has
 /// neither `ports` nor `portDefinitions`.
@@ -59,6 +59,9 @@ impl ServicesCore {
         let n_suspect = self.suspect_tasks(&app.id).len();
         if n_suspect > 0 {
             set("tasksSuspect", json!(n_suspect));
+        }
+        if let Some(status) = self.policy_status(app) {
+            set(STATUS_FIELD, status);
         }
         let deployments: Vec<Value> = self
             .deployments
@@ -165,9 +168,15 @@ impl ServicesCore {
     /// The launched tasks of an app.
     pub(in crate::core) fn tasks_of(&self, app: &AppId) -> Vec<Value> {
         let launched = self.instances_of(app).filter(|i| i.app.pod.is_none());
-        launched
-            .filter_map(|i| Some(task_view(&self.settings.name, i, i.task.as_ref()?)))
-            .collect()
+        let views = launched.filter_map(|instance| {
+            let mut view = task_view(&self.settings.name, instance, instance.task.as_ref()?);
+            let stale = Vec::from_iter(self.stale_secrets(instance));
+            if !stale.is_empty() {
+                view[STATUS_FIELD] = json!({ "staleSecrets": stale });
+            }
+            Some(view)
+        });
+        views.collect()
     }
 
     /// The tasks of some instances of an app.
@@ -190,7 +199,7 @@ impl ServicesCore {
             view["readinessCheckResults"] = json!(self.readiness_results(&a.app));
             view
         });
-        json!({
+        let mut view = json!({
             "id": deployment.id,
             "version": deployment.version,
             "affectedApps": apps,
@@ -199,7 +208,11 @@ impl ServicesCore {
             "currentActions": current.collect::<Vec<_>>(),
             "currentStep": deployment.step + 1,
             "totalSteps": deployment.steps.len(),
-        })
+        });
+        if let Some(status) = self.deployment_status(deployment) {
+            view[STATUS_FIELD] = status;
+        }
+        view
     }
 
     /// One entry of the queue.

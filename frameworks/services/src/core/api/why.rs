@@ -314,6 +314,10 @@ impl ServicesCore {
         if dying > 0 {
             lines.push(format!("{dying} instances are being killed"));
         }
+        if let Some((state, _)) = self.policy_problem(app).or_else(|| self.resting_state(app)) {
+            verdict = state;
+        }
+        lines.extend(self.explain_policies(app));
         lines.extend(self.explain_routes(id));
         lines.extend(self.explain_canary(id));
         lines.extend(self.explain_rollback(id));
@@ -351,10 +355,15 @@ impl ServicesCore {
         let deployment = all.find(|deployment| deployment.locks(id));
         let awaited = deployment.into_iter().flat_map(|d| d.current());
         let awaited: Vec<&str> = awaited.map(|a| a.app.as_str()).take(NAMES_MAX).collect();
+        let mut states = awaited.iter().filter_map(|app| self.apps.get(*app));
+        let cause = states.find_map(|state| self.stop_cause(&state.spec));
         format!(
-            "it {} once its dependencies are ready; waiting for {}",
+            "it {} once its dependencies are ready; waiting for {}{}",
             if runs { "changes" } else { "starts" },
-            awaited.join(", ")
+            awaited.join(", "),
+            cause
+                .map(|it| format!("; {}", it.headline))
+                .unwrap_or_default()
         )
     }
 
@@ -369,9 +378,16 @@ impl ServicesCore {
             lines.push("the master did not report its agents' resources; try again".to_owned());
             return ("waiting", Value::Null, None);
         };
+        let vacant = self.vacant_agents(app);
+        let is_vacant = |id: &str| {
+            vacant.is_none_or(|all| {
+                id.parse()
+                    .is_ok_and(|id: allotment_types::AgentId| all.contains(&id))
+            })
+        };
         let active: Vec<&AgentCapacity> = capacities
             .iter()
-            .filter(|capacity| capacity.active)
+            .filter(|capacity| capacity.active && is_vacant(&capacity.id))
             .collect();
         if active.is_empty() {
             lines.push(match capacities.len() {

@@ -11,6 +11,17 @@ use crate::core::request::{KillOptions, ServicesRequest, app_id, objects};
 use crate::core::response::{ServicesResponse, ValidationProblems, Warning};
 use crate::core::{DryRunDetail, MasterConnectionState, ServicesCore, group, parse};
 
+/// Rejects a number of instances for a running app whose number the framework chooses.
+fn check_scalable(app: &AppDefinition) -> Result<(), ServicesResponse> {
+    let fix = match app.is_global() {
+        _ if !app.has_managed_count() || app.instances == 0 => return Ok(()),
+        true => "has one instance on every agent; change its constraints",
+        false => "is autoscaled; change ALLOT_AUTOSCALE_MIN and ALLOT_AUTOSCALE_MAX",
+    };
+    let message = format!("{} {fix}, or scale it to 0 to suspend it", app.id);
+    Err(ServicesResponse::invalid("/instances", message))
+}
+
 impl ServicesCore {
     /// The entry point for every REST request. Reads go to `on_read`. Writes are rejected with 503
     /// while no master is connected.
@@ -232,6 +243,14 @@ impl ServicesCore {
             }
             return Ok((self.rollback(id, version)?, Vec::new()));
         }
+        let is_scaling = map
+            .keys()
+            .all(|key| matches!(key.as_str(), "id" | "instances"));
+        if let Some(current) = current.filter(|_| partial && is_scaling)
+            && map.get("instances").is_some_and(|count| *count != 0)
+        {
+            check_scalable(current)?;
+        }
         let full_definition = match current {
             Some(current) if partial => parse::patched(current, map),
             _ => Value::Object(map.clone()),
@@ -285,11 +304,16 @@ impl ServicesCore {
         let Some(state) = self.apps.get(&id) else {
             return Err(ServicesResponse::no_app(id.as_str()));
         };
+        let is_scheduled = state.spec.is_scheduled();
         let target = AppTarget::Defined {
             app: Box::new(AppDefinition::clone(&state.spec)),
             restart: true,
         };
-        Ok(self.deploy(now, vec![(id, target)], force)?.response(200))
+        let started = self.deploy(now, vec![(id.clone(), target)], force)?;
+        if is_scheduled {
+            self.run_step_now(now, &id);
+        }
+        Ok(started.response(200))
     }
 
     /// The id of an app that exists.
@@ -409,6 +433,7 @@ impl ServicesCore {
                 let Some(state) = self.apps.get(app) else {
                     continue;
                 };
+                check_scalable(&state.spec)?;
                 let n = to_kill.iter().filter(|(id, _)| id == app).count();
                 let n = u32::try_from(n).unwrap_or(u32::MAX);
                 let mut spec = AppDefinition::clone(&state.spec);

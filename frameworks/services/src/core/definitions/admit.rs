@@ -51,8 +51,10 @@ impl ServicesCore {
         let unprotected = apps
             .clone()
             .filter_map(|id| self.closed_warning(&self.apps.get(id)?.spec));
+        let stale = (apps.clone()).filter_map(|id| self.stale_warning(&self.apps.get(id)?.spec));
         too_large
             .chain(unprotected)
+            .chain(stale)
             .chain(self.unknown_dependencies(apps))
             .collect()
     }

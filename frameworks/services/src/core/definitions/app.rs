@@ -14,6 +14,7 @@ use crate::core::check::MarathonCheck;
 use crate::core::constraint::AppConstraint;
 use crate::core::container::{AppContainer, AppNetwork, AppPortMapping, NetworkMode, Residency};
 use crate::core::id::{AppId, AppVersion};
+use crate::core::options::is_policy;
 use crate::core::pod::PodDefinition;
 use crate::core::secret::{AppEnvValue, Secret};
 
@@ -494,16 +495,20 @@ impl AppDefinition {
 
     /// Whether the two definitions are equal except for the version.
     pub fn same_as(&self, other: &Self) -> bool {
-        self.instances == other.instances && self.same_config(other)
+        self.instances == other.instances && self.labels == other.labels && self.same_config(other)
     }
 
-    /// Whether the two differ in nothing but the number of instances and the version.
+    /// Whether the two differ in nothing but the number of instances, the version, and the labels that
+    /// only guide the framework.
     pub fn same_config(&self, other: &Self) -> bool {
         let mut twin = other.clone();
         twin.instances = self.instances;
         twin.version = self.version;
         twin.version_info = self.version_info;
         twin.image_digest.clone_from(&self.image_digest);
+        twin.labels.retain(|label, _| !is_policy(label));
+        let policies = self.labels.iter().filter(|(label, _)| is_policy(label));
+        (twin.labels).extend(policies.map(|(label, value)| (label.clone(), value.clone())));
         *self == twin
     }
 

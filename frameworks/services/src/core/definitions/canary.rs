@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::core::app::AppDefinition;
 use crate::core::options::{
-    CANARY, CANARY_DURATION, CANARY_MAX_ERRORS, CANARY_TRAFFIC, PROGRESS_DEADLINE_MAX, duration,
+    CANARY, CANARY_DURATION, CANARY_MAX_ERRORS, CANARY_TRAFFIC, LabelValueError,
+    PROGRESS_DEADLINE_MAX, duration, percent,
 };
 
 /// The error rate that fails an automatic trial which names none, in percent.
@@ -21,63 +22,27 @@ pub(in crate::core) struct CanaryPlan {
     pub(in crate::core) errors_max: Option<f64>,
 }
 
-/// An invalid label.
-#[derive(Debug, thiserror::Error)]
-#[error("is \"{text:.100}\"; use {expected}")]
-pub(in crate::core) struct CanaryLabelError {
-    pub(in crate::core) label: &'static str,
-    text: String,
-    expected: &'static str,
-}
-
-fn percent(text: &str) -> Option<&str> {
-    text.strip_suffix('%').map(str::trim_end)
-}
-
 impl AppDefinition {
     /// `None` if its updates have no canaries.
-    pub(in crate::core) fn canary_plan(&self) -> Result<Option<CanaryPlan>, CanaryLabelError> {
-        fn read<T>(
-            app: &AppDefinition,
-            label: &'static str,
-            expected: &'static str,
-            parse: fn(&str) -> Option<T>,
-        ) -> Result<Option<T>, CanaryLabelError> {
-            let invalid = |text: &String| CanaryLabelError {
-                label,
-                text: text.clone(),
-                expected,
-            };
-            app.labels
-                .get(label)
-                .map(|text| parse(text.trim()).ok_or_else(|| invalid(text)))
-                .transpose()
-        }
-        let instances = read(
-            self,
+    pub(in crate::core) fn canary_plan(&self) -> Result<Option<CanaryPlan>, LabelValueError> {
+        let instances = self.label_value(
             CANARY,
             "a number of instances, or 0 for no canaries",
             |text| text.parse::<u32>().ok(),
         )?;
-        let traffic_percent = read(
-            self,
-            CANARY_TRAFFIC,
-            "a whole share from 0% to 100%",
-            |text| {
+        let traffic_percent =
+            self.label_value(CANARY_TRAFFIC, "a whole share from 0% to 100%", |text| {
                 percent(text)?
                     .parse::<u32>()
                     .ok()
                     .filter(|share| *share <= 100)
-            },
-        )?;
-        let duration = read(
-            self,
+            })?;
+        let duration = self.label_value(
             CANARY_DURATION,
             "a duration of at most 168h, such as 5m",
             |text| duration(text).filter(|time| *time <= PROGRESS_DEADLINE_MAX),
         )?;
-        let errors_max = read(
-            self,
+        let errors_max = self.label_value(
             CANARY_MAX_ERRORS,
             "a share from 0% to 100%, such as 0.5%",
             |text| {

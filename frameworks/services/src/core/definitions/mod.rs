@@ -23,5 +23,6 @@ pub mod names;
 pub mod options;
 pub mod parse;
 pub mod pod;
+pub(super) mod policies;
 pub(super) mod routes;
 pub mod secret;

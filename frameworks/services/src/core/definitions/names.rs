@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use allotment_proto::network::{DOMAIN, LABEL_LEN_MAX, dns_label};
+use allotment_proto::network::{DOMAIN, LABEL_LEN_MAX, ROUND_ROBIN_PREFIX, dns_label};
 
 use crate::core::app::AppDefinition;
 use crate::core::id::AppId;
-use crate::core::options::ALIASES;
+use crate::core::options::{ALIASES, ENDPOINT_MODE};
 
 /// Docker's options that name an alias.
 pub(in crate::core) const ALIAS_PARAMETERS: [&str; 2] = ["net-alias", "network-alias"];
@@ -86,8 +86,13 @@ impl AppDefinition {
             .aliases()
             .into_iter()
             .map(|alias| format!("{alias}.{group}"));
+        let mode = self
+            .labels
+            .get(ENDPOINT_MODE)
+            .filter(|mode| mode.trim() == "dnsrr");
         std::iter::once(app_name.clone())
             .chain(aliases.filter(|name| *name != app_name))
+            .chain(mode.map(|_| format!("{ROUND_ROBIN_PREFIX}{app_name}")))
             .collect()
     }
 

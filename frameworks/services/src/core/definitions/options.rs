@@ -50,6 +50,59 @@ pub const CANARY_DURATION: &str = "ALLOT_CANARY_DURATION";
 /// The share of their requests whose failure rolls the update back.
 pub const CANARY_MAX_ERRORS: &str = "ALLOT_CANARY_MAX_ERRORS";
 
+/// Whether the app has one instance on every agent that suits it.
+pub const GLOBAL: &str = "ALLOT_GLOBAL";
+/// Whether its instances run to completion, once for each version.
+pub const STEP: &str = "ALLOT_STEP";
+/// `always`, `on-failure` or `never`.
+pub const RESTART: &str = "ALLOT_RESTART";
+/// How often one instance is restarted at most.
+pub const RESTART_ATTEMPTS: &str = "ALLOT_RESTART_ATTEMPTS";
+/// The time within which those restarts count.
+pub const RESTART_WINDOW: &str = "ALLOT_RESTART_WINDOW";
+/// `vip`, or `dnsrr` for a name that resolves to the instances.
+pub const ENDPOINT_MODE: &str = "ALLOT_ENDPOINT_MODE";
+/// `keep`, or `restart` to replace the instances when one of their secrets changes.
+pub const ON_SECRET_CHANGE: &str = "ALLOT_ON_SECRET_CHANGE";
+
+/// The times at which the app runs as a step.
+pub const SCHEDULE: &str = "ALLOT_SCHEDULE";
+/// The time zone of those times.
+pub const SCHEDULE_TIME_ZONE: &str = "ALLOT_SCHEDULE_TIME_ZONE";
+/// The policy for overlapping runs.
+pub const SCHEDULE_OVERLAP: &str = "ALLOT_SCHEDULE_OVERLAP";
+/// The policy for missed runs.
+pub const SCHEDULE_MISSED: &str = "ALLOT_SCHEDULE_MISSED";
+
+/// The start of the labels for Swarm's `update_config`.
+pub const UPDATE_PREFIX: &str = "ALLOT_UPDATE_";
+/// The start of the labels for Swarm's `rollback_config`.
+pub const ROLLBACK_PREFIX: &str = "ALLOT_ROLLBACK_";
+/// What follows those two prefixes.
+pub const PACING_SUFFIXES: [&str; 6] = [
+    "PARALLELISM",
+    "DELAY",
+    "ORDER",
+    "MONITOR",
+    "MAX_FAILURE_RATIO",
+    "FAILURE_ACTION",
+];
+
+/// The start of the labels for autoscaling.
+pub const AUTOSCALE_PREFIX: &str = "ALLOT_AUTOSCALE_";
+/// The fewest instances.
+pub const AUTOSCALE_MIN: &str = "ALLOT_AUTOSCALE_MIN";
+/// The most instances.
+pub const AUTOSCALE_MAX: &str = "ALLOT_AUTOSCALE_MAX";
+/// The share of its cores that an instance should use.
+pub const AUTOSCALE_CPU: &str = "ALLOT_AUTOSCALE_CPU";
+/// The share of its memory that an instance should use.
+pub const AUTOSCALE_MEM: &str = "ALLOT_AUTOSCALE_MEM";
+/// The ingress' requests per second that an instance should get.
+pub const AUTOSCALE_REQUESTS: &str = "ALLOT_AUTOSCALE_REQUESTS";
+/// How long the load must stay low before instances are stopped.
+pub const AUTOSCALE_DOWN_DELAY: &str = "ALLOT_AUTOSCALE_DOWN_DELAY";
+
 /// The maximum number of published ports of one app, which is the master's limit.
 pub const PUBLISHED_MAX: usize = 64;
 /// The longest shutdown delay.
@@ -150,6 +203,64 @@ impl fmt::Display for AppPublishedPort {
     }
 }
 
+/// Whether a label only guides the framework, so that changing it replaces no instance.
+pub(in crate::core) fn is_policy(label: &str) -> bool {
+    let prefixes = [
+        AUTOSCALE_PREFIX,
+        UPDATE_PREFIX,
+        ROLLBACK_PREFIX,
+        SCHEDULE,
+        ON_SECRET_CHANGE,
+    ];
+    prefixes.iter().any(|prefix| label.starts_with(prefix))
+}
+
+/// Whether a label starts like a policy, but is none.
+pub(in crate::core) fn is_misspelled(label: &str) -> bool {
+    let known = [
+        AUTOSCALE_MIN,
+        AUTOSCALE_MAX,
+        AUTOSCALE_CPU,
+        AUTOSCALE_MEM,
+        AUTOSCALE_REQUESTS,
+        AUTOSCALE_DOWN_DELAY,
+        SCHEDULE,
+        SCHEDULE_TIME_ZONE,
+        SCHEDULE_OVERLAP,
+        SCHEDULE_MISSED,
+        ON_SECRET_CHANGE,
+        RESTART,
+        RESTART_ATTEMPTS,
+        RESTART_WINDOW,
+    ];
+    let suffix = label
+        .strip_prefix(UPDATE_PREFIX)
+        .or_else(|| label.strip_prefix(ROLLBACK_PREFIX));
+    (is_policy(label) || label.starts_with(RESTART))
+        && !known.contains(&label)
+        && !suffix.is_some_and(|suffix| PACING_SUFFIXES.contains(&suffix))
+}
+
+/// An invalid value of a label.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(in crate::core) struct LabelValueError {
+    pub(in crate::core) label: String,
+    message: String,
+}
+
+impl LabelValueError {
+    pub(in crate::core) fn new(label: &str, problem: &dyn fmt::Display) -> Self {
+        let (label, message) = (label.to_owned(), problem.to_string());
+        Self { label, message }
+    }
+}
+
+/// The number of a share such as `5%`.
+pub(in crate::core) fn percent(text: &str) -> Option<&str> {
+    text.strip_suffix('%').map(str::trim_end)
+}
+
 /// Reads a duration such as `5s`, or `0`.
 pub fn duration(text: &str) -> Option<Duration> {
     if text == "0" {
@@ -169,7 +280,26 @@ impl AppDefinition {
         items.map(str::trim).filter(|item| !item.is_empty())
     }
 
-    fn label_flag(&self, label: &str) -> Option<bool> {
+    /// The error for a label whose value is not what is `expected`.
+    pub(in crate::core) fn label_error(&self, label: &str, expected: &str) -> LabelValueError {
+        let text = self.labels.get(label).map_or("", String::as_str);
+        LabelValueError::new(label, &format!("is \"{text:.100}\"; use {expected}"))
+    }
+
+    /// Parses a label, if the app has it.
+    pub(in crate::core) fn label_value<T>(
+        &self,
+        label: &str,
+        expected: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<Option<T>, LabelValueError> {
+        let value = self.labels.get(label).map(|text| parse(text.trim()));
+        value
+            .map(|value| value.ok_or_else(|| self.label_error(label, expected)))
+            .transpose()
+    }
+
+    pub(in crate::core) fn label_flag(&self, label: &str) -> Option<bool> {
         self.labels.get(label)?.parse().ok()
     }
 
@@ -195,7 +325,7 @@ impl AppDefinition {
 
     /// The value of [`REBALANCE`].
     pub fn allows_rebalancing(&self) -> bool {
-        self.label_flag(REBALANCE).unwrap_or(true)
+        self.label_flag(REBALANCE).unwrap_or(true) && !self.is_step() && !self.is_global()
     }
 
     /// Its progress deadline, if it is rolled back automatically.

@@ -20,6 +20,7 @@ mod networks;
 mod options;
 mod parameters;
 mod pods;
+mod policies;
 mod ports;
 mod readiness;
 mod start;
@@ -47,7 +48,8 @@ const SECONDS_MAX: u64 = 3_153_600_000;
 const DEFINITION_LEN_MAX: usize = 512 * 1024;
 
 /// Fields that responses contain and requests may send back.
-const READ_ONLY: [&str; 11] = [
+const READ_ONLY: [&str; 12] = [
+    crate::core::STATUS_FIELD,
     "tasks",
     "tasksStaged",
     "tasksRunning",

@@ -168,6 +168,7 @@ impl ServicesCore {
         let Ok(app) = AppId::parse(&counts.key) else {
             return;
         };
+        self.on_requests(&app, counts.requests);
         let watch = self
             .rollback_watches
             .get_mut(&app)
@@ -186,8 +187,9 @@ impl ServicesCore {
     ) -> Result<ServicesResponse, ServicesResponse> {
         let state = AppId::parse(id).ok().and_then(|id| self.apps.get(&id));
         let spec = Arc::clone(&state.ok_or_else(|| ServicesResponse::no_app(id))?.spec);
+        let can_go_on = self.resume_update(&spec) || self.trial(&spec.id).is_some();
         let deployment = self.deployments.values().find(|it| it.locks(&spec.id));
-        let Some(deployment) = deployment.filter(|_| self.trial(&spec.id).is_some()) else {
+        let Some(deployment) = deployment.filter(|_| can_go_on) else {
             let message = format!(
                 "{0} has no canaries to promote; see `allot why {0}`",
                 spec.id

@@ -105,6 +105,8 @@ impl ServicesCore {
                 AppTarget::Deleted if current.is_none() => continue,
                 AppTarget::Deleted => AppTarget::Deleted,
                 AppTarget::Defined { mut app, restart } => {
+                    let restart = restart || self.needs_secret_restart(&app);
+                    self.keep_managed_count(&mut app);
                     self.assign_ports(&mut app, &mut ports)?;
                     let same = current.is_some_and(|current| app.same_as(current));
                     if same && !restart {
@@ -228,6 +230,7 @@ impl ServicesCore {
     ) -> Result<StartedDeployment, ServicesResponse> {
         let targets = self.with_closed(targets, &groups);
         let named: BTreeSet<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
+        let force = force || self.corrects_stopped(&named);
         let effective = self.effective_changes(targets)?;
         self.check_combined_changes(&effective)?;
         self.check_published(&effective)?;
@@ -383,8 +386,8 @@ impl ServicesCore {
             self.app_index.remove(from);
         }
         let AppTarget::Defined { mut app, restart } = target else {
-            self.apps.remove(&id);
             self.delete_app(&id);
+            self.apps.remove(&id);
             self.forget_parked(&id);
             self.dirty.insert(id.clone());
             return DeploymentAppChange {
@@ -481,6 +484,7 @@ impl ServicesCore {
         let same = configs.into_iter().filter(|(_, (same, _))| *same);
         same.max_by_key(|(_, (_, count))| *count)
             .map(|(version, _)| version)
+            .or_else(|| self.ended_config(app))
     }
 
     /// Marks instances as current if they differ from the definition only by a cancelled restart,

@@ -28,6 +28,7 @@ impl ServicesCore {
                 // A new instance gets traffic before the one that it replaces loses it.
                 self.report_readiness(now, &app);
                 self.watch_update(now, &app);
+                self.apply_policies(now, &app);
                 self.converge(now, &app);
                 self.app_demands.remove(&app);
                 self.update_budget(&app);
@@ -42,7 +43,7 @@ impl ServicesCore {
     }
 
     /// Adds and stops instances of one app, so that they approach its current definition.
-    fn converge(&mut self, now: Timestamp, app: &AppId) {
+    pub(in crate::core) fn converge(&mut self, now: Timestamp, app: &AppId) {
         self.age_unreachable(now, app);
         if matches!(self.held_apps.get(app), Some(HeldApp::NotStarted)) {
             return;
@@ -54,17 +55,14 @@ impl ServicesCore {
             }
             return;
         };
+        let spec = self.without_ended(spec);
         self.expunge_replaced(&spec);
         self.advance_move(now, &spec);
         if let Some(state) = self.apps.get(app).filter(|_| self.trial(app).is_some()) {
             self.converge_canary(now, &Arc::clone(&state.spec));
         } else {
-            if spec.has_exclusive_data() {
-                self.converge_resident(now, &spec);
-            } else if self.is_restarting(app) || self.has_vacating_instances(app) {
-                self.converge_rolling(now, &spec);
-            } else {
-                self.converge_steady(now, &spec);
+            if !self.converge_by_policy(now, &spec) {
+                self.converge_plainly(now, &spec);
             }
             self.refresh_waiting(&spec);
         }
@@ -76,6 +74,16 @@ impl ServicesCore {
                 state.offer_stats.end();
                 state.fit_explanation = None;
             }
+        }
+    }
+
+    fn converge_plainly(&mut self, now: Timestamp, spec: &Arc<AppDefinition>) {
+        if spec.has_exclusive_data() {
+            self.converge_resident(now, spec);
+        } else if self.is_restarting(&spec.id) || self.has_vacating_instances(&spec.id) {
+            self.converge_rolling(now, spec);
+        } else {
+            self.converge_steady(now, spec);
         }
     }
 
@@ -95,10 +103,13 @@ impl ServicesCore {
             && self.instances_of(app).any(|i| self.is_on_vacating_agent(i))
     }
 
-    /// Whether an instance is on an agent that is being vacated.
+    /// Whether an instance must leave an agent that is being vacated. A step finishes there, and a
+    /// global app stays to the end.
     fn is_on_vacating_agent(&self, instance: &AppInstance) -> bool {
         let task = instance.task.as_ref();
         task.is_some_and(|task| self.scheduler.vacating(&task.agent).is_some())
+            && !instance.app.is_step()
+            && !instance.app.is_global()
     }
 
     /// The target configuration, while an app is being restarted.
@@ -225,6 +236,7 @@ impl ServicesCore {
                 incarnation: parked.as_ref().map_or(1, |parked| parked.incarnation),
                 goal: InstanceGoal::Run,
                 task: None,
+                restarts: Vec::new(),
                 volume_location: parked.map(|parked| parked.volume_location),
             };
             let has_volumes = instance.volume_location.is_some();
@@ -246,6 +258,9 @@ impl ServicesCore {
             .flat_map(|instances| instances.values_mut())
         {
             if instance.task.is_none() && instance.app.version != spec.version {
+                if instance.config() != spec.version_info.last_config_change_at {
+                    instance.restarts.clear();
+                }
                 instance.app = Arc::clone(spec);
                 self.scheduler.wake();
             }
@@ -396,7 +411,13 @@ impl ServicesCore {
         if self.trial(app).is_some() {
             return false;
         }
-        let config = state.spec.version_info.last_config_change_at;
+        if let Some(is_done) = self.is_done_by_policy(&state.spec) {
+            return is_done;
+        }
+        let (config, wanted) = (
+            state.spec.version_info.last_config_change_at,
+            self.n_unfinished(&state.spec),
+        );
         // The replacement of an instance on an agent that is being vacated may wait for a long
         // time.
         let is_vacating = self.has_vacating_instances(app);
@@ -412,7 +433,7 @@ impl ServicesCore {
             }
             ready += 1;
         }
-        ready == state.spec.instances || (is_vacating && ready > state.spec.instances)
+        ready == wanted || (is_vacating && ready > wanted)
     }
 
     /// Whether an app has instances that were launched with an outdated configuration.

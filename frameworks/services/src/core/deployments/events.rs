@@ -6,6 +6,7 @@ use allotment_framework_sdk::api::{Call, TaskState, Update};
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 use serde_json::json;
 
+use crate::core::definitions::policies::RestartCondition;
 use crate::core::health::listening;
 use crate::core::id::{AppId, InstanceId, iso};
 use crate::core::instance::{AppInstance, InstanceGoal};
@@ -40,6 +41,12 @@ impl ServicesCore {
             self.resume_kill(now, &app, &id);
         }
         self.restart_deadlines(now);
+        // Their policies rest without a master.
+        let with_labels = self
+            .apps
+            .iter()
+            .filter(|(_, it)| !it.spec.labels.is_empty());
+        self.dirty.extend(with_labels.map(|(app, _)| app.clone()));
         self.publisher.on_subscribed();
     }
 
@@ -53,6 +60,7 @@ impl ServicesCore {
             .map(|(app, _)| app);
         self.dirty.extend(apps);
         self.app_demands.clear();
+        self.reconsider_global_apps();
         self.save_maintenance_window(agent);
     }
 
@@ -246,6 +254,15 @@ impl ServicesCore {
             S::TaskFailed | S::TaskFinished | S::TaskError | S::TaskDropped
         ) && goal == InstanceGoal::Run
             && !task.is_dying();
+        // A step that finishes during its kill has still done its work.
+        let has_completed =
+            spec.is_step() && goal == InstanceGoal::Run && update.state == S::TaskFinished;
+        let may_complete = update.state == S::TaskFinished
+            && spec
+                .restart_policy()
+                .is_ok_and(|it| it.is_some_and(|it| it.condition != RestartCondition::Always));
+        let has_exited = failed || has_completed;
+        let failed = failed && !may_complete;
         instance.incarnation = instance.incarnation.saturating_add(1);
         self.may_have_vacated = true;
         if goal == InstanceGoal::Stop {
@@ -284,6 +301,10 @@ impl ServicesCore {
         {
             state.on_crash(now, &task, update);
             self.on_new_instance_failed(app, &task, update);
+            self.on_paced_failure(now, app, id, update);
+        }
+        if has_exited || was_unhealthy {
+            self.on_exit(now, (app, id), &task, update);
         }
         let is_reportable_failure = goal == InstanceGoal::Run
             && matches!(
@@ -327,6 +348,8 @@ impl ServicesCore {
             .iter()
             .filter(|(_, watch)| due(watch.wake_at));
         self.dirty.extend(watched.map(|(app, _)| app.clone()));
+        let woken = self.apps.iter().filter(|(_, it)| due(it.policy.wake_at));
+        self.dirty.extend(woken.map(|(app, _)| app.clone()));
         let mut probes = Vec::new();
         let mut kills = Vec::new();
         let mut no_longer_waiting = Vec::new();
@@ -396,6 +419,7 @@ impl ServicesCore {
         }
         for state in self.apps.values() {
             include(state.balance.check_at);
+            include(state.policy.wake_at);
             if state.offer_stats.since.is_some() {
                 include(state.backoff.pending_end());
             }

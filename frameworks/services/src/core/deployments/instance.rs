@@ -41,6 +41,8 @@ pub struct AppInstance {
     pub task: Option<InstanceTask>,
     /// Where its persistent volumes are, once it has some.
     pub volume_location: Option<InstanceVolumeLocation>,
+    /// The restarts that count towards the limit of its restart policy.
+    pub restarts: Vec<AppVersion>,
 }
 
 /// A launched task. For a pod, all its tasks as one.
@@ -90,6 +92,8 @@ pub struct InstanceTask {
     pub readiness: Vec<CheckState>,
     /// The task's state for load balancers.
     pub traffic: TaskTrafficState,
+    /// The versions of the secrets that it was given.
+    pub secret_versions: crate::core::stale::SecretVersions,
 }
 
 impl InstanceTask {
@@ -186,6 +190,8 @@ impl AppInstance {
     fn unreachable_seconds(&self) -> Option<(u64, u64)> {
         match self.app.unreachable_strategy {
             UnreachableStrategy::Disabled => None,
+            // A step must not run twice at once, and a global app has no other agent to go to.
+            _ if self.app.is_step() || self.app.is_global() => None,
             // It would be expunged and added again at once, to wait for the same agent.
             UnreachableStrategy::After { inactive, expunge }
                 if inactive == expunge && self.volume_location.is_some() =>

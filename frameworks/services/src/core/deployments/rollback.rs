@@ -78,7 +78,7 @@ impl ServicesCore {
             return;
         };
         let (deadline, plan) = (spec.progress_deadline(), self.pending_canary(&spec));
-        if deadline.is_none() && plan.is_none() || !self.is_restarting(app) {
+        if deadline.is_none() && plan.is_none() || spec.is_step() || !self.is_restarting(app) {
             return;
         }
         let config = spec.version_info.last_config_change_at;
@@ -115,7 +115,10 @@ impl ServicesCore {
         self.rollback_watches.insert(app.clone(), watch);
     }
 
-    fn current_restart(&self, app: &AppId) -> Option<(&Deployment, &DeploymentAppChange)> {
+    pub(in crate::core) fn current_restart(
+        &self,
+        app: &AppId,
+    ) -> Option<(&Deployment, &DeploymentAppChange)> {
         let mut deployments = self.deployments.values();
         let deployment =
             deployments.find(|d| d.current_action(app) == Some(DeploymentActionKind::Restart))?;
@@ -197,7 +200,8 @@ impl ServicesCore {
         (watch.n_stable, watch.n_stopping) = (watch.n_stable.max(stable.len()), n_stopping);
         watch.wake_at = maturing.into_iter().min();
         let trial = watch.trial.as_ref();
-        let n_wanted = trial.map_or(spec.instances, |trial| trial.plan.instances) as usize;
+        let n_wanted =
+            trial.map_or_else(|| self.n_unfinished(spec), |it| it.plan.instances) as usize;
         // The time of a pause does not count.
         if trial.is_some_and(|trial| trial.paused_since.is_some()) {
             watch.progress_at = now;
@@ -261,7 +265,7 @@ impl ServicesCore {
     }
 
     /// Restores an app, and the apps of its deployment that wait for it.
-    fn roll_back(
+    pub(in crate::core) fn roll_back(
         &mut self,
         now: Timestamp,
         spec: &AppDefinition,

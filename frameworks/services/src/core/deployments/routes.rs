@@ -69,6 +69,9 @@ impl ServicesCore {
             });
         }
         self.add_task_ports(app, &own.routes, &mut definition.routes);
+        definition.wants_traffic = app
+            .labels
+            .contains_key(crate::core::options::AUTOSCALE_REQUESTS);
         if let Some((watch, trial)) = self.trial(&app.id) {
             let tasks = self
                 .canaries(&app.id, watch)

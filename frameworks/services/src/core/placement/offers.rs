@@ -46,6 +46,11 @@ impl ServicesCore {
     /// Runs one round: places waiting instances on these offers, one app at a time in rotation, and
     /// destroys abandoned volumes.
     pub(in crate::core) fn on_offers(&mut self, now: Timestamp, offers: &mut OfferSet) {
+        // A new agent's first offer comes with the plan that names it.
+        let is_global = |app: &&AppId| self.apps.get(*app).is_some_and(|it| it.spec.is_global());
+        for app in Vec::from_iter(self.dirty.iter().filter(is_global).cloned()) {
+            self.converge(now, &app);
+        }
         let mut candidates: Vec<CandidateOffer> =
             offers.iter_mut().map(CandidateOffer::new).collect();
         for candidate in &candidates {
@@ -58,6 +63,12 @@ impl ServicesCore {
         }
         // Round robin over apps, so that a large app does not keep a small one waiting.
         let mut turns: VecDeque<(AppId, Vec<InstanceId>)> = self.launchable(now);
+        // Global apps come first, because they can use no other agent.
+        let is_global =
+            |core: &Self, app: &AppId| core.apps.get(app).is_some_and(|it| it.spec.is_global());
+        turns
+            .make_contiguous()
+            .sort_by_key(|(app, _)| !is_global(self, app));
         let (mut launches, mut len) = (0, 0);
         let mut starved = Vec::new();
         let mut counts: BTreeMap<AppId, PerAgent> = BTreeMap::new();
@@ -85,7 +96,10 @@ impl ServicesCore {
             };
             launches += 1;
             len += task_len;
-            turns.push_back((app, ids));
+            match is_global(self, &app) {
+                true => turns.push_front((app, ids)),
+                false => turns.push_back((app, ids)),
+            }
         }
         // A placement may have made other instances eligible (GROUP_BY moves on to the next value).
         let constrained = |app: &AppId| {
@@ -217,7 +231,7 @@ impl ServicesCore {
     /// The instances of an app that constrain where another may go. Those that are about to be
     /// replaced do not (MARATHON-8771).
     pub(in crate::core) fn peers(&self, spec: &AppDefinition) -> PeerInstances<'_> {
-        if spec.constraints.is_empty() {
+        if spec.constraints.is_empty() || spec.is_global() {
             return PeerInstances::default();
         }
         let restart_config = self.restart_config(spec);
@@ -241,11 +255,13 @@ impl ServicesCore {
         peers: &PeerInstances<'_>,
     ) -> Result<(), OfferDeclineReason> {
         if candidate.offer.role != *role
-            || (candidate.earmark().is_some() && !candidate.is_for(spec))
+            || (candidate.earmark().is_some() && !candidate.is_for(spec) && !spec.is_global())
         {
             return Err(OfferDeclineReason::UnfulfilledRole);
         }
-        let targets = self.move_targets(&spec.id);
+        let targets = self
+            .vacant_agents(spec)
+            .or_else(|| self.move_targets(&spec.id));
         if self.is_in_remote_region(spec, &candidate.agent_fields)
             || targets.is_some_and(|targets| !targets.contains(&candidate.offer.agent))
         {
@@ -392,9 +408,11 @@ impl ServicesCore {
             health: vec![CheckState::default(); spec.health_checks.len()],
             readiness: vec![CheckState::default(); spec.readiness_checks.len()],
             traffic,
+            secret_versions: BTreeMap::new(),
         });
         candidate.launch(instance, &volumes, enforces_role, accounts, &domain);
         self.counters.launched += 1;
+        self.fill_vacancy(&spec.id, &candidate.offer.agent);
         self.save_instance(&spec.id, id);
         self.dirty.insert(spec.id.clone());
     }

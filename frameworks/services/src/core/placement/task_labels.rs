@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use allotment_proto::network::{ALIASES, CLOSED, DRAIN, PUBLISH, READINESS, SEARCH, SERVICE};
+use allotment_proto::network::{
+    ALIASES, CLOSED, DRAIN, DRAIN_LAST, PUBLISH, READINESS, SEARCH, SERVICE,
+};
 
 use crate::core::app::AppDefinition;
 use crate::core::constraint::ConstraintOperator;
@@ -21,7 +23,8 @@ pub(in crate::core) const RESERVED: [&str; 6] =
 /// - `SERVICE`, `ALIASES`: its DNS names. `SEARCH`: the domains in which it looks up short names.
 /// - `PUBLISH`: its published ports. `CLOSED`: other teams' containers cannot connect to it.
 /// - `READINESS`: it is not ready until this framework reports so.
-/// - `DRAIN`: a drain kills it at once if it cannot move, unless the app sets this label.
+/// - `DRAIN`: a drain kills it at once if it cannot move, and last if it is global, unless the
+///   app sets this label.
 ///
 /// In a pod, `container_index` is the container's index. `domain` is the framework's DNS domain.
 pub(in crate::core) fn set_network_labels(
@@ -32,7 +35,11 @@ pub(in crate::core) fn set_network_labels(
     labels: &mut BTreeMap<String, String>,
 ) {
     labels.retain(|key, _| !RESERVED.contains(&key.as_str()));
-    if app.is_immovable() {
+    if app.is_global() {
+        labels
+            .entry(DRAIN.to_owned())
+            .or_insert_with(|| DRAIN_LAST.to_owned());
+    } else if app.is_immovable() && !app.is_step() {
         labels
             .entry(DRAIN.to_owned())
             .or_insert_with(|| "kill".to_owned());

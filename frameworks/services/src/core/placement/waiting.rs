@@ -116,7 +116,8 @@ impl ServicesCore {
         };
         let coupled = coupled_constraints(app);
         let mut shape = shape(app);
-        shape.eligible = self.eligible_agents(app, &coupled);
+        shape.eligible =
+            (self.vacancies_as_demand(app)).or_else(|| self.eligible_agents(app, &coupled));
         let mut entry = Waiting::new(app.id.as_str(), vec![shape], waiting().count());
         entry.priority = priority(app);
         entry.run_time = RunTime::Unlimited;
@@ -181,6 +182,7 @@ impl ServicesCore {
     /// Whether the master chooses different agents for the app's waiting instances.
     pub(in crate::core) fn is_spread_by_master(&self, app: &AppDefinition) -> bool {
         app.instances > 1
+            && !app.is_global()
             && !app.is_resident()
             && !is_sequential(app)
             && self.move_targets(&app.id).is_none()
@@ -285,7 +287,12 @@ impl ServicesCore {
         // A restart already takes the app down to its minimum.
         let minimum = self.current_definition(id).and_then(|app| {
             let minimum = app.upgrade_strategy.healthy_min(app.instances);
-            if minimum >= app.instances || (minimum > 0 && self.is_restarting(id)) {
+            // A global app could go nowhere else, and a step would lose its work.
+            if app.is_global()
+                || app.is_step()
+                || minimum >= app.instances
+                || (minimum > 0 && self.is_restarting(id))
+            {
                 return None;
             }
             let is_unready = |instance: &&AppInstance| {
@@ -397,7 +404,7 @@ fn priority(app: &AppDefinition) -> i32 {
     app.labels
         .get(PRIORITY)
         .and_then(|text| text.parse().ok())
-        .unwrap_or(PRIORITY_SERVICE)
+        .unwrap_or_else(|| PRIORITY_SERVICE + i32::from(app.is_global()))
 }
 
 fn shape(app: &AppDefinition) -> Shape {

@@ -66,6 +66,7 @@ impl Workload for ServicesCore {
                 self.app_demands.clear();
                 self.find_restricted_agents();
                 self.recheck_balances();
+                self.reconsider_global_apps();
             }
             SchedulingEvent::AgentLost(agent) => self.forget_agent(&agent),
             SchedulingEvent::VacatingChanged(agent) => self.on_vacating_change(&agent),
@@ -118,7 +119,9 @@ impl ServicesCore {
             (self.roles.iter()).for_each(|role| self.scheduler.demand_changed(role));
         }
         if self.scheduler.has_vacate_requests() && std::mem::take(&mut self.may_have_vacated) {
-            let occupied: BTreeSet<_> = self.launched_tasks().map(|it| it.agent.clone()).collect();
+            let instances = self.instances.values().flat_map(BTreeMap::values);
+            let tasks = instances.filter_map(|it| it.task.as_ref().filter(|_| !it.app.is_global()));
+            let occupied: BTreeSet<_> = tasks.map(|it| it.agent.clone()).collect();
             for agent in self.scheduler.confirm_vacated(|it| !occupied.contains(it)) {
                 self.app_demands.clear();
                 self.save_maintenance_window(&agent);

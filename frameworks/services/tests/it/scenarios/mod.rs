@@ -14,6 +14,7 @@ mod maintenance;
 mod network;
 mod placement;
 mod pods;
+mod policies;
 mod readiness;
 mod roles;
 mod rollbacks;

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::{NO_ANSIBLE, ToscaNodeClass, ToscaNodeTemplate, ToscaReader};
 use crate::placeholder::{self, Placeholder};
 use crate::template::fields::TemplateFields;
+use crate::template::schedule;
 use crate::template::tree::TemplateNode;
 use crate::template::{Severity, native};
 use crate::{StackJob, StackResourceKind};
@@ -244,17 +245,10 @@ impl ToscaReader<'_> {
             );
         }
         let at = f.line_of("schedule");
-        match f
-            .text("schedule")
-            .as_deref()
-            .and_then(|it| it.split('/').next())
-        {
-            None => {}
-            Some("R0" | "R1") => cx.no_effect(at, "schedule: the job runs once, during the apply"),
-            Some(_) => cx.refuse(
-                at,
-                "a repeating schedule is not supported; use a function with a schedule",
-            ),
+        let times = f.text("schedule");
+        let is_once = |text: &String| matches!(text.split('/').next(), Some("R0" | "R1"));
+        if times.as_ref().is_some_and(is_once) {
+            cx.no_effect(at, "schedule: the job runs once, during the apply");
         }
         f.reject(
             &["constraints"],
@@ -271,11 +265,11 @@ impl ToscaReader<'_> {
             ..job
         };
         native::check_job(cx, line, &job);
-        cx.create(
-            StackResourceKind::Job,
-            native::name(cx, StackResourceKind::Job, id, None),
-            json!(job),
-        );
+        let name = native::name(cx, StackResourceKind::Job, id, None);
+        match times.filter(|text| !is_once(text)) {
+            Some(text) => schedule::create(cx, at, name, &schedule::read(&mut f, &text, job)),
+            None => cx.create(StackResourceKind::Job, name, json!(job)),
+        }
     }
 
     /// INDIGO's `source` is the container's port, and `target` the one that clients connect to.

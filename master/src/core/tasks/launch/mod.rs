@@ -306,8 +306,8 @@ impl MasterCore {
         }
         accepted.used.add(&resources);
         agent.allocated.add(&resources);
-        agent.idle_since = now;
-        agent.tasks.insert((id.clone(), task_id.clone()));
+        let drains_last = allotment_proto::network::drains_last(info.labels.as_ref());
+        agent.add_task(now, (id.clone(), task_id.clone()), drains_last);
         let role_allocation = framework
             .role_allocations
             .entry(accepted.role.clone())

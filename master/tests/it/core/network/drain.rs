@@ -104,3 +104,22 @@ fn activation_cancels_a_drain_and_one_without_a_deadline_kills_at_once() {
     set(&mut s, Activity::Drained, None).unwrap();
     assert!(s.nodes[0].kills.contains(&"app".to_owned()));
 }
+
+#[test]
+fn a_task_that_drains_last_outlives_the_others_even_across_a_failover() {
+    let mut s = NetworkTestCluster::new(1);
+    s.start(
+        0,
+        "shipper",
+        &json!({"labels": labels(&[("allot.drain", "last")])}),
+    );
+    s.start(0, "job", &json!({}));
+    set(&mut s, Activity::Drained, None).unwrap();
+    s.fail_over();
+    s.reconnect(0);
+    s.pass(SECOND);
+    assert!(s.nodes[0].kills.iter().all(|task| task == "job"));
+    s.end("job");
+    s.pass(SECOND);
+    assert_eq!(s.nodes[0].kills.last().unwrap(), "shipper");
+}

@@ -194,7 +194,10 @@ impl ServicesCore {
         if let Some(problem) = self.problem(now, state, no_room) {
             return problem.brief;
         }
-        let (id, wanted) = (&state.spec.id, state.spec.instances as usize);
+        if let Some((_, brief)) = self.resting_state(&state.spec) {
+            return brief;
+        }
+        let (id, wanted) = (&state.spec.id, self.n_unfinished(&state.spec) as usize);
         let ready = self.instances_of(id).filter(|i| i.is_ready()).count();
         let start = self
             .instances_of(id)
@@ -234,6 +237,14 @@ impl ServicesCore {
                 "check why its dependencies are not ready",
             );
             return Some(waiting(Timestamp::from_millis(app.version.0), brief));
+        }
+        if let Some((state, brief)) = self.policy_problem(app) {
+            let since = Timestamp::from_millis(app.version.0);
+            return Some(AppProblem {
+                state,
+                since,
+                brief,
+            });
         }
         if let Some(headline) = self.explain_suspects(&app.id) {
             return Some(AppProblem {
@@ -301,6 +312,15 @@ impl ServicesCore {
         }
         let Some(since) = waiting_since else {
             return rolled_back(now, state).or_else(|| {
+                if let Some(warning) = self.stale_warning(app) {
+                    let (headline, next) = warning.message.split_once("; ")?;
+                    let (since, brief) = (now, BriefExplanation::new(headline, next));
+                    return Some(AppProblem {
+                        state: "stale",
+                        since,
+                        brief,
+                    });
+                }
                 let warning = self.placement_warning(state)?;
                 Some(AppProblem {
                     state: "concentrated",

@@ -12,12 +12,12 @@ const HEADLINE_LEN_MAX: usize = 120;
 /// A cause and the recommended next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::core) struct BriefExplanation {
-    pub(super) headline: String,
-    pub(super) next: String,
+    pub(in crate::core) headline: String,
+    pub(in crate::core) next: String,
 }
 
 impl BriefExplanation {
-    pub(super) fn new(headline: impl AsRef<str>, next: impl AsRef<str>) -> Self {
+    pub(in crate::core) fn new(headline: impl AsRef<str>, next: impl AsRef<str>) -> Self {
         let mut headline = sentence(headline.as_ref());
         if headline.chars().count() > HEADLINE_LEN_MAX {
             headline = headline

@@ -29,7 +29,11 @@ impl ServicesCore {
             1 => ("1 instance".to_owned(), "it"),
             n => (format!("{n} instances"), "them"),
         };
-        let cause = if app.is_immovable() {
+        let cause = if app.is_global() {
+            "a global app leaves after all other tasks".to_owned()
+        } else if app.is_step() {
+            "a step may finish first".to_owned()
+        } else if app.is_immovable() {
             format!("a volume or a hostname constraint keeps {them} from moving")
         } else {
             format!(

@@ -8,8 +8,9 @@ use crate::core::container::{AppContainerType, AppPortMapping, Parameter};
 use crate::core::id::APP_ID_LEN_MAX;
 use crate::core::options::{
     ALIASES, AUTO_ROLLBACK, AppPublishedPort, CANARY, CANARY_DURATION, CANARY_MAX_ERRORS,
-    CANARY_TRAFFIC, EXPOSE, INGRESS_HOSTS, PROGRESS_DEADLINE, PROGRESS_DEADLINE_MAX, PUBLISH,
-    PUBLISHED_MAX, REBALANCE, SHUTDOWN_DELAY, SHUTDOWN_DELAY_MAX, WAIT_FOR_PORT, duration,
+    CANARY_TRAFFIC, EXPOSE, GLOBAL, INGRESS_HOSTS, PROGRESS_DEADLINE, PROGRESS_DEADLINE_MAX,
+    PUBLISH, PUBLISHED_MAX, REBALANCE, SHUTDOWN_DELAY, SHUTDOWN_DELAY_MAX, STEP, WAIT_FOR_PORT,
+    duration,
 };
 use crate::core::response::ValidationProblems;
 use crate::core::{names, ports, task_labels};
@@ -17,7 +18,7 @@ use crate::core::{names, ports, task_labels};
 /// The maximum number of aliases of one app, which is the master's limit.
 const ALIASES_MAX: usize = 32;
 
-fn label_path(label: &str) -> String {
+pub(super) fn label_path(label: &str) -> String {
     format!("/labels/{label}")
 }
 
@@ -33,6 +34,7 @@ pub(super) fn read(app: &mut AppDefinition, p: &mut ValidationProblems) {
     read_routes(app, p);
     check_canary(app, p);
     check_values(app, p);
+    super::policies::check(app, p);
     let containers = app.containers().iter().map(|container| &container.labels);
     for labels in containers.chain([&app.labels]) {
         for key in task_labels::RESERVED
@@ -95,7 +97,7 @@ fn read_routes(app: &mut AppDefinition, p: &mut ValidationProblems) {
 fn check_canary(app: &AppDefinition, p: &mut ValidationProblems) {
     let has = |label: &str| app.labels.contains_key(label);
     match app.canary_plan() {
-        Err(error) => p.rule_error(label_path(error.label), error.to_string()),
+        Err(error) => p.rule_error(label_path(&error.label), error.to_string()),
         Ok(Some(_)) if app.has_exclusive_data() => p.rule_error(
             label_path(CANARY),
             "cannot be used with persistent or exclusive volumes, which allow one version at a time; remove it",
@@ -252,7 +254,7 @@ fn map_published_port(app: &mut AppDefinition, port: AppPublishedPort, p: &mut V
 }
 
 fn check_values(app: &AppDefinition, p: &mut ValidationProblems) {
-    for label in [WAIT_FOR_PORT, AUTO_ROLLBACK, REBALANCE] {
+    for label in [WAIT_FOR_PORT, AUTO_ROLLBACK, REBALANCE, GLOBAL, STEP] {
         if let Some(text) = app
             .labels
             .get(label)
