@@ -97,7 +97,8 @@ mod tests {
             .spawn()
             .unwrap();
         assert!(children(std::process::id()).contains(&child.id()));
-        assert!(precise(child.id()).unwrap() > Duration::ZERO);
+        // The kernel adds a running process's time only at a tick, or when it sleeps.
+        crate::app::poll("its time", || Ok(precise(child.id())? > Duration::ZERO)).unwrap();
         assert_eq!(wakeups(child.id()).count(), 1);
         child.kill().unwrap();
         child.wait().unwrap();

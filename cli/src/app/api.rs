@@ -143,7 +143,7 @@ impl ServicesApiClient {
                 };
             };
             if let Some(cause) = current[STATUS_FIELD]["stopped"].as_str() {
-                anyhow::bail!("deployment {deployment} has stopped: {cause}");
+                anyhow::bail!("deployment {deployment} has stopped. {cause}");
             }
             check().await?;
             if canaries_at <= tokio::time::Instant::now() {

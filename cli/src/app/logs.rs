@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use allotment_operator::task;
 use allotment_proto::allot::TaskView;
+use allotment_services::core::STATUS_FIELD;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::api::ServicesApiClient;
+use super::view::AppDetails;
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output;
@@ -17,6 +20,8 @@ use crate::task_io::logs::{LogArgs, LogMerger};
 /// An app that crashes in a loop has more ended tasks than anybody reads.
 const ENDED_TASKS_MAX: usize = 100;
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+/// A short task may start and end between two looks at its app.
+const LISTING_AGE_MAX: Duration = Duration::from_secs(10);
 
 fn has_ended(task: &TaskView) -> bool {
     !matches!(
@@ -28,7 +33,8 @@ fn has_ended(task: &TaskView) -> bool {
 /// The tasks of an app that have a sandbox, in the order of their launch.
 async fn tasks_of(ctx: &CliContext, app: &str) -> anyhow::Result<Vec<TaskView>> {
     let prefix = format!("{}.instance-", app.trim_matches('/').replace('/', "_"));
-    let mut tasks = task::list(ctx, Some(&prefix), true).await?;
+    let mut tasks = task::list(ctx, None, true).await?;
+    tasks.retain(|task| task.id.starts_with(&prefix));
     tasks.retain(|task| {
         !matches!(
             task.state.as_str(),
@@ -37,6 +43,15 @@ async fn tasks_of(ctx: &CliContext, app: &str) -> anyhow::Result<Vec<TaskView>> 
     });
     tasks.sort_by(|a, b| a.launched_at.total_cmp(&b.launched_at));
     Ok(tasks)
+}
+
+/// What changes when a task of the app starts or ends.
+fn task_summary(app: &AppDetails) -> Value {
+    let field = |key: &str| app.rest.get(key).unwrap_or(&Value::Null);
+    let tasks = field("tasks").as_array().into_iter().flatten();
+    let tasks =
+        Value::from_iter(tasks.map(|task| json!([task["id"], task["state"], task["startedAt"]])));
+    json!([tasks, field("lastTaskFailure"), field(STATUS_FIELD)])
 }
 
 pub(super) async fn logs(
@@ -80,7 +95,7 @@ pub(super) async fn logs(
     }
     let (mut merger, is_empty) = (LogMerger::new(args, ctx.output), tasks.is_empty());
     merger.add(tasks).await?;
-    let mut is_expecting = args.follow;
+    let (mut is_expecting, mut last_seen) = (args.follow, None);
     while is_expecting {
         let next_discovery = Instant::now() + DISCOVERY_INTERVAL;
         tokio::time::timeout_at(next_discovery, merger.follow())
@@ -88,11 +103,22 @@ pub(super) async fn logs(
             .unwrap_or(Ok(()))?;
         tokio::time::sleep_until(next_discovery).await;
         // A failover of the framework or the master does not end the command.
-        is_expecting = match api.app(id).await {
+        let shown = api.app(id).await;
+        is_expecting = match &shown {
             Ok(app) => !app.has_stopped(),
             Err(error) => !matches!(error.downcast_ref(), Some(CliError::NotFound(_))),
         };
-        let mut new = tasks_of(ctx, &app).await.unwrap_or_default();
+        // The master lists the tasks of the whole cluster, so it is rarely asked without a change.
+        let seen = shown.ok().map(|app| task_summary(&app));
+        let is_unchanged =
+            |(summary, at): &(_, Instant)| *summary == seen && at.elapsed() < LISTING_AGE_MAX;
+        if is_expecting && last_seen.as_ref().is_some_and(is_unchanged) {
+            continue;
+        }
+        let Ok(mut new) = tasks_of(ctx, &app).await else {
+            continue;
+        };
+        last_seen = Some((seen, next_discovery));
         new.retain(|task| known.insert(task.id.clone()));
         if !new.is_empty() {
             merger.add(new).await?;

@@ -177,7 +177,7 @@ fn with_next_run(text: &str, view: &ScheduleView) -> String {
     let next = view.next_run.map(output::format_unix_time);
     next.map_or_else(
         || format!("{text}, and {}", view.state),
-        |time| format!("{text}; its next run is due at {time}"),
+        |time| format!("{text}; its next run is due at {time}, local time"),
     )
 }
 

@@ -36,7 +36,7 @@ fn app_row(app: &Value) -> Value {
     } else if app["instances"] == 0 {
         "suspended"
     } else {
-        "running"
+        app["allotStatus"]["state"].as_str().unwrap_or("running")
     };
     let labels = app["labels"].as_object().into_iter().flatten();
     let labels: Vec<String> = labels

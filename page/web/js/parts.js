@@ -8,7 +8,7 @@ import { quoted } from "./words.js";
 const TONES = {
   runs: /^(running|active|connected|healthy|live|stable|done|completed|finished|succeeded|full)$/,
   fails: /^(fail|lost|error|gone|dropped|unreachable|disconnected|silent|suspect|disk-full|unhealthy|futile|offline)/,
-  rests: /^(held|suspended|deactivated|drained|killed|removed|ended|blocked)$/,
+  rests: /^(held|suspended|scheduled|deactivated|drained|killed|removed|ended|blocked)$/,
 };
 
 /** @type {(word: string) => string} The class of a state. */

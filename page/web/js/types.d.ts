@@ -187,6 +187,7 @@ type App = Held & {
   version: string;
   instances: number;
   tasksRunning: number;
+  allotStatus?: { state?: string };
   tasks: AppTask[];
   lastTaskFailure?: { taskId: string; message: string; timestamp: string };
 };

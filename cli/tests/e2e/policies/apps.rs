@@ -1,6 +1,6 @@
 //! Steps, secrets that change, global apps and autoscaling.
 
-use allotment_benches::hosts::ThreeHostCluster;
+use allotment_benches::hosts::{ReplicatedFramework, ThreeHostCluster};
 
 use super::ALPHA;
 
@@ -41,7 +41,7 @@ pub(super) fn migration(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
     std::fs::write(cluster.path("compose.yml"), COMPOSE)?;
     host.fails(
         &format!("{ALPHA} echo one > banner.txt; CODE=3 {IMPORT}"),
-        "the step /alpha/shop/migrate",
+        "step /alpha/shop/migrate",
     )?;
     host.says(
         &format!("{ALPHA} allot why /alpha/shop/web"),
@@ -146,4 +146,17 @@ pub(super) fn autoscaling(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> 
         "{ALPHA} allot app update alpha/grows --autoscale 1:2 --force"
     ))?;
     host.awaits("allot app list | grep grows", " 2/2 ")
+}
+
+pub(super) fn pool(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
+    cluster.start_framework("one", ReplicatedFramework::Pools, "")?;
+    let host = &cluster.outside;
+    let apps = r#"[{"id": "/everywhere", "cmd": "exec sleep 999", "cpus": 0.1, "labels": {"ALLOT_GLOBAL": "true"}},
+        {"id": "/large", "cmd": "exec sleep 999", "mem": 5000, "labels": {"ALLOT_AUTOSCALE_MAX": "4", "ALLOT_AUTOSCALE_MEM": "0.001%"}}]"#;
+    host.until("allot pool add spare --resources 'cpus:2;mem:8g' --max 2 --idle 2s")?;
+    host.ok(&format!("echo '{apps}' | allot app add -"))?;
+    host.awaits("allot app list | grep -c ' 4/4 '", "2")?;
+    host.ok("allot app rm large --wait")?;
+    host.awaits("allot node list | grep -c registered", "3")?;
+    host.awaits("allot app list | grep everywhere", " 3/3 ")
 }

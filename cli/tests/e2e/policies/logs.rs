@@ -4,11 +4,11 @@ use allotment_benches::hosts::ThreeHostCluster;
 
 use super::{ALPHA, BETA};
 
-/// No collector listens until a test starts one, and none ever does for the last agent.
+/// No collector listens until a test starts one.
 pub(super) const AGENT_FLAGS: [&str; 3] = [
     "--log-forward syslog+tcp://10.78.0.254:514",
     "--log-forward http://10.78.0.254:4318",
-    "--log-forward syslog+tcp://10.78.0.254:9 --log-size-max 1m --log-files-max 1",
+    "--log-forward syslog+tcp://10.78.0.254:515 --log-size-max 1m --log-files-max 1",
 ];
 const RSYSLOG: &str = r#"
 module(load="imtcp")
@@ -44,15 +44,15 @@ pub(super) fn forwarded(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
     }
     host.says("grep -c hello syslog", "1")?;
 
-    let flood = r#"{"id": "/alpha/flood", "cmd": "yes a line of output | head -c 8000000", "labels": {"ALLOT_STEP": "true"}, "constraints": [["hostname", "IS", "three"]]}"#;
+    let flood = r#"{"id": "/alpha/flood", "cmd": "yes a line of output | head -n 400000", "labels": {"ALLOT_STEP": "true"}, "constraints": [["hostname", "IS", "three"]]}"#;
     host.ok(&format!("{ALPHA} echo '{flood}' | allot app add - --wait"))?;
     let metrics = "sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' admin.pem > ca.pem
         curl -sS --cacert ca.pem --cert admin.pem https://three:5051/metrics";
-    host.awaits(
-        &format!("{metrics} | grep -E 'log_(lines_dropped|gaps)[a-z_]* [1-9]'"),
-        "",
-    )?;
-    host.awaits(metrics, "log_collector_failing 1")
+    host.awaits(metrics, "log_collector_failing 1")?;
+    // Rotation has deleted most lines. Each of the 400,002 is either forwarded or counted.
+    host.start_unit("sink", "busybox nc -l -p 515 -e sh -c 'cat > /dev/null'")?;
+    let sum = "awk '/^[a-z_]*log_lines_/ { sum += $2; if (!$2) exit 1 } END { print sum }'";
+    host.awaits(&format!("{metrics} | {sum}"), "400002")
 }
 
 pub(super) fn merged(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
@@ -62,7 +62,7 @@ pub(super) fn merged(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
     host.ok(&format!("{logs} --timestamps > timed; cut -d ' ' -f 1 timed | sort -c; grep -q '^20.*Z 2| ünï$' timed"))?;
     host.says(
         &format!(
-            "{logs} --tail 1 -o json | grep -c '\"text\":\"ünï\"'; ! {logs} --tail 1 | grep hello"
+            "{logs} --tail 1 -o json | grep -c '\"text\":\"ünï\"'; {logs} --tail 1 > last; ! grep hello last"
         ),
         "3",
     )?;
@@ -73,10 +73,31 @@ pub(super) fn merged(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
     host.fails(&format!("{BETA} allot app logs alpha/greeter"), "alpha")?;
 
     host.ok(&format!("{ALPHA} allot app run --name alpha/follow -e V=first nginx:1.27 sh -c 'echo $V; exec sleep 999'"))?;
-    host.start_unit("follower", "allot app logs alpha/follow --follow")?;
+    host.start_unit(
+        "follower",
+        "allot app logs alpha/follow --follow --credentials alpha.pem",
+    )?;
     host.awaits("cat $HOME/follower.log", "first")?;
     host.ok(&format!(
         "{ALPHA} allot app update alpha/follow -e V=second"
     ))?;
-    host.awaits("cat $HOME/follower.log", "1| second")
+    host.awaits("cat $HOME/follower.log", "1| second")?;
+
+    let counter = r#"{"id": "/alpha/count", "cmd": "for n in $(seq 9999); do echo $n; sleep 0.1; done", "constraints": [["hostname", "IS", "two"]]}"#;
+    host.ok(&format!(
+        "{ALPHA} echo '{counter}' | allot app add - --wait"
+    ))?;
+    host.start_unit(
+        "counter",
+        "allot app logs alpha/count --follow --credentials alpha.pem",
+    )?;
+    host.awaits("cat $HOME/counter.log", "5")?;
+    cluster
+        .host("two")
+        .ok("systemctl kill --signal=KILL allot-agent")?;
+    let n_before: usize = host.ok("wc -l < $HOME/counter.log")?.trim().parse()?;
+    cluster.host("two").start_all_units()?;
+    host.awaits("cat $HOME/counter.log", &format!("\n{}\n", n_before + 20))?;
+    host.ok("awk '$0 != NR { exit 1 }' $HOME/counter.log; allot app rm alpha/count")
+        .map(drop)
 }

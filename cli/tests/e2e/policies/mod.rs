@@ -44,6 +44,7 @@ fn schedules_and_autoscaling_outlast_a_failover() {
         ("a stack", schedules::stack),
         ("autoscaling", apps::autoscaling),
         ("a failover", schedules::failover),
+        ("a pool", apps::pool),
     ]);
 }
 

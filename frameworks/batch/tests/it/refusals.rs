@@ -18,12 +18,18 @@ fn refused(text: &str, line: usize, parts: &[&str]) {
 }
 
 #[test]
+fn an_invalid_start_time_is_rejected_with_line_and_fix() {
+    for (name, value) in [("deferral_time", "-5"), ("cron_minute", "77")] {
+        let text = format!("executable = /bin/true\n{name} = {value}\nqueue\n");
+        refused(&text, 2, &[name, value, "write"]);
+    }
+}
+
+#[test]
 fn unsupported_commands_are_rejected_with_line_and_fix() {
     for (command, name) in [
         ("checkpoint_destination = s3://x", "checkpoint_destination"),
         ("kill_sig = SIGUSR1", "kill_sig"),
-        ("deferral_time = -5", "deferral_time"),
-        ("cron_minute = 77", "cron_minute"),
         ("cron_second = 1", "cron_second"),
     ] {
         let text = format!("executable = /bin/true\n{command}\nqueue\n");

@@ -94,7 +94,11 @@ fn a_restart_neither_loses_nor_repeats_a_run() {
 fn the_missed_policy_decides_what_is_made_up_after_an_outage() {
     for (missed, n_started) in [("once", 1), ("all", 3), ("skip", 0)] {
         let mut queue = scheduled("allow", missed);
-        pass(&mut queue, 390);
+        pass(&mut queue, 365);
+        for _ in 0..n_started {
+            finish_run(&mut queue, 0);
+            pass(&mut queue, 1);
+        }
         let runs = queue.core.schedule_view("tick").unwrap().runs;
         assert_eq!(
             runs.iter().filter(|run| run.cluster.is_some()).count(),

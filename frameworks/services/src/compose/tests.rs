@@ -208,7 +208,7 @@ volumes: {data: }",
     );
     assert_eq!(
         web["labels"],
-        json!({"ALLOT_PUBLISH": "8080:80/tcp", "ALLOT_ALIASES": "web_1"})
+        json!({"ALLOT_PUBLISH": "8080:80/tcp", "ALLOT_ALIASES": "web_1", "ALLOT_ON_SECRET_CHANGE": "restart"})
     );
     assert_eq!(
         web["container"]["volumes"],
@@ -327,13 +327,37 @@ volumes: {{files: }}"
 }
 
 #[test]
+fn deployment_settings_become_labels() {
+    for (setting, labels) in [
+        (
+            "restart: 'on-failure:3'",
+            json!({"ALLOT_RESTART": "on-failure", "ALLOT_RESTART_ATTEMPTS": "3"}),
+        ),
+        (
+            "deploy: {mode: global-job}",
+            json!({"ALLOT_GLOBAL": "true", "ALLOT_STEP": "true", "ALLOT_RESTART": "on-failure"}),
+        ),
+        (
+            "deploy: {replicas: 0, labels: [swarm.cronjob.enable=true, swarm.cronjob.schedule=CRON_TZ=Asia/Tokyo @daily]}",
+            json!({"ALLOT_SCHEDULE": "@daily", "ALLOT_SCHEDULE_TIME_ZONE": "Asia/Tokyo", "ALLOT_SCHEDULE_OVERLAP": "replace"}),
+        ),
+    ] {
+        let imported = read(&format!("services: {{a: {{image: x, {setting}}}}}")).unwrap();
+        let app = &imported.group["apps"][0];
+        for (label, value) in labels.as_object().unwrap() {
+            assert_eq!(&app["labels"][label], value, "{setting}");
+        }
+        assert_ne!(app["instances"], 0);
+    }
+}
+
+#[test]
 fn a_setting_that_has_no_effect_is_reported_with_its_key() {
     for (setting, key) in [
         ("container_name: a/b", "container_name"),
         ("logging: {driver: syslog}", "logging"),
         ("stdin_open: true", "stdin_open"),
         ("init: false", "init"),
-        ("restart: on-failure", "restart"),
         ("pull_policy: never", "pull_policy"),
         ("build: .", "build"),
         ("extends: other", "extends"),
@@ -352,19 +376,10 @@ fn a_setting_that_has_no_effect_is_reported_with_its_key() {
         ),
         ("volumes: ['/a:/a:rshared']", "volumes.bind.propagation"),
         ("depends_on: {b: {restart: true}}", "depends_on.b.restart"),
-        (
-            "depends_on: {b: {condition: service_completed_successfully}}",
-            "depends_on.b.condition",
-        ),
         ("healthcheck: {interval: 5s}", "healthcheck.interval"),
         (
             "healthcheck: {test: a, start_interval: 5s}",
             "healthcheck.start_interval",
-        ),
-        ("deploy: {mode: global}", "deploy.mode"),
-        (
-            "deploy: {restart_policy: {condition: none}}",
-            "deploy.restart_policy",
         ),
         ("deploy: {resources: {other: 1}}", "deploy.resources.other"),
     ] {

@@ -170,7 +170,7 @@ export function app({ id = "" }) {
     ]);
     const deployment = deployments.find((one) => one.affectedApps.includes(app.id));
     const trouble = attention.find((one) => one.id === app.id)?.state;
-    const atRest = app.instances ? "running" : "suspended";
+    const atRest = app.instances ? (app.allotStatus?.state ?? "running") : "suspended";
     const count = field("", {
       key: app.instances,
       name: "instances",

@@ -282,6 +282,11 @@ fn every_row_holds_on_a_secured_cluster() {
     site.add_app(OWNER, stuck).ok();
     site.by(OWNER, &["job", "run", "--", "/bin/sleep", "1000"])
         .ok();
+    site.by(
+        OWNER,
+        &["job", "run", "--name=widget", "--schedule=@yearly", "true"],
+    )
+    .ok();
     let task = site.running(OWNER, "alpha_widget.");
     let [second, third] = ["second", "third"].map(|name| {
         site.add_app(

@@ -57,7 +57,7 @@ impl ServicesCore {
 
     pub(in crate::core) fn deployment_status(&self, deployment: &Deployment) -> Option<Value> {
         let (_, cause) = self.stopping_apps(deployment).next()?;
-        Some(json!({ "stopped": format!("{}; {}", cause.headline, cause.next) }))
+        Some(json!({ "stopped": format!("{} {}", cause.headline, cause.next) }))
     }
 
     /// An app's problem with its state, if its policies have left it in one.

@@ -115,7 +115,7 @@ fn a_failed_step_stops_its_deployment_until_it_is_corrected() {
     w.run_for(60);
     assert_eq!(w.running(), []);
     let stopped = w.get("/v2/deployments")[0]["allotStatus"]["stopped"].to_string();
-    assert!(stopped.contains("the step /shop/migrate"), "{stopped}");
+    assert!(stopped.contains("step /shop/migrate"), "{stopped}");
     assert!(w.why("/shop/web").to_string().contains("/shop/migrate"));
     put(&mut w, "/v2/groups/shop", &shop("right"));
     end_one(&mut w, "shop_migrate", TaskState::TaskFinished);

@@ -120,6 +120,12 @@ fn a_task_that_drains_last_outlives_the_others_even_across_a_failover() {
     s.pass(SECOND);
     assert!(s.nodes[0].kills.iter().all(|task| task == "job"));
     s.end("job");
+    let mut updates = s
+        .framework_events
+        .iter()
+        .filter_map(|event| event.update.clone());
+    let end = updates.next_back().unwrap().status;
+    s.c.acknowledges(&s.fws[0], &end);
     s.pass(SECOND);
     assert_eq!(s.nodes[0].kills.last().unwrap(), "shipper");
 }
