@@ -10,6 +10,7 @@ use allotment_proto::timed_logs::LogStart;
 use allotment_types::{FrameworkId, TaskId, Timestamp};
 use futures_util::StreamExt as _;
 use futures_util::stream::{BoxStream, SelectAll};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::sync::mpsc;
 
@@ -245,6 +246,10 @@ pub(crate) struct LogMerger {
 
 impl LogMerger {
     pub(crate) fn new(args: LogArgs, format: OutputFormat) -> Self {
+        // Each task takes a connection. If this fails, the tasks beyond the limit are reported.
+        if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+            let _unchanged = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+        }
         Self {
             args,
             format,
@@ -260,6 +265,8 @@ impl LogMerger {
         let spawn = |task: &TaskView| LogReader::spawn(task.clone(), self.args, true);
         let mut readers = Vec::from_iter(tasks.iter().map(spawn));
         self.tasks.extend(tasks);
+        // All output of later tasks is new.
+        self.args.tail = None;
         if self.tasks.len() > 1 && self.format == OutputFormat::Table {
             let unnamed = if first == 1 { 0 } else { first };
             for (index, task) in self.tasks.iter().enumerate().skip(unnamed) {
