@@ -13,7 +13,8 @@ for unit; do
             is_active "$unit" || setsid --fork sh -c 'echo $$ > "$HOME/run/$0"; . "$HOME/units/$0"' "$unit" \
                 < /dev/null >> "$HOME/$unit.log" 2>&1;;
         stop:* | kill:*)
-            if is_active "$unit"; then kill -s "$signal" "$(cat "$HOME/run/$unit")"; fi
+            # It may exit by itself at this moment.
+            if is_active "$unit"; then kill -s "$signal" "$(cat "$HOME/run/$unit")" || ! is_active "$unit"; fi
             while is_active "$unit"; do sleep 0.02; done;;
         *) echo "systemctl: a test host supports start, stop and kill, not $verb" >&2; exit 2;;
     esac
