@@ -83,7 +83,7 @@ class Client(Case):
             (ValueError, "white space", {}, {"items": [{"a": " 1"}]}),
             (ValueError, "item 1 has the names", {}, {"items": [{"a": 1}, {"b": 2}]}),
             (CommandError, "lots", {"request_memory": "1 lots"}, {}),
-            (CommandError, "cron_minute", {"cron_minute": 5}, {}),
+            (CommandError, "cron_minute", {"cron_minute": 77}, {}),
         ]:
             with self.subTest(cause), self.assertRaisesRegex(kind, cause):
                 queue.submit({**HELD, **commands}, **options)
