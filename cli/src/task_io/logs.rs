@@ -273,7 +273,7 @@ impl LogMerger {
                 output::status_line(&format!("{index}| {} on {}", task.id, task.hostname));
             }
         }
-        // The agents have just one line each in the heap, so memory does not grow with the logs.
+        // Each task has at most one piece in the heap, so memory does not grow with the logs.
         let (mut next, mut unread) = (BinaryHeap::new(), Vec::from_iter(0..readers.len()));
         loop {
             for at in unread.drain(..) {
