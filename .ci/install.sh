@@ -53,6 +53,7 @@ fi
 # openssl: a server for health checks over HTTPS.
 # qemu, busybox, cpio, binutils: a virtual machine with cgroup v2 (agent/tests/cgroup2/run.sh).
 # slurmctld, slurmd, slurm-client, munge, openssh-server, python3-openstackclient: the sites of pools.
+# openmpi-bin, mpich, their headers, python3-mpi4py: MPI jobs.
 # strace: counts the system calls of a job.
 # parallel: compared with `allot map`.
 # musl-tools, g++, e2fsprogs: the packages, and their virtual machine.
@@ -98,6 +99,11 @@ command -v sbatch >/dev/null || need+=(slurm-client)
 command -v munged >/dev/null || need+=(munge)
 [ -x /usr/sbin/sshd ] || need+=(openssh-server)
 [ -x /usr/bin/openstack ] || need+=(python3-openstackclient)
+command -v mpirun.openmpi >/dev/null || need+=(openmpi-bin)
+compgen -G '/usr/lib/*/openmpi/include/mpi.h' >/dev/null || need+=(libopenmpi-dev)
+command -v mpirun.mpich >/dev/null || need+=(mpich)
+compgen -G '/usr/include/*/mpich/mpi.h' >/dev/null || need+=(libmpich-dev)
+[ -d /usr/lib/python3/dist-packages/mpi4py ] || need+=(python3-mpi4py)
 command -v strace >/dev/null || need+=(strace)
 command -v parallel >/dev/null || need+=(parallel)
 command -v musl-gcc >/dev/null || need+=(musl-tools)
@@ -158,6 +164,13 @@ fill_templates() {
     "$1/bin/pip" install --quiet --no-compile $2
 }
 
+# The workflow tools that use Slurm's commands. Their tests cannot write compiled modules.
+fill_workflows() {
+    /usr/bin/python3 -m venv "$1"
+    # shellcheck disable=SC2086
+    "$1/bin/pip" install --quiet $2
+}
+
 # Debian has no OpenTelemetry collector. This wheel is the program's own release.
 fill_rotel() {
     "$cache/aws/bin/pip" install --quiet --no-compile --no-deps --target "$1" "rotel==$2"
@@ -186,4 +199,5 @@ cached htcondor trixie
 cached templates 'tosca-parser==2.15.0 aws-sam-translator==1.115.0'
 cached aws 'awscli==1.45.11 boto3==1.43.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
 cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0'
+cached workflows 'snakemake==9.27.2 snakemake-executor-plugin-slurm==2.8.0 submitit==1.5.4 dask-jobqueue==0.9.0'
 cached rotel 0.0.1a15

@@ -105,6 +105,8 @@ enum BenchCommand {
     Jobs(jobs::JobsBenchArgs),
     /// Compare jobs and instances with `xargs -P2`, HyperQueue and Nomad in one run; needs root
     Peers(peers::PeersBenchArgs),
+    /// Time an array, `squeue` and an MPI job on Slurm and on Allotment; needs root
+    Slurm(peers::slurm::SlurmBenchArgs),
     /// The batch queue at size: a million jobs, `condor_q`, matching, short jobs, a DAG
     Queue(queue::QueueBenchArgs),
     /// How late the jobs of 10,000 schedules start
@@ -196,6 +198,7 @@ fn main() -> anyhow::Result<()> {
         BenchCommand::Ingress(args) => ingress::measure(&allot, &args),
         BenchCommand::Jobs(args) => jobs::measure(&allot, &args),
         BenchCommand::Peers(args) => peers::measure(&allot, &args),
+        BenchCommand::Slurm(args) => peers::slurm::measure(&allot, &args),
         BenchCommand::Queue(args) => queue::measure(&allot, &args),
         BenchCommand::Schedules(args) => schedules::measure(&allot, &args),
         BenchCommand::Autoscale(args) => autoscale::measure(&allot, &args),

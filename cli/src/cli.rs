@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use crate::components::shipped;
 use crate::context::{self, COMMON_HEADING, CliContext, ConnectionArgs};
 use crate::{
-    access, app, backup, completions, components, condor, demo, doctor, events, framework,
+    access, aliases, app, backup, completions, components, demo, doctor, events, framework,
     function, help, image, ingress, job, kubernetes, local, manual, map, network, node, output,
     pool, replica, role, run, serve, setup, sim, stack, status, store, task, top, usage, volume,
     why,
@@ -170,7 +170,11 @@ pub(crate) enum AllotCommand {
     /// Install HTCondor-compatible commands, such as `condor_submit`, for the batch queue
     ///
     /// Example: `allot install-condor ~/.local/bin`
-    InstallCondor(condor::InstallCondorArgs),
+    InstallCondor(aliases::InstallArgs),
+    /// Install Slurm-compatible commands, such as `sbatch`, for the batch queue
+    ///
+    /// Example: `allot install-slurm ~/.local/bin`
+    InstallSlurm(aliases::InstallArgs),
     /// Serve the files of a directory over HTTP
     ///
     /// Example: `allot serve --dir public --port 8000`
@@ -200,6 +204,7 @@ impl AllotCommand {
             Self::Login(_)
                 | Self::Setup(_)
                 | Self::InstallCondor(_)
+                | Self::InstallSlurm(_)
                 | Self::Manual(_)
                 | Self::Completions(_)
         ) || matches!(self, Self::Sim(args) if !args.reads_cluster());
@@ -259,6 +264,15 @@ pub(crate) fn ingress_directory(args: impl Iterator<Item = OsString>) -> Option<
 pub(crate) fn worker_runtime(args: impl Iterator<Item = OsString>) -> Option<Vec<OsString>> {
     let mut args = args.skip(1);
     let is_match = args.next()? == allotment_functions::worker::COMMAND && args.next()? == "--";
+    is_match.then(|| args.collect())
+}
+
+/// The remaining arguments of `allot job-node ...`, which runs in the containers of Slurm jobs.
+pub(crate) fn job_node_arguments(
+    mut args: impl Iterator<Item = OsString>,
+) -> Option<Vec<OsString>> {
+    let is_allot = aliases::invoked(args.next()).is_none();
+    let is_match = is_allot && args.next()? == allotment_batch::job_options::slurm::NODE_COMMAND;
     is_match.then(|| args.collect())
 }
 
@@ -373,7 +387,8 @@ pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
         AllotCommand::Why(ref args) => why::run(&ctx, args).boxed_local(),
         AllotCommand::Doctor => doctor::run(&ctx).boxed_local(),
         AllotCommand::Sim(ref args) => sim::run(&ctx, args).boxed_local(),
-        AllotCommand::InstallCondor(args) => return condor::install(&args),
+        AllotCommand::InstallCondor(args) => return aliases::install_condor(&ctx, &args),
+        AllotCommand::InstallSlurm(args) => return aliases::install_slurm(&ctx, &args),
         AllotCommand::Serve(ref args) => serve::run(args).boxed_local(),
         AllotCommand::Manual(args) => return manual::run(&args),
         AllotCommand::Completions(args) => return completions::run(&args),

@@ -69,6 +69,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "sim",
             "serve",
             "install-condor",
+            "install-slurm",
             "completions",
             "manual",
         ],

@@ -4,7 +4,7 @@
 //! - [`context`]: which cluster a command talks to. [`allotment_operator`] connects to it.
 //! - [`credentials`]: the caller's credentials.
 //! - [`output`]: printing; [`exit`]: exit codes.
-//! - [`condor`]: HTCondor's commands, which are this program invoked under their names.
+//! - [`aliases`]: HTCondor's and Slurm's commands, which are this program invoked under their names.
 //! - [`completions`]: shell completion.
 //! - [`amount`], [`files`]: parsing of amounts and files from users.
 //! - [`values`], [`view`], [`explanations`], [`function_client`], [`inventory`], [`queue`],
@@ -12,13 +12,13 @@
 //! - One module per command. The actual work is in the components' crates.
 
 mod access;
+mod aliases;
 mod amount;
 mod app;
 mod backup;
 mod cli;
 mod completions;
 mod components;
-mod condor;
 mod context;
 mod credentials;
 mod demo;
@@ -67,6 +67,7 @@ mod values;
 mod view;
 mod volume;
 mod why;
+mod workload;
 
 use std::process::ExitCode;
 
@@ -86,6 +87,9 @@ fn main() -> ExitCode {
     if let Some(runtime) = cli::worker_runtime(std::env::args_os()) {
         return allotment_functions::worker::main(runtime).into();
     }
+    if let Some(arguments) = cli::job_node_arguments(std::env::args_os()) {
+        return allotment_slurm::node_main(&arguments).into();
+    }
     // The launcher must stay a small single-threaded process, so it returns before any other setup.
     if let Some(socket) = cli::launcher_socket(std::env::args()) {
         return exit::status(allotment_agent::launcher_main(socket));
@@ -103,13 +107,13 @@ fn main() -> ExitCode {
             Err(error) => exit::report(&error.into()),
         };
     }
-    // When invoked under the name of an HTCondor command, act as that command.
-    if let Some(tool) = condor::invoked_tool(std::env::args_os().next()) {
+    // When invoked under the name of an HTCondor or Slurm command, act as that command.
+    if let Some(alias) = aliases::invoked(std::env::args_os().next()) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
         return match runtime {
-            Ok(runtime) => runtime.block_on(condor::run(tool)),
+            Ok(runtime) => runtime.block_on(aliases::run(alias)),
             Err(error) => exit::report(&error.into()),
         };
     }

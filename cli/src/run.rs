@@ -9,19 +9,19 @@ mod streams;
 mod task;
 mod terminal;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::scheduling::{RunTime, Workload as _};
-use allotment_framework_sdk::{Config, Event, Sandboxes, Scheduler, Update, runtime};
+use allotment_framework_sdk::tasks::AgentFilter;
+use allotment_framework_sdk::{Capability, Config, Event, Sandboxes, Scheduler, Update, runtime};
 use allotment_operator::message::split_detail;
 use allotment_proto::allot::AttachStart;
 use allotment_run::defaults;
 use allotment_run::once::{RunStage, SingleTaskScheduler};
 use allotment_run::queries::{locate, reasons};
-use allotment_types::{Fixed, Role};
+use allotment_types::{Fixed, ResourceName};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
@@ -29,6 +29,7 @@ use crate::amount;
 use crate::context::CliContext;
 use crate::exit::{self, CliError};
 use crate::output::{self, LaunchProgress, status_line as note};
+use crate::workload::WorkloadFlags;
 use streams::OutputCopier;
 use terminal::TerminalAttachment;
 
@@ -78,22 +79,8 @@ pub(crate) struct RunArgs {
     #[arg(long, default_value = "128", value_name = "SIZE", value_parser = amount::mib, allow_negative_numbers = true)]
     mem: Fixed,
 
-    /// Declare that the command ends within this time, so that it avoids agents that leave sooner;
-    /// it is not killed then [default: unknown]
-    #[arg(long, value_name = "DURATION", value_parser = crate::components::duration)]
-    run_time: Option<Duration>,
-
-    /// Run in this role [default: `*`, or your first role if you may not use `*`]
-    #[arg(long)]
-    role: Option<Role>,
-
-    /// Set an environment variable; K alone copies its value from your environment (repeatable)
-    #[arg(long, short, value_name = "K=V")]
-    env: Vec<String>,
-
-    /// Read environment variables from a file, one K=V per line; --env overrides them (repeatable)
-    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
-    env_file: Vec<PathBuf>,
+    #[command(flatten)]
+    workload: WorkloadFlags,
 
     /// Allocate a terminal, which `allot task attach` can connect to
     #[arg(long, short)]
@@ -133,10 +120,13 @@ pub(crate) async fn run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<ExitC
 }
 
 async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
-    let (role, interactive) = (args.role.clone(), args.interactive);
+    let (role, interactive) = (args.workload.role.clone(), args.interactive);
     let (host_user, has_image) = (args.host_user.clone(), args.container.image.is_some());
-    let run_time = args.run_time.map_or(RunTime::Unknown, RunTime::AtMost);
+    let run_time = (args.workload.run_time()).map_or(RunTime::Unknown, RunTime::AtMost);
+    let filter = AgentFilter::new(&args.workload.constraint)?;
+    let time_limit = args.workload.time;
     let (task, ports) = task::read(args)?;
+    let has_gpus = task.resources.scalar(&ResourceName::GPUS) > Fixed::ZERO;
     let (own_role, account) = defaults::role_and_account(ctx).await;
     let role = role.unwrap_or(own_role);
     // With an image, `--user` names a user of the image, which the host need not have.
@@ -144,6 +134,7 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     let config = Config {
         user: account,
         roles: vec![role.clone()],
+        capabilities: has_gpus.then_some(Capability::Gpus).into_iter().collect(),
         failover_timeout: FAILOVER_TIMEOUT,
         masters: ctx.masters.clone(),
         ..Config::new(&ctx.master, format!("run {}", task.name))
@@ -154,7 +145,8 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     let mut job = RunSession {
         ctx,
         scheduler,
-        once: SingleTaskScheduler::new((task, host_user), ports, run_time, role),
+        once: SingleTaskScheduler::new((task, host_user), ports, run_time, role)
+            .with_limits(filter, time_limit),
         typing: TerminalAttachment::new(interactive),
         progress: LaunchProgress::default(),
         streams: None,
@@ -440,11 +432,18 @@ fn exit_code(update: &Update, signalled: Option<u8>) -> anyhow::Result<u8> {
         return Ok(signalled);
     }
     let state = update.state.as_str_name();
-    let message = update.message.as_deref().unwrap_or(state);
+    let message = match update.reason {
+        Some(Reason::MaxCompletionTimeReached) => {
+            "the command was killed at its time limit; raise --time"
+        }
+        _ => update.message.as_deref().unwrap_or(state),
+    };
     match (code, signal) {
         (Some(code), _) => {
             // The exit code needs no message, unless the agent adds a remark such as a full disk.
-            if split_detail(message).is_some() {
+            if split_detail(message).is_some()
+                || update.reason == Some(Reason::MaxCompletionTimeReached)
+            {
                 output::print_error(message);
             }
             Ok(u8::try_from(code).unwrap_or(1))

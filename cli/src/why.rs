@@ -17,7 +17,7 @@ use crate::output;
 /// Arguments of `allot why`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WhyArgs {
-    /// App (/web), job (12 or 12.3), work of any framework (NAME/ID, such as spark/word-count),
+    /// App (/web), job (12, 12.3 or `12_3`), work of any framework (NAME/ID, such as spark/word-count),
     /// URL of the ingress (`http://shop.example/cart`), task, framework, node or role. If the name is ambiguous, put the kind first: `allot why role web`
     #[arg(value_name = "[KIND] SUBJECT", num_args = 1..=2, required = true)]
     subject: Vec<String>,
@@ -125,12 +125,9 @@ async fn ask_master(ctx: &CliContext, subject: &str, kind: Option<String>) -> an
     print_explanation(ctx.output, &title, &answer, &answer.lines)
 }
 
-/// `12` is a cluster of jobs and `12.3` one job, as in HTCondor.
+/// `12` is a cluster of jobs and `12.3` one job, as in HTCondor. Slurm calls it `12_3`.
 fn job(subject: &str) -> Option<(u32, Option<u32>)> {
-    match subject.split_once('.') {
-        Some((cluster, proc)) => Some((cluster.parse().ok()?, Some(proc.parse().ok()?))),
-        None => Some((subject.parse().ok()?, None)),
-    }
+    allotment_batch::client::parse(subject).ok()
 }
 
 #[cfg(test)]

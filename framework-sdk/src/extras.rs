@@ -42,6 +42,9 @@ pub struct TaskExtras {
     /// It needs an offer with the [feature](crate::Offer::has_feature)
     /// [`allotment_proto::features::WRAPPER`], and does not apply to [`crate::Command::InExecutor`].
     pub wrapper: Vec<String>,
+    /// Its agent kills it after this long, and it fails: Mesos' `max_completion_time`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_limit: Option<std::time::Duration>,
 }
 
 /// Additional options for one executor.
@@ -172,6 +175,8 @@ impl Extras {
                 continue;
             };
             task.check = extras.check.clone().map(Box::new);
+            task.max_completion_time =
+                (extras.time_limit).map(allotment_proto::convert::duration_to_wire);
             if let Some(command) = &mut task.command {
                 command.wrapper.clone_from(&extras.wrapper);
                 command.host_user.clone_from(&extras.host_user);

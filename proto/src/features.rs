@@ -22,6 +22,11 @@ pub const GPU_SHARES_NUMBER: i32 = 5;
 /// The number with which an agent lets several teams share one GPU. Offers do not list it.
 pub const GPU_SHARES_BETWEEN_TEAMS_NUMBER: i32 = 6;
 
+/// The feature name for the wrapper `job-node`, which runs the jobs of Slurm's commands.
+pub const JOB_NODE: &str = "job-node";
+/// The number of [`JOB_NODE`] in `AgentInfo.features`.
+pub const JOB_NODE_NUMBER: i32 = 7;
+
 /// The attribute for the offers of `agent`, or `None` if it has no known feature.
 pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
     let words = agent.features().filter_map(|feature| match feature {
@@ -30,8 +35,9 @@ pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
         Feature::Groups => Some(GROUPS),
         Feature::Wrapper => Some(WRAPPER),
     });
-    let shares_gpus = agent.features.contains(&GPU_SHARES_NUMBER);
-    let words = words.chain(shares_gpus.then_some(GPU_SHARES));
+    let numbered = [(GPU_SHARES_NUMBER, GPU_SHARES), (JOB_NODE_NUMBER, JOB_NODE)].into_iter();
+    let numbered = numbered.filter(|(number, _)| agent.features.contains(number));
+    let words = words.chain(numbered.map(|(_, word)| word));
     let value = words.collect::<Vec<_>>().join(" ");
     (!value.is_empty()).then(|| Attribute {
         name: ATTRIBUTE.to_owned(),

@@ -12,6 +12,9 @@ pub const EPHEMERAL: &str = "allot.ephemeral";
 pub const ENDS_AT: &str = "allot.ends_at";
 /// The attribute with the host from which an agent's Slurm job was submitted.
 pub const SUBMIT_HOST: &str = "allot.submit_host";
+/// The variable that makes Allotment's `sbatch`, `squeue` and others run the site's own program,
+/// which comes later in `PATH`.
+pub const SITE_SLURM_VARIABLE: &str = "ALLOT_SITE_SLURM";
 /// The id prefix of a pool's model agent. The pool's name follows it.
 pub const MODEL_PREFIX: &str = "pool.";
 /// The path that permissions for pools refer to, as in `administer:/pools`.

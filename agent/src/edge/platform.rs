@@ -43,8 +43,11 @@ pub fn assumed_attributes() -> Vec<mesos::Attribute> {
         features::GROUPS,
         features::WRAPPER,
         features::GPU_SHARES,
+        features::JOB_NODE,
     ]
     .join(" ");
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    attributes.push_text(allotment_proto::pools::SUBMIT_HOST, &host.to_string_lossy());
     attributes.push_text(features::ATTRIBUTE, &words);
     attributes.to_wire()
 }

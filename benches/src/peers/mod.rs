@@ -1,11 +1,13 @@
 //! Allotment beside its peers in one run, in alternating rounds.
 //!
 //! - [`hyperqueue`], [`nomad`]: start, measure and stop one peer each.
+//! - [`slurm`]: Slurm's commands on both systems.
 //! - [`loopback`]: the network namespace that everything runs in.
 
 mod hyperqueue;
 mod loopback;
 mod nomad;
+pub(crate) mod slurm;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

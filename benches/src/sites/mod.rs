@@ -1,13 +1,14 @@
 //! The sites that pools grow onto, each on a private [`LoginHost`] that has only loopback.
 //!
 //! [`slurm`], [`htcondor`] and [`ssh`] run the real daemons. [`cloud`] has the real clients of EC2
-//! and OpenStack, with mocks behind them. All require root.
+//! and OpenStack, with mocks behind them. [`twins`] compares Slurm with Allotment. All require root.
 
 pub mod cloud;
 mod host;
 pub mod htcondor;
 pub mod slurm;
 pub mod ssh;
+pub mod twins;
 
 use std::path::PathBuf;
 

@@ -20,15 +20,17 @@ pub fn start_with_tracking(
     cores_each: usize,
     tracking: &str,
 ) -> anyhow::Result<()> {
-    host.root("command -v slurmctld; command -v slurmd; command -v munged; command -v sbatch")
-        .context("install slurmctld, slurmd, slurm-client and munge")?;
-    host.write("slurm.conf", &config(n_nodes, cores_each, tracking))?;
-    // The v2 plugin would require systemd.
-    host.write("cgroup.conf", "CgroupPlugin=cgroup/v1\n")?;
     let env = format!("env SLURM_CONF={ROOT}/slurm.conf");
     for client in ["sbatch", "scancel", "scontrol", "sdiag", "sinfo", "squeue"] {
         host.client(client, &format!("{env} /usr/bin/{client}"))?;
     }
+    start_munge(host)?;
+    start_daemons(host, &config(n_nodes, cores_each, tracking), n_nodes)
+}
+
+pub(super) fn start_munge(host: &LoginHost) -> anyhow::Result<()> {
+    host.root("command -v slurmctld; command -v slurmd; command -v munged; command -v sbatch")
+        .context("install slurmctld, slurmd, slurm-client and munge")?;
     host.root("mungekey --create --keyfile=$PWD/munge.key")?;
     host.daemon(
         "munged",
@@ -36,18 +38,28 @@ pub fn start_with_tracking(
          --pid-file=$PWD/munge.pid --seed-file=$PWD/munge.seed",
     )?;
     host.until(&format!("test -S {ROOT}/munge.socket"))
-        .with_context(|| host.logs())?;
+        .map(drop)
+        .with_context(|| host.logs())
+}
+
+pub(super) fn start_daemons(host: &LoginHost, config: &str, n_nodes: usize) -> anyhow::Result<()> {
+    host.write("slurm.conf", config)?;
+    // The v2 plugin would require systemd.
+    host.write("cgroup.conf", "CgroupPlugin=cgroup/v1\n")?;
+    let env = format!("env SLURM_CONF={ROOT}/slurm.conf");
     host.daemon("slurmctld", &format!("{env} slurmctld -D"))?;
     for node in 1..=n_nodes {
         host.root(&format!("echo 127.0.0.1 n{node} >> hosts"))?;
         let slurmd = format!("hostname n{node}; exec {env} slurmd -D -N n{node}");
         host.daemon("slurmd", &format!("unshare --uts sh -c '{slurmd}'"))?;
     }
-    let idle = format!("[ $(sinfo --noheader --Node --format=%t | grep -cx idle) = {n_nodes} ]");
+    let idle = format!(
+        "[ $(sinfo --noheader --Node --format=%N/%t | sort -u | grep -c /idle$) = {n_nodes} ]"
+    );
     host.until(&idle).map(drop).with_context(|| host.logs())
 }
 
-fn config(n_nodes: usize, cores_each: usize, tracking: &str) -> String {
+pub(super) fn config(n_nodes: usize, cores_each: usize, tracking: &str) -> String {
     let mut config = format!(
         "ClusterName=site\n\
          SlurmctldHost=login(127.0.0.1)\n\

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_batch::client::failover::Reconnection;
+use allotment_batch::client::summaries::resuming;
 use allotment_batch::client::{BatchConnection, Connect as _, parse_job};
-use allotment_batch::protocol::is_interrupted;
 use allotment_proto::allot::{JobSelection, ListJobsRequest, ReadJobLogRequest, WaitJobsRequest};
 
 use super::{connect, selection};
@@ -28,21 +28,11 @@ pub(super) async fn until_ended(
     ctx: &CliContext,
     request: WaitJobsRequest,
 ) -> anyhow::Result<ExitCode> {
-    let (mut batch, mut reconnection) = (ctx.connect_for_retries().await?, Reconnection::default());
-    loop {
-        let error = match follow_leader(&mut batch, request.clone(), &mut reconnection).await {
-            Ok(code) => return Ok(code),
-            Err(error) => error,
-        };
-        // A leader ends its streams with RESOURCE_EXHAUSTED when it steps down.
-        let can_resume = batch.take_failure().is_some_and(|status| {
-            is_interrupted(&status) || status.code() == tonic::Code::ResourceExhausted
-        });
-        if !can_resume {
-            return Err(error);
-        }
-        batch = reconnection.after(ctx, error).await?;
-    }
+    let mut batch = ctx.connect_for_retries().await?;
+    resuming(ctx, &mut batch, async |batch, reconnection| {
+        follow_leader(batch, request.clone(), reconnection).await
+    })
+    .await
 }
 
 /// Waits at one leader. Its first event counts the jobs that have ended before.

@@ -13,6 +13,7 @@ use clap_complete::CompletionCandidate;
 use clap_complete::engine::ArgValueCandidates;
 
 use crate::exit::CliError;
+use crate::workload;
 
 /// The sandbox subdirectory that holds the volumes created for a container.
 const VOLUMES_DIRECTORY: &str = ".volumes";
@@ -22,7 +23,7 @@ const VOLUMES_DIRECTORY: &str = ".volumes";
 #[command(next_help_heading = "Container")]
 pub(super) struct ContainerFlags {
     /// Run this image, named in Docker's syntax; without CMD, run the image's default command
-    #[arg(long, value_name = "NAME", value_parser = image)]
+    #[arg(long, value_name = "NAME", value_parser = workload::image)]
     pub(super) image: Option<String>,
 
     /// Publish a container port on the agent, such as `8080:80`, `127.0.0.1:8080:80` or `53:53/udp`;
@@ -44,8 +45,9 @@ pub(super) struct ContainerFlags {
     #[arg(long, value_name = "NAME")]
     hostname: Option<String>,
 
-    /// Start the command in this directory [default: the image's working directory]
-    #[arg(long, short, value_name = "DIR", requires = "image", value_parser = container_path)]
+    /// Start the command in this directory of the image, or else of the agent [default: the image's
+    /// working directory, or the sandbox]
+    #[arg(long, short, value_name = "DIR")]
     workdir: Option<String>,
 
     /// Override the image's entrypoint; CMD becomes its arguments
@@ -64,8 +66,8 @@ impl ContainerFlags {
     /// # Errors
     /// Fails if the flags are incompatible.
     pub(super) fn command(
-        self,
-        words: Vec<String>,
+        mut self,
+        mut words: Vec<String>,
     ) -> Result<(Command, Vec<PublishedRunPort>), CliError> {
         let shares = matches!(self.network.as_deref(), Some("host" | "none"));
         if shares && !self.publish.is_empty() {
@@ -87,6 +89,16 @@ impl ContainerFlags {
                 "--publish on the single address {address} needs --image; add it, or omit the \
                  address"
             )));
+        }
+        let workdir = self.workdir.as_deref();
+        let workdir = workdir.map(|it| workload::directory(it, self.image.is_some()));
+        self.workdir = workdir.transpose()?;
+        if let Some(directory) = self.workdir.as_ref().filter(|_| self.image.is_none()) {
+            let script = r#"cd "$1" && shift && exec "$@""#;
+            words.splice(
+                ..0,
+                ["/bin/sh", "-c", script, "allot run", directory].map(str::to_owned),
+            );
         }
         let command = program(self.image.is_some(), self.entrypoint.as_deref(), words)?;
         let Some(container) = self.container() else {
@@ -209,16 +221,6 @@ fn docker_volume_option(volume: &DockerVolumeOption) -> mesos::Parameter {
 
 /// Rejects obviously invalid image names. The agent does the full validation with precompiled
 /// patterns; compiling them here would take longer than a short command.
-fn image(text: &str) -> Result<String, String> {
-    let name = text.rsplit('/').next().unwrap_or_default();
-    let name = name.split([':', '@']).next().unwrap_or_default();
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
-    if !name.is_empty() && name.chars().all(plain) && !text.contains(char::is_whitespace) {
-        return Ok(text.to_owned());
-    }
-    Err("use a lower-case image name, such as nginx:1.27".to_owned())
-}
-
 fn network(text: &str) -> Result<String, String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if !text.is_empty() && text.chars().all(plain) {
@@ -233,14 +235,6 @@ fn networks() -> Vec<CompletionCandidate> {
 }
 
 /// Validates a path inside the container.
-fn container_path(text: &str) -> Result<String, String> {
-    let mut parts = text.split('/');
-    if text.starts_with('/') && text != "/" && parts.all(|part| part != "..") {
-        return Ok(text.to_owned());
-    }
-    Err("the container path must be absolute and must not contain `..`".to_owned())
-}
-
 /// A host path may be relative to the current directory.
 fn volume(text: &str) -> anyhow::Result<DockerVolumeOption> {
     match text.split_once(':') {

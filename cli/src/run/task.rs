@@ -2,11 +2,10 @@
 
 use allotment_framework_sdk::{Task, TerminalSize};
 use allotment_run::ports::PublishedRunPort;
-use allotment_types::{Resources, TaskId};
+use allotment_types::{ResourceName, Resources, TaskId};
 
 use super::RunArgs;
 use crate::exit::CliError;
-use crate::values::variables;
 
 /// Builds the task and its published ports from the arguments.
 ///
@@ -26,7 +25,7 @@ pub(super) fn read(args: RunArgs) -> Result<(Task, Vec<PublishedRunPort>), CliEr
     let stem: String = name.chars().filter(|c| readable(*c)).take(32).collect();
     let id = TaskId::parse(&format!("run-{stem}.{}", std::process::id()))
         .map_err(|error| CliError::Usage(error.to_string()))?;
-    let mut env = variables(&args.env_file, &args.env)?;
+    let mut env = args.workload.variables()?;
     let terminal = args.tty.then(|| {
         let size = crate::task_io::window();
         let side = |n: u32| u16::try_from(n).unwrap_or(0);
@@ -41,7 +40,8 @@ pub(super) fn read(args: RunArgs) -> Result<(Task, Vec<PublishedRunPort>), CliEr
         // As with `allot task exec`, the command uses the local terminal.
         env.entry("TERM".to_owned()).or_insert(kind);
     }
-    let resources = Resources::cpus_mem(args.cpus, args.mem);
+    let gpus = args.workload.gpus.unwrap_or_default();
+    let resources = Resources::cpus_mem(args.cpus, args.mem).with_scalar(ResourceName::GPUS, gpus);
     let (command, ports) = args.container.command(args.command)?;
     let task = Task {
         name,

@@ -3,6 +3,8 @@
 use std::io::Read as _;
 use std::time::Duration;
 
+use allotment_batch::client::interactive::InterruptSignals;
+use allotment_batch::condor::TaskCommand;
 use allotment_proto::allot::containers_client::ContainersClient;
 use allotment_proto::allot::exec_input::Input;
 use allotment_proto::allot::exec_output::Output;
@@ -54,6 +56,21 @@ pub(crate) struct TaskExecArgs {
     /// Command and its arguments, after `--`
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<String>,
+}
+
+impl From<TaskCommand> for TaskExecArgs {
+    fn from(command: TaskCommand) -> Self {
+        let variables = command.variables.into_iter();
+        Self {
+            task: command.task,
+            interactive: command.reads_stdin,
+            tty: command.has_terminal,
+            env: variables
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect(),
+            command: command.arguments,
+        }
+    }
 }
 
 /// Runs the program and returns its exit code.
@@ -222,29 +239,15 @@ fn environment(requested: Vec<String>, tty: bool) -> Result<Vec<EnvironmentVaria
 
 /// The signals that terminate this command.
 #[derive(Debug)]
-pub(super) struct TerminationSignals {
-    ends: [(u8, tokio::signal::unix::Signal); 3],
-}
+pub(super) struct TerminationSignals(InterruptSignals);
 
 impl TerminationSignals {
     pub(super) fn listen() -> anyhow::Result<Self> {
-        Ok(Self {
-            ends: [
-                (1, signal(SignalKind::hangup())?),
-                (2, signal(SignalKind::interrupt())?),
-                (15, signal(SignalKind::terminate())?),
-            ],
-        })
+        Ok(Self(InterruptSignals::listen()?))
     }
 
     /// Waits for a terminating signal and returns the corresponding exit code.
     pub(super) async fn ended(&mut self) -> u8 {
-        let [(hangup, first), (interrupt, second), (terminate, third)] = &mut self.ends;
-        let number = tokio::select! {
-            _ = first.recv() => *hangup,
-            _ = second.recv() => *interrupt,
-            _ = third.recv() => *terminate,
-        };
-        128 + number
+        128 + self.0.next().await
     }
 }

@@ -206,7 +206,8 @@ fn core_is_found_in_code_but_not_in_comments() {
 }
 
 /// The modules of `cli/src` that are not commands. Any module may import them.
-const SHARED_MODULES: [&str; 20] = [
+const SHARED_MODULES: [&str; 21] = [
+    "workload",
     "amount",
     "cli",
     "components",

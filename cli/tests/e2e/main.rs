@@ -64,6 +64,7 @@ mod secured;
 mod service_network;
 mod sharing;
 mod site;
+mod slurm;
 mod spark;
 mod stacks;
 mod standby;

@@ -161,6 +161,12 @@ impl TaskBuilder {
         self
     }
 
+    /// Lets its agent kill it after this long. It then fails.
+    pub fn time_limit(mut self, limit: std::time::Duration) -> Self {
+        self.extras.time_limit = Some(limit);
+        self
+    }
+
     /// Sets the preemption priority. Lower ones are preempted first.
     pub fn priority(mut self, priority: i32) -> Self {
         self.policy.get_or_insert_default().priority = priority;

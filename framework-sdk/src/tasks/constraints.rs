@@ -10,8 +10,11 @@ use crate::wants::{Constraint, Predicate, Selector};
 /// The most memory of one compiled pattern.
 const PATTERN_SIZE_MAX: usize = 1 << 20;
 
-#[derive(Debug)]
-pub(super) struct InvalidPattern {
+/// The pattern of a constraint is not a valid regular expression.
+#[derive(Debug, thiserror::Error)]
+#[error("{pattern:?} is not a valid regular expression")]
+#[non_exhaustive]
+pub struct InvalidPattern {
     pub(super) pattern: String,
     pub(super) source: regex::Error,
 }
@@ -33,7 +36,8 @@ struct CompiledAgentConstraint {
 
 /// The compiled constraints of a task. An agent must satisfy all of them.
 #[derive(Debug, Default)]
-pub(super) struct AgentFilter(Vec<CompiledAgentConstraint>);
+#[non_exhaustive]
+pub struct AgentFilter(Vec<CompiledAgentConstraint>);
 
 fn compile(pattern: &str) -> Result<ValueTest, InvalidPattern> {
     let build = |text: &str| RegexBuilder::new(text).size_limit(PATTERN_SIZE_MAX).build();
@@ -46,7 +50,11 @@ fn compile(pattern: &str) -> Result<ValueTest, InvalidPattern> {
 }
 
 impl AgentFilter {
-    pub(super) fn new(constraints: &[Constraint]) -> Result<Self, InvalidPattern> {
+    /// Compiles constraints.
+    ///
+    /// # Errors
+    /// A pattern is invalid.
+    pub fn new(constraints: &[Constraint]) -> Result<Self, InvalidPattern> {
         let compiled = constraints.iter().map(|constraint| {
             let (test, must_pass) = match &constraint.predicate {
                 Predicate::Exists => (ValueTest::Any, true),
@@ -65,11 +73,13 @@ impl AgentFilter {
         compiled.collect::<Result<_, _>>().map(Self)
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    /// Whether there are no constraints.
+    pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn accepts(&self, agent: &Offer) -> bool {
+    /// Whether an agent meets all constraints.
+    pub fn accepts(&self, agent: &Offer) -> bool {
         self.0.iter().all(|constraint| {
             let CompiledAgentConstraint {
                 selector,

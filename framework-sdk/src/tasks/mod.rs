@@ -23,6 +23,7 @@ mod runner;
 mod spec;
 mod table;
 
+pub use self::constraints::{AgentFilter, InvalidPattern};
 pub use self::keyed::{KeyedTasks, TaskCounts};
 pub use self::outcome::{AttemptReport, TaskOutcome, TaskResult};
 pub use self::retry::RetryPolicy;

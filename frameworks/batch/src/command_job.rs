@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use allotment_classads::AdValue;
+use allotment_framework_sdk::wants::{Constraint, Predicate, Selector};
 use allotment_proto::allot::{
     ClusterSubmission, FileTransfer, JobContainer, JobSpec, JobVariable, JobVariables, ProcRun,
     StringList,
@@ -9,6 +11,7 @@ use allotment_proto::allot::{
 use allotment_types::Fixed;
 use serde::{Deserialize, Serialize};
 
+use crate::job_options;
 use crate::submit::spec;
 
 /// A command with its resources and files. Paths are absolute.
@@ -45,6 +48,18 @@ pub struct CommandJob {
     pub log: Option<String>,
     /// The account that it is charged to.
     pub accounting_group: Option<String>,
+    /// The seconds after which it is killed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_limit: Option<u32>,
+    /// The seconds that it is expected to run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run_time: Option<u32>,
+    /// Where it starts: in its image, or else on a file system that the agent shares.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workdir: Option<String>,
+    /// The ClassAd expression that its agent must meet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requirements: Option<String>,
 }
 
 /// An amount that no job can request.
@@ -57,6 +72,49 @@ pub enum CommandJobError {
     /// The GPUs are neither whole nor a fraction of one.
     #[error("gpus {0} is not valid; use a whole number, or a fraction from 0.001 to 0.999")]
     Gpus(f64),
+}
+
+/// The ClassAd expression for constraints, if there are any.
+pub fn requirements(constraints: &[Constraint]) -> Option<String> {
+    let conditions = constraints.iter().map(|constraint| {
+        let name = match &constraint.selector {
+            Selector::Attribute(name) => name,
+            Selector::Hostname => "Machine",
+            Selector::Region => "region",
+            Selector::Zone => "zone",
+        };
+        let target = format!("TARGET.'{name}'");
+        let quoted = |text: &str| AdValue::Text(text.into());
+        let equals = |text: &str| {
+            let number = text.parse::<f64>().ok().filter(|it| it.is_finite());
+            let number = number.map(|it| format!(" || ({target} == {it}) =?= true"));
+            format!(
+                "({target} =?= {}{})",
+                quoted(text),
+                number.unwrap_or_default()
+            )
+        };
+        let matches = |it| {
+            format!(
+                "(regexp({}, {target}) =?= true)",
+                quoted(&format!("^(?:{it})$"))
+            )
+        };
+        match &constraint.predicate {
+            Predicate::Exists => format!("!isUndefined({target})"),
+            Predicate::NotExists => format!("isUndefined({target})"),
+            Predicate::Equals(text) => equals(text),
+            Predicate::NotEquals(text) => format!("!{}", equals(text)),
+            Predicate::Matches(pattern) => matches(pattern),
+            Predicate::NotMatches(pattern) => format!("!{}", matches(pattern)),
+        }
+    });
+    conditions.reduce(|all, one| format!("{all} && {one}"))
+}
+
+/// The accounting group that runs `owner`'s jobs in a role.
+pub fn accounting_group(role: &str, owner: &str) -> String {
+    format!("{}.{}", role.replace('/', "."), owner.replace('.', "_"))
 }
 
 impl CommandJob {
@@ -93,8 +151,23 @@ impl CommandJob {
             memory_mib: self.mem,
             max_retries: self.retries,
             accounting_group: self.accounting_group,
+            runtime_seconds: self.run_time.map(u64::from),
+            requirements: self.requirements,
             ..JobSpec::default()
         };
+        if let Some(seconds) = self.time_limit {
+            job_options::set(&mut template, job_options::TIME_LIMIT, seconds);
+        }
+        match self.workdir {
+            Some(path) if template.container.is_some() => {
+                job_options::set(&mut template, job_options::CONTAINER_WORKDIR, path);
+            }
+            Some(path) => {
+                template.initial_dir = Some(path);
+                template.set_file_transfer(FileTransfer::No);
+            }
+            None => {}
+        }
         if template.initial_dir.is_none() {
             // It returns no files, so it needs none of the submitter's paths.
             template.initial_dir = Some("/".to_owned());

@@ -4,6 +4,7 @@
 //! - [`client`]: the typed client. [`condor`]: HTCondor's commands, built on it.
 //! - [`command_job`]: a job without a submit file. [`schedule_api`]: the JSON of schedules.
 //! - [`core`]: the queue as a pure state machine.
+//! - [`job_options`]: arrays, dependencies, time limits and Slurm's settings. [`summary`]: long lists.
 //! - [`dag`]: DAGMan-compatible workflows.
 //! - [`store`]: persistent state and event logs.
 //! - [`config`]: the settings.
@@ -20,12 +21,14 @@ pub mod core;
 pub mod dag;
 mod edge;
 pub mod file_chunks;
+pub mod job_options;
 pub mod local_files;
 mod owner;
 pub mod protocol;
 pub mod schedule_api;
 pub mod store;
 pub mod submit;
+pub mod summary;
 pub mod table;
 
 pub use allotment_framework_sdk::runtime::{Running, StartError};

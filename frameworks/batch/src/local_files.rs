@@ -35,7 +35,7 @@ const NETWORK_FILE_SYSTEMS: [u32; 17] = [
 const SHARED_MAX: usize = 100_000;
 
 /// The identity of the directory `path`, if it exists.
-fn identify(path: &Path) -> Option<DirectoryIdentity> {
+pub fn identify(path: &Path) -> Option<DirectoryIdentity> {
     let metadata = std::fs::metadata(path).ok().filter(|it| it.is_dir())?;
     let kind = i128::from(rustix::fs::statfs(path).ok()?.f_type) & 0xffff_ffff;
     Some(DirectoryIdentity {
@@ -58,7 +58,7 @@ pub(crate) fn identify_all<'a>(paths: impl Iterator<Item = &'a String>) -> Vec<D
 }
 
 /// The id of the running kernel. Empty if it is unavailable.
-pub(crate) fn boot_id() -> String {
+pub fn boot_id() -> String {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.unwrap_or_default().trim().to_owned()
 }

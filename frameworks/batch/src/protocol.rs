@@ -14,6 +14,11 @@ pub const DEFERRED_HEADER: &str = "allot-events-deferred";
 /// Request metadata of `ReserveClusters`: the ids only serve to repeat the submission after a
 /// takeover. A queue without replicas reserves none, and responds with [`NO_RESERVATION`].
 pub(crate) const OPTIONAL_HEADER: &str = "allot-reservation-optional";
+/// Request metadata of `ReserveClusters`: only the first id is for a cluster, and the others are for
+/// the jobs of its Slurm array.
+pub(crate) const ARRAY_HEADER: &str = "allot-reservation-array";
+/// Request metadata of `RemoveJobs`: the caller's uid, which `sacct` shows.
+pub const UID_HEADER: &str = "allot-uid";
 /// Cluster ids start at 1.
 pub(crate) const NO_RESERVATION: u32 = 0;
 /// Error metadata: the submission was prepared with an earlier leader, and must start again.

@@ -9,10 +9,11 @@
 //!
 //! - `load`: recovers the queue, if this version supports its format.
 //! - `logs`: event log files. `remote_logs`: those on other machines.
-//! - `reader`: history queries.
+//! - `reader`: history queries. `lookup`: those of Slurm's commands.
 
 mod load;
 mod logs;
+mod lookup;
 mod reader;
 mod remote_logs;
 
@@ -48,6 +49,8 @@ const ORDER: TableDefinition<'_, u64, (u32, u32)> = TableDefinition::new("order"
 /// The finished jobs that are left in the queue. They stay in `HISTORY` when they are pruned from
 /// `ORDER`.
 const LEFT_IN_QUEUE: TableDefinition<'_, u64, (u32, u32)> = TableDefinition::new("left");
+/// The unsuccessful jobs that other jobs depend on. It exists once there is one.
+const FAILURES: TableDefinition<'_, (u32, u32), ()> = TableDefinition::new("failures");
 /// Event-log text that may not be in its file yet.
 const OUTBOX: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox");
 
@@ -383,6 +386,12 @@ impl QueueStore {
                         live.remove(id)?;
                         meta.remove(format!("{FACTORY_PREFIX}{id}").as_str())?;
                         ended.push(id);
+                    }
+                    QueueRecord::Failure(key) => {
+                        txn.open_table(FAILURES)?.insert(pair(key), ())?;
+                    }
+                    QueueRecord::FailureForgotten(key) => {
+                        txn.open_table(FAILURES)?.remove(pair(key))?;
                     }
                     QueueRecord::Account(name, stored) => {
                         let key = format!("{ACCOUNT_PREFIX}{name}");

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_framework_sdk::demand::PRIORITY_INTERACTIVE;
+use allotment_framework_sdk::demand::{AgentGroup, PRIORITY_INTERACTIVE};
 use allotment_framework_sdk::scheduling::{
     OfferScheduler, OfferSet, RunTime, SchedulingEvent, SchedulingOptions, TaskBuilder, Waiting,
     Workload,
 };
+use allotment_framework_sdk::tasks::AgentFilter;
 use allotment_framework_sdk::{Task, Update};
 use allotment_proto::policy;
 use allotment_types::{AgentId, Role, TaskId};
@@ -48,6 +49,8 @@ pub struct SingleTaskScheduler {
     /// Messages with the addresses of the published ports, until they are shown.
     reached: Vec<String>,
     run_time: RunTime,
+    filter: AgentFilter,
+    time_limit: Option<Duration>,
     /// The agent of the latest launch.
     agent: Option<AgentId>,
     base_id: String,
@@ -73,11 +76,33 @@ impl SingleTaskScheduler {
             ports,
             reached: Vec::new(),
             run_time,
+            filter: AgentFilter::default(),
+            time_limit: None,
             agent: None,
             launches: 0,
             stage: RunStage::Waiting,
             is_killed: false,
         }
+    }
+
+    /// Restricts the task to some agents, and kills it after a time.
+    #[must_use]
+    pub fn with_limits(self, filter: AgentFilter, time_limit: Option<Duration>) -> Self {
+        let mut options = SchedulingOptions::new(self.scheduler.role().clone());
+        options.watch_agents = !filter.is_empty();
+        Self {
+            scheduler: OfferScheduler::new(options),
+            filter,
+            time_limit,
+            ..self
+        }
+    }
+
+    /// The agents that meet the task's constraints, if it has any.
+    pub fn eligible_agents(&self) -> Option<BTreeSet<AgentId>> {
+        let agents = self.scheduler.plan().agents.values();
+        let accepted = agents.filter(|agent| self.filter.accepts(agent));
+        (!self.filter.is_empty()).then(|| accepted.map(|it| it.agent.clone()).collect())
     }
 
     pub fn stage(&self) -> &RunStage {
@@ -175,7 +200,8 @@ impl Workload for SingleTaskScheduler {
     }
 
     fn waiting(&mut self, _: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
-        let shape = ports::shape(&self.task, &self.ports);
+        let mut shape = ports::shape(&self.task, &self.ports);
+        shape.eligible = self.eligible_agents().map(AgentGroup::only);
         let mut entry = Waiting::new(DEMAND, vec![shape], self.is_waiting().into());
         entry.run_time = self.run_time;
         BTreeMap::from([(self.scheduler.role().clone(), vec![entry])])
@@ -190,14 +216,18 @@ impl Workload for SingleTaskScheduler {
         offers.fill(|offer| {
             if self.is_waiting()
                 && offer.stays_for(run_time)
+                && self.filter.accepts(offer)
                 && let Some((task, reached)) = ports::fit(&self.task, &self.ports, offer)
             {
-                let task = TaskBuilder::from(task)
+                let mut task = TaskBuilder::from(task)
                     .host_user(self.host_user.clone())
                     .priority(PRIORITY_INTERACTIVE)
                     .run_time(self.run_time)
                     .label(policy::SHORT, "true")
                     .demand_key(DEMAND);
+                if let Some(limit) = self.time_limit {
+                    task = task.time_limit(limit);
+                }
                 offer.launch(task);
                 (self.agent, self.reached) = (Some(offer.agent.clone()), reached);
                 self.launches += 1;
@@ -215,8 +245,10 @@ impl Workload for SingleTaskScheduler {
     }
 
     fn on_event(&mut self, event: SchedulingEvent) {
-        if let SchedulingEvent::Update(update) = event {
-            self.on_update(update);
+        match event {
+            SchedulingEvent::Update(update) => self.on_update(update),
+            _ if !self.filter.is_empty() => self.scheduler.all_demand_changed(),
+            _ => {}
         }
     }
 }

@@ -35,8 +35,18 @@ pub async fn reasons(
     let query = async {
         let mut operator = ctx.operator().await?;
         let agents = operator.list_agents(ListAgentsRequest {}).await;
-        let agents = agents.map_err(|s| ctx.refused(&s))?.into_inner().agents;
+        let mut agents = agents.map_err(|s| ctx.refused(&s))?.into_inner().agents;
         let query = &once.task().resources;
+        if let Some(eligible) = once.eligible_agents().filter(|_| !agents.is_empty()) {
+            agents.retain(|agent| agent.id.parse().is_ok_and(|id| eligible.contains(&id)));
+            if agents.is_empty() {
+                return Ok(format!(
+                    "waiting for an offer of {}: no agent meets --constraint; `allot node show` \
+                     lists an agent's attributes",
+                    waiting::amounts(query)
+                ));
+            }
+        }
         if let Some(text) = waiting::outlasts(query, once.run_time(), &agents) {
             return Ok(text);
         }

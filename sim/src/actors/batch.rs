@@ -321,6 +321,11 @@ impl BatchActor {
             QueueRecord::Schedule(name, _) => {
                 return Err(broken!("only a user creates a schedule: {name} was stored"));
             }
+            QueueRecord::Failure(key) | QueueRecord::FailureForgotten(key) => {
+                return Err(broken!(
+                    "no job has dependencies: the end of {key} was kept"
+                ));
+            }
             QueueRecord::Factory(id, stored) => {
                 self.durable.factories.insert(id, *stored);
             }

@@ -52,6 +52,8 @@ pub(in super::super) struct ContainerInit {
     /// The signal for a graceful stop, sent to the main process only; `None`: every process gets
     /// SIGTERM.
     pub(in super::super) stop_signal: Option<i32>,
+    /// False for a plain process of an unprivileged agent, which could not enter a hidden init.
+    pub(in super::super) task_may_be_root: bool,
     /// The size of the task's terminal, if it has one.
     pub(in super::super) terminal: Option<WindowSize>,
     /// Whether the task's start may be reported together with its exit.
@@ -297,7 +299,7 @@ impl ContainerInit {
             };
             let _ = prctl::set_pdeathsig(signal);
         }
-        if self.is_in_pid_namespace() || self.stop_signal.is_some() {
+        if self.is_in_pid_namespace() || (self.stop_signal.is_some() && self.task_may_be_root) {
             // A root task can see this process and must not access this program's file or memory
             // through `/proc/1` (runc's CVE-2019-5736).
             let _ = prctl::set_dumpable(false);

@@ -243,6 +243,9 @@ impl LauncherProcess {
                 // Only the wrapper gets the signal, and it decides when its command stops.
                 _ => Some(libc::SIGTERM),
             },
+            task_may_be_root: launch.is_in_image()
+                || launch.id_map.is_some()
+                || nix::unistd::geteuid().is_root(),
             pid_namespace,
             shared_pid,
             exits_with_launcher: (!self.containers_outlive).then(getpid),

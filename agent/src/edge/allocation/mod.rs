@@ -163,6 +163,7 @@ enum SqueueError {
 async fn query_slurm_time_left(job: u64) -> Result<Option<Duration>, SqueueError> {
     let output = tokio::process::Command::new("squeue")
         .args(["--noheader", "--format=%L", &format!("--jobs={job}")])
+        .env(allotment_proto::pools::SITE_SLURM_VARIABLE, "1")
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();

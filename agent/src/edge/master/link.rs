@@ -241,6 +241,7 @@ async fn run(
                 Feature::Wrapper,
             ];
             register.agent.features.extend(features.map(i32::from));
+            (register.agent.features).push(allotment_proto::features::JOB_NODE_NUMBER);
             if let Some(url) = &relay_url {
                 relay::advertise(url, register);
             }

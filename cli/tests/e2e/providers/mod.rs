@@ -45,7 +45,7 @@ impl LoginNodeCluster {
         site(&host).unwrap();
         host.root("mount --bind tmp /tmp; mkdir providers").unwrap();
         let cluster = Self { host };
-        cluster.ok("echo 'export ALLOT_SHUTDOWN_DELAY=0s' > .profile");
+        cluster.ok("echo 'export ALLOT_SHUTDOWN_DELAY=0s' >> .profile");
         cluster.ok(&section("1. Start the master"));
         let steps = section("2. Start the queue and the controller");
         // No process that the controller starts at a site may inherit its secrets.

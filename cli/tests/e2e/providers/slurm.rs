@@ -35,6 +35,32 @@ fn an_ordinary_user_runs_a_cluster_from_a_login_node() {
     an_agent_offers_only_its_allocation(&cluster);
 }
 
+#[test]
+#[ignore = "needs root, slurmctld, slurmd, slurm-client and munge"]
+fn a_pool_finds_the_sites_commands_behind_ours_and_runs_scripts_and_dags() {
+    let cluster = LoginNodeCluster::start(|host| {
+        slurm::start(host, 2, 4)?;
+        host.user(
+            "allot install-slurm bin; allot install-condor bin; echo 'PATH=~/bin:$PATH' > .profile",
+        )
+        .map(drop)
+    });
+    cluster
+        .add("hpc --provider slurm --resources 'cpus:2;mem:2g' --max 2 --idle 20s --lifetime 1h");
+    cluster.ok("sbatch -N2 -p hpc --mem 200 -o hosts --wrap 'srun echo $SLURM_JOB_NAME $SLURM_CLUSTER_NAME'");
+    cluster.until("sacct; allot why 1.0; [ $(grep -c 'wrap allotment' hosts) = 2 ]");
+    assert_eq!(cluster.ok("/run/site/bin/squeue -h | grep -c hpc"), "2\n");
+    assert_eq!(cluster.ok("srun --mem 200 echo direct"), "direct\n");
+
+    cluster.ok(
+        "printf '%s\\n' 'executable = /bin/echo' 'arguments = $(JOB)' 'output = $(JOB).out' queue > node.sub
+        printf '%s\\n' 'JOB A node.sub' 'JOB B node.sub' 'PARENT A CHILD B' > two.dag
+        condor_submit_dag two.dag",
+    );
+    cluster.until("cat two.dag.*err; grep 'Normal termination' two.dag.dagman.log");
+    assert_eq!(cluster.ok("cat A.out B.out"), "A\nB\n");
+}
+
 fn add_failing_pools(cluster: &LoginNodeCluster) {
     let slurm = "--provider slurm --option";
     cluster.rejects(&format!("{slurm} queue=a"), "valid options are partition");

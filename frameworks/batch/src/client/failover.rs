@@ -18,9 +18,11 @@ use tonic::{Code, Request};
 
 use super::{BatchClientError, BatchConnection, CommandOutput, Connect};
 use crate::core::submit_machine::{ClusterPaths, SubmitMachine};
+use crate::job_options::array::ArrayIndices;
 use crate::local_files::{boot_id, identify_all};
 use crate::protocol::{
-    DEFERRED_HEADER, NO_RESERVATION, OPTIONAL_HEADER, ORIGIN_HEADER, is_expired, is_interrupted,
+    ARRAY_HEADER, DEFERRED_HEADER, NO_RESERVATION, OPTIONAL_HEADER, ORIGIN_HEADER, is_expired,
+    is_interrupted,
 };
 use crate::submit::spec;
 
@@ -75,7 +77,7 @@ pub fn submit_request(clusters: Vec<ClusterSubmission>) -> Request<SubmitJobsReq
 }
 
 /// This machine, as far as the files of these clusters are concerned.
-pub(crate) fn describe_machine(clusters: &[ClusterSubmission]) -> SubmitMachine {
+pub fn describe_machine(clusters: &[ClusterSubmission]) -> SubmitMachine {
     let paths = clusters.iter().map(ClusterPaths::of_submission);
     let paths: BTreeSet<String> = paths.flat_map(|paths| paths.directories).collect();
     let host = nix::unistd::gethostname().unwrap_or_default();
@@ -97,19 +99,23 @@ pub(super) enum Reservation {
     /// One, if the queue has replicas. Otherwise the queue numbers the cluster when it accepts it,
     /// which saves a commit, and an interrupted submission is not repeated.
     Optional,
+    /// One for each job of a Slurm array.
+    Array(u32),
 }
 
 impl Reservation {
     fn request(self) -> Request<ReserveClustersRequest> {
-        match self {
-            Self::Required(count) => Request::new(ReserveClustersRequest { count }),
-            Self::Optional => {
-                let mut request = Request::new(ReserveClustersRequest { count: 1 });
-                let metadata = request.metadata_mut();
-                metadata.insert(OPTIONAL_HEADER, MetadataValue::from_static("1"));
-                request
-            }
+        let (count, header) = match self {
+            Self::Required(count) => (count, None),
+            Self::Optional => (1, Some(OPTIONAL_HEADER)),
+            Self::Array(count) => (count, Some(ARRAY_HEADER)),
+        };
+        let mut request = Request::new(ReserveClustersRequest { count });
+        if let Some(header) = header {
+            let metadata = request.metadata_mut();
+            metadata.insert(header, MetadataValue::from_static("1"));
         }
+        request
     }
 }
 
@@ -201,7 +207,8 @@ impl PreparedSubmission {
 
     /// A submission is atomic, so its first job stands for all.
     async fn has_arrived(&self, batch: &mut BatchConnection) -> anyhow::Result<bool> {
-        let (cluster, proc) = (self.first_id(), 0);
+        let array = (self.clusters.first()).and_then(|first| ArrayIndices::of(&first.template));
+        let (cluster, proc) = (self.first_id(), array.map_or(0, |array| array.bounds().0));
         let job = JobId { cluster, proc };
         match batch.client.show_job(ShowJobRequest { job }).await {
             Ok(_) => Ok(true),

@@ -4,7 +4,7 @@ use allotment_proto::allot::JobId;
 
 use super::BatchClientError;
 
-/// Parses a job id: `12` is a cluster and `12.3` is one of its jobs.
+/// Parses a job id: `12` is a cluster and `12.3` is one of its jobs, which Slurm calls `12_3`.
 ///
 /// # Errors
 /// [`BatchClientError::Usage`] if the text is neither.
@@ -15,7 +15,7 @@ pub fn parse(text: &str) -> Result<(u32, Option<u32>), BatchClientError> {
         ))
     };
     let number = |text: &str| text.parse::<u32>().map_err(|_| wrong());
-    match text.split_once('.') {
+    match text.split_once(['.', '_']) {
         Some((cluster, proc)) => Ok((number(cluster)?, Some(number(proc)?))),
         None => Ok((number(text)?, None)),
     }

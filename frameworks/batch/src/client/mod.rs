@@ -4,7 +4,8 @@
 //! - this file: the client. The caller finds the queue and opens the channel ([`Connect`]).
 //! - [`submit`]: sends the jobs of a submit file. `spool`: file transfer to and from a remote
 //!   queue.
-//! - [`failover`]: calls that continue at the next leader.
+//! - [`failover`]: calls that continue at the next leader. [`summaries`]: long lists, and waiting.
+//! - [`interactive`]: signals and shells of interactive jobs.
 //! - [`account`]: fair-share accounts. `ids`: job ids. `files`: text files.
 //! - `output`: the destination of command output ([`CommandOutput`]).
 //!
@@ -15,9 +16,11 @@ pub mod account;
 pub mod failover;
 pub(crate) mod files;
 mod ids;
+pub mod interactive;
 mod output;
 pub(crate) mod spool;
 pub mod submit;
+pub mod summaries;
 
 use std::sync::{Mutex, PoisonError};
 
@@ -80,6 +83,7 @@ pub type StatusToError = fn(&str, &tonic::Status) -> anyhow::Error;
 #[derive(Debug)]
 pub struct BatchConnection {
     pub client: BatchGrpcClient,
+    channel: InterceptedService<Channel, UserHeaderInterceptor>,
     pub(crate) url: String,
     status_to_error: StatusToError,
     last_failure: Mutex<Option<tonic::Status>>,
@@ -89,11 +93,13 @@ impl BatchConnection {
     /// A client on a channel to `url`, for the user that runs this process.
     pub fn new(channel: Channel, url: String, status_to_error: StatusToError) -> Self {
         let user = BinaryMetadataValue::from_bytes(user().as_bytes());
-        let client = BatchClient::with_interceptor(channel, UserHeaderInterceptor(user))
+        let channel = InterceptedService::new(channel, UserHeaderInterceptor(user));
+        let client = BatchClient::new(channel.clone())
             .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
             .max_encoding_message_size(allotment_proto::MESSAGE_LEN_MAX);
         Self {
             client,
+            channel,
             url,
             status_to_error,
             last_failure: Mutex::default(),

@@ -11,6 +11,8 @@ use anyhow::Context as _;
 
 use super::failover::{Reservation, submit_once};
 use super::{BatchClientError, BatchConnection, CommandOutput, Connect, user};
+use crate::job_options::array::ArrayIndices;
+use crate::job_options::slurm::SlurmJob;
 use crate::protocol::NO_RESERVATION;
 use crate::submit::{self, LocalSubmitEnvironment, Submission, SubmissionForm, SubmitFileError};
 
@@ -108,7 +110,12 @@ pub async fn submit_cluster(
     output: &dyn CommandOutput,
     cluster: &ClusterSubmission,
 ) -> anyhow::Result<Vec<SubmittedCluster>> {
-    submit_once(queue, output, Reservation::Optional, async |_, reserved| {
+    let array = ArrayIndices::of(&cluster.template);
+    let reservation = match array.filter(|_| SlurmJob::describes(&cluster.template)) {
+        Some(array) => Reservation::Array(array.count()),
+        None => Reservation::Optional,
+    };
+    submit_once(queue, output, reservation, async |_, reserved| {
         let mut cluster = cluster.clone();
         cluster.cluster = Some(reserved.first).filter(|id| *id != NO_RESERVATION);
         Ok(vec![cluster])
@@ -136,8 +143,6 @@ pub struct SubmitFileSource {
 impl SubmitFileSource {
     /// Reads a file; `-` is stdin.
     pub fn read(file: &Path) -> anyhow::Result<Self> {
-        let directory =
-            std::env::current_dir().context("cannot determine the current directory")?;
         let limit = submit::TEXT_MAX as u64 + 1;
         let mut bytes = Vec::new();
         if file == Path::new("-") {
@@ -156,8 +161,15 @@ impl SubmitFileSource {
         let name = file.to_string_lossy().into_owned();
         let text = allotment_types::text::decode_with_comments(&bytes, "#")
             .map_err(|error| BatchClientError::Usage(format!("{name}: {error}")))?;
+        Self::new(name, &text)
+    }
+
+    /// A submit file with this text, in the current directory.
+    pub(crate) fn new(name: String, text: &str) -> anyhow::Result<Self> {
+        let directory =
+            std::env::current_dir().context("cannot determine the current directory")?;
         Ok(Self {
-            text: text.into_owned(),
+            text: text.to_owned(),
             spools: false,
             retries_with_more_memory: false,
             name,

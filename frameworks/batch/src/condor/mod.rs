@@ -11,7 +11,7 @@
 //! - `event_log`: the reader behind `wait`, `watch` (`condor_watch_q`) and `userlog`; `log_state`:
 //!   job status from events.
 //! - `job_actions`: `condor_rm`, `_hold`, `_release`, `_vacate_job`, `_prio`, `_qedit`.
-//! - `submit`: `condor_submit`; `dag`: `condor_submit_dag`; `wait`: `condor_wait`.
+//! - `submit`, `interactive`: `condor_submit`; `dag`: `condor_submit_dag`; `wait`: `condor_wait`.
 //! - `config_val`: `condor_config_val`; `classad_eval`; `chirp`: `condor_chirp`.
 //!
 //! Programs parse the output, so the parts that they read match HTCondor's exactly.
@@ -25,6 +25,7 @@ mod dag;
 mod dags;
 mod event_log;
 mod history;
+mod interactive;
 mod job_actions;
 mod job_filter;
 mod log_state;
@@ -49,7 +50,7 @@ use crate::submit::branches::VERSION;
 use args::{CondorArgs, OptionArity};
 use job_filter::JobFilter;
 
-pub use pool::{Addresses, CondorPool, PoolConnector};
+pub use pool::{Addresses, CondorPool, PoolConnector, TaskCommand};
 
 /// An HTCondor command-line tool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -330,5 +331,13 @@ async fn ssh_to_job(ctx: &dyn CondorPool, args: &CondorArgs) -> anyhow::Result<E
     {
         return Err(batch.call_error(&status));
     }
-    Err(ctx.enter(&task, args.positional.get(1..).unwrap_or_default()))
+    let arguments = args.positional.get(1..).filter(|rest| !rest.is_empty());
+    let command = TaskCommand {
+        task,
+        arguments: arguments.map_or_else(|| vec!["/bin/sh".to_owned()], <[_]>::to_vec),
+        variables: Vec::new(),
+        reads_stdin: true,
+        has_terminal: std::io::IsTerminal::is_terminal(&std::io::stdin()),
+    };
+    ctx.exec(command).await.map(ExitCode::from)
 }

@@ -58,7 +58,22 @@ pub trait CondorPool: Connect {
     fn queue_url(&self) -> LocalBoxFuture<'_, anyhow::Result<String>>;
     /// Its agents.
     fn agents(&self) -> LocalBoxFuture<'_, anyhow::Result<Vec<AgentView>>>;
-    /// Replaces this process with `command` in a task's container, or with a shell if `command` is
-    /// empty. Returns only if that fails.
-    fn enter(&self, task: &str, command: &[String]) -> anyhow::Error;
+    /// Runs a command in a task's container, connected to this process's streams, and returns its
+    /// exit code.
+    fn exec(&self, command: TaskCommand) -> LocalBoxFuture<'_, anyhow::Result<u8>>;
+}
+
+/// A command for the container of a running task.
+#[derive(Debug, Clone, Default)]
+pub struct TaskCommand {
+    /// The task's id.
+    pub task: String,
+    /// The program and its arguments.
+    pub arguments: Vec<String>,
+    /// Variables in addition to the task's.
+    pub variables: Vec<(String, String)>,
+    /// It gets this process's input.
+    pub reads_stdin: bool,
+    /// It gets a terminal.
+    pub has_terminal: bool,
 }

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use allotment_proto::allot::JobView;
 
-use super::CondorPool;
 use super::args::{CondorArgs, OptionArity};
+use super::{CondorPool, interactive};
 use crate::client::submit::{SubmitFileSource, assemble_submit_text, expand, submit_file};
 use crate::client::{BatchClientError, CommandOutput};
 use crate::core::job_ad;
@@ -25,6 +25,7 @@ pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
     ("dump", OptionArity::Words(1)),
     ("maxjobs", OptionArity::Words(1)),
     ("factory", OptionArity::Nothing),
+    ("interactive", OptionArity::Nothing),
     ("single-cluster", OptionArity::Nothing),
     ("disable", OptionArity::Nothing),
     ("unused", OptionArity::Nothing),
@@ -51,7 +52,10 @@ pub(super) async fn run(
         files.push("-");
     }
     for file in files {
-        submit(ctx, output, args, &settings, file).await?;
+        let code = submit(ctx, output, args, &settings, file).await?;
+        if args.has_option("interactive") {
+            return Ok(code);
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -63,7 +67,15 @@ async fn submit(
     settings: &[String],
     file: &str,
 ) -> anyhow::Result<ExitCode> {
-    let mut source = SubmitFileSource::read(Path::new(file))?;
+    let is_interactive = args.has_option("interactive");
+    let mut source = match file {
+        // The input is for the shell.
+        "-" if is_interactive => SubmitFileSource::new("-".to_owned(), "queue\n")?,
+        file => SubmitFileSource::read(Path::new(file))?,
+    };
+    if is_interactive {
+        source.text.insert_str(0, interactive::DEFAULT_PROGRAM);
+    }
     source.retries_with_more_memory = true;
     source.is_factory = args.has_option("factory");
     source.spools = args.has_option("spool") || args.has_option("remote");
@@ -95,6 +107,9 @@ async fn submit(
     }
     if let Some(destination) = dump_to {
         return dump(output, &first_expansion, destination);
+    }
+    if is_interactive {
+        return interactive::run(ctx, output, first_expansion).await;
     }
     let mut templates = first_expansion
         .clusters

@@ -9,9 +9,11 @@ use allotment_types::Timestamp;
 
 use super::event_log::JobLogEvent;
 use super::job::{BatchJobState, JobKey};
+use super::lifecycle::JobEnd;
 use super::{
     JobAction, QueueCore, QueueEffect, QueueRecord, QueueRejection, QueueReply, QueueTicket,
 };
+use crate::summary::JobPhase;
 
 /// HTCondor's hold reason code for a user request.
 pub(super) const HELD_BY_USER: u32 = 1;
@@ -92,6 +94,7 @@ impl QueueCore {
         for key in keys {
             let done = match action {
                 JobAction::Remove => self.remove(now, key, &reason),
+                JobAction::RemoveAs(uid) => self.remove_as(now, key, &reason, Some(uid)),
                 JobAction::Hold => self.hold(now, key, HELD_BY_USER, 0, &reason),
                 JobAction::HoldWith(subcode) => self.hold(now, key, HELD_BY_USER, subcode, &reason),
                 JobAction::VacateFast => self.vacate_fast(now, key, &reason),
@@ -129,12 +132,18 @@ impl QueueCore {
     }
 
     pub(super) fn remove(&mut self, now: Timestamp, key: JobKey, reason: &str) -> bool {
+        self.remove_as(now, key, reason, None)
+    }
+
+    fn remove_as(&mut self, now: Timestamp, key: JobKey, reason: &str, uid: Option<u32>) -> bool {
         self.log_eviction(now, key, reason);
         let Some(StoppedJob { acknowledgement }) = self.stop(key, None) else {
             return false;
         };
         self.log(now, key, JobLogEvent::Aborted { reason });
-        self.end_job(now, key, false, true, Some(reason.into()));
+        let mut end = JobEnd::new(JobPhase::Cancelled, Some(reason.into()));
+        end.cancelled_by = uid;
+        self.end_job(now, key, end);
         self.out.then.extend(acknowledgement.map(QueueEffect::Call));
         true
     }
@@ -226,6 +235,7 @@ impl QueueCore {
             BatchJobState::Idle => {
                 self.idle.remove(job.size, job.priority, submitted, key);
                 self.forget_start_time(key);
+                self.rack_searches.forget(key);
                 Some(StoppedJob::default())
             }
             BatchJobState::Held { .. } => Some(StoppedJob::default()),

@@ -140,6 +140,7 @@ impl QueueCore {
                 ports,
                 node: 0,
                 hosts: &[],
+                nodes: &[],
             };
             // A job that cannot be launched is held when its turn comes.
             let Ok((task, run)) = self.prepare_task(now, key, &offer.match_cache, placement) else {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd, matches, rank};
 use allotment_framework_sdk::Offer;
 use allotment_proto::allot::JobSpec;
+use allotment_proto::features;
 use allotment_types::{AttributeValue, Fixed, ResourceName, Resources};
 
 use super::accounts::FairShareAccounts;
@@ -24,6 +25,9 @@ use crate::submit::values::positive_amount;
 
 /// The number of autoclusters that are retained even if no job uses them.
 const RETAINED_MIN: usize = 256;
+
+/// Marks the ad of jobs that only agents with [`features::JOB_NODE`] can run.
+const NEEDS_SUPERVISOR: &str = "NeedsSupervisor";
 
 /// The known autoclusters.
 #[derive(Debug, Default)]
@@ -184,6 +188,9 @@ fn requirements_ad(
         }
     }
     let mut ad = ClassAd::default();
+    if cluster.partition.is_some() {
+        ad.insert(NEEDS_SUPERVISOR, AdExpression::Literal(AdValue::Bool(true)));
+    }
     let mut pending_names = Vec::new();
     for (name, source_text) in [("Requirements", &spec.requirements), ("Rank", &spec.rank)] {
         if let Some(Ok(expression)) = source_text.as_deref().map(str::parse::<AdExpression>) {
@@ -314,7 +321,10 @@ impl<'a> MatchCache<'a> {
         let Some(job) = autoclusters.get(number) else {
             return true;
         };
-        let evaluate = || matches(job, self.ad(), &self.environment);
+        let evaluate = || {
+            (job.get(NEEDS_SUPERVISOR).is_none() || self.offer.has_feature(features::JOB_NODE))
+                && matches(job, self.ad(), &self.environment)
+        };
         *self
             .matches
             .borrow_mut()

@@ -30,7 +30,12 @@ pub(super) fn scratch(container: &JobContainer) -> &str {
 }
 
 /// The command that runs `program` in its container, with the host `ports` mapped to its services.
-pub(super) fn command(container: &JobContainer, program: JobProgram, ports: &[u16]) -> Command {
+pub(super) fn command(
+    container: &JobContainer,
+    program: JobProgram,
+    workdir: Option<&str>,
+    ports: &[u16],
+) -> Command {
     let mut volumes = Vec::new();
     let directories = container.scratch_dirs.iter();
     volumes.extend(
@@ -65,7 +70,7 @@ pub(super) fn command(container: &JobContainer, program: JobProgram, ports: &[u1
             ..Default::default()
         });
     }
-    let starts_in = program.working_dir.as_deref();
+    let starts_in = workdir.or(program.working_dir.as_deref());
     let starts_in = starts_in.unwrap_or_else(|| scratch(container));
     let (network, name) = match container.network.as_deref() {
         None => (Network::Bridge, None),

@@ -11,8 +11,9 @@ use allotment_proto::allot::JobSpec;
 use allotment_types::Timestamp;
 
 use super::QueueCore;
+use super::dependencies::DependencyState;
 use super::job::{BatchJobState, JobKey};
-use super::policies::policy_text;
+use crate::job_options::policy_text;
 
 /// The attributes of a cron schedule, in the order of cron's fields.
 pub(crate) const CRON_ATTRIBUTES: [&str; 5] = [
@@ -35,8 +36,8 @@ struct StartWindow {
 
 #[derive(Debug, Default)]
 pub(super) struct JobDeferrals {
-    /// The clusters with jobs that have a start time.
-    clusters: BTreeSet<u32>,
+    /// The clusters with dependencies, or with jobs that have a start time.
+    pub(super) clusters: BTreeSet<u32>,
     windows: BTreeMap<JobKey, StartWindow>,
     timers: BTreeSet<(Timestamp, JobKey)>,
 }
@@ -119,7 +120,7 @@ impl QueueCore {
         })
     }
 
-    /// Defers an idle job, or lets it start, according to its window.
+    /// Defers an idle job, or lets it start, according to its window and its dependencies.
     pub(super) fn review_start_time(&mut self, key: JobKey) {
         if !self.deferrals.clusters.contains(&key.cluster) {
             return;
@@ -137,7 +138,8 @@ impl QueueCore {
         let window = previous
             .filter(is_current)
             .or_else(|| self.find_window(key));
-        let is_open = window.is_none_or(|it| (it.opens..it.closes).contains(&self.now));
+        let is_open = window.is_none_or(|it| (it.opens..it.closes).contains(&self.now))
+            && self.dependency_state(key) == DependencyState::Satisfied;
         self.idle
             .remove(job.size, job.priority, cluster.submitted, key);
         self.idle.set_deferred(key, !is_open);
@@ -177,9 +179,11 @@ impl QueueCore {
 
     /// Why a job is deferred, if it is.
     pub fn explain_deferral(&self, key: JobKey) -> Option<String> {
-        self.idle
-            .is_deferred(key)
-            .then(|| match self.start_time(key) {
+        if !self.idle.is_deferred(key) {
+            return None;
+        }
+        self.explain_dependency(key).or_else(|| {
+            Some(match self.start_time(key) {
                 Some(at) if at > self.now => format!("it waits for its start time, {}", at.utc()),
                 Some(at) => format!(
                     "it missed its start time, {}, and will not run; allow a later start with \
@@ -188,5 +192,6 @@ impl QueueCore {
                 ),
                 None => "its deferral_time or cron schedule names no time; remove it".to_owned(),
             })
+        })
     }
 }

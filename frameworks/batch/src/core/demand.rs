@@ -76,15 +76,11 @@ impl QueueCore {
             .chain(stuck)
             .zip(ahead)
             .map(|((_, (.., first), size), ahead)| {
-                let nodes = if size.nodes > 0 {
-                    self.node_sizes(first)
+                let tasks = if size.nodes > 0 {
+                    self.node_shapes(first)
                 } else {
-                    vec![(size, 1)]
+                    vec![self.shape(size, 1)]
                 };
-                let tasks = nodes
-                    .into_iter()
-                    .map(|(size, copies)| self.shape(size, copies))
-                    .collect();
                 let mut entry = Waiting::new(self.demand_key(size), tasks, self.idle.count(size));
                 let remaining_limits = [
                     self.limits
@@ -161,7 +157,7 @@ impl QueueCore {
         std::mem::replace(&mut self.stuck_keys, keys) != self.stuck_keys
     }
 
-    fn shape(&mut self, size: JobSize, copies: u32) -> Shape {
+    pub(super) fn shape(&mut self, size: JobSize, copies: u32) -> Shape {
         if self.eligibility.until <= self.now {
             self.eligibility = Eligibility {
                 until: self.now + ELIGIBILITY_TTL,

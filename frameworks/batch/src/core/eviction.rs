@@ -47,9 +47,12 @@ impl QueueCore {
         reason: &str,
     ) -> bool {
         let saves = self.saves_on_eviction(key);
+        // The supervisor of a Slurm job's first node stops the others.
+        let is_slurm = self.is_slurm(key);
         let must_wait = |job: &BatchJob| {
             job.running().is_some_and(|active_run| {
-                let needs_its_files = job.size.nodes == 0 && (saves || active_run.run.direct.any());
+                let needs_its_files =
+                    is_slurm || (job.size.nodes == 0 && (saves || active_run.run.direct.any()));
                 active_run.eviction.is_some() || (needs_its_files && active_run.ending.is_none())
             })
         };

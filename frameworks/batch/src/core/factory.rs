@@ -197,10 +197,11 @@ impl QueueCore {
             return false;
         };
         let event = match (action, factory.stored.paused) {
-            (JobAction::Remove, _) => {
+            (JobAction::Remove | JobAction::RemoveAs(_), _) => {
                 if let Some(cluster) = self.clusters.get_mut(&id) {
                     cluster.removed += procs.end - procs.start;
                 }
+                self.note_failures(id, procs.clone());
                 self.out.then.push(QueueEffect::Dropped(id, procs));
                 self.close_if_done(now, id);
                 return true;

@@ -24,12 +24,14 @@ pub(super) const UPDATE_ROLES: &str = "UPDATE_FRAMEWORK";
 pub enum QueueRequest {
     /// [`QueueInput::Reserve`].
     Reserve(u32),
+    /// [`QueueInput::ReserveArray`].
+    ReserveArray(u32),
     /// [`QueueInput::Dismiss`].
     Dismiss(Vec<(JobKey, u64)>),
     /// [`QueueInput::Submit`].
     Submit(SubmitJobsRequest),
     /// [`QueueInput::SubmitFrom`].
-    SubmitFrom(SubmitJobsRequest, Vec<FileLocation>),
+    SubmitFrom(SubmitJobsRequest, Vec<FileLocation>, Vec<JobKey>),
     /// [`QueueInput::Relocate`].
     Relocate(Vec<(u32, FileLocation)>),
     /// [`QueueInput::Act`].
@@ -54,10 +56,12 @@ impl QueueRequest {
             Self::Reserve(count) => QueueInput::Reserve { ticket, count },
             Self::Dismiss(jobs) => QueueInput::Dismiss { ticket, jobs },
             Self::Submit(request) => QueueInput::Submit { ticket, request },
-            Self::SubmitFrom(request, locations) => QueueInput::SubmitFrom {
+            Self::ReserveArray(n_jobs) => QueueInput::ReserveArray { ticket, n_jobs },
+            Self::SubmitFrom(request, locations, failures) => QueueInput::SubmitFrom {
                 ticket,
                 request,
                 locations,
+                failures,
             },
             Self::Relocate(moves) => QueueInput::Relocate { ticket, moves },
             Self::Act {

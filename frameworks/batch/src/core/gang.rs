@@ -18,6 +18,7 @@ use super::autoclusters::MatchCache;
 use super::job::{JobKey, JobSize};
 use super::matching::{HOLD_UNDEFINED_EXPRESSION, JobPlacement};
 use super::offer_remainder::OfferRemainder;
+use super::slurm::allocated_node;
 use crate::submit::spec;
 
 /// The interval between reviews of held offers: long enough for the master to offer all free
@@ -121,8 +122,9 @@ impl QueueCore {
                     })
             };
             let others: Vec<Offer> = offers.extract_if(.., is_for_another).collect();
-            let (sizes, agent_offers) = (self.node_sizes(key), merge_by_agent(&offers));
-            if let Some(placements) = self.place_nodes(now, &sizes, &agent_offers) {
+            let sizes = self.node_sizes(key);
+            let agent_offers = self.prefer_one_rack(key, &sizes, merge_by_agent(&offers));
+            if let Some(placements) = self.place_nodes(now, key, &sizes, &agent_offers) {
                 self.launch_nodes(
                     now,
                     key,
@@ -174,8 +176,8 @@ impl QueueCore {
         self.gang_offers.offers = offers.extract_if(.., is_useful).collect();
     }
 
-    /// The offers that would be available if all runs of this queue ended.
-    fn offers_if_runs_ended(&self, offers: &[Offer]) -> Vec<Offer> {
+    /// The resources of this queue's runs on each agent.
+    pub(super) fn resources_in_use(&self) -> BTreeMap<&AgentId, Resources> {
         let mut used: BTreeMap<&AgentId, Resources> = BTreeMap::new();
         for (task, key) in &self.tasks {
             if let Some(job) = self.jobs.get(key)
@@ -186,12 +188,20 @@ impl QueueCore {
                     .add(&self.autoclusters.resources(job.size));
             }
         }
-        let used = used.into_iter().filter_map(|(agent, resources)| {
-            Some(Offer {
-                resources,
-                ..self.largest_offers.get(agent)?.clone()
-            })
-        });
+        used
+    }
+
+    /// The offers that would be available if all runs of this queue ended.
+    fn offers_if_runs_ended(&self, offers: &[Offer]) -> Vec<Offer> {
+        let used = self
+            .resources_in_use()
+            .into_iter()
+            .filter_map(|(agent, resources)| {
+                Some(Offer {
+                    resources,
+                    ..self.largest_offers.get(agent)?.clone()
+                })
+            });
         merge_by_agent(&offers.iter().cloned().chain(used).collect::<Vec<_>>())
     }
 
@@ -218,6 +228,7 @@ impl QueueCore {
         } else if self
             .place_nodes(
                 now,
+                key,
                 &sizes,
                 &self.offers_if_runs_ended(&self.gang_offers.offers),
             )
@@ -268,14 +279,17 @@ impl QueueCore {
     }
 
     /// Returns each node's size and the index of its merged offer. Nodes with the fewest candidates
-    /// choose first, and nodes spread over their highest-ranked machines.
-    fn place_nodes(
+    /// choose first, and nodes spread over their highest-ranked machines. Those of a Slurm job never
+    /// share one.
+    pub(super) fn place_nodes(
         &self,
         now: Timestamp,
+        key: JobKey,
         sizes: &[(JobSize, u32)],
         agent_offers: &[Offer],
     ) -> Option<Vec<(JobSize, usize)>> {
         let autoclusters = &self.autoclusters;
+        let per_agent_max = if self.is_slurm(key) { 1 } else { u32::MAX };
         let match_cache: Vec<MatchCache<'_>> = agent_offers
             .iter()
             .map(|agent_offer| self.match_cache(now, agent_offer))
@@ -310,9 +324,10 @@ impl QueueCore {
         for (group, choice) in choices {
             let (size, count) = sizes[group];
             for _ in 0..count {
-                let candidates = choice
-                    .iter()
-                    .filter(|(offer_index, _)| remainders[*offer_index].0.fits(size, autoclusters));
+                let candidates = choice.iter().filter(|(offer_index, _)| {
+                    let (remainder, n_nodes) = &remainders[*offer_index];
+                    *n_nodes < per_agent_max && remainder.fits(size, autoclusters)
+                });
                 let (offer_index, _) = *candidates.min_by(|a, b| {
                     b.1.total_cmp(&a.1)
                         .then(remainders[a.0].1.cmp(&remainders[b.0].1))
@@ -321,6 +336,22 @@ impl QueueCore {
                 remainders[offer_index].1 += 1;
                 placements[group].push((size, offer_index));
             }
+        }
+        if per_agent_max == 1 {
+            // Slurm numbers nodes by name. If a node would then not fit, only equal ones are sorted.
+            let name = |index: usize| {
+                let name = &agent_offers[index].hostname;
+                (name.len(), name)
+            };
+            (placements.iter_mut()).for_each(|group| group.sort_by_key(|(_, index)| name(*index)));
+            let all = placements.concat();
+            let mut agents = Vec::from_iter(all.iter().map(|(_, index)| *index));
+            agents.sort_by_key(|index| name(*index));
+            let sorted = Vec::from_iter(all.iter().map(|(size, _)| *size).zip(agents));
+            let fits = |&(size, index): &(JobSize, usize)| {
+                OfferRemainder::from_offer(now, &agent_offers[index]).fits(size, autoclusters)
+            };
+            return Some(if sorted.iter().all(fits) { sorted } else { all });
         }
         Some(placements.concat())
     }
@@ -343,18 +374,23 @@ impl QueueCore {
             .map(|(_, offer_index)| agent_offers[*offer_index].hostname.as_str())
             .collect();
         let (mut used, mut runs) = (BTreeMap::new(), Vec::new());
-        for (&(size, offer_index), node) in placements.iter().zip(0..) {
-            let (remainder, tasks) = used.entry(offer_index).or_insert_with(|| {
-                (
-                    OfferRemainder::from_offer(now, &agent_offers[offer_index]),
-                    Vec::new(),
-                )
-            });
+        let (mut ports, mut nodes, is_slurm) = (Vec::new(), Vec::new(), self.is_slurm(key));
+        for &(size, offer_index) in placements {
+            let offer = &agent_offers[offer_index];
+            let (remainder, _) = used
+                .entry(offer_index)
+                .or_insert_with(|| (OfferRemainder::from_offer(now, offer), Vec::new()));
+            let own = remainder.ports(size, &mut self.nonces);
+            nodes.extend(is_slurm.then(|| allocated_node(offer, size, own.first().copied())));
+            ports.push(own);
+        }
+        for ((&(size, offer_index), ports), node) in placements.iter().zip(ports).zip(0..) {
             let placement = JobPlacement {
                 size,
-                ports: remainder.ports(size, &mut self.nonces),
+                ports,
                 node,
                 hosts: &hosts,
+                nodes: &nodes,
             };
             match self.prepare_task(
                 now,
@@ -363,7 +399,8 @@ impl QueueCore {
                 placement,
             ) {
                 Ok((task, run)) => {
-                    tasks.push(task);
+                    used.entry(offer_index)
+                        .and_modify(|(_, tasks)| tasks.push(task));
                     runs.push(run);
                 }
                 Err(problem) => {

@@ -24,7 +24,7 @@ pub struct IdleJobs {
     len: usize,
     /// The clusters whose idle jobs are only counted, because they wait for their files.
     parked: BTreeMap<u32, usize>,
-    /// The idle jobs that are in no line, because they wait for their start time.
+    /// The idle jobs that are in no line, because they wait for their start time or for other jobs.
     deferred: BTreeSet<JobKey>,
     /// The sizes of each account's lines.
     by_account: BTreeMap<u32, BTreeSet<JobSize>>,
@@ -108,6 +108,11 @@ impl IdleJobs {
     /// Whether a job waits for its start time.
     pub fn is_deferred(&self, job: JobKey) -> bool {
         self.deferred.contains(&job)
+    }
+
+    /// All such jobs.
+    pub fn deferred(&self) -> impl Iterator<Item = JobKey> {
+        self.deferred.iter().copied()
     }
 
     /// The number of such jobs.

@@ -1,7 +1,7 @@
 //! Clusters, jobs and the data of each job state.
 //!
 //! - A *cluster* is HTCondor's term for the jobs of one submission. It is not a set of machines.
-//! - A *proc* is a job's number within its cluster.
+//! - A *proc* is a job's number within its cluster, and its index if that is an array.
 //! - A *run* is one attempt to execute a job, as one task. A parallel job has one for each node.
 //!   In the released names `ProcRun` and `StoredCluster::runs`, it is a range of consecutive procs.
 //! - A job's *size* is its resource request, together with its account and autocluster.
@@ -19,6 +19,8 @@ use super::eviction::Eviction;
 use super::limits::LimitShare;
 use super::sharing::DirectFileAccess;
 use super::submit_machine::SubmitMachine;
+use crate::job_options::array::ArrayIndices;
+use crate::job_options::{ARRAY_THROTTLE, policy_text};
 use crate::submit::spec;
 use crate::table::{self, IndexedJobTable, JobTableRow};
 
@@ -55,6 +57,10 @@ pub struct JobCluster {
     pub tables: Vec<IndexedJobTable>,
     /// The machine with its files. `None` if it is spooled, or from an earlier version.
     pub machine: Option<Arc<SubmitMachine>>,
+    /// Its procs, unless they are numbered from 0.
+    pub array: Option<Box<ArrayIndices>>,
+    /// Its partition, if it was submitted with Slurm's commands.
+    pub partition: Option<Box<str>>,
     /// How many jobs it was submitted with.
     pub total: u32,
     /// The number of jobs that succeeded.
@@ -66,6 +72,11 @@ pub struct JobCluster {
 }
 
 impl JobCluster {
+    /// Whether it was submitted with this job.
+    pub fn has_proc(&self, proc: u32) -> bool {
+        (self.array.as_ref()).map_or(proc < self.total, |array| array.position(proc).is_some())
+    }
+
     /// The table row of job `proc`, if a table describes it.
     fn row(&self, proc: u32) -> Option<JobTableRow<'_>> {
         let table_index = self.tables.partition_point(|t| t.procs().end <= proc);
@@ -172,10 +183,13 @@ impl JobCluster {
         let has_constraints = |spec: &JobSpec| {
             let shares = spec.limits.is_some()
                 || spec.max_running.is_some()
+                || policy_text(spec, ARRAY_THROTTLE).is_some()
                 || spec::custom_resources(spec).next().is_some();
             spec.requirements.is_some() || spec.rank.is_some() || shares
         };
-        has_constraints(&self.template) || self.changes(proc).is_some_and(has_constraints)
+        self.partition.is_some()
+            || has_constraints(&self.template)
+            || self.changes(proc).is_some_and(has_constraints)
     }
 
     /// The resource request and priority of job `proc`, after a user's `edits`.
@@ -193,13 +207,15 @@ impl JobCluster {
             }
             changes.and_then(field).or_else(|| field(&self.template))
         };
+        // The supervisors of a Slurm job's nodes listen for each other.
+        let listens = self.partition.is_some() && self.template.parallel.is_some();
         let size = JobSize {
             cpus_milli: pick(|s| s.cpus_milli, 9)
                 .unwrap_or_else(|| default_cpus_milli(self.template.universe)),
             memory_mib: pick(|s| s.memory_mib, 10).unwrap_or(default_memory_mib),
             disk_mib: pick(|s| s.disk_kib, 11).map_or(0, |kib| kib.div_ceil(1024)),
             runtime_secs: pick(|s| s.runtime_seconds, 24).unwrap_or(0),
-            ports: pick(n_services, 25).unwrap_or(0),
+            ports: pick(n_services, 25).unwrap_or_else(|| listens.into()),
             gpus_milli: pick(|s| s.gpus.map(|n| u64::from(n) * 1000), 30)
                 .or_else(|| pick(gpu_fraction_milli, 48))
                 .unwrap_or(0),
@@ -349,6 +365,8 @@ pub struct JobRun {
     pub outputs: Vec<String>,
     /// Which of the submitter's files it uses without a transfer.
     pub direct: DirectFileAccess,
+    /// For node 0 of a parallel job: the hosts of the other nodes.
+    pub other_hosts: Vec<String>,
 }
 
 /// The state of an unfinished job, with that state's data.
@@ -486,6 +504,8 @@ pub struct RunEnding {
     pub at: Timestamp,
     /// A remark from the agent, for example that the disk was full.
     pub remark: Option<String>,
+    /// The run reached its time limit, so it fails whatever its exit status is.
+    pub has_timed_out: bool,
     /// Bytes being transferred.
     pub sent: u64,
     /// The acknowledgement to send once everything is persisted.

@@ -3,10 +3,14 @@
 //! A B-tree of a million jobs inserted in order has half-empty nodes and takes twice the memory.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 
 use super::job::{BatchJob, JobKey};
 
-/// The jobs of one cluster, starting at its first unfinished job.
+/// The most empty slots that a new job adds. A larger gap, as in a sparse array, starts a segment.
+const GAP_MAX: usize = 3;
+
+/// A segment: jobs of one cluster with nearby numbers, starting at an unfinished job.
 #[derive(Debug, Default)]
 struct ClusterJobSlots {
     first: u32,
@@ -27,8 +31,15 @@ impl ClusterJobSlots {
 
 #[derive(Debug, Default)]
 pub(super) struct UnfinishedJobs {
-    clusters: BTreeMap<u32, ClusterJobSlots>,
+    /// By the job that started each.
+    segments: BTreeMap<JobKey, ClusterJobSlots>,
     len: usize,
+    /// The capacity of the next segment.
+    reserved: usize,
+}
+
+fn up_to(key: JobKey) -> RangeInclusive<JobKey> {
+    JobKey { proc: 0, ..key }..=key
 }
 
 impl UnfinishedJobs {
@@ -36,58 +47,56 @@ impl UnfinishedJobs {
         self.len
     }
 
-    /// Reserves capacity for `additional` jobs of a cluster, so that a large one does not grow by
+    /// Reserves capacity for the jobs of the next cluster, so that a large one does not grow by
     /// doubling.
-    pub(super) fn reserve(&mut self, cluster: u32, additional: usize) {
-        if additional > 0 {
-            let procs = self.clusters.entry(cluster).or_default();
-            procs.slots.reserve_exact(additional);
-        }
+    pub(super) const fn reserve(&mut self, n_jobs: usize) {
+        self.reserved = n_jobs;
     }
 
     /// Adds a job with a higher number than all others of its cluster.
     pub(super) fn push(&mut self, key: JobKey, job: BatchJob) {
-        let procs = self.clusters.entry(key.cluster).or_default();
-        if procs.slots.is_empty() {
-            procs.first = key.proc;
-        }
-        procs.slots.resize((key.proc - procs.first) as usize, None);
-        procs.slots.push_back(Some(job));
         self.len += 1;
+        if let Some((_, last)) = self.segments.range_mut(up_to(key)).next_back() {
+            let index = (key.proc - last.first) as usize;
+            if index <= last.slots.len() + GAP_MAX {
+                last.slots.resize(index, None);
+                return last.slots.push_back(Some(job));
+            }
+        }
+        let mut slots = VecDeque::with_capacity(std::mem::take(&mut self.reserved).max(1));
+        slots.push_back(Some(job));
+        let first = key.proc;
+        self.segments.insert(key, ClusterJobSlots { first, slots });
     }
 
     pub(super) fn get(&self, key: &JobKey) -> Option<&BatchJob> {
-        let procs = self.clusters.get(&key.cluster)?;
-        procs
-            .slots
-            .get(key.proc.checked_sub(procs.first)? as usize)?
-            .as_ref()
+        let (_, segment) = self.segments.range(up_to(*key)).next_back()?;
+        let index = key.proc.checked_sub(segment.first)? as usize;
+        segment.slots.get(index)?.as_ref()
     }
 
     pub(super) fn get_mut(&mut self, key: &JobKey) -> Option<&mut BatchJob> {
-        let procs = self.clusters.get_mut(&key.cluster)?;
-        procs
-            .slots
-            .get_mut(key.proc.checked_sub(procs.first)? as usize)?
-            .as_mut()
+        let (_, segment) = self.segments.range_mut(up_to(*key)).next_back()?;
+        let index = key.proc.checked_sub(segment.first)? as usize;
+        segment.slots.get_mut(index)?.as_mut()
     }
 
     pub(super) fn remove(&mut self, key: &JobKey) -> Option<BatchJob> {
-        let procs = self.clusters.get_mut(&key.cluster)?;
-        let index = key.proc.checked_sub(procs.first)? as usize;
-        let job = procs.slots.get_mut(index)?.take()?;
+        let (&start, segment) = self.segments.range_mut(up_to(*key)).next_back()?;
+        let index = key.proc.checked_sub(segment.first)? as usize;
+        let job = segment.slots.get_mut(index)?.take()?;
         self.len -= 1;
-        while procs.slots.front().is_some_and(Option::is_none) {
-            procs.slots.pop_front();
-            procs.first += 1;
+        while segment.slots.front().is_some_and(Option::is_none) {
+            segment.slots.pop_front();
+            segment.first += 1;
         }
-        while procs.slots.back().is_some_and(Option::is_none) {
-            procs.slots.pop_back();
+        while segment.slots.back().is_some_and(Option::is_none) {
+            segment.slots.pop_back();
         }
-        if procs.slots.is_empty() {
-            self.clusters.remove(&key.cluster);
-        } else if procs.slots.len() < procs.slots.capacity() / 4 {
-            procs.slots.shrink_to_fit();
+        if segment.slots.is_empty() {
+            self.segments.remove(&start);
+        } else if segment.slots.len() < segment.slots.capacity() / 4 {
+            segment.slots.shrink_to_fit();
         }
         Some(job)
     }
@@ -98,13 +107,16 @@ impl UnfinishedJobs {
         cluster: u32,
         proc: u32,
     ) -> impl Iterator<Item = (JobKey, &BatchJob)> {
-        let procs = self.clusters.get(&cluster).into_iter();
-        procs.flat_map(move |procs| procs.iter_from(JobKey { cluster, proc }))
+        let key = JobKey { cluster, proc };
+        let containing = (proc > 0).then(|| self.segments.range(up_to(key)).next_back());
+        let start = containing.flatten().map_or(key, |(start, _)| *start);
+        let segments = self.segments.range(start..);
+        segments
+            .take_while(move |(start, _)| start.cluster == cluster)
+            .flat_map(move |(_, segment)| segment.iter_from(key))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (JobKey, &BatchJob)> {
-        self.clusters
-            .keys()
-            .flat_map(|cluster| self.of_cluster(*cluster, 0))
+        (self.segments.iter()).flat_map(|(start, segment)| segment.iter_from(*start))
     }
 }

@@ -13,6 +13,7 @@ use super::job::{file_transfer, text_attribute};
 use super::output_transfer::is_inside_sandbox;
 use super::sharing::{DirectFileAccess, is_proxy};
 use super::{chirp, container, plugins, shell, startup};
+use crate::job_options;
 
 /// The executable's name in the sandbox if its own name is taken.
 pub(super) const EXECUTABLE: &str = "condor_exec.exe";
@@ -211,7 +212,10 @@ pub(super) fn build(
         (None, _) => image.and(context.user).map(str::to_owned),
     };
     let command = match image {
-        Some(image) => container::command(image, program, context.ports),
+        Some(image) => {
+            let workdir: Option<String> = job_options::get(spec, job_options::CONTAINER_WORKDIR);
+            container::command(image, program, workdir.as_deref(), context.ports)
+        }
         None => {
             let setup = shell::ShellSetup {
                 has_inputs,
@@ -229,6 +233,22 @@ pub(super) fn build(
             }
         }
     };
+    // Startup steps ask for the same delay themselves, in the form that older agents know.
+    let is_bare = matches!(command, Command::Exec { .. }) && offer.has_feature(features::STARTUP);
+    let mut task = base_task(id, command, context);
+    if (image.is_some() || is_bare) && !chirp::is_enabled(spec) {
+        (task.labels).insert(policy::SHORT.to_owned(), "true".to_owned());
+    }
+    Task {
+        env,
+        uris,
+        user,
+        ..task
+    }
+}
+
+/// A task with a job's name, resources and owner.
+pub(super) fn base_task(id: TaskId, command: Command, context: &LaunchContext<'_>) -> Task {
     let name = match &*context.cluster.batch_name {
         "" => context.key.to_string(),
         name => format!("{name} {}", context.key),
@@ -239,18 +259,9 @@ pub(super) fn build(
         .size
         .resources()
         .with_ranges(ResourceName::PORTS, ports);
-    let mut labels = BTreeMap::from([(OWNER_LABEL.to_owned(), context.cluster.owner.to_string())]);
-    // Startup steps ask for the same delay themselves, in the form that older agents know.
-    let is_bare = matches!(command, Command::Exec { .. }) && offer.has_feature(features::STARTUP);
-    if (image.is_some() || is_bare) && !chirp::is_enabled(spec) {
-        labels.insert(policy::SHORT.to_owned(), "true".to_owned());
-    }
     Task {
         name,
-        env,
-        uris,
-        user,
-        labels,
+        labels: BTreeMap::from([(OWNER_LABEL.to_owned(), context.cluster.owner.to_string())]),
         ..Task::new(id, resources, command)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::{LaunchStep, Update};
 use allotment_proto::allot::{JobSpec, SandboxSummary};
 use allotment_types::{FrameworkId, TaskId, Timestamp};
@@ -16,10 +16,28 @@ use super::policies::{ExitPolicyVerdict, may_stay_in_queue};
 use super::record::{QueueRecord, StoredEnd};
 use super::updates::{RunUpdate, codes, interpret_update};
 use super::{FinishedJob, OutputTransferError, QueueCore, QueueEffect, checkpoints, shell};
+use crate::summary::JobPhase;
 
 /// How long the master may report a run and its agent as unknown before the run is lost. It exceeds
 /// the time that an agent needs to reregister with a master that lost its registry.
 const UNKNOWN_TASK_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How a job leaves the queue.
+pub(super) struct JobEnd {
+    phase: JobPhase,
+    reason: Option<String>,
+    pub(super) cancelled_by: Option<u32>,
+}
+
+impl JobEnd {
+    pub(super) const fn new(phase: JobPhase, reason: Option<String>) -> Self {
+        Self {
+            phase,
+            reason,
+            cancelled_by: None,
+        }
+    }
+}
 
 impl QueueCore {
     /// Persists a new framework id, and repeats the kills of runs that are being evicted.
@@ -63,6 +81,7 @@ impl QueueCore {
         self.review_due_start_times(now);
         self.run_policy_round(now);
         self.review_held_offers(now);
+        self.advance_rack_searches(now);
         self.kill_lingering_nodes(now);
     }
 
@@ -81,6 +100,11 @@ impl QueueCore {
         if self.take_back(now, key, &update) {
             return;
         }
+        if let Some(reason) = self.node_failure(key, &update.task, update.sandbox.as_ref()) {
+            self.fail(now, key, JobPhase::LaunchFailed, reason);
+            return self.out.then.extend(acknowledgement.map(QueueEffect::Call));
+        }
+        let is_slurm = self.is_slurm(key);
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
         };
@@ -148,11 +172,17 @@ impl QueueCore {
                     exit,
                     at: now,
                     remark,
+                    has_timed_out: update.reason == Some(Reason::MaxCompletionTimeReached),
                     sent: 0,
                     acknowledgement,
                 };
                 return self.on_exited(now, key, ending, update.sandbox);
             }
+            RunUpdate::Hold {
+                code,
+                subcode,
+                reason,
+            } if is_slurm => self.fail_instead_of_hold(now, key, (code, subcode), &reason),
             // The input URLs were issued by an earlier process of the queue.
             RunUpdate::Hold {
                 code: codes::TRANSFER_INPUT,
@@ -478,7 +508,7 @@ impl QueueCore {
         if spec.parallel.is_some() {
             self.log(now, key, JobLogEvent::NodeTerminated { node: 0, exit });
         }
-        let success = is_success(&spec, exit);
+        let success = is_success(&spec, exit) && !ending.has_timed_out;
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
         };
@@ -515,7 +545,12 @@ impl QueueCore {
                 sent: ending.sent,
             };
             self.log(now, key, event);
-            self.end_job(now, key, success, false, ending.remark);
+            let phase = match (success, ending.has_timed_out) {
+                (true, _) => JobPhase::Completed,
+                (false, true) => JobPhase::TimedOut,
+                (false, false) => JobPhase::Failed,
+            };
+            self.end_job(now, key, JobEnd::new(phase, ending.remark));
         }
         self.out
             .then
@@ -540,6 +575,10 @@ impl QueueCore {
         self.counts.lost += 1;
         if running.run.started.is_some() {
             self.log(now, key, JobLogEvent::Evicted { reason });
+        }
+        if (running.run.started.is_some() || running.is_inherited) && !self.may_requeue(key) {
+            let reason = format!("{reason}, and the job may not be requeued");
+            return self.end_job(now, key, JobEnd::new(JobPhase::NodeFailed, Some(reason)));
         }
         match self.check_lost_run(now, key, &running.run) {
             Some(reason) => {
@@ -568,14 +607,11 @@ impl QueueCore {
     }
 
     /// Records the end of a job and removes it from the queue.
-    pub(super) fn end_job(
-        &mut self,
-        now: Timestamp,
-        key: JobKey,
-        success: bool,
-        removed: bool,
-        reason: Option<String>,
-    ) {
+    pub(super) fn end_job(&mut self, now: Timestamp, key: JobKey, end: JobEnd) {
+        let (success, removed) = (
+            end.phase == JobPhase::Completed,
+            end.phase == JobPhase::Cancelled,
+        );
         if self.jobs.get(&key).is_some_and(|job| job.checkpoints > 0) {
             let directory = self.access(key).map(|access| access.checkpoints(key));
             self.out.then.extend(directory.map(QueueEffect::Discard));
@@ -593,7 +629,9 @@ impl QueueCore {
             at: now.as_nanos(),
             starts: job.starts,
             completions: job.completions,
-            reason,
+            reason: end.reason,
+            failure: (end.phase > JobPhase::Cancelled).then(|| end.phase.into()),
+            cancelled_by: end.cancelled_by,
             exit: job.exit.map(Into::into),
             run: job.last_run.as_deref().map(Into::into),
             edits: job.edits.map(|edits| *edits),
@@ -613,6 +651,12 @@ impl QueueCore {
             self.counts.completed += 1;
             self.counts.failed += u64::from(!success);
         }
+        self.counts.timed_out += u64::from(end.phase == JobPhase::TimedOut);
+        if !success {
+            self.note_failures(key.cluster, key.proc..key.proc + 1);
+        }
+        self.dependencies.on_job_changed(key);
+        self.rack_searches.forget(key);
         self.lifetimes.forget(key);
         self.forget_start_time(key);
         self.note_for_factory(key);
@@ -634,6 +678,7 @@ impl QueueCore {
         }) {
             self.end_factory(now, id);
             self.end_scheduled_run(id);
+            self.end_dependencies(id);
             self.deferrals.forget_cluster(id);
             self.clusters.remove(&id);
             self.remote.clusters.remove(&id);

@@ -72,6 +72,10 @@ impl QueueCore {
     ) -> Option<String> {
         let agent_lifetime = self.lifetimes.agents.get(&run.agent).copied();
         let (first_seen, end) = agent_lifetime.filter(|(_, end)| *end <= now + CLOCK_SKEW)?;
+        // The job of a DAG recovers its progress.
+        if crate::dag::runner::is_runner(&self.clusters.get(&key.cluster)?.template) {
+            return None;
+        }
         let checkpoints = self.jobs.get(&key)?.checkpoints;
         let losses = self.lifetimes.losses.entry(key).or_default();
         if losses.checkpoints != checkpoints {

@@ -6,7 +6,16 @@ use std::sync::Arc;
 
 use allotment_proto::allot::JobSpec;
 
+use crate::job_options;
 use crate::submit::values::positive_amount;
+
+/// The start of the name of a cluster's own limit. An operator's limit never contains a space.
+const CLUSTER_PREFIX: &str = "cluster ";
+
+/// Whether a limit is that of one cluster.
+pub(crate) fn is_of_cluster(name: &str) -> bool {
+    name.starts_with(CLUSTER_PREFIX)
+}
 
 /// The amount of one concurrency limit that a running job consumes, in thousandths.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,9 +43,9 @@ pub(super) fn shares(spec: &JobSpec, cluster: u32) -> Vec<LimitShare> {
             capacity: None,
         })
         .collect();
-    limit_shares.extend(spec.max_running.map(|capacity| LimitShare {
-        // This cannot collide with an operator's limit, whose name never contains a space.
-        name: format!("cluster {cluster}").into(),
+    let throttle = job_options::get(spec, job_options::ARRAY_THROTTLE);
+    limit_shares.extend(spec.max_running.or(throttle).map(|capacity| LimitShare {
+        name: format!("{CLUSTER_PREFIX}{cluster}").into(),
         amount: 1000,
         capacity: Some(u64::from(capacity) * 1000),
     }));

@@ -5,8 +5,9 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::time::Duration;
 
-use allotment_framework_sdk::scheduling::OfferSet;
+use allotment_framework_sdk::scheduling::{OfferSet, TaskBuilder};
 use allotment_framework_sdk::{Call, Offer, Task};
 use allotment_proto::allot::{AccountView, SetAccountRequest};
 use allotment_types::{ResourceName, Resources, TaskId, Timestamp};
@@ -21,12 +22,15 @@ use super::job::{AccountCharge, ActiveRun, BatchJobState, JobKey, JobRun, JobSiz
 use super::offer_remainder::OfferRemainder;
 use super::packing::OfferCandidate;
 use super::record::QueueRecord;
+use super::sharing::DirectFileAccess;
 use super::spool::{self, JobFileAccess};
 use super::submit::check_spec;
 use super::{
     QueueCore, QueueEffect, QueueRejection, QueueReply, QueueTicket, checkpoints, java, job_ad,
-    launch, machine_macros,
+    launch, machine_macros, slurm,
 };
+use crate::job_options::slurm::{AllocatedNode, NODE_COMMAND};
+use crate::job_options::{self, TIME_LIMIT};
 use crate::submit::spec;
 
 /// HTCondor's `HoldReasonCode` for an expression that evaluates to undefined.
@@ -40,6 +44,26 @@ pub(super) struct JobPlacement<'a> {
     /// For a parallel job: the node's index, and the hosts of all nodes.
     pub(super) node: u32,
     pub(super) hosts: &'a [&'a str],
+    /// For a Slurm job with several nodes: all of them.
+    pub(super) nodes: &'a [AllocatedNode],
+}
+
+/// A task with the options that [`Task`] has no field for.
+pub(super) struct PreparedTask {
+    task: Task,
+    has_supervisor: bool,
+    time_limit: Option<u32>,
+}
+
+impl From<PreparedTask> for TaskBuilder {
+    fn from(prepared: PreparedTask) -> Self {
+        let task =
+            Self::from(prepared.task).wrapper(prepared.has_supervisor.then_some(NODE_COMMAND));
+        match prepared.time_limit {
+            Some(seconds) => task.time_limit(Duration::from_secs(seconds.into())),
+            None => task,
+        }
+    }
 }
 
 impl QueueCore {
@@ -76,10 +100,12 @@ impl QueueCore {
             ports: offer.remainder.ports(size, &mut self.nonces),
             node: 0,
             hosts: &[],
+            nodes: &[],
         };
         match self.prepare_task(now, key, &offer.match_cache, placement) {
-            Ok((mut task, run)) => {
+            Ok((mut prepared, run)) => {
                 if is_revocable {
+                    let task = &mut prepared.task;
                     let cpus = Resources::from_revocable_cpus(task.resources.cpus());
                     task.resources = task
                         .resources
@@ -87,7 +113,7 @@ impl QueueCore {
                         .plus(&cpus);
                 }
                 self.record_launch(now, key, vec![run]);
-                offer.open.launch(task.into());
+                offer.open.launch(prepared.into());
             }
             Err(problem) => {
                 self.hold_without_run(now, key, HOLD_UNDEFINED_EXPRESSION, 0, &problem.to_string())
@@ -272,7 +298,7 @@ impl QueueCore {
         key: JobKey,
         match_cache: &MatchCache<'_>,
         placement: JobPlacement<'_>,
-    ) -> Result<(Task, JobRun), PrepareTaskError> {
+    ) -> Result<(PreparedTask, JobRun), PrepareTaskError> {
         let (offer, nonce) = (match_cache.offer(), self.next_nonce());
         let job_and_cluster = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
         let (job, cluster) = job_and_cluster.ok_or(PrepareTaskError::JobGone)?;
@@ -300,10 +326,11 @@ impl QueueCore {
         let shares_files = is_local && self.shares_files(offer);
         let sees_files = shares_files
             || (is_local && super::sharing::is_on_own_site(&spec, offer, &self.settings.hostname));
-        let direct = self
-            .settings
-            .sharing
-            .direct_access(&spec, offer, sees_files);
+        let has_supervisor = cluster.partition.is_some();
+        let direct = match has_supervisor {
+            true => DirectFileAccess::ALL,
+            false => (self.settings.sharing).direct_access(&spec, offer, sees_files),
+        };
         java::as_command(&mut spec, direct.directory);
         let is_resumed = job.checkpoints > 0;
         if let Some(directory) = access.checkpoint(key, job.checkpoints) {
@@ -328,7 +355,16 @@ impl QueueCore {
             node: placement.node,
             hosts: placement.hosts,
         };
-        let mut task = launch::build(id, &spec, offer, shares_files, direct, &context, is_resumed);
+        let mut task = if has_supervisor {
+            let nodes = match placement.nodes {
+                [] => vec![slurm::allocated_node(offer, placement.size, None)],
+                nodes => nodes.to_vec(),
+            };
+            let in_domain = self.settings.sharing.has_agent(offer) == Some(true);
+            slurm::build_task(id, &spec, nodes, in_domain, &context)
+        } else {
+            launch::build(id, &spec, offer, shares_files, direct, &context, is_resumed)
+        };
         if let Some(custom_resources) = self.autoclusters.custom_resources(placement.size) {
             task.resources.add(custom_resources);
         }
@@ -344,8 +380,17 @@ impl QueueCore {
             ports: placement.ports,
             outputs,
             direct,
+            other_hosts: match (placement.node, placement.hosts) {
+                (0, [_, others @ ..]) => others.iter().map(ToString::to_string).collect(),
+                _ => Vec::new(),
+            },
         };
-        Ok((task, run))
+        let prepared = PreparedTask {
+            task,
+            has_supervisor,
+            time_limit: job_options::get(&spec, TIME_LIMIT).filter(|_| placement.node == 0),
+        };
+        Ok((prepared, run))
     }
 
     /// Records that a job runs, with one run for each node.
@@ -374,6 +419,8 @@ impl QueueCore {
         self.persist_job(key);
         self.record_usage(charged_to, true);
         self.counts.launched += 1;
+        self.dependencies.on_job_changed(key);
+        self.rack_searches.forget(key);
     }
 
     /// Returns a nonce that keeps task ids unique across databases and across restarts.

@@ -22,12 +22,15 @@
 //! - `demand`: idle jobs as demand reported to the master; `teams`: the role of an accounting
 //!   group.
 //! - [`schedules`]: recurring jobs; `deferral`: jobs with a start time.
+//! - `dependencies`: clusters that wait for other jobs; `slurm`: the jobs of Slurm's commands;
+//!   [`summary`]: jobs in long lists.
 //! - `launch_window`: the limit on launches that have no status update yet.
 //! - `unreachable`: the grace period of runs on unreachable agents.
 //! - `error`: the errors of an invalid job description.
 //! - [`framework`]: the queue as the SDK's runtime drives it.
 //! - `jobs`: all unfinished jobs; `offer_remainder`: the remaining resources of an offer.
-//! - `gang`: collecting offers for a parallel job; `nodes`: the lifecycle of its nodes.
+//! - `gang`: collecting offers for a parallel job; `racks`: where its nodes go; `nodes`: their
+//!   lifecycle.
 //! - [`output_transfer`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`];
 //!   [`spool`]: files in the queue's own directory, and the permissions used for other files.
 //! - [`submit_machine`]: the machine with a cluster's files; [`remote_files`]: jobs that wait for it;
@@ -49,6 +52,7 @@ pub mod chirp;
 pub(crate) mod container;
 pub(crate) mod deferral;
 mod demand;
+mod dependencies;
 pub(crate) mod edits;
 mod error;
 pub mod event_log;
@@ -66,7 +70,7 @@ mod launch;
 mod launch_window;
 mod lifecycle;
 mod lifetimes;
-mod limits;
+pub(crate) mod limits;
 mod machine_macros;
 mod matching;
 mod nodes;
@@ -76,15 +80,18 @@ pub mod output_transfer;
 mod packing;
 pub mod plugins;
 mod policies;
+mod racks;
 pub mod record;
 pub mod remote_files;
 pub mod schedules;
 pub mod sharing;
 mod shell;
+mod slurm;
 pub mod spool;
 mod startup;
 mod submit;
 pub mod submit_machine;
+pub mod summary;
 mod teams;
 mod unreachable;
 mod updates;
@@ -120,6 +127,7 @@ pub(crate) use launch::is_run_variable;
 pub use launch::{ARCHIVE_PREFIX, SPOOL_SCHEME};
 pub use order::{JobOrder, UnknownJobOrder};
 pub use record::{QueueRecord, StoredQueue};
+pub(crate) use shell::FAILURE_PREFIX;
 pub use submit::NODES_MAX;
 
 /// Identifies a request that waits for a reply.
@@ -173,6 +181,13 @@ pub enum QueueInput {
         /// The number of ids.
         count: u32,
     },
+    /// A client reserves a cluster id, and one for each further job of its Slurm array.
+    ReserveArray {
+        /// The request to reply to.
+        ticket: QueueTicket,
+        /// The number of jobs.
+        n_jobs: u32,
+    },
     /// A client submits jobs.
     Submit {
         /// The request to reply to.
@@ -188,6 +203,8 @@ pub enum QueueInput {
         request: SubmitJobsRequest,
         /// The location of each cluster's files.
         locations: Vec<FileLocation>,
+        /// The unsuccessful jobs in the history that the clusters depend on.
+        failures: Vec<JobKey>,
     },
     /// The files of clusters are now on another machine.
     Relocate {
@@ -292,6 +309,8 @@ pub enum QueueInput {
 pub enum JobAction {
     /// Remove the job permanently.
     Remove,
+    /// Remove the job, on behalf of the user who states this uid.
+    RemoveAs(u32),
     /// Stop the job and keep it in the queue.
     Hold,
     /// Make a held job runnable again.
@@ -491,6 +510,8 @@ pub struct QueueCounters {
     pub completed: u64,
     /// Completed jobs that did not succeed.
     pub failed: u64,
+    /// Failed jobs that reached their time limit.
+    pub timed_out: u64,
     /// Jobs removed.
     pub removed: u64,
     /// Runs that were lost and go back to idle.
@@ -536,6 +557,8 @@ pub struct QueueCore {
     policy_rounds: PolicyRounds,
     schedules: schedules::JobSchedules,
     deferrals: deferral::JobDeferrals,
+    dependencies: dependencies::JobDependencies,
+    rack_searches: racks::RackSearches,
     /// The time of the current step.
     now: Timestamp,
     remote: RemoteFiles,
@@ -562,6 +585,8 @@ impl QueueCore {
             policy_rounds: PolicyRounds::default(),
             schedules: schedules::JobSchedules::default(),
             deferrals: deferral::JobDeferrals::default(),
+            dependencies: dependencies::JobDependencies::default(),
+            rack_searches: racks::RackSearches::default(),
             now,
             scheduler: workload::scheduler(settings.role.clone()),
             idle: IdleJobs::new(settings.order),
@@ -612,7 +637,12 @@ impl QueueCore {
                 ticket,
                 request,
                 locations,
-            } => self.on_submit(now, ticket, request, locations),
+                failures,
+            } => {
+                self.on_submit(now, ticket, request, locations);
+                self.learn_failures(&failures);
+            }
+            QueueInput::ReserveArray { ticket, n_jobs } => self.on_reserve_array(ticket, n_jobs),
             QueueInput::Relocate { ticket, moves } => self.on_relocate(ticket, moves),
             QueueInput::FilesFound(found) => self.on_files_found(&found),
             QueueInput::Drain(is_draining) => self.on_drain(is_draining),
@@ -675,6 +705,7 @@ impl QueueCore {
             QueueInput::Update(update) => self.receive(now, Event::Update(update)),
             QueueInput::Transferred { task, outcome } => self.on_transferred(now, &task, outcome),
         }
+        self.settle_dependencies(now);
         self.materialize(now);
         self.recall_if_contended();
         self.report_to_master(now);
@@ -691,6 +722,8 @@ impl QueueCore {
             self.next_policy_round(),
             self.schedules.next_deadline(),
             self.deferrals.next_deadline(),
+            self.dependencies.is_due().then_some(self.now),
+            self.rack_searches.next_deadline(),
             self.gang_offers.next_deadline(),
             self.ahead.next_deadline(),
         ]
@@ -714,7 +747,7 @@ impl QueueCore {
         self.clusters.is_empty()
     }
 
-    /// Unfinished jobs that wait for an offer, their files or their start time.
+    /// Unfinished jobs that wait for an offer, their files, their start time or other jobs.
     pub fn idle(&self) -> usize {
         self.idle.len() + self.idle.n_parked() + self.idle.n_deferred()
     }

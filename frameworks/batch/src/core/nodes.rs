@@ -57,6 +57,7 @@ impl QueueCore {
             interpret_update(update, failed_step, image),
             update.acknowledgement(),
         );
+        let is_slurm = self.is_slurm(key);
         let Some((node, number)) = self.node(key, &update.task) else {
             return;
         };
@@ -72,6 +73,14 @@ impl QueueCore {
             ..RunExit::default()
         };
         match run_update {
+            // A supervisor exits only when it is told to.
+            RunUpdate::Exited(..) if is_slurm && !closing => {
+                self.lose_run(
+                    now,
+                    key,
+                    &format!("node {number}: its supervisor was killed"),
+                );
+            }
             RunUpdate::Exited(exit, _) => return self.on_node_exited(now, key, update, exit),
             _ if closing && update.sandbox.is_some() => {
                 return self.on_node_exited(now, key, update, killed);
@@ -94,7 +103,12 @@ impl QueueCore {
                 subcode,
                 reason,
             } => {
-                self.hold(now, key, code, subcode, &format!("node {number}: {reason}"));
+                let reason = format!("node {number}: {reason}");
+                if is_slurm {
+                    self.fail_instead_of_hold(now, key, (code, subcode), &reason);
+                } else {
+                    self.hold(now, key, code, subcode, &reason);
+                }
             }
             RunUpdate::Lost(reason) => self.lose_run(now, key, &format!("node {number}: {reason}")),
         }
@@ -182,7 +196,12 @@ impl QueueCore {
         {
             running.closing = true;
             self.persist_job(key);
-            self.node_kill_deadlines.insert(key, now + LINGER);
+            let linger = if self.is_slurm(key) {
+                Duration::ZERO
+            } else {
+                LINGER
+            };
+            self.node_kill_deadlines.insert(key, now + linger);
         }
         true
     }

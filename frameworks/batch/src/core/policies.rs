@@ -14,6 +14,7 @@ use allotment_types::Timestamp;
 use super::job::{BatchJobState, JobKey, RunExit};
 use super::record::HELD_AT_SUBMISSION;
 use super::{QueueCore, job_ad};
+use crate::job_options::policy_text;
 use crate::submit::values::positive_amount;
 
 /// The interval at which periodic policies are evaluated.
@@ -47,13 +48,6 @@ pub(super) enum ExitPolicyVerdict {
         subcode: u32,
         reason: String,
     },
-}
-
-pub(super) fn policy_text<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {
-    let mut policies = spec.policies.iter().flat_map(|list| &list.items);
-    policies
-        .find(|policy| policy.name == name)
-        .map(|policy| policy.value.as_str())
 }
 
 /// HTCondor's reason text for a policy expression that evaluated to true.

@@ -21,6 +21,9 @@ use super::remote_files::needs_machine;
 use super::schedules::StoredSchedule;
 use super::sharing::DirectFileAccess;
 use super::submit_machine::SubmitMachine;
+use crate::job_options::array::ArrayIndices;
+use crate::job_options::slurm::SlurmJob;
+use crate::summary::JobPhase;
 use crate::table::IndexedJobTable;
 
 /// HTCondor's code for jobs that were submitted held.
@@ -50,6 +53,10 @@ pub enum QueueRecord {
     Account(String, Box<StoredAccount>),
     /// A schedule. `None` deletes it.
     Schedule(String, Option<Box<StoredSchedule>>),
+    /// A job that other jobs depend on has ended without success.
+    Failure(JobKey),
+    /// No job depends on that job any more.
+    FailureForgotten(JobKey),
     /// Event-log text, to be appended to `path` exactly once.
     Log {
         /// The absolute path of the log.
@@ -171,6 +178,9 @@ pub struct StoredEnding {
     /// Bytes of output.
     #[prost(uint64, tag = "3")]
     pub sent: u64,
+    /// The run reached its time limit.
+    #[prost(bool, tag = "4")]
+    pub has_timed_out: bool,
 }
 
 /// How a run ended.
@@ -226,6 +236,9 @@ pub struct StoredRun {
     /// Which of the submitter's files it uses without a transfer.
     #[prost(message, optional, tag = "10")]
     pub direct: Option<DirectFileAccess>,
+    /// For node 0 of a parallel job: the hosts of the other nodes.
+    #[prost(string, repeated, tag = "11")]
+    pub other_hosts: Vec<String>,
 }
 
 /// The history entry of a finished job.
@@ -264,6 +277,12 @@ pub struct StoredEnd {
     /// The job stays in the queue while its `LeaveJobInQueue` is true.
     #[prost(bool, tag = "11")]
     pub left: bool,
+    /// How it failed, unless its program did.
+    #[prost(enumeration = "JobPhase", optional, tag = "12")]
+    pub failure: Option<i32>,
+    /// The uid that `scancel` stated.
+    #[prost(uint32, optional, tag = "13")]
+    pub cancelled_by: Option<u32>,
 }
 
 /// How a job left the queue.
@@ -278,6 +297,15 @@ pub enum FinishedJobOutcome {
 }
 
 impl StoredEnd {
+    /// The state in which the job ended.
+    pub fn final_phase(&self) -> JobPhase {
+        match self.outcome() {
+            FinishedJobOutcome::Succeeded => JobPhase::Completed,
+            FinishedJobOutcome::Removed => JobPhase::Cancelled,
+            FinishedJobOutcome::Failed => self.failure.map_or(JobPhase::Failed, |_| self.failure()),
+        }
+    }
+
     /// How the job left the queue.
     pub const fn outcome(&self) -> FinishedJobOutcome {
         if self.removed {
@@ -309,6 +337,8 @@ pub struct StoredQueue {
     pub jobs: BTreeMap<JobKey, StoredJob>,
     /// The outcomes of their finished jobs.
     pub ended: BTreeMap<JobKey, FinishedJobOutcome>,
+    /// The unsuccessful jobs that other jobs depend on.
+    pub failures: BTreeSet<JobKey>,
     /// The clusters whose files this process does not see. The I/O layer adds them.
     pub remote: BTreeSet<u32>,
     /// The schedules, by name.
@@ -346,6 +376,7 @@ impl From<&JobRun> for StoredRun {
         Self {
             done: false,
             outputs: run.outputs.clone(),
+            other_hosts: run.other_hosts.clone(),
             direct: Some(run.direct).filter(|direct| *direct != DirectFileAccess::default()),
             task: run.task.to_string(),
             agent: run.agent.to_string(),
@@ -362,6 +393,7 @@ impl StoredRun {
     fn restore(&self) -> Option<JobRun> {
         Some(JobRun {
             outputs: self.outputs.clone(),
+            other_hosts: self.other_hosts.clone(),
             direct: self.direct.unwrap_or_default(),
             task: TaskId::parse(&self.task).ok()?,
             agent: AgentId::parse(&self.agent).ok()?,
@@ -405,6 +437,7 @@ impl From<&BatchJob> for StoredJob {
                 exit: Some(ending.exit.into()),
                 remark: ending.remark.clone(),
                 sent: ending.sent,
+                has_timed_out: ending.has_timed_out,
             }),
             evicting: job.running().is_some_and(|run| run.eviction.is_some()),
             checkpoints: job.checkpoints,
@@ -443,11 +476,14 @@ impl From<&JobCluster> for StoredCluster {
 impl StoredCluster {
     /// The cluster before any job has ended.
     pub fn restore(self) -> JobCluster {
+        let template = self.template.unwrap_or_default();
         JobCluster {
+            array: ArrayIndices::of(&template).map(Box::new),
+            partition: SlurmJob::of(&template).map(|job| job.partition.into()),
             owner: self.owner.into(),
             batch_name: self.batch_name.into(),
             submitted: Timestamp::from_nanos(self.submitted),
-            template: self.template.unwrap_or_default(),
+            template,
             proc_ranges: self
                 .runs
                 .into_iter()
@@ -477,12 +513,14 @@ impl QueueCore {
             mut factories,
             mut jobs,
             ended,
+            failures,
             remote,
             schedules,
             remote_schedules,
             ..
         } = durable;
         self.remote.clusters = remote;
+        self.dependencies.failed = failures;
         for (name, stored) in accounts {
             self.autoclusters.accounts.restore(&name, stored);
         }
@@ -511,14 +549,22 @@ impl QueueCore {
         ended: &BTreeMap<JobKey, FinishedJobOutcome>,
     ) {
         let key = |proc| JobKey { cluster: id, proc };
-        let n_ended = ended.range(key(0)..key(n_materialized)).count();
-        self.jobs.reserve(id, n_materialized as usize - n_ended);
+        let procs: Vec<u32> = match &cluster.array {
+            Some(array) => array.iter().collect(),
+            None => (0..n_materialized).collect(),
+        };
+        let n_ended = ended.range(key(0)..=key(u32::MAX)).count();
+        self.jobs.reserve(procs.len().saturating_sub(n_ended));
         if self.remote.clusters.contains(&id) && needs_machine(&cluster) {
             self.idle.park(id);
         }
         let mut variants = BTreeMap::new();
         let mut has_start_times = self.register_start_times(id, cluster.descriptions());
-        for key in (0..n_materialized).map(key) {
+        if self.dependencies.register(id, &cluster) {
+            self.deferrals.clusters.insert(id);
+            has_start_times = true;
+        }
+        for key in procs.into_iter().map(key) {
             if let Some(end) = ended.get(&key) {
                 match end {
                     FinishedJobOutcome::Removed => cluster.removed += 1,
@@ -659,6 +705,7 @@ fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
                 exit: ending.exit.as_ref().map(Into::into).unwrap_or_default(),
                 at: Timestamp::from_nanos(stored.since),
                 remark: ending.remark.clone(),
+                has_timed_out: ending.has_timed_out,
                 sent: ending.sent,
                 acknowledgement: None,
             }),

@@ -38,6 +38,13 @@ pub struct DirectFileAccess {
 }
 
 impl DirectFileAccess {
+    /// Nothing is transferred.
+    pub(super) const ALL: Self = Self {
+        directory: true,
+        output: true,
+        error: true,
+    };
+
     /// Whether the run accesses any of these files directly.
     pub const fn any(self) -> bool {
         self.directory || self.output || self.error
@@ -54,7 +61,7 @@ pub(super) fn is_proxy(spec: &JobSpec, input: &str) -> bool {
 }
 
 /// Whether a job has settings that only take effect with file transfer.
-fn expects_transfer(spec: &JobSpec) -> bool {
+pub(crate) fn expects_transfer(spec: &JobSpec) -> bool {
     let mut inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
     inputs.any(|input| !is_proxy(spec, input))
         || spec.transfer_output.is_some()
@@ -63,15 +70,17 @@ fn expects_transfer(spec: &JobSpec) -> bool {
         || spec.checkpoint_exit_code.is_some()
 }
 
+/// Whether a path is in a directory that each node of a site has for itself.
+pub(crate) fn is_temporary(path: &Path) -> bool {
+    ["/tmp", "/var/tmp", "/dev/shm"]
+        .iter()
+        .any(|item| path.starts_with(item))
+}
+
 /// Whether the agent is a Slurm job that was submitted from the queue's host, and so sees the job's
 /// files. Slurm assumes a shared file system, apart from each node's temporary directories.
 pub(super) fn is_on_own_site(spec: &JobSpec, offer: &Offer, hostname: &str) -> bool {
     let is_own = |host: &str| host.split('.').next() == hostname.split('.').next();
-    let is_local = |path: &&str| {
-        ["/tmp", "/var/tmp", "/dev/shm"]
-            .iter()
-            .any(|item| Path::new(path).starts_with(item))
-    };
     offer.text_attribute(pools::SUBMIT_HOST).is_some_and(is_own)
         && !offer
             .attributes
@@ -85,10 +94,23 @@ pub(super) fn is_on_own_site(spec: &JobSpec, offer: &Offer, hostname: &str) -> b
             spec.error(),
         ]
         .iter()
-        .any(is_local)
+        .any(|path| is_temporary(Path::new(path)))
 }
 
 impl FileSharing {
+    /// Whether an agent is in the queue's domain, if both declare one.
+    pub(super) fn has_agent(&self, offer: &Offer) -> Option<bool> {
+        let mut attributes = offer.attributes.iter();
+        let domain =
+            attributes.find(|attribute| attribute.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN));
+        let declared = self.domain.as_ref().zip(domain);
+        declared.map(|(local_domain, other)| match &other.value {
+            AttributeValue::Text(name) => local_domain.eq_ignore_ascii_case(name),
+            AttributeValue::Scalar(number) => *local_domain == number.to_string(),
+            AttributeValue::Ranges(_) | AttributeValue::Set(_) => false,
+        })
+    }
+
     /// Decides which files a run on `offer` accesses directly. `is_near` is whether the agent is on
     /// the queue's machine or Slurm site.
     pub(super) fn direct_access(
@@ -97,15 +119,7 @@ impl FileSharing {
         offer: &Offer,
         is_near: bool,
     ) -> DirectFileAccess {
-        let mut attributes = offer.attributes.iter();
-        let domain =
-            attributes.find(|attribute| attribute.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN));
-        let declared = self.domain.as_ref().zip(domain);
-        let in_domain = declared.map(|(local_domain, other)| match &other.value {
-            AttributeValue::Text(name) => local_domain.eq_ignore_ascii_case(name),
-            AttributeValue::Scalar(number) => *local_domain == number.to_string(),
-            AttributeValue::Ranges(_) | AttributeValue::Set(_) => false,
-        });
+        let in_domain = self.has_agent(offer);
         let has_access = spec.user.is_some() || self.runs_as_queue;
         let is_shared = in_domain.unwrap_or(is_near && has_access);
         // An image hides the machine's files, and has no shell to redirect output.

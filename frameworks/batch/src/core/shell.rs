@@ -14,7 +14,7 @@ use allotment_proto::allot::{JobSpec, SandboxSummary};
 use super::launch::{ARCHIVE_PREFIX, JOB_AD, JobProgram, MACHINE_AD};
 
 /// The name prefix of the failure marker file, followed by the step that failed and an errno.
-pub(super) const FAILURE_PREFIX: &str = "_condor_failed_";
+pub(crate) const FAILURE_PREFIX: &str = "_condor_failed_";
 
 /// Makes `TMPDIR` a short symlink to the sandbox.
 ///

@@ -17,6 +17,10 @@ use super::record::{QueueRecord, StoredChanges, StoredCluster};
 use super::remote_files::FileLocation;
 use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use super::{container, plugins};
+use crate::job_options::array::{ARRAY_LEN_MAX, ArrayIndices};
+use crate::job_options::dependency::Dependencies;
+use crate::job_options::slurm::SlurmJob;
+use crate::job_options::{self, ARRAY_INDICES, DEPENDENCIES, SLURM_JOB};
 use crate::submit::spec;
 use crate::submit::values::positive_amount;
 use crate::table::{self, IndexedJobTable, MARKS_MAX};
@@ -30,11 +34,17 @@ pub const NODES_MAX: u32 = 512;
 impl QueueCore {
     /// Reserves `count` consecutive cluster ids and replies with the first.
     pub(super) fn on_reserve(&mut self, ticket: QueueTicket, count: u32) {
-        if count == 0 || count > CLUSTERS_MAX {
-            let problem = InvalidQueueRequest::ReservationCount {
-                count,
-                max: CLUSTERS_MAX,
-            };
+        self.reserve(ticket, (count, CLUSTERS_MAX), count);
+    }
+
+    /// Reserves one cluster id, and skips the ids of the other jobs of its Slurm array.
+    pub(super) fn on_reserve_array(&mut self, ticket: QueueTicket, n_jobs: u32) {
+        self.reserve(ticket, (n_jobs, ARRAY_LEN_MAX), 1);
+    }
+
+    fn reserve(&mut self, ticket: QueueTicket, (count, max): (u32, u32), n_clusters: u32) {
+        if count == 0 || count > max {
+            let problem = InvalidQueueRequest::ReservationCount { count, max };
             return self.reply(
                 ticket,
                 QueueReply::Refused(QueueRejection::Invalid(problem)),
@@ -49,7 +59,7 @@ impl QueueCore {
             );
         };
         self.next_cluster = next;
-        self.reserved.extend(first..next);
+        self.reserved.extend(first..first + n_clusters);
         // Unused reservations must not accumulate. A submitter whose reservation is dropped
         // retries.
         while self.reserved.len() > 10 * CLUSTERS_MAX as usize {
@@ -184,7 +194,10 @@ impl QueueCore {
         self.autoclusters
             .collect_garbage(self.jobs.iter().map(|(_, job)| job.size.autocluster));
         self.counts.submitted += u64::from(total);
-        self.log_submission(now, id, 0..n_materialized);
+        match self.clusters.get(&id).and_then(|it| it.array.clone()) {
+            Some(array) => self.log_submission(now, id, array.iter()),
+            None => self.log_submission(now, id, 0..n_materialized),
+        }
         if is_late {
             self.add_factory(id, StoredFactory::default());
             self.persist_factory(id);
@@ -200,7 +213,12 @@ impl QueueCore {
     }
 
     /// Logs that jobs have entered the queue.
-    pub(super) fn log_submission(&mut self, now: Timestamp, id: u32, procs: std::ops::Range<u32>) {
+    pub(super) fn log_submission(
+        &mut self,
+        now: Timestamp,
+        id: u32,
+        procs: impl Iterator<Item = u32>,
+    ) {
         let template = self.clusters.get(&id).map(|cluster| &cluster.template);
         let attributes = template.and_then(|spec| spec.attributes.as_ref());
         let node = (attributes.iter().flat_map(|list| &list.items))
@@ -240,6 +258,7 @@ pub(super) fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecEr
     }
     check_spec(&cluster.template)?;
     check_length(&cluster.template, &JobSpec::default())?;
+    check_options(cluster, jobs)?;
     let mut end = 0;
     for table in &cluster.tables {
         let procs = IndexedJobTable::new(table.clone())?.procs();
@@ -261,6 +280,38 @@ pub(super) fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecEr
         check_spec(changes)?;
         check_length(changes, &cluster.template)
     })
+}
+
+/// Checks the [`job_options`] of a cluster with this many jobs.
+fn check_options(cluster: &ClusterSubmission, n_jobs: u64) -> Result<(), JobSpecError> {
+    let template = &cluster.template;
+    let is_uniform = cluster.tables.is_empty()
+        && cluster.procs.iter().all(|it| it.changes.is_none())
+        && !spec::is_late_materialized(template);
+    let has_all_jobs = |array: ArrayIndices| u64::from(array.count()) == n_jobs;
+    let dependencies: Option<String> = job_options::get(template, DEPENDENCIES);
+    let checks = [
+        (
+            ARRAY_INDICES,
+            is_uniform && ArrayIndices::of(template).is_some_and(has_all_jobs),
+        ),
+        (
+            DEPENDENCIES,
+            dependencies.is_some_and(|it| it.parse::<Dependencies>().is_ok()),
+        ),
+        (
+            SLURM_JOB,
+            is_uniform && template.container.is_none() && SlurmJob::of(template).is_some(),
+        ),
+    ];
+    let is_set = |name: &str| job_options::policy_text(template, name).is_some();
+    match checks
+        .iter()
+        .find(|(name, is_valid)| is_set(name) && !is_valid)
+    {
+        Some((name, _)) => Err(JobSpecError::InvalidOption { name }),
+        None => Ok(()),
+    }
 }
 
 /// Rejects arguments and environments that exceed Linux's limits, because no agent could start the

@@ -8,6 +8,7 @@ use std::path::Path;
 use allotment_proto::allot::{ClusterSubmission, FileTransfer, JobSpec, JobUser};
 
 use super::job::file_transfer;
+use crate::job_options::slurm::SlurmJob;
 use crate::submit::spec::{NODE_PLACEHOLDER, PROC_PLACEHOLDER};
 use crate::table::MARK;
 
@@ -142,7 +143,8 @@ impl ClusterPaths {
 /// Whether a job with these changes to its template names files of its submit machine. Any other
 /// job can start without that machine.
 pub(super) fn names_files(template: &JobSpec, spec: &JobSpec) -> bool {
-    file_transfer(spec) == FileTransfer::No
+    // The supervisor of a Slurm job checks its directory itself.
+    (file_transfer(spec) == FileTransfer::No && !SlurmJob::describes(template))
         || program(template, spec).is_some()
         || files(spec).next().is_some()
 }

@@ -82,11 +82,10 @@ pub(super) fn interpret_update(
                 subcode: codes::LIMIT_DISK,
                 reason: message(),
             },
-            (Some(Reason::MaxCompletionTimeReached), _) => RunUpdate::Hold {
-                code: codes::LIMIT,
-                subcode: 0,
-                reason: message(),
-            },
+            (Some(Reason::MaxCompletionTimeReached), exit) => {
+                let remark = "it reached its time limit; raise --time".to_owned();
+                RunUpdate::Exited(exit.unwrap_or_default(), Some(remark))
+            }
             // The job did not exceed its own limit: the machine ran out of memory and the job was
             // the victim.
             (Some(Reason::ContainerLimitation), _) => RunUpdate::Lost(message()),

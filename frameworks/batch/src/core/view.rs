@@ -230,6 +230,7 @@ impl QueueCore {
         if let Some(run) = run {
             add_run(&mut view, &run.into(), &services);
         }
+        super::slurm::add_outputs(&mut view, cluster);
         let mut add_attribute = |name: &str, value: AdValue| {
             view.attributes.push(JobVariable {
                 name: name.to_owned(),
@@ -291,6 +292,7 @@ pub fn history_view(
     if let Some(run) = &end.run {
         add_run(&mut view, run, &services);
     }
+    super::slurm::add_outputs(&mut view, cluster);
     view
 }
 

@@ -174,8 +174,8 @@ impl QueueServer {
 }
 
 fn job_key(subject: &str) -> Option<JobKey> {
-    let (cluster, proc) = subject.split_once('.')?;
-    let (cluster, proc) = (cluster.parse().ok()?, proc.parse().ok()?);
+    let (cluster, proc) = crate::client::parse(subject).ok()?;
+    let proc = proc?;
     Some(JobKey { cluster, proc })
 }
 

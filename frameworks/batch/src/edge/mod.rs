@@ -2,7 +2,8 @@
 //!
 //! - [`service`]: the queue as a service of the SDK's runtime; `database`: its storage.
 //! - `routes`: the endpoints and their permissions; [`serve`](mod@serve): the gRPC methods.
-//! - `explain`: `/v1/why`. `schedules`: `/v1/schedules`.
+//! - `explain`: `/v1/why`. `schedules`: `/v1/schedules`. `summaries`: long lists of jobs.
+//! - `dependencies`: checks the jobs that a submission waits for.
 //! - [`http`]: the HTTP endpoints; [`output_paths`]: checks of the paths that jobs will write.
 //! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
 //!   local files.
@@ -19,6 +20,7 @@
 pub(crate) mod chirp;
 mod dag_status;
 mod database;
+mod dependencies;
 mod explain;
 mod groups;
 mod handover;
@@ -36,6 +38,7 @@ pub(crate) mod service;
 pub(crate) mod spool;
 pub(crate) mod spool_dir;
 mod submit_machines;
+mod summaries;
 pub(crate) mod transfer;
 mod usage;
 pub(crate) mod waiters;

@@ -11,6 +11,7 @@ use tonic::codegen::Service as _;
 
 use super::http::{not_found, serve_input};
 use super::service::BatchQueueService;
+use crate::summary::SUMMARIZE_PATH;
 
 /// The methods whose calls go to the audit log even if they are allowed.
 const MUTATING_METHODS: [&str; 8] = [
@@ -54,6 +55,12 @@ pub(super) fn declare(routes: Routes<BatchQueueService>) -> Routes<BatchQueueSer
                     any(grpc),
                 )
             },
+        )
+        .rpc(
+            SUMMARIZE_PATH,
+            Access::PerObject,
+            Audit::IfDenied,
+            any(super::summaries::grpc),
         )
         .route("/spool/{token}/{at}", Access::Token, get(serve_input))
         .fallback(Access::Public, any(not_found))

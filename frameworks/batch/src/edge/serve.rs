@@ -65,7 +65,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.map_err(|error| Status::internal(error.to_string()))?
 }
 
-fn store_error(error: &QueueStoreError) -> Status {
+pub(super) fn store_error(error: &QueueStoreError) -> Status {
     Status::internal(error.to_string())
 }
 
@@ -193,7 +193,7 @@ impl QueueServer {
         caller.check_permission(Right::Run)?;
         let mut request = request.into_inner();
         let left = match action {
-            JobAction::Remove => {
+            JobAction::Remove | JobAction::RemoveAs(_) => {
                 self.take_left_in_queue(&caller, &mut request.selection)
                     .await?
             }
@@ -266,10 +266,11 @@ impl Batch for QueueServer {
                 takes_tables: Some(true),
             }));
         }
-        match self
-            .send_request(QueueRequest::Reserve(request.into_inner().count))
-            .await?
-        {
+        let reservation = match request.metadata().contains_key(protocol::ARRAY_HEADER) {
+            true => QueueRequest::ReserveArray(request.get_ref().count),
+            false => QueueRequest::Reserve(request.get_ref().count),
+        };
+        match self.send_request(reservation).await? {
             QueueReply::Reserved(first) => Ok(Response::new(allot::ReserveClustersResponse {
                 first,
                 takes_tables: Some(true),
@@ -295,7 +296,8 @@ impl Batch for QueueServer {
             }
         }
         let is_deferred = locations.iter().any(|location| location.is_remote);
-        let request = QueueRequest::SubmitFrom(request, locations);
+        let (request, failures) = self.resolve_dependencies(request).await?;
+        let request = QueueRequest::SubmitFrom(request, locations, failures);
         match self.send_request(request).await? {
             QueueReply::Submitted(clusters) => {
                 let submitted = JobSelection {
@@ -471,7 +473,10 @@ impl Batch for QueueServer {
         &self,
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        self.act(JobAction::Remove, request).await
+        let uid = request.metadata().get(protocol::UID_HEADER);
+        let uid = uid.and_then(|uid| uid.to_str().ok()?.parse().ok());
+        self.act(uid.map_or(JobAction::Remove, JobAction::RemoveAs), request)
+            .await
     }
 
     async fn hold_jobs(

@@ -228,14 +228,13 @@ impl Service for BatchQueueService {
         let server = &edge.server;
         match effect {
             QueueEffect::Call(mut call) => {
-                server.agents.set_framework_id(context.core().framework());
-                server
-                    .spool
-                    .publish_inputs(&mut call, |task| context.core().access_of(task));
-                server.tokens.add_to_launch(&mut call, &server.directory);
+                server.complete_call(&mut call, context.core());
                 context.call(call);
             }
-            QueueEffect::CallWith(call, extras) => context.call_with(call, extras),
+            QueueEffect::CallWith(mut call, extras) => {
+                server.complete_call(&mut call, context.core());
+                context.call_with(call, extras);
+            }
             QueueEffect::Reply(ticket, answer) => {
                 if let QueueReply::Submitted(clusters) = &answer {
                     let received = context.received(ticket);
@@ -310,6 +309,11 @@ impl Service for BatchQueueService {
                 "Jobs that have run and whose output waits for the machine with their files",
                 core.undelivered().len(),
             ),
+            Metric::gauge(
+                "jobs_waiting_for_dependencies",
+                "Idle jobs whose dependencies are not satisfied",
+                core.n_waiting_for_dependencies(),
+            ),
             Metric::gauge("schedules", "Schedules", core.n_schedules()),
             Metric::counter(
                 "schedule_runs",
@@ -358,6 +362,11 @@ impl Service for BatchQueueService {
                 counts.failed,
             ),
             Metric::counter(
+                "jobs_timed_out",
+                "Jobs that reached their time limit since the process started",
+                counts.timed_out,
+            ),
+            Metric::counter(
                 "jobs_removed",
                 "Jobs removed since the process started",
                 counts.removed,
@@ -373,6 +382,15 @@ impl Service for BatchQueueService {
     /// A task's id starts with its job's cluster.
     fn submission_of(task: &Task) -> Option<String> {
         Some(task.id.as_str().split_once('.')?.0.to_owned())
+    }
+}
+
+impl QueueServer {
+    /// Adds the input URLs and tokens to the tasks that a call launches.
+    fn complete_call(&self, call: &mut sdk::Call, core: &QueueCore) {
+        self.agents.set_framework_id(core.framework());
+        self.spool.publish_inputs(call, |task| core.access_of(task));
+        self.tokens.add_to_launch(call, &self.directory);
     }
 }
 

@@ -37,6 +37,8 @@ pub(crate) struct JobDiagnosis {
     is_evicted: bool,
     /// The number of nodes, if it is a parallel job.
     nodes: u64,
+    /// Each of its nodes needs an agent of its own.
+    is_slurm: bool,
     /// The parallel job for which offers are held, and the number of agents that they come from.
     held_offers: Option<(JobKey, usize)>,
     /// Running it would exceed its accounting group's quota.
@@ -47,6 +49,8 @@ pub(crate) struct JobDiagnosis {
     n_leaving: usize,
     /// How many agents and pools serve only another user.
     n_refusing: usize,
+    /// How many agents and pools are too old for it.
+    n_outdated: usize,
     /// Whether the cluster has agent pools. The master's advice then includes their decision.
     has_pools: bool,
     /// The master's reason for the wait.
@@ -60,11 +64,13 @@ impl JobDiagnosis {
         Some(Self {
             requested: core.requested_resources(job),
             nodes: job.size.nodes,
+            is_slurm: core.is_slurm(key),
             held_offers: core.job_with_held_offers(),
             reason: core.wait_reason(key),
             n_leaving: core.n_leaving_during(allotment_framework_sdk::runtime::now(), job.size),
             n_agents: core.n_agents(),
             n_refusing: core.n_refusing_user(job.size),
+            n_outdated: core.n_without_supervisor(key),
             has_pools: core.has_pools(),
             is_over_quota: core.is_over_quota(job.size),
             environment: core.ad_environment(allotment_framework_sdk::runtime::now()),
@@ -147,11 +153,11 @@ impl JobDiagnosis {
         }
         if let Some((name, max)) = &self.exhausted_limit {
             let max = Fixed::from_thousandths(*max);
-            lines.push(match name.strip_prefix("cluster ") {
-                Some(_) => {
-                    format!("its max_materialize lets {max} jobs of its cluster run at a time")
-                }
-                None => format!(
+            lines.push(match crate::core::limits::is_of_cluster(name) {
+                true => format!(
+                    "its array limit or max_materialize lets {max} jobs of its cluster run at a time"
+                ),
+                false => format!(
                     "other jobs have used up the concurrency limit {name} ({max}); set it with \
                      `allot batch --limit {name}=N`"
                 ),
@@ -180,6 +186,12 @@ impl JobDiagnosis {
                 "{} of the agents and pools run without root as another user, and refuse it; add an \
                  agent that runs as root or as the job's user",
                 self.n_refusing
+            ));
+        }
+        if self.n_outdated > 0 {
+            lines.push(format!(
+                "{} of the agents and pools are too old for Slurm's commands; upgrade them",
+                self.n_outdated
             ));
         }
         if self.n_leaving > 0 {
@@ -273,13 +285,14 @@ impl JobDiagnosis {
                             .thousandths()
                             .checked_div(amount.thousandths())
                     })
+                    .chain(self.is_slurm.then_some(1))
                     .min()
                     .unwrap_or(0)
             };
             let n_fit_now: u64 = active.iter().map(|agent| fit(&agent.unused)).sum();
             let n_fit_when_empty: u64 = active.iter().map(|agent| fit(&agent.total)).sum();
             let advice = if n_fit_when_empty < self.nodes {
-                "; lower its machine_count or add agents"
+                "; request fewer nodes or add agents"
             } else {
                 ""
             };
@@ -295,7 +308,7 @@ impl JobDiagnosis {
         if let Some(agent) = active.iter().find(has_room) {
             if self.reason.is_some()
                 || self.n_leaving > 0
-                || self.n_refusing > 0
+                || self.n_refusing + self.n_outdated > 0
                 || self.is_over_quota
                 || self.exhausted_limit.is_some()
                 || self.ahead > Some(0)

@@ -5,19 +5,23 @@ use allotment_types::FrameworkId;
 use redb::{ReadableDatabase as _, ReadableTable as _, TableError};
 
 use super::{
-    CLUSTERS, FRAMEWORK, HISTORY, JOBS, LIVE, META, NEXT_CLUSTER, ORDER, QueueStore,
+    CLUSTERS, FAILURES, FRAMEWORK, HISTORY, JOBS, LIVE, META, NEXT_CLUSTER, ORDER, QueueStore,
     QueueStoreError, READ, database_error, decode, key_of,
 };
 use crate::core::deferral::has_start_time;
 use crate::core::record::{
     QueueRecord, StoredCluster, StoredEnd, StoredJob, StoredQueue, StoredRun,
 };
+use crate::job_options;
 
 /// The latest format that this version supports.
 ///
 /// It is incremented whenever an earlier version would misread what a later one wrote. New record
 /// fields do not require that, unless ignoring them changes what runs.
-pub(super) const FORMAT: u32 = 8;
+pub(super) const FORMAT: u32 = 9;
+/// Versions up to this format would ignore a job's array, dependencies and time limit, and could not
+/// run a Slurm script.
+const FORMAT_START_TIMES: u32 = 8;
 /// Versions up to this format would ignore schedules, and run a job before its start time.
 const FORMAT_GPU_FRACTIONS: u32 = 7;
 /// Versions up to this format would not find a GPU for a job that requests a fraction.
@@ -54,8 +58,11 @@ pub(super) fn format_of(record: &QueueRecord) -> u32 {
     match record {
         QueueRecord::Cluster(_, cluster) => format_of_cluster(cluster),
         QueueRecord::Factory(..) => FORMAT_TABLES,
-        QueueRecord::Schedule(..) => FORMAT,
-        QueueRecord::Job(_, job) if job.edits.as_ref().is_some_and(has_start_time) => FORMAT,
+        QueueRecord::Schedule(_, Some(it)) if job_options::has_any(&it.job.template) => FORMAT,
+        QueueRecord::Schedule(..) => FORMAT_START_TIMES,
+        QueueRecord::Job(_, job) if job.edits.as_ref().is_some_and(has_start_time) => {
+            FORMAT_START_TIMES
+        }
         QueueRecord::Job(_, job) if job.has_kept_output => FORMAT_KEPT_OUTPUT,
         QueueRecord::Job(_, job) if job.evicting || job.run.as_ref().is_some_and(writes) => {
             FORMAT_TABLES
@@ -82,8 +89,10 @@ fn format_of_cluster(cluster: &StoredCluster) -> u32 {
     };
     let needs_tables_format = |spec: &&JobSpec| spec.java.is_some() || spec.output_on_evict();
     let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
-    if all.iter().copied().chain(patterns).any(has_start_time) {
+    if cluster.template.as_ref().is_some_and(job_options::has_any) {
         FORMAT
+    } else if all.iter().copied().chain(patterns).any(has_start_time) {
+        FORMAT_START_TIMES
     } else if all
         .iter()
         .any(|spec| crate::submit::spec::gpu_fraction(spec).is_some())
@@ -150,6 +159,15 @@ impl QueueStore {
                     rows.push((name.to_owned(), value.value().to_vec()));
                 }
             }
+            match txn.open_table(FAILURES) {
+                Ok(failures) => {
+                    for row in failures.iter()? {
+                        raw.failures.push(row?.0.value());
+                    }
+                }
+                Err(TableError::TableDoesNotExist(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
             if let Some((last, _)) = txn.open_table(ORDER)?.last()? {
                 raw.next_sequence = last.value() + 1;
             }
@@ -178,6 +196,7 @@ impl QueueStore {
             framework: FrameworkId::parse(&raw.framework).ok(),
             next_cluster: raw.next_cluster,
             next_sequence: raw.next_sequence,
+            failures: raw.failures.into_iter().map(key_of).collect(),
             ..StoredQueue::default()
         };
         for (name, bytes) in raw.accounts {
@@ -216,4 +235,5 @@ struct RawQueueRecords {
     factories: Vec<(u32, Vec<u8>)>,
     jobs: Vec<((u32, u32), Vec<u8>)>,
     ended: Vec<((u32, u32), Vec<u8>)>,
+    failures: Vec<(u32, u32)>,
 }

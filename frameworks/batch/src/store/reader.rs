@@ -37,7 +37,11 @@ pub struct HistoryReader {
 }
 
 impl HistoryReader {
-    fn cluster(&self, txn: &ReadTransaction, id: u32) -> Result<Arc<JobCluster>, QueueStoreError> {
+    pub(super) fn cluster(
+        &self,
+        txn: &ReadTransaction,
+        id: u32,
+    ) -> Result<Arc<JobCluster>, QueueStoreError> {
         let cache = || {
             self.cached_cluster
                 .lock()

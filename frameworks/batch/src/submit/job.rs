@@ -276,7 +276,15 @@ impl<'a> JobSpecBuilder<'a> {
         {
             spec.file_transfer = Some(FileTransfer::No.into());
             spec.transfer_executable = Some(false);
-            add_requirement(&mut spec, "SharesFiles");
+            // The job of a DAG lists the agents that see its directory.
+            if !(crate::dag::runner::is_runner(&spec)
+                && spec
+                    .requirements
+                    .as_ref()
+                    .is_some_and(|it| it.contains("SharesFiles")))
+            {
+                add_requirement(&mut spec, "SharesFiles");
+            }
         }
         spec.set_file_transfer(crate::core::job::file_transfer(&spec));
         spec.machine_macros = reader.macros.take_machine_macros().then_some(true);

@@ -7,6 +7,7 @@ mod common;
 mod containers;
 mod crash;
 mod event_log;
+mod job_options;
 mod large;
 mod macros;
 mod oracle;

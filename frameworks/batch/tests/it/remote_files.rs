@@ -36,6 +36,7 @@ fn location(host: &str, is_remote: bool) -> FileLocation {
 fn submitted(template: JobSpec, count: u32, is_remote: bool) -> TestQueue {
     let mut queue = TestQueue::new();
     queue.step(QueueInput::SubmitFrom {
+        failures: Vec::new(),
         ticket: 0,
         request: cluster(template, count),
         locations: vec![location("far", is_remote)],

@@ -253,7 +253,7 @@ fn log_path(record: &ProviderRecord) -> anyhow::Result<PathBuf> {
     Ok(std::path::absolute(path)?)
 }
 
-/// A client, without the variables that filter its jobs or describe the controller's own job.
+/// The site's own client, without the variables that filter its jobs or describe the controller's own job.
 fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -270,6 +270,7 @@ fn command(program: &str) -> Command {
         }
     }
     command.env_remove("SBATCH_CLUSTERS");
+    command.env(allotment_proto::pools::SITE_SLURM_VARIABLE, "1");
     command
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use allotment_framework_sdk::proto::attributes::Attributes;
-use allotment_framework_sdk::proto::pools::{ENDS_AT, EPHEMERAL, MACHINE, POOL};
+use allotment_framework_sdk::proto::pools::{ENDS_AT, EPHEMERAL, MACHINE, POOL, SUBMIT_HOST};
 use allotment_framework_sdk::proto::{allot, convert, mesos};
 use allotment_framework_sdk::types::ExponentialBackoff;
 use allotment_framework_sdk::{Fixed, ResourceName, Resources, Timestamp};
@@ -233,7 +233,9 @@ impl AgentPool {
         let mut attributes: Attributes = spec.attributes.parse().unwrap_or_default();
         let learned = self.record.learned.as_ref().map(|it| it.attributes.clone());
         let learned = learned.filter(|it| !it.is_empty());
-        for (name, text) in &learned.unwrap_or_else(|| built_in(assumed)) {
+        let mut assumed = built_in(assumed);
+        assumed.retain(|name, _| name != SUBMIT_HOST || spec.provider == "slurm");
+        for (name, text) in &learned.unwrap_or(assumed) {
             attributes.push_text(name, text);
         }
         attributes.push_text(EPHEMERAL, "true");

@@ -199,12 +199,17 @@ async fn send_request(
     let (target, text) = (fill(&expand(row.target, true)), fill(row.body));
     let (request, body) = if row.method == "RPC" {
         let json = serde_json::from_str(if text.is_empty() { "{}" } else { &text }).unwrap();
-        let message = match target.starts_with("Ingress/") {
+        let message = match target.starts_with("Ingress/") || target.starts_with("allot.") {
             true => Vec::new(),
             false => allotment_proto::json::request_of(&target, &json).expect(&target),
         };
         let len = u32::try_from(message.len()).unwrap().to_be_bytes();
-        let request = http::Request::post(format!("/allot.v1.{target}"));
+        let package = if target.starts_with("allot.") {
+            ""
+        } else {
+            "allot.v1."
+        };
+        let request = http::Request::post(format!("/{package}{target}"));
         let request = request.header("content-type", "application/grpc");
         (request, [&[0], &len[..], &message].concat())
     } else {

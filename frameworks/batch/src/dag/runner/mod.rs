@@ -42,7 +42,7 @@ use queue::DagQueueClient;
 use reports::DagReports;
 use start::DagStartState;
 pub(crate) use start::{SCRIPTS_MAX, check};
-pub(crate) use submission::dag_submit_file;
+pub(crate) use submission::{dag_submit_file, is_runner};
 use watch::{ActiveDagNode, NodeJobsOutcome, NodeSubmission};
 
 /// The DAG to run and its options. Where a limit is `None`, the DAGMan settings apply.

@@ -2,9 +2,35 @@
 
 use std::path::Path;
 
+use allotment_classads::AdValue;
+use allotment_proto::allot::JobSpec;
+use allotment_proto::pools::SUBMIT_HOST;
+
 use super::{DagRunOptions, INTERRUPTED};
 use crate::client::BatchClientError;
 use crate::client::files::base_name;
+use crate::core::sharing::is_temporary;
+
+/// Whether this is the job that runs a DAG.
+pub(crate) fn is_runner(spec: &JobSpec) -> bool {
+    let mut attributes = spec.attributes.iter().flat_map(|list| &list.items);
+    attributes.any(|it| it.name.eq_ignore_ascii_case("DAGManJob"))
+}
+
+/// The condition for the agents that see a directory of this host. A login node has no agent.
+fn agents_that_see(directory: &Path) -> String {
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    let host = host.to_string_lossy();
+    let short_name = AdValue::Text(host.split('.').next().unwrap_or_default().into());
+    if is_temporary(directory) {
+        "SharesFiles".to_owned()
+    } else {
+        format!(
+            "SharesFiles || (TARGET.FileSystemDomain == MY.FileSystemDomain) =?= true || \
+             split(TARGET.'{SUBMIT_HOST}', \".\")[0] =?= {short_name}"
+        )
+    }
+}
 
 /// The submit file of a job that runs a DAG in `directory`. The job runs where that directory is
 /// available. If it is interrupted, it runs again and recovers its progress.
@@ -71,6 +97,8 @@ pub(crate) fn dag_submit_file(
          request_memory = 256\n\
          on_exit_remove = ExitBySignal =!= true && ExitCode =!= {INTERRUPTED}\n\
          batch_name = {}+$(ClusterId)\n\
+         requirements = {}\n\
+         rank = SharesFiles\n\
          +DAGManJob = true\n\
          queue\n",
         program.display(),
@@ -79,5 +107,6 @@ pub(crate) fn dag_submit_file(
             .iter()
             .fold(VARIABLES.to_owned(), |all, name| format!("{all}, {name}")),
         base_name(&file),
+        agents_that_see(directory),
     ))
 }

@@ -1,0 +1,101 @@
+//! `allot job-node`: the supervisor of a job's node, and the commands that reach it from outside.
+//!
+//! The agent starts a supervisor in the container of each node. That of the first node runs the
+//! script and keeps the [`ledger`] of steps. `srun` asks it for room, and then asks the supervisors of
+//! the chosen nodes to start the tasks.
+//!
+//! - `supervisor`: its life, from the start of all nodes to the exit status.
+//! - `script`: starts the batch script. `tasks`: starts the tasks of a step.
+//! - `children`: waits for processes and signals them. `requests`: serves connections.
+//! - [`link`]: those connections. [`protocol`]: their messages.
+
+pub(crate) mod children;
+pub(crate) mod ledger;
+pub(crate) mod link;
+pub(crate) mod protocol;
+mod requests;
+pub(crate) mod script;
+mod supervisor;
+pub(crate) mod tasks;
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
+
+use anyhow::{Context as _, bail};
+
+use self::link::Link;
+use self::protocol::{Exit, NodeMessage};
+
+/// The link in the sandbox to the supervisor's program.
+const PROGRAM_LINK: &str = "./.allot";
+
+/// The name of the socket of the supervisor in this container.
+pub(crate) fn own_socket() -> String {
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    // Agents on one machine share the names, and a cluster's task ids are unique.
+    format!("allot-job-{}", variable("MESOS_TASK_ID"))
+}
+
+/// The command line that runs one of [`main`]'s commands in a job's container.
+pub(crate) fn command_line(words: &[String]) -> Vec<String> {
+    let command = allotment_batch::job_options::slurm::NODE_COMMAND;
+    let script = format!(
+        "until [ -L {PROGRAM_LINK} ]; do /bin/sleep 0.01; done; exec {PROGRAM_LINK} {command} \"$@\""
+    );
+    let shell = ["/bin/sh", "-c", &script, "sh"].map(str::to_owned);
+    shell.into_iter().chain(words.iter().cloned()).collect()
+}
+
+/// Runs `allot job-node ARGUMENTS`, and returns its exit code.
+pub fn main(arguments: &[OsString]) -> u8 {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let words = Vec::from_iter(arguments.iter().filter_map(|it| it.to_str()));
+        let exit = tokio::task::LocalSet::new().block_on(&runtime, run_command(&words));
+        // A read of stdin must not keep the process alive.
+        runtime.shutdown_background();
+        exit
+    };
+    match run() {
+        Ok(Exit::Code(code)) => code,
+        Ok(Exit::Signal(signal)) => {
+            // A new program has none of this one's signal handlers.
+            let script = format!("ulimit -c 0; kill -{signal} $$");
+            let _failed = std::process::Command::new("/bin/sh")
+                .args(["-c", &script])
+                .exec();
+            Exit::Signal(signal).shell_code()
+        }
+        Err(error) => {
+            let name = if arguments.first().is_some_and(|it| it == "step") {
+                "srun"
+            } else {
+                "allot"
+            };
+            let _closed = writeln!(std::io::stderr(), "{name}: error: {error:#}");
+            1
+        }
+    }
+}
+
+async fn run_command(words: &[&str]) -> anyhow::Result<Exit> {
+    match words {
+        ["supervise"] => supervisor::run().await,
+        ["step", rest @ ..] => crate::step::run_from_outside(rest == ["own"])
+            .await
+            .map(Exit::Code),
+        ["send", message] => {
+            let message: NodeMessage = serde_json::from_str(message)?;
+            let mut link = Link::await_local(&own_socket()).await?;
+            link.send(message).await;
+            match link.receive().await.map(|frame| frame.message) {
+                Some(NodeMessage::Refused(reason)) => bail!(reason),
+                _ => Ok(Exit::Code(0)),
+            }
+        }
+        _ => None.context("only the batch framework starts this command"),
+    }
+}

@@ -1,0 +1,418 @@
+//! The life of a supervisor: it joins the job's other nodes, runs the script or waits for the end of
+//! an allocation, and stops every process when the job is killed.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use allotment_batch::job_options::slurm::{LAUNCH_VARIABLE, NodeFailure, NodeLaunch};
+use anyhow::Context as _;
+use futures_util::future::try_join_all;
+use nix::sys::signal::Signal;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{Notify, mpsc};
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::children::{self, Children};
+use super::ledger::StepLedger;
+use super::link::{self, Frame, JobTls, Link};
+use super::protocol::{Exit, NodeMessage, SignalTarget};
+use super::{PROGRAM_LINK, requests, script};
+use crate::payload::{Environment, JOB_DATA, Payload};
+use crate::variables::SOCKET_VARIABLE;
+use crate::{path, times};
+
+/// How long the first node waits for the others.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long an allocation lasts without a client, which may be reconnecting.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a failed script waits for the queue to notice a lost node, which it may have caused.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(10);
+/// The variables in which the agent names a task's GPUs.
+pub(super) const GPU_VARIABLES: [&str; 2] = ["CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES"];
+
+/// A reason why the node cannot start, which the queue reports.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot start ({0:?}): {1}")]
+pub(super) struct StartError(pub(super) NodeFailure, pub(super) io::Error);
+
+/// The state that a supervisor's connections share.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) launch: NodeLaunch,
+    pub(super) key: Option<String>,
+    pub(super) children: Children,
+    pub(super) ledger: RefCell<StepLedger>,
+    /// The connection of each step's `srun`.
+    pub(super) steps: RefCell<BTreeMap<u32, mpsc::Sender<Frame>>>,
+    /// The tasks of steps on this node.
+    pub(super) task_pids: RefCell<BTreeSet<i32>>,
+    pub(super) n_holders: Cell<u32>,
+    /// Set when the client of an allocation ends it.
+    pub(super) released: Cell<Option<Exit>>,
+    /// Whether all nodes have started.
+    pub(super) is_ready: Cell<bool>,
+    /// Notified after a change of the fields above.
+    pub(super) changed: Notify,
+    script_pid: Cell<Option<i32>>,
+    has_lost_node: Cell<bool>,
+    commands: OnceCell<Option<PathBuf>>,
+    /// Where this process is. Its user may be unable to reach the sandbox by its path.
+    pub(super) sandbox: PathBuf,
+}
+
+impl Node {
+    pub(super) fn name(&self) -> &str {
+        self.launch
+            .nodes
+            .get(self.launch.node as usize)
+            .map_or("", |node| &node.name)
+    }
+
+    /// Adds the variables that describe this node to those of a process.
+    pub(super) fn describe(&self, variables: &mut Environment) {
+        let own = self.launch.nodes.get(self.launch.node as usize);
+        variables.set(SOCKET_VARIABLE, super::own_socket());
+        variables.set("SLURMD_NODENAME", self.name());
+        variables.set("SLURM_JOB_USER", &self.launch.user);
+        variables.set("SLURM_JOB_UID", nix::unistd::getuid());
+        variables.set("SLURM_JOB_GID", nix::unistd::getgid());
+        variables.set_or_remove("SLURM_CPUS_ON_NODE", own.map(|node| node.cpus));
+        variables.set_or_remove(
+            "SLURM_GPUS_ON_NODE",
+            own.map(|it| it.gpus).filter(|n| *n > 0),
+        );
+        for name in GPU_VARIABLES {
+            if let Ok(devices) = std::env::var(name) {
+                variables.set(name, devices);
+            }
+        }
+        if variables
+            .get("TMPDIR")
+            .is_none_or(|path| !std::path::Path::new(path).is_dir())
+        {
+            variables.set("TMPDIR", "/tmp");
+        }
+        let search = variables
+            .get("PATH")
+            .unwrap_or_else(|| script::DEFAULT_PATH.as_ref());
+        if !path::find_all("srun".as_ref(), search)
+            .next()
+            .is_some_and(|it| path::is_allot(&it))
+            && let Some(commands) = self.commands.get_or_init(|| self.install_commands().ok())
+        {
+            let search = [commands.as_os_str(), search].join(":".as_ref());
+            variables.0.insert("PATH".into(), search);
+        }
+    }
+
+    /// Provides the commands where a job's `PATH` lacks them, or has those of a real Slurm first.
+    fn install_commands(&self) -> io::Result<PathBuf> {
+        std::fs::create_dir("bin")?;
+        for tool in crate::TOOLS {
+            std::os::unix::fs::symlink(own_program(), format!("bin/{tool}"))?;
+        }
+        Ok(self.sandbox.join("bin"))
+    }
+
+    /// Sends a signal. Returns whether the target exists.
+    pub(super) fn signal(&self, signal: i32, target: SignalTarget) -> bool {
+        let steps = self.steps.borrow();
+        let chosen = steps.iter().filter(|(id, _)| match target {
+            SignalTarget::Steps | SignalTarget::All => true,
+            SignalTarget::Step(step) => step == **id,
+            SignalTarget::Script => false,
+        });
+        let mut n_steps = 0;
+        for (_, srun) in chosen {
+            let _ended = srun.try_send(NodeMessage::Signal(signal, target).into());
+            n_steps += 1;
+        }
+        match (target, self.script_pid.get()) {
+            (SignalTarget::Script, Some(pid)) => children::send(pid, signal),
+            (SignalTarget::All, _) => {
+                children::signal_trees(|pid| !self.task_pids.borrow().contains(&pid), signal);
+            }
+            (SignalTarget::Step(_), _) => return n_steps > 0,
+            _ => {}
+        }
+        true
+    }
+
+    /// Waits until a condition on this node's state holds.
+    pub(super) async fn until(&self, condition: impl Fn(&Self) -> bool) {
+        while !condition(self) {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Sends SIGTERM to every process, and waits for them. The agent kills those that stay.
+    async fn terminate(&self) {
+        match self.launch.node {
+            0 => drop(self.signal(Signal::SIGTERM as i32, SignalTarget::All)),
+            _ => children::signal_trees(|_| true, Signal::SIGTERM as i32),
+        }
+        while self.children.reap() || !self.steps.borrow().is_empty() {
+            sleep(POLL).await;
+        }
+    }
+}
+
+/// A path to this program that is valid in the container, even after an upgrade.
+fn own_program() -> String {
+    format!("/proc/{}/exe", std::process::id())
+}
+
+pub(super) async fn run() -> anyhow::Result<Exit> {
+    let result = supervise().await;
+    if let Err(error) = &result {
+        let name = match error.downcast_ref::<StartError>() {
+            Some(StartError(failure, cause)) => {
+                failure.file_name(cause.raw_os_error().unwrap_or(nix::libc::ETIMEDOUT))
+            }
+            None => NodeFailure::Setup.file_name(nix::libc::EINVAL),
+        };
+        let _disk_full = File::create(name);
+    }
+    result
+}
+
+async fn supervise() -> anyhow::Result<Exit> {
+    let started = Instant::now();
+    let mut terminated = signal(SignalKind::terminate())?;
+    let launch =
+        std::env::var(LAUNCH_VARIABLE).context("only the batch framework starts this command")?;
+    let (launch, mut payload): (NodeLaunch, _) = (
+        serde_json::from_str(&launch)?,
+        Payload::from_variables(JOB_DATA)?,
+    );
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(payload.umask));
+    let sandbox = std::env::current_dir().ok().filter(|path| path.exists());
+    let node = Rc::new(Node {
+        key: payload.key.take(),
+        children: Children::default(),
+        ledger: RefCell::new(StepLedger::new(launch.clone())),
+        launch,
+        steps: RefCell::default(),
+        task_pids: RefCell::default(),
+        n_holders: Cell::new(0),
+        released: Cell::new(None),
+        is_ready: Cell::new(false),
+        changed: Notify::new(),
+        script_pid: Cell::new(None),
+        has_lost_node: Cell::new(false),
+        commands: OnceCell::new(),
+        sandbox: sandbox.unwrap_or_else(|| format!("/proc/{}/cwd", std::process::id()).into()),
+    });
+    let (reaping, errors) = (node.children.watch()?, RefCell::new(None));
+    let work = async {
+        listen(&node).await?;
+        match (node.launch.node, node.launch.job.is_allocation) {
+            (1.., _) => std::future::pending().await,
+            (0, true) => hold_allocation(&node).await,
+            (0, false) => run_script(&node, &payload, &errors).await,
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = terminated.recv() => {}
+        exit = work => return exit,
+        () = reaping => {}
+        () = warn_before_limit(&node, started) => {}
+    }
+    if let Some(errors) = errors.borrow_mut().as_mut() {
+        let _disk_full = errors.write_all(cancellation(&node, started).as_bytes());
+    }
+    node.terminate().await;
+    Ok(Exit::Signal(Signal::SIGTERM as i32))
+}
+
+/// The line that Slurm adds to the output of a job that it kills.
+fn cancellation(node: &Node, started: Instant) -> String {
+    /// The agent's clock starts a little earlier.
+    const SLACK: u64 = 2;
+    let is_late = |limit: u32| started.elapsed().as_secs() + SLACK >= limit.into();
+    let cause = node
+        .launch
+        .time_limit
+        .filter(|limit| is_late(*limit))
+        .map(|_| " DUE TO TIME LIMIT");
+    format!(
+        "slurmstepd: error: *** JOB {} ON {} CANCELLED AT {}{} ***\n",
+        node.launch.job_id,
+        node.name(),
+        times::format_time(times::now()),
+        cause.unwrap_or_default()
+    )
+}
+
+/// Sends the signal of `--signal`. It never returns.
+async fn warn_before_limit(node: &Node, started: Instant) {
+    /// A script needs time to set its trap, even if the signal is due at once.
+    const EARLIEST: u32 = 2;
+    let warning = node.launch.job.warning.zip(node.launch.time_limit);
+    if let Some((warning, limit)) = warning.filter(|_| node.launch.node == 0) {
+        let delay = limit.saturating_sub(warning.seconds).max(EARLIEST);
+        sleep_until(started + Duration::from_secs(delay.into())).await;
+        let target = if warning.is_for_script {
+            SignalTarget::Script
+        } else {
+            SignalTarget::Steps
+        };
+        node.signal(warning.signal, target);
+    }
+    std::future::pending().await
+}
+
+/// Serves this node's sockets. The first node then waits for all others.
+async fn listen(node: &Rc<Node>) -> anyhow::Result<()> {
+    let setup = |error| StartError(NodeFailure::Setup, error);
+    let (local, served) = (
+        link::listen_locally(&super::own_socket()).map_err(setup)?,
+        node.clone(),
+    );
+    std::os::unix::fs::symlink(own_program(), PROGRAM_LINK).map_err(setup)?;
+    spawn_local(async move {
+        loop {
+            match local
+                .accept()
+                .await
+                .map(|(stream, _)| Link::of_own_user(stream))
+            {
+                Ok(Ok(link)) => drop(spawn_local(requests::serve(served.clone(), link))),
+                Ok(Err(_other_user)) => {}
+                Err(_out_of_descriptors) => sleep(POLL).await,
+            }
+        }
+    });
+    if let Some(key) = &node.key {
+        let (tls, network) = (JobTls::new(key)?, |error| {
+            StartError(NodeFailure::Network, error)
+        });
+        let addresses = Vec::from_iter(
+            node.launch
+                .nodes
+                .iter()
+                .filter_map(|it| it.address.as_deref()),
+        );
+        let own = addresses
+            .get(node.launch.node as usize)
+            .context("the node has no port")?;
+        spawn_local(serve_nodes(
+            node.clone(),
+            bind(own).await.map_err(network)?,
+            tls.clone(),
+        ));
+        let others = addresses.iter().skip(1).filter(|_| node.launch.node == 0);
+        try_join_all(others.map(|address| join(node, &tls, address)))
+            .await
+            .map_err(network)?;
+    }
+    node.is_ready.set(true);
+    node.changed.notify_waiters();
+    Ok(())
+}
+
+/// Listens on the port of an address, and only on loopback if the address is there.
+async fn bind(address: &str) -> io::Result<TcpListener> {
+    let port = address.rsplit(':').next().unwrap_or_default();
+    let is_loopback = |it: std::net::SocketAddr| it.ip().is_loopback();
+    if address.starts_with("localhost:") || address.parse().is_ok_and(is_loopback) {
+        return TcpListener::bind(address).await;
+    }
+    match TcpListener::bind(format!("[::]:{port}")).await {
+        Err(_no_ipv6) => TcpListener::bind(format!("0.0.0.0:{port}")).await,
+        bound => bound,
+    }
+}
+
+async fn serve_nodes(node: Rc<Node>, listener: TcpListener, tls: JobTls) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(POLL).await;
+            continue;
+        };
+        let (node, tls) = (node.clone(), tls.clone());
+        spawn_local(async move {
+            if let Ok(link) = tls.accept(stream).await {
+                requests::serve(node, link).await;
+            }
+        });
+    }
+}
+
+/// Waits until another node has started, and then watches it.
+async fn join(node: &Rc<Node>, tls: &JobTls, address: &str) -> io::Result<()> {
+    let (started, node) = (Instant::now(), node.clone());
+    let mut link = loop {
+        match tls.connect(address).await {
+            Err(_) if started.elapsed() < JOIN_TIMEOUT => {
+                sleep(started.elapsed() / 8 + POLL / 5).await
+            }
+            result => break result?,
+        }
+    };
+    link.send(NodeMessage::Hold).await;
+    spawn_local(async move {
+        link.closed().await;
+        node.has_lost_node.set(true);
+    });
+    Ok(())
+}
+
+async fn run_script(
+    node: &Node,
+    payload: &Payload,
+    errors: &RefCell<Option<File>>,
+) -> anyhow::Result<Exit> {
+    let (mut command, mut error_file) = script::prepare(node, payload)?;
+    let (child, exit) = match node.children.spawn(&mut command) {
+        Ok(started) => started,
+        Err(error) => {
+            let (line, exit) = script::exec_failure("bad interpreter", &error);
+            error_file.write_all(line.as_bytes())?;
+            return Ok(exit);
+        }
+    };
+    errors.replace(Some(error_file));
+    node.script_pid.set(Some(child.id().cast_signed()));
+    let exit = exit.await?;
+    if exit != Exit::Code(0) && node.key.is_some() {
+        sleep(POLL * 5).await;
+        if node.has_lost_node.get() {
+            sleep(VERDICT_TIMEOUT).await;
+        }
+    }
+    Ok(exit)
+}
+
+/// Waits until the client releases the allocation, or has been absent for too long.
+async fn hold_allocation(node: &Node) -> anyhow::Result<Exit> {
+    let is_unattended = |node: &Node| node.n_holders.get() == 0 && node.steps.borrow().is_empty();
+    let is_detached = node.launch.job.labels.contains_key("no-shell");
+    loop {
+        if let Some(exit) = node.released.get() {
+            // Lets the sessions that reach it end by themselves.
+            let _slow = tokio::time::timeout(CLIENT_TIMEOUT / 30, async {
+                while node.n_holders.get() > 0 {
+                    sleep(POLL).await;
+                }
+            })
+            .await;
+            return Ok(exit);
+        }
+        tokio::select! {
+            () = node.changed.notified() => {}
+            () = sleep(CLIENT_TIMEOUT), if is_unattended(node) && !is_detached => {
+                return Ok(Exit::Signal(Signal::SIGHUP as i32));
+            }
+        }
+    }
+}

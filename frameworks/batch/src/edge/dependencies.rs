@@ -1,0 +1,77 @@
+//! Checks the dependencies of a submission against the queue and the history.
+
+use std::collections::BTreeSet;
+
+use allotment_proto::allot::{ClusterSubmission, SubmitJobsRequest};
+use tonic::Status;
+
+use super::serve::{QueueServer, blocking, store_error};
+use crate::core::job::JobKey;
+use crate::job_options::array::ArrayIndices;
+use crate::job_options::dependency::{Dependencies, DependencyKind};
+use crate::job_options::{self, DEPENDENCIES};
+use crate::store::HistoryReader;
+use crate::summary::JobReference;
+
+impl QueueServer {
+    /// Replaces the ids of array jobs by their cluster and proc, and returns the awaited jobs that
+    /// have already failed.
+    pub(super) async fn resolve_dependencies(
+        &self,
+        mut request: SubmitJobsRequest,
+    ) -> Result<(SubmitJobsRequest, Vec<JobKey>), Status> {
+        let waits =
+            |it: &ClusterSubmission| job_options::policy_text(&it.template, DEPENDENCIES).is_some();
+        if !request.clusters.iter().any(waits) {
+            return Ok((request, Vec::new()));
+        }
+        let reader = self.reader.clone();
+        blocking(move || {
+            let (mut awaited, mut failed) = (BTreeSet::new(), Vec::new());
+            for cluster in &mut request.clusters {
+                awaited.extend(resolve(&reader, cluster)?);
+            }
+            for cluster in awaited {
+                failed.extend(reader.failures(cluster).map_err(|it| store_error(&it))?);
+            }
+            Ok((request, failed))
+        })
+        .await
+    }
+}
+
+/// Returns the awaited clusters. The core rejects options that cannot be parsed.
+fn resolve(reader: &HistoryReader, cluster: &mut ClusterSubmission) -> Result<Vec<u32>, Status> {
+    let own = ArrayIndices::of(&cluster.template);
+    let text: Option<String> = job_options::get(&cluster.template, DEPENDENCIES);
+    let Some(Ok(mut all)) = text.map(|text| text.parse::<Dependencies>()) else {
+        return Ok(Vec::new());
+    };
+    for condition in &mut all.conditions {
+        let (id, index) = (condition.cluster, condition.proc);
+        let found = reader.resolve(JobReference { id, index });
+        let found = found.map_err(|it| store_error(&it))?.ok_or_else(|| {
+            Status::not_found(format!(
+                "the job in the dependency {condition} is in neither the queue nor the history"
+            ))
+        })?;
+        (condition.cluster, condition.proc) = (found.id, found.proc);
+        if condition.kind != DependencyKind::Corresponding {
+            continue;
+        }
+        let is_array = found.cluster.array.is_some() || found.cluster.total > 1;
+        match &own {
+            Some(own) if is_array && found.proc.is_none() => {
+                if let Some(index) = own.iter().find(|index| !found.cluster.has_proc(*index)) {
+                    return Err(Status::invalid_argument(format!(
+                        "the array in the dependency {condition} has no index {index}; use the \
+                         same indices, or afterok"
+                    )));
+                }
+            }
+            _ => condition.kind = DependencyKind::Succeeded,
+        }
+    }
+    job_options::set(&mut cluster.template, DEPENDENCIES, all.to_string());
+    Ok(all.conditions.iter().map(|it| it.cluster).collect())
+}
