@@ -362,7 +362,7 @@ mod tests {
             ("--image a --network host -p 80:80", "omit --network"),
             ("--image a --network container:x", "use bridge, host"),
             ("--image a --pull never", "always, missing"),
-            ("--workdir /srv -- x", "--image"),
+            ("--image a --workdir srv -- x", "must be absolute"),
         ] {
             let error = parsed(line).unwrap_err();
             assert!(error.contains(part), "{line}: {error}");

@@ -11,7 +11,6 @@ await() {
     done
     echo "timed out: $*"
 }
-has_state() { [ "$(squeue -h -j "$1" -o %T | sort -u)" = "$2" ]; }
 has_reason() { [ "$(squeue -h -j "$1" -o %r | sort -u)" = "$2" ]; }
 has_ended() {
     local states

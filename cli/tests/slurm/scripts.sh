@@ -19,7 +19,7 @@ echo "$SLURMD_NODENAME $ENVIRONMENT"
 echo problem >&2
 exit 3
 END
-(umask 027; MINE=$'a "b"\n$(c) ${HOME}' show sbatch --wait job.sh 'x y' '$z') | grep -v 'warning.*is ignored'
+(umask 027; MINE=$'a "b"\n$(c) ${HOME}' show sbatch --wait job.sh 'x y' '$z') 2>&1 | grep -v 'warning.*is ignored'
 ls out* err* | sed -E 's/-00[0-9]{4}/-00ID/'; cat out* err*; stat -c %a err*
 
 echo '--- --wrap, --chdir, --export'

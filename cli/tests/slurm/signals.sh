@@ -19,6 +19,6 @@ status scontrol requeue "$job"; scancel "$job"
 
 start -o requeued --open-mode append --wrap "echo run \${SLURM_RESTART_COUNT-0}; [ -n \"\$SLURM_RESTART_COUNT\" ] && exit; $loop"
 scontrol requeue "$job"
-# Slurm would wait for two minutes.
-if [ -n "$SLURM_CONF" ]; then await has_state "$job" PENDING; scontrol update job "$job" StartTime=now; fi
+# Slurm waits for two minutes.
+[ -z "$SLURM_CONF" ] || sleep 125
 await grep -q 'run 1' requeued; grep ^run requeued

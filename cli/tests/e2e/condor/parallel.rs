@@ -28,7 +28,7 @@ fn all_nodes_start_together_when_there_is_room_for_all() {
     pool.until("condor_q -af JobStatus", "1\n2\n");
     pool.until(
         "condor_q -analyze 1",
-        "for 4 when empty; lower its machine_count",
+        "for 4 when empty; request fewer nodes",
     );
     pool.run("condor_rm 1 && condor_submit workers=3 job.sub")
         .ok();

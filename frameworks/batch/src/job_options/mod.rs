@@ -3,7 +3,7 @@
 //! `JobSpec` is a released type, so they are stored among its `policies`, each as a literal that is
 //! valid in both JSON and ClassAds.
 //!
-//! - [`array`]: the indices of a job array. [`dependency`]: the jobs that a cluster waits for.
+//! - [`mod@array`]: the indices of a job array. [`dependency`]: the jobs that a cluster waits for.
 //! - [`slurm`]: a job of `sbatch`, `srun` or `salloc`. [`file_pattern`]: the names of its files.
 
 pub mod array;
