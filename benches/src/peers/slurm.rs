@@ -17,7 +17,7 @@ pub(crate) struct SlurmBenchArgs {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// Cores that each node declares
-    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=512))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=512))]
     cores: u16,
     /// Jobs of the array that runs
     #[arg(long, default_value_t = 1000)]
