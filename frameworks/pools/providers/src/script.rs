@@ -31,7 +31,7 @@ pub(crate) fn scratch(
     let parent = parent.map_or_else(|| default.to_owned(), quote);
     // Tasks of other users must be able to enter it.
     Ok(format!(
-        "dir=$(mktemp -d {parent}/allot-{}.XXXXXX) && chmod 711 \"$dir\" || exit\n",
+        "dir=$(trap '' TERM INT; mktemp -d {parent}/allot-{}.XXXXXX) && chmod 711 \"$dir\" || exit\n",
         machine.name
     ))
 }

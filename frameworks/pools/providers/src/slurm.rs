@@ -134,11 +134,15 @@ impl<'a> SlurmSite<'a> {
         let allot_path = self.request.allot.to_string_lossy();
         let allot = quote(self.options.path("allot")?.unwrap_or(&allot_path));
         // The shell stays, to clean up after the agent. With `proctrack/cgroup` only the shell gets
-        // Slurm's signal, which interrupts `wait`.
+        // Slurm's signal, which interrupts `wait`. The signal can also come while the directory is being
+        // created or removed.
         Ok(format!(
-            "#!/bin/sh\n{}trap 'kill $! 2> /dev/null' TERM INT\n(\n{}) &\n\
+            "#!/bin/sh\ndir= stop=\n\
+             trap 'trap \"\" TERM INT; [ -z \"$dir\" ] || {{ chmod -R u+rwX \"$dir\"; rm -rf \"$dir\"; }}' EXIT\n\
+             trap stop=1 TERM INT\n{}trap 'stop=1; kill $! 2> /dev/null' TERM INT\n(\n{}) &\n\
+             [ -z \"$stop\" ] || kill $!\n\
              while wait $!; status=$?; kill -0 $! 2> /dev/null; do :; done\n\
-             chmod -R u+rwX \"$dir\"; rm -rf \"$dir\"\nexit $status\n",
+             exit $status\n",
             script::scratch(self.options, "\"${TMPDIR:-/tmp}\"", machine)?,
             script::agent(self.options, &allot, machine)?
         ))
