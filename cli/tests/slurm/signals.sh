@@ -5,14 +5,14 @@ start -o cancelled --wrap "trap 'echo got TERM; exit 0' TERM; $loop"
 scancel "$job"; finish "$job"; sacct -n -X -P -j "$job" -o State; grep got cancelled
 
 start -o signalled --wrap "trap 'echo got USR1; exit 9' USR1; $loop"
-scancel -b -s USR1 "$job"; outcome "$job"; cat signalled
+scancel -b -s USR1 "$job"; outcome "$job"; grep -v slurmstepd signalled
 
 echo "trap 'echo the step got USR2; exit 0' USR2; $loop" > step
 start -o stepped --wrap 'srun sh step; echo after'
-scancel -s USR2 "$job"; outcome "$job"; cat stepped
+scancel -s USR2 "$job"; outcome "$job"; grep -v slurmstepd stepped
 
 start -o warned -t 1 --signal B:USR2@58 --wrap "trap 'echo warned; exit 0' USR2; $loop"
-outcome "$job"; cat warned
+outcome "$job"; grep -v slurmstepd warned
 
 start --no-requeue -o /dev/null --wrap "$loop"
 status scontrol requeue "$job"; scancel "$job"
