@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "mesos/v1/master.proto",
         "allot/v1/declared.proto",
         "allot/v1/demand.proto",
+        "allot/v1/group_control.proto",
         "allot/v1/groups.proto",
         "allot/v1/host.proto",
         "allot/v1/network.proto",
@@ -156,6 +157,18 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "VolumeStatus",
     ] {
         config = config.type_attribute(format!("allot.v1.{name}"), "#[non_exhaustive]");
+    }
+    for name in [
+        "Firewall",
+        "GroupRequest",
+        "MeasureRequest",
+        "Measurement",
+        "NextRun",
+        "TaskConnectInput",
+        "TaskConnectOutput",
+    ] {
+        // With the leading dot, the path also covers nested types.
+        config = config.type_attribute(format!(".allot.v1.{name}"), "#[non_exhaustive]");
     }
     // The spec is for programs that request it. Users see the fields derived from it.
     config = config

@@ -7,10 +7,11 @@
 use std::net::IpAddr;
 
 pub use allotment_proto::allot::{
-    FilesReplaced, Lifecycle, LifecycleStatus, Probe, ProbeAction, ReplaceFiles, SharedMount,
-    SharedVolume, SharedVolumes, VolumeFiles,
+    FilesReplaced, Firewall, GroupRequest, Lifecycle, LifecycleStatus, NextRun, Probe, ProbeAction,
+    ReplaceFiles, SharedMount, SharedVolume, SharedVolumes, VolumeFiles,
 };
 use allotment_proto::features;
+pub use allotment_proto::groups as labels;
 use allotment_types::{AgentId, ExecutorId};
 use prost::Message as _;
 
@@ -41,6 +42,20 @@ pub fn are_supported(offer: &Offer) -> bool {
 /// The call that replaces a volume's files. Repeat it until [`files_replaced`] returns the
 /// response.
 pub fn replace_files(agent: AgentId, executor: ExecutorId, request: &ReplaceFiles) -> Call {
+    Call::Message {
+        agent,
+        executor,
+        data: request.encode_to_vec().into(),
+    }
+}
+
+/// Whether the offer's agent and the master support [`GroupRequest`]s and the [`labels`].
+pub fn can_be_controlled(offer: &Offer) -> bool {
+    offer.has_feature(features::GROUP_CONTROL)
+}
+
+/// The call that sends a request. Repeat it until [`files_replaced`] returns the response.
+pub fn request(agent: AgentId, executor: ExecutorId, request: &GroupRequest) -> Call {
     Call::Message {
         agent,
         executor,

@@ -27,6 +27,12 @@ pub const JOB_NODE: &str = "job-node";
 /// The number of [`JOB_NODE`] in `AgentInfo.features`.
 pub const JOB_NODE_NUMBER: i32 = 7;
 
+/// The feature name for `allot/v1/group_control.proto` and the labels of [`crate::groups`].
+pub const GROUP_CONTROL: &str = "group-control";
+
+/// The number of [`GROUP_CONTROL`] in `AgentInfo.features`.
+pub const GROUP_CONTROL_NUMBER: i32 = 8;
+
 /// The attribute for the offers of `agent`, or `None` if it has no known feature.
 pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
     let words = agent.features().filter_map(|feature| match feature {
@@ -35,7 +41,12 @@ pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
         Feature::Groups => Some(GROUPS),
         Feature::Wrapper => Some(WRAPPER),
     });
-    let numbered = [(GPU_SHARES_NUMBER, GPU_SHARES), (JOB_NODE_NUMBER, JOB_NODE)].into_iter();
+    let numbered = [
+        (GPU_SHARES_NUMBER, GPU_SHARES),
+        (JOB_NODE_NUMBER, JOB_NODE),
+        (GROUP_CONTROL_NUMBER, GROUP_CONTROL),
+    ]
+    .into_iter();
     let numbered = numbered.filter(|(number, _)| agent.features.contains(number));
     let words = words.chain(numbered.map(|(_, word)| word));
     let value = words.collect::<Vec<_>>().join(" ");

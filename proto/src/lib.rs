@@ -11,6 +11,7 @@
 //! - [`usage`]: limits and arithmetic of usage reports.
 //! - [`volumes`]: the label for one writer on a shared volume, and references to volumes.
 //! - [`single_user`]: agents that serve one user. [`output_files`]: the names of a task's streams.
+//! - [`groups`]: labels for the tasks of a group.
 //! - [`timed_logs`]: those streams with their times.
 //! - [`convert`]: checked conversions between wire resources and [`allotment_types`].
 //!
@@ -60,6 +61,7 @@ pub mod convert;
 pub mod details;
 pub mod features;
 pub mod gpus;
+pub mod groups;
 mod host_user;
 pub mod json;
 pub mod network;

@@ -49,6 +49,9 @@ pub const DRAIN_LAST: &str = "last";
 /// instead of its virtual IP.
 pub const ROUND_ROBIN_PREFIX: &str = "dnsrr.";
 
+/// A declared endpoint with this address and port 53 is the name server of the client's own agent.
+pub const NAME_SERVER: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 0, 53);
+
 /// Whether a task's labels have [`DRAIN_LAST`].
 pub fn drains_last(labels: Option<&crate::mesos::Labels>) -> bool {
     let drain = labels.and_then(|all| all.labels.iter().rfind(|label| label.key == DRAIN));

@@ -57,6 +57,10 @@ impl NetworkManager {
                     .await;
                 closed.ok_or(ContainerNetworkError::CloseAborted)??;
             }
+            if lock(&self.requested_firewalls).names(container) {
+                let agent = self.clone();
+                blocking(move || Ok(agent.install_firewalls()?)).await?;
+            }
             let connect = async {
                 let spare = lock(&self.spares).take(address);
                 match spare {

@@ -67,6 +67,11 @@ impl NetworkManager {
                     .await
             }
         }
+        if lock(&self.requested_firewalls).remove(container) {
+            // Before its address is reused. The upkeep repeats a failure.
+            let agent = self.clone();
+            let _ = blocking(move || Ok(agent.install_firewalls()?)).await;
+        }
         lock(&self.assignments).release(container);
         if record.scope.closed_for.is_some() {
             // If it fails, the next change of the table removes the rule.

@@ -10,6 +10,7 @@
 //! - [`networks`]: the networks of one agent; `attach`, `reattach`, `detach`, `resume` and `table`
 //!   are parts of it.
 //! - `forwarding`: IP forwarding for containers only.
+//! - `group_firewall`: the firewalls of task groups.
 //! - `kernel`: namespaces, links, routes and nftables.
 //! - `ports`: proxy sockets for traffic that the kernel does not forward.
 //! - [`rootless`]: the subset that works without root.
@@ -26,6 +27,7 @@ mod cni;
 mod detach;
 pub mod error;
 mod forwarding;
+mod group_firewall;
 mod kernel;
 mod names;
 pub mod networks;
@@ -42,6 +44,7 @@ mod table;
 
 pub use cluster::{ChangedServices, ServiceEndpoints, ServiceInstance, standby_main};
 pub use error::{ContainerNetworkError, HostPortError};
+pub use group_firewall::{FirewallError, check_firewall};
 pub use kernel::firewall_advice;
 pub use networks::Networks;
 pub use request::{

@@ -55,6 +55,11 @@ impl AgentNetworkNames {
         format!("{}-closed", self.0)
     }
 
+    /// The nftables table of task groups' firewalls.
+    pub(crate) fn group_firewall(&self) -> String {
+        format!("{}-groups", self.0)
+    }
+
     /// Whether a link leads to a container of this agent.
     pub(crate) fn is_container(&self, link: &str) -> bool {
         link.starts_with(&self.links())

@@ -14,6 +14,7 @@ use crate::assignments::NetworkAssignments;
 use crate::cluster::ClusterNetworkState;
 use crate::cni;
 use crate::error::ContainerNetworkError;
+use crate::group_firewall::{InstalledFirewalls, RequestedFirewalls};
 use crate::kernel::{self, Netfilter};
 use crate::names::AgentNetworkNames;
 use crate::ports::AbortOnDropTask;
@@ -58,6 +59,8 @@ pub(crate) struct NetworkManager {
     /// Forwards DNS queries to a server that containers cannot reach.
     pub(crate) resolver: OnceCell<Vec<AbortOnDropTask>>,
     pub(crate) cluster: Option<ClusterNetworkState>,
+    pub(crate) requested_firewalls: Mutex<RequestedFirewalls>,
+    pub(crate) installed_firewalls: Mutex<InstalledFirewalls>,
 }
 
 impl Networks {
@@ -78,6 +81,7 @@ impl Networks {
             }
             let store = NetworkStateStore::open(&settings.directory)?;
             let records = store.records()?;
+            let firewalls = RequestedFirewalls::read(store.directory(), live);
             let has_tasks = !live.is_empty();
             let cluster = settings.cluster.clone();
             let cluster =
@@ -98,9 +102,12 @@ impl Networks {
                 namespaces: Mutex::default(),
                 spares: Mutex::default(),
                 resolver: OnceCell::new(),
+                requested_firewalls: Mutex::new(firewalls),
+                installed_firewalls: Mutex::default(),
                 cluster,
             });
             agent.resume(dead, has_tasks).await;
+            agent.install_firewalls_later();
             if agent.cluster.is_some() {
                 tokio::spawn(NetworkManager::upkeep(Arc::downgrade(&agent)));
             }
@@ -186,6 +193,13 @@ impl Networks {
         self.agent.leave().await;
     }
 
+    /// Replaces a framework's firewall, whose groups are named like their networks. A network that
+    /// is attached after this call has it from the start.
+    pub fn set_firewall(&self, framework: &str, firewall: allotment_proto::allot::Firewall) {
+        lock(&self.agent.requested_firewalls).set(framework, firewall);
+        self.agent.install_firewalls_later();
+    }
+
     /// A container's address.
     pub fn address(&self, container: &str) -> Option<IpAddr> {
         lock(&self.agent.assignments).get(container)?.address()
@@ -240,6 +254,12 @@ impl Networks {
 }
 
 impl NetworkManager {
+    /// The upkeep repeats and reports a failure.
+    fn install_firewalls_later(self: &Arc<Self>) {
+        let agent = self.clone();
+        tokio::task::spawn_blocking(move || agent.install_firewalls());
+    }
+
     /// The operator's networks.
     pub(crate) fn cni_configs(&self) -> cni::CniConfigDirectory {
         let directory = self.settings.cni_config_dir.as_deref();

@@ -36,4 +36,4 @@ pub use supervisor::process::LauncherError;
 pub use sys::restore_wrapped_task;
 pub(crate) use sys::{act_as, with_fs_user};
 pub use unpack::unpack_main;
-pub(crate) use usage::{UsageSampler, process_tree_usage};
+pub(crate) use usage::{ProcessTreeUsage, UsageSampler, host_usage, process_tree_usage};

@@ -89,6 +89,24 @@ pub(crate) fn process_tree_usage(init: i32) -> ProcessTreeUsage {
     total_usage(descendants(Pid::from_raw(init), &BTreeSet::new()))
 }
 
+/// The usage of the whole machine since its boot. Blocks.
+pub(crate) fn host_usage() -> ProcessTreeUsage {
+    let read = |file| fs::read_to_string(file).unwrap_or_default();
+    let (stat, memory) = (read("/proc/stat"), read("/proc/meminfo"));
+    // user, nice, system, idle, iowait, irq, softirq.
+    let times = stat.split_ascii_whitespace().skip(1).take(7).enumerate();
+    let busy = times.filter(|(index, _)| !matches!(index, 3 | 4));
+    let ticks: f64 = busy
+        .filter_map(|(_, ticks)| ticks.parse::<f64>().ok())
+        .sum();
+    let kib = |name| parse_kib(&memory, name).unwrap_or(0);
+    ProcessTreeUsage {
+        cpu_seconds: ticks / TICKS_PER_SECOND,
+        memory_kib: kib("MemTotal:").saturating_sub(kib("MemAvailable:")),
+        processes: 0,
+    }
+}
+
 fn total_usage(processes: BTreeSet<i32>) -> ProcessTreeUsage {
     let mut usage = ProcessTreeUsage::default();
     for pid in processes {

@@ -102,6 +102,18 @@ pub struct Confinement {
     /// Its cpus are revocable, so it runs at idle priority.
     #[prost(bool, tag = "50")]
     pub revocable: bool,
+    /// If present, its standard input is a pipe, which closes after its first client or never.
+    #[prost(bool, optional, tag = "70")]
+    pub stdin_closes: Option<bool>,
+    /// The `oom_score_adj` of its processes.
+    #[prost(sint32, optional, tag = "71")]
+    pub oom_score_adj: Option<i32>,
+    /// It runs without the added capabilities that it cannot have.
+    #[prost(bool, tag = "73")]
+    pub capabilities_are_optional: bool,
+    /// With `share_pids`: the container whose PID namespace it joins instead.
+    #[prost(string, optional, tag = "72")]
+    pub pids_of: Option<String>,
 }
 
 /// The size of a terminal in characters; 0 for unknown.

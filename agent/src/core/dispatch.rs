@@ -35,6 +35,9 @@ impl AgentCore {
                 container,
                 image_id,
             } => self.on_image_resolved(&container, image_id),
+            AgentInput::ExitMessage { container, message } => {
+                self.on_exit_message(&container, message)
+            }
             AgentInput::Ended {
                 container,
                 outcome,
@@ -118,7 +121,9 @@ impl AgentCore {
             Some(Message::ShutdownFramework(shutdown)) => {
                 self.on_shutdown_framework(now, &shutdown, step);
             }
-            Some(Message::ExecutorMessage(message)) => self.on_framework_message(message, step),
+            Some(Message::ExecutorMessage(message)) => {
+                self.on_framework_message(now, message, step)
+            }
             Some(Message::ShutdownExecutor(shutdown)) => {
                 self.on_shutdown_executor(now, &shutdown, step);
             }

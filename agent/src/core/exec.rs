@@ -1,7 +1,7 @@
 //! An additional program in the container of a running task, for checks and interactive sessions.
 
 use allotment_proto::convert::resources_to_wire;
-use allotment_proto::mesos;
+use allotment_proto::{groups, mesos};
 use allotment_types::{ExecutorId, FrameworkId, TaskId};
 
 use super::executor::{AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase};
@@ -28,7 +28,7 @@ pub struct ExecCommand {
     pub user: Option<String>,
 }
 
-/// A task with a terminal.
+/// A task with a terminal or a lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttachableTask {
     /// The task's framework.
@@ -37,6 +37,10 @@ pub struct AttachableTask {
     pub task: TaskId,
     /// The task's container.
     pub container: ContainerId,
+    /// It was started with a terminal.
+    pub is_terminal: bool,
+    /// Otherwise, whether its standard input is a pipe.
+    pub has_pipe: bool,
 }
 
 /// Why a program cannot be run in a container.
@@ -296,7 +300,8 @@ impl AgentCore {
     fn attachable(&self, key: &AgentTaskKey) -> Result<AttachableTask, ExecError> {
         let task = self.running_task(key)?;
         let container = task.info().container.as_ref();
-        if container.is_none_or(|container| container.tty_info.is_none()) {
+        let is_terminal = container.is_some_and(|container| container.tty_info.is_some());
+        if !is_terminal && !task.has_lifecycle() {
             return Err(ExecError::NoTerminal {
                 task: key.1.clone(),
             });
@@ -305,6 +310,8 @@ impl AgentCore {
             framework: key.0.clone(),
             task: key.1.clone(),
             container: task.container().clone(),
+            is_terminal,
+            has_pipe: groups::label(task.info(), groups::STDIN).is_some(),
         })
     }
 

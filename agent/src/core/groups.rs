@@ -51,6 +51,7 @@ impl AgentCore {
                         AgentExecutorKind::Default,
                         step,
                     );
+                    self.protect_executor(&key, step);
                 }
                 let Some(executor) = self.executors.get_mut(&key) else {
                     return;
@@ -191,6 +192,8 @@ impl AgentCore {
             Some(run),
         )?;
         volumes::add_executor_volumes(&mut launch, &volumes, &self.settings.work_dir)
+            .map_err(|problem| invalid(format!("task {id} asks for {problem}")))?;
+        self.join_processes(key, task, &mut launch)
             .map_err(|problem| invalid(format!("task {id} asks for {problem}")))?;
         if let (Some(network), None) = (&network, &launch.network.kind) {
             launch.network.enter(network);

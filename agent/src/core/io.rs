@@ -124,6 +124,13 @@ pub enum AgentInput {
         /// `NAME@sha256:…`.
         image_id: String,
     },
+    /// A container has explained its exit, which is reported next.
+    ExitMessage {
+        /// The task's container.
+        container: ContainerId,
+        /// At most a few KiB.
+        message: String,
+    },
     /// A container has terminated.
     Ended {
         /// The container.
@@ -337,6 +344,7 @@ pub fn is_externally_visible(effect: &AgentEffect) -> bool {
         | AgentEffect::Shared { .. }
         | AgentEffect::Probe { .. }
         | AgentEffect::ReleaseNetwork(_)
+| AgentEffect::SetFirewall { .. }
         | AgentEffect::Warn(_) => false,
         AgentEffect::Connect { .. }
         | AgentEffect::Disconnect { .. }
@@ -384,6 +392,13 @@ pub enum AgentEffect {
     /// No task with a lifecycle is left in this run of the default executor, so its network need
     /// not outlast its containers.
     ReleaseNetwork(ContainerId),
+    /// Replace the firewall of a framework's groups.
+    SetFirewall {
+        /// The framework.
+        framework: allotment_types::FrameworkId,
+        /// Each of its groups is named by its executor's run.
+        firewall: allot::Firewall,
+    },
     /// Change the resource limits of an executor's container.
     Resize {
         /// The container.

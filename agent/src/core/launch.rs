@@ -497,6 +497,10 @@ fn build_launch(
         shared: None,
         nested: None,
     };
+    if launch.attempt.is_some() {
+        let applied = launch.apply_lifecycle_labels(info);
+        applied.map_err(|problem| invalid(format!(" asks for {problem}")))?;
+    }
     shared::add_shared_volumes(&mut launch, default_executor, &settings.work_dir)
         .map_err(|problem| invalid(format!(" asks for {problem}")))?;
     Ok(launch)

@@ -54,6 +54,7 @@ mod executors;
 pub(crate) mod external;
 mod garbage;
 pub(crate) mod gpus;
+mod group_control;
 mod groups;
 mod history;
 pub mod image;
@@ -100,6 +101,7 @@ pub use io::{
     ExecutorStates, OutOfMemory, Record, is_externally_visible, must_survive_power_loss,
 };
 pub use launch::ContainerLaunch;
+pub(crate) use lifecycle::EXIT_MESSAGE_FILES;
 pub use lifecycle::{LaunchAttempt, ProbeProtocol, ProbeRequest};
 pub use listing::{
     AgentListing, ContainerPart, ExecutorRunIds, ListedContainer, ListedExecutor, ListedFramework,
@@ -149,6 +151,8 @@ pub struct AgentCore {
     executor_deadlines: BTreeSet<(Timestamp, AgentExecutorKey)>,
     /// Groups with lifecycles in which a task has changed during this step.
     changed_groups: BTreeSet<lifecycle::GroupKey>,
+    /// Each framework's latest firewall, and when it arrived.
+    firewalls: BTreeMap<FrameworkId, (Timestamp, allotment_proto::allot::Firewall)>,
     nested: nested::NestedContainers,
     metering: Metering,
     free: Resources,
@@ -220,6 +224,7 @@ impl AgentCore {
             executor_streams: BTreeMap::new(),
             executor_deadlines: BTreeSet::new(),
             changed_groups: BTreeSet::new(),
+            firewalls: BTreeMap::new(),
             nested: nested::NestedContainers::default(),
             metering: Metering::new(process),
             sandbox_deletions: BTreeMap::new(),

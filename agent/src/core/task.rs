@@ -34,6 +34,7 @@ use super::random::AgentRandom;
 use super::sandbox::ContainerId;
 use super::{AgentCoreSettings, AgentEffect, ContainerOutcome};
 pub(super) use hosted::{CustomExecutorTask, ExecutorUpdateResult, TaskHost, UPDATE_LEN_MAX};
+pub(super) use supervised::NextRunError;
 use updates::InFlight;
 pub(super) use updates::{network, running_delay};
 use verdict::TaskKillInProgress;

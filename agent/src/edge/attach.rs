@@ -39,15 +39,24 @@ pub(super) struct AttachedTerminal {
 }
 
 impl ExecService {
-    /// Attaches to the terminal of a running task.
+    /// Attaches to the terminal of a running task, or to the streams of one with a lifecycle.
     pub(super) async fn attach_to(
         &self,
         target: ExecTarget,
         since: OutputStart,
+        wants_input: bool,
     ) -> Result<AttachedTerminal, Status> {
         let task = self.terminal(target).await?;
-        let input = self.attach_input_to(&task).await?;
-        let output = self.watch(task, since).await?;
+        let output = self.watch(task.clone(), since).await?;
+        let input = match (task.is_terminal, task.has_pipe && wants_input) {
+            (true, _) => self.attach_input_to(&task).await?,
+            // An earlier client may have closed the pipe.
+            (false, true) => self
+                .attach_input_to(&task)
+                .await
+                .unwrap_or(SessionStdin::None),
+            (false, false) => SessionStdin::None,
+        };
         Ok(AttachedTerminal { input, output })
     }
 

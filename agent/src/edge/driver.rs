@@ -260,6 +260,14 @@ impl AgentEventLoop {
                     .await
             }
             AgentEffect::ReleaseNetwork(run) => self.provisioner.release_network(&run),
+            AgentEffect::SetFirewall {
+                framework,
+                firewall,
+            } => {
+                self.provisioner
+                    .set_firewall(framework.as_str(), firewall)
+                    .await;
+            }
             AgentEffect::Resize {
                 container,
                 resources,
@@ -303,6 +311,7 @@ impl AgentEventLoop {
                             reached: self.containerizer.port_route(&container, request.port),
                             init,
                             address,
+                            follows_redirects: self.core.follows_redirects(&container),
                         };
                         PreparedProbe::Request(request, target)
                     }

@@ -14,6 +14,7 @@ use allotment_proto::allot::{
     ExecExited, ExecInput, ExecOutput, ExecStart, ExecStarted, SandboxChunk, WindowSize as WireSize,
 };
 use allotment_security::{Right, accounts};
+use allotment_types::{FrameworkId, TaskId};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -67,6 +68,21 @@ impl ExecService {
             .await
             .map_err(|_| stopping())?
             .map_err(rejection_status)
+    }
+
+    /// Typing at a task's terminal or using its network is equivalent to running a command in it.
+    pub(super) async fn check_may_enter(
+        &self,
+        auth: &AuthContext,
+        framework: &FrameworkId,
+        task: &TaskId,
+    ) -> Result<(), Status> {
+        let shell = ExecStart {
+            argv: vec!["sh".to_owned()],
+            ..ExecStart::default()
+        };
+        let target = ExecTarget::Task(framework.clone(), task.clone());
+        may_enter(auth, &self.plan_exec(target, parse_command(shell)?).await?).await
     }
 
     /// Starts a session; returns once its program runs.
@@ -152,6 +168,9 @@ impl Containers for ExecService {
         request: Request<Streaming<ExecInput>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
         let auth = auth_context(&request)?;
+        let wants_input = !request
+            .metadata()
+            .contains_key(allotment_proto::groups::OUTPUT_ONLY);
         let mut inputs = request.into_inner();
         let first = inputs.message().await?.and_then(|message| message.input);
         let Some(Input::Attach(start)) = first else {
@@ -170,15 +189,9 @@ impl Containers for ExecService {
         } else {
             OutputStart::Now
         };
-        // Typing at a task's terminal is equivalent to running a command in it.
-        let shell = ExecStart {
-            argv: vec!["sh".to_owned()],
-            ..ExecStart::default()
-        };
-        let target = ExecTarget::Task(framework.clone(), task.clone());
-        may_enter(&auth, &self.plan_exec(target, parse_command(shell)?).await?).await?;
+        self.check_may_enter(&auth, &framework, &task).await?;
         let target = ExecTarget::Task(framework, task);
-        let attached = self.attach_to(target, since).await?;
+        let attached = self.attach_to(target, since, wants_input).await?;
         if let Some(size) = size {
             attached.input.resize(size);
         }
@@ -288,7 +301,12 @@ async fn serve_attached(
     chunks: ExecOutputSender,
 ) {
     let AttachedTerminal { input, output } = attached;
-    let input_done = forward_input(inputs, input, idle_timeout, InputEndAction::Leave);
+    let at_end = match input {
+        // The task's init decides whether this is the last writer.
+        SessionStdin::Pipe(_) => InputEndAction::Close,
+        SessionStdin::Terminal(_) | SessionStdin::None => InputEndAction::Leave,
+    };
+    let input_done = forward_input(inputs, input, idle_timeout, at_end);
     run_duplex(input_done, forward_task_output(output, &chunks), &chunks).await;
 }
 

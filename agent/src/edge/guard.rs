@@ -44,11 +44,12 @@ fn required_permission(route: &str) -> RequiredPermission {
         _ if route.starts_with("/allot.v1.Volumes/") => {
             RequiredPermission::Everywhere(Right::Administer)
         }
-        "/flags" => RequiredPermission::Everywhere(Right::View),
+        "/flags" | "/allot.v1.Tasks/Measure" => RequiredPermission::Everywhere(Right::View),
         _ if route.starts_with("/allot.v1.Executor/") => RequiredPermission::Nothing,
         // These handlers check permissions themselves.
         "/files/browse" | "/files/read" | "/files/download" => RequiredPermission::Nothing,
         _ if route.starts_with("/allot.v1.Sandbox/") => RequiredPermission::Nothing,
+        "/allot.v1.Tasks/Connect" => RequiredPermission::Nothing,
         _ if route.starts_with("/usage/") => RequiredPermission::Nothing,
         _ if route.starts_with("/allot.v1.Containers/") => RequiredPermission::Nothing,
         _ => RequiredPermission::Everywhere(Right::Operate),
@@ -123,7 +124,7 @@ pub(super) async fn authorize_request(
 fn is_change(call: &str) -> bool {
     call.starts_with("Containers/")
         || (call.starts_with("Volumes/") && call != "Volumes/List")
-        || ["Images/Pull", "Images/Remove"].contains(&call)
+        || ["Images/Pull", "Images/Remove", "Tasks/Connect"].contains(&call)
 }
 
 /// Checks that the caller may act as a Unix user of this host, who may be given by number.

@@ -1,4 +1,4 @@
-//! The agent's port: the Sandbox, Containers, Images, Volumes and Executor services, Mesos' APIs,
+//! The agent's port: the Sandbox, Containers, Tasks, Images, Volumes and Executor services, Mesos' APIs,
 //! `/metrics` and `/health`.
 
 use std::path::PathBuf;
@@ -10,6 +10,7 @@ use allotment_proto::allot::containers_server::ContainersServer;
 use allotment_proto::allot::executor_server::ExecutorServer;
 use allotment_proto::allot::images_server::ImagesServer;
 use allotment_proto::allot::sandbox_server::SandboxServer;
+use allotment_proto::allot::tasks_server::TasksServer;
 use allotment_proto::allot::volumes_server::VolumesServer;
 use allotment_security::Credentials;
 use allotment_types::{ResourceName, Resources, Timestamp};
@@ -74,10 +75,12 @@ pub(super) fn router(
         queries: queries.clone(),
     };
     let service = SandboxServer::new(files).max_decoding_message_size(MESSAGE_LEN_MAX);
+    let tasks = TasksServer::new(exec.clone());
     let containers = ContainersServer::new(exec).max_decoding_message_size(MESSAGE_LEN_MAX);
     let calls = ExecutorServer::new(executors.clone()).max_decoding_message_size(CALL_LEN_MAX);
     tonic::service::Routes::new(service)
         .add_service(containers)
+        .add_service(tasks)
         .add_service(calls)
         .add_service(ImagesServer::new(images))
         .add_service(VolumesServer::new(volumes))

@@ -5,7 +5,7 @@
 //!   checkpoint is durable.
 //! - `master`: the connection to the master.
 //! - `exec`: commands run in tasks' containers; `attach`: tasks' own terminals; `nested`: nested
-//!   containers; `probe`: checks of tasks.
+//!   containers; `probe`: checks of tasks; `tasks`: connections to their ports.
 //! - `images`: the agent's container images. `sampler`: CPU and memory samples for accounting.
 //! - `volumes`: volume export and import. `copy_marker`: marks a work directory that is a copy of
 //!   another.
@@ -55,6 +55,7 @@ mod startup;
 mod store;
 mod streams;
 mod sync_barrier;
+mod tasks;
 mod timed_read;
 mod usage;
 mod volumes;

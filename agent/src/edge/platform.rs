@@ -44,6 +44,7 @@ pub fn assumed_attributes() -> Vec<mesos::Attribute> {
         features::WRAPPER,
         features::GPU_SHARES,
         features::JOB_NODE,
+        features::GROUP_CONTROL,
     ]
     .join(" ");
     let host = nix::unistd::gethostname().unwrap_or_default();

@@ -63,6 +63,8 @@ pub(super) enum NetworkProbeError {
     GrpcDecode(#[from] prost::DecodeError),
     #[error("the gRPC status was {code:?}")]
     GrpcStatus { code: tonic::Code },
+    #[error("stopped after {} redirects", probe_request::REDIRECTS_MAX)]
+    TooManyRedirects,
     #[error("the service is NOT_SERVING")]
     NotServing,
     #[error("the serving status was {status}, not SERVING")]

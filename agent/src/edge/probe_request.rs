@@ -28,6 +28,8 @@ const GRPC_RESPONSE_MAX: usize = 4096;
 /// A gRPC message follows a compression flag and its length.
 const GRPC_PREFIX_LEN: usize = 5;
 
+pub(super) const REDIRECTS_MAX: usize = 10;
+
 /// How to reach a task's ports.
 #[derive(Debug)]
 pub(super) struct ProbeTarget {
@@ -37,31 +39,58 @@ pub(super) struct ProbeTarget {
     pub(super) init: Option<i32>,
     /// The address in the task's statuses.
     pub(super) address: Option<IpAddr>,
+    pub(super) follows_redirects: bool,
 }
 
-pub(super) async fn send(request: ProbeRequest, target: ProbeTarget) -> CheckProbeResult {
-    let stream = match open(&request, &target).await {
-        Ok(stream) => stream,
-        Err(probed) => return probed,
-    };
-    let host = stream.peer_addr().map(|peer| peer.to_string());
-    let host = host.unwrap_or_else(|_| "localhost".to_owned());
-    let answered = match request.protocol {
-        ProbeProtocol::Tcp => Ok(CheckProbeResult::Connected),
-        ProbeProtocol::Http { tls, path, headers } => {
-            get(stream, tls, (&host, &path), headers).await
-        }
-        ProbeProtocol::Grpc(service) => check_health(stream, &host, service).await,
-    };
-    answered.unwrap_or_else(CheckProbeResult::from)
+pub(super) async fn send(mut request: ProbeRequest, target: ProbeTarget) -> CheckProbeResult {
+    for _ in 0..=REDIRECTS_MAX {
+        let stream = match open(&request, &target).await {
+            Ok(stream) => stream,
+            Err(probed) => return probed,
+        };
+        let host = stream.peer_addr().map(|peer| peer.to_string());
+        let host = host.unwrap_or_else(|_| "localhost".to_owned());
+        let (tls, path, headers) = match &mut request.protocol {
+            ProbeProtocol::Tcp => return CheckProbeResult::Connected,
+            ProbeProtocol::Grpc(service) => {
+                let checked = check_health(stream, &host, service.clone()).await;
+                return checked.unwrap_or_else(CheckProbeResult::from);
+            }
+            ProbeProtocol::Http { tls, path, headers } => (tls, path, headers),
+        };
+        let (status, location) = match get(stream, *tls, (&host, path), headers.clone()).await {
+            Ok(response) => response,
+            Err(error) => return error.into(),
+        };
+        let location = location.filter(|_| target.follows_redirects);
+        let url = format!("{}://{host}{path}", if *tls { "https" } else { "http" });
+        let Some(next) = location.and_then(|location| same_host_target(&url, &location)) else {
+            return CheckProbeResult::Http(status);
+        };
+        *tls = next.scheme() == "https";
+        next[url::Position::BeforePath..url::Position::AfterQuery].clone_into(path);
+        request.port = next.port_or_known_default().unwrap_or(request.port);
+    }
+    NetworkProbeError::TooManyRedirects.into()
+}
+
+/// Where a redirect leads, unless that is another host. Such a redirect counts as a success.
+fn same_host_target(from: &str, location: &str) -> Option<url::Url> {
+    let from = url::Url::parse(from).ok()?;
+    let next = from.join(location).ok()?;
+    (next.host() == from.host() && ["http", "https"].contains(&next.scheme())).then_some(next)
 }
 
 async fn open(request: &ProbeRequest, target: &ProbeTarget) -> Result<TcpStream, CheckProbeResult> {
     let route = match (target.reached, request.on_loopback, target.init) {
         (None | Some(PortRoute::At(_)), true, Some(init)) => {
-            let socket = socket_in_namespace_of(init).await.map_err(|error| {
-                CheckProbeResult::NotAttempted(format!("cannot enter the task's network: {error}"))
-            })?;
+            let socket = socket_in_namespace_of(init, Ipv4Addr::LOCALHOST.into())
+                .await
+                .map_err(|error| {
+                    CheckProbeResult::NotAttempted(format!(
+                        "cannot enter the task's network: {error}"
+                    ))
+                })?;
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, request.port));
             return socket.connect(address).await.map_err(connect_failed);
         }
@@ -75,24 +104,29 @@ async fn open(request: &ProbeRequest, target: &ProbeTarget) -> Result<TcpStream,
 }
 
 /// A socket in the network namespace of a process. The thread that enters it ends afterwards.
-async fn socket_in_namespace_of(pid: i32) -> io::Result<TcpSocket> {
+pub(super) async fn socket_in_namespace_of(pid: i32, to: IpAddr) -> io::Result<TcpSocket> {
     let (done, socket) = oneshot::channel();
     let open = move || {
         let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
-        TcpSocket::new_v4()
+        if to.is_ipv4() {
+            TcpSocket::new_v4()
+        } else {
+            TcpSocket::new_v6()
+        }
     };
     let thread = std::thread::Builder::new().name("allot-probe".to_owned());
     thread.spawn(move || drop(done.send(open())))?;
     socket.await.map_err(io::Error::other)?
 }
 
+/// The response's status, and its location if it is a redirect.
 async fn get(
     stream: TcpStream,
     tls: bool,
     (host, path): (&str, &str),
     headers: HeaderMap,
-) -> Result<CheckProbeResult, NetworkProbeError> {
+) -> Result<(u16, Option<String>), NetworkProbeError> {
     let request = http::Request::get(path)
         .header(HOST, host)
         .header(USER_AGENT, "allotment-agent")
@@ -103,8 +137,13 @@ async fn get(
         true => ask(Box::pin(handshake(stream).await?), request).await,
         false => ask(Box::pin(stream), request).await,
     };
-    Ok(CheckProbeResult::Http(
-        response.map_err(NetworkProbeError::Http)?.status().as_u16(),
+    let response = response.map_err(NetworkProbeError::Http)?;
+    let status = response.status().as_u16();
+    let location = response.headers().get(http::header::LOCATION);
+    let location = location.filter(|_| matches!(status, 301..=303 | 307 | 308));
+    Ok((
+        status,
+        location.and_then(|it| Some(it.to_str().ok()?.to_owned())),
     ))
 }
 

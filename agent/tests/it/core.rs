@@ -518,6 +518,7 @@ impl AgentEffectObserver {
                 | AgentEffect::Destroy(_)
                 | AgentEffect::Release(_)
                 | AgentEffect::ReleaseNetwork(_)
+                | AgentEffect::SetFirewall { .. }
                 | AgentEffect::Resize { .. }
                 | AgentEffect::AnswerExecutor { .. }
                 | AgentEffect::ToExecutor { .. }

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use allotment_proto::allot::containers_client::ContainersClient;
+use allotment_proto::allot::tasks_client::TasksClient;
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use tonic::transport::Channel;
 
-use super::{FileChunk, Position, Sandbox, SandboxEntry, SandboxError, Window};
+use super::{FileChunk, LogEvent, LogStart, Position, Sandbox, SandboxEntry, SandboxError, Window};
 use crate::cluster::{AgentLocation, Cluster};
 use crate::config::ConfigError;
 
@@ -131,6 +132,28 @@ impl Sandboxes {
         self.call_agent(agent, follow).await
     }
 
+    /// Streams a task's output with its times. See [`Sandbox::log`].
+    ///
+    /// # Errors
+    /// [`SandboxesError`], here or as the last item of the stream.
+    pub async fn log(
+        &self,
+        agent: &AgentId,
+        task: (&FrameworkId, &TaskId),
+        stream: &str,
+        start: LogStart,
+        follow: bool,
+    ) -> Result<
+        impl Stream<Item = Result<LogEvent, SandboxesError>> + Send + Unpin + use<>,
+        SandboxesError,
+    > {
+        let log = |sandbox: Sandbox| async move {
+            let events = sandbox.log(task, stream, start, follow).await?;
+            Ok(events.map(|event| event.map_err(SandboxesError::from)))
+        };
+        self.call_agent(agent, log).await
+    }
+
     /// The entries of a directory of a task's sandbox; "" is its root.
     ///
     /// # Errors
@@ -173,15 +196,26 @@ impl Sandboxes {
         &self,
         agent: &AgentId,
     ) -> Result<ContainersClient<Channel>, SandboxesError> {
+        let client = ContainersClient::new(self.channel(agent).await?);
+        Ok(client.max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX))
+    }
+
+    /// A client for the ports and the usage of the agent's tasks.
+    ///
+    /// # Errors
+    /// [`SandboxesError::Away`] or [`SandboxesError::Gone`].
+    pub async fn tasks(&self, agent: &AgentId) -> Result<TasksClient<Channel>, SandboxesError> {
+        Ok(TasksClient::new(self.channel(agent).await?))
+    }
+
+    async fn channel(&self, agent: &AgentId) -> Result<Channel, SandboxesError> {
         let location = self.cluster.locate_agent(agent).await;
         let location = location.map_err(|error| SandboxesError::Away(error.to_string()))?;
         let location = location.ok_or_else(|| {
             SandboxesError::Gone(format!("agent {agent} was removed from the cluster"))
         })?;
         let channel = crate::channel::connect(&location.url, "agent", "allot agent").await;
-        let channel = channel.map_err(|error| SandboxesError::Away(error.to_string()))?;
-        let client = ContainersClient::new(channel);
-        Ok(client.max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX))
+        channel.map_err(|error| SandboxesError::Away(error.to_string()))
     }
 
     /// Sends a request to the agent's cached address, and if that fails, to its current one.

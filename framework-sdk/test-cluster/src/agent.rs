@@ -353,6 +353,10 @@ impl VirtualAgent {
             use Feature::{Groups, ResizeVolume, Startup, Wrapper};
             let features = [Startup, ResizeVolume, Groups, Wrapper];
             register.agent.features.extend(features.map(i32::from));
+            register
+                .agent
+                .features
+                .push(allotment_proto::features::GROUP_CONTROL_NUMBER);
         }
         if let Some((connection, _)) = self.connection {
             let conn = connection.id;

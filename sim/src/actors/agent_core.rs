@@ -462,6 +462,7 @@ impl RealAgent {
                 | AgentEffect::RemoveNestedSandbox { .. }
                 | AgentEffect::Shared { .. }
                 | AgentEffect::ReleaseNetwork(_)
+| AgentEffect::SetFirewall { .. }
                 | AgentEffect::Warn(_)
                 | AgentEffect::Stopped => {}
             }

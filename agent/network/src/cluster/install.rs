@@ -32,6 +32,7 @@ pub(super) enum ClusterNetworkComponent {
     Firewall,
     Standby,
     Journal,
+    GroupFirewall,
 }
 
 /// The state that is installed on the host.
@@ -267,6 +268,7 @@ fn changes(
     all: &BTreeSet<BalancerFrontend>,
 ) -> Changes {
     let mut changes = Changes::default();
+    let name_server = SocketAddrV4::new(allotment_proto::network::NAME_SERVER, 53);
     for &frontend in all {
         let is_served = match frontend {
             BalancerFrontend::Published {
@@ -291,7 +293,14 @@ fn changes(
         changes.members.extend(vip);
         let backends = is_served.then(|| table.backends(frontend));
         let backends = backends.into_iter().flatten();
-        let backends = backends.map(|backend| for_kernel(backend, local_subnet));
+        let backends = backends.filter_map(|backend| match (backend == name_server, frontend) {
+            (true, BalancerFrontend::Port { protocol, .. }) => {
+                let mut ports = host.dns.iter().flat_map(|dns| &dns.ports);
+                let (_, port) = ports.find(|(served, _)| *served == protocol)?;
+                Some(SocketAddrV4::new(local_subnet.at(1), *port))
+            }
+            _ => Some(for_kernel(backend, local_subnet)),
+        });
         changes.frontends.push((frontend, backends.collect()));
     }
     changes

@@ -155,6 +155,24 @@ impl ClusterNetworkState {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The address of each agent's host, with that of its gateway.
+    pub(crate) fn gateways(&self) -> Vec<(Ipv4Addr, Ipv4Addr)> {
+        let table = self.table();
+        let peers = table.peers.values();
+        let gateways = peers
+            .filter_map(|peer| Some((peer.address?.into(), subnet(peer.subnet.as_ref()?).at(1))));
+        gateways.collect()
+    }
+
+    /// Restores the firewalls of task groups, and reports a failure. Blocks.
+    fn repair_firewalls(&self, agent: &NetworkManager) {
+        let problem = agent
+            .repair_firewalls()
+            .err()
+            .map(|error| error.to_string());
+        lock(&self.installed).set_problem(ClusterNetworkComponent::GroupFirewall, problem);
+    }
+
     pub(crate) fn snapshot(&self) -> Vec<NetworkUpdate> {
         self.table().snapshot().into()
     }
@@ -232,6 +250,7 @@ impl ClusterNetworkState {
 
     /// Restores what a change of the host's firewall has removed. Blocks.
     pub(crate) fn repair(&self, agent: &Arc<NetworkManager>) {
+        self.repair_firewalls(agent);
         let (host, table) = (&mut *lock(&self.installed), self.table());
         host.inspect(agent);
         self.install(agent, host, &table, &EndpointTableChanges::default());
@@ -239,6 +258,7 @@ impl ClusterNetworkState {
 
     /// Retries failed steps. Blocks.
     fn retry(&self, agent: &Arc<NetworkManager>) {
+        self.repair_firewalls(agent);
         let (host, table) = (&mut *lock(&self.installed), self.table());
         let has_lost_tunnel =
             host.routing.tunnel.is_some() && !kernel::has_link(&agent.names.tunnel());
@@ -303,8 +323,15 @@ impl NetworkManager {
 
     /// Applies updates of the master.
     pub(crate) async fn follow(self: &Arc<Self>, updates: Vec<NetworkUpdate>) {
-        self.with_cluster(|cluster, agent| cluster.apply(agent, updates))
-            .await;
+        let has_peers = updates
+            .iter()
+            .any(|it| !it.peers.is_empty() || !it.removed_peers.is_empty());
+        let apply = move |cluster: &ClusterNetworkState, agent: &Arc<Self>| {
+            cluster.apply(agent, updates);
+            // The upkeep repeats and reports a failure.
+            let _ = has_peers.then(|| agent.install_firewalls());
+        };
+        self.with_cluster(apply).await;
         self.join().await;
     }
 

@@ -265,7 +265,8 @@ impl LocalEndpointTable {
         let Some(address) = old.address.filter(|_| new.is_none()) else {
             return;
         };
-        if !old.backends.is_empty() {
+        // An endpoint that is only an address has no container whose exit would end connections.
+        if !old.backends.is_empty() && old.agent_id.parse::<Ipv4Addr>().is_err() {
             self.former_backends.insert(address);
         }
         if !self.by_address.contains(&address) && self.former_backends.remove(&address) {

@@ -337,12 +337,12 @@ fn to_port(protocol: Protocol, number: u16) -> NftRuleSteps {
 }
 
 fn to_vip() -> NftRuleSteps {
-    vec![Load(PacketField::Destination(4), First), IsIn(VIPS)]
+    vec![Load(PacketField::Destination(4), First), IsIn(VIPS.into())]
 }
 
 fn to_published_port(port: PacketField) -> NftRuleSteps {
     let protocol = Load(PacketField::TransportProtocol, First);
-    vec![protocol, Load(port, Second), IsIn(PORTS)]
+    vec![protocol, Load(port, Second), IsIn(PORTS.into())]
 }
 
 /// The client connected to a published port or a host port, and not to a virtual IP.
@@ -380,7 +380,7 @@ fn redirect(links: Option<&AgentNetworkNames>, frame: &BalancerTableLayout) -> V
     };
     let from_agent_links = links.map(|names| field_matches(PacketField::LinkIn, names.links()));
     let to_service = [from_agent_links.unwrap_or_default(), to_vip()].concat();
-    let balance = |kind: FrontendKind| [&to_service[..], &[Jump(kind.name())]].concat();
+    let balance = |kind: FrontendKind| [&to_service[..], &[Jump(kind.name().into())]].concat();
     let mut rules: Vec<NftRuleSteps> = frame.dns.iter().map(dns).collect();
     rules.extend([
         balance(FrontendKind::Port),
@@ -390,7 +390,7 @@ fn redirect(links: Option<&AgentNetworkNames>, frame: &BalancerTableLayout) -> V
             // Packets of 127.0.0.0/8 cannot leave the host, so the agent's proxy serves them.
             is_not(PacketField::Destination(1), [127]),
             field_matches(PacketField::DestinationKind, THIS_MACHINE.to_ne_bytes()),
-            vec![Jump(FrontendKind::Published.name())],
+            vec![Jump(FrontendKind::Published.name().into())],
         ]
         .concat(),
     ]);
@@ -404,7 +404,7 @@ fn masquerade(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<Nft
     let to_itself = vec![
         Load(PacketField::Source(4), First),
         Load(PacketField::Destination(4), Second),
-        IsIn(ITSELF),
+        IsIn(ITSELF.into()),
     ];
     let through_port = || came_through_port(&frame.vip_ranges);
     vec![
@@ -473,7 +473,11 @@ fn filter_input(frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
 fn filter_forward(frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
     // A container leaves the host with the agent's address, which peers trust.
     let forged = frame.tunnel_port.map(|number| {
-        let to_peer = vec![Load(PacketField::Destination(4), First), IsIn(PEERS), Drop];
+        let to_peer = vec![
+            Load(PacketField::Destination(4), First),
+            IsIn(PEERS.into()),
+            Drop,
+        ];
         let from_container = field_matches(PacketField::LinkIn, LINK_PREFIX);
         [to_port(Protocol::Udp, number), from_container, to_peer].concat()
     });

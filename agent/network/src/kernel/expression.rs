@@ -50,10 +50,13 @@ pub(super) enum NftExpression {
     /// Matches if the loaded value begins with these bytes.
     StartsWith(Vec<u8>),
     Differs(Vec<u8>),
+    /// Compare the loaded value as a number in network byte order.
+    AtLeast(Vec<u8>),
+    AtMost(Vec<u8>),
     /// Keeps these bits of the loaded value, in host byte order.
     Mask(u32),
     /// Matches if the set contains the concatenation of the loaded registers.
-    IsIn(&'static str),
+    IsIn(Cow<'static, str>),
     IsNotIn(Cow<'static, str>),
     /// Replaces the registers' fields by their value in the map.
     LookUp(Cow<'static, str>),
@@ -69,7 +72,7 @@ pub(super) enum NftExpression {
     ResetConnection,
     /// Answers with ICMP's "port unreachable".
     RejectPort,
-    Jump(&'static str),
+    Jump(Cow<'static, str>),
     Return,
     Drop,
     Accept,
@@ -97,6 +100,8 @@ impl NftExpression {
     pub(super) fn attributes(&self) -> Vec<NetlinkAttributes> {
         const EQUAL: u32 = 0;
         const NOT_EQUAL: u32 = 1;
+        const AT_MOST: u32 = 3;
+        const AT_LEAST: u32 = 5;
         const JUMP: i32 = -3;
         const RETURN: i32 = -5;
         const DROP: i32 = 0;
@@ -105,6 +110,8 @@ impl NftExpression {
             Self::Load(field, register) => load(*field, *register as u32),
             Self::StartsWith(bytes) => compare(EQUAL, bytes),
             Self::Differs(bytes) => compare(NOT_EQUAL, bytes),
+            Self::AtLeast(bytes) => compare(AT_LEAST, bytes),
+            Self::AtMost(bytes) => compare(AT_MOST, bytes),
             Self::Mask(bits) => mask(*bits),
             Self::IsIn(set) => expression("lookup", look_up(set)),
             Self::IsNotIn(set) => {

@@ -76,10 +76,14 @@ fn install(addresses: &[Ipv4Addr]) -> Vec<NetlinkRequest> {
             StartsWith(LINK_PREFIX.into()),
             Accept,
         ],
-        vec![Load(PacketField::Source(4), First), IsIn(PLUGGED), Accept],
+        vec![
+            Load(PacketField::Source(4), First),
+            IsIn(PLUGGED.into()),
+            Accept,
+        ],
         vec![
             Load(PacketField::Destination(4), First),
-            IsIn(PLUGGED),
+            IsIn(PLUGGED.into()),
             Accept,
         ],
         [NftExpression::is_redirected(), vec![Accept]].concat(),

@@ -11,6 +11,7 @@ mod connections;
 mod expression;
 mod firewalld;
 mod firewalls;
+mod group_firewall;
 mod guard;
 mod links;
 mod namespace;
@@ -34,6 +35,7 @@ use nix::errno::Errno;
 
 pub(crate) use balancer::{BalancerSetMember, BalancerTableLayout, Changes, NftBalancerState};
 pub use firewalls::firewall_advice;
+pub(crate) use group_firewall::GroupFirewallTable;
 pub(crate) use guard::ForwardingGuardChange;
 pub(crate) use links::ContainerLink;
 use netlink::{NetlinkRequest, NetlinkSocket};
@@ -214,9 +216,12 @@ impl Netfilter {
             }
             NftTableChange::Publish(published) => rules::publish(names, published),
             NftTableChange::Withdraw(published) => rules::withdraw(names, published),
-            NftTableChange::None => {
-                rules::remove(&[names.agent().to_owned(), names.balancer(), names.closed()])
-            }
+            NftTableChange::None => rules::remove(&[
+                names.agent().to_owned(),
+                names.balancer(),
+                names.closed(),
+                names.group_firewall(),
+            ]),
             NftTableChange::NoBalancer => rules::remove(&[names.balancer()]),
         };
         self.with_socket(|socket| socket.request(&messages))
@@ -275,6 +280,19 @@ impl Netfilter {
 
     pub(crate) fn has_closed(&mut self, names: &AgentNetworkNames) -> Result<bool, Errno> {
         self.has_table(team_isolation::table_query(names))
+    }
+
+    /// Replaces the table of task groups' firewalls.
+    pub(crate) fn protect_groups(
+        &mut self,
+        names: &AgentNetworkNames,
+        groups: &GroupFirewallTable,
+    ) -> Result<(), Errno> {
+        self.commit(&groups.replace_table(names))
+    }
+
+    pub(crate) fn has_group_firewall(&mut self, names: &AgentNetworkNames) -> Result<bool, Errno> {
+        self.has_table(group_firewall::table_query(names))
     }
 
     /// Why containers cannot reach the host's DNS server, with the fix.

@@ -202,7 +202,7 @@ fn hairpin(subnet: Subnet) -> Vec<NftExpression> {
     vec![
         Load(PacketField::Source(4), First),
         Load(PacketField::Destination(4), Second),
-        IsIn(ITSELF),
+        IsIn(ITSELF.into()),
         SourceNat(subnet.at(1)),
     ]
 }

@@ -47,6 +47,8 @@ pub(in super::super) struct TaskLogs {
     /// The task's side of its terminal. Holding it open here keeps the terminal alive whatever the
     /// task does with its own descriptors.
     terminal: Option<OwnedFd>,
+    /// The write end of the task's input pipe, and whether its first client takes it over.
+    input: Option<(OwnedFd, bool)>,
 }
 
 #[derive(Debug)]
@@ -114,6 +116,7 @@ impl TaskLogs {
         let logs = Self {
             streams: vec![out, err],
             terminal: None,
+            input: None,
         };
         Ok((logs, [out_end, err_end]))
     }
@@ -148,8 +151,35 @@ impl TaskLogs {
         let logs = Self {
             streams: vec![stream],
             terminal: Some(task_side),
+            input: None,
         };
         Ok((logs, task_fd))
+    }
+
+    /// As [`Self::open`], with a pipe for input whose write end is at `input_fd`. Also returns its
+    /// read end.
+    pub(super) fn open_with_input(
+        sandbox: &CStr,
+        owner: Option<(u32, u32)>,
+        settings: [LogStreamSettings; 2],
+        (input_fd, closes): (RawFd, bool),
+    ) -> Result<(Self, OwnedFd, PipeWriteEnds), Errno> {
+        let (original_read_end, write_end) = pipe2(OFlag::O_CLOEXEC)?;
+        let read_end = sys::dup_above(original_read_end.as_fd(), 10)?;
+        drop(original_read_end);
+        sys::move_fd_to(write_end, input_fd)?;
+        let input = sys::adopt_fd(input_fd)?;
+        if let Some((uid, gid)) = ids(owner) {
+            // Lets the task open /dev/stdin.
+            fchown(&read_end, Some(uid), Some(gid))?;
+        }
+        let (mut logs, ends) = Self::open(sandbox, owner, settings)?;
+        logs.input = Some((input, closes));
+        Ok((logs, read_end, ends))
+    }
+
+    pub(super) fn on_input_attached(&mut self) {
+        self.input.take_if(|(_, closes)| *closes);
     }
 
     /// The pipes to poll.

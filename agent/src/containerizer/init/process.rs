@@ -23,7 +23,7 @@ pub(in super::super) const REPORT_FD: RawFd = 3;
 /// The descriptor of a reusable init's socket to the launcher.
 pub(super) const CHANNEL_FD: RawFd = JOURNAL_FD + 1;
 
-/// The descriptor of the init's side of its task's terminal.
+/// The descriptor of the init's side of its task's terminal or input pipe.
 pub(in super::super) const TERMINAL_FD: RawFd = JOURNAL_FD + 2;
 
 /// The descriptor of the init's handle on the first process of a shared PID namespace.
@@ -36,6 +36,9 @@ pub(in super::super) const BASE_MOUNTS_FD: RawFd = JOURNAL_FD + 4;
 pub(in super::super) const TERMINATE: Signal = Signal::SIGTERM;
 /// Asks an init to kill its whole tree.
 pub(in super::super) const DESTROY: Signal = Signal::SIGINT;
+
+/// Tells an init that a client has a copy of its task's input pipe.
+pub(in super::super) const INPUT_ATTACHED: Signal = Signal::SIGUSR1;
 
 /// How an init signals all processes that its program has started.
 #[derive(Debug, Clone, Copy)]
@@ -106,7 +109,7 @@ pub(super) fn supervise_main_process(
     mut logs: Option<&mut TaskLogs>,
 ) -> (i32, ReapedUsage) {
     let mut signals = SigSet::empty();
-    for signal in [Signal::SIGCHLD, TERMINATE, DESTROY] {
+    for signal in [Signal::SIGCHLD, TERMINATE, DESTROY, INPUT_ATTACHED] {
         signals.add(signal);
     }
     let mut main_status = None;
@@ -154,6 +157,11 @@ pub(super) fn supervise_main_process(
             }
         } else if signal == DESTROY as i32 && is_accepted {
             scope.kill(main);
+        } else if signal == INPUT_ATTACHED as i32
+            && is_accepted
+            && let Some(logs) = &mut logs
+        {
+            logs.on_input_attached();
         }
     }
 }

@@ -4,7 +4,7 @@
 //! It is a fork of the launcher that never calls exec, so it adds only a few dozen KiB to a task's
 //! memory. Where possible, it is then reused for the next container ([`super::reuse`]).
 
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
@@ -56,6 +56,8 @@ pub(in super::super) struct ContainerInit {
     pub(in super::super) task_may_be_root: bool,
     /// The size of the task's terminal, if it has one.
     pub(in super::super) terminal: Option<WindowSize>,
+    /// Otherwise, if present, its input is a pipe, which closes after its first client or never.
+    pub(in super::super) stdin_closes: Option<bool>,
     /// Whether the task's start may be reported together with its exit.
     pub(in super::super) may_be_short: bool,
     /// Whether this process is PID 1 of its own namespace.
@@ -341,6 +343,15 @@ impl ContainerInit {
                     .map_err(|errno| (SpawnStage::Output, errno))?;
             let main = sys::spawn_task(&self.task, TaskStreams::Terminal(terminal), stack)?;
             return Ok((main, logs));
+        }
+        if let Some(closes) = self.stdin_closes {
+            let (directory, owner) = (self.task.directory(), self.task.owner());
+            let (logs, input, ends) =
+                TaskLogs::open_with_input(directory, owner, self.logs, (TERMINAL_FD, closes))
+                    .map_err(|errno| (SpawnStage::Output, errno))?;
+            let [out, err] = logs::raw_fds(&ends);
+            let streams = TaskStreams::All([input.as_raw_fd(), out, err]);
+            return Ok((sys::spawn_task(&self.task, streams, stack)?, logs));
         }
         let (logs, ends) = TaskLogs::open(self.task.directory(), self.task.owner(), self.logs)
             .map_err(|errno| (SpawnStage::Output, errno))?;

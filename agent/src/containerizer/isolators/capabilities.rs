@@ -75,9 +75,11 @@ impl CapabilitiesIsolator {
         let default = self.effective | ping | harmless;
         let default = default & bounding.unwrap_or(u64::MAX);
         let effective = requested.unwrap_or(default);
-        let added = match confinement.map_or(0, |c| c.added_capabilities) {
-            Confinement::UNLIMITED => allowed,
-            some => some,
+        let is_optional = confinement.is_some_and(|c| c.capabilities_are_optional);
+        let (added, by_name) = match confinement.map_or(0, |c| c.added_capabilities) {
+            Confinement::UNLIMITED => (allowed, 0),
+            some if is_optional => (some & (allowed | harmless), 0),
+            some => (some, some),
         };
         let dropped = confinement.map_or(0, |c| c.dropped_capabilities);
         // As in Docker, a task that drops all capabilities has only those that it adds.
@@ -91,10 +93,7 @@ impl CapabilitiesIsolator {
                 capabilities: disallowed,
             });
         }
-        let by_name = confinement
-            .map(|c| c.added_capabilities)
-            .filter(|added| *added != Confinement::UNLIMITED);
-        let ineffective = (requested.unwrap_or(0) | by_name.unwrap_or(0)) & !NAMESPACED;
+        let ineffective = (requested.unwrap_or(0) | by_name) & !NAMESPACED;
         if launch.id_map.is_some() && ineffective != 0 {
             return Err(IsolateError::CapabilitiesIneffective {
                 capabilities: ineffective,

@@ -245,7 +245,7 @@ pub(crate) enum VolumeMountError {
         path.display()
     )]
     HostPathDenied { path: PathBuf },
-    #[error("the host path {} is on a kernel file system", path.display())]
+    #[error("the host path {} is on a kernel file system; mount it read-only", path.display())]
     HostPathOnKernelFs { path: PathBuf },
     #[error("cannot create an in-memory file for a secret: {error}")]
     SecretFile { error: io::Error },

@@ -128,7 +128,7 @@ impl VolumeIsolator {
             Some(MountSource::Host(path)) => {
                 let path = Path::new(path);
                 Ok((
-                    self.open_host(path, launch.host_user().as_ref())?,
+                    self.open_host(path, volume.read_only, launch.host_user().as_ref())?,
                     path.to_owned(),
                 ))
             }
@@ -171,6 +171,7 @@ impl VolumeIsolator {
     fn open_host(
         &self,
         path: &Path,
+        is_read_only: bool,
         user: Option<&(u32, u32, Vec<u32>)>,
     ) -> Result<OwnedFd, VolumeMountError> {
         let allowed = self.host_paths.iter().filter_map(|root| {
@@ -199,7 +200,7 @@ impl VolumeIsolator {
                 errno,
             },
         })?;
-        if is_kernel_fs(opened.as_fd()) {
+        if !is_read_only && is_kernel_fs(opened.as_fd()) {
             return Err(VolumeMountError::HostPathOnKernelFs {
                 path: path.to_owned(),
             });
@@ -535,7 +536,7 @@ mod tests {
         symlink("in", open.join("link")).unwrap();
         let volumes = volumes(&[&open]);
         for good in ["", "in", "link", "link/new/deep"] {
-            volumes.open_host(&open.join(good), None).unwrap();
+            volumes.open_host(&open.join(good), false, None).unwrap();
         }
         assert!(open.join("in/new/deep").is_dir());
         for (bad, why) in [
@@ -545,15 +546,21 @@ mod tests {
             (directory.path().join("closed"), "--host-path-volumes"),
             (PathBuf::from("/etc"), "--host-path-volumes"),
         ] {
-            let error = volumes.open_host(&bad, None).unwrap_err().to_string();
+            let error = volumes
+                .open_host(&bad, false, None)
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(why), "{}: {error}", bad.display());
         }
     }
 
     #[test]
-    fn kernel_file_systems_are_rejected_as_volumes() {
+    fn kernel_file_systems_are_volumes_only_for_reading() {
+        volumes(&[Path::new("/")])
+            .open_host(Path::new("/proc/sys"), true, None)
+            .unwrap();
         let error = volumes(&[Path::new("/")])
-            .open_host(Path::new("/proc/sys"), None)
+            .open_host(Path::new("/proc/sys"), false, None)
             .unwrap_err()
             .to_string();
         assert!(error.contains("kernel"), "{error}");

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
-use super::super::init::process::TERMINAL_FD;
+use super::super::init::process::{INPUT_ATTACHED, TERMINAL_FD};
 use super::super::sys;
 use super::LauncherProcess;
 use super::error::TerminalLookupError;
@@ -69,14 +69,27 @@ impl LauncherProcess {
     fn terminal_of(&self, container: u64) -> Result<OwnedFd, TerminalLookupError> {
         let container = self.containers.get(&container);
         let container = container.filter(|container| container.can_be_entered());
-        let process = container.ok_or(TerminalLookupError::Exiting)?.pidfd();
-        let process = process.map_err(|_| TerminalLookupError::Exiting)?;
+        let container = container.ok_or(TerminalLookupError::Exiting)?;
+        let process = container
+            .pidfd()
+            .map_err(|_| TerminalLookupError::Exiting)?;
         let terminal = sys::pidfd_getfd(process.as_fd(), TERMINAL_FD);
         match terminal {
             Ok(terminal) if sys::is_terminal(&terminal) => Ok(terminal),
+            Ok(pipe) if is_pipe_input(&pipe) => {
+                let _exits_anyway = nix::sys::signal::kill(container.init, INPUT_ATTACHED);
+                Ok(pipe)
+            }
             Ok(_) | Err(Errno::EBADF) => Err(TerminalLookupError::NoTerminal),
             Err(Errno::ESRCH) => Err(TerminalLookupError::Exiting),
             Err(errno) => Err(TerminalLookupError::GetDescriptor { errno }),
         }
     }
+}
+
+/// Whether this is the write end of a pipe. The init holds only the read ends of the others.
+fn is_pipe_input(fd: &OwnedFd) -> bool {
+    use rustix::fs::{FileType, OFlags, fcntl_getfl, fstat};
+    fstat(fd).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo)
+        && fcntl_getfl(fd).is_ok_and(|flags| flags.contains(OFlags::WRONLY))
 }

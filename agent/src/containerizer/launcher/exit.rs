@@ -155,6 +155,7 @@ impl LauncherProcess {
                     message: failure_message(&container.program, stage, errno),
                     of_image: [SpawnStage::Root as i32, SpawnStage::ImageDirectory as i32]
                         .contains(&stage),
+                    of_program: stage == SpawnStage::Exec as i32,
                 })
             }
             None if container.is_recovered() && unexplained => {
@@ -172,6 +173,7 @@ impl LauncherProcess {
                         container.program
                     ),
                     of_image: false,
+                    of_program: false,
                 })
             }
             Some(_) | None => {

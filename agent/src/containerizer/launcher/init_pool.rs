@@ -76,7 +76,11 @@ impl InitCompatibilityKey {
             || launch.n_shared > 0
             || !launch.wrapper().is_empty()
             || launch.rootless.is_some();
-        if terminal.is_some() || launch.pod.is_some() || needs_dedicated_init {
+        if terminal.is_some()
+            || launch.stdin_closes().is_some()
+            || launch.pod.is_some()
+            || needs_dedicated_init
+        {
             return None;
         }
         let mounts = match &isolation.mounts {

@@ -83,8 +83,22 @@ impl LauncherProcess {
         }
     }
 
-    /// The namespace that containers of an earlier launcher are in.
+    /// The namespace of the container `name`, or the one that containers of an earlier launcher
+    /// are in.
     fn find_shared_pid(&self, name: u128) -> Option<SharedPid> {
+        let owner = self
+            .by_uuid
+            .get(&name)
+            .and_then(|id| self.containers.get(id));
+        if let Some(owner) = owner.filter(|owner| owner.pid_namespace) {
+            // Its own init is the first process, so the pipe keeps nothing alive.
+            let (_, keepalive) = pipe2(OFlag::O_CLOEXEC).ok()?;
+            return Some(SharedPid {
+                process: owner.pidfd().ok()?,
+                first_process: None,
+                keepalive: sys::dup_above(keepalive.as_fd(), 10).ok()?,
+            });
+        }
         let members = self
             .containers
             .values()

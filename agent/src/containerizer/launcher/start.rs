@@ -233,6 +233,7 @@ impl LauncherProcess {
             logs: log_settings(launch),
             may_be_short: launch.may_be_short(),
             terminal: terminal.map(Into::into),
+            stdin_closes: launch.stdin_closes(),
             mounts: isolation.mounts,
             user_namespace: isolation.user_namespace,
             network,

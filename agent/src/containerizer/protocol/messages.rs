@@ -222,6 +222,11 @@ impl LaunchRequest {
         self.confinement.as_ref().is_some_and(|c| c.may_be_short)
     }
 
+    /// See [`Confinement::stdin_closes`].
+    pub(in super::super) fn stdin_closes(&self) -> Option<bool> {
+        self.confinement.as_ref()?.stdin_closes
+    }
+
     /// Whether it shares the host's PID namespace.
     pub(in super::super) fn has_host_pid(&self) -> bool {
         self.confinement.as_ref().is_some_and(|c| c.host_pid)
@@ -476,6 +481,9 @@ pub(in super::super) struct LaunchFailed {
     /// Its image could not be mounted.
     #[prost(bool, tag = "3")]
     pub(in super::super) of_image: bool,
+    /// The container was ready, but its program could not be executed.
+    #[prost(bool, tag = "4")]
+    pub(in super::super) of_program: bool,
 }
 
 impl LaunchFailed {
@@ -484,6 +492,7 @@ impl LaunchFailed {
             id,
             message,
             of_image: false,
+            of_program: false,
         }
     }
 }

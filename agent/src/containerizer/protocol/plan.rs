@@ -32,6 +32,8 @@ pub(in super::super) fn task_plan(
     mut hardening: Hardening,
 ) -> Result<TaskPlan, TaskPlanError> {
     hardening.cgroup_namespace = launch.is_in_image();
+    let oom_score_adj = launch.confinement.as_ref().and_then(|c| c.oom_score_adj);
+    hardening.oom_score_adj = oom_score_adj.map(|value| value.to_string());
     let path = launch
         .env
         .iter()

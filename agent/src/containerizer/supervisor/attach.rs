@@ -27,7 +27,7 @@ const ERROR_LEN_MAX: usize = 1024;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl SessionStarter {
-    /// The input of the terminal of a container's task.
+    /// The input of a container's task: its terminal, or its pipe.
     ///
     /// # Errors
     /// The launcher rejects the request or does not reply in time, or the agent is stopping.
@@ -38,6 +38,10 @@ impl SessionStarter {
         let terminal = self
             .request_terminal(|socket| ContainerizerCommand::Attach(container, socket))
             .await?;
+        if !sys::is_terminal(&terminal) {
+            let pipe = tokio::net::unix::pipe::Sender::from_owned_fd(terminal);
+            return pipe.map(SessionStdin::Pipe).map_err(terminal_error);
+        }
         let terminal = PtyMaster::from_fd(terminal).map_err(terminal_error)?;
         Ok(SessionStdin::Terminal(Arc::new(terminal)))
     }

@@ -8,6 +8,7 @@ use std::path::Path;
 use super::launch_error::LaunchError;
 use super::user::ContainerUser;
 use crate::core::ContainerLaunch;
+use crate::log_index::{file_number, index_name};
 
 /// Prepares the sandbox of an earlier attempt for the next. Returns false if there is none.
 ///
@@ -30,11 +31,13 @@ pub(super) fn reuse_sandbox(sandbox: &Path, launch: &ContainerLaunch) -> io::Res
     Ok(false)
 }
 
-/// Otherwise each restart would leave more of them.
+/// Keeps only the times of `stdout.previous`. Otherwise each restart would leave more files.
 fn remove_log_indexes(sandbox: &Path) {
+    let previous = sandbox.join("stdout.previous").symlink_metadata().ok();
+    let kept = previous.map(|metadata| index_name(file_number(&metadata)));
     for entry in fs::read_dir(sandbox).into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        if (name.to_string_lossy()).starts_with(allotment_proto::timed_logs::INDEX_PREFIX) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with(allotment_proto::timed_logs::INDEX_PREFIX) && Some(name) != kept {
             let _ = fs::remove_file(entry.path());
         }
     }

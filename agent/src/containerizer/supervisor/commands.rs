@@ -229,7 +229,12 @@ impl LauncherSupervisor {
                                 nested::create_sandbox(&work_dir, &launch, &user)?;
                             (sandbox, Some(sandbox_fd))
                         } else {
-                            (make_sandbox(&work_dir, &launch, &user)?, None)
+                            let sandbox = make_sandbox(&work_dir, &launch, &user)?;
+                            if let Some(name) = launch.exit_message_file() {
+                                let created = super::exit_message::create(&sandbox, name);
+                                created.map_err(|error| LaunchError::ExitMessageFile { error })?;
+                            }
+                            (sandbox, None)
                         };
                         Ok((user, sandbox, sandbox_fd, devices))
                     });
@@ -448,7 +453,14 @@ impl LauncherSupervisor {
                 .sandbox
                 .group_run()
                 .filter(|_| launch.confinement.share_pids)
-                .map(|run| run.as_str().to_owned()),
+                .map(|run| {
+                    launch
+                        .confinement
+                        .pids_of
+                        .as_deref()
+                        .unwrap_or_else(|| run.as_str())
+                        .to_owned()
+                }),
             confinement: Some(Box::new(launch.confinement.clone())),
             root: image
                 .zip(launch.image.as_ref())

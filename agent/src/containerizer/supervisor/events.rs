@@ -87,6 +87,19 @@ impl LauncherSupervisor {
                     .end(exited.session, SessionEvent::Exited(exited.status));
             }
             launcher_event::Kind::Failed(failed) => {
+                let container = live
+                    .running(failed.id)
+                    .filter(|it| failed.of_program && super::exit_message::is_wanted(&it.sandbox));
+                if let Some(container) = container {
+                    let (container, message) = (container.id.clone(), failed.message);
+                    started.push(AgentInput::ExitMessage { container, message });
+                    return self.record_exit(
+                        &mut live,
+                        failed.id,
+                        super::exit_message::start_error(),
+                        ended,
+                    );
+                }
                 let step = if failed.of_image {
                     allot::LaunchStep::Image
                 } else {
@@ -198,18 +211,30 @@ async fn exit_inputs(ended: Vec<TerminatedContainer>) -> Vec<AgentInput> {
     let inputs = spawn_blocking(move || {
         ended
             .into_iter()
-            .map(|(container, mut outcome, sandbox)| {
+            .flat_map(|(container, mut outcome, sandbox)| {
+                let mut message = None;
                 if let ContainerOutcome::Exited {
                     exit, disk_full, ..
                 } = &mut outcome
                 {
                     *disk_full = exit.code != Some(0) && disk_is_full(&sandbox);
+                    // Only the tasks of groups can have one, and their sandboxes are nested.
+                    if sandbox
+                        .parent()
+                        .is_some_and(|it| it.ends_with(super::sandbox::CONTAINERS))
+                    {
+                        message = super::exit_message::read(&sandbox, exit.code != Some(0));
+                    }
                 }
-                AgentInput::Ended {
+                let message = message.map(|message| AgentInput::ExitMessage {
+                    container: container.clone(),
+                    message,
+                });
+                message.into_iter().chain([AgentInput::Ended {
                     container,
                     outcome,
                     sandbox: summarize_sandbox(&sandbox),
-                }
+                }])
             })
             .collect::<Vec<AgentInput>>()
     });

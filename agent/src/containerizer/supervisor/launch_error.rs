@@ -19,6 +19,8 @@ use crate::fetcher::FetchUrisError;
 /// A failed launch.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LaunchError {
+    #[error("cannot create the file for the exit message: {error}; free space on the agent's disk")]
+    ExitMessageFile { error: std::io::Error },
     /// A URI could not be downloaded or unpacked.
     #[error(transparent)]
     Fetch(Box<FetchUrisError>),

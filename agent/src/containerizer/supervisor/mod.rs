@@ -44,6 +44,7 @@ mod error;
 mod etc_files;
 mod events;
 pub(crate) mod exec;
+mod exit_message;
 mod group_volumes;
 pub(crate) mod handle;
 mod id_ranges;

@@ -234,6 +234,21 @@ impl Provisioner {
         &self.0.shared_networks
     }
 
+    /// Replaces the firewall of a framework's groups. Networks that are created later have it.
+    pub(crate) async fn set_firewall(
+        &self,
+        framework: &str,
+        firewall: allotment_proto::allot::Firewall,
+    ) {
+        if is_rootless() || firewall.groups.is_empty() && self.opened_networks().is_none() {
+            return;
+        }
+        // Without networks, the launch of each group fails with this error.
+        if let Ok(networks) = self.networks().await {
+            networks.set_firewall(framework, firewall);
+        }
+    }
+
     /// Lets the network of a default executor's run end with its last container.
     pub(crate) fn release_network(&self, run: &ContainerId) {
         let Some(unused_network) = self.0.shared_networks.release(run.as_str()) else {

@@ -29,6 +29,8 @@ pub(in super::super) struct Hardening {
     pub(in super::super) rlimits: Vec<(RlimitKind, u64, u64)>,
     pub(in super::super) capabilities: Option<TaskCapabilities>,
     pub(in super::super) no_new_privs: bool,
+    /// The text for `/proc/self/oom_score_adj`.
+    pub(in super::super) oom_score_adj: Option<String>,
     pub(in super::super) seccomp: Option<Rc<[BpfInstruction]>>,
 }
 
@@ -169,6 +171,18 @@ impl TaskCapabilities {
         }
         Ok(())
     }
+}
+
+/// Sets this process's priority for the OOM killer. Lowering it needs `CAP_SYS_RESOURCE`.
+pub(super) fn set_oom_score_adj(value: &str) -> Result<(), Errno> {
+    use nix::fcntl::{OFlag, open};
+    let flags = OFlag::O_WRONLY | OFlag::O_CLOEXEC;
+    let file = open(
+        c"/proc/self/oom_score_adj",
+        flags,
+        nix::sys::stat::Mode::empty(),
+    )?;
+    nix::unistd::write(file, value.as_bytes()).map(drop)
 }
 
 /// Sets `no_new_privs`, so that executing a program cannot grant this process more privileges.

@@ -411,6 +411,10 @@ fn become_task(context: &SpawnContext<'_>) -> SpawnStage {
         }
     }
     let hardening = &plan.hardening;
+    if let Some(value) = &hardening.oom_score_adj {
+        // An agent in another container may be unable to lower it, and the task works without.
+        let _ = harden::set_oom_score_adj(value);
+    }
     if hardening.cgroup_namespace
         && !plan.cgroups.is_empty()
         && unsafe { libc::unshare(libc::CLONE_NEWCGROUP) } != 0

@@ -255,6 +255,7 @@ impl AgentCore {
     /// Forwards a message from the framework to its executor.
     pub(in super::super) fn on_framework_message(
         &mut self,
+        now: Timestamp,
         message: allot::ExecutorMessage,
         step: &mut AgentStep,
     ) {
@@ -265,7 +266,9 @@ impl AgentCore {
             return;
         };
         let key = (framework, executor);
-        if self.on_shared_message(&key, &message.data, step) {
+        if self.on_group_request(now, &key, &message.data, step)
+            || self.on_shared_message(&key, &message.data, step)
+        {
             return self.count_message(true);
         }
         let stream = match self.executors.get(&key).map(|e| &e.kind) {

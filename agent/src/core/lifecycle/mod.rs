@@ -1,7 +1,7 @@
 //! Groups whose tasks have a `Lifecycle`: which task starts, restarts or stops next.
 //!
 //! - `spec`: the validated settings. `probes`: their schedule and thresholds.
-//! - `attempt`: a lifecycle's changes to a launch.
+//! - `attempt`: a lifecycle's changes to a launch. `labels`: those of the task's labels.
 //! - The state of one task is in `task::supervised`.
 //!
 //! A group has no state of its own. Whenever one of its tasks changes,
@@ -13,6 +13,7 @@
 
 mod attempt;
 mod error;
+mod labels;
 mod probes;
 mod spec;
 
@@ -21,6 +22,7 @@ use allotment_proto::allot::lifecycle::Stage;
 use allotment_types::{Resources, Timestamp};
 
 pub use attempt::LaunchAttempt;
+pub(crate) use labels::EXIT_MESSAGE_FILES;
 pub(super) use probes::{LifecycleProber, ProbeEvaluation};
 pub use probes::{ProbeProtocol, ProbeRequest};
 pub(super) use spec::{HookAction, LifecycleSpec, add_default_lifecycles, lifecycle_of};
@@ -28,7 +30,8 @@ pub(super) use spec::{HookAction, LifecycleSpec, add_default_lifecycles, lifecyc
 use super::executor::AgentExecutorKey;
 use super::task::{AgentTask, TaskKillReason};
 use super::{
-    AgentCore, AgentEffect, AgentStep, AgentTaskKey, ContainerId, ContainerOutcome, ShutdownPhase,
+    AgentCore, AgentEffect, AgentStep, AgentTaskKey, ContainerId, ContainerOutcome, Record,
+    ShutdownPhase,
 };
 
 /// An executor and the number of one of its groups.
@@ -153,7 +156,9 @@ impl AgentCore {
     fn start_in_order(&mut self, now: Timestamp, members: &[AgentTaskKey], step: &mut AgentStep) {
         let (mut due, mut mains, mut is_blocked) = (Vec::new(), Vec::new(), false);
         for (key, task) in self.tasks_by_keys(members) {
+            let is_due = task.is_due_to_restart() || task.is_waiting();
             match task.stage() {
+                _ if is_due && task.is_blocked() => {}
                 _ if task.is_due_to_restart() => due.push(key.clone()),
                 _ if !task.is_waiting() => {}
                 Stage::Main => mains.push(key.clone()),
@@ -186,6 +191,13 @@ impl AgentCore {
 
     /// Starts the next container of a task with a lifecycle.
     fn start_attempt(&mut self, now: Timestamp, key: &AgentTaskKey, step: &mut AgentStep) {
+        if let Some(task) = self.tasks.get_mut(key)
+            && task.apply_next_run()
+        {
+            // The first record resets the progress.
+            step.persist.push(Record::Task(task.checkpoint()));
+            step.persist.push(Record::Progress(task.progress()));
+        }
         let Some(task) = self.tasks.get(key) else {
             return;
         };
@@ -273,6 +285,13 @@ impl AgentCore {
         if !is_needed {
             let run = executor.container.clone();
             step.then.push(AgentEffect::ReleaseNetwork(run));
+        }
+    }
+
+    pub(super) fn on_exit_message(&mut self, container: &ContainerId, message: String) {
+        let key = self.containers.get(container);
+        if let Some(task) = key.and_then(|key| self.tasks.get_mut(key)) {
+            task.set_exit_message(message);
         }
     }
 

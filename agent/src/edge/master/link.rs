@@ -242,6 +242,7 @@ async fn run(
             ];
             register.agent.features.extend(features.map(i32::from));
             (register.agent.features).push(allotment_proto::features::JOB_NODE_NUMBER);
+            (register.agent.features).push(allotment_proto::features::GROUP_CONTROL_NUMBER);
             if let Some(url) = &relay_url {
                 relay::advertise(url, register);
             }

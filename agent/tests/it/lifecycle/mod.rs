@@ -1,6 +1,7 @@
 //! Tasks with a `Lifecycle`: `order`, `restarts` and `probes` on virtual time, and `processes` in
 //! real containers.
 
+mod control;
 mod group;
 mod order;
 mod probes;

@@ -311,7 +311,11 @@ impl MasterCore {
                 limit: MESSAGE_DATA_MAX,
             });
         }
-        let agent = self.agent_of_executor(id, &incoming.agent_id, &incoming.executor_id)?;
+        let agent = match incoming.executor_id.value.as_str() {
+            // A firewall precedes the launch of the executors that it protects.
+            allotment_proto::groups::FIREWALL_EXECUTOR_ID => AgentId::try_from(&incoming.agent_id)?,
+            _ => self.agent_of_executor(id, &incoming.agent_id, &incoming.executor_id)?,
+        };
         let session = self.agents.get(&agent).and_then(MasterAgent::session);
         if let Some(session) = session {
             let message = allot::ExecutorMessage {

@@ -42,8 +42,8 @@ pub(in crate::core) struct SharedGpu<'a> {
 #[derive(Debug, Default)]
 pub(in crate::core) struct OfferedGpus {
     pub(in crate::core) n_promised: u64,
-    /// The offer's resources with only the promised GPUs, if that differs.
-    pub(in crate::core) rounded: Option<Resources>,
+    /// The offer's resources with only the promised GPUs and without withheld ports, if that differs.
+    pub(in crate::core) shown: Option<Resources>,
     /// The devices, unless they follow from the amount.
     pub(in crate::core) devices: Option<FreeGpus>,
 }
@@ -120,7 +120,7 @@ impl MasterAgent {
         };
         OfferedGpus {
             n_promised,
-            rounded: (!shows_fractions).then(|| with_whole_gpus(offered, n_promised)),
+            shown: (!shows_fractions).then(|| with_whole_gpus(offered, n_promised)),
             devices: lists_devices.then_some(devices),
         }
     }

@@ -196,6 +196,8 @@ pub(in crate::core) enum ZoneDeclarationError {
 /// Why a declared service was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::core) enum DeclaredServiceError {
+    #[error("the endpoint {address} is not a routable address; use the address of another host")]
+    LocalAddress { address: std::net::Ipv4Addr },
     #[error(
         "the name is invalid or outside the zone; use a DNS name in lower case that ends in \
          .{zone}"

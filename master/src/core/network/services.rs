@@ -330,6 +330,14 @@ impl NetworkServiceRegistry {
             .insert(port_and_protocol(port), key.to_owned());
     }
 
+    pub(super) fn declared_ports(
+        &self,
+        within: std::ops::RangeInclusive<u32>,
+    ) -> impl Iterator<Item = u32> {
+        let keys = (*within.start(), false)..=(*within.end(), true);
+        self.declared.range(keys).map(|((port, _), _)| *port)
+    }
+
     pub(super) fn release_declared(&mut self, port: FrontendPort) {
         self.declared.remove(&port_and_protocol(port));
     }

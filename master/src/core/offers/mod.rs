@@ -267,7 +267,7 @@ impl OfferTracker {
         outgoing: &mut OfferBatches,
     ) -> (u64, &OutstandingOffer) {
         let number = self.next_number();
-        let resources = match gpus.rounded {
+        let resources = match gpus.shown {
             Some(shown) => std::mem::replace(&mut allocation.resources, shown),
             None => allocation.resources.clone(),
         };

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use allotment_allocator::{Allocation, Grant, InverseAllocation, Recovery};
 use allotment_proto::{mesos, scheduler};
-use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
+use allotment_types::{
+    AgentId, FrameworkId, Ranges, ResourceName, ResourceValue, Resources, Timestamp,
+};
 
 use crate::core::MasterCore;
 use crate::core::offers::events::OfferOutcome;
@@ -71,7 +73,14 @@ impl MasterCore {
         let now = self.out.now;
         let framework = self.frameworks.get_mut(&allocation.framework)?;
         let agent = self.agents.get_mut(&allocation.agent)?;
-        let gpus = self.demand.offer_gpus(agent, &allocation, is_earmarked);
+        let mut gpus = self.demand.offer_gpus(agent, &allocation, is_earmarked);
+        let withheld = self.network.withheld_ports();
+        if !withheld.is_empty() {
+            let shown = gpus
+                .shown
+                .get_or_insert_with(|| allocation.resources.clone());
+            *shown = without_ports(shown, &withheld);
+        }
         agent.gpus.n_promised += gpus.n_promised;
         let (number, offer) =
             self.offers
@@ -349,4 +358,17 @@ impl MasterCore {
             self.allocator.answer_inverse(&agent, id, None);
         }
     }
+}
+
+/// The resources without these ports, whether they are reserved or not.
+fn without_ports(resources: &Resources, ports: &Ranges) -> Resources {
+    let mut rest = resources.clone();
+    for (name, lot, _) in resources
+        .iter()
+        .filter(|(name, ..)| **name == ResourceName::PORTS)
+    {
+        let value = ResourceValue::Ranges(ports.clone());
+        rest = rest.minus(&Resources::EMPTY.with(name.clone(), lot.clone(), value));
+    }
+    rest
 }

@@ -6,10 +6,10 @@ use std::net::Ipv4Addr;
 use allotment_proto::allot::NetworkEndpoint;
 use allotment_proto::network::ROUND_ROBIN_PREFIX;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV};
+use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use super::reverse;
+use super::{kubernetes, reverse};
 use crate::cluster::names::{ALL, BUILT_IN, TASKS, is_below, is_built_in};
 use crate::cluster::table::LocalEndpointTable;
 use crate::request::Protocol;
@@ -62,7 +62,8 @@ struct FoundDnsRecords<'a> {
     /// The targets of CNAME records, in order. The other records are the last one's.
     aliases: Vec<String>,
     /// The name of an address.
-    pointer: Option<&'a str>,
+    pointer: Option<String>,
+    text: Option<&'static str>,
     /// The zone of a full name.
     zone: Option<&'a str>,
 }
@@ -97,8 +98,8 @@ pub(in crate::cluster) fn decide(
         && let pointer = reverse::name_of(table, address)
         && (pointer.is_some() || reverse::is_in_cluster(table, address))
     {
-        pointer.map(|_| FoundDnsRecords {
-            pointer,
+        pointer.map(|pointer| FoundDnsRecords {
+            pointer: Some(pointer),
             ..FoundDnsRecords::default()
         })
     } else {
@@ -216,10 +217,15 @@ fn find<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords
             }
         }
     }
+    if found.addresses.is_empty() {
+        found.addresses.extend(kubernetes::address_of(table, &name));
+        found.text = kubernetes::is_version(table, &name).then_some(kubernetes::SCHEMA_VERSION);
+    }
     let exists = !found.addresses.is_empty()
+        || found.text.is_some()
         || table.by_name.contains(&name)
         || table.records.contains_key(&name)
-        || table.services_by_name.contains(&name);
+        || table.services_by_name.contains(&name) && !kubernetes::is_headless(table, &name);
     let service = [TASKS, ALL]
         .iter()
         .find_map(|prefix| name.strip_prefix(prefix));
@@ -329,9 +335,15 @@ fn respond(query: &Message, found: &FoundDnsRecords<'_>, client: &DnsQueryClient
             response.add_answers(found.addresses.iter().map(|address| a(name, *address)));
         }
         if let (RecordType::PTR | RecordType::ANY, Some(target)) =
-            (kind, found.pointer.and_then(parse))
+            (kind, found.pointer.as_deref().and_then(parse))
         {
             response.add_answer(record(name, RData::PTR(PTR(target))));
+        }
+        let text = found
+            .text
+            .and_then(|it| TXT::try_new([it.as_bytes()].into_iter()).ok());
+        if let (RecordType::TXT | RecordType::ANY, Some(text)) = (kind, text) {
+            response.add_answer(record(name, RData::TXT(text)));
         }
         if kind == RecordType::SOA {
             let authority = found.zone.and_then(start_of_authority);

@@ -5,6 +5,7 @@
 //! - `standby`: the process that serves the same sockets while the agent restarts.
 
 pub(super) mod answer;
+mod kubernetes;
 mod reverse;
 mod server;
 mod standby;

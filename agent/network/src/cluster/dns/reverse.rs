@@ -11,14 +11,14 @@ pub(super) fn address_of(name: &str) -> Option<Ipv4Addr> {
 }
 
 /// The name of a virtual IP or a container. It resolves to that address again.
-pub(super) fn name_of(table: &LocalEndpointTable, address: Ipv4Addr) -> Option<&str> {
+pub(super) fn name_of(table: &LocalEndpointTable, address: Ipv4Addr) -> Option<String> {
     let services = table
         .services_by_frontend
         .keys(&BalancerFrontend::AllPorts(address));
     let mut services = services.filter_map(|name| table.services.get(name));
     if let Some(service) = services.next() {
         let own = service.names.iter().find(|name| **name == service.name);
-        return own.or_else(|| service.names.first()).map(String::as_str);
+        return own.or_else(|| service.names.first()).cloned();
     }
     // The rows of declared services come first, with a pod's own name.
     let rows = table.by_address.keys(&address.into());
@@ -33,7 +33,7 @@ pub(super) fn name_of(table: &LocalEndpointTable, address: Ipv4Addr) -> Option<&
                 true => row.names.last(),
                 false => row.names.first(),
             };
-            own.or_else(shared).map(String::as_str)
+            own.or_else(shared).cloned()
         })
 }
 

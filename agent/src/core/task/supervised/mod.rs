@@ -3,10 +3,12 @@
 //! Between containers such a task is *idle*: its [`AgentTaskPhase`] is `Starting`, and it keeps the
 //! id of its latest container. `runs` starts and ends attempts, `probing` runs probes and hooks,
 //! `stop` handles kills, and `reports` turns changes into status updates and checkpoint records.
+//! `next_run` has the framework's changes for later attempts.
 //!
 //! An *attempt* is one container created for the task. A *run* is an attempt whose program started.
 //! A task with a lifecycle is also called *supervised*.
 
+mod next_run;
 mod probing;
 mod reports;
 mod runs;
@@ -25,6 +27,7 @@ use super::super::lifecycle::{GroupKey, LifecycleSpec, lifecycle_of};
 use super::super::network::ContainerNetworkSpec;
 use super::super::sandbox::ContainerId;
 use super::{AgentTask, AgentTaskPhase, TaskHost};
+pub(in super::super) use next_run::NextRunError;
 use probing::PendingHook;
 
 /// The first update waits this long for the program to start, which makes it unnecessary.
@@ -53,6 +56,8 @@ pub(super) struct LifecycleState {
     first_update_at: Option<Timestamp>,
     /// The task died with the machine or with an earlier agent, as did the rest of its group.
     is_lost: bool,
+    /// What the container that is ending has written about its exit.
+    exit_message: Option<String>,
 }
 
 impl AgentTask {
@@ -80,6 +85,7 @@ impl AgentTask {
             is_unreported: true,
             first_update_at: Some(now + FIRST_UPDATE_DELAY),
             is_lost: false,
+            exit_message: None,
         }));
     }
 
@@ -198,6 +204,12 @@ impl AgentTask {
         {
             self.address = Some(address);
             lifecycle.is_unreported = true;
+        }
+    }
+
+    pub(in super::super) fn set_exit_message(&mut self, message: String) {
+        if let Some(lifecycle) = &mut self.lifecycle {
+            lifecycle.exit_message = Some(message);
         }
     }
 

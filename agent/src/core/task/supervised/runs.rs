@@ -26,6 +26,7 @@ impl AgentTask {
         }
         lifecycle.status.set_phase(WirePhase::Creating);
         lifecycle.status.backoff_seconds = None;
+        lifecycle.exit_message = None;
         lifecycle.is_unreported = true;
         self.changed = true;
     }
@@ -178,11 +179,12 @@ impl LifecycleState {
             let has_failed = verdict.state != TaskState::TaskFinished;
             run.out_of_memory = (out_of_memory.is_some() && has_failed).then_some(true);
         }
-        run.message = match reason {
+        let stop_reason = match reason {
             Some(TaskKillReason::ProbeFailed) => status.probe_failure.clone(),
             None if verdict.reason.is_none() => None,
             _ => Some(truncated(verdict.message.clone())),
         };
+        run.message = self.exit_message.take().or(stop_reason);
         if self.spec.is_stable(now.as_secs_f64() - run.started_at) {
             self.n_attempts = 0;
         }

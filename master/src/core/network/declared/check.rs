@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use allotment_proto::allot::{DeclaredEndpoint, DeclaredPort, DeclaredService, Ipv4Range};
-use allotment_proto::network::DOMAIN;
+use allotment_proto::network::{DOMAIN, NAME_SERVER};
 use allotment_types::{AgentId, TaskId};
 use ipnet::Ipv4Net;
 use prost::Message;
@@ -139,6 +139,15 @@ pub(super) fn srv_name(port: &DeclaredPort, key: &str) -> Option<String> {
     Some(format!("_{name}._{}.{key}", protocol(port.is_udp())))
 }
 
+/// The address of an endpoint that is neither a task nor on an agent.
+pub(super) fn fixed_address(endpoint: &DeclaredEndpoint) -> Option<Ipv4Addr> {
+    endpoint
+        .agent_id
+        .parse()
+        .ok()
+        .filter(|_| endpoint.task_id.is_none())
+}
+
 fn endpoint(
     endpoint: &DeclaredEndpoint,
     service: &DeclaredService,
@@ -147,6 +156,12 @@ fn endpoint(
     AgentId::parse(&endpoint.agent_id).map_err(invalid)?;
     let task = endpoint.task_id.as_deref().map(TaskId::parse);
     task.transpose().map_err(invalid)?;
+    let is_local = |it: &Ipv4Addr| matches!(it.octets(), [0 | 127 | 224.., ..] | [169, 254, ..]);
+    if let Some(address) = fixed_address(endpoint).filter(is_local)
+        && (address != NAME_SERVER || endpoint.target_ports.iter().any(|port| *port != 53))
+    {
+        return Err(DeclaredServiceError::LocalAddress { address });
+    }
     let host = endpoint.hostname();
     if !host.is_empty() && (host.contains('.') || !is_name(&format!("{host}.{}", service.key))) {
         return Err(DeclaredServiceError::InvalidHostname {

@@ -16,7 +16,7 @@ mod view;
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_proto::allot;
-use allotment_types::{FrameworkId, TaskId};
+use allotment_types::{FrameworkId, Ranges, TaskId};
 use ipnet::Ipv4Net;
 
 use super::super::registry::StoreNamespace;
@@ -27,6 +27,9 @@ use super::error::ZoneDeclarationError;
 use super::services::NetworkServiceRegistry;
 use super::{NetworkTaskKey, overlap, range_from_wire, range_to_wire};
 use service::DeclaredServiceState;
+
+/// Declared services may publish these ports even if agents offer them. Kubernetes assigns them.
+const NODE_PORTS: std::ops::RangeInclusive<u32> = 30000..=32767;
 
 /// A zone keeps the problems of this many services.
 const PROBLEMS_MAX: usize = 1000;
@@ -172,6 +175,12 @@ impl MasterNetworkState {
             }
         }
         Ok(())
+    }
+
+    /// The ports that offers must leave out, because declared services publish them.
+    pub(in crate::core) fn withheld_ports(&self) -> Ranges {
+        let ports = self.services.declared_ports(NODE_PORTS);
+        Ranges::new(ports.map(|port| (port.into(), port.into())))
     }
 
     /// Makes the stored declarations take effect. An older leader may have removed frameworks.

@@ -4,7 +4,7 @@
 //! one service and not in another. The ids start with a slash, which no task's row does.
 
 use allotment_proto::allot::{
-    DeclaredEndpoint, NetworkBackend, NetworkEndpoint, NetworkService, NetworkSrv,
+    DeclaredEndpoint, DeclaredPort, NetworkBackend, NetworkEndpoint, NetworkService, NetworkSrv,
 };
 use allotment_types::{FrameworkId, TaskId};
 
@@ -15,7 +15,7 @@ use super::super::endpoint::{hash, valid_dns_name};
 use super::super::labels::FrontendPort;
 use super::super::member::{NetworkMember, NetworkMemberStage};
 use super::super::table::MasterEndpointTable;
-use super::check::srv_name;
+use super::check::{fixed_address, srv_name};
 use super::service::published;
 
 /// Why an endpoint gets no connections.
@@ -50,13 +50,11 @@ pub(super) fn set_service(
 /// The SRV records that lead to the virtual IP, as an endpoint on no agent.
 fn vip_row(id: &str, claim: &DeclaredClaim) -> Option<NetworkEndpoint> {
     let (vip, key) = (claim.vip?, &claim.service.key);
-    let records = claim.service.ports.iter().filter_map(|port| {
-        Some(NetworkSrv {
-            names: vec![srv_name(port, key)?],
-            target: key.clone(),
-            port: Some(port.port),
-            host_port: None,
-        })
+    let records = claim.service.ports.iter().map(|port| NetworkSrv {
+        names: srv_names(port, key),
+        target: key.clone(),
+        port: Some(port.port),
+        host_port: None,
     });
     let srv = Vec::from_iter(records);
     (!srv.is_empty()).then(|| NetworkEndpoint {
@@ -68,6 +66,14 @@ fn vip_row(id: &str, claim: &DeclaredClaim) -> Option<NetworkEndpoint> {
     })
 }
 
+/// As in CoreDNS, the service's own name has the SRV records of all its ports.
+fn srv_names(port: &DeclaredPort, key: &str) -> Vec<String> {
+    srv_name(port, key)
+        .into_iter()
+        .chain([key.to_owned()])
+        .collect()
+}
+
 /// Builds the row of a declared endpoint. `member` is the endpoint's task, if it has one.
 fn row(
     id: &str,
@@ -76,7 +82,7 @@ fn row(
     is_ready: bool,
 ) -> NetworkEndpoint {
     let (service, key) = (&claim.service, &claim.service.key);
-    let address = member.and_then(|member| member.address);
+    let address = member.map_or_else(|| fixed_address(endpoint), |member| member.address);
     let mut row = NetworkEndpoint {
         id: id.to_owned(),
         agent_id: endpoint.agent_id.clone(),
@@ -96,10 +102,10 @@ fn row(
     });
     let ports = service.ports.iter().zip(&endpoint.target_ports);
     for (port, &number) in ports.filter(|(_, number)| **number != 0) {
-        let (container_port, host_port) = match member.filter(|_| address.is_some()) {
-            Some(member) => (
+        let (container_port, host_port) = match address {
+            Some(_) => (
                 Some(number),
-                member.spec.host_port_for(number, port.is_udp()),
+                member.and_then(|member| member.spec.host_port_for(number, port.is_udp())),
             ),
             None => (None, Some(number)),
         };
@@ -113,14 +119,22 @@ fn row(
             })
         });
         row.backends.extend(backends);
-        if let (true, Some(name), Some(target)) = (has_key, srv_name(port, key), &target) {
+        if let (true, Some(target)) = (has_key, &target) {
             row.srv.push(NetworkSrv {
-                names: vec![name],
+                names: srv_names(port, key),
                 target: target.clone(),
                 port: container_port,
                 host_port: host_port.filter(|_| container_port.is_none()),
             });
         }
+    }
+    if let Some(target) = target.filter(|_| has_key && service.ports.is_empty()) {
+        row.srv.push(NetworkSrv {
+            names: vec![key.clone()],
+            target,
+            port: address.map(|_| 0),
+            host_port: None,
+        });
     }
     row
 }

@@ -12,8 +12,8 @@ use super::super::super::text::truncated;
 use super::super::MasterNetworkState;
 use super::super::durable::DeclaredClaim;
 use super::super::labels::{FrontendPort, NAME_LEN_MAX};
-use super::{Zone, check, rows};
-use crate::core::network::error::DeclaredServiceError;
+use super::{NODE_PORTS, Zone, check, rows};
+use crate::core::network::error::{DeclaredServiceError, PortClashError};
 
 /// The maximum number of services of one framework.
 const SERVICES_MAX: usize = 20_000;
@@ -232,7 +232,11 @@ impl MasterNetworkState {
                 return true;
             }
             let conflict = self.services.may_publish(*port, key, domain).err();
-            let clash = || Some(self.port_clash(cluster, *port)?.to_string());
+            let clash = || match self.port_clash(cluster, *port)? {
+                // Offers leave it out from now on.
+                PortClashError::Offered { .. } if NODE_PORTS.contains(&port.port) => None,
+                clash => Some(clash.to_string()),
+            };
             let reason = conflict.map(|error| error.to_string()).or_else(clash);
             reason.map(|reason| problems.push(reason)).is_none()
         };

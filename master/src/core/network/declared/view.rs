@@ -152,7 +152,9 @@ impl MasterNetworkState {
             owner: task.and_then(|task| task.owner.as_deref().map(str::to_owned)),
             agent_id: endpoint.agent_id.clone(),
             hostname: (agent.map(|agent| agent.hostname.to_string())).unwrap_or_default(),
-            address: member.and_then(|member| Some(member.address?.to_string())),
+            address: (member.and_then(|member| member.address))
+                .or_else(|| super::check::fixed_address(endpoint))
+                .map(|address| address.to_string()),
             ports: row
                 .iter()
                 .flat_map(|row| &row.backends)

@@ -26,7 +26,9 @@ use super::super::tasks::task::{MasterTask, master_status};
 use super::super::text::truncated;
 use super::super::views::rows::CpuMemSize;
 use size::{InTransitBytes, TaskLaunchBatch};
-use validate::{ValidatedSingleLaunch, ValidatedTask, validate_group, validate_single};
+use validate::{
+    ValidatedSingleLaunch, ValidatedTask, join_executor, validate_group, validate_single,
+};
 
 impl MasterCore {
     /// Forgets an unreachable task of a framework that is not partition aware.
@@ -141,7 +143,7 @@ impl MasterCore {
         &mut self,
         id: &FrameworkId,
         accepted: &mut AcceptedResources,
-        group: operation::LaunchGroup,
+        mut group: operation::LaunchGroup,
     ) -> Result<(), OperationFault> {
         let tasks = group.task_group.tasks;
         if tasks.is_empty() {
@@ -151,13 +153,12 @@ impl MasterCore {
             self.forget_lost_task(id, &task.task_id);
         }
         let checked = match (self.frameworks.get(id), self.agents.get(&accepted.agent)) {
-            (Some(framework), Some(agent)) => validate_group(
-                framework,
-                agent,
-                accepted,
-                (&group.executor, &tasks),
-                &mut self.resource_cache,
-            ),
+            (Some(framework), Some(agent)) => {
+                let cache = &mut self.resource_cache;
+                join_executor(framework, agent, &mut group.executor, &tasks).and_then(|()| {
+                    validate_group(framework, agent, accepted, (&group.executor, &tasks), cache)
+                })
+            }
             _ => return Ok(()),
         };
         let published = || {

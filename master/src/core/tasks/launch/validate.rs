@@ -124,6 +124,8 @@ pub(super) enum TaskFault {
     ExecutorNoCommand,
     #[error("the executor has type DEFAULT and a command; omit the command")]
     DefaultWithCommand,
+    #[error("no default executor {0} runs on this agent; remove the label `allot.join`")]
+    NothingToJoin(String),
     #[error("the executor's type is not set; set DEFAULT or CUSTOM")]
     ExecutorType,
     #[error(
@@ -242,6 +244,29 @@ pub(super) fn validate_single(
         task: validated,
         executor,
     })
+}
+
+/// Gives a group with the label `allot.join` the description of the executor that it joins.
+pub(super) fn join_executor(
+    framework: &MasterFramework,
+    agent: &MasterAgent,
+    executor: &mut mesos::ExecutorInfo,
+    tasks: &[mesos::TaskInfo],
+) -> Result<(), TaskGroupError> {
+    use allotment_proto::groups::{JOIN, label};
+    if tasks.iter().all(|task| label(task, JOIN).is_none()) {
+        return Ok(());
+    }
+    let id = ExecutorId::try_from(&executor.executor_id).ok();
+    let running = id.and_then(|id| agent.executors.get(&(framework.id.clone(), id)));
+    let running =
+        running
+            .filter(|it| is_default(&it.info))
+            .ok_or_else(|| TaskGroupError::Group {
+                cause: TaskFault::NothingToJoin(truncated(&executor.executor_id.value)),
+            })?;
+    executor.clone_from(&running.info);
+    Ok(())
 }
 
 /// Checks the tasks of a LAUNCH_GROUP. If one is invalid, the error message applies to all of them.

@@ -159,7 +159,7 @@ fn declared_services_become_rows_and_a_kill_waits_for_their_withdrawal() {
     assert!(s.rows().records.contains_key(&key("alias")));
     let (db, web) = (s.rows_of("db")[0], &s.rows().endpoints["/web.svc.zone"]);
     assert_eq!(db.names, [key("db"), key("db-0.db")]);
-    assert_eq!(db.srv[0].names, [key("_http._tcp.db")]);
+    assert_eq!(db.srv[0].names, [key("_http._tcp.db"), key("db")]);
     assert_eq!(
         (&db.srv[0].target, db.srv[0].port()),
         (&key("db-0.db"), 8080)
@@ -249,7 +249,7 @@ fn invalid_services_and_taken_ports_are_problems_and_the_rest_is_applied() {
             "already published",
         ),
         (
-            changed("e", |s| s.ports[0].published = vec![31000]),
+            changed("e", |s| s.ports[0].published = vec![40000]),
             "offers to tasks",
         ),
         (
@@ -307,6 +307,59 @@ fn invalid_services_and_taken_ports_are_problems_and_the_rest_is_applied() {
         );
         assert_eq!(s.backends_of("good"), "host:8080");
     }
+}
+
+#[test]
+fn a_node_port_is_left_out_of_offers_while_it_is_published() {
+    let mut s = NetworkTestCluster::new(1);
+    let offered = |s: &mut NetworkTestCluster, id: &str| {
+        let mut first = 0;
+        s.accept((0, 0), |offer| {
+            let ports = offer.resources.iter().find_map(|it| it.ranges.as_ref());
+            first = ports.unwrap().range[0].begin;
+            super::super::cluster::launch(vec![NetworkTestCluster::describe(id, offer, &json!({}))])
+        })
+        .unwrap();
+        first
+    };
+    s.declares(
+        0,
+        all(vec![publishing(
+            31000,
+            service("vote", Some(1), Vec::new()),
+        )]),
+    );
+    assert_eq!(s.rows().services[&key("vote")].published[0].port, 31000);
+    assert_eq!(offered(&mut s, "a"), 31001);
+    s.declares(0, all(vec![service("vote", Some(1), Vec::new())]));
+    assert_eq!(offered(&mut s, "b"), 31000);
+}
+
+#[test]
+fn an_endpoint_can_be_an_address_unless_that_is_local_to_each_host() {
+    let mut s = NetworkTestCluster::new(1);
+    let at = |name: &str, n, address: &str| {
+        let agent_id = address.to_owned();
+        service(
+            name,
+            Some(n),
+            vec![DeclaredEndpoint {
+                agent_id,
+                ..s.at(0, None)
+            }],
+        )
+    };
+    let services = vec![
+        at("db", 1, "192.0.2.7"),
+        at("link", 2, "169.254.0.9"),
+        at("own", 3, "127.0.0.53"),
+    ];
+    s.declares(0, all(services));
+    assert_eq!(s.backends_of("db"), "192.0.2.7:8080");
+    assert_eq!(
+        Vec::from_iter(s.reported().into_iter().map(|(key, _)| key)),
+        [key("link"), key("own")]
+    );
 }
 
 #[test]

@@ -103,7 +103,7 @@ impl NetworkTestCluster {
         self.nodes.push(NetworkTestNode {
             ag: self.c.agent(
                 &format!("n{n}"),
-                "cpus:1000; mem:100000; ports:[31000-31999]",
+                "cpus:1000; mem:100000; ports:[31000-31999, 40000-40000]",
             ),
             report,
             replica: EndpointTableCopy::default(),
