@@ -6,7 +6,17 @@ use crate::context::CliContext;
 use crate::output::{self, CellTone, TableCell, TableRow};
 
 impl TableRow for PlaneNodeStatus {
-    const COLUMNS: &'static [&'static str] = &["NODE", "AGENT", "ETCD", "API", "SERVER", "APP"];
+    const COLUMNS: &'static [&'static str] = &[
+        "NODE",
+        "AGENT",
+        "ETCD",
+        "API",
+        "SERVER",
+        "APP",
+        "CONTROLLERS",
+        "SCHEDULER",
+        "FRAMEWORK",
+    ];
 
     fn cells(&self) -> Vec<TableCell> {
         let tone = |is_good| {
@@ -18,6 +28,7 @@ impl TableRow for PlaneNodeStatus {
         };
         let ready =
             |is_ready| TableCell::new(if is_ready { "ready" } else { "down" }, tone(is_ready));
+        let running = |runs| TableCell::new(if runs { "running" } else { "down" }, tone(runs));
         vec![
             self.node.as_str().into(),
             TableCell::new(&self.agent_state, tone(self.agent_state == "registered")),
@@ -25,6 +36,9 @@ impl TableRow for PlaneNodeStatus {
             ready(self.api_server_ready),
             self.server.as_str().into(),
             self.etcd_app.as_str().into(),
+            running(self.controller_manager_running),
+            running(self.scheduler_running),
+            running(self.framework_running),
         ]
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct KubernetesUpArgs {
     /// Assign cluster IPs from this range; it cannot change later [default: 10.215.0.0/16]
     #[arg(long, value_name = "CIDR", value_parser = service_range)]
     service_range: Option<Ipv4Net>,
-    /// Assign node ports from this range, which agents must not offer [default: 30000-30999]
+    /// Assign node ports from this range; agents may offer only ports from 30000 to 32767 of it [default: 30000-32767]
     #[arg(long, value_name = "FIRST-LAST", value_parser = port_range)]
     node_ports: Option<(u16, u16)>,
     /// Run the framework with the `allot` at this path of the node [default: this program's path]
@@ -57,7 +57,7 @@ fn port_range(text: &str) -> Result<(u16, u16), String> {
         .split_once('-')
         .and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
     ends.filter(|(first, last)| 0 < *first && first <= last)
-        .ok_or_else(|| "use FIRST-LAST, such as 30000-30999".to_owned())
+        .ok_or_else(|| "use FIRST-LAST, such as 30000-32767".to_owned())
 }
 
 pub(super) async fn run(ctx: &CliContext, args: KubernetesUpArgs) -> anyhow::Result<()> {

@@ -26,6 +26,8 @@ pub(super) struct ApiServer {
     /// By name, which is also the uid.
     pub(super) pods: BTreeMap<String, Value>,
     pub(super) nodes: BTreeMap<String, Value>,
+    /// Events, leases, role bindings and built-in objects, by path.
+    pub(super) others: BTreeMap<String, Value>,
     /// The pods that the scheduler tries again only after a change.
     pub(super) unschedulable: Vec<String>,
     /// Writes fail with 503.
@@ -84,6 +86,7 @@ impl TestEdge for ApiServer {
             node_port: 6446,
             service_range: Ipv4Range::default(),
             is_secured: false,
+            metrics_authority: None,
         }
     }
 
@@ -196,8 +199,16 @@ impl ApiServer {
                 let action = (write.verb, rest.first().copied());
                 self.write_pod(name, action, &body, context)
             }
-            // Events, role bindings and built-in objects.
-            _ => Ok(()),
+            _ => {
+                let path = match write.verb {
+                    ApiWriteVerb::Create => {
+                        format!("{}/{}", write.path, text(&body["metadata"]["name"]))
+                    }
+                    _ => write.path.clone(),
+                };
+                self.others.insert(path, body);
+                Ok(())
+            }
         }
     }
 
@@ -210,6 +221,7 @@ impl ApiServer {
     ) -> Result<(), u16> {
         match verb {
             ApiWriteVerb::Apply | ApiWriteVerb::Create => {
+                body["metadata"]["uid"] = json!(name);
                 self.nodes.entry(name.to_owned()).or_default()["metadata"] =
                     body["metadata"].take();
             }

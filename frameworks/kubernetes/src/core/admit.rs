@@ -7,6 +7,7 @@ use allotment_framework_sdk::types::ExponentialBackoff;
 use allotment_framework_sdk::{AgentId, Timestamp};
 
 use super::error::PodAdmissionError;
+use super::events::REPEAT_AFTER;
 use super::pod::{PodRunState, PodUid};
 use super::queue::PodSchedulingStep;
 use super::{ExtenderResponse, KubernetesCore, KubernetesSyncWork};
@@ -25,6 +26,7 @@ impl KubernetesCore {
             Some(PodRunState::Ended) | None => {}
         }
         self.filter(uid);
+        self.sync_ephemeral(uid);
         self.sync_status(uid);
     }
 
@@ -49,6 +51,10 @@ impl KubernetesCore {
         if let Some(obstacle) = &obstacle {
             self.dequeue(uid);
             self.warn_pod(uid, "Failed", obstacle);
+            self.schedule(
+                self.now + REPEAT_AFTER,
+                KubernetesSyncWork::Pod(uid.clone()),
+            );
         }
         let Some(state) = self.pods.get_mut(uid) else {
             return;
@@ -129,6 +135,7 @@ impl KubernetesCore {
             .agent_of(state)
             .filter(|it| self.nodes.facts(it).is_some())
             .ok_or(PodAdmissionError::NoAgent { node })?;
+        self.check_joinable(state)?;
         self.check_volume_agents(&state.pod, &agent)?;
         self.queue_on(uid, agent.clone());
         let has_tokens = self.request_tokens(uid)?;
@@ -172,6 +179,19 @@ impl KubernetesCore {
 
     pub(super) fn on_launched(&mut self, uid: &PodUid, agent: AgentId) {
         self.dequeue(uid);
+        if self.nodes.is_outdated(&agent)
+            && self
+                .pods
+                .get(uid)
+                .is_some_and(|it| support::needs_current_agent(&it.pod))
+        {
+            self.warn_pod(uid, "Unsupported", &format!("stdin and termination messages have no effect on agent {agent}; upgrade it and the masters"));
+        }
+        self.due.extend(
+            self.ephemeral_uids(uid)
+                .into_iter()
+                .map(KubernetesSyncWork::Pod),
+        );
         if let Some(state) = self.pods.get_mut(uid) {
             state.run = PodRunState::Launched(agent);
             let namespace = state.namespace().to_owned();
@@ -182,9 +202,13 @@ impl KubernetesCore {
         }
     }
 
-    /// Launches a pod again whose tasks all ended before any container ran. Failing it instead
-    /// would make its controller create pods in a tight loop.
+    /// Launches a pod again whose tasks all ended before any container ran, or were lost in a
+    /// reboot. Failing the former would make its controller create pods in a tight loop.
     pub(super) fn relaunch_later(&mut self, uid: &PodUid) {
+        if let Some(state) = self.pods.get_mut(uid).filter(|it| it.has_run()) {
+            state.failed_launches = 0;
+        }
+        self.on_peers_changed();
         let delay = RELAUNCH.delay(self.pods.get(uid).map_or(0, |it| it.failed_launches));
         self.on_replica_ended(uid, Some(self.now + delay));
         let Some(state) = self.pods.get_mut(uid) else {
@@ -198,12 +222,14 @@ impl KubernetesCore {
             .map(|it| it.message)
             .filter(|_| state.failed_launches > 1);
         (state.address, state.unreachable_since) = (None, None);
+        state.is_being_killed = false;
         for (container, (_, container_spec)) in state
             .containers
             .iter_mut()
             .zip(crate::spec::containers(&state.pod))
         {
-            container.status = crate::spec::status::initial(&state.pod, container_spec);
+            container.status =
+                crate::spec::status::relaunched(&state.pod, container_spec, &container.status);
             (container.sequence, container.has_ended) = (0, false);
         }
         for call in std::mem::take(&mut state.unacknowledged).into_values() {

@@ -22,6 +22,10 @@ pub(super) enum PodAdmissionError {
          again without a nodeName, or run `allot volume move`"
     )]
     VolumeOnOtherAgent { volume: String, agent: String },
+    #[error("agent {agent} or the masters are too old for ephemeral containers; upgrade them")]
+    OutdatedAgent { agent: String },
+    #[error("the pod is not launched, so there is nothing to debug yet")]
+    NothingToJoin,
     #[error(transparent)]
     Token(#[from] ServiceAccountTokenError),
     #[error(transparent)]
@@ -61,6 +65,8 @@ pub(crate) enum ContainerLookupError {
         container: String,
         reason: String,
     },
+    #[error("no container of pod {pod} is running")]
+    NothingRuns { pod: String },
     #[error("the node of pod {pod} is gone")]
     NodeGone { pod: String },
 }

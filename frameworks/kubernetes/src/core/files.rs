@@ -1,19 +1,21 @@
-//! Keeps the files in pods' volumes current: ConfigMaps, Secrets, the downward API and tokens.
+//! Keeps launched pods current with ConfigMaps, Secrets, the downward API and tokens: the files in
+//! their volumes at once, and their containers' variables from the next start on.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_framework_sdk::groups::{self, ReplaceFiles, VolumeFiles};
+use allotment_framework_sdk::groups::labels::NEXT_RUN_PREFIX;
+use allotment_framework_sdk::groups::{self, GroupRequest, ReplaceFiles, VolumeFiles};
 use allotment_framework_sdk::{ExecutorId, Timestamp};
 use serde_json::{Value, json};
 
 use super::error::ServiceAccountTokenError;
 use super::outbox::ApiWriteSlot;
-use super::pod::{PodRunState, PodUid};
+use super::pod::{PodRunState, PodState, PodUid};
 use super::{ApiServerWrite, ApiWriteFailure, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
-use crate::spec::group::{PlacedPod, PodTaskGroup};
+use crate::spec::group::{PlacedPod, PodTaskGroup, run_hash};
 use crate::spec::volumes::{self, TokenKind};
-use crate::spec::{fingerprint, list, spec_of, text};
+use crate::spec::{containers, fingerprint, list, next_run, sources, spec_of, text};
 
 /// The wait before a token request or a message to an agent is repeated.
 const RETRY: Duration = Duration::from_secs(5);
@@ -24,9 +26,9 @@ pub(super) struct PodVolumeFiles {
     /// When each token is requested next.
     renew_at: BTreeMap<TokenKind, Timestamp>,
     token_error: Option<ServiceAccountTokenError>,
-    /// By volume, a hash of the files that the agent has.
+    /// By volume or task, a hash of what the agent has.
     present: BTreeMap<String, u64>,
-    /// By volume, the hash and time of the message that is not answered yet.
+    /// By volume or task, the hash and time of the message that is not answered yet.
     sent: BTreeMap<String, (u64, Timestamp)>,
 }
 
@@ -39,14 +41,37 @@ fn hash(files: &VolumeFiles) -> u64 {
     fingerprint(&parts)
 }
 
-impl PodVolumeFiles {
+impl PodState {
     pub(super) fn on_launch(&mut self, group: &PodTaskGroup) {
-        self.present = group
+        let volumes = group
             .files()
-            .map(|(name, files)| (name.clone(), hash(files)))
-            .collect();
-        self.sent.clear();
+            .map(|(name, files)| (name.clone(), hash(files)));
+        self.files.present = volumes.collect();
+        self.files.sent.clear();
+        for (container, (id, error)) in self.containers.iter_mut().zip(&group.runs) {
+            self.files
+                .present
+                .insert(format!("{NEXT_RUN_PREFIX}{}", container.task), *id);
+            container.config_error.clone_from(error);
+        }
     }
+}
+
+/// Whether a message with this hash must be sent now. If so, it counts as sent.
+fn take_due(
+    sent: &mut BTreeMap<String, (u64, Timestamp)>,
+    present: &BTreeMap<String, u64>,
+    (subject, id): (&str, u64),
+    now: Timestamp,
+) -> bool {
+    let is_due = match sent.get(subject) {
+        Some((sent, at)) => *sent != id || *at + RETRY <= now,
+        None => present.get(subject) != Some(&id),
+    };
+    if is_due {
+        sent.insert(subject.to_owned(), (id, now));
+    }
+    is_due
 }
 
 impl KubernetesCore {
@@ -126,7 +151,7 @@ impl KubernetesCore {
         self.mark(KubernetesSyncWork::Files(uid.clone()));
     }
 
-    /// Sends a running pod's agent the volumes that have changed.
+    /// Sends a running pod's agent the volumes and variables that have changed.
     pub(super) fn sync_files(&mut self, uid: &PodUid) {
         let Some(PodRunState::Launched(agent)) = self.pods.get(uid).map(|it| it.run.clone()) else {
             return;
@@ -134,7 +159,8 @@ impl KubernetesCore {
         if let Err(error) = self.request_tokens(uid) {
             self.warn_pod(uid, "FailedMount", &error.to_string());
         }
-        let (Some(state), Ok(executor)) = (self.pods.get_mut(uid), ExecutorId::parse(uid)) else {
+        let state = self.pods.get_mut(uid).filter(|it| !it.is_ephemeral());
+        let (Some(state), Ok(executor)) = (state, ExecutorId::parse(uid)) else {
             return;
         };
         let Some(node) = self.nodes.facts(&agent) else {
@@ -157,19 +183,42 @@ impl KubernetesCore {
                 state.files.sent.remove(&volume.name);
                 continue;
             };
-            let is_due = match state.files.sent.get(&volume.name) {
-                Some((sent, at)) => *sent != id || *at + RETRY <= self.now,
-                None => state.files.present.get(&volume.name) != Some(&id),
-            };
-            if is_due {
+            if take_due(
+                &mut state.files.sent,
+                &state.files.present,
+                (&volume.name, id),
+                self.now,
+            ) {
                 let volume = volume.name.clone();
-                state.files.sent.insert(volume.clone(), (id, self.now));
                 let request = ReplaceFiles { volume, files, id };
                 calls.push(groups::replace_files(
                     agent.clone(),
                     executor.clone(),
                     &request,
                 ));
+            }
+        }
+        for (container, (_, spec)) in state.containers.iter_mut().zip(containers(&state.pod)) {
+            let subject = format!("{NEXT_RUN_PREFIX}{}", container.task);
+            let may_change = container.has_exited() || sources(&state.pod, spec).next().is_some();
+            if container.has_ended || !may_change || !node.is_controlled {
+                state.files.sent.remove(&subject);
+                continue;
+            }
+            let (next, error) = next_run(&placed, spec);
+            let error = error.map(|it| it.to_string());
+            if std::mem::replace(&mut container.config_error, error) != container.config_error {
+                self.due.insert(KubernetesSyncWork::Pod(uid.clone()));
+            }
+            let mut request = GroupRequest::default();
+            (request.id, request.next_run) = (run_hash(&next), Some(next));
+            if take_due(
+                &mut state.files.sent,
+                &state.files.present,
+                (&subject, request.id),
+                self.now,
+            ) {
+                calls.push(groups::request(agent.clone(), executor.clone(), &request));
             }
         }
         if let Some(oldest) = state.files.sent.values().map(|(_, at)| *at).min() {
@@ -192,6 +241,8 @@ impl KubernetesCore {
             return;
         }
         match answer.error {
+            // The task has ended, and its update is on the way.
+            Some(_) if answer.volume.starts_with(NEXT_RUN_PREFIX) => {}
             Some(error) => self.warn_pod(
                 uid,
                 "FailedMount",

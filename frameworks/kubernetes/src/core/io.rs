@@ -9,7 +9,7 @@ use allotment_framework_sdk::runtime::RequestId;
 use allotment_framework_sdk::{AgentId, Call, Extras, TaskId};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
@@ -28,6 +28,8 @@ pub struct KubernetesSettings {
     pub service_range: Ipv4Range,
     /// Pods run as their teams' accounts, and not as the framework's user.
     pub is_secured: bool,
+    /// The CA of the framework's certificate, if the API servers can call its metrics API.
+    pub metrics_authority: Option<String>,
 }
 
 /// A call of kube-scheduler.
@@ -94,7 +96,7 @@ pub enum KubernetesObjectChange {
     Class(Option<StorageClassSettings>),
     Budget(Option<Box<PodDisruptionBudget>>),
     Ingress(Option<Box<Ingress>>),
-    Policy(Option<Box<ObjectMeta>>),
+    Policy(Option<Box<NetworkPolicy>>),
 }
 
 #[derive(Debug)]

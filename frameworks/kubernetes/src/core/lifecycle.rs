@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_framework_sdk::groups::Progress;
-use allotment_framework_sdk::{AgentId, TaskId, TaskState, Timestamp, Update};
-use k8s_openapi::api::core::v1::Pod;
+use allotment_framework_sdk::{AgentId, FrameworkId, TaskId, TaskState, Timestamp, Update};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use serde_json::json;
 
 use super::outbox::ApiWriteSlot;
 use super::pod::{Disruption, PodRunState, PodState, PodUid};
 use super::{ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
-use crate::spec::{ContainerStage, group, list, spec_of, status, support, text};
+use crate::spec::{ContainerStage, group, list, spec_of, status, text};
 
 #[derive(Debug, Default)]
 pub(super) struct PendingPodUpdates {
@@ -87,17 +87,27 @@ impl KubernetesCore {
         let mut acknowledgement = update.acknowledgement();
         match self.pods.get_mut(&uid) {
             Some(state) if matches!(state.run, PodRunState::Launched(_)) => {
-                let failure = progress
-                    .as_ref()
-                    .and_then(|it| it.status.probe_failure.clone());
-                record(state, update, progress.as_deref(), self.now);
+                let index = state
+                    .containers
+                    .iter()
+                    .position(|it| it.task == update.task);
+                let before = index.map(|at| (at, state.containers[at].status.clone()));
+                let address = state.address;
+                record(
+                    state,
+                    update,
+                    progress.as_deref().zip(self.framework.as_ref()),
+                    self.now,
+                );
                 if let Some(call) = acknowledgement.take_if(|_| is_over) {
                     state.unacknowledged.insert(update.task.clone(), call);
                 }
-                if let Some(failure) = failure {
-                    self.warn_pod(&uid, "Unhealthy", &failure);
+                if state.address != address {
+                    self.on_peers_changed();
                 }
-                self.warn_of_waits(&uid);
+                if let Some(((index, before), progress)) = before.zip(progress) {
+                    self.on_progress(&uid, (index, &before), &progress);
+                }
                 self.mark(KubernetesSyncWork::Pod(uid));
             }
             Some(state) if is_over && state.run == PodRunState::Ended => {
@@ -115,26 +125,43 @@ impl KubernetesCore {
         }
     }
 
-    fn warn_of_waits(&mut self, uid: &PodUid) {
-        let containers = self.pods.get(uid).into_iter().flat_map(|it| &it.containers);
-        let waits = containers.filter_map(|it| {
-            let waiting = it.status.state.as_ref()?.waiting.as_ref()?;
-            let reason = if text(&waiting.reason) == "CrashLoopBackOff" {
-                "BackOff"
-            } else {
-                "Failed"
-            };
-            Some((
-                reason,
-                format!(
-                    "container {}: {}",
-                    it.status.name,
-                    waiting.message.as_ref()?
-                ),
-            ))
-        });
-        for (reason, message) in waits.collect::<Vec<_>>() {
-            self.warn_pod(uid, reason, &message);
+    /// Reports what an update has changed in the container with this index.
+    fn on_progress(
+        &mut self,
+        uid: &PodUid,
+        (index, before): (usize, &ContainerStatus),
+        progress: &Progress,
+    ) {
+        let container = self
+            .pods
+            .get_mut(uid)
+            .and_then(|it| it.containers.get_mut(index));
+        let Some(container) = container.filter(|it| it.sequence == progress.status.sequence) else {
+            return;
+        };
+        let (after, failure) = (container.status.clone(), &progress.status.probe_failure);
+        let is_failing = !after.ready && status::running_since(&after).is_some();
+        container.probe_failure = failure.clone().filter(|_| is_failing);
+        let is_new =
+            std::mem::replace(&mut container.reported_failure, failure.clone()) != *failure;
+        self.report_progress(uid, before, &after);
+        if let Some(failure) = failure.as_ref().filter(|_| is_new) {
+            self.report_probe_failure(uid, &after.name, failure);
+        }
+        let is_new_exit = before.last_state != after.last_state;
+        let last = after
+            .last_state
+            .as_ref()
+            .and_then(|it| it.terminated.as_ref());
+        if is_new_exit && failure.is_some() && last.is_some_and(|it| it.message == *failure) {
+            self.report_kill(
+                uid,
+                &after.name,
+                &format!("Container {} failed a probe, and is restarted", after.name),
+            );
+        }
+        if is_new_exit {
+            self.mark(KubernetesSyncWork::Files(uid.clone()));
         }
     }
 
@@ -143,12 +170,13 @@ impl KubernetesCore {
             return;
         };
         if state.live_tasks().next().is_none() {
-            if !state.has_run()
-                && !state.is_deleted()
-                && state
-                    .disruption
-                    .as_ref()
-                    .is_some_and(|it| it.reason != "DeadlineExceeded")
+            let may_repeat = |it: &Disruption| match state.has_run() {
+                true => it.is_loss && state.restarts_in_place(),
+                false => it.reason != "DeadlineExceeded",
+            };
+            if !state.is_deleted()
+                && !state.is_finished()
+                && state.disruption.as_ref().is_some_and(may_repeat)
             {
                 return self.relaunch_later(uid);
             }
@@ -167,6 +195,7 @@ impl KubernetesCore {
             state.disruption.get_or_insert_with(|| Disruption {
                 reason: "DeadlineExceeded",
                 message: "the pod was active for longer than activeDeadlineSeconds".to_owned(),
+                is_loss: false,
             });
         }
         let evict_at = state
@@ -180,11 +209,7 @@ impl KubernetesCore {
                 ApiServerWrite::new(ApiWriteVerb::Delete, state.path(), &options),
             );
         }
-        if !list(&spec_of(&state.pod).ephemeral_containers).is_empty() {
-            for warning in support::check(&state.pod).warnings {
-                self.warn_pod(uid, "Unsupported", &warning);
-            }
-        }
+        self.report_problems(uid);
         for at in deadline.into_iter().chain(evict_at) {
             self.schedule(at, KubernetesSyncWork::Pod(uid.clone()));
         }
@@ -198,12 +223,21 @@ impl KubernetesCore {
     }
 
     fn kill_pod(&mut self, uid: &PodUid, agent: &AgentId) {
-        let Some(state) = self.pods.get(uid) else {
+        let Some(state) = self.pods.get_mut(uid) else {
             return;
         };
         let grace = group::grace(&state.pod);
         for task in state.live_tasks() {
             self.scheduler.kill(task, Some(agent), Some(grace));
+        }
+        if !std::mem::replace(&mut state.is_being_killed, true) {
+            let running = state
+                .containers
+                .iter()
+                .filter(|it| status::running_since(&it.status).is_some());
+            for name in running.map(|it| it.status.name.clone()).collect::<Vec<_>>() {
+                self.report_kill(uid, &name, &format!("Stopping container {name}"));
+            }
         }
     }
 
@@ -224,10 +258,15 @@ impl KubernetesCore {
             self.warn_pod(uid, disruption.reason, &disruption.message);
         }
         self.on_budget_use(namespace);
+        self.on_peers_changed();
     }
 
     /// The API server no longer has the pod.
     pub(super) fn forget_pod(&mut self, uid: &PodUid) {
+        self.ephemeral_uids(uid)
+            .iter()
+            .for_each(|it| self.forget_pod(it));
+        self.on_peers_changed();
         self.dequeue(uid);
         self.on_replica_ended(uid, None);
         if let Some(PodRunState::Launched(agent)) = self.pods.get(uid).map(|it| it.run.clone()) {
@@ -270,7 +309,12 @@ impl KubernetesCore {
 }
 
 /// Applies an update to its container, and notices when the cluster has ended the pod.
-fn record(state: &mut PodState, update: &Update, progress: Option<&Progress>, now: Timestamp) {
+fn record(
+    state: &mut PodState,
+    update: &Update,
+    progress: Option<(&Progress, &FrameworkId)>,
+    now: Timestamp,
+) {
     let is_unreachable = update.state == TaskState::TaskUnreachable;
     state.unreachable_since = is_unreachable.then(|| state.unreachable_since.unwrap_or(now));
     let has_failed_init = state.containers.iter().any(|it| {
@@ -285,11 +329,13 @@ fn record(state: &mut PodState, update: &Update, progress: Option<&Progress>, no
     else {
         return;
     };
-    if let Some(progress) = progress.filter(|it| it.status.sequence >= container.sequence) {
+    if let Some((progress, framework)) =
+        progress.filter(|(it, _)| it.status.sequence >= container.sequence)
+    {
         container.sequence = progress.status.sequence;
         status::apply(
             &state.pod,
-            (container.stage, &container.task),
+            (container.stage, framework, &container.task),
             &progress.status,
             &mut container.status,
         );
@@ -324,6 +370,10 @@ fn record(state: &mut PodState, update: &Update, progress: Option<&Progress>, no
         state.disruption.get_or_insert(Disruption {
             reason: "Evicted",
             message,
+            is_loss: matches!(
+                update.state,
+                TaskState::TaskGone | TaskState::TaskLost | TaskState::TaskUnknown
+            ),
         });
     }
 }

@@ -4,19 +4,24 @@
 //! and each turn ends by bringing that up to date.
 //!
 //! - `io`: inputs and effects. `objects`: changes from the watches. `outbox`: writes.
+//!   `built_in`: the first ones.
 //! - `pod`: a pod's state. `admit`: up to its launch. `lifecycle`: after its launch. `report`: its
 //!   status.
 //! - `queue`: waiting pods as demand. `extender`: the scheduler's calls. `offers`: held offers.
 //!   `replicas`: room for replacements. `workload`: the connection to the SDK's scheduler.
-//! - `nodes`, `services`, `claims`, `files`, `budgets`: one kind of object each. `why`:
-//!   explanations.
+//! - `nodes`, `services`, `claims`, `files`, `budgets`, `firewalls`, `events`, `ephemeral`: one kind
+//!   of object each. `why`: explanations. `targets`: where containers are.
 
 mod admit;
 mod budgets;
+mod built_in;
 mod claims;
+mod ephemeral;
 mod error;
+mod events;
 mod extender;
 mod files;
+mod firewalls;
 mod ingress;
 mod io;
 mod lifecycle;
@@ -29,6 +34,7 @@ mod queue;
 mod replicas;
 mod report;
 mod services;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod volume_claims;
@@ -54,7 +60,7 @@ pub use self::io::{
 };
 use self::outbox::ApiWriteOutbox;
 use self::pod::{PodState, PodUid};
-pub(crate) use self::why::PodContainerTarget;
+pub(crate) use self::targets::{MeasuredObject, PodContainerTarget};
 pub use crate::spec::group::uid_of;
 use crate::spec::{NamespacedName, ReferencedObjects};
 
@@ -74,7 +80,10 @@ enum KubernetesSyncWork {
     Budgets(String),
     Service(NamespacedName),
     Ingress(NamespacedName),
+    BuiltIn,
+    Leases,
     Vacancies,
+    Firewalls,
     Offers,
 }
 
@@ -104,6 +113,9 @@ pub struct KubernetesCore {
     publisher: RoutePublisher,
     claims: claims::VolumeClaimState,
     budgets: budgets::Budgets,
+    firewalls: firewalls::Firewalls,
+    events: events::Events,
+    n_built_in_rounds: u32,
     due: BTreeSet<KubernetesSyncWork>,
     /// Each work's earliest time, and the same ordered by time.
     scheduled: BTreeMap<KubernetesSyncWork, Timestamp>,
@@ -146,6 +158,9 @@ impl Framework for KubernetesCore {
             publisher: RoutePublisher::default(),
             claims: claims::VolumeClaimState::default(),
             budgets: budgets::Budgets::default(),
+            firewalls: firewalls::Firewalls::default(),
+            events: events::Events::default(),
+            n_built_in_rounds: 0,
             due: BTreeSet::new(),
             scheduled: BTreeMap::new(),
             timers: BTreeSet::new(),
@@ -181,7 +196,7 @@ impl Framework for KubernetesCore {
     fn next_deadline(&self) -> Option<Timestamp> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let scheduler = self.scheduler.next_deadline().filter(|_| self.has_listed);
-        let deadlines = [timer, scheduler, self.outbox.paused_until()];
+        let deadlines = [timer, scheduler, self.outbox.next_deadline()];
         deadlines.into_iter().flatten().min()
     }
 
@@ -223,6 +238,7 @@ impl KubernetesCore {
         if self.is_active() {
             self.mark(KubernetesSyncWork::Nodes);
             self.declare_all();
+            self.mark(KubernetesSyncWork::Firewalls);
             self.publisher.on_subscribed();
             self.wake_refused();
         }
@@ -248,6 +264,9 @@ impl KubernetesCore {
                 KubernetesSyncWork::Budgets(namespace) => self.sync_budgets(&namespace),
                 KubernetesSyncWork::Service(key) => self.sync_service(&key),
                 KubernetesSyncWork::Ingress(key) => self.sync_ingress(&key),
+                KubernetesSyncWork::BuiltIn => self.write_built_in(),
+                KubernetesSyncWork::Leases => self.renew_leases(),
+                KubernetesSyncWork::Firewalls => self.sync_firewalls(),
                 KubernetesSyncWork::Vacancies => self.sync_vacancies(),
                 KubernetesSyncWork::Offers => self.match_offers(),
             }

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
 use super::error::AgentAddressError;
+use super::objects::store;
 use super::outbox::ApiWriteSlot;
 use super::{ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesEffect, KubernetesSyncWork};
 use crate::spec::annotation;
@@ -18,6 +19,9 @@ use crate::spec::node::{self, NodeFacts};
 
 /// How often the master is asked about agents that take no tasks, and a failed step is repeated.
 const RECHECK: Duration = Duration::from_secs(3);
+
+/// The kubelet's interval.
+const LEASE_RENEWAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 struct AgentNodeState {
@@ -33,6 +37,8 @@ struct AgentNodeState {
 pub(super) struct Nodes {
     by_agent: BTreeMap<AgentId, AgentNodeState>,
     agents: BTreeMap<String, AgentId>,
+    /// The uid of each Node that the API server has.
+    uids: BTreeMap<String, String>,
     /// The host in each agent's URL, and its address once that is found.
     addresses: BTreeMap<AgentId, (String, Option<IpAddr>)>,
     /// When to ask about the agents that are not in the plan.
@@ -50,6 +56,19 @@ impl Nodes {
 
     pub(super) fn facts(&self, agent: &AgentId) -> Option<&NodeFacts> {
         self.by_agent.get(agent)?.facts.as_ref()
+    }
+
+    /// The agents that this process has seen.
+    pub(super) fn known(&self) -> impl Iterator<Item = &AgentId> {
+        self.by_agent
+            .iter()
+            .filter(|(_, it)| it.facts.is_some())
+            .map(|(agent, _)| agent)
+    }
+
+    /// Whether the agent is known to lack `groups::can_be_controlled`.
+    pub(super) fn is_outdated(&self, agent: &AgentId) -> bool {
+        self.facts(agent).is_some_and(|it| !it.is_controlled)
     }
 
     /// The addresses of the active nodes.
@@ -75,6 +94,13 @@ impl Nodes {
 impl KubernetesCore {
     /// Learns the names from before a restart, and recreates a deleted Node.
     pub(super) fn on_node(&mut self, name: String, meta: Option<&ObjectMeta>) {
+        let uid = meta.and_then(|it| it.uid.clone());
+        if store(&mut self.nodes.uids, name.clone(), uid.clone()) != uid {
+            self.schedule(
+                self.now + Duration::from_millis(100),
+                KubernetesSyncWork::Leases,
+            );
+        }
         let nodes = &mut self.nodes;
         match meta {
             Some(meta) if !self.has_listed => {
@@ -123,6 +149,23 @@ impl KubernetesCore {
             self.out.then.push(KubernetesEffect::ListAgents);
         }
         self.schedule(ask_at, KubernetesSyncWork::Nodes);
+    }
+
+    /// Renews the leases of the nodes whose agents take tasks.
+    pub(super) fn renew_leases(&mut self) {
+        let active = self
+            .nodes
+            .by_agent
+            .values()
+            .filter(|it| it.written.is_some() && self.scheduler.is_connected());
+        for (name, uid) in active.filter_map(|it| self.nodes.uids.get_key_value(&it.name)) {
+            let (path, lease) = node::lease(name, uid, self.now);
+            self.outbox
+                .put_other("", ApiServerWrite::new(ApiWriteVerb::Apply, path, &lease));
+        }
+        if !self.nodes.uids.is_empty() {
+            self.schedule(self.now + LEASE_RENEWAL, KubernetesSyncWork::Leases);
+        }
     }
 
     fn address_of(&mut self, agent: &Offer) -> Option<IpAddr> {
@@ -176,16 +219,27 @@ impl KubernetesCore {
             name: node.name.clone(),
             address,
             capacity: agent.resources.flattened(),
+            is_controlled: allotment_framework_sdk::groups::can_be_controlled(agent),
         };
         let write = ApiServerWrite::new(
             ApiWriteVerb::Apply,
             format!("/api/v1/nodes/{}", node.name),
-            &node::object(&facts, agent),
+            &node::object(
+                &facts,
+                agent,
+                self.settings.api_servers.0.contains(&agent.agent),
+            ),
         );
         self.outbox
             .put(ApiWriteSlot::Node(node.name.clone()), write);
         let was_inactive = std::mem::take(&mut node.is_inactive);
-        if node.facts.replace(facts).is_none() || was_inactive {
+        let is_controlled = facts.is_controlled;
+        if node
+            .facts
+            .replace(facts)
+            .is_none_or(|it| it.is_controlled != is_controlled)
+            || was_inactive
+        {
             let pods_on_node = self
                 .pods
                 .iter()
@@ -193,6 +247,7 @@ impl KubernetesCore {
             self.due
                 .extend(pods_on_node.map(|(uid, _)| KubernetesSyncWork::Pod(uid.clone())));
             self.on_addresses_changed();
+            self.mark(KubernetesSyncWork::Firewalls);
         }
     }
 

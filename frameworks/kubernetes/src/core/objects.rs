@@ -7,14 +7,14 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::error::NamespaceRoleError;
-use super::pod::{PodRunState, PodState, PodUid};
+use super::pod::{ContainerState, PodRunState, PodState, PodUid};
 use super::{
     ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesObjectChange, KubernetesSyncWork,
     WatchedKind,
 };
 use crate::spec::{
-    NamespacedName, PodDataSource, access, annotation, in_namespace, spec_of, support, text,
-    volumes,
+    NamespacedName, PodDataSource, access, annotation, containers, in_namespace, sources, spec_of,
+    support, text, volumes,
 };
 
 /// Inserts or removes an entry, and returns the previous value.
@@ -41,11 +41,15 @@ impl KubernetesCore {
                 self.review_ingresses(&key.0);
             }
             KubernetesObjectChange::Service(service) => {
-                store(
+                let exists = service.is_some();
+                let before = store(
                     &mut self.objects.services,
                     key.clone(),
                     service.map(|it| *it),
                 );
+                if exists && before.is_none() {
+                    self.on_new_service(&key.0);
+                }
                 self.mark(KubernetesSyncWork::Service(key));
             }
             KubernetesObjectChange::Slice(slice) => self.on_slice(key, slice),
@@ -83,14 +87,7 @@ impl KubernetesCore {
                 store(&mut self.ingresses, key.clone(), ingress);
                 self.mark(KubernetesSyncWork::Ingress(key));
             }
-            KubernetesObjectChange::Policy(Some(meta)) => {
-                self.warn(
-                    ("NetworkPolicy", &meta),
-                    "NotEnforced",
-                    access::policy_warning(),
-                );
-            }
-            KubernetesObjectChange::Policy(None) => {}
+            KubernetesObjectChange::Policy(policy) => self.on_policy(key, policy),
         }
     }
 
@@ -105,13 +102,24 @@ impl KubernetesCore {
         self.due
             .extend(self.pods.keys().cloned().map(KubernetesSyncWork::Pod));
         if !std::mem::replace(&mut self.has_listed, true) {
-            for (path, object) in access::built_in() {
-                self.outbox
-                    .put_other("", ApiServerWrite::new(ApiWriteVerb::Create, path, &object));
-            }
+            self.mark(KubernetesSyncWork::BuiltIn);
             self.recover_pods();
             self.resume();
         }
+    }
+
+    /// A container may be failing for lack of the Service's variables.
+    fn on_new_service(&mut self, namespace: &str) {
+        let uids = in_namespace(&self.uids, namespace)
+            .map(|(_, uid)| uid)
+            .filter(|_| self.has_listed);
+        let failing = uids.filter(|uid| {
+            self.pods
+                .get(*uid)
+                .is_some_and(|it| it.containers.iter().any(ContainerState::has_exited))
+        });
+        self.due
+            .extend(failing.cloned().map(KubernetesSyncWork::Files));
     }
 
     /// Whether every watch is up to date, so that a new pod gets the latest data.
@@ -137,10 +145,14 @@ impl KubernetesCore {
             if old.labels != new.labels || old.annotations != new.annotations {
                 self.due.insert(KubernetesSyncWork::Files(uid.clone()));
             }
+            let is_relabelled = old.labels != new.labels;
             let changed = support::changed_field(&state.pod, &pod);
             let changed = changed.filter(|_| matches!(state.run, PodRunState::Launched(_)));
             state.pod = pod;
             state.node = node.or_else(|| state.node.take());
+            if is_relabelled {
+                self.on_peers_changed();
+            }
             if let Some(field) = changed {
                 let message = format!(
                     "changing the {field} of a launched pod is not supported; replace the pod"
@@ -155,6 +167,7 @@ impl KubernetesCore {
             }
             self.pods.insert(uid.clone(), state);
         }
+        self.sync_ephemeral(&uid);
         self.mark(KubernetesSyncWork::Pod(uid));
     }
 
@@ -178,6 +191,10 @@ impl KubernetesCore {
         }
         self.retry_obstructed(&name);
         self.review_ingresses(&name);
+        self.on_namespace_labels(
+            name.clone(),
+            meta.map(|it| it.labels.clone().unwrap_or_default()),
+        );
         store(&mut self.roles, name, role);
     }
 
@@ -186,13 +203,23 @@ impl KubernetesCore {
             return;
         }
         for (_, uid) in in_namespace(&self.uids, namespace) {
+            self.due.extend(
+                self.ephemeral_uids(uid)
+                    .into_iter()
+                    .map(KubernetesSyncWork::Pod),
+            );
+            let reads = |pod: &Pod| {
+                containers(pod)
+                    .flat_map(|(_, it)| sources(pod, it))
+                    .any(|it| it == (source, name.as_str()))
+            };
             match self.pods.get(uid) {
                 Some(state)
                     if matches!(state.run, PodRunState::Unlaunched(_)) && state.node.is_some() =>
                 {
                     self.due.insert(KubernetesSyncWork::Pod(uid.clone()));
                 }
-                Some(state) if volumes::shows(&state.pod, source, name) => {
+                Some(state) if volumes::shows(&state.pod, source, name) || reads(&state.pod) => {
                     self.due.insert(KubernetesSyncWork::Files(uid.clone()));
                 }
                 _ => {}

@@ -334,12 +334,13 @@ impl KubernetesCore {
                 offer.operate(Operation::Create(share.new_volumes));
             }
             offer.grow_call(group.len);
-            state.files.on_launch(&group);
+            state.on_launch(&group);
             let launch = group.launch(share.held, account.as_deref(), offer.extras());
             offer.operate(launch);
             launched.push(uid);
         }
         self.drop_offer(&offer.id);
+        self.protect(&offer.agent, &launched);
         for uid in launched {
             self.on_launched(&uid, offer.agent.clone());
         }

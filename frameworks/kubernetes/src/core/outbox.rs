@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_framework_sdk::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::json;
 
 use super::pod::PodUid;
 use super::{ApiServerWrite, ApiWriteFailure, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
 use crate::spec::volumes::TokenKind;
-use crate::spec::{fingerprint, text};
 
 /// Enough to keep etcd's group commit busy.
 const IN_FLIGHT_MAX: usize = 32;
@@ -18,6 +15,10 @@ const IN_FLIGHT_MAX: usize = 32;
 const EVENTS_UNTIL: usize = 20_000;
 /// The pause after the API server was unavailable.
 const PAUSE: Duration = Duration::from_millis(250);
+
+/// Routine Events wait until no pod has needed a write for this long, but not beyond the maximum.
+const QUIET: Duration = Duration::from_secs(1);
+const DEFERRED_FOR_MAX: Duration = Duration::from_secs(10);
 
 /// The subject of a write, the most urgent first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +28,7 @@ pub enum ApiWriteSlot {
     Node(String),
     Status(PodUid),
     Delete(PodUid),
+    BuiltIn(usize),
     /// Nothing depends on its result.
     Other(String),
     /// It fails with 429 while a disruption budget forbids it.
@@ -39,6 +41,9 @@ pub(super) struct ApiWriteOutbox {
     waiting: BTreeMap<ApiWriteSlot, ApiServerWrite>,
     in_flight: BTreeMap<ApiWriteSlot, ApiServerWrite>,
     paused_until: Option<Timestamp>,
+    /// Routine Events, with the time of the oldest and the time at which they are sent.
+    deferred: BTreeMap<ApiWriteSlot, ApiServerWrite>,
+    deferral: Option<(Timestamp, Timestamp)>,
 }
 
 impl ApiWriteOutbox {
@@ -55,8 +60,26 @@ impl ApiWriteOutbox {
         !self.waiting.contains_key(slot) && !self.in_flight.contains_key(slot)
     }
 
-    pub(super) const fn paused_until(&self) -> Option<Timestamp> {
+    /// A routine Event has the current time. It must not slow down the pods that start with it.
+    pub(super) fn put_event(
+        &mut self,
+        slot: ApiWriteSlot,
+        write: ApiServerWrite,
+        routine_at: Option<Timestamp>,
+    ) {
+        match routine_at {
+            _ if self.waiting.len() + self.deferred.len() >= EVENTS_UNTIL => {}
+            Some(now) => {
+                self.deferral.get_or_insert((now, now + QUIET));
+                self.deferred.insert(slot, write);
+            }
+            None => self.put(slot, write),
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         self.paused_until
+            .or_else(|| self.deferral.map(|(_, until)| until))
     }
 
     /// The writes to send now.
@@ -64,6 +87,18 @@ impl ApiWriteOutbox {
         self.paused_until.take_if(|until| *until <= now);
         if self.paused_until.is_some() {
             return Vec::new();
+        }
+        if let Some((oldest, until)) = &mut self.deferral
+            && self
+                .waiting
+                .keys()
+                .next()
+                .is_some_and(|slot| *slot < ApiWriteSlot::Other(String::new()))
+        {
+            *until = (now + QUIET).min(*oldest + DEFERRED_FOR_MAX);
+        }
+        if self.deferral.take_if(|(_, until)| *until <= now).is_some() {
+            self.waiting.append(&mut self.deferred);
         }
         let room = IN_FLIGHT_MAX - self.in_flight.len();
         let free = self
@@ -100,7 +135,22 @@ impl KubernetesCore {
             return;
         }
         let is_lost = result.as_ref().is_err_and(|it| it.code >= 500);
+        let exists =
+            write.verb == ApiWriteVerb::Create && result.as_ref().is_err_and(|it| it.code == 409);
         match slot {
+            // An earlier process has created it.
+            ApiWriteSlot::Event(name) if exists => {
+                let update = super::events::as_update(&name, write);
+                outbox
+                    .waiting
+                    .entry(ApiWriteSlot::Event(name))
+                    .or_insert(update);
+            }
+            ApiWriteSlot::BuiltIn(_) => {
+                if let Err(failure) = result {
+                    self.on_built_in_failed(write.verb, &failure);
+                }
+            }
             ApiWriteSlot::Token(uid, kind) => self.on_token(&uid, kind, result),
             ApiWriteSlot::Bind(uid) => self.on_bound(&uid, result.map(drop)),
             ApiWriteSlot::Node(name) => self.on_node_written(&name, &write, result.is_ok()),
@@ -116,55 +166,6 @@ impl KubernetesCore {
             | ApiWriteSlot::Other(_)
             | ApiWriteSlot::Eviction(_)
             | ApiWriteSlot::Event(_) => {}
-        }
-    }
-
-    /// Reports a warning about an object. Its name follows from its content, so the API server
-    /// rejects repetitions.
-    pub(super) fn warn(&mut self, (kind, meta): (&str, &ObjectMeta), reason: &str, message: &str) {
-        if self.outbox.waiting.len() >= EVENTS_UNTIL {
-            return;
-        }
-        let (namespace, object) = (text(&meta.namespace), text(&meta.name));
-        let stem = format!("{object:.200}");
-        let hash = fingerprint(&(&meta.uid, reason, message));
-        let name = format!("{}.{hash:x}", stem.trim_end_matches(['-', '.']));
-        let version = if matches!(kind, "NetworkPolicy" | "Ingress") {
-            "networking.k8s.io/v1"
-        } else {
-            "v1"
-        };
-        let event = json!({
-            "metadata": { "name": name },
-            "involvedObject": {
-                "apiVersion": version, "kind": kind, "namespace": namespace, "name": object, "uid": meta.uid,
-            },
-            "type": "Warning",
-            "reason": reason,
-            "message": message,
-            "source": { "component": "allotment" },
-            "count": 1,
-            "firstTimestamp": self.now.utc(),
-            "lastTimestamp": self.now.utc(),
-        });
-        let path = format!("/api/v1/namespaces/{namespace}/events");
-        self.outbox.put(
-            ApiWriteSlot::Event(name),
-            ApiServerWrite::new(ApiWriteVerb::Create, path, &event),
-        );
-    }
-
-    /// Reports a warning about a pod, without repeating a request.
-    pub(super) fn warn_pod(&mut self, uid: &str, reason: &str, message: &str) {
-        let Some(state) = self.pods.get_mut(uid) else {
-            return;
-        };
-        if state.warned.len() > 64 {
-            state.warned.clear();
-        }
-        if state.warned.insert(fingerprint(&(reason, message))) {
-            let meta = state.pod.metadata.clone();
-            self.warn(("Pod", &meta), reason, message);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The state of one pod.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use allotment_framework_sdk::demand::{PRIORITY_SERVICE, RunTime, TaskPolicy};
@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use super::files::PodVolumeFiles;
 use super::queue::PodQueueTicket;
 use crate::spec::group::{PodTaskGroup, task_id};
-use crate::spec::{ContainerStage, containers, list, spec_of, status, text};
+use crate::spec::{ContainerStage, containers, ephemeral, list, spec_of, status, text};
 
 pub(super) type PodUid = String;
 
@@ -33,6 +33,22 @@ pub(super) struct ContainerState {
     pub(super) sequence: u64,
     /// Its task has ended, or is unknown to the master.
     pub(super) has_ended: bool,
+    /// Why it cannot start its next run.
+    pub(super) config_error: Option<String>,
+    /// The latest failure of a probe, while that keeps it from being ready.
+    pub(super) probe_failure: Option<String>,
+    /// The failure in the latest report, which repeats it until the next one.
+    pub(super) reported_failure: Option<String>,
+}
+
+impl ContainerState {
+    /// Whether one of its runs has ended before the current one.
+    pub(super) fn has_exited(&self) -> bool {
+        self.status
+            .last_state
+            .as_ref()
+            .is_some_and(|it| it.terminated.is_some())
+    }
 }
 
 /// Why a pod ends although its containers have not.
@@ -40,6 +56,8 @@ pub(super) struct ContainerState {
 pub(super) struct Disruption {
     pub(super) reason: &'static str,
     pub(super) message: String,
+    /// Its tasks were lost with their host, and not stopped on purpose.
+    pub(super) is_loss: bool,
 }
 
 #[derive(Debug)]
@@ -72,7 +90,7 @@ pub(super) struct PodState {
     /// Acknowledgements of terminal updates, which wait until the status is stored.
     pub(super) unacknowledged: BTreeMap<TaskId, Call>,
     pub(super) is_deletion_sent: bool,
-    pub(super) warned: BTreeSet<u64>,
+    pub(super) is_being_killed: bool,
 }
 
 impl PodState {
@@ -91,6 +109,9 @@ impl PodState {
                 has_ended: status::terminated(&status).is_some(),
                 status,
                 sequence: 0,
+                config_error: None,
+                probe_failure: None,
+                reported_failure: None,
             })
         });
         Self {
@@ -113,7 +134,7 @@ impl PodState {
             conditions: list(&stored.conditions).to_vec(),
             unacknowledged: BTreeMap::new(),
             is_deletion_sent: false,
-            warned: BTreeSet::new(),
+            is_being_killed: false,
             pod,
         }
     }
@@ -133,6 +154,74 @@ impl PodState {
             self.namespace(),
             self.name()
         )
+    }
+
+    pub(super) fn is_ephemeral(&self) -> bool {
+        ephemeral::is_ephemeral(&self.pod)
+    }
+
+    /// The uid of the pod that the API server has.
+    pub(super) fn real_uid(&self) -> &str {
+        ephemeral::real_uid(text(&self.pod.metadata.uid))
+    }
+
+    /// Whether it starts again on its node after a reboot. The built-in controllers replace their
+    /// pods instead.
+    pub(super) fn restarts_in_place(&self) -> bool {
+        let replacing = [
+            "ReplicaSet",
+            "ReplicationController",
+            "StatefulSet",
+            "DaemonSet",
+            "Job",
+        ];
+        // A launch runs all containers, and one that has succeeded must not run again.
+        let has_succeeded = |it: &ContainerState| {
+            it.stage == ContainerStage::Main
+                && status::terminated(&it.status).is_some_and(|end| end.exit_code == 0)
+        };
+        let restarts = match text(&spec_of(&self.pod).restart_policy) {
+            "Never" => false,
+            "OnFailure" => !self.containers.iter().any(has_succeeded),
+            _ => true,
+        };
+        restarts
+            && self
+                .controller()
+                .is_none_or(|it| !replacing.contains(&it.kind.as_str()))
+    }
+
+    /// The containers' statuses, with the obstacles that only the framework knows.
+    pub(super) fn shown_statuses(&self) -> Vec<ContainerStatus> {
+        let mut is_its_turn = true;
+        let shown =
+            self.containers
+                .iter()
+                .zip(containers(&self.pod))
+                .map(|(container, (_, spec))| {
+                    let mut shown = container.status.clone();
+                    let is_waiting = shown.state.as_ref().is_some_and(|it| it.waiting.is_some());
+                    let error = match self.run {
+                        PodRunState::Unlaunched(_) => {
+                            shown.state = status::initial(&self.pod, spec).state;
+                            self.obstacle.as_ref()
+                        }
+                        _ => container
+                            .config_error
+                            .as_ref()
+                            .filter(|_| is_waiting && (is_its_turn || status::has_run(&shown))),
+                    };
+                    if let Some(error) = error {
+                        shown.state =
+                            status::waiting("CreateContainerConfigError", Some(error.clone()));
+                    }
+                    is_its_turn &= container.stage == ContainerStage::Main
+                        || shown.ready
+                        || shown.started == Some(true)
+                            && container.stage == ContainerStage::Sidecar;
+                    shown
+                });
+        shown.collect()
     }
 
     pub(super) fn is_deleted(&self) -> bool {

@@ -17,9 +17,13 @@ const RETRY_WRITE: Duration = Duration::from_secs(1);
 impl KubernetesCore {
     /// Writes a bound pod's status. Once that is stored, acknowledges and finishes a deletion.
     pub(super) fn sync_status(&mut self, uid: &PodUid) {
+        let ephemeral = self.ephemeral_statuses(uid);
         let Some(state) = self.pods.get_mut(uid).filter(|it| it.node.is_some()) else {
             return;
         };
+        if state.is_ephemeral() {
+            return self.report_ephemeral(uid);
+        }
         let quiet_until = state
             .started
             .map(|at| at + QUIET_START)
@@ -36,8 +40,11 @@ impl KubernetesCore {
             .map(|facts| facts.address);
         let slot = ApiWriteSlot::Status(uid.clone());
         if !state.is_finished() {
-            let patch =
+            let mut patch =
                 json!({ "metadata": { "uid": uid }, "status": status_of(state, host, self.now) });
+            if !ephemeral.is_empty() {
+                patch["status"]["ephemeralContainerStatuses"] = json!(ephemeral);
+            }
             let write = ApiServerWrite::new(ApiWriteVerb::Patch, state.path() + "/status", &patch);
             if state.written.replace(fingerprint(&write.body)) != state.written {
                 self.outbox.put(slot.clone(), write);
@@ -78,19 +85,13 @@ impl KubernetesCore {
 }
 
 fn status_of(state: &mut PodState, host: Option<std::net::IpAddr>, now: Timestamp) -> Value {
-    if matches!(state.run, PodRunState::Unlaunched(_)) {
-        for (container, (_, container_spec)) in state
-            .containers
-            .iter_mut()
-            .zip(crate::spec::containers(&state.pod))
-        {
-            container.status.state = match state.obstacle.clone() {
-                Some(obstacle) => status::waiting("CreateContainerConfigError", Some(obstacle)),
-                None => status::initial(&state.pod, container_spec).state,
-            };
-        }
-    }
-    let all = state.statuses();
+    let shown = state.shown_statuses();
+    let all: Vec<_> = state
+        .containers
+        .iter()
+        .map(|it| it.stage)
+        .zip(&shown)
+        .collect();
     let facts = (
         state.address.is_some() && state.run != PodRunState::Ended,
         state.unreachable_since.is_none(),

@@ -1,12 +1,14 @@
 //! Declares Services to the master, which gives them DNS names, virtual IPs and published ports.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 
 use allotment_framework_sdk::plan::Problem;
 use allotment_framework_sdk::proto::allot::service_declaration::Keys;
 use allotment_framework_sdk::proto::allot::{
     DeclaredEndpoint, DeclaredService, ServiceDeclaration,
 };
+use allotment_framework_sdk::proto::network::NAME_SERVER;
 use allotment_framework_sdk::scheduling::SchedulingCall;
 use allotment_framework_sdk::{AgentId, TaskId};
 use k8s_openapi::api::core::v1::Service;
@@ -16,7 +18,7 @@ use serde_json::json;
 use super::objects::store;
 use super::pod::PodRunState;
 use super::{ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
-use crate::spec::{ContainerStage, NamespacedName, ZONE, list, service, text};
+use crate::spec::{ContainerStage, NamespacedName, ZONE, fingerprint, list, service, system, text};
 
 /// Keeps one call below 1 MiB.
 const ROWS_PER_CALL: usize = 2000;
@@ -36,6 +38,12 @@ pub(super) struct DeclaredKubernetesServices {
     is_complete_due: bool,
     /// The agents whose API servers have passed their checks.
     ready_api_servers: BTreeSet<AgentId>,
+    /// A hash of the endpoints that were written for the Service `kubernetes`.
+    written_api_servers: Option<u64>,
+}
+
+fn api_key() -> NamespacedName {
+    ("default".to_owned(), "kubernetes".to_owned())
 }
 
 impl KubernetesCore {
@@ -71,8 +79,7 @@ impl KubernetesCore {
             true => self.services.ready_api_servers.insert(agent),
             false => self.services.ready_api_servers.remove(&agent),
         };
-        let key = ("default".to_owned(), "kubernetes".to_owned());
-        self.mark(KubernetesSyncWork::Service(key));
+        self.mark(KubernetesSyncWork::Service(api_key()));
     }
 
     pub(crate) fn n_ready_api_servers(&self) -> usize {
@@ -91,6 +98,32 @@ impl KubernetesCore {
             ..Default::default()
         };
         agents.iter().map(endpoint).collect()
+    }
+
+    /// Lists the API servers for programs that read endpoints. A loopback address is not valid
+    /// there, so the Service's own takes its place.
+    fn write_api_server_endpoints(&mut self, declared: &DeclaredService) {
+        let ready = declared.endpoints.iter().filter(|it| it.ready());
+        let facts = ready.filter_map(|it| self.nodes.facts(&AgentId::parse(&it.agent_id).ok()?));
+        let (mut addresses, mut port): (Vec<IpAddr>, _) = (
+            facts.map(|it| it.address).collect(),
+            self.settings.api_servers.1,
+        );
+        if addresses.iter().any(IpAddr::is_loopback) {
+            (addresses, port) = (
+                Vec::from_iter(declared.vip.map(|it| Ipv4Addr::from_bits(it).into())),
+                443,
+            );
+        }
+        let hash = Some(fingerprint(&(&addresses, port)));
+        if !addresses.is_empty()
+            && std::mem::replace(&mut self.services.written_api_servers, hash) != hash
+        {
+            for (path, object) in system::api_server_endpoints(&addresses, port) {
+                self.outbox
+                    .put_other("", ApiServerWrite::new(ApiWriteVerb::Apply, path, &object));
+            }
+        }
     }
 
     /// A task that has the pod's address.
@@ -129,9 +162,17 @@ impl KubernetesCore {
         let task_of = |uid: &str| self.endpoint_task(uid);
         let (mut declared, mut warnings) =
             service::declare(key, service, slices.map(|it| &**it), task_of);
-        if (key.0.as_str(), key.1.as_str()) == ("default", "kubernetes") {
+        let is_api = *key == api_key();
+        if is_api {
             declared.endpoints = self.api_server_endpoints(declared.ports.len());
             warnings.clear();
+        } else if system::is_dns_service(service) {
+            declared.endpoints = vec![DeclaredEndpoint {
+                agent_id: NAME_SERVER.to_string(),
+                ready: Some(true),
+                target_ports: vec![53; declared.ports.len()],
+                ..Default::default()
+            }];
         }
         let problems = self
             .scheduler
@@ -151,6 +192,9 @@ impl KubernetesCore {
             .chain(problems.iter().map(|it| ("Failed", it)));
         for (reason, message) in tagged {
             self.warn(("Service", &meta), reason, message);
+        }
+        if is_api {
+            self.write_api_server_endpoints(&declared);
         }
         if self.services.declared.get(&declared.key) != Some(&declared) {
             self.services
@@ -203,6 +247,7 @@ impl KubernetesCore {
     }
 
     pub(super) fn on_addresses_changed(&mut self) {
+        self.mark(KubernetesSyncWork::Service(api_key()));
         let services = self.objects.services.iter();
         let balanced =
             services.filter(|(_, it)| it.spec.as_ref().is_some_and(service::is_balanced));

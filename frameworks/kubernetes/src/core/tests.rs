@@ -77,6 +77,7 @@ impl KubernetesCoreHarness {
             node_port: 6446,
             service_range: Ipv4Range::default(),
             is_secured: true,
+            metrics_authority: None,
         };
         let now = Timestamp::from_secs(1000);
         let start = Start {
@@ -315,4 +316,22 @@ fn a_pod_that_was_refused_before_a_restart_is_retried() {
         _ => None,
     });
     assert_eq!(woken.collect::<Vec<_>>(), ["/api/v1/namespaces/eng/pods/a"]);
+}
+
+#[test]
+fn a_built_in_object_is_written_again_unless_it_exists() {
+    let mut world = KubernetesCoreHarness::new(Vec::new());
+    let slot = ApiWriteSlot::BuiltIn(5);
+    for (code, is_repeated) in [(422, true), (409, false)] {
+        let failure = ApiWriteFailure {
+            code,
+            message: String::new(),
+        };
+        assert_eq!(
+            world.complete(slot.clone(), Err(failure))["metadata"]["name"],
+            "kube-dns"
+        );
+        world.wait(5000);
+        assert_eq!(!world.core.outbox.is_idle(&slot), is_repeated);
+    }
 }

@@ -1,25 +1,13 @@
-//! Answers about pods: why one waits, and where its containers are.
+//! Answers about pods: why one waits, and what isolates it.
 
 use std::collections::BTreeMap;
 
 use allotment_framework_sdk::runtime::{Explanation, Query};
 use allotment_framework_sdk::security::{Object, Right};
-use allotment_framework_sdk::{AgentId, FrameworkId, TaskId};
 
 use super::KubernetesCore;
-use super::error::ContainerLookupError;
 use super::pod::{PodRunState, PodState};
-use crate::spec::{NamespacedName, status, text};
-
-/// A container whose logs are read, or in which a command runs.
-#[derive(Debug)]
-pub(crate) struct PodContainerTarget {
-    pub(crate) agent: AgentId,
-    pub(crate) framework: FrameworkId,
-    pub(crate) task: TaskId,
-    /// It has run, and waits for its restart.
-    pub(crate) is_waiting: bool,
-}
+use crate::spec::{status, text};
 
 impl KubernetesCore {
     /// The master's reason why a queued pod has no offer.
@@ -40,11 +28,11 @@ impl KubernetesCore {
 
     /// The state of a pod, and its cause if something is wrong.
     fn diagnosis(&self, uid: &str, state: &PodState) -> (&'static str, Option<String>) {
-        let troubled = state.containers.iter().find_map(|it| {
-            let waiting = it.status.state.as_ref()?.waiting.as_ref()?;
+        let troubled = state.shown_statuses().into_iter().find_map(|it| {
+            let waiting = it.state.as_ref()?.waiting.as_ref()?;
             Some(format!(
                 "container {}: {}",
-                it.status.name,
+                it.name,
                 waiting.message.as_ref()?
             ))
         });
@@ -85,10 +73,17 @@ impl KubernetesCore {
                 continue;
             }
             let (word, cause) = self.diagnosis(uid, state);
-            if is_named.is_none() && cause.is_none() {
+            if (is_named.is_none() || state.is_ephemeral()) && cause.is_none() {
                 continue;
             }
-            let describe_node = || format!("its node is {}", text(&state.node));
+            let describe_node = || match Vec::from_iter(self.firewalls.selecting(state)).join(", ")
+            {
+                none if none.is_empty() => format!("its node is {}", text(&state.node)),
+                names => format!(
+                    "its node is {}, and its connections are limited by NetworkPolicy {names}",
+                    text(&state.node)
+                ),
+            };
             let mut item = Explanation::new("pod", &id, word, &cause.unwrap_or_else(describe_node));
             item.next = format!(
                 "Run `kubectl describe pod {name} --namespace {namespace}` for its events."
@@ -108,49 +103,13 @@ impl KubernetesCore {
         counted.collect()
     }
 
-    pub(crate) fn target(
-        &self,
-        pod: &NamespacedName,
-        container: &str,
-    ) -> Result<PodContainerTarget, ContainerLookupError> {
-        let state = self.uids.get(pod).and_then(|uid| self.pods.get(uid));
-        let state = state.ok_or_else(|| ContainerLookupError::UnknownPod { pod: pod.1.clone() })?;
-        let found = state
-            .containers
-            .iter()
-            .find(|it| it.status.name == container);
-        let found = found.ok_or_else(|| ContainerLookupError::UnknownContainer {
-            pod: pod.1.clone(),
-            container: container.to_owned(),
-        })?;
-        let waiting = found
-            .status
-            .state
-            .as_ref()
-            .and_then(|it| it.waiting.as_ref());
-        if !status::has_run(&found.status) {
-            let reason = waiting.map_or("it never ran", |it| text(&it.reason));
-            return Err(ContainerLookupError::NotStarted {
-                pod: pod.1.clone(),
-                container: container.to_owned(),
-                reason: reason.to_owned(),
-            });
-        }
-        let location = self.agent_of(state).zip(self.framework.clone());
-        let (agent, framework) =
-            location.ok_or_else(|| ContainerLookupError::NodeGone { pod: pod.1.clone() })?;
-        Ok(PodContainerTarget {
-            agent,
-            framework,
-            task: found.task.clone(),
-            is_waiting: waiting.is_some(),
-        })
-    }
-
     /// The numbers of pods that wait, and that have tasks.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let count = |is_it: fn(&PodRunState) -> bool| {
-            self.pods.values().filter(|it| is_it(&it.run)).count()
+            self.pods
+                .values()
+                .filter(|it| !it.is_ephemeral() && is_it(&it.run))
+                .count()
         };
         (
             count(|run| matches!(run, PodRunState::Unlaunched(_))),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use allotment_framework_sdk::groups::labels::FIREWALL_EXECUTOR_ID;
 use allotment_framework_sdk::scheduling::{
     OfferScheduler, OfferSet, SchedulingEvent, VacateReply, VacateRequest, Waiting, Workload,
 };
@@ -51,6 +52,14 @@ impl Workload for KubernetesCore {
                 event: ExecutorEvent::Message(data),
                 ..
             } if is_for_routes(agent.as_str(), executor.as_str()) => self.on_route_status(&data),
+            SchedulingEvent::Executor {
+                agent,
+                executor,
+                event: ExecutorEvent::Message(data),
+                ..
+            } if executor.as_str() == FIREWALL_EXECUTOR_ID => {
+                self.on_firewall_answer(&agent, &data)
+            }
             SchedulingEvent::Executor {
                 executor,
                 event: ExecutorEvent::Message(data),

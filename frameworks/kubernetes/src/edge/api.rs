@@ -38,18 +38,25 @@ pub(super) async fn send(
         Ok(Err(error)) => Err(failed(503, error.to_string())),
         Err(_) => Err(failed(503, "the API server did not respond".to_owned())),
     };
-    result.inspect_err(|ApiWriteFailure { code, message }| match code {
-        404 | 409 | 429 | 503 => debug!(
-            path = write.path,
-            code,
-            reason = message,
-            "write not applied"
-        ),
-        _ => warn!(
-            path = write.path,
-            code,
-            reason = message,
-            "the API server rejected a write"
-        ),
-    })
+    // A namespace that is being deleted takes no Events.
+    let is_routine = |code: u16| {
+        matches!(code, 404 | 409 | 429 | 503)
+            || code == 403 && write.path.split('/').nth(5) == Some("events")
+    };
+    result.inspect_err(
+        |ApiWriteFailure { code, message }| match is_routine(*code) {
+            true => debug!(
+                path = write.path,
+                code,
+                reason = message,
+                "write not applied"
+            ),
+            false => warn!(
+                path = write.path,
+                code,
+                reason = message,
+                "the API server rejected a write"
+            ),
+        },
+    )
 }

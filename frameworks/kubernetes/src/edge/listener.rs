@@ -10,7 +10,7 @@ use allotment_framework_sdk::runtime::Handle;
 use anyhow::Context as _;
 use axum::Router;
 use axum::routing::{any, get, post};
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt as _};
 use http::StatusCode;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -22,12 +22,19 @@ use tokio_rustls::{Accept, TlsAcceptor};
 
 use super::login::LoginTokenSigner;
 use super::relay::LeaderRelay;
-use super::{exec, extender, login, logs};
+use super::streams::{exec, port_forward};
+use super::{extender, login, logs, metrics_api};
 use crate::core::{KubernetesCore, PodContainerTarget};
 use crate::plane::FrameworkFile;
+use crate::spec::NamespacedName;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDSHAKES_MAX: usize = 256;
+/// How often a silent stream checks whether its container has exited.
+const RUN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The namespace, pod and container in a path.
+pub(super) type ContainerName = (String, String, String);
 
 /// The state shared by the handlers.
 #[derive(Clone)]
@@ -35,6 +42,9 @@ pub(super) struct ControlPlaneHandlerState {
     pub(super) handle: Handle<KubernetesCore>,
     pub(super) sandboxes: Sandboxes,
     pub(super) signer: Arc<LoginTokenSigner>,
+    pub(super) client: kube::Client,
+    pub(super) readers: logs::OutputReaders,
+    pub(super) samples: metrics_api::UsageSamples,
 }
 
 /// An error in the kubelet's format, which kubectl prints.
@@ -47,7 +57,7 @@ pub(super) fn invalid(message: impl ToString) -> Rejection {
 impl ControlPlaneHandlerState {
     pub(super) async fn target(
         &self,
-        (namespace, pod, container): (String, String, String),
+        (namespace, pod, container): ContainerName,
     ) -> Result<PodContainerTarget, Rejection> {
         let found = self
             .handle
@@ -56,6 +66,44 @@ impl ControlPlaneHandlerState {
         found
             .map_err(|failure| (failure.status, failure.message))?
             .map_err(invalid)
+    }
+
+    pub(super) async fn network_target(
+        &self,
+        pod: NamespacedName,
+    ) -> Result<PodContainerTarget, Rejection> {
+        let found = self
+            .handle
+            .peek(move |core| core.network_target(&pod))
+            .await;
+        found
+            .map_err(|failure| (failure.status, failure.message))?
+            .map_err(invalid)
+    }
+
+    /// Ends a stream of a container's output once that run is over and the stream is silent. The
+    /// agent itself ends it only with the task, which outlives restarts.
+    pub(super) fn until_run_ends<T: Send + 'static>(
+        self,
+        name: ContainerName,
+        run: &PodContainerTarget,
+        items: BoxStream<'static, T>,
+    ) -> BoxStream<'static, T> {
+        let n_restarts = run.n_restarts;
+        let next = move |(site, name, mut items): (Self, ContainerName, BoxStream<'static, T>)| async move {
+            let mut is_over = false;
+            loop {
+                match timeout(RUN_CHECK_INTERVAL, items.next()).await {
+                    Ok(item) => return Some((item?, (site, name, items))),
+                    Err(_) if is_over => return None,
+                    Err(_) => {
+                        let now = site.target(name.clone()).await;
+                        is_over = now.is_ok_and(|it| it.is_waiting || it.n_restarts != n_restarts);
+                    }
+                }
+            }
+        };
+        futures_util::stream::unfold((self, name, items), next).boxed()
     }
 }
 
@@ -80,9 +128,11 @@ pub(super) async fn serve(
         .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::read))
         .route("/exec/{namespace}/{pod}/{container}", any(exec::exec))
         .route("/attach/{namespace}/{pod}/{container}", any(exec::attach))
+        .route("/portForward/{namespace}/{pod}", any(port_forward::forward))
+        .merge(metrics_api::routes())
         .fallback(async || {
-            let served = "Allotment's nodes serve only logs, exec and attach; to reach a port, use a NodePort Service";
-            (StatusCode::NOT_IMPLEMENTED, served)
+            let served = "Allotment's nodes serve only logs, exec, attach and port-forward; for usage, use the metrics API";
+            (StatusCode::NOT_FOUND, served)
         })
         .with_state(site);
     Ok(async move {

@@ -1,17 +1,25 @@
 //! `kubectl logs`: the kubelet's `/containerLogs`, read from the task's sandbox.
 
-use allotment_framework_sdk::sandbox::{Position, Window};
-use allotment_framework_sdk::{Bytes, SandboxesError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use allotment_framework_sdk::sandbox::{LogEvent, LogStart};
+use allotment_framework_sdk::{Bytes, TaskId, Timestamp};
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
+use tokio::time::Instant;
 
-use super::listener::{ControlPlaneHandlerState, Rejection, invalid};
+use super::listener::{ContainerName, ControlPlaneHandlerState, Rejection, invalid};
 use crate::core::PodContainerTarget;
+use crate::spec::status::timestamp;
 
-/// The log is searched backwards for line ends in blocks of this size.
-const BLOCK_LEN: u64 = 64 * 1024;
+const PREVIOUS: &str = "stdout.previous";
+/// `kubectl run` attaches within this time of a container's start.
+const NEW_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -19,23 +27,42 @@ pub(super) struct ContainerLogOptions {
     follow: bool,
     previous: bool,
     timestamps: bool,
-    since_seconds: Option<String>,
-    since_time: Option<String>,
-    tail_lines: Option<usize>,
+    since_seconds: Option<u32>,
+    since_time: Option<Time>,
+    tail_lines: Option<u64>,
     limit_bytes: Option<usize>,
+}
+
+/// The new containers whose output somebody has read. The first client to attach to any other new
+/// container also gets the output that preceded it.
+#[derive(Clone, Default)]
+pub(super) struct OutputReaders(Arc<Mutex<BTreeMap<TaskId, Instant>>>);
+
+impl OutputReaders {
+    /// Records a reader.
+    pub(super) fn is_first(&self, target: &PodContainerTarget) -> bool {
+        if target
+            .running_since
+            .is_none_or(|since| since + NEW_FOR < now())
+        {
+            return false;
+        }
+        let mut read = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        read.retain(|_, at| at.elapsed() < NEW_FOR);
+        read.insert(target.task.clone(), Instant::now()).is_none()
+    }
+}
+
+fn now() -> Timestamp {
+    timestamp(&Time(k8s_openapi::jiff::Timestamp::now()))
 }
 
 pub(super) async fn read(
     State(site): State<ControlPlaneHandlerState>,
-    Path(container): Path<(String, String, String)>,
+    Path(name): Path<ContainerName>,
     Query(options): Query<ContainerLogOptions>,
 ) -> Result<Body, Rejection> {
-    if options.timestamps || options.since_seconds.is_some() || options.since_time.is_some() {
-        return Err(invalid(
-            "--timestamps and --since are not supported, because logs have no times; use --tail",
-        ));
-    }
-    let target = site.target(container).await?;
+    let target = site.target(name.clone()).await?;
     let PodContainerTarget {
         agent,
         framework,
@@ -44,44 +71,47 @@ pub(super) async fn read(
     } = &target;
     // Until the restart, the current file is that of the run that has ended.
     let path = if options.previous && !target.is_waiting {
-        "stdout.previous"
+        PREVIOUS
     } else {
         "stdout"
     };
-    let entries = site
-        .sandboxes
-        .list(agent, framework, task, "")
-        .await
-        .map_err(invalid)?;
-    let entry = entries.into_iter().find(|entry| entry.name == path);
-    let entry = entry.ok_or_else(|| invalid("previous terminated container not found"))?;
-    let offset = match options.tail_lines {
-        Some(n_lines) => tail(&site, &target, (path, entry.size_bytes), n_lines)
-            .await
-            .map_err(invalid)?,
-        None => 0,
-    };
-    let pieces = if options.follow && !options.previous && !target.is_waiting {
-        let from = Position {
-            file: entry.file,
-            offset,
-        };
-        let pieces = site
-            .sandboxes
-            .follow(agent, framework, task, path, from)
-            .await;
-        pieces.map_err(invalid)?.map_ok(|piece| piece.bytes).boxed()
-    } else {
-        let window = Window {
-            offset,
-            ..Window::default()
-        };
-        site.sandboxes
-            .read(agent, framework, task, path, window)
-            .await
+    if path == PREVIOUS {
+        let entries = site.sandboxes.list(agent, framework, task, "").await;
+        if entries
             .map_err(invalid)?
-            .boxed()
-    };
+            .iter()
+            .all(|entry| entry.name != path)
+        {
+            return Err(invalid(format!(
+                "previous terminated container {:?} in pod {:?} not found",
+                name.2, name.1
+            )));
+        }
+    } else {
+        site.readers.is_first(&target);
+    }
+    let mut start = LogStart::default();
+    let ago = options
+        .since_seconds
+        .map(|it| now() - Duration::from_secs(it.into()));
+    start.since = options.since_time.as_ref().map(timestamp).or(ago);
+    start.tail = options.tail_lines;
+    let follows = options.follow && !options.previous && !target.is_waiting;
+    let events = site
+        .sandboxes
+        .log(agent, (framework, task), path, start, follows);
+    let mut events = events.await.map_err(invalid)?.boxed();
+    if follows {
+        events = site.until_run_ends(name, &target, events);
+    }
+    let mut is_at_line_start = true;
+    let pieces = events.map_ok(move |event| match event {
+        LogEvent::Output(time, bytes) if options.timestamps => {
+            stamped(time.unwrap_or_else(now), &bytes, &mut is_at_line_start)
+        }
+        LogEvent::Output(_, bytes) => bytes,
+        _ => Bytes::new(),
+    });
     let left = options.limit_bytes.unwrap_or(usize::MAX);
     let limited = futures_util::stream::unfold((pieces, left), |(mut pieces, left)| async move {
         let piece = if left > 0 {
@@ -89,48 +119,48 @@ pub(super) async fn read(
         } else {
             return None;
         };
-        let piece = piece.map(|bytes: Bytes| bytes.slice(..bytes.len().min(left)));
+        let piece = piece.map(|bytes| bytes.slice(..bytes.len().min(left)));
         let left = piece.as_ref().map_or(0, |bytes| left - bytes.len());
         Some((piece, (pieces, left)))
     });
     Ok(Body::from_stream(limited))
 }
 
-/// The offset of the file's last `n_lines` lines.
-async fn tail(
-    site: &ControlPlaneHandlerState,
-    target: &PodContainerTarget,
-    (path, len): (&str, u64),
-    mut n_lines: usize,
-) -> Result<u64, SandboxesError> {
-    if n_lines == 0 {
-        return Ok(len);
-    }
-    // A line end at the very end starts no line.
-    let mut end = len.saturating_sub(1);
-    while end > 0 {
-        let offset = end.saturating_sub(BLOCK_LEN);
-        let window = Window {
-            offset,
-            length: Some(end - offset),
-            follow: false,
-        };
-        let pieces =
-            site.sandboxes
-                .read(&target.agent, &target.framework, &target.task, path, window);
-        let block = pieces.await?.try_collect::<Vec<Bytes>>().await?.concat();
-        for (at, _) in block
-            .iter()
-            .enumerate()
-            .rev()
-            .filter(|(_, byte)| **byte == b'\n')
-        {
-            n_lines -= 1;
-            if n_lines == 0 {
-                return Ok(offset + at as u64 + 1);
-            }
+/// Puts the time before each line that begins in these bytes.
+fn stamped(time: Timestamp, bytes: &[u8], is_at_line_start: &mut bool) -> Bytes {
+    let nanos = time.as_nanos() % 1_000_000_000;
+    let prefix = format!("{}.{nanos:09}Z ", time.utc().trim_end_matches('Z'));
+    let mut lines = Vec::with_capacity(bytes.len() + prefix.len());
+    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+        if std::mem::replace(is_at_line_start, line.ends_with(b"\n")) {
+            lines.extend_from_slice(prefix.as_bytes());
         }
-        end = offset;
+        lines.extend_from_slice(line);
     }
-    Ok(0)
+    lines.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_in_two_pieces_gets_one_time() {
+        let mut is_at_line_start = true;
+        let pieces = [(1_000_000_005, "a\nb"), (2_000_000_000, "c\n\n")].map(|(time, text)| {
+            stamped(
+                Timestamp::from_nanos(time),
+                text.as_bytes(),
+                &mut is_at_line_start,
+            )
+        });
+        let (first, second) = (
+            "1970-01-01T00:00:01.000000005Z",
+            "1970-01-01T00:00:02.000000000Z",
+        );
+        assert_eq!(
+            pieces.concat(),
+            format!("{first} a\n{first} bc\n{second} \n").as_bytes()
+        );
+    }
 }

@@ -1,18 +1,20 @@
 //! The framework as a [`Service`] of the SDK's runtime.
 //!
 //! - `api`: writes to the API server. `watch`: its objects.
-//! - `listener`: the TLS port for the control plane, which serves `extender`, `logs` and `exec`.
+//! - `listener`: the TLS port for the control plane, which serves `extender`, `logs`, `streams`
+//!   and `metrics_api`.
 //! - `relay`: leads each node's programs to the leader's listener. `api_servers`: checks all nodes.
 //! - `login`: tokens for Allotment's users. `volumes`: claims, for `allot volume`.
 
 mod api;
 mod api_servers;
-mod exec;
 mod extender;
 mod listener;
 mod login;
 mod logs;
+mod metrics_api;
 mod relay;
+mod streams;
 mod volumes;
 mod watch;
 
@@ -147,6 +149,7 @@ impl Kubernetes {
                 prefix_length: range.prefix_len().into(),
             },
             is_secured: config.launch.credentials.are_there(),
+            metrics_authority: (file.has_front_proxy).then(|| file.internal_authority.clone()),
         };
         Ok(Self {
             client: plane::client(&file.kubeconfig).await?,
@@ -188,6 +191,9 @@ impl Service for Kubernetes {
             handle: term.handle.clone(),
             sandboxes: self.sandboxes.clone(),
             signer: Arc::clone(&self.signer),
+            client: self.client.clone(),
+            readers: logs::OutputReaders::default(),
+            samples: metrics_api::UsageSamples::default(),
         };
         term.tasks
             .spawn(listener::serve(&self.file, &self.relay, site).await?);
@@ -247,9 +253,22 @@ impl Service for Kubernetes {
 
     fn metrics(&self, core: Option<&KubernetesCore>) -> Vec<Metric> {
         let (waiting, running) = core.map(KubernetesCore::counts).unwrap_or_default();
+        let (isolated, unconfirmed) = core
+            .map(KubernetesCore::firewall_counts)
+            .unwrap_or_default();
         let mut metrics = vec![
             Metric::gauge("pods_waiting", "Pods that are not launched yet", waiting),
             Metric::gauge("pods_running", "Pods that have tasks", running),
+            Metric::gauge(
+                "pods_isolated",
+                "Pods that a NetworkPolicy selects",
+                isolated,
+            ),
+            Metric::gauge(
+                "firewalls_unconfirmed",
+                "Nodes that have not confirmed their latest firewall",
+                unconfirmed,
+            ),
         ];
         if let Some(core) = core.filter(|_| !self.api_servers.is_empty()) {
             metrics.extend([

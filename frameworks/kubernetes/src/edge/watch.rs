@@ -10,7 +10,6 @@ use allotment_framework_sdk::runtime::Handle;
 use futures_util::StreamExt as _;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret};
-use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{ApiResource, DynamicObject, ObjectMeta};
 use kube::runtime::watcher::{self, Event, watcher};
@@ -54,7 +53,7 @@ pub(super) fn start(client: &Client, handle: &Handle<KubernetesCore>, tasks: &mu
     all.add(WatchedKind::Ingresses, KubernetesObjectChange::Ingress);
     all.add_metadata::<Node>(WatchedKind::Nodes, KubernetesObjectChange::Node);
     all.add_metadata::<Namespace>(WatchedKind::Namespaces, KubernetesObjectChange::Namespace);
-    all.add_metadata::<NetworkPolicy>(WatchedKind::Policies, KubernetesObjectChange::Policy);
+    all.add(WatchedKind::Policies, KubernetesObjectChange::Policy);
     all.add::<StorageClass>(WatchedKind::Classes, |it| {
         KubernetesObjectChange::Class(it.map(|it| StorageClassSettings {
             provisioner: it.provisioner,

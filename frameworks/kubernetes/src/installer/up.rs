@@ -21,6 +21,9 @@ use crate::plane::{
     self, ControlPlaneKeys, GUARANTEE, Installation, PROGRAMS, Plane, PlaneMember, Programs,
 };
 
+/// The default of earlier versions, which `up` widens.
+const FORMER_NODE_PORTS: (u16, u16) = (30000, 30999);
+
 /// The requested settings. `None` keeps the previous value, or selects the default.
 #[derive(Debug)]
 pub struct InstallOptions {
@@ -186,8 +189,12 @@ fn settings(
             .map_or_else(|| "10.215.0.0/16".parse(), Ok)?,
         node_ports: args
             .node_ports
-            .or_else(|| before.map(|it| it.node_ports))
-            .unwrap_or((30000, 30999)),
+            .or_else(|| {
+                before
+                    .map(|it| it.node_ports)
+                    .filter(|it| *it != FORMER_NODE_PORTS)
+            })
+            .unwrap_or((30000, 32767)),
     })
 }
 

@@ -27,6 +27,11 @@ pub(crate) const PEERS_SECRET: &str = "etcd-peers";
 pub(crate) const AGENT_LABEL: &str = "KUBERNETES_AGENT";
 /// The framework's label with all nodes. It restarts the framework when they change.
 const NODES_LABEL: &str = "KUBERNETES_NODES";
+/// The framework's label with the version of its configuration file. It restarts the framework when
+/// `up` writes a newer one.
+const CONFIG_LABEL: (&str, &str) = ("KUBERNETES_CONFIG", "2");
+/// The name in the certificate with which the API server calls extension servers.
+pub(super) const FRONT_PROXY: &str = "front-proxy-client";
 /// The version that kubeadm pins for [`VERSION`].
 const ETCD_TAG: &str = "3.6.5-0";
 /// The size of etcd's volume. Its database may take half, and its log and snapshots the rest.
@@ -134,10 +139,13 @@ impl<'a> ControlPlaneApp<'a> {
             "maxLaunchDelaySeconds": 5,
             "taskKillGracePeriodSeconds": 5,
         });
+        if self.name == "framework" {
+            app["labels"][CONFIG_LABEL.0] = json!(CONFIG_LABEL.1);
+        }
         if !self.plane.is_replicated() {
             return app;
         }
-        app["labels"] = json!({ AGENT_LABEL: self.node.agent });
+        app["labels"][AGENT_LABEL] = json!(self.node.agent);
         match self.name {
             "etcd" => {
                 app["secrets"][PEERS_SECRET] = source(&PEERS_SECRET).1;
@@ -241,9 +249,21 @@ fn api_server<'a>(plane: &'a Plane, node: &'a PlaneMember) -> ControlPlaneApp<'a
             "TranslateStreamCloseWebsocketRequests=false,WatchList=false",
         )
         .file(&["tls-cert-file", "tls-private-key-file"], "apiserver.pem")
+        .flag("requestheader-allowed-names", FRONT_PROXY)
+        .flag("requestheader-username-headers", "X-Remote-User")
+        .flag("requestheader-group-headers", "X-Remote-Group")
+        .flag("requestheader-extra-headers-prefix", "X-Remote-Extra-")
+        .file(
+            &["proxy-client-cert-file", "proxy-client-key-file"],
+            "proxy.pem",
+        )
         .file(&["client-ca-file"], "ca.pem")
         .file(
-            &["etcd-cafile", "kubelet-certificate-authority"],
+            &[
+                "etcd-cafile",
+                "kubelet-certificate-authority",
+                "requestheader-client-ca-file",
+            ],
             "internal-ca.pem",
         )
         .file(

@@ -5,9 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
-use super::apps::{CLIENT_QPS, PEERS_SECRET, path};
+use super::apps::{CLIENT_QPS, FRONT_PROXY, PEERS_SECRET, path};
 use super::{FrameworkFile, Installation, Plane};
 use crate::spec::ZONE;
+use crate::spec::system::METRICS_HOST;
 
 /// Issues the certificates, and returns each file's name and content.
 ///
@@ -37,6 +38,7 @@ pub fn files(installation: &Installation) -> anyhow::Result<Vec<(&'static str, S
         None,
         &[&host_names[..], &service[..]].concat(),
     )?;
+    host_names.push(METRICS_HOST);
     let server = keys.internal.issue("server", None, &host_names)?.pem();
     let client = keys.internal.issue("client", None, &[])?;
     let local = format!("https://127.0.0.1:{}", plane.port);
@@ -54,6 +56,7 @@ pub fn files(installation: &Installation) -> anyhow::Result<Vec<(&'static str, S
         internal_authority: keys.internal.certificate.clone(),
         server_identity: server.clone(),
         login_secret: Some(STANDARD.encode(login_secret)),
+        has_front_proxy: true,
     };
     let mut files = vec![
         ("ca.pem", keys.cluster.certificate.clone()),
@@ -61,6 +64,10 @@ pub fn files(installation: &Installation) -> anyhow::Result<Vec<(&'static str, S
         ("apiserver.pem", api_server.pem()),
         ("server.pem", server),
         ("client.pem", client.pem()),
+        (
+            "proxy.pem",
+            keys.internal.issue(FRONT_PROXY, None, &[])?.pem(),
+        ),
         ("accounts.key", keys.service_accounts.clone()),
         ("accounts.pub", keys.service_accounts_public()?),
         (

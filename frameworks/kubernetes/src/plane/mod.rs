@@ -98,6 +98,9 @@ pub(crate) struct FrameworkFile {
     pub(crate) server_identity: String,
     /// Signs users' tokens. Unlike the certificates, it is the same for all processes and every `up`.
     pub(crate) login_secret: Option<String>,
+    /// The API servers have a certificate for extension servers, which the metrics API needs.
+    #[serde(default)]
+    pub(crate) has_front_proxy: bool,
 }
 
 impl Plane {

@@ -10,8 +10,8 @@ use super::volumes::PROVISIONER;
 pub(crate) const ROLE: &str = "allot/role";
 const MEMBERS: &str = "allot:members";
 const RBAC: &str = "rbac.authorization.k8s.io";
-const POLICY_WARNING: &str =
-    "NetworkPolicy is not enforced on this cluster: all pods can reach each other";
+/// The ClusterRole that lets every member read the usage of nodes.
+pub(super) const NODE_METRICS: &str = "allot:node-metrics";
 
 fn group(role: &str) -> String {
     format!("allot:run:{role}")
@@ -68,13 +68,17 @@ fn subject(group: &str) -> Value {
     json!({ "apiGroup": RBAC, "kind": "Group", "name": group })
 }
 
-pub(crate) const fn policy_warning() -> &'static str {
-    POLICY_WARNING
+/// The paths of the objects with which earlier versions warned that NetworkPolicy has no effect.
+pub(crate) fn obsolete() -> [String; 2] {
+    [
+        "validatingadmissionpolicybindings",
+        "validatingadmissionpolicies",
+    ]
+    .map(|kind| format!("/apis/admissionregistration.k8s.io/v1/{kind}/allot-network-policy"))
 }
 
 /// The collections and objects that are created if they are missing.
 pub(crate) fn built_in() -> [(String, Value); 5] {
-    let admission = "/apis/admissionregistration.k8s.io/v1";
     let named = |name: &str| json!({ "name": name });
     let class = json!({
         "metadata": {
@@ -92,35 +96,24 @@ pub(crate) fn built_in() -> [(String, Value); 5] {
             "verbs": ["get", "list", "watch"],
         }],
     });
-    let readers = json!({
-        "metadata": named(MEMBERS),
-        "roleRef": { "apiGroup": RBAC, "kind": "ClusterRole", "name": MEMBERS },
-        "subjects": [subject(MEMBERS)],
+    // Upstream's roles lack this, but it gives no more than creating a pod does.
+    let debugger = json!({
+        "metadata": { "name": "allot:debug", "labels": { "rbac.authorization.k8s.io/aggregate-to-edit": "true" } },
+        "rules": [{ "apiGroups": [""], "resources": ["pods/ephemeralcontainers"], "verbs": ["get", "patch", "update"] }],
     });
-    let policy = json!({
-        "metadata": named("allot-network-policy"),
-        "spec": {
-            "matchConstraints": { "resourceRules": [{
-                "apiGroups": ["networking.k8s.io"],
-                "apiVersions": ["*"],
-                "operations": ["CREATE", "UPDATE"],
-                "resources": ["networkpolicies"],
-            }]},
-            "validations": [{ "expression": "false", "message": POLICY_WARNING }],
-        },
-    });
-    let warn = json!({
-        "metadata": named("allot-network-policy"),
-        "spec": { "policyName": "allot-network-policy", "validationActions": ["Warn"] },
-    });
+    let readers = |role: &str| {
+        let binding = json!({
+            "metadata": named(role),
+            "roleRef": { "apiGroup": RBAC, "kind": "ClusterRole", "name": role },
+            "subjects": [subject(MEMBERS)],
+        });
+        (format!("/apis/{RBAC}/v1/clusterrolebindings"), binding)
+    };
     [
         ("/apis/storage.k8s.io/v1/storageclasses".to_owned(), class),
         (format!("/apis/{RBAC}/v1/clusterroles"), reader),
-        (format!("/apis/{RBAC}/v1/clusterrolebindings"), readers),
-        (format!("{admission}/validatingadmissionpolicies"), policy),
-        (
-            format!("{admission}/validatingadmissionpolicybindings"),
-            warn,
-        ),
+        (format!("/apis/{RBAC}/v1/clusterroles"), debugger),
+        readers(MEMBERS),
+        readers(NODE_METRICS),
     ]
 }

@@ -1,14 +1,14 @@
 //! One container of a pod as a task's command and `ContainerInfo`.
 
-use allotment_framework_sdk::groups::{Lifecycle, SharedMount};
+use allotment_framework_sdk::groups::{Lifecycle, NextRun, SharedMount};
 use allotment_framework_sdk::proto::allot::lifecycle::{self, Restart};
 use allotment_framework_sdk::proto::mesos::{self, ContainerInfo, container_info};
 use allotment_framework_sdk::{Bytes, Command};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::{Map, Value, json};
 
-use super::environment::{ContainerVariables, POD_IP, expand};
-use super::group::{PlacedPod, hostname};
+use super::environment::{self, ContainerVariables, POD_IP, expand};
+use super::group::{PlacedPod, hostname, task_id};
 use super::volumes::{PodVolumeStorage, storage};
 use super::{ContainerStage, PodConversionError, ZONE, list, probes, spec_of, text};
 
@@ -26,17 +26,46 @@ impl DockerRunParameters {
     }
 }
 
+/// The entrypoint, if the container replaces the image's, and the arguments.
+fn words(container: &Container, variables: &ContainerVariables) -> (Option<String>, Vec<String>) {
+    let words = list(&container.command).iter().chain(list(&container.args));
+    let mut words = words.map(|word| expand(word, variables));
+    let entrypoint = list(&container.command).first().and_then(|_| words.next());
+    (entrypoint, words.collect())
+}
+
+/// The parts of a container that are read again at each start. If that fails, it is blocked, and
+/// the error says why.
+pub(crate) fn next_run(
+    placed: &PlacedPod<'_>,
+    container: &Container,
+) -> (NextRun, Option<PodConversionError>) {
+    let mut next = NextRun::default();
+    next.task_id = task_id(placed.pod, &container.name)
+        .map(|it| it.to_string())
+        .unwrap_or_default();
+    match environment::variables(placed, container) {
+        Ok(variables) => {
+            (next.entrypoint, next.arguments) = words(container, &variables);
+            next.variables = variables;
+            next.pull_config = pull_config(placed).and_then(|it| Some(it.value?.data));
+            (next, None)
+        }
+        Err(error) => {
+            next.blocked = Some(true);
+            (next, Some(error))
+        }
+    }
+}
+
 pub(super) fn command(
     placed: &PlacedPod<'_>,
     (stage, container): (ContainerStage, &Container),
     variables: &ContainerVariables,
 ) -> Result<Command, PodConversionError> {
-    let words = list(&container.command).iter().chain(list(&container.args));
-    let mut words = words.map(|word| expand(word, variables));
+    let (entrypoint, arguments) = words(container, variables);
     let mut parameters = DockerRunParameters::default();
-    if !list(&container.command).is_empty() {
-        parameters.add("entrypoint", words.next());
-    }
+    parameters.add("entrypoint", entrypoint);
     parameters.add(
         "workdir",
         container.working_dir.iter().filter(|it| !it.is_empty()),
@@ -65,7 +94,6 @@ pub(super) fn command(
         ..Default::default()
     };
     add_mounts(placed, container, variables, &mut info)?;
-    let arguments = words.collect();
     Ok(Command::InContainer {
         command: Box::new(Command::OfImage { arguments }),
         container: Box::new(info),

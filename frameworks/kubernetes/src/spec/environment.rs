@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, EnvVarSource, ResourceFieldSelector, Service};
+use k8s_openapi::api::core::v1::{Container, EnvVarSource, Pod, ResourceFieldSelector, Service};
 
 use super::group::PlacedPod;
 use super::resources::{MIB, limit, number, request, round_up};
@@ -47,6 +47,47 @@ pub(super) fn variables(
         Some(name) => Err(PodConversionError::ReservedVariable { name: name.clone() }),
         None => Ok(all),
     }
+}
+
+/// The variables that depend on no other object.
+pub(super) fn literal(container: &Container) -> ContainerVariables {
+    let set = list(&container.env)
+        .iter()
+        .filter_map(|it| Some((it.name.clone(), it.value.clone()?)));
+    set.filter(|(name, _)| !RESERVED.iter().any(|start| name.starts_with(start)))
+        .collect()
+}
+
+/// The ConfigMaps and Secrets that a container reads at each start.
+pub(crate) fn sources<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
+) -> impl Iterator<Item = (PodDataSource, &'a str)> {
+    let whole = list(&container.env_from).iter().map(|it| {
+        (
+            it.config_map_ref.as_ref().map(|it| &it.name),
+            it.secret_ref.as_ref().map(|it| &it.name),
+        )
+    });
+    let keys = list(&container.env)
+        .iter()
+        .filter_map(|it| it.value_from.as_ref());
+    let keys = keys.map(|it| {
+        (
+            it.config_map_key_ref.as_ref().map(|it| &it.name),
+            it.secret_key_ref.as_ref().map(|it| &it.name),
+        )
+    });
+    let pulls = list(&spec_of(pod).image_pull_secrets)
+        .iter()
+        .map(|it| (None, Some(&it.name)));
+    whole
+        .chain(keys)
+        .chain(pulls)
+        .filter_map(|names| match names {
+            (Some(name), _) => Some((PodDataSource::ConfigMap, name.as_str())),
+            (None, secret) => Some((PodDataSource::Secret, secret?.as_str())),
+        })
 }
 
 fn utf8(key: &str, value: &[u8]) -> Result<String, PodConversionError> {
@@ -103,7 +144,7 @@ pub(super) fn field(placed: &PlacedPod<'_>, path: &str) -> Result<String, PodCon
     let map = match subscript.map_or(path, |(path, _)| path) {
         "metadata.name" => return Ok(text(&meta.name).into()),
         "metadata.namespace" => return Ok(text(&meta.namespace).into()),
-        "metadata.uid" => return Ok(text(&meta.uid).into()),
+        "metadata.uid" => return Ok(super::ephemeral::real_uid(text(&meta.uid)).into()),
         "spec.nodeName" => return Ok(placed.node.name.clone()),
         "spec.serviceAccountName" => return Ok(text(&spec.service_account_name).into()),
         "status.hostIP" | "status.hostIPs" => return Ok(placed.node.address.to_string()),

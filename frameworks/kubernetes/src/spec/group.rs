@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_framework_sdk::demand::TaskPolicy;
-use allotment_framework_sdk::groups::SharedVolumes;
+use allotment_framework_sdk::groups::labels::BLOCKED;
+use allotment_framework_sdk::groups::{NextRun, SharedVolumes};
 use allotment_framework_sdk::proto::allot::shared_volume;
 use allotment_framework_sdk::proto::mesos::{
     ContainerInfo, NetworkInfo, container_info, network_info,
@@ -19,7 +20,7 @@ use super::node::NodeFacts;
 use super::volumes::TokenKind;
 use super::{
     ContainerStage, PodConversionError, ReferencedObjects, container, containers, environment,
-    list, resources, spec_of, text, volumes,
+    ephemeral, labels, list, resources, spec_of, text, volumes,
 };
 
 /// The most bytes of files in a pod's volumes. They travel with its launch.
@@ -48,12 +49,22 @@ pub(crate) struct PodTaskGroup {
     tasks: Vec<(Task, BTreeMap<allotment_framework_sdk::ResourceName, f64>)>,
     /// Roughly its size on the wire.
     pub(crate) len: usize,
+    /// For each container, the hash of its `next_run`, and why it is blocked.
+    pub(crate) runs: Vec<(u64, Option<String>)>,
 }
 
 /// `POD_NAMESPACE_CONTAINER_UID`. None of the parts has an underscore.
 pub(crate) fn task_id(pod: &Pod, container: &str) -> Result<TaskId, IdError> {
-    let meta = &pod.metadata;
-    let (name, namespace, uid) = (text(&meta.name), text(&meta.namespace), text(&meta.uid));
+    task_id_with(pod, container, text(&pod.metadata.uid))
+}
+
+/// The task of a container in the real pod of an ephemeral container.
+pub(super) fn real_task_id(pod: &Pod, container: &str) -> Result<TaskId, IdError> {
+    task_id_with(pod, container, ephemeral::real_uid(text(&pod.metadata.uid)))
+}
+
+fn task_id_with(pod: &Pod, container: &str, uid: &str) -> Result<TaskId, IdError> {
+    let (name, namespace) = (text(&pod.metadata.name), text(&pod.metadata.namespace));
     TaskId::parse(&format!("{name:.80}_{namespace}_{container}_{uid}"))
 }
 
@@ -102,14 +113,21 @@ pub(crate) fn build(
     }
     let mut tasks = Vec::new();
     let mut demand = policy.demand.clone();
-    for (stage, container_spec) in containers(pod) {
-        let env = environment::variables(placed, container_spec)?;
+    let mut runs = Vec::new();
+    let first_runs = first_runs(placed)?;
+    for ((stage, container_spec), (next, error)) in containers(pod).zip(first_runs) {
+        runs.push((run_hash(&next), error.as_ref().map(ToString::to_string)));
+        let env = if error.is_some() {
+            environment::literal(container_spec)
+        } else {
+            next.variables
+        };
         let command = container::command(placed, (stage, container_spec), &env)?;
         let id = task_id(pod, &container_spec.name)?;
         let requests = match stage {
             ContainerStage::Init => Resources::EMPTY,
             ContainerStage::Sidecar | ContainerStage::Main => {
-                resources::of_container(container_spec)
+                resources::of_container(pod, container_spec)
             }
         };
         let mut task = Task::new(id, requests, command);
@@ -131,11 +149,18 @@ pub(crate) fn build(
             ..policy.clone()
         };
         policy.write(&mut task.labels);
+        let mut labels = labels::of_container(placed, (stage, container_spec))?;
+        labels.extend(error.map(|_| (BLOCKED, "true".to_owned())));
+        task.labels.extend(
+            labels
+                .into_iter()
+                .map(|(key, value)| (key.to_owned(), value)),
+        );
         if volumes::has_claims(pod) {
             let writer = format!("pod {}/{}", placed.namespace(), text(&pod.metadata.name));
             task.labels.insert(WRITER_LABEL.to_owned(), writer);
         }
-        tasks.push((task, resources::limits(container_spec)));
+        tasks.push((task, resources::limits(pod, container_spec)));
     }
     let fs_group = spec.security_context.as_ref().and_then(|it| it.fs_group);
     let container = ContainerInfo {
@@ -149,11 +174,43 @@ pub(crate) fn build(
         ..Default::default()
     };
     Ok(PodTaskGroup {
-        executor: ExecutorId::parse(text(&pod.metadata.uid))?,
+        executor: ExecutorId::parse(ephemeral::real_uid(text(&pod.metadata.uid)))?,
         container,
         tasks,
         len,
+        runs,
     })
+}
+
+pub(crate) fn run_hash(next: &NextRun) -> u64 {
+    super::fingerprint(&prost::Message::encode_to_vec(next))
+}
+
+/// The first run of each container. One that lacks a ConfigMap or Secret is launched blocked, if
+/// another can start meanwhile.
+fn first_runs(
+    placed: &PlacedPod<'_>,
+) -> Result<Vec<(NextRun, Option<PodConversionError>)>, PodConversionError> {
+    let mut runs: Vec<_> = containers(placed.pod)
+        .map(|(_, it)| container::next_run(placed, it))
+        .collect();
+    let n_first = if list(&spec_of(placed.pod).init_containers).is_empty() {
+        runs.len()
+    } else {
+        1
+    };
+    let can_start =
+        placed.node.is_controlled && runs.iter().take(n_first).any(|(_, error)| error.is_none());
+    for ((_, container), (_, error)) in containers(placed.pod).zip(&mut runs) {
+        // Mounts are fixed at the launch.
+        let has_variable_mount = list(&container.volume_mounts)
+            .iter()
+            .any(|it| it.sub_path_expr.is_some());
+        if let Some(error) = error.take_if(|_| !can_start || has_variable_mount) {
+            return Err(error);
+        }
+    }
+    Ok(runs)
 }
 
 fn network(pod: &Pod) -> Option<NetworkInfo> {

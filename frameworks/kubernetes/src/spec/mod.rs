@@ -1,22 +1,30 @@
 //! Converts Kubernetes objects to tasks and back. Every function is pure.
 //!
 //! - `support`: the fields that cannot be honoured. `resources`: what a pod needs.
-//! - `group`: a pod as a task group, with `container`, `environment`, `probes` and `volumes`.
+//! - `group`: a pod as a task group, with `container`, `environment`, `labels`, `probes` and
+//!   `volumes`. `ephemeral`: an ephemeral container as a pod.
 //! - `status`: a pod's status from its tasks. `service`: a Service as a declared service.
 //! - `node`: an agent as a Node. `access`: roles and permissions in Kubernetes' terms.
+//! - `policy`: NetworkPolicies as firewalls. `system`: the cluster's own Services.
 
 pub(crate) mod access;
 mod container;
 mod environment;
+pub(crate) mod ephemeral;
 mod error;
 pub(crate) mod group;
 pub(crate) mod ingress;
+mod labels;
 pub(crate) mod node;
+pub(crate) mod policy;
+#[cfg(test)]
+mod policy_tests;
 mod probes;
 pub(crate) mod resources;
 pub(crate) mod service;
 pub(crate) mod status;
 pub(crate) mod support;
+pub(crate) mod system;
 #[cfg(test)]
 mod tests;
 pub(crate) mod volumes;
@@ -30,6 +38,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+pub(crate) use self::container::next_run;
+pub(crate) use self::environment::sources;
 pub(crate) use self::error::PodConversionError;
 
 /// The DNS domain of Services.

@@ -19,6 +19,8 @@ pub(crate) struct NodeFacts {
     pub(crate) name: String,
     pub(crate) address: IpAddr,
     pub(crate) capacity: Resources,
+    /// Its agent has `groups::can_be_controlled`.
+    pub(crate) is_controlled: bool,
 }
 
 /// Whether an agent can run pods. Without root, its containers would lack Services and DNS.
@@ -112,20 +114,38 @@ pub(crate) fn labels(name: &str, agent: &Offer) -> BTreeMap<String, String> {
             domain.map_or("", |it| &it.zone),
         ),
     ];
-    let known = known.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let [_, os, arch, region, zone] = known.map(|(_, value)| value);
+    // The kubelet still sets these former names.
+    let former = [
+        ("beta.kubernetes.io/os", os),
+        ("beta.kubernetes.io/arch", arch),
+        ("failure-domain.beta.kubernetes.io/region", region),
+        ("failure-domain.beta.kubernetes.io/zone", zone),
+    ];
+    let known = known
+        .into_iter()
+        .chain(former)
+        .map(|(key, value)| (key.to_owned(), value.to_owned()));
     let id = [(AGENT.to_owned(), agent_label(&agent.agent))];
     let all = attributes.chain(known).chain(id);
     all.filter(|(_, value)| is_label_text(value)).collect()
 }
 
 /// The Node without its status.
-pub(crate) fn object(facts: &NodeFacts, agent: &Offer) -> Value {
+pub(crate) fn object(facts: &NodeFacts, agent: &Offer, has_control_plane: bool) -> Value {
+    let mut labels = labels(&facts.name, agent);
+    labels.extend(has_control_plane.then(|| {
+        (
+            "node-role.kubernetes.io/control-plane".to_owned(),
+            String::new(),
+        )
+    }));
     json!({
         "apiVersion": "v1",
         "kind": "Node",
         "metadata": {
             "name": facts.name,
-            "labels": labels(&facts.name, agent),
+            "labels": labels,
             "annotations": { AGENT: agent.agent.as_str() },
         },
     })
@@ -158,6 +178,20 @@ pub(crate) fn status(facts: &NodeFacts, agent: &Offer, port: u16, now: Timestamp
         },
         "conditions": [ready("True", "AgentActive", "the agent takes tasks", now)],
     }})
+}
+
+/// The path and content of a node's heartbeat. It is deleted with the Node of this uid.
+pub(crate) fn lease(name: &str, uid: &str, now: Timestamp) -> (String, Value) {
+    let lease = json!({
+        "apiVersion": "coordination.k8s.io/v1",
+        "kind": "Lease",
+        "metadata": { "name": name, "ownerReferences": [{ "apiVersion": "v1", "kind": "Node", "name": name, "uid": uid }] },
+        "spec": { "holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": now.utc().replace('Z', ".000000Z") },
+    });
+    (
+        format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{name}"),
+        lease,
+    )
 }
 
 /// The status of a node whose agent takes no tasks.

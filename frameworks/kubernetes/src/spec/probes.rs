@@ -7,6 +7,9 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{PodConversionError, list, text};
 
+/// Servers leave requests with this prefix out of their logs and redirects.
+const USER_AGENT: &str = "kube-probe/1.34";
+
 pub(super) fn probe(container: &Container, probe: &v1::Probe) -> Result<Probe, PodConversionError> {
     let action = match &probe.grpc {
         Some(grpc) => ProbeAction {
@@ -45,10 +48,18 @@ pub(super) fn action(
         let argv = list(&exec.command).to_vec();
         (Action::Command(Command { argv }), "")
     } else if let Some(get) = &handler.http_get {
-        let headers = list(&get.http_headers).iter().map(|header| http::Header {
-            name: header.name.clone(),
-            value: header.value.clone(),
-        });
+        let own = list(&get.http_headers);
+        let defaults = [("User-Agent", USER_AGENT), ("Accept", "*/*")].into_iter();
+        let defaults =
+            defaults.filter(|(name, _)| own.iter().all(|it| !it.name.eq_ignore_ascii_case(name)));
+        let headers = own
+            .iter()
+            .map(|it| (it.name.as_str(), it.value.as_str()))
+            .chain(defaults)
+            .map(|(name, value)| http::Header {
+                name: name.to_owned(),
+                value: value.to_owned(),
+            });
         let request = Http {
             port: port(container, &get.port)?,
             path: Some(format!(
@@ -72,7 +83,7 @@ pub(super) fn action(
     };
     let on_loopback = match host {
         "" => None,
-        "localhost" | "127.0.0.1" => Some(true),
+        "localhost" | "127.0.0.1" | "0.0.0.0" => Some(true),
         _ => {
             return Err(PodConversionError::UnsupportedProbeHost {
                 host: host.to_owned(),

@@ -7,7 +7,7 @@ use allotment_framework_sdk::{Fixed, Ranges, ResourceName, Resources};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::{ContainerStage, containers, list, spec_of};
+use super::{ContainerStage, containers, ephemeral, list, spec_of};
 
 /// The extended resource that stands for `gpus`.
 pub(crate) const GPU: &str = "nvidia.com/gpu";
@@ -51,16 +51,25 @@ pub(super) fn limit(container: &Container, name: &str) -> Option<f64> {
 }
 
 /// The resources that one container requests.
-pub(super) fn of_container(container: &Container) -> Resources {
+pub(super) fn of_container(pod: &Pod, container: &Container) -> Resources {
+    // It must start on a node whose cores are all taken, but a launch needs some offer.
+    if ephemeral::is_ephemeral(pod) {
+        return Resources::EMPTY.with_scalar(ResourceName::MEM, DEFAULT_MEM);
+    }
     let cpus = request(container, "cpu").map_or(DEFAULT_CPUS, |cores| amount(cores * 1000.0));
     let mem = request(container, "memory").map_or(DEFAULT_MEM, mebibytes);
     let gpus = limit(container, GPU).map_or(Fixed::ZERO, |count| amount(count * 1000.0));
     Resources::cpus_mem(cpus, mem).with_scalar(ResourceName::GPUS, gpus)
 }
 
-/// A container's limits, which are infinite where it states none.
-pub(super) fn limits(container: &Container) -> BTreeMap<ResourceName, f64> {
-    let requested = of_container(container);
+/// A container's limits, which are infinite where neither it nor its pod states one.
+pub(super) fn limits(pod: &Pod, container: &Container) -> BTreeMap<ResourceName, f64> {
+    let requested = of_container(pod, container);
+    let shared = spec_of(pod)
+        .resources
+        .as_ref()
+        .and_then(|it| it.limits.as_ref());
+    let limit = |container, name| limit(container, name).or_else(|| positive(shared, name));
     let cpus = limit(container, "cpu").map(|cores| amount(cores * 1000.0).max(requested.cpus()));
     let mem = limit(container, "memory").map(|bytes| mebibytes(bytes).max(requested.mem()));
     [(ResourceName::CPUS, cpus), (ResourceName::MEM, mem)]
@@ -70,18 +79,29 @@ pub(super) fn limits(container: &Container) -> BTreeMap<ResourceName, f64> {
 }
 
 /// The resources that the pod needs without its volumes: those of its long-running containers, or
-/// of its largest init container plus the sidecars.
+/// of its largest init container plus the sidecars, and at least the pod's own requests.
 pub(crate) fn of_pod(pod: &Pod) -> Resources {
     let mut needs = Resources::EMPTY;
+    let shared = spec_of(pod)
+        .resources
+        .as_ref()
+        .and_then(|it| it.requests.as_ref());
     for name in [ResourceName::CPUS, ResourceName::MEM, ResourceName::GPUS] {
         let of = |wanted: ContainerStage| {
             let chosen = containers(pod).filter(move |(stage, _)| *stage == wanted);
-            chosen.map(|(_, container)| of_container(container).scalar(&name))
+            chosen.map(|(_, container)| of_container(pod, container).scalar(&name))
         };
         let sum = |stage| of(stage).fold(Fixed::ZERO, Fixed::saturating_add);
         let largest = of(ContainerStage::Init).fold(sum(ContainerStage::Main), Fixed::max);
         let total = largest.saturating_add(sum(ContainerStage::Sidecar));
-        needs = needs.with_scalar(name, total);
+        let stated = match &name {
+            name if *name == ResourceName::CPUS => {
+                positive(shared, "cpu").map(|cores| amount(cores * 1000.0))
+            }
+            name if *name == ResourceName::MEM => positive(shared, "memory").map(mebibytes),
+            _ => None,
+        };
+        needs = needs.with_scalar(name, total.max(stated.unwrap_or(Fixed::ZERO)));
     }
     let ports = host_ports(pod).map(|(port, ..)| (port.into(), port.into()));
     needs.with_ranges(ResourceName::PORTS, Ranges::new(ports))

@@ -83,14 +83,27 @@ pub(crate) fn declare<'a>(
             let pod = endpoint
                 .target_ref
                 .as_ref()
-                .filter(|it| text(&it.namespace) == key.0);
-            has_foreign_endpoints |= pod.is_none();
-            let Some((agent, task)) = pod.and_then(|it| task_of(text(&it.uid))) else {
+                .filter(|it| text(&it.kind) == "Pod" && text(&it.namespace) == key.0);
+            let found = match pod.and_then(|it| it.uid.as_deref()) {
+                Some(uid) => {
+                    task_of(uid).map(|(agent, task)| (agent.to_string(), Some(task.to_string())))
+                }
+                // An address takes the place of the agent.
+                None => {
+                    let address = endpoint
+                        .addresses
+                        .first()
+                        .filter(|it| it.parse::<Ipv4Addr>().is_ok());
+                    has_foreign_endpoints |= address.is_none();
+                    address.map(|address| (address.clone(), None))
+                }
+            };
+            let Some((agent_id, task_id)) = found else {
                 continue;
             };
             declared.endpoints.push(DeclaredEndpoint {
-                agent_id: agent.to_string(),
-                task_id: Some(task.to_string()),
+                agent_id,
+                task_id,
                 ready: Some(endpoint.conditions.as_ref().and_then(|it| it.ready) != Some(false)),
                 hostname: endpoint.hostname.clone(),
                 target_ports: target_ports.clone(),
@@ -98,10 +111,12 @@ pub(crate) fn declare<'a>(
         }
     }
     // A pod can be in two slices while they are rebalanced.
-    declared.endpoints.sort_by(|a, b| a.task_id.cmp(&b.task_id));
     declared
         .endpoints
-        .dedup_by(|a, b| a.task_id == b.task_id && a.target_ports == b.target_ports);
+        .sort_by(|a, b| (&a.task_id, &a.agent_id).cmp(&(&b.task_id, &b.agent_id)));
+    declared.endpoints.dedup_by(|a, b| {
+        a.task_id == b.task_id && a.agent_id == b.agent_id && a.target_ports == b.target_ports
+    });
     (declared, warnings(spec, has_foreign_endpoints))
 }
 
@@ -138,7 +153,10 @@ fn warnings(spec: &ServiceSpec, has_foreign_endpoints: bool) -> Vec<String> {
                 .iter()
                 .any(|it| text(&it.protocol) == "SCTP"),
         ),
-        ("an endpoint that is not a pod", has_foreign_endpoints),
+        (
+            "an endpoint that is not an IPv4 address",
+            has_foreign_endpoints,
+        ),
     ];
     let set = fields.into_iter().filter(|(_, is_set)| *is_set);
     set.map(|(field, _)| format!("{field} is not supported, and has no effect"))

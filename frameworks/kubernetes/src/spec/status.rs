@@ -5,7 +5,7 @@
 
 use allotment_framework_sdk::groups::LifecycleStatus;
 use allotment_framework_sdk::proto::allot::lifecycle_status::{Phase, Run};
-use allotment_framework_sdk::{LaunchStep, TaskId, Timestamp};
+use allotment_framework_sdk::{FrameworkId, LaunchStep, TaskId, Timestamp};
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated,
     ContainerStateWaiting, ContainerStatus, Pod, PodCondition,
@@ -62,6 +62,69 @@ pub(crate) fn has_run(status: &ContainerStatus) -> bool {
     status.container_id.is_some()
 }
 
+pub(crate) fn running_since(status: &ContainerStatus) -> Option<Timestamp> {
+    let running = status.state.as_ref()?.running.as_ref()?;
+    Some(
+        running
+            .started_at
+            .as_ref()
+            .map_or(Timestamp::from_secs(0), timestamp),
+    )
+}
+
+/// Whether it has exited, and waits for its restart.
+pub(crate) fn is_backing_off(status: &ContainerStatus) -> bool {
+    let waiting = status.state.as_ref().and_then(|it| it.waiting.as_ref());
+    waiting.is_some_and(|it| text(&it.reason) == "CrashLoopBackOff")
+}
+
+/// The parts of `allot://FRAMEWORK/TASK/RUNS`. RUNS counts the runs of earlier launches.
+fn id_parts(status: &ContainerStatus) -> Option<[&str; 3]> {
+    let parts = status
+        .container_id
+        .as_ref()?
+        .strip_prefix("allot://")?
+        .split('/');
+    Vec::from_iter(parts).try_into().ok()
+}
+
+/// The framework that launched the container. Earlier versions did not record it.
+pub(crate) fn framework(status: &ContainerStatus) -> Option<FrameworkId> {
+    FrameworkId::parse(id_parts(status)?[0]).ok()
+}
+
+/// The runs before the pod's current launch.
+fn earlier_runs(status: &ContainerStatus) -> i32 {
+    let has_last_run = status
+        .last_state
+        .as_ref()
+        .is_some_and(|it| it.terminated.is_some());
+    match has_run(status) {
+        true => id_parts(status)
+            .and_then(|[.., runs]| runs.parse().ok())
+            .unwrap_or(0),
+        false => status.restart_count.saturating_add(has_last_run.into()),
+    }
+}
+
+/// The status of a container whose pod is launched again. It keeps its count and its last run.
+pub(crate) fn relaunched(
+    pod: &Pod,
+    container: &Container,
+    before: &ContainerStatus,
+) -> ContainerStatus {
+    let has_exited = has_run(before) && terminated(before).is_some();
+    ContainerStatus {
+        restart_count: before.restart_count,
+        last_state: if has_exited {
+            before.state.clone()
+        } else {
+            before.last_state.clone()
+        },
+        ..initial(pod, container)
+    }
+}
+
 fn ended_run(run: &Run) -> Option<ContainerState> {
     let signal = run.exit.as_ref().and_then(|exit| exit.signal);
     let code = run.exit.as_ref().and_then(|exit| exit.code);
@@ -87,7 +150,7 @@ fn ended_run(run: &Run) -> Option<ContainerState> {
 /// Applies an agent's report to a container's status.
 pub(crate) fn apply(
     pod: &Pod,
-    (stage, task): (ContainerStage, &TaskId),
+    (stage, framework, task): (ContainerStage, &FrameworkId, &TaskId),
     report: &LifecycleStatus,
     status: &mut ContainerStatus,
 ) {
@@ -124,8 +187,12 @@ pub(crate) fn apply(
         _ => (waiting(creating(pod), None), last),
     };
     status.state = state;
-    status.last_state = Some(last_state.unwrap_or_default());
-    status.restart_count = i32::try_from(report.restarts()).unwrap_or(i32::MAX);
+    let n_earlier = earlier_runs(status);
+    let earlier = status.last_state.take().filter(|_| n_earlier > 0);
+    status.last_state = Some(last_state.or(earlier).unwrap_or_default());
+    if report.run.is_some() {
+        status.restart_count = n_earlier.saturating_add_unsigned(report.restarts());
+    }
     let is_running = report.phase() == Phase::Running;
     status.started = Some(is_running && report.started());
     status.ready = match stage {
@@ -133,7 +200,10 @@ pub(crate) fn apply(
         ContainerStage::Sidecar | ContainerStage::Main => is_running && report.ready(),
     };
     status.image_id = report.image_id().to_owned();
-    status.container_id = report.run.as_ref().map(|_| format!("allot://{task}"));
+    status.container_id = report
+        .run
+        .as_ref()
+        .map(|_| format!("allot://{framework}/{task}/{n_earlier}"));
 }
 
 /// Marks a container whose task has ended without a report of its exit.

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SeccompProfile};
 
 use super::resources::GPU;
-use super::{containers, list, probes, spec_of, text};
+use super::{containers, labels, list, probes, spec_of, text};
 
 /// One sentence for each such field, which starts with the field's path.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub(crate) struct UnsupportedFields {
     /// The pod runs without the field's effect.
     pub(crate) warnings: Vec<String>,
 }
+
+const DEFAULT_MESSAGE_PATH: &str = "/dev/termination-log";
 
 /// The members of a volume that work.
 const VOLUME_FIELDS: [&str; 9] = [
@@ -58,13 +60,27 @@ pub(crate) fn check(pod: &Pod) -> UnsupportedFields {
             "containers"
         };
         let at = format!("spec.{kind}[{}]", container.name);
-        check_container(container, &at, &mut found);
+        check_container(
+            container,
+            &at,
+            spec_of(pod).host_network == Some(true),
+            &mut found,
+        );
         check_resources(container, &at, &mut found);
         found
             .errors
             .extend(probes::problems(container).map(|it| format!("{at}.{it}")));
     }
     found
+}
+
+/// Whether the pod sets a field that an agent without `groups::can_be_controlled` ignores.
+pub(crate) fn needs_current_agent(pod: &Pod) -> bool {
+    containers(pod).any(|(_, it)| {
+        it.stdin == Some(true) && it.tty != Some(true)
+            || !["", DEFAULT_MESSAGE_PATH].contains(&text(&it.termination_message_path))
+            || text(&it.termination_message_policy) == "FallbackToLogsOnError"
+    })
 }
 
 /// A field that differs between two versions of a pod, and that its tasks keep as it was.
@@ -98,18 +114,15 @@ fn check_pod(spec: &PodSpec, found: &mut UnsupportedFields) {
     found.reject(has_claims, at, "resourceClaims", "request nvidia.com/gpu");
     let is_foreign = spec.os.as_ref().is_some_and(|os| os.name != "linux");
     found.reject(is_foreign, at, "os", "nodes run Linux");
-    let per_container = "set the resources of each container";
-    found.reject(
-        has_content(spec.resources.as_ref()),
-        at,
-        "resources",
-        per_container,
-    );
-    found.ignore(
-        !list(&spec.ephemeral_containers).is_empty(),
-        at,
-        "ephemeralContainers",
-    );
+    let has_limits = spec
+        .resources
+        .as_ref()
+        .is_some_and(|it| has_content(it.limits.as_ref()));
+    if has_limits && spec.containers.len() > 1 {
+        found.warnings.push(
+            "spec.resources.limits applies to each container, and not to their sum".to_owned(),
+        );
+    }
     found.ignore(spec.host_users == Some(false), at, "hostUsers");
     found.ignore(text(&spec.dns_policy) == "Default", at, "dnsPolicy Default");
     let has_servers = spec
@@ -193,7 +206,12 @@ fn check_volumes(spec: &PodSpec, found: &mut UnsupportedFields) {
     }
 }
 
-fn check_container(container: &Container, at: &str, found: &mut UnsupportedFields) {
+fn check_container(
+    container: &Container,
+    at: &str,
+    is_on_host: bool,
+    found: &mut UnsupportedFields,
+) {
     // For an agent, such a name is a directory of its host.
     let is_path = text(&container.image).starts_with(['/', '.']);
     found.reject(is_path, at, "image", "name an image in a registry");
@@ -201,7 +219,7 @@ fn check_container(container: &Container, at: &str, found: &mut UnsupportedField
     found.reject(has_devices, at, "volumeDevices", "use volumeMounts");
     for port in list(&container.ports)
         .iter()
-        .filter(|port| port.host_port.is_some())
+        .filter(|port| port.host_port.is_some() && !is_on_host)
     {
         found.reject(
             text(&port.protocol) == "SCTP",
@@ -221,20 +239,19 @@ fn check_container(container: &Container, at: &str, found: &mut UnsupportedField
         at,
         "imagePullPolicy Never",
     );
+    let is_moved = !["", DEFAULT_MESSAGE_PATH].contains(&text(&container.termination_message_path));
     found.ignore(
-        container.stdin == Some(true) && container.tty != Some(true),
+        is_moved && labels::message_path(container).is_none(),
         at,
-        "stdin without tty",
+        "terminationMessagePath in a volume",
     );
-    let is_moved =
-        !["", "/dev/termination-log"].contains(&text(&container.termination_message_path));
-    found.ignore(is_moved, at, "terminationMessagePath");
-    let wants_logs = text(&container.termination_message_policy) == "FallbackToLogsOnError";
-    found.ignore(wants_logs, at, "terminationMessagePolicy");
     let Some(security) = &container.security_context else {
         return;
     };
     let at = format!("{at}.securityContext");
+    for name in labels::optional_capabilities(container) {
+        found.warnings.push(format!("{at}.capabilities.add {name} has an effect only on an agent whose --bounding-capabilities has it"));
+    }
     if security.privileged == Some(true) {
         found.warnings.push(format!(
             "{at}.privileged needs an agent that allows NET_ADMIN and SYS_ADMIN, and grants no host devices"

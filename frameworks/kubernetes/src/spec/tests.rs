@@ -14,6 +14,7 @@ fn tasks(pod: &Pod, objects: &ReferencedObjects) -> Result<Vec<Task>, super::Pod
         name: "one".to_owned(),
         address: [10, 0, 0, 1].into(),
         capacity: "cpus:4;mem:1024".parse().unwrap(),
+        is_controlled: true,
     };
     let placed = group::PlacedPod {
         pod,
