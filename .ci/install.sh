@@ -54,6 +54,7 @@ fi
 # qemu, busybox, cpio, binutils: a virtual machine with cgroup v2 (agent/tests/cgroup2/run.sh).
 # slurmctld, slurmd, slurm-client, munge, openssh-server, python3-openstackclient: the sites of pools.
 # openmpi-bin, mpich, their headers, python3-mpi4py: MPI jobs.
+# prometheus-node-exporter, python3-kubernetes: a pod that reads its host, and a WebSocket client.
 # strace: counts the system calls of a job.
 # parallel: compared with `allot map`.
 # musl-tools, g++, e2fsprogs: the packages, and their virtual machine.
@@ -104,6 +105,8 @@ compgen -G '/usr/lib/*/openmpi/include/mpi.h' >/dev/null || need+=(libopenmpi-de
 command -v mpirun.mpich >/dev/null || need+=(mpich)
 compgen -G '/usr/include/*/mpich/mpi.h' >/dev/null || need+=(libmpich-dev)
 [ -d /usr/lib/python3/dist-packages/mpi4py ] || need+=(python3-mpi4py)
+command -v prometheus-node-exporter >/dev/null || need+=(prometheus-node-exporter)
+[ -d /usr/lib/python3/dist-packages/kubernetes ] || need+=(python3-kubernetes)
 command -v strace >/dev/null || need+=(strace)
 command -v parallel >/dev/null || need+=(parallel)
 command -v musl-gcc >/dev/null || need+=(musl-tools)

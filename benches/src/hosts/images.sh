@@ -84,6 +84,18 @@ image_netshoot() {
     config='"Cmd": ["sh"]'
 }
 
+# The program is $TRAEFIK.
+image_traefik() {
+    programs getent # for the dynamic loader
+    cp "$TRAEFIK" "$root/bin/traefik"
+    config='"Entrypoint": ["traefik"]'
+}
+
+image_node-exporter() {
+    programs prometheus-node-exporter
+    config='"Entrypoint": ["prometheus-node-exporter"]'
+}
+
 # The tag is part of each result. It has no C library.
 image_lambda() {
     cat > "$root/bin/runtime" <<'END'

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 pub use host::{HostCommandOutput, TestHost};
 pub use replicas::{ReplicaHealth, ReplicatedFramework};
 pub use requests::{Requests, Tally};
-pub use traefik::start_traefik;
+pub use traefik::{start_traefik, traefik_program};
 
 use crate::clock;
 

@@ -10,7 +10,7 @@ use super::ThreeHostCluster;
 /// Starts Traefik on `outside` for a cluster with one app, and waits until that app responds.
 /// Returns Traefik's address.
 pub fn start_traefik(cluster: &ThreeHostCluster) -> anyhow::Result<SocketAddr> {
-    let program = program()?;
+    let program = traefik_program()?;
     let outside = &cluster.outside;
     outside.ok("allot user add traefik view
          allot user password traefik > password
@@ -29,7 +29,7 @@ pub fn start_traefik(cluster: &ThreeHostCluster) -> anyhow::Result<SocketAddr> {
 }
 
 /// `ALLOT_TEST_TRAEFIK`, or the program that `.ci/install.sh` installs.
-fn program() -> anyhow::Result<PathBuf> {
+pub fn traefik_program() -> anyhow::Result<PathBuf> {
     let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
     let home = variable("HOME").unwrap_or_else(|| "/var/tmp".into());
     let cache = variable("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));

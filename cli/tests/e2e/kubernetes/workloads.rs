@@ -1,30 +1,41 @@
-//! The objects of `shop.yaml`, and everyday kubectl commands.
+//! The objects of `shop.yaml`.
 
 use allotment_benches::hosts::{NAMES, until};
 use anyhow::ensure;
 
-use super::site::KubernetesTestCluster;
+use super::site::{KubernetesTestCluster, UserShell};
 
 /// Prints the node of each pod with the label `app` of this value.
 fn nodes_of(app: &str) -> String {
     format!("kubectl get pods -l app={app} --no-headers -o custom-columns=:spec.nodeName | sort")
 }
 
+/// The node port of `web`, for a script.
+const PORT: &str = "$(kubectl get service web -o jsonpath={..nodePort})";
+
 /// Waits until the node port of every host leads through `web` to an `api` with this image.
-pub(super) fn await_answers(site: &KubernetesTestCluster, image: &str) -> anyhow::Result<()> {
+pub(super) fn await_answers(member: &UserShell<'_>, image: &str) -> anyhow::Result<()> {
     for host in NAMES {
-        let request = format!("curl -fsS -m 2 {host}:30080 | grep '^{image} api-'");
-        site.cluster.outside.until(&request)?;
+        member.until(&format!(
+            "curl -fsS -m 2 {host}:{PORT} | grep '^{image} api-'"
+        ))?;
     }
     Ok(())
 }
 
-pub(super) fn two_tiers(site: &KubernetesTestCluster) -> anyhow::Result<()> {
-    let (member, other) = (site.member(), site.other());
+pub(super) fn start_shop(member: &UserShell<'_>) -> anyhow::Result<()> {
     member.ok("kubectl apply -f shop.yaml")?;
-    for object in ["deployment/api", "deployment/web", "daemonset/tools"] {
-        member.rolls_out(object)?;
-    }
+    ["deployment/api", "deployment/web", "daemonset/tools"]
+        .into_iter()
+        .try_for_each(|it| member.rolls_out(it))
+}
+
+pub(super) fn beside_batch_jobs(
+    site: &KubernetesTestCluster,
+    member: &UserShell<'_>,
+) -> anyhow::Result<()> {
+    let other = site.other();
+    start_shop(member)?;
     member.prints(&nodes_of("tools"), "one\nthree\ntwo")?;
     let (web, api) = (member.ok(&nodes_of("web"))?, member.ok(&nodes_of("api"))?);
     ensure!(web != api, "both tiers are on {web}");
@@ -32,29 +43,43 @@ pub(super) fn two_tiers(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     // Each host has four cores, and pods use a part of one.
     other.until("allot job list")?;
     other.ok("cd; allot job run --count 12 -- /bin/sleep 1000")?;
+    let result = on_a_full_cluster(site, member);
+    other.ok("allot job rm 1")?;
+    result
+}
+
+fn on_a_full_cluster(site: &KubernetesTestCluster, member: &UserShell<'_>) -> anyhow::Result<()> {
     until(|| {
         let mut tasks = site.cluster.tasks("")?;
         tasks.retain(|task| task["role"] == "beta" && task["state"] == "TASK_RUNNING");
         ensure!(tasks.len() == 9, "9 jobs should run: {tasks:?}");
         Ok(())
     })?;
-    await_answers(site, "nginx:1.27")?;
+
+    await_answers(member, "nginx:1.27")?;
     let by_name = "for pod in $(kubectl get pods -l app=tools -o name); do
-            kubectl exec $pod -- curl -fsS -m 5 web api.alpha.svc.cluster.local
-        done | grep -c '^nginx:1.27 api-'";
-    member.prints(by_name, "6")
+            kubectl exec $pod -- curl -fsS -m 5 web api.full.svc.cluster.local
+         done | grep -c '^nginx:1.27 api-'";
+    member.prints(by_name, "6")?;
+    let debug = "echo 'echo inside; exit' | timeout 80 kubectl debug -i --quiet --profile=baseline --image=nginx:1.27 \
+         $(kubectl get pods -l app=api -o name) -- sh";
+    member.prints(debug, "inside")?;
+    run_job(member, "first")
 }
 
-pub(super) fn volumes_and_token(site: &KubernetesTestCluster) -> anyhow::Result<()> {
-    let member = site.member();
+pub(super) fn volumes_and_token(
+    _: &KubernetesTestCluster,
+    member: &UserShell<'_>,
+) -> anyhow::Result<()> {
+    start_shop(member)?;
     let in_web = |command: &str| format!("kubectl exec deployment/web -c nginx -- {command}");
     // The init container wrote this into an emptyDir.
     member.ok(&in_web("grep '^nginx:1.27 api-' /work/first-answer"))?;
     let secret = in_web("sh -c 'echo $PASSWORD; cat /secret/password'");
     member.prints(&secret, "swordfish\nswordfish")?;
 
-    let greeting = "curl -fsS two:30080/settings/greeting";
-    member.prints(greeting, "hello")?;
+    let greeting = &format!("curl -fsS two:{PORT}/settings/greeting");
+    member.awaits(greeting, "hello")?;
     let pod = "kubectl get pods -l app=web -o jsonpath='{..uid} {..restartCount}'";
     let before = member.ok(pod)?;
     member.ok(r#"kubectl patch configmap web -p '{"data": {"greeting": "goodbye"}}'"#)?;
@@ -65,43 +90,15 @@ pub(super) fn volumes_and_token(site: &KubernetesTestCluster) -> anyhow::Result<
             cd /var/run/secrets/kubernetes.io/serviceaccount
             curl -fsS -m 5 --cacert ca.crt -H "Authorization: Bearer $(cat token)" --json {} \
                 https://kubernetes.default/apis/authentication.k8s.io/v1/selfsubjectreviews'"#)?;
-    ensure!(who.contains("system:serviceaccount:alpha:default"), "{who}");
+    ensure!(
+        who.contains("system:serviceaccount:volumes:default"),
+        "{who}"
+    );
     Ok(())
 }
 
-pub(super) fn logs_and_exec(site: &KubernetesTestCluster) -> anyhow::Result<()> {
-    let member = site.member();
-    member.ok(
-        "kubectl run talker --image=nginx:1.27 --restart=Never --command -- \
-             sh -c 'echo first; until [ -s /tmp/line ]; do sleep 0.1; done; cat /tmp/line'
-         kubectl wait pod/talker --for=condition=Ready --timeout=60s",
-    )?;
-    member.exits(
-        "kubectl exec talker -- sh -c 'echo oops >&2; exit 7'",
-        7,
-        "oops",
-    )?;
-    member.prints("echo piped | kubectl exec -i talker -- cat", "piped")?;
-    // The second line exists only after the first has arrived. The stream ends with the pod, which
-    // may also end the command that writes the line.
-    let follow = "timeout 60 kubectl logs -f talker > ~/lines & follower=$!
-        until grep -q first ~/lines; do kill -0 $follower; sleep 0.1; done
-        kubectl exec talker -- sh -c 'echo second > /tmp/line' || true
-        wait $follower
-        cat ~/lines";
-    member.prints(follow, "first\nsecond")?;
-    member
-        .ok("kubectl delete pod talker --timeout=60s")
-        .map(drop)
-}
-
-pub(super) fn job(site: &KubernetesTestCluster) -> anyhow::Result<()> {
-    run_job(site, "first")
-}
-
 /// Needs every program of the control plane, the framework and a leading master.
-pub(super) fn run_job(site: &KubernetesTestCluster, name: &str) -> anyhow::Result<()> {
-    let member = site.member();
+pub(super) fn run_job(member: &UserShell<'_>, name: &str) -> anyhow::Result<()> {
     member.until(&format!(
         "kubectl create job {name} --image=nginx:1.27 -- echo done {name} || kubectl get job {name}"
     ))?;
@@ -111,12 +108,16 @@ pub(super) fn run_job(site: &KubernetesTestCluster, name: &str) -> anyhow::Resul
     member.prints(&format!("kubectl logs job/{name}"), &format!("done {name}"))
 }
 
-pub(super) fn rollout_and_scale(site: &KubernetesTestCluster) -> anyhow::Result<()> {
-    let member = site.member();
+pub(super) fn rollout_and_scale(
+    _: &KubernetesTestCluster,
+    member: &UserShell<'_>,
+) -> anyhow::Result<()> {
+    start_shop(member)?;
     member.ok("kubectl set image deployment/api nginx=nginx:1.28")?;
     member.rolls_out("deployment/api")?;
-    await_answers(site, "nginx:1.28")?;
-    let servers = "curl -fsS -m 10 'three:30080/?[1-60]' | grep ' api-' | sort -u | wc -l";
+    await_answers(member, "nginx:1.28")?;
+    let servers =
+        &format!("curl -fsS -m 10 three:{PORT}'/?[1-60]' | grep ' api-' | sort -u | wc -l");
     for n in ["3", "1"] {
         member.ok(&format!("kubectl scale deployment/api --replicas={n}"))?;
         member.awaits("kubectl get pods -l app=api -o name | wc -l", n)?;
@@ -125,8 +126,9 @@ pub(super) fn rollout_and_scale(site: &KubernetesTestCluster) -> anyhow::Result<
     Ok(())
 }
 
-pub(super) fn drain(site: &KubernetesTestCluster) -> anyhow::Result<()> {
-    let (admin, member) = (site.admin(), site.member());
+pub(super) fn drain(site: &KubernetesTestCluster, member: &UserShell<'_>) -> anyhow::Result<()> {
+    let admin = site.admin();
+    start_shop(member)?;
     let node = member.ok(&nodes_of("api"))?;
     member.exits(
         &format!("kubectl label node {node} team=alpha"),
@@ -134,7 +136,7 @@ pub(super) fn drain(site: &KubernetesTestCluster) -> anyhow::Result<()> {
         "forbidden",
     )?;
     admin.ok(&format!(
-        "kubectl drain {node} --ignore-daemonsets --timeout=60s"
+        "kubectl drain {node} --ignore-daemonsets --pod-selector=app=api --timeout=60s"
     ))?;
     member.rolls_out("deployment/api")?;
     let moved = member.ok(&nodes_of("api"))?;
@@ -142,6 +144,6 @@ pub(super) fn drain(site: &KubernetesTestCluster) -> anyhow::Result<()> {
         moved != node && NAMES.contains(&moved.as_str()),
         "api moved from {node} to {moved}"
     );
-    await_answers(site, "nginx:1.28")?;
+    await_answers(member, "nginx:1.27")?;
     admin.ok(&format!("kubectl uncordon {node}")).map(drop)
 }
