@@ -89,7 +89,11 @@ impl Events {
             "kind": "Event",
             "metadata": { "name": name },
             "involvedObject": {
-                "apiVersion": version, "kind": object_kind, "namespace": namespace, "name": object, "uid": uid,
+                "apiVersion": version,
+                "kind": object_kind,
+                "namespace": namespace,
+                "name": object,
+                "uid": uid,
                 "fieldPath": field.unwrap_or_default(),
             },
             "type": if kind == EventKind::Normal { "Normal" } else { "Warning" },

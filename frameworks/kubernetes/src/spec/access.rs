@@ -98,8 +98,15 @@ pub(crate) fn built_in() -> [(String, Value); 5] {
     });
     // Upstream's roles lack this, but it gives no more than creating a pod does.
     let debugger = json!({
-        "metadata": { "name": "allot:debug", "labels": { "rbac.authorization.k8s.io/aggregate-to-edit": "true" } },
-        "rules": [{ "apiGroups": [""], "resources": ["pods/ephemeralcontainers"], "verbs": ["get", "patch", "update"] }],
+        "metadata": {
+            "name": "allot:debug",
+            "labels": { "rbac.authorization.k8s.io/aggregate-to-edit": "true" },
+        },
+        "rules": [{
+            "apiGroups": [""],
+            "resources": ["pods/ephemeralcontainers"],
+            "verbs": ["get", "patch", "update"],
+        }],
     });
     let readers = |role: &str| {
         let binding = json!({

@@ -185,8 +185,15 @@ pub(crate) fn lease(name: &str, uid: &str, now: Timestamp) -> (String, Value) {
     let lease = json!({
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
-        "metadata": { "name": name, "ownerReferences": [{ "apiVersion": "v1", "kind": "Node", "name": name, "uid": uid }] },
-        "spec": { "holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": now.utc().replace('Z', ".000000Z") },
+        "metadata": {
+            "name": name,
+            "ownerReferences": [{ "apiVersion": "v1", "kind": "Node", "name": name, "uid": uid }],
+        },
+        "spec": {
+            "holderIdentity": name,
+            "leaseDurationSeconds": 40,
+            "renewTime": now.utc().replace('Z', ".000000Z"),
+        },
     });
     (
         format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{name}"),

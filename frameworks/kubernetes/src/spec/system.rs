@@ -51,12 +51,21 @@ pub(crate) fn is_dns_service(service: &Service) -> bool {
 /// The paths and content of the endpoints of the Service `kubernetes`.
 pub(crate) fn api_server_endpoints(addresses: &[IpAddr], port: u16) -> [(String, Value); 2] {
     let ports = json!([{ "name": "https", "port": port, "protocol": "TCP" }]);
-    let metadata = |label: &str, value: &str| json!({ "name": "kubernetes", "namespace": "default", "labels": { label: value } });
+    let metadata = |label: &str, value: &str| {
+        json!({
+            "name": "kubernetes",
+            "namespace": "default",
+            "labels": { label: value },
+        })
+    };
     let endpoints = json!({
         "apiVersion": "v1",
         "kind": "Endpoints",
         "metadata": metadata("endpointslice.kubernetes.io/skip-mirror", "true"),
-        "subsets": [{ "addresses": Vec::from_iter(addresses.iter().map(|ip| json!({ "ip": ip }))), "ports": ports }],
+        "subsets": [{
+            "addresses": Vec::from_iter(addresses.iter().map(|ip| json!({ "ip": ip }))),
+            "ports": ports,
+        }],
     });
     let endpoint = |ip| json!({ "addresses": [ip], "conditions": { "ready": true } });
     let slice = json!({
@@ -86,7 +95,11 @@ pub(crate) fn metrics_api(port: u16, authority: &str) -> [(String, Value); 4] {
     let service = json!({
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": { "name": "allot-metrics", "namespace": NAMESPACE, "labels": { MANAGED_BY.0: MANAGED_BY.1 } },
+        "metadata": {
+            "name": "allot-metrics",
+            "namespace": NAMESPACE,
+            "labels": { MANAGED_BY.0: MANAGED_BY.1 },
+        },
         "spec": { "type": "ExternalName", "externalName": "localhost" },
     });
     let api = json!({
@@ -94,7 +107,10 @@ pub(crate) fn metrics_api(port: u16, authority: &str) -> [(String, Value); 4] {
         "kind": "APIService",
         "metadata": { "name": "v1beta1.metrics.k8s.io" },
         "spec": {
-            "group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
+            "group": "metrics.k8s.io",
+            "version": "v1beta1",
+            "groupPriorityMinimum": 100,
+            "versionPriority": 100,
             "service": { "namespace": NAMESPACE, "name": "allot-metrics", "port": port },
             "caBundle": STANDARD.encode(authority),
         },
@@ -104,7 +120,11 @@ pub(crate) fn metrics_api(port: u16, authority: &str) -> [(String, Value); 4] {
             "apiVersion": rbac,
             "kind": "ClusterRole",
             "metadata": { "name": name, "labels": labels },
-            "rules": [{ "apiGroups": ["metrics.k8s.io"], "resources": [resource], "verbs": ["get", "list"] }],
+            "rules": [{
+                "apiGroups": ["metrics.k8s.io"],
+                "resources": [resource],
+                "verbs": ["get", "list"],
+            }],
         });
         (format!("/apis/{rbac}/clusterroles/{name}"), role)
     };

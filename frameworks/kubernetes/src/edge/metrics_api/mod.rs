@@ -60,12 +60,21 @@ pub(super) fn routes() -> Router<ControlPlaneHandlerState> {
 }
 
 async fn discovery() -> Json<Value> {
-    let resources = [("nodes", "NodeMetrics"), ("pods", "PodMetrics")].map(|(name, kind)| json!({
-        "name": name, "singularName": "", "namespaced": name == "pods", "kind": kind, "verbs": ["get", "list"],
-    }));
-    Json(
-        json!({ "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": METRICS_API, "resources": resources }),
-    )
+    let resources = [("nodes", "NodeMetrics"), ("pods", "PodMetrics")].map(|(name, kind)| {
+        json!({
+            "name": name,
+            "singularName": "",
+            "namespaced": name == "pods",
+            "kind": kind,
+            "verbs": ["get", "list"],
+        })
+    });
+    Json(json!({
+        "kind": "APIResourceList",
+        "apiVersion": "v1",
+        "groupVersion": METRICS_API,
+        "resources": resources,
+    }))
 }
 
 fn failure(code: StatusCode, message: impl ToString) -> (StatusCode, Json<Value>) {
@@ -113,9 +122,12 @@ async fn read(
         });
     let Some(name) = path.name else {
         let items: Vec<Value> = items.collect();
-        return Ok(Json(
-            json!({ "kind": format!("{kind}List"), "apiVersion": METRICS_API, "metadata": {}, "items": items }),
-        ));
+        return Ok(Json(json!({
+            "kind": format!("{kind}List"),
+            "apiVersion": METRICS_API,
+            "metadata": {},
+            "items": items,
+        })));
     };
     let missing = || {
         failure(
@@ -218,7 +230,12 @@ fn item(
     let mut item = json!({
         "kind": kind,
         "apiVersion": METRICS_API,
-        "metadata": { "name": meta.name, "namespace": meta.namespace, "labels": meta.labels, "creationTimestamp": status::time(first.time) },
+        "metadata": {
+            "name": meta.name,
+            "namespace": meta.namespace,
+            "labels": meta.labels,
+            "creationTimestamp": status::time(first.time),
+        },
         "timestamp": status::time(first.time),
         "window": format!("{:.3}s", first.window),
     });
