@@ -159,6 +159,7 @@ impl KubernetesCore {
             self.warn_pod(&uid, "NetworkPolicyTooLarge", "the pod's NetworkPolicies need more rules than its node has left, so they allow nothing; use fewer ports or ipBlocks");
         }
         if self.nodes.is_outdated(agent) {
+            self.firewalls.agents.remove(agent);
             for uid in isolated {
                 self.warn_pod(&uid, "NotEnforced", &format!("NetworkPolicy is not enforced for this pod; upgrade the masters and agent {agent}"));
             }

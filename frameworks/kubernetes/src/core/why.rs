@@ -76,9 +76,14 @@ impl KubernetesCore {
             if (is_named.is_none() || state.is_ephemeral()) && cause.is_none() {
                 continue;
             }
+            let is_enforced = self
+                .agent_of(state)
+                .is_none_or(|it| !self.nodes.is_outdated(&it));
             let describe_node = || match Vec::from_iter(self.firewalls.selecting(state)).join(", ")
             {
-                none if none.is_empty() => format!("its node is {}", text(&state.node)),
+                names if names.is_empty() || !is_enforced => {
+                    format!("its node is {}", text(&state.node))
+                }
                 names => format!(
                     "its node is {}, and its connections are limited by NetworkPolicy {names}",
                     text(&state.node)
