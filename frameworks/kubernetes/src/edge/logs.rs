@@ -33,7 +33,7 @@ pub(super) struct ContainerLogOptions {
     limit_bytes: Option<usize>,
 }
 
-/// The new containers whose output somebody has read. The first client to attach to any other new
+/// The new containers whose output a client has read. The first client to attach to any other new
 /// container also gets the output that preceded it.
 #[derive(Clone, Default)]
 pub(super) struct OutputReaders(Arc<Mutex<BTreeMap<TaskId, Instant>>>);

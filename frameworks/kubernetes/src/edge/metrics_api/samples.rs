@@ -57,7 +57,7 @@ impl UsageSample {
 
 type SamplesByAgent = BTreeMap<AgentId, BTreeMap<UsageSubject, UsageSample>>;
 
-/// Agents are asked only while somebody reads the metrics API.
+/// The latest samples. Agents are measured on demand.
 #[derive(Clone, Default)]
 pub(in crate::edge) struct UsageSamples(Arc<Mutex<SamplesByAgent>>);
 
