@@ -8,15 +8,21 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use axum::extract::ConnectInfo;
+use axum::http::request::Parts;
 use axum::http::{Request, Response, Uri};
+use axum::serve::Listener as _;
 use axum::{BoxError, Router};
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming as ResponseBody;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::legacy::{Builder, Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::io::{AsyncRead, AsyncWrite};
+use hyper_util::server::conn::auto;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio::sync::watch;
 use tonic::codegen::Service;
+use tonic::transport::server::Connected as _;
 
 use crate::dial::Dial;
 use crate::incoming::{Incoming, Peer, PeerSocket};
@@ -49,6 +55,45 @@ impl Incoming {
         Box::pin(server.into_future())
     }
 
+    /// As [`Self::serve`], but requests keep the spelling of their headers for
+    /// [`spelled_header_names`].
+    pub fn serve_with_header_case(
+        mut self,
+        router: Router,
+        mut stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async move {
+            let closing = watch::Sender::new(());
+            loop {
+                let (stream, _) = tokio::select! {
+                    accepted = self.accept() => accepted,
+                    () = &mut stop => break,
+                };
+                let (peer, router) = (stream.connect_info(), router.clone());
+                let service = hyper::service::service_fn(move |mut request: Request<_>| {
+                    request.extensions_mut().insert(ConnectInfo(peer.clone()));
+                    router.clone().call(request.map(Body::new::<ResponseBody>))
+                });
+                let mut closed = closing.subscribe();
+                tokio::spawn(async move {
+                    let mut builder = auto::Builder::new(TokioExecutor::new());
+                    builder.http1().preserve_header_case(true);
+                    let connection = builder.serve_connection(TokioIo::new(stream), service);
+                    let mut connection = std::pin::pin!(connection);
+                    tokio::select! {
+                        _ = &mut connection => return,
+                        _ = closed.changed() => connection.as_mut().graceful_shutdown(),
+                    }
+                    let _broken = connection.await;
+                });
+            }
+            drop(self);
+            closing.send_replace(());
+            closing.closed().await;
+            Ok(())
+        })
+    }
+
     /// As [`Self::serve`], until the future is dropped.
     pub fn serve_until_dropped(self, router: Router) -> BoxFuture<'static, io::Result<()>> {
         let router = router.into_make_service_with_connect_info::<Peer>();
@@ -73,6 +118,42 @@ pub fn ask(
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection.with_upgrades());
         sender.send_request(request).await
+    })
+}
+
+/// The names of a request's headers as its client spelled them, one for each value, in the order of
+/// `head.headers`. They are lowercase unless [`Incoming::serve_with_header_case`] read them.
+///
+/// Hyper keeps the spelling in a private extension that only its encoder reads, so this encodes the
+/// head into memory.
+pub fn spelled_header_names(head: &Parts) -> BoxFuture<'static, Vec<String>> {
+    let mut request = Request::new(Body::empty());
+    request.headers_mut().clone_from(&head.headers);
+    request.extensions_mut().clone_from(&head.extensions);
+    let lowercase: Vec<String> = head.headers.iter().map(|(it, _)| it.to_string()).collect();
+    Box::pin(async move {
+        let (near, mut far) = tokio::io::duplex(64 * 1024);
+        let mut text = Vec::new();
+        let read = async {
+            while !text.ends_with(b"\r\n\r\n") && far.read_buf(&mut text).await.is_ok_and(|n| n > 0)
+            {
+            }
+        };
+        tokio::select! {
+            _ = ask(Box::pin(near), request) => {}
+            () = read => {}
+        }
+        let text = String::from_utf8_lossy(&text);
+        let lines = text.split("\r\n").skip(1);
+        let mut written = lines
+            .filter_map(|it| Some(it.split_once(':')?.0))
+            .peekable();
+        // The encoder leaves out the headers of a body.
+        let spell = |name: String| {
+            let found = written.next_if(|it| it.eq_ignore_ascii_case(&name));
+            found.map_or(name, str::to_owned)
+        };
+        lowercase.into_iter().map(spell).collect()
     })
 }
 

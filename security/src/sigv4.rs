@@ -21,8 +21,10 @@ use canonical::sha256;
 
 /// The scheme in `Authorization`.
 pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-/// The services whose signing keys the masters give out.
+/// The services of Lambda's API, whose signing keys the masters give out.
 pub const SERVICES: [&str; 2] = ["lambda", "logs"];
+/// The service of API Gateway's clients. The masters give out its signing keys too.
+pub const GATEWAY_SERVICE: &str = "execute-api";
 /// How far a request's time may be from the server's.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(15 * 60);
 

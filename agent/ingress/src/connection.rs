@@ -76,6 +76,7 @@ where
     builder
         .http1()
         .max_buf_size(HEAD_LEN_MAX as usize)
+        .preserve_header_case(true)
         .title_case_headers(true);
     builder.http2().max_header_list_size(HEAD_LEN_MAX);
     let mut connection =

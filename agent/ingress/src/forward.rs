@@ -18,7 +18,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 
-use crate::backend::{Backend, ConnectionKind, Reuse};
+use crate::backend::{Backend, BackendAddress, ConnectionKind, Reuse};
 use crate::body::{BodyContent, RequestBody, ResponseBody, UploadProgress};
 use crate::connection::ClientConnection;
 use crate::exchange::Exchange;
@@ -363,6 +363,10 @@ impl Forwarding<'_> {
         *request.uri_mut() = self.head.uri.clone();
         *request.version_mut() = self.head.version;
         *request.headers_mut() = self.head.headers.clone();
+        // The events of functions have the client's spelling of each header, which is an extension.
+        if matches!(backend.address, BackendAddress::Framework(_)) {
+            request.extensions_mut().clone_from(&self.head.extensions);
+        }
         let is_repeatable = spare.is_some();
         let mut receiving = pin!(async move {
             let (mut head, body) = match lease.send(request).await {

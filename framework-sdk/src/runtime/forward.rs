@@ -15,6 +15,7 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
+use super::client::{CLIENT, OriginalClient};
 use super::config::Config;
 use super::failure::Failure;
 use crate::security::{ASKED_BY, AuthContext, Pool, PrincipalKind, sigv4};
@@ -134,11 +135,17 @@ impl Forwarder {
                 ForwardError::Failed(bad_gateway(reason))
             })?;
             request.method_mut().clone_from(&head.method);
+            let client = head.extensions.get::<OriginalClient>();
+            if client.is_some() {
+                // They have the spelling of the headers.
+                request.extensions_mut().clone_from(&head.extensions);
+            }
             let headers = request.headers_mut();
             headers.clone_from(&head.headers);
             self.rewrite_hop_headers(headers, via.clone());
-            // The signature covers the host that the client addressed.
-            if sigv4::is_signed(head) {
+            headers.extend(client.and_then(|it| Some((CLIENT, it.to_header()?))));
+            // A site's links and a signature need the host that the client addressed.
+            if client.is_some() || sigv4::is_signed(head) {
                 let authority = || HeaderValue::try_from(target.authority()?.as_str()).ok();
                 let host = head.headers.get(header::HOST).cloned().or_else(authority);
                 headers.extend(host.map(|host| (header::HOST, host)));

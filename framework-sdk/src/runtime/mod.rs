@@ -20,6 +20,7 @@
 
 mod basic;
 mod builtin;
+mod client;
 mod config;
 mod descriptor;
 mod driver;
@@ -47,6 +48,7 @@ pub use axum;
 /// The former name of [`OriginalTarget`].
 pub use self::OriginalTarget as Target;
 pub use self::basic::{Action, Api, Basic};
+pub use self::client::OriginalClient;
 pub use self::config::{Config, StartError};
 pub use self::descriptor::{Descriptor, Launch};
 pub use self::driver::Context;

@@ -13,6 +13,7 @@ use http::request::Parts;
 use http::{StatusCode, Uri};
 use tonic::codegen::Service as _;
 
+use super::client::OriginalClient;
 use super::failure::Failure;
 use super::forward::{ForwardError, read_body};
 use super::process::{Leader, Location, Process, Status};
@@ -63,6 +64,7 @@ pub enum Audit {
 pub(super) enum RuntimeRouteKind {
     Route,
     Call,
+    Site,
     Rpc(Audit),
 }
 
@@ -74,8 +76,8 @@ pub struct Routes<S: Service> {
     process: Arc<Process<S>>,
     router: Router<Arc<Process<S>>>,
     paths: Vec<String>,
-    /// The fixed beginnings of the paths with [`Access::Token`].
-    token_prefixes: Vec<String>,
+    /// The fixed beginnings of the paths that pages of other origins may post to.
+    open_prefixes: Vec<String>,
 }
 
 struct RouteRule<S: Service> {
@@ -102,7 +104,7 @@ impl<S: Service> Routes<S> {
             process,
             router: Router::new(),
             paths: Vec::new(),
-            token_prefixes: Vec::new(),
+            open_prefixes: Vec::new(),
         }
     }
 
@@ -123,6 +125,15 @@ impl<S: Service> Routes<S> {
             (access, Scope::Leader, RuntimeRouteKind::Call),
             handlers,
         )
+    }
+
+    /// Like [`Self::call`], for web pages that users provide. `path` must end with a parameter.
+    ///
+    /// The handler must reject cross-origin requests itself where they matter. It sees the client's
+    /// `Host` also behind a standby, and can extract `Extension<OriginalClient>`.
+    pub fn site(self, path: &str, access: Access, handlers: Handlers<S>) -> Self {
+        let rule = (access, Scope::Leader, RuntimeRouteKind::Site);
+        self.add(path, rule, handlers)
     }
 
     /// Adds a route that every process answers itself.
@@ -169,10 +180,12 @@ impl<S: Service> Routes<S> {
         rule: (Access, Scope, RuntimeRouteKind),
         handlers: Handlers<S>,
     ) -> Self {
-        if let (Access::Token, Some((prefix, _))) = (rule.0, path.split_once("/{"))
+        // A foreign page cannot know a path's token.
+        if (rule.0 == Access::Token || matches!(rule.2, RuntimeRouteKind::Site))
+            && let Some((prefix, _)) = path.split_once("/{")
             && !prefix.is_empty()
         {
-            self.token_prefixes.push(format!("{prefix}/"));
+            self.open_prefixes.push(format!("{prefix}/"));
         }
         let handlers = self.guarded(path, rule, handlers);
         self.router = self.router.route(path, handlers);
@@ -219,14 +232,13 @@ impl<S: Service> Routes<S> {
                 response
             }
         };
-        // A foreign page cannot know a path's token.
-        let token_prefixes: Arc<[String]> = self.token_prefixes.into();
+        let open_prefixes: Arc<[String]> = self.open_prefixes.into();
         let check_origin = move |request: Request, next: Next| {
-            let has_token = token_prefixes
+            let is_open = open_prefixes
                 .iter()
                 .any(|it| request.uri().path().starts_with(it));
             async move {
-                match has_token {
+                match is_open {
                     true => next.run(request).await,
                     false => refuse_foreign_pages(request, next).await,
                 }
@@ -274,6 +286,10 @@ async fn guard<S: Service>(
         && let Err(failure) = signature::require_tls(&peer)
     {
         return render(failure);
+    }
+    if matches!(rule.kind, RuntimeRouteKind::Site) {
+        let client = OriginalClient::of(&process.config.credentials, &peer, &head.headers);
+        head.extensions.insert(client);
     }
     let mut leader = None;
     if rule.scope == Scope::Leader {
@@ -359,7 +375,9 @@ impl<S: Service> RouteRule<S> {
                 (path.to_owned(), false)
             }
             RuntimeRouteKind::Route => (format!("{} {path}", head.method), !head.method.is_safe()),
-            RuntimeRouteKind::Call => (format!("{} {path}", head.method), false),
+            RuntimeRouteKind::Call | RuntimeRouteKind::Site => {
+                (format!("{} {path}", head.method), false)
+            }
         }
     }
 

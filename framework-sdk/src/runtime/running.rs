@@ -65,7 +65,19 @@ pub async fn serve<S: Service>(
         });
     }
     let router = builtin::add(S::routes(Routes::new(Arc::clone(&process)))).into_router();
-    let served = incoming.serve(router, Box::pin(stop_requested(stopped.clone())));
+    let background = S::run_in_background(Arc::clone(&process), router.clone());
+    let background_stop = stop_requested(stopped.clone());
+    tokio::spawn(async move {
+        tokio::select! {
+            () = background => {}
+            () = background_stop => {}
+        }
+    });
+    let server_stop = Box::pin(stop_requested(stopped.clone()));
+    let served = match S::KEEPS_HEADER_CASE {
+        true => incoming.serve_with_header_case(router, server_stop),
+        false => incoming.serve(router, server_stop),
+    };
     let server = tokio::spawn(async move {
         if let Err(error) = served.await {
             error!(%error, "the HTTP server failed");

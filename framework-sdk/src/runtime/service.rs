@@ -1,7 +1,9 @@
 //! The I/O around a [`Framework`]: its routes, and how its effects are performed.
 
-use axum::Json;
+use std::sync::Arc;
+
 use axum::response::{IntoResponse as _, Response};
+use axum::{Json, Router};
 use http::request::Parts;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -53,9 +55,20 @@ pub trait Service: Sized + Send + Sync + 'static {
     /// [`Self::BODY_LEN_MAX`], and the key's owner is the caller. Handlers of [`Access::Public`] and
     /// [`Access::Token`] routes call [`Process::verify_signature`] themselves.
     const SIGV4: bool = false;
+    /// Whether handlers can use [`allotment_security::http::spelled_header_names`].
+    const KEEPS_HEADER_CASE: bool = false;
 
     /// Declares the routes.
     fn routes(routes: Routes<Self>) -> Routes<Self>;
+
+    /// Runs on leaders and standbys until the process stops, for example to serve `router` on
+    /// further ports.
+    fn run_in_background(
+        _process: Arc<Process<Self>>,
+        _router: Router,
+    ) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 
     /// The data directory that the runtime replicates, if there is one.
     fn directory(&self) -> Option<&ReplicatedDirectory> {

@@ -24,6 +24,7 @@ mod parse;
 #[cfg(test)]
 mod tests;
 mod timetable;
+mod wrapping;
 
 use std::fmt;
 use std::str::FromStr;

@@ -181,9 +181,10 @@ fn unix_cron(text: &str) -> Result<TimeRule, SyntaxError> {
         fields => fields,
     };
     let parser = CronParser::builder().year(Year::Disallowed);
+    let parser = parser.sloppy_ranges(true).build();
     match text.split_whitespace().count() {
-        5 => cron(parser.sloppy_ranges(true).build(), &format!("0 {text}")),
-        6 => cron(parser.sloppy_ranges(true).build(), text),
+        5 => cron(parser, &format!("0 {text}"), 0),
+        6 => cron(parser, text, 0),
         n_fields => Err(SyntaxError::FieldCount {
             n_fields,
             expected: 5,
@@ -209,14 +210,15 @@ fn eventbridge_cron(text: &str) -> Result<TimeRule, SyntaxError> {
         .alternative_weekdays(true)
         .sloppy_ranges(true)
         .build();
-    cron(parser, &format!("0 {text}"))
+    cron(parser, &format!("0 {text}"), 1)
 }
 
-/// Reads fields that start with the seconds.
-fn cron(parser: CronParser, fields: &str) -> Result<TimeRule, SyntaxError> {
+/// Reads fields that start with the seconds. `sunday` is the number of that day.
+fn cron(parser: CronParser, fields: &str, sunday: u8) -> Result<TimeRule, SyntaxError> {
     let hours = fields.split_whitespace().nth(2);
+    let fields = super::wrapping::unwrapped(fields, sunday);
     Ok(TimeRule::Cron {
-        pattern: Box::new(parser.parse(fields).map_err(SyntaxError::Cron)?),
+        pattern: Box::new(parser.parse(&fields).map_err(SyntaxError::Cron)?),
         has_fixed_hours: !matches!(hours, Some("*" | "*/1")),
     })
 }

@@ -4,7 +4,7 @@
 
 use allotment_proto::allot::{AccessKeyRecord, AccessKeyView, CreatedAccessKey, SigningScope};
 use allotment_security::authority::random_hex;
-use allotment_security::sigv4::{self, MISMATCH, SERVICES, Scope, UNKNOWN_KEY};
+use allotment_security::sigv4::{self, GATEWAY_SERVICE, MISMATCH, SERVICES, Scope, UNKNOWN_KEY};
 use allotment_security::{Caller, Object, PeerCertificate, PrincipalKind, Right};
 use bytes::Bytes;
 use tonic::Status;
@@ -131,11 +131,11 @@ impl AccessService {
             region,
             service,
         } = requested;
-        if !SERVICES.contains(&service.as_str()) {
+        if !SERVICES.contains(&service.as_str()) && service != GATEWAY_SERVICE {
             return Err(Status::unauthenticated(format!(
                 "{MISMATCH} the signature you provided: it is for the service \"{service:.40}\"; \
-                 sign for {}",
-                SERVICES.join(" or ")
+                 sign for {} or {GATEWAY_SERVICE}",
+                SERVICES.join(", ")
             )));
         }
         let (key, owner) = access.by_access_key(key_id).ok_or_else(|| {
