@@ -87,7 +87,9 @@ pub(crate) enum AllotCommand {
     Function(function::FunctionArgs),
     /// Run a command or function over many inputs, and print the results in order
     ///
-    /// Example: `allot map --input 'parts/*.txt' -- ./count {}`
+    /// It takes GNU parallel's replacement strings and many of its flags.
+    ///
+    /// Example: `allot map ./count {} ::: parts/*.txt`
     Map(Box<map::MapArgs>),
     /// Run Kubernetes workloads with kubectl and helm
     Kubernetes(Box<kubernetes::KubernetesArgs>),

@@ -80,7 +80,7 @@ enum FunctionCommand {
 
 #[derive(Debug, clap::Args)]
 struct FunctionNameArg {
-    /// Name of the function
+    /// Name of the function, or NAME@ROLE if several roles have that name
     #[arg(value_parser = name)]
     function: String,
 }

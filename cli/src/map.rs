@@ -1,134 +1,101 @@
 //! `allot map`: a command or function over many inputs.
 //!
-//! - `inputs`: files and lines as payloads. `results`: the output and the progress bar.
+//! - `args`: the flags. `inputs`, `pattern`: files and lines as items.
+//! - `results`: their order, the job log and the halt policy. `print`, `progress`: the output.
 
+mod args;
 mod inputs;
 mod pattern;
+mod print;
+mod progress;
 mod results;
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_functions::archive::{self, Packer, enclosed};
-use allotment_functions::definition::{COMMAND_RUNTIME, Code, Definition};
+use allotment_functions::archive;
+use allotment_functions::definition::{Code, Definition, JOB_RUNTIME};
 use allotment_functions::link::LinkError;
 use allotment_functions::map::MapRun;
-use allotment_functions::replacement;
+use allotment_functions::map::joblog::FinishedItems;
 use allotment_functions::worker::MAP_DIRECTORY;
 use allotment_security::Credentials;
-use anyhow::Context as _;
 use hyper::{Method, StatusCode};
+use tokio::sync::oneshot;
 
-use self::inputs::{MapInputs, MapMode};
-use self::results::MapResultPrinter;
+pub(crate) use self::args::MapArgs;
+use self::inputs::MapInputs;
+use self::results::{MapEnd, MapResults};
 use crate::context::CliContext;
-use crate::exit::CliError;
-use crate::exit::usage;
+use crate::exit::{CliError, usage};
 use crate::function_client::api::FunctionsApi;
-use crate::function_client::settings::FunctionSettingsArgs;
 use crate::output::{self, OutputFormat};
 use crate::signals;
 
 /// The exit code that a shell reports after Ctrl-C.
 const INTERRUPTED: u8 = 130;
+/// How long an interrupted map may print its finished results. Its reader may have stopped.
+const PRINT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The framework also deletes a temporary function by itself, so the command need not wait long.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Arguments of `allot map`.
-#[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("work").required(true))]
-pub(crate) struct MapArgs {
-    /// Take the files that match these patterns as inputs [default: the lines of stdin]
-    #[arg(long, short, value_name = "PATTERN", num_args = 1..)]
-    input: Vec<PathBuf>,
-    /// Call this deployed function, with its own settings
-    #[arg(long, value_name = "NAME", value_parser = crate::values::name, group = "work", conflicts_with = "FunctionSettingsArgs")]
-    function: Option<String>,
-    /// Call the handler in this file, directory or zip archive, without deploying it first
-    #[arg(long, value_name = "PATH", group = "work")]
-    code: Option<PathBuf>,
-    /// Also send this file or directory to the command's workers (repeatable)
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["function", "code", "shared"])]
-    send: Vec<PathBuf>,
-    /// Send no files, and run the command in this directory, which all agents must have
-    #[arg(long, conflicts_with_all = ["function", "code"])]
-    shared: bool,
-    /// Repeat a failed input this often
-    #[arg(long, value_name = "COUNT", default_value_t = 2)]
-    retries: u32,
-    #[command(flatten)]
-    settings: FunctionSettingsArgs,
-    /// Command to run for each input, which replaces `{}` or is appended
-    #[arg(last = true, value_name = "CMD", group = "work", conflicts_with_all = ["handler", "runtime"])]
-    command: Vec<String>,
+fn invalid(error: anyhow::Error) -> anyhow::Error {
+    usage(format!("{error:#}"))
 }
 
-impl MapArgs {
-    /// Packs the files that the command names, and those of `--send`.
-    fn pack_command(&self) -> anyhow::Result<Vec<u8>> {
-        let mut packer = Packer::default();
-        let named = self
-            .command
-            .iter()
-            .enumerate()
-            .filter(|(at, word)| match at {
-                0 => word.contains('/') && !replacement::is_replaced(word),
-                _ => Path::new(word).is_file(),
-            });
-        let named = named
-            .map(|(_, word)| Path::new(word))
-            .filter(|path| path.is_relative() && !self.shared);
-        for path in named.chain(self.send.iter().map(PathBuf::as_path)) {
-            let name = enclosed(path).with_context(|| inputs::outside(path))?;
-            packer.add_path(&name.to_string_lossy(), path)?;
-        }
-        packer.finish()
+/// The temporary function for a command or for `--code`, and its archive.
+fn temporary(args: &MapArgs, inputs: &mut MapInputs) -> anyhow::Result<(Definition, Vec<u8>)> {
+    let mut definition = Definition {
+        cpus: Some(1.0),
+        memory_mib: 512,
+        timeout_secs: 3600,
+        workers_max: args.jobs(),
+        temporary: true,
+        ..Definition::default()
+    };
+    args.settings.apply(&mut definition)?;
+    if definition.workers_max == Some(0) {
+        return Err(usage(
+            "a map cannot run with --max-workers 0; use 1 or more",
+        ));
     }
+    if let Some(path) = &args.code {
+        let archive = args.settings.pack(path, &mut definition)?;
+        return Ok((definition, archive));
+    }
+    let archive = inputs.pack(args).map_err(invalid)?;
+    definition.code = Code::Zip(archive::hash(&archive));
+    JOB_RUNTIME.clone_into(&mut definition.runtime);
+    definition.handler = inputs.summary();
+    if args.shared {
+        let directory = std::env::current_dir()?.display().to_string();
+        definition
+            .environment
+            .insert(MAP_DIRECTORY.to_owned(), directory);
+    }
+    Ok((definition, archive))
+}
 
-    /// The temporary function for a command or for `--code`, and its archive.
-    fn temporary(&self) -> anyhow::Result<(Definition, Vec<u8>)> {
-        let mut definition = Definition {
-            cpus: Some(1.0),
-            memory_mib: 512,
-            timeout_secs: 3600,
-            temporary: true,
-            ..Definition::default()
-        };
-        self.settings.apply(&mut definition)?;
-        if definition.workers_max == Some(0) {
-            return Err(usage(
-                "a map cannot run with --max-workers 0; use 1 or more",
-            ));
-        }
-        if let Some(path) = &self.code {
-            let archive = self.settings.pack(path, &mut definition)?;
-            return Ok((definition, archive));
-        }
-        let archive = self
-            .pack_command()
-            .map_err(|error| usage(format!("{error:#}")))?;
-        definition.code = Code::Zip(archive::hash(&archive));
-        COMMAND_RUNTIME.clone_into(&mut definition.runtime);
-        definition.handler = serde_json::to_string(&self.command)?;
-        if self.shared {
-            let directory = std::env::current_dir()?.display().to_string();
-            definition
-                .environment
-                .insert(MAP_DIRECTORY.to_owned(), directory);
-        }
-        Ok((definition, archive))
+fn classified(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(LinkError::Rejected {
+            status: StatusCode::NOT_FOUND,
+            message: why,
+        }) => CliError::NotFound(why.clone()).into(),
+        Some(LinkError::Rejected { message: why, .. }) => usage(why),
+        Some(LinkError::Unavailable { .. }) => CliError::Unreachable(error.to_string()).into(),
+        None => error,
     }
 }
 
 /// Runs the map on its own thread, so that Ctrl-C works while a full pipe blocks its output.
 async fn drive(
-    function: String,
-    retries: u32,
-    inputs: MapInputs,
-    mut printer: MapResultPrinter,
-) -> anyhow::Result<()> {
-    let (sender, done) = tokio::sync::oneshot::channel();
+    (function, in_flight_max): (String, usize),
+    (inputs, finished): (MapInputs, FinishedItems),
+    mut results: MapResults,
+) -> anyhow::Result<ExitCode> {
+    let interrupted = signals::shutdown_requested()?;
+    let ((sender, mut done), (stop, stopped)) = (oneshot::channel(), oneshot::channel::<()>());
     let credentials = Credentials::of_process()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -137,20 +104,28 @@ async fn drive(
         let map = MapRun {
             credentials,
             function: &function,
-            retries,
+            in_flight_max,
         };
-        let ran = runtime.block_on(map.run(inputs.start(printer.bar.clone()), &mut printer));
-        let _interrupted = sender.send(ran.and_then(|()| printer.check_success()));
+        let items = inputs.start(finished, results.progress.bar());
+        let end = runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = stopped => MapEnd::Interrupted,
+                ran = map.run(items, &mut results) => ran.map_or_else(MapEnd::Failed, |()| MapEnd::Complete),
+            }
+        });
+        let _given_up = sender.send(results.finish(end));
     });
-    done.await?.map_err(|error| match error.downcast_ref() {
-        Some(LinkError::Rejected {
-            status: StatusCode::NOT_FOUND,
-            message: why,
-        }) => CliError::NotFound(why.clone()).into(),
-        Some(LinkError::Rejected { message: why, .. }) => usage(why),
-        Some(LinkError::Unavailable { .. }) => CliError::Unreachable(error.to_string()).into(),
-        None => error,
-    })
+    tokio::select! {
+        ended = &mut done => return ended?.map_err(classified),
+        () = interrupted => drop(stop),
+    }
+    let again = signals::shutdown_requested()?;
+    tokio::select! {
+        _ = tokio::time::timeout(PRINT_TIMEOUT, done) => {}
+        () = again => {}
+    }
+    Ok(ExitCode::from(INTERRUPTED))
 }
 
 /// Runs the command.
@@ -160,41 +135,31 @@ pub(crate) async fn run(ctx: &CliContext, args: MapArgs) -> anyhow::Result<ExitC
             "a map cannot print YAML; use --output json for JSON lines",
         ));
     }
-    if let Some(string) = args
-        .command
-        .iter()
-        .find_map(|word| replacement::unsupported(word))
-    {
-        return Err(usage(format!(
-            "the replacement string {string} is not supported; use {{}}, {{.}}, {{/}}, {{//}} or {{/.}}, or move that text into a script"
-        )));
+    let mut inputs = MapInputs::find(&args).map_err(invalid)?;
+    if args.dry_run {
+        return inputs
+            .print_commands(ctx.output)
+            .map(|()| ExitCode::SUCCESS);
     }
-    let mode = match (args.command.is_empty(), args.shared) {
-        (true, _) => MapMode::Function,
-        (false, true) => MapMode::SharedCommand,
-        (false, false) => MapMode::Command,
-    };
-    let inputs = MapInputs::find(&args.input, mode).map_err(|error| usage(format!("{error:#}")))?;
-    let name = match &args.function {
-        Some(name) => name.clone(),
-        None => {
-            let (definition, archive) = args.temporary()?;
+    let temporary = (args.function.is_none())
+        .then(|| temporary(&args, &mut inputs))
+        .transpose()?;
+    let api = FunctionsApi::find(ctx).await?;
+    let (results, finished) = MapResults::new(ctx, &args, &inputs).map_err(invalid)?;
+    let (name, n_slots) = match (&args.function, temporary) {
+        (None, Some((definition, archive))) => {
             let name = format!("map-{}", allotment_security::authority::random_hex(6)?);
-            FunctionsApi::find(ctx)
-                .await?
-                .define(&name, &definition, Some(archive))
-                .await?
-                .name
+            let view = api.define(&name, &definition, Some(archive), true).await?;
+            // Without a halt policy, queued items let workers take batches.
+            (
+                view.name,
+                definition.workers_max.filter(|_| args.halt.is_set()),
+            )
         }
+        (name, _) => (name.clone().unwrap_or_default(), args.jobs()),
     };
-    let interrupted = signals::shutdown_requested()?;
-    let printer = MapResultPrinter::new(ctx.clone(), mode, inputs.count);
-    let bar = printer.bar.clone();
-    let ended = tokio::select! {
-        ran = drive(name.clone(), args.retries, inputs, printer) => ran.map(|()| ExitCode::SUCCESS),
-        () = interrupted => Ok(ExitCode::from(INTERRUPTED)),
-    };
-    bar.finish_and_clear();
+    let in_flight_max = n_slots.map_or(usize::MAX, |it| it as usize);
+    let ended = drive((name.clone(), in_flight_max), (inputs, finished), results).await;
     if args.function.is_none() {
         let remove = async {
             FunctionsApi::find(ctx)

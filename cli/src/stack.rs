@@ -26,7 +26,7 @@ pub(crate) struct StackArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum StackCommand {
-    /// Show what applying a TOSCA or CloudFormation template would change
+    /// Show what applying a TOSCA, CloudFormation or Heat template would change
     ///
     /// Example: `allot stack plan site.yaml --input team=physics`
     Plan {

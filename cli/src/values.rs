@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use allotment_functions::definition::{FunctionDefinitionError, check_name};
+use allotment_functions::definition::{FunctionDefinitionError, parse_reference};
 use allotment_proto::allot::ScalarView;
 use allotment_services::core::options;
 use jiff::tz::TimeZone;
@@ -72,9 +72,9 @@ pub(crate) fn shutdown_delay(text: &str) -> Result<Duration, String> {
     delay.ok_or_else(|| "use a duration from 0s to 1h, such as 5s".to_owned())
 }
 
-/// Parses a function's name.
+/// Parses a function's `NAME` or `NAME@ROLE`.
 pub(crate) fn name(text: &str) -> Result<String, FunctionDefinitionError> {
-    check_name(text).map(|()| text.to_owned())
+    parse_reference(text)
 }
 
 /// The environment that `--env-file` and `--env` describe.

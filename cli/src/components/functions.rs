@@ -1,11 +1,12 @@
 //! `allot functions`: the framework behind `allot function` and `allot map`.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_functions::runtimes::{self, Runtime, Runtimes};
-use allotment_functions::{DESCRIPTOR, FunctionsConfig, IDLE_TIMEOUT};
+use allotment_functions::{DESCRIPTOR, FunctionsConfig, HTTP_PORTS, IDLE_TIMEOUT};
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
 use super::framework::{FrameworkFlags, ReplicaFlag};
@@ -33,6 +34,21 @@ struct FunctionsArgs {
     /// Stop a worker that has had no work for this long [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     idle_timeout: Option<Duration>,
+    /// Give each HTTP API one of these ports, or `none` [default: 7100-7599]
+    #[arg(long, value_name = "FIRST-LAST", value_parser = ports)]
+    http_ports: Option<HttpPorts>,
+}
+
+#[derive(Debug, Clone)]
+struct HttpPorts(Option<RangeInclusive<u16>>);
+
+fn ports(text: &str) -> Result<HttpPorts, &'static str> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.parse(), last.parse()) {
+        _ if text == "none" => Ok(HttpPorts(None)),
+        (Ok(first @ 1..), Ok(last)) if first <= last => Ok(HttpPorts(Some(first..=last))),
+        _ => Err("use a range of ports such as 7100-7599, or `none`"),
+    }
 }
 
 async fn run(
@@ -46,6 +62,7 @@ async fn run(
     let config = FunctionsConfig {
         launch,
         is_replica: args.replication.replica,
+        http_ports: args.http_ports.map_or(Some(HTTP_PORTS), |ports| ports.0),
         runtimes: Runtimes(args.runtime.into_iter().collect()),
         idle_timeout: args.idle_timeout.unwrap_or(IDLE_TIMEOUT),
     };

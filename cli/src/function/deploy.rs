@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use allotment_functions::definition::{Code, Definition, FunctionView, check_name};
-use allotment_functions::trigger::{Http, Trigger};
+use allotment_functions::definition::{Code, Definition, FunctionView, parse_reference};
+use allotment_functions::trigger::{Cors, Http, Trigger};
 use hyper::{Method, StatusCode};
 
 use crate::context::CliContext;
@@ -47,6 +47,10 @@ struct TriggerArgs {
     /// Also serve it at this host name of the ingress
     #[arg(long, requires = "http", value_name = "NAME")]
     host: Option<String>,
+    /// Let pages of this origin call it from a browser, such as `https://app.example` or `*`
+    /// (repeatable)
+    #[arg(long, requires = "http", value_name = "ORIGIN")]
+    cors: Vec<String>,
     /// Call it on a schedule in UTC, such as `rate(5 minutes)` or `cron(0 12 * * ? *)` (repeatable)
     #[arg(long, value_name = "EXPRESSION")]
     schedule: Vec<String>,
@@ -95,6 +99,7 @@ impl TriggerArgs {
             Trigger::Http(Http {
                 public: self.public,
                 host: self.host,
+                cors: (!self.cors.is_empty()).then(|| Cors::for_origins(self.cors).into()),
                 ..Http::default()
             })
         });
@@ -120,7 +125,7 @@ impl FunctionDeployArgs {
         let text = first.display().to_string();
         let (name, path) = match (self.target.get(1), &self.image) {
             (Some(_), Some(_)) => return Err(usage("give either a path or --image")),
-            (None, None) if first.exists() || check_name(&text).is_err() => {
+            (None, None) if first.exists() || parse_reference(&text).is_err() => {
                 let full = std::path::absolute(first)?;
                 (
                     full.file_stem().unwrap_or_default().display().to_string(),
@@ -129,7 +134,7 @@ impl FunctionDeployArgs {
             }
             (path, _) => (text, path),
         };
-        check_name(&name).map_err(|reason| {
+        let name = parse_reference(&name).map_err(|reason| {
             usage(format!("{reason}, as in `allot function deploy NAME PATH`"))
         })?;
         Ok((name, path.map(PathBuf::as_path)))
@@ -142,9 +147,19 @@ pub(super) async fn run(
     args: FunctionDeployArgs,
 ) -> anyhow::Result<()> {
     let (name, path) = args.target()?;
-    let reply = api.request(Method::GET, &name, None).await?;
+    let role = args.settings.role.as_ref().map(ToString::to_string);
+    let query = form_urlencoded::Serializer::new(String::new())
+        .append_pair("changeable_in", role.as_deref().unwrap_or_default())
+        .finish();
+    let reply = api
+        .request(Method::GET, &format!("{name}?{query}"), None)
+        .await?;
+    let is_new = reply.status == StatusCode::NOT_FOUND;
     let mut definition = match reply.status {
-        StatusCode::NOT_FOUND if path.is_some() || args.image.is_some() => Definition::default(),
+        StatusCode::NOT_FOUND if path.is_some() || args.image.is_some() => Definition {
+            role: name.split_once('@').map(|(_, role)| role.to_owned()),
+            ..Definition::default()
+        },
         StatusCode::NOT_FOUND => {
             return Err(usage(format!(
                 "{name} is neither a file nor a function; give the path of its code, or --image"
@@ -196,7 +211,7 @@ pub(super) async fn run(
     if !triggers.is_empty() {
         definition.triggers.clone_from(&triggers);
     }
-    let view = api.define(&name, &definition, archive).await?;
+    let view = api.define(&name, &definition, archive, is_new).await?;
     for trigger in triggers
         .iter()
         .filter(|it| matches!(it, Trigger::S3 { .. } | Trigger::Directory { .. }))
@@ -207,6 +222,7 @@ pub(super) async fn run(
     }
     view.problem
         .iter()
+        .chain(&view.url_problem)
         .for_each(|problem| output::note(problem));
     if ctx.output != OutputFormat::Table {
         return output::one(ctx.output, &view, &[]);

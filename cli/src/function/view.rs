@@ -91,7 +91,7 @@ pub(super) fn show(format: OutputFormat, view: &FunctionView) -> anyhow::Result<
         ("workers", format!("{}{limit}", view.workers).into()),
         ("waiting", view.waiting.to_string().into()),
         ("failed events", view.failed_events.to_string().into()),
-        ("note", list(&view.problem)),
+        ("note", list(view.problem.iter().chain(&view.url_problem))),
     ];
     output::one(format, view, &fields)
 }

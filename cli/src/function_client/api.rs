@@ -42,12 +42,14 @@ impl FunctionsApi {
         self.request(Method::GET, path, None).await?.ok()?.json()
     }
 
-    /// Uploads the archive, if the code is new, and creates or replaces the function.
+    /// Uploads the archive, if the code is new, and creates the function if it `is_new`, or else
+    /// replaces it.
     pub(crate) async fn define(
         &self,
         name: &str,
         definition: &Definition,
         archive: Option<Vec<u8>>,
+        is_new: bool,
     ) -> anyhow::Result<FunctionView> {
         definition.validate().map_err(crate::exit::usage)?;
         if let Some(archive) = archive {
@@ -66,7 +68,7 @@ impl FunctionsApi {
             .ok()?;
         }
         let body = serde_json::to_vec(definition)?.into();
-        self.request(Method::PUT, name, Some(body))
+        self.request(Method::PUT, &format!("{name}?create={is_new}"), Some(body))
             .await?
             .ok()?
             .json()

@@ -20,7 +20,7 @@ pub(crate) struct FunctionSettingsArgs {
     runtime: Option<String>,
     /// Count the workers towards this role's quota [default: your team, or `functions`]
     #[arg(long)]
-    role: Option<Role>,
+    pub(crate) role: Option<Role>,
     /// Request this many CPU cores for each worker [default: 1 for a map; for a function, 1 per
     /// 1769 MiB and at least 0.25]
     #[arg(long, value_name = "CORES", value_parser = amount::cores, allow_negative_numbers = true)]
@@ -33,7 +33,7 @@ pub(crate) struct FunctionSettingsArgs {
     timeout: Option<u32>,
     /// Run at most this many workers [default: as many as the quota allows]
     #[arg(long, value_name = "COUNT")]
-    max_workers: Option<u32>,
+    pub(crate) max_workers: Option<u32>,
     /// Let a handler use the agent's /tmp, instead of a private one
     #[arg(long)]
     host_tmp: bool,
@@ -62,6 +62,10 @@ pub(crate) fn seconds(text: &str) -> Result<u32, String> {
 }
 
 impl FunctionSettingsArgs {
+    pub(crate) const fn names_handler(&self) -> bool {
+        self.handler.is_some() || self.runtime.is_some()
+    }
+
     /// Applies the flags that were given.
     pub(crate) fn apply(&self, definition: &mut Definition) -> anyhow::Result<()> {
         if let Some(handler) = &self.handler {

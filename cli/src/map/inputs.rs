@@ -1,15 +1,20 @@
-//! Reads a map's files or lines as it needs them, and turns each into a payload.
+//! Reads a map's inputs as it needs them, and turns them into items.
 
+use std::ffi::OsString;
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read};
-use std::os::unix::ffi::OsStrExt as _;
+use std::io::{self, IsTerminal as _};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use allotment_functions::archive::enclosed;
+use allotment_functions::archive::{self, Packer, enclosed};
 use allotment_functions::definition::PAYLOAD_LEN_MAX;
-use allotment_functions::link::CommandInput;
+use allotment_functions::job::JobSpec;
+use allotment_functions::map::joblog::{FinishedItems, StoredAt};
+use allotment_functions::map::sources::{Grouping, InputSink, Source, Sources, Values};
+use allotment_functions::map::template::{Template, TemplateOptions};
+use allotment_functions::map::upload::{NotSent, Uploads, file_len};
 use allotment_functions::map::{CHUNK_LEN, CHUNK_MAX, MapInput};
 use anyhow::{Context as _, anyhow, ensure};
 use base64::Engine as _;
@@ -18,22 +23,20 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use tokio::sync::mpsc;
 
-use crate::exit::usage;
+use super::MapArgs;
+use super::progress::{LimitedNotes, show_total};
+use crate::output::{self, OutputFormat};
 
-/// The kind of consumer that receives the inputs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum MapMode {
-    Function,
-    /// A command. Files with relative paths are sent to it.
-    Command,
-    SharedCommand,
-}
+/// Linux allows 128 KiB for one argument, and the shell gets the whole line as one.
+const LINE_LEN_MAX: f64 = 100_000.0;
+/// A job log has the hash of a longer event.
+const LOGGED_EVENT_LEN_MAX: usize = 200;
 
 /// Names an input in errors and in JSON output.
 #[derive(Debug)]
 pub(super) enum MapInputLabel {
-    /// A file's path, or a command's argument.
-    Text(String),
+    /// A file's path, or a command's values.
+    Text(Vec<u8>),
     /// A line of a file, or of `stdin`.
     Line(Arc<str>, u64),
 }
@@ -41,28 +44,51 @@ pub(super) enum MapInputLabel {
 impl fmt::Display for MapInputLabel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Text(text) => f.write_str(text),
+            Self::Text(text) => match str::from_utf8(text) {
+                Ok(text) => f.write_str(text),
+                Err(_) => text.escape_ascii().fmt(f),
+            },
             Self::Line(file, number) => write!(f, "{file}:{number}"),
         }
     }
 }
 
-type MapInputChunk = anyhow::Result<Vec<MapInput<MapInputLabel>>>;
-
+/// One command or call.
 #[derive(Debug)]
-pub(super) struct MapInputs {
-    /// `None`: the lines of stdin.
-    files: Option<Vec<PathBuf>>,
-    mode: MapMode,
-    /// Unknown until all lines are read.
-    pub(super) count: Option<u64>,
+pub(super) struct MapItem {
+    /// Counted from 1.
+    pub(super) number: u64,
+    pub(super) label: MapInputLabel,
+    /// The start of each line of its output.
+    pub(super) tag: Vec<u8>,
+    /// Empty without a job log.
+    pub(super) command: Vec<u8>,
+    pub(super) sent_len: usize,
+    /// An earlier run has finished it.
+    pub(super) stored: Option<StoredAt>,
 }
 
-pub(super) fn outside(path: &Path) -> String {
-    format!(
-        "cannot send {}, which is outside this directory; run the map from a directory above it, or use --shared",
-        path.display()
-    )
+/// The inputs of a map, and how they become items.
+#[derive(Debug)]
+pub(super) struct MapInputs {
+    sources: Sources,
+    /// The `--input` files of a function.
+    events: Vec<PathBuf>,
+    words: Values,
+    /// `None` for a function.
+    pub(super) command: Option<Template>,
+    /// The start of a function's lines in the job log.
+    function: String,
+    tag: Option<Template>,
+    returned: Vec<Template>,
+    grouping: Grouping,
+    /// Each command takes as many inputs as fit.
+    fills_commands: bool,
+    /// Inputs are only counted, and not inserted.
+    drops_values: bool,
+    uploads: Uploads,
+    sends_inputs: bool,
+    has_joblog: bool,
 }
 
 fn has_extension(path: &Path, extensions: &[&str]) -> bool {
@@ -72,226 +98,484 @@ fn has_extension(path: &Path, extensions: &[&str]) -> bool {
         .any(|it| extension.eq_ignore_ascii_case(it))
 }
 
-impl MapMode {
-    fn splits(self, path: &Path) -> bool {
-        self == Self::Function && has_extension(path, &["jsonl", "ndjson"])
-    }
-
-    fn sends(self, path: &Path) -> bool {
-        self == Self::Function || self == Self::Command && path.is_relative()
-    }
-
-    fn check_len(self, subject: impl fmt::Display, len: u64) -> anyhow::Result<()> {
-        let fix = match self {
-            Self::Function => "split it, or pass its location instead",
-            _ => "split it, or use --shared on a shared file system",
-        };
-        ensure!(
-            len <= PAYLOAD_LEN_MAX as u64,
-            "the input {subject} takes more than {PAYLOAD_LEN_MAX} bytes; {fix}"
-        );
-        Ok(())
-    }
-
-    fn check(self, path: &Path) -> anyhow::Result<()> {
-        let display_path = path.display();
-        let metadata = fs::metadata(path).with_context(|| format!("cannot read {display_path}"))?;
-        if self.sends(path) && !self.splits(path) {
-            ensure!(
-                metadata.is_file(),
-                "the input {display_path} is not a file; use a pattern such as 'parts/*.txt'"
-            );
-            ensure!(
-                self == Self::Function || enclosed(path).is_some(),
-                outside(path)
-            );
-            self.check_len(display_path, metadata.len())?;
-        }
-        Ok(())
-    }
+fn has_lines(path: &Path) -> bool {
+    has_extension(path, &["jsonl", "ndjson"])
 }
 
-fn json(text: &[u8], label: &MapInputLabel) -> anyhow::Result<Bytes> {
-    let text =
-        str::from_utf8(text).map_err(|_| anyhow!("{label} is not UTF-8; save it as UTF-8"))?;
-    serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(|error| {
-        anyhow!("{label} is not JSON ({error}); a function takes one JSON value for each input")
-    })?;
-    Ok(Bytes::copy_from_slice(text.as_bytes()))
+fn check_len(subject: impl fmt::Display, len: u64, is_function: bool) -> anyhow::Result<()> {
+    let fix = match is_function {
+        true => "split it, or pass its location instead",
+        false => "split it, or use --shared on a shared file system",
+    };
+    ensure!(
+        len <= PAYLOAD_LEN_MAX as u64,
+        "the input {subject} takes more than {PAYLOAD_LEN_MAX} bytes; {fix}"
+    );
+    Ok(())
+}
+
+/// Checks a file of `--input` before anything runs.
+fn check_file(path: &Path, args: &MapArgs) -> anyhow::Result<()> {
+    let (name, is_function) = (path.display(), args.is_function());
+    let metadata = fs::metadata(path).with_context(|| format!("cannot read {name}"))?;
+    let is_sent = match is_function {
+        true => !has_lines(path),
+        false => path.is_relative() && !args.shared && !args.no_transfer,
+    };
+    if is_sent {
+        ensure!(
+            metadata.is_file(),
+            "the input {name} is not a file; use a pattern such as 'parts/*.txt'"
+        );
+        ensure!(
+            is_function || enclosed(path).is_some(),
+            NotSent::Outside(path.to_owned())
+        );
+        check_len(name, metadata.len(), is_function)?;
+    }
+    Ok(())
+}
+
+/// The event for a whole file.
+fn file_event(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let unreadable = || format!("cannot read {}", path.display());
+    let bytes = fs::read(path).with_context(unreadable)?;
+    if has_extension(path, &["json"]) {
+        return Ok(allotment_types::text::decode(&bytes)
+            .with_context(unreadable)?
+            .as_bytes()
+            .to_owned());
+    }
+    let text = String::from_utf8(bytes);
+    let is_encoded = text.is_err();
+    let body = text.unwrap_or_else(|binary| BASE64_STANDARD.encode(binary.as_bytes()));
+    let name = MapInputLabel::Text(path.as_os_str().as_bytes().to_owned()).to_string();
+    let event = serde_json::json!({ "path": name, "body": body, "isBase64Encoded": is_encoded });
+    Ok(event.to_string().into_bytes())
+}
+
+/// Whether a command's first word is no program, but a line for the shell.
+fn needs_shell(words: &[Vec<u8>]) -> bool {
+    words.first().is_none_or(|first| {
+        let is_path = first.starts_with(b"/") && words.len() > 1
+            || Path::new(&OsString::from_vec(first.clone())).exists();
+        !is_path && first.iter().any(|byte| b" \t\n|&;<>()$`=".contains(byte))
+    })
 }
 
 impl MapInputs {
     /// Lists and checks the files before anything runs.
-    pub(super) fn find(patterns: &[PathBuf], mode: MapMode) -> anyhow::Result<Self> {
-        if patterns.is_empty() {
-            ensure!(
-                !io::stdin().is_terminal(),
-                "the map has no inputs; pass --input PATTERN, or pipe lines to it"
-            );
-            return Ok(Self {
-                files: None,
-                mode,
-                count: None,
-            });
-        }
+    pub(super) fn find(args: &MapArgs) -> anyhow::Result<Self> {
         let mut files = Vec::new();
-        for pattern in patterns {
+        for pattern in &args.input {
             files.extend(super::pattern::expand(pattern)?);
         }
-        files.iter().try_for_each(|path| mode.check(path))?;
-        let count = (!files.iter().any(|path| mode.splits(path))).then_some(files.len() as u64);
+        files.iter().try_for_each(|path| check_file(path, args))?;
+        let mut sources = Sources::default();
+        sources.delimiter = args.delimiter.or_else(|| args.null.then_some(0));
+        (sources.is_linked, sources.column_separator) = (args.link, args.colsep.clone());
+        if !args.is_function() && !files.is_empty() {
+            // A file's name must not become an option of the command.
+            let guarded = |path: PathBuf| match path.into_os_string().into_vec() {
+                name if name.starts_with(b"-") => [b"./", &name[..]].concat(),
+                name => name,
+            };
+            sources
+                .groups
+                .push(vec![Source::Words(files.drain(..).map(guarded).collect())]);
+        }
+        sources.groups.extend(
+            args.arg_file
+                .iter()
+                .map(|path| vec![Source::File(path.clone())]),
+        );
+        let words = sources.take_from(
+            args.command
+                .iter()
+                .map(|it| it.as_bytes().to_owned())
+                .collect(),
+        );
+        let has_sources = !sources.groups.is_empty();
+        if args.is_function() {
+            ensure!(
+                words.is_empty(),
+                "give either a command, or --function or --code"
+            );
+            ensure!(
+                !sources.has_columns() && (!has_sources || files.is_empty()),
+                "a function takes one source of inputs; remove the others"
+            );
+        } else {
+            ensure!(
+                !words.is_empty() || (has_sources || args.shell) && !args.quote,
+                "the map has no command; give one, --function or --code, or pass --shell to run each line"
+            );
+            ensure!(
+                !args.settings.names_handler(),
+                "--handler and --runtime need --code; remove them"
+            );
+        }
+        if !has_sources && files.is_empty() {
+            ensure!(
+                !io::stdin().is_terminal(),
+                "the map has no inputs; list them after `:::`, pass --input PATTERN, or pipe lines to it"
+            );
+            sources.groups.push(vec![Source::File("-".into())]);
+        }
+        Self::new(args, sources, files, words)
+    }
+
+    fn new(
+        args: &MapArgs,
+        mut sources: Sources,
+        events: Vec<PathBuf>,
+        words: Values,
+    ) -> anyhow::Result<Self> {
+        let is_divided = args.multiple || args.context_replace;
+        let (count, fills_commands) = (
+            args.max_args.or(args.max_replace_args),
+            is_divided || args.xargs,
+        );
+        let inputs_max = count.unwrap_or(if fills_commands { usize::MAX } else { 1 });
+        let n_cores = || std::thread::available_parallelism().map_or(1, usize::from);
+        let n_slots = if is_divided {
+            args.jobs().map_or_else(n_cores, |it| it as usize)
+        } else {
+            1
+        };
+        let mut options = TemplateOptions::default();
+        options.is_shell = args.shell || !args.quote && needs_shell(&words);
+        options.repeats_context =
+            args.context_replace || args.max_replace_args.is_some() && !fills_commands;
+        options.has_positions = sources.has_columns() || inputs_max > 1;
+        options.alias = args.replace.clone().map(OsString::into_vec);
+        let tag = args
+            .tagstring
+            .as_ref()
+            .map(|it| it.replace(r"\t", "\t").replace(r"\n", "\n").into_bytes());
+        let tag = tag.or_else(|| {
+            args.tag
+                .then(|| options.alias.clone().unwrap_or_else(|| b"{}".into()))
+        });
+        let returned = args
+            .returned
+            .iter()
+            .map(|it| Template::text(it.as_bytes(), &options));
+        let command = (!args.is_function())
+            .then(|| Template::command(&words, &options))
+            .transpose()?;
+        let code = args.code.as_ref().map(|it| it.display().to_string());
+        let (tag, returned) = (
+            tag.map(|it| Template::text(&it, &options)).transpose()?,
+            returned.collect::<Result<_, _>>()?,
+        );
+        if args.eta || args.halt.needs_total() {
+            sources.make_repeatable()?;
+        }
         Ok(Self {
-            files: Some(files),
-            mode,
-            count,
+            command,
+            function: args.function.clone().or(code).unwrap_or_default(),
+            tag,
+            returned,
+            grouping: Grouping::new(inputs_max, n_slots),
+            fills_commands,
+            drops_values: count == Some(0),
+            uploads: Uploads::default(),
+            sends_inputs: !args.shared && !args.no_transfer && !args.dry_run,
+            has_joblog: args.joblog.is_some(),
+            sources,
+            events,
+            words,
         })
     }
 
-    /// Reads on a thread, which blocks while the map has enough inputs queued. The progress bar
-    /// gets the final count.
-    pub(super) fn start(self, bar: ProgressBar) -> mpsc::Receiver<MapInputChunk> {
-        let (sender, receiver) = mpsc::channel(2);
-        let mut reader = MapInputReader {
-            mode: self.mode,
-            sender,
-            chunk: Vec::new(),
-            len: 0,
-            count: 0,
+    /// Packs the files that the command names, and those of `--send`.
+    pub(super) fn pack(&mut self, args: &MapArgs) -> anyhow::Result<Vec<u8>> {
+        if args.shared {
+            return Packer::default().finish();
+        }
+        let is_own = |program: &&Vec<u8>| program.contains(&b'/') && !program.starts_with(b"/");
+        let is_fixed = self
+            .command
+            .as_ref()
+            .is_some_and(|it| !it.is_shell() && it.has_fixed_program());
+        let program = self.words.first().filter(|_| is_fixed).filter(is_own);
+        let program = program.map(|it| PathBuf::from(OsString::from_vec(it.clone())));
+        self.uploads.pack(
+            &self.words,
+            &Vec::from_iter(program.into_iter().chain(args.send.clone())),
+        )
+    }
+
+    /// The start of the command, for `allot function list`.
+    pub(super) fn summary(&self) -> String {
+        let text = String::from_utf8_lossy(&self.words.join(&b' ')).into_owned();
+        if text.trim().is_empty() {
+            "{}".to_owned()
+        } else {
+            format!("{text:.100}")
+        }
+    }
+
+    /// The share of a command's limits that an input takes.
+    fn load(&self, values: &Values) -> f64 {
+        let Some(command) = self.command.as_ref().filter(|_| self.fills_commands) else {
+            return 0.0;
         };
+        let len = |values: &[Vec<u8>]| command.expand_joined(0, values).len();
+        let files = values
+            .iter()
+            .filter(|_| self.sends_inputs)
+            .map(|it| file_len(it));
+        let line = (len(values).saturating_sub(len(&[])) + 1) as f64 / LINE_LEN_MAX;
+        line.max(files.sum::<u64>() as f64 / (PAYLOAD_LEN_MAX as f64 - 2.0 * LINE_LEN_MAX))
+    }
+
+    /// Gives `sink` the values of each command or call. The line of a whole file is 0, and its value
+    /// is its path.
+    fn read(&self, sink: &mut dyn InputSink) -> anyhow::Result<()> {
+        for path in &self.events {
+            let name = Arc::from(path.display().to_string());
+            match has_lines(path) {
+                true => {
+                    let file = File::open(path).with_context(|| format!("cannot read {name}"))?;
+                    self.sources.read_lines(&name, file, sink)?;
+                }
+                false => sink.on_input(vec![path.as_os_str().as_bytes().to_owned()], (&name, 0))?,
+            }
+        }
+        match self.command {
+            _ if !self.events.is_empty() => Ok(()),
+            None => self.sources.read(sink),
+            Some(_) => {
+                let mut grouped = GroupedInputs {
+                    inputs: self,
+                    grouping: self.grouping.clone(),
+                    sink,
+                };
+                let read = self.sources.read(&mut grouped);
+                let (rest, name) = (grouped.grouping.finish(), Arc::from(""));
+                rest.into_iter()
+                    .try_for_each(|values| grouped.emit(values, (&name, 0)))
+                    .and(read)
+            }
+        }
+    }
+
+    /// Prints each command, for `--dry-run`.
+    pub(super) fn print_commands(&self, format: OutputFormat) -> anyhow::Result<()> {
+        let Some(command) = &self.command else {
+            return Ok(());
+        };
+        self.read(&mut NumberedInputs(0, |number, values| {
+            let line = command.line(&command.expand(number, &values));
+            match format {
+                OutputFormat::Json => output::line(&format!(
+                    "{{{}}}",
+                    super::print::json_field("command", &line)
+                )),
+                _ => output::bytes(&[&line[..], b"\n"].concat()),
+            }
+        }))
+    }
+
+    /// Reads on a thread, which blocks while the map has enough inputs queued. The progress bar
+    /// gets the number of items as soon as it is known.
+    pub(super) fn start(
+        mut self,
+        finished: FinishedItems,
+        bar: ProgressBar,
+    ) -> mpsc::Receiver<MapInputChunk> {
+        let (sender, receiver) = mpsc::channel(2);
         std::thread::spawn(move || {
-            let read = match self.files {
-                Some(files) => files.iter().try_for_each(|path| reader.file(path)),
-                None => reader.lines("stdin", io::stdin()),
+            let mut counter = NumberedInputs(0, |_, _| Ok(()));
+            if self.sources.are_repeatable()
+                && self.events.iter().all(|it| it.is_file())
+                && self.read(&mut counter).is_ok()
+            {
+                show_total(&bar, counter.0);
+            }
+            let mut reader = MapInputReader {
+                uploads: std::mem::take(&mut self.uploads),
+                inputs: &self,
+                notes: LimitedNotes::new(bar.clone()),
+                finished,
+                sender,
+                chunk: Vec::new(),
+                len: 0,
+                count: 0,
             };
-            super::results::show_total(&bar, reader.count);
-            if let Err(error) = reader.flush().and(read) {
-                let _ended = reader
-                    .sender
-                    .blocking_send(Err(usage(format!("{error:#}"))));
+            let read = self.read(&mut reader);
+            show_total(&bar, reader.count);
+            if let Err(error) = reader.on_idle().and(read) {
+                let _ended = reader.sender.blocking_send(Err(super::invalid(error)));
             }
         });
         receiver
     }
 }
 
-struct MapInputReader {
-    mode: MapMode,
+/// Counts inputs, and passes each with its number to a function.
+struct NumberedInputs<F: FnMut(u64, Values) -> anyhow::Result<()>>(u64, F);
+
+impl<F: FnMut(u64, Values) -> anyhow::Result<()>> InputSink for NumberedInputs<F> {
+    fn on_input(&mut self, values: Values, _: (&Arc<str>, u64)) -> anyhow::Result<()> {
+        self.0 += 1;
+        (self.1)(self.0, values)
+    }
+
+    fn on_idle(&mut self) -> anyhow::Result<()> {
+        Ok(())
+    }
+}
+
+/// Joins inputs into commands.
+struct GroupedInputs<'a> {
+    inputs: &'a MapInputs,
+    grouping: Grouping,
+    sink: &'a mut dyn InputSink,
+}
+
+impl GroupedInputs<'_> {
+    fn emit(&mut self, values: Values, origin: (&Arc<str>, u64)) -> anyhow::Result<()> {
+        self.sink.on_input(
+            if self.inputs.drops_values {
+                Values::new()
+            } else {
+                values
+            },
+            origin,
+        )
+    }
+}
+
+impl InputSink for GroupedInputs<'_> {
+    fn on_input(&mut self, values: Values, origin: (&Arc<str>, u64)) -> anyhow::Result<()> {
+        let load = self.inputs.load(&values);
+        self.grouping
+            .push(values, load)
+            .try_for_each(|values| self.emit(values, origin))
+    }
+
+    fn on_idle(&mut self) -> anyhow::Result<()> {
+        self.sink.on_idle()
+    }
+}
+
+type MapInputChunk = anyhow::Result<Vec<MapInput<MapItem>>>;
+
+struct MapInputReader<'a> {
+    inputs: &'a MapInputs,
+    uploads: Uploads,
+    notes: LimitedNotes<NotSent>,
+    finished: FinishedItems,
     sender: mpsc::Sender<MapInputChunk>,
-    chunk: Vec<MapInput<MapInputLabel>>,
+    chunk: Vec<MapInput<MapItem>>,
     len: usize,
     count: u64,
 }
 
-impl MapInputReader {
-    fn flush(&mut self) -> anyhow::Result<()> {
+impl MapInputReader<'_> {
+    /// Names the item in the job log, and looks for it there. Returns whether it must run.
+    fn is_due(&mut self, item: &mut MapItem, command: impl FnOnce() -> Vec<u8>) -> bool {
+        if self.inputs.has_joblog {
+            item.command = command();
+            item.stored = self.finished.take(&item.command);
+        }
+        item.stored.is_none()
+    }
+
+    fn job(&mut self, command: &Template, item: &mut MapItem, values: &Values) -> Option<Bytes> {
+        let mut spec = JobSpec::default();
+        (spec.number, spec.is_shell) = (item.number, command.is_shell());
+        spec.words = command.expand(item.number, values);
+        self.is_due(item, || command.line(&spec.words)).then(|| {
+            spec.returned.extend(
+                self.inputs
+                    .returned
+                    .iter()
+                    .flat_map(|it| it.expand(spec.number, values)),
+            );
+            self.uploads
+                .add_files(&mut spec, self.inputs.sends_inputs.then_some(values));
+            self.uploads
+                .omissions
+                .drain(..)
+                .for_each(|it| self.notes.add(&it));
+            spec.into()
+        })
+    }
+
+    fn call(&mut self, item: &mut MapItem, event: Vec<u8>) -> anyhow::Result<Option<Bytes>> {
+        let label = &item.label;
+        let text = str::from_utf8(&event)
+            .map_err(|_| anyhow!("{label} is not UTF-8; save it as UTF-8"))?;
+        serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(|error| {
+            anyhow!("{label} is not JSON ({error}); a function takes one JSON value for each input")
+        })?;
+        let function = &self.inputs.function;
+        let is_due = self.is_due(item, || match event.len() <= LOGGED_EVENT_LEN_MAX {
+            true => format!("{function} {}", text.trim()).into_bytes(),
+            false => format!("{function} sha256:{}", archive::hash(&event)).into_bytes(),
+        });
+        Ok(is_due.then(|| event.into()))
+    }
+}
+
+impl InputSink for MapInputReader<'_> {
+    fn on_input(
+        &mut self,
+        mut values: Values,
+        (name, line): (&Arc<str>, u64),
+    ) -> anyhow::Result<()> {
+        let (inputs, number) = (self.inputs, self.count + 1);
+        let tag = inputs
+            .tag
+            .as_ref()
+            .map(|it| [&it.expand_joined(number, &values)[..], b"\t"].concat());
+        let mut item = MapItem {
+            number,
+            label: match inputs.command.is_some() || line == 0 {
+                true => MapInputLabel::Text(values.join(&b' ')),
+                false => MapInputLabel::Line(Arc::clone(name), line),
+            },
+            tag: tag.unwrap_or_default(),
+            command: Vec::new(),
+            sent_len: 0,
+            stored: None,
+        };
+        let payload = match &inputs.command {
+            Some(command) => self.job(command, &mut item, &values),
+            None => {
+                let value = values.pop().unwrap_or_default();
+                let event = if line == 0 {
+                    file_event(Path::new(&OsString::from_vec(value)))?
+                } else {
+                    value
+                };
+                self.call(&mut item, event)?
+            }
+        };
+        item.sent_len = payload.as_ref().map_or(0, Bytes::len);
+        check_len(&item.label, item.sent_len as u64, inputs.command.is_none())?;
+        (self.count, self.len) = (number, self.len + item.sent_len);
+        self.chunk.push(MapInput {
+            label: item,
+            payload,
+        });
+        if self.chunk.len() == CHUNK_MAX || self.len >= CHUNK_LEN {
+            self.on_idle()?;
+        }
+        Ok(())
+    }
+
+    fn on_idle(&mut self) -> anyhow::Result<()> {
         self.len = 0;
         let chunk = std::mem::take(&mut self.chunk);
         ensure!(
             chunk.is_empty() || self.sender.blocking_send(Ok(chunk)).is_ok(),
             "the map has ended"
         );
-        Ok(())
-    }
-
-    fn push(&mut self, label: MapInputLabel, payload: Bytes) -> anyhow::Result<()> {
-        self.mode.check_len(&label, payload.len() as u64)?;
-        self.len += payload.len();
-        self.count += 1;
-        self.chunk.push(MapInput { label, payload });
-        if self.chunk.len() == CHUNK_MAX || self.len >= CHUNK_LEN {
-            self.flush()?;
-        }
-        Ok(())
-    }
-
-    fn file(&mut self, path: &Path) -> anyhow::Result<()> {
-        let name = path.display().to_string();
-        let unreadable = || format!("cannot read {name}");
-        if self.mode.splits(path) {
-            return self.lines(&name, File::open(path).with_context(unreadable)?);
-        }
-        let file = self
-            .mode
-            .sends(path)
-            .then(|| fs::read(path))
-            .transpose()
-            .with_context(unreadable)?;
-        let label = MapInputLabel::Text(name.clone());
-        let payload = match (self.mode, file) {
-            (MapMode::Function, Some(bytes)) if has_extension(path, &["json"]) => json(
-                allotment_types::text::decode(&bytes)
-                    .with_context(unreadable)?
-                    .as_bytes(),
-                &label,
-            )?,
-            (MapMode::Function, Some(bytes)) => {
-                let text = String::from_utf8(bytes);
-                let is_encoded = text.is_err();
-                let body = text.unwrap_or_else(|binary| BASE64_STANDARD.encode(binary.as_bytes()));
-                serde_json::json!({ "path": name, "body": body, "isBase64Encoded": is_encoded })
-                    .to_string()
-                    .into()
-            }
-            (_, file) => {
-                // A file's name must not become an option of the command.
-                let guard: &[u8] = if name.starts_with('-') { b"./" } else { b"" };
-                CommandInput {
-                    argument: [guard, path.as_os_str().as_bytes()].concat(),
-                    file,
-                }
-                .into()
-            }
-        };
-        self.push(label, payload)
-    }
-
-    fn lines(&mut self, name: &str, source: impl Read) -> anyhow::Result<()> {
-        let (name, mut line) = (Arc::<str>::from(name), Vec::new());
-        let mut source = BufReader::with_capacity(64 * 1024, source);
-        for number in 1.. {
-            // The next read may wait for a slow producer.
-            if !source.buffer().contains(&b'\n') {
-                self.flush()?;
-            }
-            line.clear();
-            let read = source
-                .by_ref()
-                .take(PAYLOAD_LEN_MAX as u64 + 1)
-                .read_until(b'\n', &mut line);
-            if read.with_context(|| format!("cannot read {name}"))? == 0 {
-                break;
-            }
-            let label = MapInputLabel::Line(Arc::clone(&name), number);
-            let text = line.strip_suffix(b"\n").unwrap_or(&line);
-            self.mode.check_len(&label, text.len() as u64)?;
-            let text = text.strip_suffix(b"\r").unwrap_or(text);
-            let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-            ensure!(
-                !text.contains(&0),
-                "{label} has a NUL byte; if it is UTF-16, save it as UTF-8"
-            );
-            ensure!(
-                !text.contains(&b'\r'),
-                "{label} has a carriage return inside; end lines with LF or CRLF"
-            );
-            if text.trim_ascii().is_empty() {
-                continue;
-            }
-            if self.mode == MapMode::Function {
-                let payload = json(text, &label)?;
-                self.push(label, payload)?;
-            } else {
-                let label = MapInputLabel::Text(String::from_utf8_lossy(text).into_owned());
-                self.push(
-                    label,
-                    CommandInput {
-                        argument: text.to_vec(),
-                        file: None,
-                    }
-                    .into(),
-                )?;
-            }
-        }
         Ok(())
     }
 }

@@ -188,7 +188,14 @@ async fn perform(
     // A failed apply may leave secrets behind. The next successful one deletes them.
     let outcome = outcome?;
     if !run.values.stored.is_empty() {
-        let in_use = run.secrets_in_use(!is_removed).await?;
+        let mut in_use = run.secrets_in_use(!is_removed).await?;
+        // A kept volume may need a generated password.
+        if !is_removed || !run.state.records.is_empty() {
+            in_use.extend(
+                run.values
+                    .generated_ids(goal.source == StackGoalSource::Template),
+            );
+        }
         run.cluster.may_write().await?;
         secrets::prune(ctx, &name, &run.values, &in_use).await?;
     }

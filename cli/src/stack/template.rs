@@ -22,7 +22,7 @@ use crate::exit::CliError;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct StackTemplateArgs {
-    /// Template: TOSCA, CloudFormation or SAM, in YAML or JSON
+    /// Template: TOSCA, CloudFormation, SAM or Heat, in YAML or JSON
     file: PathBuf,
     /// Name the stack, as NAME or TEAM/NAME; a member of one team gets that team [default: the
     /// file's name, or its directory's for a file named template]
@@ -34,6 +34,9 @@ pub(super) struct StackTemplateArgs {
     /// Read inputs from this YAML or JSON file, which keeps secrets off the command line
     #[arg(long, value_name = "FILE")]
     inputs: Option<PathBuf>,
+    /// Read this environment file of Heat; later ones override earlier ones (repeatable)
+    #[arg(long, short, value_name = "FILE")]
+    environment: Vec<PathBuf>,
     /// Take over resources that already exist and are not this stack's
     #[arg(long)]
     adopt: bool,
@@ -47,7 +50,7 @@ pub(super) struct StackTemplateArgs {
     #[arg(long, value_name = "KEY=VALUE")]
     pool_option: Vec<String>,
     /// Create buckets on this S3 server, with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, which
-    /// the functions that use a bucket also get [default: none]
+    /// the stack's functions also get [default: none]
     #[arg(long, value_name = "URL")]
     s3: Option<String>,
 }
@@ -152,6 +155,14 @@ impl StackTemplateArgs {
                 .map_err(|error| CliError::Usage(error.to_string()))?;
             inputs
                 .read(&text)
+                .map_err(|reason| CliError::Usage(format!("{}, {reason}", file.display())))?;
+        }
+        for file in &self.environment {
+            let text = code::read_text(file, TEXT_LEN_MAX)
+                .map_err(|error| CliError::Usage(error.to_string()))?;
+            let path = std::path::absolute(file).unwrap_or_else(|_| file.clone());
+            inputs
+                .add_environment(path, &text)
                 .map_err(|reason| CliError::Usage(format!("{}, {reason}", file.display())))?;
         }
         for text in &self.input {

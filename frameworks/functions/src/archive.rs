@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Cursor, Read, Seek};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use zip::write::SimpleFileOptions;
 use zip::{ZipArchive, ZipWriter};
 
+use crate::bytecode::{BYTECODE, pin_bytecode};
 use crate::detect::{DetectedCodeFiles, runtime_of};
 
 /// The largest archive. Lambda's limit.
@@ -20,7 +21,6 @@ const ENTRIES_MAX: usize = 100_000;
 /// How much source text is searched for a handler.
 const SOURCES_LEN_MAX: u64 = 8 * 1024 * 1024;
 const LINK_LEN_MAX: u64 = 4096;
-const BYTECODE: &str = "__pycache__";
 
 /// The SHA-256 of an archive, in hex.
 pub fn hash(archive: &[u8]) -> String {
@@ -32,16 +32,33 @@ pub fn hash(archive: &[u8]) -> String {
 pub struct Packer {
     files: BTreeMap<String, (Vec<u8>, bool)>,
     len: u64,
-    omits_bytecode: bool,
+    /// The depth down to which Python's bytecode is left out.
+    bytecode_depth: usize,
 }
 
 impl Packer {
-    /// Leaves out Python's bytecode, which differs between two checkouts of the same sources.
-    pub fn without_bytecode() -> Self {
+    /// Leaves out Python's bytecode.
+    fn without_bytecode() -> Self {
         Self {
-            omits_bytecode: true,
+            bytecode_depth: usize::MAX,
             ..Self::default()
         }
+    }
+
+    /// Packs with `fill`. Only the bytecode of packages is kept, so that running a handler locally
+    /// does not change its archive, and none if the archive would be too large.
+    ///
+    /// # Errors
+    /// Those of `fill`, or the archive is too large.
+    pub fn with_packages_bytecode(
+        fill: impl Fn(&mut Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Vec<u8>> {
+        let attempt = |mut packer: Self| fill(&mut packer).and_then(|()| packer.finish());
+        let packer = Self {
+            bytecode_depth: 1,
+            ..Self::default()
+        };
+        attempt(packer).or_else(|_| attempt(Self::without_bytecode()))
     }
 
     /// Adds a file with these contents.
@@ -58,13 +75,10 @@ impl Packer {
     /// A file cannot be read, or the files are too large.
     pub fn add_path(&mut self, name: &str, path: &Path) -> anyhow::Result<()> {
         let walk = walkdir::WalkDir::new(path).follow_links(true).into_iter();
-        let skipped: &[&str] = if self.omits_bytecode {
-            &[".git", BYTECODE]
-        } else {
-            &[".git"]
-        };
+        let bytecode_depth = self.bytecode_depth;
         let is_wanted = |entry: &walkdir::DirEntry| {
-            entry.depth() == 0 || skipped.iter().all(|skipped| entry.file_name() != *skipped)
+            let (name, depth) = (entry.file_name(), entry.depth());
+            depth == 0 || name != ".git" && (name != BYTECODE || depth > bytecode_depth)
         };
         for entry in walk.filter_entry(is_wanted) {
             let entry = entry.map_err(|error| anyhow!("cannot read the code: {error}"))?;
@@ -123,20 +137,6 @@ impl Packer {
     }
 }
 
-/// Marks Python's bytecode as valid whatever its source's time is (PEP 552), since unpacking changes
-/// that. Compiling boto3 takes a second of each cold start otherwise. `None` if it is out of date.
-fn pin_bytecode(path: &Path, contents: &mut [u8]) -> Option<()> {
-    const UNCHECKED: u8 = 1;
-    let (module, _) = path.file_name()?.to_str()?.split_once('.')?;
-    let source = fs::metadata(path.parent()?.with_file_name(format!("{module}.py"))).ok()?;
-    let (time, len) = (source.mtime().to_le_bytes(), source.len().to_le_bytes());
-    let header = contents.get_mut(4..16)?;
-    (*header == [&[0; 4], &time[..4], &len[..4]].concat()).then(|| {
-        header.fill(0);
-        header[0] = UNCHECKED;
-    })
-}
-
 fn check_len(len: u64) -> anyhow::Result<()> {
     ensure!(
         len <= ARCHIVE_LEN_MAX as u64,
@@ -183,7 +183,7 @@ pub fn check(archive: &[u8]) -> anyhow::Result<DetectedCodeFiles> {
         match entry {
             CodeArchiveEntry::Directory => return Ok(()),
             CodeArchiveEntry::Link(_) => {}
-            CodeArchiveEntry::File(contents, _) => {
+            CodeArchiveEntry::File(contents, ..) => {
                 if !name.contains('/') && runtime_of(&name).is_some() {
                     room -= contents.take(room).read_to_end(&mut text)? as u64;
                 }
@@ -199,26 +199,34 @@ pub fn check(archive: &[u8]) -> anyhow::Result<DetectedCodeFiles> {
 /// Unpacks an archive into a new directory.
 pub(crate) fn unpack(archive: &Path, directory: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(directory)?;
+    let mut bytecode = crate::bytecode::UnpackedBytecode::default();
     read(io::BufReader::new(File::open(archive)?), |path, entry| {
         let path = directory.join(path);
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         match entry {
             CodeArchiveEntry::Directory => fs::create_dir_all(path),
             CodeArchiveEntry::Link(target) => std::os::unix::fs::symlink(target, path),
-            CodeArchiveEntry::File(contents, mode) => {
+            CodeArchiveEntry::File(contents, mode, modified) => {
                 let mut options = File::options();
-                let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
-                io::copy(contents, &mut file).map(drop)
+                let mut file = options
+                    .write(true)
+                    .create_new(true)
+                    .mode(mode)
+                    .open(&path)?;
+                bytecode.on_file(path, io::copy(contents, &mut file)?, modified);
+                Ok(())
             }
         }
-    })
+    })?;
+    bytecode.restore_times();
+    Ok(())
 }
 
 enum CodeArchiveEntry<'a> {
     Directory,
     Link(&'a Path),
-    /// With its permissions.
-    File(&'a mut dyn Read, u32),
+    /// With its permissions and its time.
+    File(&'a mut dyn Read, u32, Option<zip::DateTime>),
 }
 
 /// `path` without `.` and `..`, unless it is absolute or leaves its directory.
@@ -289,8 +297,9 @@ fn read(
             } else {
                 0o644
             };
+            let modified = entry.last_modified();
             let mut contents = (&mut entry).take(len + 1);
-            let visited = visit(&path, CodeArchiveEntry::File(&mut contents, mode));
+            let visited = visit(&path, CodeArchiveEntry::File(&mut contents, mode, modified));
             ensure!(
                 contents.limit() > 0,
                 "the entry {name:?} is larger than it declares"

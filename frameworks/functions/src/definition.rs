@@ -1,6 +1,7 @@
 //! Function definitions and their views: the bodies of `/v1/functions`.
 
 mod error;
+mod name;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,6 +10,7 @@ use allotment_framework_sdk::Role;
 use serde::{Deserialize, Serialize};
 
 pub use self::error::FunctionDefinitionError;
+pub use self::name::{arn, check_name, parse_reference, qualified_name, short_name};
 use crate::trigger::Trigger;
 
 /// The largest payload of a synchronous call, and the largest result. Lambda's limit.
@@ -17,8 +19,12 @@ pub const PAYLOAD_LEN_MAX: usize = 6 * 1024 * 1024;
 pub const EVENT_LEN_MAX: usize = 1024 * 1024;
 /// The largest definition, as JSON.
 pub const DEFINITION_LEN_MAX: usize = 256 * 1024;
-/// The runtime of `allot map -- COMMAND`. Its handler is the command, as a JSON array.
+/// The runtime of `allot map COMMAND`. Each item has its own command line.
+pub const JOB_RUNTIME: &str = "allot.job";
+/// The runtime of the commands of earlier clients. Its handler is the command, as a JSON array.
 pub const COMMAND_RUNTIME: &str = "allot.command";
+/// The tag that names a function's stack. The functions of a stack and role can call each other.
+pub const STACK_TAG: &str = "ALLOT_STACK";
 /// The region in ARNs and in the environment of workers. Clients may sign with any region.
 pub const REGION: &str = "us-east-1";
 /// The account in ARNs.
@@ -133,8 +139,11 @@ impl Default for Definition {
 /// A function and its current state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FunctionView {
-    /// Unique in the cluster.
+    /// Unique in its role.
     pub name: String,
+    /// `name`, or `NAME@ROLE` if another role had that name first. Earlier servers send none.
+    #[serde(default)]
+    pub unique_name: String,
     /// Without the environment and the inputs of schedules, unless the caller may change it.
     pub definition: Definition,
     /// Changes with every update.
@@ -153,6 +162,19 @@ pub struct FunctionView {
     pub problem: Option<String>,
     /// The URL of each API that its HTTP triggers belong to.
     pub urls: BTreeMap<String, String>,
+    /// Why one of those APIs has no port of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url_problem: Option<String>,
+}
+
+impl FunctionView {
+    /// The name that means this function for every caller.
+    pub fn reference(&self) -> String {
+        match (self.unique_name.is_empty(), &self.definition.role) {
+            (false, Some(role)) => qualified_name(&self.name, role),
+            _ => self.name.clone(),
+        }
+    }
 }
 
 /// An asynchronous event that has exhausted its retries.
@@ -168,25 +190,6 @@ pub struct FailedEvent {
     pub error: String,
     /// The payload.
     pub payload: String,
-}
-
-/// The ARN of a function.
-pub fn arn(name: &str) -> String {
-    format!("arn:aws:lambda:{REGION}:{ACCOUNT}:function:{name}")
-}
-
-/// Checks the name of a function or an API.
-///
-/// # Errors
-/// It is not a name that Lambda accepts.
-pub fn check_name(name: &str) -> Result<(), FunctionDefinitionError> {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
-    if (1..=64).contains(&name.len()) && name.chars().all(is_allowed) {
-        return Ok(());
-    }
-    Err(FunctionDefinitionError::InvalidName {
-        name: name.to_owned(),
-    })
 }
 
 fn check_range(
@@ -216,7 +219,9 @@ impl Definition {
     /// Whether a private `/tmp` would hide files that the function is meant to use.
     pub(crate) fn needs_host_tmp(&self) -> bool {
         let is_in_tmp = |it: &Trigger| matches!(it, Trigger::Directory { path, .. } if Path::new(path).starts_with("/tmp"));
-        self.host_tmp || self.runtime == COMMAND_RUNTIME || self.triggers.iter().any(is_in_tmp)
+        self.host_tmp
+            || [COMMAND_RUNTIME, JOB_RUNTIME].contains(&self.runtime.as_str())
+            || self.triggers.iter().any(is_in_tmp)
     }
 
     /// Checks everything that does not depend on the cluster.

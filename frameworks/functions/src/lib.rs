@@ -6,12 +6,14 @@
 //! - [`core`]: all decisions. `gateway`: HTTP requests as events. Both are pure.
 //! - `edge`: the routes and the data directory. [`s3`]: the client for buckets.
 //! - [`worker`]: the program in each task. [`map`]: the client of a map. [`link`]: their streams.
+//!   [`job`]: the commands of a map in those streams.
 
 // The simulator compiles the model in `cluster_tests` too, so it names this crate.
 #[cfg(test)]
 extern crate self as allotment_functions;
 
 pub mod archive;
+mod bytecode;
 #[cfg(test)]
 mod cluster_tests;
 pub mod core;
@@ -19,12 +21,13 @@ pub mod definition;
 pub mod detect;
 mod edge;
 mod gateway;
+pub mod job;
 pub mod link;
 pub mod map;
-pub mod replacement;
+mod replacement;
 pub mod runtimes;
 pub mod s3;
 pub mod trigger;
 pub mod worker;
 
-pub use edge::{DESCRIPTOR, FunctionsConfig, IDLE_TIMEOUT, LogPage, PORT, start};
+pub use edge::{DESCRIPTOR, FunctionsConfig, HTTP_PORTS, IDLE_TIMEOUT, LogPage, PORT, start};

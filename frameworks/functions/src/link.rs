@@ -15,6 +15,8 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::job::JobExit;
+
 /// A sender starts a new frame after this many bytes of payloads.
 pub(crate) const BATCH_LEN: usize = 1024 * 1024;
 /// Room for a batch, one further payload and logs.
@@ -52,6 +54,12 @@ pub struct LinkFrame {
     /// To a map, once a second.
     #[prost(message, optional, tag = "9")]
     pub status: Option<MapFunctionStatus>,
+    /// To a worker: it may send the next part of a result.
+    #[prost(bool, tag = "10")]
+    pub may_continue: bool,
+    /// From a map: start no further item. To a map: those that had started have finished.
+    #[prost(bool, tag = "11")]
+    pub is_draining: bool,
 }
 
 /// One call.
@@ -68,6 +76,9 @@ pub struct CallItem {
     /// The caller's JSON for `context.client_context`.
     #[prost(string, tag = "4")]
     pub client_context: String,
+    /// Its result may have any size, and come in parts.
+    #[prost(bool, tag = "5")]
+    pub may_stream: bool,
 }
 
 /// The result of one call.
@@ -85,6 +96,15 @@ pub struct CallOutcome {
     /// The end of a call's log, or of a command's stderr.
     #[prost(bytes = "bytes", tag = "4")]
     pub log: Bytes,
+    /// The payload is a part of the result, and the call continues.
+    #[prost(bool, tag = "5")]
+    pub has_more: bool,
+    /// The size of the parts before this one. Each attempt starts at 0.
+    #[prost(uint64, tag = "6")]
+    pub offset: u64,
+    /// How the command of a [job](crate::job) has ended.
+    #[prost(message, optional, boxed, tag = "7")]
+    pub exit: Option<Box<JobExit>>,
 }
 
 /// The state of a map's function.
@@ -142,7 +162,7 @@ impl CallOutcome {
     }
 
     /// Whether it is an error that every input would get.
-    pub(crate) fn is_start_failure(&self) -> bool {
+    pub fn is_start_failure(&self) -> bool {
         let kinds = [
             "Command.NotStarted",
             "Runtime.ImportModuleError",
@@ -160,7 +180,12 @@ impl CallOutcome {
             (Some(kind), Some(message)) => format!("{kind}: {message}"),
             _ => String::from_utf8_lossy(&self.payload).into_owned(),
         };
-        format!("{text:.1000}").replace(char::is_control, " ")
+        let marker = if text.chars().nth(1000).is_some() {
+            " [cut]"
+        } else {
+            ""
+        };
+        format!("{text:.1000}{marker}").replace(char::is_control, " ")
     }
 }
 

@@ -1,11 +1,11 @@
-//! GNU parallel's replacement strings in the command of a map.
+//! GNU parallel's replacement strings for a path and its parts.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
-type ReplacementFn = fn(&[u8]) -> &[u8];
+pub(crate) type ReplacementFn = fn(&[u8]) -> &[u8];
 
-const STRINGS: [(&str, ReplacementFn); 5] = [
+pub(crate) const STRINGS: [(&str, ReplacementFn); 5] = [
     ("{}", |input| input),
     ("{.}", without_extension),
     ("{/}", base_name),
@@ -37,30 +37,8 @@ fn directory(path: &[u8]) -> &[u8] {
     }
 }
 
-/// Whether a word has a replacement string.
-pub fn is_replaced(word: &str) -> bool {
-    STRINGS.iter().any(|(string, _)| word.contains(string))
-}
-
-/// The first of GNU parallel's other replacement strings in a word, such as `{#}` or `{1.}`.
-/// `{1}` counts only at the start of a word or path component, because regular expressions have it too.
-pub fn unsupported(word: &str) -> Option<&str> {
-    word.match_indices('{').find_map(|(at, _)| {
-        let (before, rest) = word.split_at(at);
-        let string = &rest[..=rest.find('}')?];
-        let inner = &string[1..string.len() - 1];
-        let suffix = inner.trim_start_matches(|c: char| c.is_ascii_digit());
-        let is_known = match (suffix, suffix.len() < inner.len()) {
-            ("#" | "%" | ".." | "..." | "/.." | "+." | "+/", _)
-            | ("." | "/" | "//" | "/.", true) => true,
-            ("", true) => before.is_empty() || before.ends_with(['/', '=']),
-            _ => suffix.len() > 1 && suffix.starts_with('=') && suffix.ends_with('='),
-        };
-        (is_known && !before.ends_with(['$', '\\'])).then_some(string)
-    })
-}
-
-/// The arguments with each string replaced, or with the input at the end if there is none.
+/// For [`crate::definition::COMMAND_RUNTIME`]: the arguments with each string replaced, or with the
+/// input at the end if there is none.
 pub(crate) fn arguments(words: &[OsString], input: &[u8]) -> Vec<OsString> {
     let (mut replaced, mut is_used) = (Vec::new(), false);
     for word in words {
@@ -97,15 +75,5 @@ mod tests {
             ["cp", "a {}; b", "a {}; b.a {}; b"]
         );
         assert_eq!(of(&["wc", "-l"]), ["wc", "-l", "a {}; b"]);
-    }
-
-    #[test]
-    fn braces_of_shells_and_regular_expressions_are_not_replacement_strings() {
-        for word in ["${1}", "${#}", "[0-9]{3}", "{print $1}", "{/.}", "{", "{=}"] {
-            assert_eq!(unsupported(word), None, "{word}");
-        }
-        for string in ["{#}", "{%}", "{1}", "{2/.}", "{= s/a/b/ =}"] {
-            assert_eq!(unsupported(&format!("out/{string}.txt")), Some(string));
-        }
     }
 }

@@ -16,7 +16,7 @@ pub(crate) const METHODS: [&str; 8] = [
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Trigger {
-    /// Requests below `/http/API`.
+    /// Requests to the API's own port, or below `/http/API`.
     Http(Http),
     /// The clock.
     Schedule {
@@ -67,6 +67,78 @@ pub struct Http {
     /// A host name in the ingress that leads to the whole API.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
+    /// Which pages of other origins may call the route.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cors: Option<Box<Cors>>,
+    /// The API's stage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stage: Option<Box<ApiStage>>,
+}
+
+/// The settings for cross-origin resource sharing. Each list may have `*`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct Cors {
+    /// Such as `https://app.example` or `https://*`.
+    pub origins: Vec<String>,
+    /// The methods that pages may use.
+    pub methods: Vec<String>,
+    /// The headers that pages may send.
+    pub headers: Vec<String>,
+    /// The headers that pages may read.
+    pub expose_headers: Vec<String>,
+    /// How long a browser may keep the response to a preflight request.
+    pub max_age_secs: Option<u32>,
+    /// Pages may send cookies.
+    pub credentials: bool,
+}
+
+/// The stage of an API, with the settings that show in events.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ApiStage {
+    /// On the API's own port, paths may start with it. Empty for `$default`.
+    pub name: String,
+    /// The event's `stageVariables`.
+    pub variables: BTreeMap<String, String>,
+    /// The request bodies that a REST API encodes in Base64, such as `image/*`.
+    pub binary_media_types: Vec<String>,
+}
+
+impl Cors {
+    /// Allows these origins to use all methods and headers, without credentials.
+    pub fn for_origins(origins: Vec<String>) -> Self {
+        let all = || vec!["*".to_owned()];
+        Self {
+            origins,
+            methods: all(),
+            headers: all(),
+            expose_headers: all(),
+            ..Self::default()
+        }
+    }
+
+    /// A REST API sends its origin as it is, whatever the request's.
+    fn validate(&self, is_rest: bool) -> Result<(), FunctionDefinitionError> {
+        let is_origin = |text: &&String| {
+            let host = text.split_once("://").map(|(_, host)| host);
+            ["*", "null"].contains(&text.as_str()) || host.is_some_and(|it| !it.contains('/'))
+        };
+        let lists = [
+            &self.origins,
+            &self.methods,
+            &self.headers,
+            &self.expose_headers,
+        ];
+        let mut values = lists.into_iter().flatten();
+        let invalid = (self.origins.iter().find(|it| !is_rest && !is_origin(it)))
+            .or_else(|| values.find(|it| !it.bytes().all(|byte| byte.is_ascii_graphic())));
+        invalid.cloned().map_or(Ok(()), |value| {
+            Err(FunctionDefinitionError::InvalidCors { value })
+        })
+    }
 }
 
 /// A payload format of API Gateway.
@@ -75,6 +147,9 @@ pub enum GatewayPayloadFormat {
     /// REST APIs.
     #[serde(rename = "1.0")]
     V1,
+    /// HTTP APIs with format 1.0, whose headers and bodies are encoded as in format 2.0.
+    #[serde(rename = "1.0-http")]
+    V1Http,
     /// HTTP APIs and function URLs.
     #[default]
     #[serde(rename = "2.0")]
@@ -89,8 +164,16 @@ pub fn s3_endpoint(environment: &BTreeMap<String, String>) -> Option<&str> {
 }
 
 impl Http {
+    /// The name of its stage, unless that is `$default`.
+    pub fn stage_name(&self) -> Option<&str> {
+        Some(self.stage.as_ref()?.name.as_str()).filter(|name| !name.is_empty())
+    }
+
     fn validate(&self) -> Result<(), FunctionDefinitionError> {
         self.api.as_deref().map_or(Ok(()), check_name)?;
+        self.stage_name().map_or(Ok(()), check_name)?;
+        let is_rest = self.format == GatewayPayloadFormat::V1;
+        self.cors.iter().try_for_each(|it| it.validate(is_rest))?;
         self.host
             .as_deref()
             .map(allotment_routes::route::parse_host)
@@ -164,6 +247,9 @@ impl fmt::Display for Trigger {
                 words
                     .into_iter()
                     .try_for_each(|word| write!(f, " {word}"))?;
+                if route.cors.is_some() {
+                    f.write_str(" with CORS")?;
+                }
                 route
                     .host
                     .iter()

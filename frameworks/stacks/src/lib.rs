@@ -1,6 +1,6 @@
 //! Stacks: teams, quotas, pools, apps, functions and jobs from one template.
 //!
-//! - [`template`] reads TOSCA or CloudFormation into a [`Stack`].
+//! - [`template`] reads TOSCA, CloudFormation or Heat into a [`Stack`].
 //! - [`engine`] compares a stack with the cluster, and applies the difference.
 //! - [`edge`] connects the engine to a real cluster.
 //! - [`placeholder`] keeps secrets, and values that are known only later, out of both.

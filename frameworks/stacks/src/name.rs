@@ -102,6 +102,12 @@ pub(crate) fn slug(text: &str) -> String {
     words.collect::<Vec<_>>().join("-").to_ascii_lowercase()
 }
 
+/// A UUID that depends only on `name`.
+pub(crate) fn uuid(name: &str) -> String {
+    let id = archive::hash(name.as_bytes());
+    [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..32]].join("-")
+}
+
 fn shortened(name: String, len_max: usize) -> String {
     if name.len() <= len_max {
         return name;

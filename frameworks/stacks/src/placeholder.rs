@@ -8,8 +8,8 @@ use std::fmt;
 
 use serde_json::Value;
 
-const OPEN: char = '⟦';
-const CLOSE: char = '⟧';
+pub(crate) const OPEN: char = '⟦';
+pub(crate) const CLOSE: char = '⟧';
 
 /// The address of an agent, which also serves published ports.
 pub const AGENT: &str = "agent";
@@ -19,6 +19,10 @@ pub const MASTER: &str = "master";
 pub const FUNCTIONS: &str = "functions";
 /// Followed by a pool's name: the address of its first agent.
 pub const POOL: &str = "pool ";
+/// Followed by an API's name: its URL.
+pub const API: &str = "api ";
+/// The start of the ids of the secrets that a template generates.
+pub(crate) const GENERATED: &str = "random-";
 
 /// The target of a placeholder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,6 +127,9 @@ pub struct PlaceholderValues {
     last_number: u64,
     /// The ids that the cluster's secret store has.
     pub stored: BTreeSet<String>,
+    /// The ids of the values that the template has generated. They are stored even if no definition
+    /// uses them, so that the next apply finds them.
+    pub(crate) generated: BTreeSet<String>,
     /// The facts that are known.
     pub facts: BTreeMap<String, String>,
 }
@@ -164,6 +171,33 @@ impl PlaceholderValues {
             .entry(id.clone())
             .or_insert_with(|| value.to_owned());
         id.clone()
+    }
+
+    /// The id of the generated value with this name. Only a new one is made with `generate`.
+    pub(crate) fn generate(
+        &mut self,
+        name: &str,
+        generate: impl FnOnce() -> Option<String>,
+    ) -> Option<String> {
+        let name = format!("{:.64}", crate::name::slug(&format!("{GENERATED}{name}")));
+        let name = name.trim_end_matches('-');
+        let first = self.ids.range((name.to_owned(), String::new())..).next();
+        let id = match first.filter(|((known, _), _)| known == name) {
+            Some((_, id)) => id.clone(),
+            None => self.seal(name, &generate()?),
+        };
+        self.generated.insert(id.clone());
+        Some(id)
+    }
+
+    /// The ids of the generated values to keep: those of the template that was read, or else all.
+    pub fn generated_ids(&self, has_template: bool) -> impl Iterator<Item = String> {
+        let all = if has_template {
+            &self.generated
+        } else {
+            &self.stored
+        };
+        all.iter().filter(|id| id.starts_with(GENERATED)).cloned()
     }
 
     /// The value of a placeholder, if it is known.

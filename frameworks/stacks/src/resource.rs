@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::placeholder::{self, Placeholder};
 
 /// The label of an app, and the tag of a function, that names its stack.
-pub const OWNER_LABEL: &str = "ALLOT_STACK";
+pub const OWNER_LABEL: &str = allotment_functions::definition::STACK_TAG;
 
 /// The kinds of resources, with the type of their definitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

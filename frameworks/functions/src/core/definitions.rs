@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use allotment_framework_sdk::Role;
 use allotment_framework_sdk::runtime::Failure;
-use http::{Method, StatusCode};
+use http::StatusCode;
 
 use super::function::{FunctionState, StoredFunction};
 use super::{FunctionsCore, FunctionsEffect, WatchedListing};
-use crate::definition::{Definition, arn};
-use crate::gateway::{self, RouteMatch};
+use crate::definition::{Definition, STACK_TAG, arn, qualified_name, short_name};
+use crate::gateway::RouteMatch;
 use crate::trigger::{Http, Trigger};
 
 const FUNCTIONS_PER_ROLE_MAX: usize = 1000;
@@ -71,6 +71,7 @@ fn has_same_workers(a: &StoredFunction, b: &StoredFunction) -> bool {
     !b.is_image()
         && a.host_user == b.host_user
         && old.environment == new.environment
+        && old.tags.get(STACK_TAG) == new.tags.get(STACK_TAG)
         && (program(old), limits(old)) == (program(new), limits(new))
 }
 
@@ -101,21 +102,25 @@ impl FunctionsCore {
         names.filter_map(|name| Some(&self.functions.get(name)?.stored))
     }
 
-    /// The function and the route for an HTTP request.
+    /// The best route of an API for which `matches` holds, and its function. `API@ROLE` names an
+    /// API only in that role.
     pub(crate) fn route(
         &self,
         api: &str,
-        method: &Method,
-        path: &str,
+        matches: impl Fn(&Http) -> Option<RouteMatch>,
     ) -> Option<(Arc<StoredFunction>, RouteMatch)> {
-        let found = self.members(api).flat_map(|function| {
-            let api_routes = routes(function).filter(move |(name, _)| *name == api);
-            api_routes.filter_map(move |(_, route)| {
-                Some((function, gateway::matches(route, method, path)?))
-            })
+        let key = if self.apis.contains_key(api) {
+            api
+        } else {
+            short_name(api)
+        };
+        let members = self.members(key);
+        let members = members.filter(|it| key == api || qualified_name(key, it.role()) == api);
+        let found = members.flat_map(|function| {
+            let api_routes = routes(function).filter(move |(name, _)| *name == key);
+            api_routes.filter_map(|(_, route)| Some((Arc::clone(function), matches(route)?)))
         });
-        let (function, best) = found.max_by(|(_, a), (_, b)| a.rank.cmp(&b.rank))?;
-        Some((Arc::clone(function), best))
+        found.max_by(|(_, a), (_, b)| a.rank.cmp(&b.rank))
     }
 
     pub(super) fn define(&mut self, change: FunctionChange) -> Result<(), Failure> {
@@ -126,7 +131,10 @@ impl FunctionsCore {
         } = change;
         let name = function.name.clone();
         let version = |it: &Arc<StoredFunction>| (it.id, it.revision);
-        if self.get(&name).as_ref().map(version) != previous.as_ref().map(version) {
+        let namesakes = self.candidates(&qualified_name(&name, function.role()));
+        if self.get(&name).as_ref().map(version) != previous.as_ref().map(version)
+            || previous.is_none() && !namesakes.is_empty()
+        {
             return Err(conflict(format!(
                 "another request has just changed function {name}; try again"
             )));
@@ -148,7 +156,7 @@ impl FunctionsCore {
             }
         }
         function.modified_millis = self.shared.now.as_millis();
-        self.shared.put(format!("function/{name}"), &function);
+        self.shared.save(&function);
         self.install(function, baselines).map_err(Failure::invalid)
     }
 

@@ -31,7 +31,7 @@ const LOSSES_IN_BATCH_MAX: u8 = 2;
 const STATUS_EVERY: Duration = Duration::from_secs(1);
 
 /// One call, event or map item on its way through a worker.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct DispatchedCall {
     pub(super) item: CallItem,
     pub(super) origin: CallOrigin,
@@ -59,6 +59,8 @@ pub(super) struct OpenMap {
     outcomes: Vec<CallOutcome>,
     unread_len: usize,
     status_at: Timestamp,
+    /// Its client wants only the outcomes of the items that have started.
+    is_draining: bool,
 }
 
 impl WaitingCalls {
@@ -72,7 +74,7 @@ impl WaitingCalls {
 
 impl OpenMap {
     pub(super) fn n_startable(&self) -> usize {
-        if self.unread_len < UNREAD_LEN_MAX {
+        if self.unread_len < UNREAD_LEN_MAX && !self.is_draining {
             self.queue.len()
         } else {
             0
@@ -205,6 +207,7 @@ impl FunctionState {
             open: (0, 0),
             outcomes: Vec::new(),
             unread_len: 0,
+            is_draining: false,
             status_at: now + STATUS_EVERY,
         };
         self.maps.insert(id, map);
@@ -214,13 +217,20 @@ impl FunctionState {
     pub(super) fn on_items(
         &mut self,
         id: u64,
-        items: Vec<CallItem>,
+        frame: LinkFrame,
         shared: &mut FunctionsSharedState,
     ) {
         let Some(map) = self.maps.get_mut(&id) else {
             return;
         };
-        for CallItem { index, payload, .. } in items {
+        map.is_draining |= frame.is_draining;
+        for CallItem {
+            index,
+            payload,
+            may_stream,
+            ..
+        } in frame.items
+        {
             map.open = (map.open.0 + 1, map.open.1 + payload.len());
             if map.open.0 > WINDOW_MAX
                 || map.open.1 > 2 * WINDOW_LEN
@@ -233,6 +243,7 @@ impl FunctionState {
             let item = CallItem {
                 index,
                 payload,
+                may_stream,
                 ..CallItem::default()
             };
             map.queue.push_back(DispatchedCall {
@@ -322,6 +333,12 @@ impl FunctionState {
                     frame.outcomes.push(outcome);
                 }
             }
+            if map.is_draining && map.open.0 == map.queue.len() {
+                frames.push(LinkFrame {
+                    is_draining: true,
+                    ..LinkFrame::default()
+                });
+            }
             let peer = || LinkPeer::Map {
                 function: self.stored.name.clone(),
                 id: *id,
@@ -364,6 +381,37 @@ impl FunctionState {
         }
     }
 
+    /// Lets each worker send the next part of its result, unless its map's client is behind.
+    pub(super) fn resume_streams(&mut self, shared: &mut FunctionsSharedState) {
+        for (task, worker) in self.workers.iter_mut().filter(|(_, it)| it.is_paused) {
+            if let Some(CallOrigin::Map { map, .. }) = worker.batch.front().map(|job| job.origin)
+                && (self.maps.get(&map)).is_some_and(|map| map.unread_len >= UNREAD_LEN_MAX)
+            {
+                continue;
+            }
+            (worker.is_paused, worker.since) = (false, shared.now);
+            let frame = LinkFrame {
+                may_continue: true,
+                ..LinkFrame::default()
+            };
+            (shared.effects).push(FunctionsEffect::Send(LinkPeer::Worker(task.clone()), frame));
+        }
+    }
+
+    /// Queues a result, or a part of one, for the client of its map.
+    pub(super) fn forward_to_map(&mut self, job: &DispatchedCall, mut outcome: CallOutcome) {
+        if let CallOrigin::Map { map, .. } = job.origin
+            && let Some(map) = self.maps.get_mut(&map)
+        {
+            outcome.index = job.item.index;
+            if !outcome.has_more {
+                map.open = (map.open.0 - 1, map.open.1 - job.item.payload.len());
+            }
+            map.unread_len += outcome.len();
+            map.outcomes.push(outcome);
+        }
+    }
+
     /// One call, else one event, else items of the next map in turn.
     fn take_batch(&mut self) -> Option<VecDeque<DispatchedCall>> {
         if let Some(job) = self.calls.pop_if(|_| true).or_else(|| self.take_event()) {
@@ -403,7 +451,7 @@ impl FunctionState {
     pub(super) fn finish(
         &mut self,
         job: &DispatchedCall,
-        mut outcome: CallOutcome,
+        outcome: CallOutcome,
         shared: &mut FunctionsSharedState,
     ) {
         shared.counters.calls += 1;
@@ -414,14 +462,7 @@ impl FunctionState {
                 .effects
                 .push(FunctionsEffect::Respond(reply, Ok(outcome))),
             CallOrigin::Event(number) => self.finish_event(number, &outcome, shared),
-            CallOrigin::Map { map, .. } => {
-                if let Some(map) = self.maps.get_mut(&map) {
-                    outcome.index = job.item.index;
-                    map.open = (map.open.0 - 1, map.open.1 - job.item.payload.len());
-                    map.unread_len += outcome.len();
-                    map.outcomes.push(outcome);
-                }
-            }
+            CallOrigin::Map { .. } => self.forward_to_map(job, outcome),
         }
     }
 }

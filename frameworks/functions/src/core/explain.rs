@@ -9,7 +9,7 @@ use super::definitions::routes;
 use super::function::FunctionState;
 use super::workers::WorkerPhase;
 use super::{FunctionsCore, FunctionsCounters, FunctionsSharedState};
-use crate::definition::{Code, FunctionView};
+use crate::definition::{Code, FunctionView, short_name};
 use crate::runtimes::Runtime;
 use crate::trigger::Trigger;
 
@@ -25,6 +25,7 @@ struct FunctionProblem {
 #[derive(Debug, Default)]
 pub(crate) struct FunctionsStats {
     pub(crate) functions: usize,
+    pub(crate) apis_without_port: usize,
     pub(crate) workers: usize,
     pub(crate) waiting: usize,
     pub(crate) failed_events: usize,
@@ -181,20 +182,34 @@ impl FunctionState {
         })
     }
 
+    fn url_problem(&self, shared: &FunctionsSharedState) -> Option<String> {
+        routes(&self.stored).find_map(|(api, _)| {
+            let problem = shared.origins.get(api)?.problem.as_ref()?;
+            Some(format!(
+                "the API {api} has no port of its own, so its pages are sandboxed: {problem}"
+            ))
+        })
+    }
+
     fn view(&self, shared: &FunctionsSharedState, caller: &Caller) -> FunctionView {
         let is_member = caller.can(Right::Run, Object::Role(self.role.as_str()));
         let mut definition = self.definition().clone();
         if !is_member {
             definition.environment.clear();
             for trigger in &mut definition.triggers {
-                if let Trigger::Schedule { input, .. } = trigger {
-                    *input = None;
+                match trigger {
+                    Trigger::Schedule { input, .. } => *input = None,
+                    Trigger::Http(route) => {
+                        route.stage.iter_mut().for_each(|it| it.variables.clear())
+                    }
+                    Trigger::Directory { .. } | Trigger::S3 { .. } => {}
                 }
             }
         }
-        let base = shared.settings.public_url();
         FunctionView {
-            name: self.name().to_owned(),
+            name: short_name(self.name()).to_owned(),
+            unique_name: self.name().to_owned(),
+            url_problem: self.url_problem(shared),
             definition,
             revision: self.stored.revision,
             modified: Timestamp::from_millis(self.stored.modified_millis).as_secs_f64(),
@@ -206,7 +221,7 @@ impl FunctionState {
                 .problem(shared, is_member)
                 .map(|problem| problem.headline),
             urls: routes(&self.stored)
-                .map(|(api, _)| (api.to_owned(), format!("{base}/http/{api}/")))
+                .map(|(api, route)| (api.to_owned(), shared.url_of(api, route)))
                 .collect(),
         }
     }
@@ -215,7 +230,7 @@ impl FunctionState {
 impl FunctionsCore {
     fn visible(&self, name: Option<&str>, caller: &Caller) -> Vec<&FunctionState> {
         let mut functions: Vec<_> = match name {
-            Some(name) => Vec::from_iter(self.functions.get(name)),
+            Some(name) => self.named(name),
             None => self.functions.values().collect(),
         };
         functions.retain(|function| caller.can(Right::View, Object::Role(function.role.as_str())));
@@ -252,7 +267,7 @@ impl FunctionsCore {
                 name.map(|_| FunctionProblem {
                     state,
                     headline,
-                    next: String::new(),
+                    next: function.url_problem(&self.shared).unwrap_or_default(),
                     since: None,
                 })
             })?;
@@ -295,6 +310,9 @@ impl FunctionsCore {
         let sum = |count: fn(&FunctionState) -> usize| self.functions.values().map(count).sum();
         FunctionsStats {
             functions: self.functions.len(),
+            apis_without_port: (self.shared.origins.values())
+                .filter(|it| it.problem.is_some())
+                .count(),
             workers: sum(|function| function.workers.len()),
             waiting: sum(FunctionState::n_waiting),
             failed_events: sum(|function| function.events.failed.len()),

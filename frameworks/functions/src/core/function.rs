@@ -14,14 +14,15 @@ use super::scaling::Scaling;
 use super::triggers::FunctionTriggers;
 use super::workers::{StartFailures, Worker};
 use super::yielding::Handover;
-use crate::definition::{Code, Definition};
+use crate::definition::{Code, Definition, qualified_name};
 
 /// How long a temporary function outlives its last map, whose client may be reconnecting.
 const TEMPORARY_FOR: Duration = Duration::from_secs(60);
 
-/// The record `function/NAME`.
+/// A function as it is stored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StoredFunction {
+    /// `NAME`, or `NAME@ROLE` if another role had that name first.
     pub name: String,
     /// Distinguishes it from earlier functions of that name.
     pub id: u64,
@@ -39,6 +40,11 @@ pub struct StoredFunction {
 impl StoredFunction {
     pub(super) const fn is_image(&self) -> bool {
         matches!(self.definition.code, Code::Image { .. })
+    }
+
+    /// The name that means this function for every caller.
+    pub(crate) fn reference(&self) -> String {
+        qualified_name(&self.name, self.role())
     }
 
     pub(crate) fn role(&self) -> &str {
@@ -124,6 +130,7 @@ impl FunctionState {
         self.expire_workers(shared);
         let events = self.advance_events(shared);
         self.dispatch(shared);
+        self.resume_streams(shared);
         self.throttle(shared);
         let scaling = self.scale(shared.now);
         let maps = self.send_statuses(shared);

@@ -23,6 +23,9 @@ impl FunctionsCore {
     pub(super) fn publish_routes(&mut self) {
         for api in std::mem::take(&mut self.apis_to_publish) {
             self.publisher.set(&api, self.api_definition(&api));
+            if !self.apis.contains_key(&api) {
+                self.shared.origins.remove(&api);
+            }
         }
         for data in self.publisher.take_messages() {
             if let (Ok(agent), Ok(executor)) = (MASTER_AGENT_ID.parse(), ROUTES_EXECUTOR_ID.parse())
@@ -46,7 +49,7 @@ impl FunctionsCore {
         let domain = self.publisher.addresses().map(|it| &it.functions_domain);
         let automatic = domain
             .filter(|it| !it.is_empty())
-            .map(|domain| format!("{api}.{domain}"));
+            .map(|domain| format!("{}.{domain}", api.replace('@', "--")));
         let hosts = BTreeSet::from_iter(
             named
                 .chain(automatic)

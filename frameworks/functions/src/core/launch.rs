@@ -14,7 +14,7 @@ use ring::hmac;
 use super::function::{FunctionState, StoredFunction};
 use super::workers::{Worker, WorkerPhase};
 use super::{FunctionsSettings, FunctionsSharedState};
-use crate::definition::{Code, REGION};
+use crate::definition::{Code, REGION, STACK_TAG, short_name};
 use crate::link::CallOutcome;
 use crate::runtimes::{Runtime, UnknownRuntimeError};
 use crate::worker::{self, WorkerClientKind};
@@ -176,6 +176,8 @@ impl FunctionState {
                     WorkerClientKind::Own,
                 )
             }
+            // The wrapper needs a command, but runs those of the items instead.
+            Runtime::MapJob => (exec(&definition.handler, &[]), WorkerClientKind::Job),
             Runtime::MapCommand => {
                 let words: Vec<String> =
                     serde_json::from_str(&definition.handler).unwrap_or_default();
@@ -216,7 +218,7 @@ impl FunctionState {
         client: WorkerClientKind,
         settings: &FunctionsSettings,
     ) -> BTreeMap<String, String> {
-        let (definition, name) = (self.definition(), self.name());
+        let (definition, name) = (self.definition(), short_name(self.name()));
         let orders = worker::WorkerSettings {
             url: settings.url.clone(),
             path: settings
@@ -228,6 +230,7 @@ impl FunctionState {
             memory_mib: definition.memory_mib,
             has_archive: matches!(definition.code, Code::Zip(_)),
             client,
+            calls_siblings: definition.tags.contains_key(STACK_TAG),
         };
         let region = ["AWS_REGION", "AWS_DEFAULT_REGION"]
             .iter()
@@ -253,7 +256,7 @@ impl FunctionState {
         // The command of a map is no Lambda function, and keeps the agent's settings.
         let defaults = defaults
             .into_iter()
-            .filter(|(_, value)| client != WorkerClientKind::Command && !value.is_empty());
+            .filter(|(_, value)| !client.runs_commands() && !value.is_empty());
         let mut env: BTreeMap<_, _> = defaults
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
@@ -320,6 +323,7 @@ impl FunctionState {
             is_retiring: false,
             yield_cause: None,
             was_used: false,
+            is_paused: false,
             unreachable_since: None,
             is_running: false,
             batch: VecDeque::new(),

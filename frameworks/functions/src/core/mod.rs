@@ -5,6 +5,7 @@
 //! - `workers`: a worker's lifecycle. `launch`: its task. `scaling`: the number of workers.
 //!   `placement`: their agents.
 //! - `yielding`: when workers make way for other work.
+//! - `names`: the function that a name means. `origins`, `ingress`: the addresses of HTTP APIs.
 //! - `triggers`: schedules, directories and buckets. `explain`: views and `allot why`.
 
 mod definitions;
@@ -14,6 +15,8 @@ mod explain;
 mod function;
 mod ingress;
 mod launch;
+mod names;
+mod origins;
 mod placement;
 mod scaling;
 #[cfg(test)]
@@ -40,6 +43,9 @@ pub(crate) use self::definitions::not_found;
 use self::function::FunctionState;
 pub use self::function::StoredFunction;
 pub use self::launch::WorkerPathSigner;
+pub(crate) use self::names::choose;
+pub use self::origins::ApiOrigin;
+use self::origins::FunctionRecord;
 pub(crate) use self::triggers::{
     ENTRIES_MAX, ListingRequest, TriggerScanError, WatchedListing, WatchedObjectVersion, watch_key,
 };
@@ -75,6 +81,8 @@ pub enum LinkPeer {
 #[derive(Debug)]
 pub enum FunctionsRequest {
     Define(Box<FunctionChange>),
+    /// The edge has opened these APIs' ports, or failed to.
+    SetOrigins(BTreeMap<String, ApiOrigin>),
     /// For the function that the caller was authorized for, not a later one of that name.
     On(Arc<StoredFunction>, FunctionAction),
 }
@@ -144,6 +152,7 @@ struct FunctionsSharedState {
     wanting: BTreeMap<Role, BTreeSet<String>>,
     /// The size of each role's queued and failed events.
     events_len: BTreeMap<Role, usize>,
+    origins: BTreeMap<String, ApiOrigin>,
     counters: FunctionsCounters,
     persist: Vec<KeyValue>,
     effects: Vec<FunctionsEffect>,
@@ -217,6 +226,7 @@ impl Framework for FunctionsCore {
                 scheduler: OfferScheduler::new(SchedulingOptions::new(start.role)),
                 wanting: BTreeMap::new(),
                 events_len: BTreeMap::new(),
+                origins: BTreeMap::new(),
                 counters: FunctionsCounters::default(),
                 persist: Vec::new(),
                 effects: Vec::new(),
@@ -268,7 +278,11 @@ impl FunctionsCore {
             .strip_prefix("function/")
             .context("its kind is unknown")?;
         let Some((name, part)) = rest.split_once('/') else {
-            return self.install(serde_json::from_slice(&value)?, BTreeMap::new());
+            let FunctionRecord { function, ports } = serde_json::from_slice(&value)?;
+            for (api, port) in ports {
+                self.shared.origins.entry(api).or_default().port = Some(port);
+            }
+            return self.install(function, BTreeMap::new());
         };
         let function = self
             .functions
@@ -349,6 +363,10 @@ impl FunctionsCore {
     fn on_request(&mut self, id: RequestId, request: FunctionsRequest) {
         let result = match request {
             FunctionsRequest::Define(change) => self.define(*change),
+            FunctionsRequest::SetOrigins(origins) => {
+                self.set_origins(origins);
+                Ok(())
+            }
             FunctionsRequest::On(target, action) => {
                 let found = self
                     .touch(&target.name)
@@ -408,7 +426,7 @@ impl FunctionsCore {
                 function.on_report(&task, frame, shared)
             }
             FunctionsNotice::Received(LinkPeer::Map { id: map, .. }, frame) => {
-                function.on_items(map, frame.items, shared)
+                function.on_items(map, frame, shared)
             }
             FunctionsNotice::Delivered(LinkPeer::Map { id: map, .. }, len) => {
                 function.on_delivered(map, len)

@@ -52,6 +52,8 @@ pub(super) struct Worker {
     pub(super) yield_cause: Option<String>,
     /// It has been given a call.
     pub(super) was_used: bool,
+    /// It has sent a part of a result, and waits until the map has room for the next.
+    pub(super) is_paused: bool,
     /// Since when its agent has been unreachable.
     pub(super) unreachable_since: Option<Timestamp>,
     /// Its task is running, so it must soon be ready.
@@ -102,6 +104,7 @@ impl Worker {
         let hung = self.since + INIT_TIME + self.timeout * 2 + SLACK;
         match self.phase {
             WorkerPhase::Disconnected { .. } => Some(self.since + CAUSE_WAIT),
+            _ if self.is_paused => self.unreachable_since.map(|at| at + UNREACHABLE_WAIT),
             _ if !self.batch.is_empty() => {
                 Some((self.unreachable_since).map_or(hung, |at| hung.min(at + UNREACHABLE_WAIT)))
             }
@@ -155,8 +158,15 @@ impl FunctionState {
                 self.start_failures.last = None;
             }
         }
-        let n_done = frame.outcomes.len().min(worker.batch.len());
-        let done: Vec<DispatchedCall> = worker.batch.drain(..n_done).collect();
+        let (mut done, mut n_done) = (Vec::with_capacity(frame.outcomes.len()), 0);
+        for outcome in frame.outcomes {
+            if !outcome.has_more {
+                n_done += usize::from(!worker.batch.is_empty());
+                done.extend(worker.batch.pop_front().map(|job| (job, outcome)));
+            } else if !std::mem::replace(&mut worker.is_paused, true) {
+                done.extend(worker.batch.front().map(|job| (job.clone(), outcome)));
+            }
+        }
         let n_kept = worker
             .batch
             .len()
@@ -168,8 +178,11 @@ impl FunctionState {
                 .on_finished(n_done, Duration::from_micros(frame.micros), shared.now);
         }
         self.requeue(returned);
-        for (job, outcome) in done.iter().zip(frame.outcomes) {
-            self.finish(job, outcome, shared);
+        for (job, outcome) in done {
+            match outcome.has_more {
+                true => self.forward_to_map(&job, outcome),
+                false => self.finish(&job, outcome, shared),
+            }
         }
     }
 

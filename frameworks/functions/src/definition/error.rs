@@ -58,6 +58,11 @@ pub enum FunctionDefinitionError {
     InvalidMethod { method: String },
     #[error("invalid route {path:?}: use a path such as /items, /items/{{id}} or /{{proxy+}}")]
     InvalidRoute { path: String },
+    #[error(
+        "invalid CORS value {value:?}: use `*`, an origin without a path such as \
+         https://app.example, or the name of one method or header"
+    )]
+    InvalidCors { value: String },
     #[error(transparent)]
     Schedule(#[from] TimetableError),
     #[error("the input of {expression} is not JSON: {error}")]

@@ -18,11 +18,14 @@ use http::request::Parts;
 use super::lambda::LambdaApiError;
 use super::{FunctionsLeader, FunctionsProcess, scan};
 use crate::core::{
-    FunctionAction, FunctionChange, FunctionsRequest, ListingRequest, StoredFunction, not_found,
-    watch_key,
+    FunctionAction, FunctionChange, FunctionsRequest, ListingRequest, StoredFunction, choose,
+    not_found, watch_key,
 };
-use crate::definition::{Code, DEFINITION_LEN_MAX, Definition, FunctionView, check_name};
+use crate::definition::{
+    Code, DEFINITION_LEN_MAX, Definition, FunctionView, parse_reference, qualified_name, short_name,
+};
 use crate::link::CallOutcome;
+use crate::trigger::Trigger;
 
 /// An authenticated request on the leader.
 pub(super) struct FunctionsApiCall {
@@ -63,11 +66,14 @@ impl FunctionsApiCall {
         allowed.map_err(|reason| Failure::denied(&self.caller, &reason))
     }
 
-    pub(super) async fn get(&self, name: &str) -> Result<Option<Arc<StoredFunction>>, Failure> {
-        check_name(name).map_err(Failure::invalid)?;
+    /// The functions of all roles that `NAME` or `NAME@ROLE` may mean.
+    pub(super) async fn candidates(&self, name: &str) -> Result<Vec<Arc<StoredFunction>>, Failure> {
+        let name = parse_reference(name).map_err(Failure::invalid)?;
         self.auth.about(format!("function {name}"));
-        let name = name.to_owned();
-        self.leader.handle.peek(move |core| core.get(&name)).await
+        self.leader
+            .handle
+            .peek(move |core| core.candidates(&name))
+            .await
     }
 
     pub(super) async fn find(
@@ -75,9 +81,17 @@ impl FunctionsApiCall {
         name: &str,
         right: Right,
     ) -> Result<Arc<StoredFunction>, Failure> {
-        let function = self.get(name).await?.ok_or_else(|| not_found(name))?;
-        self.may(right, function.role())?;
-        Ok(function)
+        let candidates = self.candidates(name).await?;
+        if let Some(function) = choose(&candidates, &self.caller, right)? {
+            return Ok(function);
+        }
+        // Clients read a name to learn whether it is free, and in the caller's own team it is.
+        let is_free =
+            right == Right::View && !name.contains('@') && self.caller.roles().next().is_some();
+        if let Some(other) = candidates.first().filter(|_| !is_free) {
+            self.may(right, other.role())?;
+        }
+        Err(not_found(name))
     }
 
     pub(super) async fn act(
@@ -101,8 +115,8 @@ impl FunctionsApiCall {
     }
 
     pub(super) async fn view(&self, name: &str) -> Result<FunctionView, Failure> {
-        self.find(name, Right::View).await?;
-        self.views(Some(name.to_owned()))
+        let function = self.find(name, Right::View).await?;
+        self.views(Some(function.reference()))
             .await?
             .pop()
             .ok_or_else(|| not_found(name))
@@ -166,9 +180,15 @@ impl FunctionsApiCall {
             .map(|previous| self.role(Some(previous.role())))
             .transpose()?;
         let role = self.role(definition.role.as_deref().or(previous_role.as_deref()))?;
+        let reference = qualified_name(name, &role);
+        if name.contains('@') && parse_reference(name).ok().as_ref() != Some(&reference) {
+            return Err(Failure::invalid(format!(
+                "the name {name} is not one of the role {role}; omit the part after @, or set that role"
+            )));
+        }
         if let Some(previous_role) = previous_role.filter(|previous_role| *previous_role != role) {
             return Err(Failure::invalid(format!(
-                "function {name} is in role {previous_role}; to move it to {role}, delete it and create it again"
+                "function {name} is in role {previous_role}; to move it to {role}, delete it and create it again, or name a second one {reference}"
             )));
         }
         definition.role = Some(role.clone());
@@ -201,8 +221,25 @@ impl FunctionsApiCall {
         // An operator who changes a team's function must not lend its code the framework's user.
         let is_trusted = self.caller.may_run_as(&config.launch.user).is_ok()
             && previous.as_ref().is_none_or(|it| it.host_user.is_none());
+        let unique_name = match &previous {
+            Some(previous) => previous.name.clone(),
+            None => {
+                let namesakes = self.candidates(short_name(name)).await?;
+                if namesakes.iter().any(|it| it.role() == role) {
+                    return Err(exists(name));
+                }
+                let is_first = namesakes.is_empty();
+                if is_first {
+                    short_name(name)
+                } else {
+                    &reference
+                }
+                .to_owned()
+            }
+        };
+        let has_routes = (definition.triggers.iter()).any(|it| matches!(it, Trigger::Http(_)));
         let function = Arc::new(StoredFunction {
-            name: name.to_owned(),
+            name: unique_name,
             id: 0,
             revision: 0,
             definition,
@@ -221,7 +258,10 @@ impl FunctionsApiCall {
             .handle
             .ask(FunctionsRequest::Define(Box::new(change)))
             .await??;
-        self.view(name).await
+        if has_routes {
+            self.process.service.origin_updates.wait().await;
+        }
+        self.view(&reference).await
     }
 
     /// Lists what new triggers watch, so that exactly the changes after this request fire.
@@ -274,6 +314,6 @@ impl FunctionsApiCall {
 }
 
 pub(super) fn exists(name: &str) -> Failure {
-    let message = format!("Function already exist: {name}; names are unique in the cluster");
+    let message = format!("Function already exist: {name}; update it, or choose another name");
     Failure::new(StatusCode::CONFLICT, message)
 }

@@ -16,12 +16,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
-use super::access::{FunctionsApiCall, exists};
+use super::access::FunctionsApiCall;
 use super::lambda::LambdaApiError;
-use super::{Functions, FunctionsLeader, FunctionsProcess, LogPage, links};
+use super::{Functions, FunctionsLeader, FunctionsProcess, LogPage, invoke, links, origins};
 use crate::archive::ARCHIVE_LEN_MAX;
-use crate::core::{FunctionAction, LinkPeer, function_of};
-use crate::definition::{DEFINITION_LEN_MAX, FailedEvent, FunctionView};
+use crate::core::{FunctionAction, LinkPeer, choose, function_of, not_found};
+use crate::definition::{DEFINITION_LEN_MAX, Definition, FailedEvent, FunctionView};
 
 pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
     let failed = get(failed_events).post(retry_failed).delete(delete_failed);
@@ -36,6 +36,7 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
         .route("/v1/functions/{name}/failed", Access::PerObject, failed)
         .local("/v1/functions/{name}/map", Access::PerObject, post(map))
         .route("/v1/function-runtimes", Access::PerObject, get(runtimes))
+        .route(origins::PATH, Access::PerObject, get(origins::list))
         .route("/v1/function-code", Access::PerObject, post(upload))
         .route(
             "/v1/function-code/{role}/{hash}/{token}",
@@ -46,6 +47,11 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
             "/v1/function-workers/{task}/{token}",
             Access::Token,
             post(connect),
+        )
+        .call(
+            "/v1/function-workers/{task}/{token}/invoke/{name}",
+            Access::Token,
+            post(invoke::sibling),
         )
 }
 
@@ -58,11 +64,24 @@ async fn list(visit: FunctionsApiCall) -> Result<Json<Vec<FunctionView>>, Failur
     visit.views(None).await.map(Json)
 }
 
+#[derive(Deserialize)]
+struct ShowFunctionQuery {
+    /// Only a function that the caller may change, in this role unless it is empty.
+    changeable_in: Option<String>,
+}
+
 async fn show(
     visit: FunctionsApiCall,
-    Path(name): Path<String>,
+    (Path(name), Query(query)): (Path<String>, Query<ShowFunctionQuery>),
 ) -> Result<Json<FunctionView>, Failure> {
-    visit.view(&name).await.map(Json)
+    let Some(role) = query.changeable_in else {
+        return visit.view(&name).await.map(Json);
+    };
+    let mut candidates = visit.candidates(&name).await?;
+    candidates.retain(|it| role.is_empty() || it.role() == role);
+    let function =
+        choose(&candidates, &visit.caller, Right::Run)?.ok_or_else(|| not_found(&name))?;
+    visit.view(&function.reference()).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -77,15 +96,21 @@ async fn define(
     (Path(name), Query(query)): (Path<String>, Query<DefineFunctionQuery>),
     request: Request,
 ) -> Result<Json<FunctionView>, Failure> {
-    let previous = visit.get(&name).await?;
+    let candidates = visit.candidates(&name).await?;
     let (head, body) = request.into_parts();
     let body = read_body(&head.headers, body, DEFINITION_LEN_MAX).await?;
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
-    let definition = serde_json::from_slice(body)
+    let definition: Definition = serde_json::from_slice(body)
         .map_err(|error| Failure::invalid(format!("invalid function definition: {error}")))?;
-    if query.create && previous.is_some() {
-        return Err(exists(&name));
-    }
+    let in_role = candidates
+        .iter()
+        .find(|it| definition.role.as_deref() == Some(it.role()));
+    let previous = match in_role {
+        _ if query.create => None,
+        Some(function) => Some(Arc::clone(function)),
+        None if name.contains('@') => candidates.first().cloned(),
+        None => choose(&candidates, &visit.caller, Right::Run)?,
+    };
     visit.define(&name, definition, previous).await.map(Json)
 }
 
@@ -130,9 +155,10 @@ async fn failed_events(
 ) -> Result<Json<Vec<FailedEvent>>, Failure> {
     let function = visit.find(&name, Right::Run).await?;
     let page = visit.leader.handle.inspect(move |core| {
-        let is_same = core.get(&name).is_some_and(|it| it.id == function.id);
+        let name = &function.name;
+        let is_same = core.get(name).is_some_and(|it| it.id == function.id);
         if is_same {
-            core.failed_events(&name, query.skip)
+            core.failed_events(name, query.skip)
         } else {
             Vec::new()
         }
@@ -173,7 +199,7 @@ async fn map(
     let visit = FunctionsApiCall::from_request_parts(&mut head, &process).await?;
     let function = visit.find(&name, Right::Run).await?;
     let peer = LinkPeer::Map {
-        function: name,
+        function: function.name.clone(),
         id: uuid::Uuid::new_v4().as_u64_pair().1,
     };
     Ok(links::open(visit.leader, function, peer, body).await?)
@@ -199,8 +225,8 @@ async fn upload(
     ))
 }
 
-fn check_token(leader: &FunctionsLeader, uri: &Uri) -> Result<(), Failure> {
-    let is_valid = leader.state.settings.signer.verify(uri.path());
+pub(super) fn check_token(leader: &FunctionsLeader, path: &str) -> Result<(), Failure> {
+    let is_valid = leader.state.settings.signer.verify(path);
     let reason = "this address is unknown, or the framework has restarted since it was made";
     is_valid
         .then_some(())
@@ -213,7 +239,7 @@ async fn download(
     Path((role, hash, _)): Path<(String, String, String)>,
 ) -> Result<Response, Failure> {
     const PIECE_LEN: usize = 256 * 1024;
-    check_token(&leader, &uri)?;
+    check_token(&leader, uri.path())?;
     let missing = |error| {
         Failure::new(
             StatusCode::NOT_FOUND,
@@ -241,7 +267,7 @@ async fn connect(
     Path((task, _)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, Failure> {
-    check_token(&leader, request.uri())?;
+    check_token(&leader, request.uri().path())?;
     let task = TaskId::parse(&task).map_err(Failure::invalid)?;
     let name = function_of(&task).to_owned();
     let function = leader.handle.peek(move |core| core.get(&name)).await?;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use allotment_framework_sdk::TaskId;
 use allotment_framework_sdk::runtime::{Failure, read_body};
 use allotment_framework_sdk::security::Right;
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{Path, Request};
 use axum::response::Response;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -21,7 +22,7 @@ use super::access::FunctionsApiCall;
 use super::lambda::{LambdaApiError, LambdaFunctionName};
 use super::{FunctionsLeader, lock};
 use crate::core::{self, FunctionAction, StoredFunction};
-use crate::definition::{EVENT_LEN_MAX, PAYLOAD_LEN_MAX};
+use crate::definition::{EVENT_LEN_MAX, PAYLOAD_LEN_MAX, arn};
 use crate::link::{CallItem, CallOutcome};
 
 /// Longer than the pause of any AWS SDK between two attempts.
@@ -134,20 +135,16 @@ fn client_context(headers: &HeaderMap) -> Result<String, LambdaApiError> {
 }
 
 async fn run_once(
-    visit: FunctionsApiCall,
+    (leader, caller): (FunctionsLeader, Option<&str>),
     function: Arc<StoredFunction>,
     sdk_id: Option<&str>,
     action: FunctionAction,
     id: String,
 ) -> InvokeResult {
-    let key = sdk_id.filter(|it| it.len() <= 64).map(|it| {
-        (
-            function.id,
-            visit.caller.name().map(str::to_owned),
-            it.to_owned(),
-        )
-    });
-    let (leader, handle) = (visit.leader.clone(), visit.leader.handle);
+    let key = sdk_id
+        .filter(|it| it.len() <= 64)
+        .map(|it| (function.id, caller.map(str::to_owned), it.to_owned()));
+    let handle = leader.handle.clone();
     let call = async move {
         Ok((
             id,
@@ -180,6 +177,41 @@ pub(super) async fn invoke(
     request: Request,
 ) -> Result<Response, LambdaApiError> {
     let function = visit.find(&name, Right::Run).await?;
+    call((visit.leader, visit.caller.name()), function, request).await
+}
+
+/// A call that a worker forwards for its function.
+pub(super) async fn sibling(
+    leader: FunctionsLeader,
+    Path((task, token, name)): Path<(String, String, String)>,
+    request: Request,
+) -> Result<Response, LambdaApiError> {
+    super::api::check_token(&leader, &format!("/v1/function-workers/{task}/{token}"))?;
+    let name = LambdaFunctionName::parse(&name, request.uri())?.0;
+    let (id, wanted) = (
+        TaskId::parse(&task).map_err(Failure::invalid)?,
+        name.clone(),
+    );
+    let function = leader
+        .handle
+        .peek(move |core| core.sibling(&id, &wanted))
+        .await?;
+    let function = function.ok_or_else(|| {
+        let message = format!(
+            "Function not found: {}; without an access key, a function can call only those of its \
+             own stack and role",
+            arn(&name)
+        );
+        Failure::new(StatusCode::NOT_FOUND, message)
+    })?;
+    call((leader, Some(&task)), function, request).await
+}
+
+async fn call(
+    origin: (FunctionsLeader, Option<&str>),
+    function: Arc<StoredFunction>,
+    request: Request,
+) -> Result<Response, LambdaApiError> {
     let (head, body) = request.into_parts();
     let (headers, response) = (&head.headers, Response::builder());
     let kind = text(headers, "x-amz-invocation-type").unwrap_or("RequestResponse");
@@ -207,7 +239,7 @@ pub(super) async fn invoke(
         ..CallItem::default()
     };
     let sdk_id = text(headers, "amz-sdk-invocation-id");
-    let (id, outcome) = run_once(visit, function, sdk_id, action(item), id).await?;
+    let (id, outcome) = run_once(origin, function, sdk_id, action(item), id).await?;
     let mut response = response.status(status).header("x-amzn-requestid", id);
     if status == StatusCode::OK {
         response = response

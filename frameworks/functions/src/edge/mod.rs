@@ -3,7 +3,7 @@
 //! - `api`: the routes under `/v1`. `lambda`: AWS's management API. `invoke`: its Invoke call.
 //!   `web`: HTTP triggers and S3 notifications. `access`: what all of them check.
 //! - `links`: the streams of workers and maps. `logs`: recent output. `scan`: listings.
-//! - `data_dir`, `code`: the data directory.
+//! - `origins`: the port of each HTTP API. `data_dir`, `code`: the data directory.
 
 mod access;
 mod api;
@@ -13,9 +13,11 @@ mod invoke;
 mod lambda;
 mod links;
 mod logs;
+mod origins;
 mod scan;
 mod web;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,6 +46,8 @@ use crate::runtimes::Runtimes;
 
 /// The default port.
 pub const PORT: u16 = 7090;
+/// The default ports of HTTP APIs.
+pub const HTTP_PORTS: RangeInclusive<u16> = 7100..=7599;
 /// How long a worker stays without work, by default.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -69,6 +73,8 @@ pub struct FunctionsConfig {
     pub idle_timeout: Duration,
     /// An empty data directory copies the state of the running framework.
     pub is_replica: bool,
+    /// The ports of HTTP APIs. Without them, APIs are served only below `/http/`.
+    pub http_ports: Option<RangeInclusive<u16>>,
 }
 
 impl From<Launch> for FunctionsConfig {
@@ -78,6 +84,7 @@ impl From<Launch> for FunctionsConfig {
             runtimes: Runtimes::default(),
             idle_timeout: IDLE_TIMEOUT,
             is_replica: false,
+            http_ports: Some(HTTP_PORTS),
         }
     }
 }
@@ -113,7 +120,12 @@ pub fn start(config: FunctionsConfig) -> BoxFuture<'static, Result<Running, Star
             ReplicatedDirectory::open(&launch.data_dir, data_dir::LAYOUT, config.is_replica)
                 .map_err(|error| StartError::Framework(error.into()))?;
         let location = directory.clone();
-        runtime::serve(Functions { config, directory }, location, process).await
+        let service = Functions {
+            config,
+            directory,
+            origin_updates: origins::OriginUpdates::new(),
+        };
+        runtime::serve(service, location, process).await
     })
 }
 
@@ -121,6 +133,7 @@ pub fn start(config: FunctionsConfig) -> BoxFuture<'static, Result<Running, Star
 struct Functions {
     config: FunctionsConfig,
     directory: ReplicatedDirectory,
+    origin_updates: origins::OriginUpdates,
 }
 
 impl Functions {
@@ -174,9 +187,14 @@ impl Service for Functions {
     /// An archive in Base64, with its definition.
     const BODY_LEN_MAX: usize = ARCHIVE_LEN_MAX.div_ceil(3) * 4 + DEFINITION_LEN_MAX;
     const SIGV4: bool = true;
+    const KEEPS_HEADER_CASE: bool = true;
 
     fn routes(routes: Routes<Self>) -> Routes<Self> {
         web::routes(lambda::routes(api::routes(routes)))
+    }
+
+    async fn run_in_background(process: Arc<FunctionsProcess>, router: axum::Router) {
+        origins::run(process, router).await;
     }
 
     fn directory(&self) -> Option<&ReplicatedDirectory> {
@@ -250,6 +268,11 @@ impl Service for Functions {
                 core.is_some(),
             ),
             Metric::gauge("functions", "Functions", stats.functions),
+            Metric::gauge(
+                "apis_without_port",
+                "HTTP APIs whose own port is not open",
+                stats.apis_without_port,
+            ),
             Metric::gauge(
                 "workers",
                 "Workers, including those that are starting",

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -32,6 +33,8 @@ pub(super) struct WorkerBatch {
     /// Whether the current runtime has asked for a call, and whether it has finished one.
     pub(super) has_polled: bool,
     pub(super) has_served: bool,
+    /// A part of a result is on its way, and the next must wait for the framework.
+    pub(super) is_paused: bool,
     pub(super) init_error: Option<CallOutcome>,
     /// When the runtime last finished a call.
     pub(super) finished: Option<Instant>,
@@ -44,6 +47,8 @@ pub(super) struct CurrentCall {
     pub(super) item: CallItem,
     pub(super) id: String,
     pub(super) started: Instant,
+    /// The size of the parts of its result that were sent.
+    pub(super) sent_len: u64,
 }
 
 impl WorkerBatch {
@@ -52,10 +57,13 @@ impl WorkerBatch {
     }
 
     /// Records the outcome of the current call, or of the next one if the runtime has none.
-    pub(super) fn finish(&mut self, outcome: CallOutcome) {
+    pub(super) fn finish(&mut self, mut outcome: CallOutcome) {
         let now = Instant::now();
         match self.current.take() {
-            Some(current) => self.busy += now - current.started,
+            Some(current) => {
+                self.busy += now - current.started;
+                outcome.offset = current.sent_len;
+            }
             None if self.queue.pop_front().is_none() => return,
             None => {}
         }
@@ -105,9 +113,45 @@ impl WorkerCalls {
                 item,
                 id,
                 started: Instant::now(),
+                sent_len: 0,
             });
         }
         batch.current.clone()
+    }
+
+    pub(super) fn may_stream(&self, id: &str) -> bool {
+        let batch = self.lock();
+        (batch.current.as_ref()).is_some_and(|it| it.id == id && it.item.may_stream)
+    }
+
+    /// Sends a part of the current call's result, once the framework has room for it.
+    pub(super) async fn send_part(&self, id: &str, payload: Bytes) {
+        loop {
+            let resumed = self.arrived.notified();
+            if !self.lock().is_paused {
+                break;
+            }
+            resumed.await;
+        }
+        let mut batch = self.lock();
+        let Some(current) = batch.current.as_mut().filter(|it| it.id == id) else {
+            return;
+        };
+        let offset = current.sent_len;
+        current.sent_len += payload.len() as u64;
+        batch.outcomes.push(CallOutcome {
+            payload,
+            offset,
+            has_more: true,
+            ..CallOutcome::default()
+        });
+        batch.is_paused = true;
+        self.changed.notify_one();
+    }
+
+    pub(super) fn resume(&self) {
+        self.lock().is_paused = false;
+        self.arrived.notify_waiters();
     }
 
     /// Returns false if `id` is not the current call.

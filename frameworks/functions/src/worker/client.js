@@ -80,18 +80,41 @@ function call(handler, headers, event) {
   return finished.then((result) => JSON.stringify(result) ?? "null");
 }
 
+/** Where an error goes: to the start, to the running call, or between calls only to the log. */
+let errorRoute = "init/error";
+/** The latest response or error that was sent. */
+let reported = Promise.resolve();
+
+/** The process may be in any state, so it reports the error and exits, as on Lambda. */
+function crash(error) {
+  const [route, body] = [errorRoute, describe(error)];
+  errorRoute = null;
+  if (route) reported = request("POST", route, body);
+  reported.finally(() => process.exit(129));
+}
+
 async function main() {
+  process.on("uncaughtException", crash);
+  process.on("unhandledRejection", (reason) => {
+    crash(Object.assign(fault("Runtime.UnhandledPromiseRejection", String(reason)), { cause: reason }));
+  });
   const handler = await load().catch(async (error) => {
     await request("POST", "init/error", describe(error));
     process.exit(1);
   });
+  if (!errorRoute) return;
   for (;;) {
+    errorRoute = null;
     const [headers, event] = await request("GET", "invocation/next");
+    const route = `invocation/${headers["lambda-runtime-aws-request-id"]}`;
+    errorRoute = `${route}/error`;
     const [kind, body] = await call(handler, headers, event).then(
       (result) => ["response", result],
       (error) => ["error", describe(error)],
     );
-    await request("POST", `invocation/${headers["lambda-runtime-aws-request-id"]}/${kind}`, body);
+    if (!errorRoute) return;
+    errorRoute = null;
+    await (reported = request("POST", `${route}/${kind}`, body));
   }
 }
 

@@ -1,4 +1,4 @@
-//! Runs the command of a map once for each input. Its stdout is the result.
+//! Runs the command of an earlier client's map once for each input. Its stdout is the result.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

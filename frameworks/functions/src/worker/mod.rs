@@ -3,22 +3,29 @@
 //! It unpacks the code, connects to the framework, and feeds calls to the runtime one at a time.
 //!
 //! - `calls`: the current batch. `supervisor`: timeouts, restarts and reports. `output`: the log.
-//! - `runtime`: Lambda's Runtime API and its client's process. `command`: the commands of a map.
+//! - `runtime`: Lambda's Runtime API and its client's process. `siblings`: calls to other functions.
+//! - `job`: the commands of a map. `workspace`: their directory. `command`: those of earlier clients.
 //! - `client.py`, `client.js`: clients of that API, for agents without AWS's own.
 
 mod calls;
 mod command;
+mod job;
 mod output;
 mod runtime;
+mod siblings;
 mod supervisor;
+mod workspace;
 
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use allotment_framework_sdk::security::{Credentials, Material};
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::runtime::describe;
 
 /// The argument of `allot` that starts a worker.
 pub const COMMAND: &str = "function-worker";
@@ -48,6 +55,9 @@ pub(crate) struct WorkerSettings {
     pub(crate) memory_mib: u32,
     pub(crate) has_archive: bool,
     pub(crate) client: WorkerClientKind,
+    /// The function may call the others of its stack through the worker.
+    #[serde(default)]
+    pub(crate) calls_siblings: bool,
 }
 
 /// The kind of program that handles the calls.
@@ -62,6 +72,14 @@ pub(crate) enum WorkerClientKind {
     Node,
     /// The command runs once for each call.
     Command,
+    /// Each call has its own command.
+    Job,
+}
+
+impl WorkerClientKind {
+    pub(crate) const fn runs_commands(self) -> bool {
+        matches!(self, Self::Command | Self::Job)
+    }
 }
 
 /// How to start the runtime.
@@ -71,6 +89,7 @@ struct WorkerProgram {
     argv: Vec<OsString>,
     /// The unpacked archive, unless the code is in the image.
     root: Option<PathBuf>,
+    credentials: Credentials,
 }
 
 /// Lambda's message for a timeout.
@@ -114,13 +133,18 @@ fn prepare(mut argv: Vec<OsString>) -> anyhow::Result<WorkerProgram> {
     let client = match settings.client {
         WorkerClientKind::Python => Some(("client.py", include_str!("client.py"))),
         WorkerClientKind::Node => Some(("client.cjs", include_str!("client.js"))),
-        WorkerClientKind::Own | WorkerClientKind::Command => None,
+        WorkerClientKind::Own | WorkerClientKind::Command | WorkerClientKind::Job => None,
     };
     if let Some((name, text)) = client {
         std::fs::write(sandbox.join(name), text).context("cannot write to the sandbox")?;
         argv.push(sandbox.join(name).into());
     }
+    let credentials = match &settings.authorities {
+        Some(pem) => Credentials::new(Material::from_pem(pem)?)?,
+        None => Credentials::none(),
+    };
     Ok(WorkerProgram {
+        credentials,
         settings,
         argv,
         root,

@@ -23,9 +23,10 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
 use super::calls::{WorkerCalls, too_large};
+use super::siblings::SiblingClient;
 use super::{SETTINGS_VARIABLE, WorkerClientKind, WorkerProgram};
 use crate::definition::{PAYLOAD_LEN_MAX, arn};
-use crate::link::CallOutcome;
+use crate::link::{BATCH_LEN, CallOutcome};
 
 /// A child and its process group, which is killed when this is dropped.
 #[derive(Debug)]
@@ -88,7 +89,7 @@ fn explain(error: io::Error, command: &std::process::Command) -> io::Error {
 }
 
 /// How a process ended, in the words of Lambda's errors.
-pub(super) fn describe(status: ExitStatus) -> String {
+pub(crate) fn describe(status: ExitStatus) -> String {
     let name = |number: i32| match Signal::try_from(number) {
         Ok(Signal::SIGKILL) => "killed".to_owned(),
         Ok(Signal::SIGSEGV) => "segmentation fault".to_owned(),
@@ -144,7 +145,12 @@ pub(super) fn start(
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     listener.set_nonblocking(true)?;
     let mut command = command(program)?;
-    command.env("AWS_LAMBDA_RUNTIME_API", listener.local_addr()?.to_string());
+    let address = listener.local_addr()?.to_string();
+    command.env("AWS_LAMBDA_RUNTIME_API", &address);
+    let siblings = SiblingClient::new(&program.settings, &program.credentials);
+    if siblings.is_some() {
+        SiblingClient::announce(&mut command, &address);
+    }
     let mut group = RuntimeProcessGroup::spawn(
         command
             .stdout(output.try_clone()?)
@@ -153,6 +159,7 @@ pub(super) fn start(
     let listener = TcpListener::from_std(listener)?;
     let api = Arc::new(LambdaRuntimeApi {
         calls: Arc::clone(calls),
+        siblings,
         arn: HeaderValue::try_from(arn(&program.settings.function)).map_err(io::Error::other)?,
         timeout: Duration::from_secs(program.settings.timeout_secs.into()),
         id_prefix: uuid::Uuid::new_v4().to_string()[..24].to_owned(),
@@ -209,12 +216,13 @@ fn is_own(from: u16, to: u16) -> bool {
 
 struct LambdaRuntimeApi {
     calls: Arc<WorkerCalls>,
+    siblings: Option<SiblingClient>,
     arn: HeaderValue,
     timeout: Duration,
     id_prefix: String,
 }
 
-type RuntimeApiReply = Response<Full<Bytes>>;
+pub(super) type RuntimeApiReply = Response<Full<Bytes>>;
 
 fn reply(status: StatusCode, body: &'static str) -> RuntimeApiReply {
     let response = Response::builder()
@@ -223,11 +231,25 @@ fn reply(status: StatusCode, body: &'static str) -> RuntimeApiReply {
     response.body(Full::from(body)).unwrap_or_default()
 }
 
-/// Reads a result to its end: a client that gets an early error exits.
-async fn outcome(mut body: Incoming, is_error: bool) -> Option<CallOutcome> {
-    let (mut payload, mut len) = (Vec::new(), 0);
+/// Reads a result to its end: a client that gets an early error exits. With `stream`, which
+/// has the call's id, a large result is sent in parts.
+async fn outcome(
+    mut body: Incoming,
+    is_error: bool,
+    stream: Option<(&WorkerCalls, &str)>,
+) -> Option<CallOutcome> {
+    let (mut payload, mut len) = (Vec::<u8>::new(), 0);
     while let Some(frame) = body.frame().await {
         let data = frame.ok()?.into_data().unwrap_or_default();
+        if let Some((calls, id)) = stream
+            && len + data.len() > PAYLOAD_LEN_MAX
+            && calls.may_stream(id)
+        {
+            for part in std::mem::take(&mut payload).chunks(BATCH_LEN) {
+                calls.send_part(id, Bytes::copy_from_slice(part)).await;
+            }
+            len = 0;
+        }
         len += data.len();
         if len <= PAYLOAD_LEN_MAX {
             payload.extend_from_slice(&data);
@@ -248,6 +270,12 @@ impl LambdaRuntimeApi {
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<RuntimeApiReply, Infallible> {
+        if let Some(siblings) = &self.siblings
+            && !request.uri().path().starts_with("/2018-06-01/")
+            && request.headers().contains_key("x-amz-date")
+        {
+            return Ok(siblings.forward(request).await);
+        }
         let (head, body) = request.into_parts();
         let path = head
             .uri
@@ -260,15 +288,17 @@ impl LambdaRuntimeApi {
         let is_accepted = match (&head.method, path, call) {
             (&Method::GET, "invocation/next", _) => return Ok(self.next().await),
             (&Method::POST, "init/error", _) => {
-                let error = outcome(body, true).await;
+                let error = outcome(body, true, None).await;
                 self.calls.lock().init_error = error;
                 true
             }
-            (&Method::POST, _, Some((id, kind @ ("response" | "error")))) => {
-                outcome(body, kind == "error")
-                    .await
-                    .is_some_and(|it| self.calls.respond(id, it))
-            }
+            (&Method::POST, _, Some((id, kind @ ("response" | "error")))) => outcome(
+                body,
+                kind == "error",
+                (kind == "response").then_some((&self.calls, id)),
+            )
+            .await
+            .is_some_and(|it| self.calls.respond(id, it)),
             _ => {
                 let error = r#"{"errorType":"NotSupported","errorMessage":"Allotment serves only the Runtime API, without extensions or telemetry"}"#;
                 return Ok(reply(StatusCode::NOT_FOUND, error));

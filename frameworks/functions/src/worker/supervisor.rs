@@ -6,7 +6,6 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Credentials, Material};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use nix::sys::signal::Signal;
@@ -15,7 +14,7 @@ use tokio::time::Instant;
 
 use super::calls::WorkerCalls;
 use super::output::RuntimeOutput;
-use super::{INIT_TIME, WorkerClientKind, WorkerProgram, command, runtime, timeout_message};
+use super::{INIT_TIME, WorkerClientKind, WorkerProgram, command, job, runtime, timeout_message};
 use crate::link::{BATCH_LEN, CallItem, CallOutcome, FunctionLink, LinkFrame};
 
 /// How often a busy worker checks its timeout and sends its log.
@@ -58,11 +57,8 @@ pub(super) async fn run(program: WorkerProgram) -> anyhow::Result<u8> {
     // First, so that the runtime starts while the link is opened.
     worker.start_runtime();
     let settings = &worker.program.settings;
-    let credentials = match &settings.authorities {
-        Some(pem) => Credentials::new(Material::from_pem(pem)?)?,
-        None => Credentials::none(),
-    };
-    let mut link = FunctionLink::open(&credentials, &settings.url, &settings.path).await?;
+    let credentials = &worker.program.credentials;
+    let mut link = FunctionLink::open(credentials, &settings.url, &settings.path).await?;
     let mut look = tokio::time::interval(CHECK_INTERVAL);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut is_periodic_check = false;
@@ -85,6 +81,7 @@ pub(super) async fn run(program: WorkerProgram) -> anyhow::Result<u8> {
             _ = terminate.recv() => (worker.is_leaving, worker.report.is_leaving) = (true, true),
             () = worker.calls.changed.notified() => {}
             frame = link.frames.next() => match frame {
+                Some(frame) if frame.may_continue => worker.calls.resume(),
                 Some(frame) => worker.on_batch(frame.items),
                 None => return Ok(0),
             },
@@ -111,6 +108,7 @@ impl WorkerSupervisor {
             WorkerClientKind::Command => {
                 Ok(command::start(&self.program, &self.calls).boxed_local())
             }
+            WorkerClientKind::Job => Ok(job::start(&self.program, &self.calls).boxed_local()),
             _ => runtime::start(&self.program, &self.calls, &self.output.writer)
                 .map(|it| it.boxed_local()),
         };
@@ -122,7 +120,7 @@ impl WorkerSupervisor {
                     WorkerClientKind::Python | WorkerClientKind::Node => {
                         "install it on the agents, or choose another runtime"
                     }
-                    WorkerClientKind::Own | WorkerClientKind::Command => {
+                    WorkerClientKind::Own | WorkerClientKind::Command | WorkerClientKind::Job => {
                         "check that it exists, is executable and suits the agent"
                     }
                 };
@@ -205,6 +203,12 @@ impl WorkerSupervisor {
     fn check_timeout(&mut self) {
         let batch = self.calls.lock();
         let deadline = match &batch.current {
+            // A job enforces its own timeout, and a large result waits for its reader.
+            Some(it)
+                if it.sent_len > 0 || self.program.settings.client == WorkerClientKind::Job =>
+            {
+                return;
+            }
             Some(current) => current.started + self.timeout(),
             None if batch.queue.is_empty() && self.is_announced => return,
             None => {
@@ -236,8 +240,11 @@ impl WorkerSupervisor {
                 usize::from(!self.is_leaving && batch.current.is_none()).min(batch.queue.len());
             self.report.returned += batch.queue.drain(n_retained..).len() as u64;
         }
-        let is_due =
-            batch.is_idle() || is_slow || self.is_leaving || batch.outcomes_len >= BATCH_LEN;
+        let is_due = batch.is_idle()
+            || batch.is_paused
+            || is_slow
+            || self.is_leaving
+            || batch.outcomes_len >= BATCH_LEN;
         if is_due && !batch.outcomes.is_empty() {
             let took = std::mem::take(&mut batch.busy);
             self.report.micros = took.as_micros().try_into().unwrap_or(u64::MAX);

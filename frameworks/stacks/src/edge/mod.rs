@@ -2,8 +2,9 @@
 //!
 //! - [`identity`]: the caller and the stack's name. [`secrets`]: secret inputs.
 //! - [`lease`]: one change at a time.
-//! - [`session`], `resources`, [`jobs`]: the engine's view of the cluster.
+//! - [`session`], `resources`, `functions`, [`jobs`]: the engine's view of the cluster.
 
+mod functions;
 pub mod identity;
 pub mod jobs;
 pub mod lease;

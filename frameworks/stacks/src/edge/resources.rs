@@ -2,9 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_framework_sdk::runtime::Report;
-use allotment_functions::archive;
-use allotment_functions::definition::FunctionView;
 use allotment_functions::s3::Bucket;
 use allotment_operator::apps::{self, AppListField, AppsRequest};
 use allotment_operator::http::{self, RestResponse};
@@ -15,7 +12,7 @@ use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{
     MakeToken, ScalarView, SetQuotaRequest, SetWeightRequest, TeamMembers,
 };
-use anyhow::{anyhow, ensure};
+use anyhow::anyhow;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use hyper::Method;
@@ -24,7 +21,6 @@ use serde_json::{Value, json};
 
 use super::session::StackSession;
 use crate::engine::{Observed, ResourceWriteMode, StackRecord, StackResourceHealth};
-use crate::template::code;
 use crate::{StackQuota, StackResourceKind, StackTeam, placeholder};
 
 /// Not every S3 server allows listing buckets, so they are probed individually, this many at a
@@ -101,30 +97,6 @@ impl StackSession<'_> {
         self.request(kind, Method::GET, target, None).await?.json()
     }
 
-    async fn functions(&mut self) -> anyhow::Result<ObservedResources> {
-        let all: Vec<FunctionView> = self
-            .get(StackResourceKind::Function, "/v1/functions")
-            .await?;
-        let mut found: ObservedResources = all
-            .iter()
-            .map(|it| (it.name.clone(), Observed::function(it)))
-            .collect();
-        if all.iter().any(|it| it.problem.is_some()) {
-            let report: Report = self.get(StackResourceKind::Function, "/v1/why").await?;
-            for item in report.items {
-                if item
-                    .details
-                    .is_some_and(|it| it.get("missing_interpreter").is_some())
-                    && let Some((_, function)) = found.iter_mut().find(|(name, _)| *name == item.id)
-                {
-                    function.health =
-                        StackResourceHealth::Failed(format!("{}. {}", item.headline, item.next));
-                }
-            }
-        }
-        Ok(found)
-    }
-
     /// Returns the resources in `wanted` that exist.
     pub(super) async fn find(
         &mut self,
@@ -138,7 +110,7 @@ impl StackSession<'_> {
             StackResourceKind::Schedule => self.schedules(wanted).await?,
             StackResourceKind::Function => {
                 *runtimes = self.get(kind, "/v1/function-runtimes").await?;
-                self.functions().await?
+                self.functions(wanted).await?
             }
             StackResourceKind::Pool => {
                 let all: Vec<PoolView> = self.get(kind, "/v1/pools").await?;
@@ -306,10 +278,10 @@ impl StackSession<'_> {
                 self.upload(spec).await?;
                 (
                     Method::PUT,
-                    format!(
-                        "/v1/functions/{name}{}",
-                        if is_new { "?create=true" } else { "" }
-                    ),
+                    match is_new {
+                        true => format!("/v1/functions/{name}?create=true"),
+                        false => self.function_path(name),
+                    },
                     spec,
                 )
             }
@@ -331,43 +303,6 @@ impl StackSession<'_> {
         self.request(kind, method, &target, body(spec))
             .await
             .map(drop)
-    }
-
-    /// Uploads a function's code. The code of an earlier revision is still on the server.
-    async fn upload(&mut self, function: &Value) -> anyhow::Result<()> {
-        let hash = function["code"]["zip"].as_str().unwrap_or_default();
-        let key = (
-            function["role"].as_str().map(str::to_owned),
-            hash.to_owned(),
-        );
-        let Some(parts) = self
-            .files
-            .code
-            .get(hash)
-            .filter(|_| !self.uploaded.contains(&key))
-            .cloned()
-        else {
-            return Ok(());
-        };
-        let zip = tokio::task::spawn_blocking(move || code::pack(&parts)).await??;
-        ensure!(
-            archive::hash(&zip) == hash,
-            "its code has changed since the plan was made; apply again"
-        );
-        let query = key
-            .0
-            .as_ref()
-            .map(|role| format!("?role={role}"))
-            .unwrap_or_default();
-        self.request(
-            StackResourceKind::Function,
-            Method::POST,
-            &format!("/v1/function-code{query}"),
-            Some(zip.into()),
-        )
-        .await?;
-        self.uploaded.insert(key);
-        Ok(())
     }
 
     async fn put_team(&self, name: &str, wanted: StackTeam) -> anyhow::Result<()> {
@@ -474,7 +409,7 @@ impl StackSession<'_> {
                 let request = AppsRequest::delete(name).force(true);
                 return self.send_apps_request(&request, None).await.map(drop);
             }
-            StackResourceKind::Function => format!("/v1/functions/{name}"),
+            StackResourceKind::Function => self.function_path(name),
         };
         self.request(kind, Method::DELETE, &target, None)
             .await
@@ -494,6 +429,9 @@ impl StackSession<'_> {
                 } else {
                     url
                 })
+            }
+            _ if key.starts_with(placeholder::API) => {
+                self.api_url(&key[placeholder::API.len()..]).await?
             }
             placeholder::MASTER => {
                 let url = self

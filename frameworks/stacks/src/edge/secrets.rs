@@ -46,11 +46,12 @@ pub async fn store(
     stack: &Stack,
     values: &mut PlaceholderValues,
 ) -> anyhow::Result<()> {
-    let path = name.secrets_path();
+    let (path, generated) = (name.secrets_path(), values.generated.clone());
     for id in stack
         .resources
         .iter()
         .flat_map(|resource| resource.secrets(&path))
+        .chain(generated.iter().map(String::as_str))
     {
         if let Some(value) = values
             .get(Placeholder::Secret(id))

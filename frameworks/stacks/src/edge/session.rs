@@ -34,6 +34,8 @@ pub struct StackSession<'a> {
     pub(super) urls: BTreeMap<StackResourceKind, String>,
     /// The roles and hashes of the code that this command has uploaded.
     pub(super) uploaded: BTreeSet<(Option<String>, String)>,
+    /// The `NAME@ROLE` of each function that was last seen.
+    pub(super) function_references: BTreeMap<String, String>,
     store: Store,
     /// `None` for a command that only reads.
     lease: Option<&'a StackLease>,
@@ -65,6 +67,7 @@ impl<'a> StackSession<'a> {
             progress,
             urls: BTreeMap::new(),
             uploaded: BTreeSet::new(),
+            function_references: BTreeMap::new(),
             store: store(ctx)?,
             lease,
             last_write_at: clock::now(),

@@ -104,21 +104,20 @@ pub(super) type PackedCodeHashes = BTreeMap<Vec<CodePart>, Result<String, CodePa
 /// # Errors
 /// A file cannot be read, or the archive is too large.
 pub fn pack(parts: &[CodePart]) -> Result<Vec<u8>, CodePackError> {
-    let mut packer = Packer::without_bytecode();
+    let mut sources = Vec::new();
     for part in parts {
-        let added = match part {
+        match part {
             CodePart::Path(path) if parts.len() == 1 && !path.is_dir() => {
                 return archive::pack(path).map_err(CodePackError::Archive);
             }
             CodePart::Path(path) | CodePart::Layer(path) if !path.is_dir() => {
                 return Err(CodePackError::NotADirectory { path: path.clone() });
             }
-            CodePart::Path(path) => packer.add_path("", path),
+            CodePart::Path(path) => sources.push(("", path.clone())),
             CodePart::Layer(path) => {
                 let known = [("", "python"), ("node_modules", "nodejs/node_modules")];
                 let known = known.map(|(name, inner)| (name, path.join(inner)));
-                let mut found: Vec<_> = known.into_iter().filter(|(_, it)| it.is_dir()).collect();
-                if found.is_empty() {
+                if !known.iter().any(|(_, it)| it.is_dir()) {
                     return Err(CodePackError::EmptyLayer { path: path.clone() });
                 }
                 let versions = fs::read_dir(path.join("python/lib"))
@@ -129,19 +128,27 @@ pub fn pack(parts: &[CodePart]) -> Result<Vec<u8>, CodePackError> {
                     .map(|it| ("", it.path().join("site-packages")))
                     .collect();
                 packages.sort();
-                found.extend(packages.into_iter().filter(|(_, it)| it.is_dir()));
-                found
-                    .iter()
-                    .try_for_each(|(name, path)| packer.add_path(name, path))
+                sources.extend(
+                    known
+                        .into_iter()
+                        .chain(packages)
+                        .filter(|(_, it)| it.is_dir()),
+                );
             }
-            CodePart::Inline { name, text } => {
-                packer.add_bytes(name, text.clone().into_bytes(), false);
-                Ok(())
-            }
-        };
-        added.map_err(CodePackError::Archive)?;
+            CodePart::Inline { .. } => {}
+        }
     }
-    packer.finish().map_err(CodePackError::Archive)
+    let fill = |packer: &mut Packer| {
+        sources
+            .iter()
+            .try_for_each(|(name, path)| packer.add_path(name, path))?;
+        // A function's own code is its last part.
+        if let Some(CodePart::Inline { name, text }) = parts.last() {
+            packer.add_bytes(name, text.clone().into_bytes(), false);
+        }
+        Ok(())
+    };
+    Packer::with_packages_bytecode(fill).map_err(CodePackError::Archive)
 }
 
 /// The text of a file, however it was saved.
@@ -182,7 +189,9 @@ impl TemplateContext {
         } else if placeholder::has_secret(location) {
             self.refuse(line, "a path cannot be secret");
         } else if !placeholder::is_missing(location) {
-            return Some(self.settings.directory.join(location));
+            let file = self.file.borrow();
+            let directory = file.as_deref().and_then(Path::parent);
+            return Some(directory.unwrap_or(&self.settings.directory).join(location));
         }
         None
     }

@@ -1,7 +1,8 @@
-//! The state that both template readers collect, and the limits on evaluation.
+//! The state that all template readers collect, and the limits on evaluation.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use serde_json::Value;
@@ -34,6 +35,8 @@ pub(super) struct TemplateContext {
     pub(super) requested_inputs: RefCell<BTreeSet<String>>,
     /// If so, a refusal may be a mere consequence of that.
     pub(super) has_missing_inputs: Cell<bool>,
+    /// The file that is being read, unless it is the template itself.
+    pub(super) file: RefCell<Option<PathBuf>>,
     subject: RefCell<Rc<str>>,
     evaluating: RefCell<Vec<String>>,
     budget: Cell<usize>,
@@ -52,6 +55,7 @@ impl TemplateContext {
             edges: RefCell::default(),
             requested_inputs: RefCell::default(),
             has_missing_inputs: false.into(),
+            file: RefCell::default(),
             subject: RefCell::new("".into()),
             evaluating: RefCell::default(),
             budget: BUDGET.into(),
@@ -62,6 +66,15 @@ impl TemplateContext {
     /// Sets the resource, input or output that the following findings concern.
     pub(super) fn enter(&self, subject: &str) {
         self.subject.replace(format!("{subject:.255}").into());
+    }
+
+    /// Reads something in another file, or about another subject, and returns to the current ones.
+    pub(super) fn within<T>(&self, file: Option<PathBuf>, read: impl FnOnce() -> T) -> T {
+        let (subject, outer) = (self.subject(), self.file.replace(file));
+        let result = read();
+        self.subject.replace(subject);
+        self.file.replace(outer);
+        result
     }
 
     pub(super) fn subject(&self) -> Rc<str> {
@@ -99,7 +112,11 @@ impl TemplateContext {
         if self.budget.get() == 0 {
             return;
         }
-        let text = format!("{:.1000}", self.values.borrow().show(text.as_ref()));
+        let mut text = format!("{:.1000}", self.values.borrow().show(text.as_ref()));
+        if let Some(file) = &*self.file.borrow() {
+            let name = file.strip_prefix(&self.settings.directory).unwrap_or(file);
+            text = format!("in {}: {text}", name.display());
+        }
         let subject = self.subject().to_string();
         self.findings.borrow_mut().insert(TemplateFinding {
             line,

@@ -1,6 +1,7 @@
 //! The values of a template's inputs: given, default or missing, and checked.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use super::Severity;
 use super::context::TemplateContext;
@@ -10,11 +11,15 @@ use crate::placeholder::Placeholder;
 
 /// The values that the user gave.
 #[derive(Clone, Default)]
-pub struct TemplateInputs(BTreeMap<String, TemplateNode>);
+pub struct TemplateInputs {
+    values: BTreeMap<String, TemplateNode>,
+    /// Heat's environment files.
+    pub(super) environments: Vec<(PathBuf, TemplateNode)>,
+}
 
 impl std::fmt::Debug for TemplateInputs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.0.keys()).finish()
+        f.debug_list().entries(self.values.keys()).finish()
     }
 }
 
@@ -41,7 +46,8 @@ pub enum InputsFileError {
 impl TemplateInputs {
     /// Sets one input. A list or a map is written in YAML.
     pub fn set(&mut self, name: &str, value: &str) {
-        self.0.insert(name.to_owned(), TemplateNode::text(0, value));
+        self.values
+            .insert(name.to_owned(), TemplateNode::text(0, value));
     }
 
     /// Adds those of a file: a map, or CloudFormation's list of `ParameterKey` and `ParameterValue`.
@@ -53,7 +59,7 @@ impl TemplateInputs {
         let (root, warnings) = tree::parse(text).map_err(at_line)?;
         warnings.into_iter().map(at_line).try_for_each(Err)?;
         if root.as_map().is_some() {
-            self.0.extend(
+            self.values.extend(
                 root.entries()
                     .map(|(name, value)| (name.to_owned(), value.clone())),
             );
@@ -62,13 +68,25 @@ impl TemplateInputs {
         for item in root.items() {
             let pair = item.get_str("ParameterKey").zip(item.get("ParameterValue"));
             let (name, value) = pair.ok_or(InputsFileError::InvalidItem { line: item.line })?;
-            self.0.insert(name.to_owned(), value.clone());
+            self.values.insert(name.to_owned(), value.clone());
         }
         Ok(())
     }
 
+    /// Adds an environment file of Heat. Its relative paths start at `path`.
+    ///
+    /// # Errors
+    /// It is not valid YAML.
+    pub fn add_environment(&mut self, path: PathBuf, text: &str) -> Result<(), InputsFileError> {
+        let at_line = |(line, error)| InputsFileError::Yaml { line, error };
+        let (root, warnings) = tree::parse(text).map_err(at_line)?;
+        warnings.into_iter().map(at_line).try_for_each(Err)?;
+        self.environments.push((path, root));
+        Ok(())
+    }
+
     pub(super) fn names(&self) -> impl Iterator<Item = &String> {
-        self.0.keys()
+        self.values.keys()
     }
 }
 
@@ -102,7 +120,7 @@ impl TemplateContext {
     /// The value that the user supplied for this name.
     pub(super) fn supplied_input(&self, name: &str) -> Option<TemplateNode> {
         self.requested_inputs.borrow_mut().insert(name.to_owned());
-        let value = self.settings.inputs.0.get(name)?;
+        let value = self.settings.inputs.values.get(name)?;
         if let Some(reason) = value.as_str().and_then(crate::placeholder::reserved) {
             return Some(self.invalid(0, reason));
         }
@@ -224,7 +242,11 @@ impl TemplateInput<'_> {
 }
 
 /// Whether all values satisfy a rule; `None` if that cannot be determined.
-fn satisfies(values: &[TemplateNode], rule: &str, argument: &TemplateNode) -> Option<bool> {
+pub(super) fn satisfies(
+    values: &[TemplateNode],
+    rule: &str,
+    argument: &TemplateNode,
+) -> Option<bool> {
     let amount = |node: &TemplateNode| {
         node.as_str()
             .and_then(|text| text.parse().ok().or_else(|| mib(text)))
@@ -263,6 +285,7 @@ fn satisfies(values: &[TemplateNode], rule: &str, argument: &TemplateNode) -> Op
             ("in_range", [least, most]) => {
                 (amount(least)?..=amount(most).unwrap_or(f64::MAX)).contains(&amount(value)?)
             }
+            ("modulo", [step, offset]) => (amount(value)? - amount(offset)?) % amount(step)? == 0.0,
             ("length", _) => len == bound()?,
             ("min_length", _) => len >= bound()?,
             ("max_length", _) => len <= bound()?,

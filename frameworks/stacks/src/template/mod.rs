@@ -1,19 +1,21 @@
 //! From a template to a [`Stack`], with a finding for everything that is not simply created.
 //!
-//! - `tree`: YAML and JSON with lines. `fields`: typed properties. `inputs`: their values.
-//! - `cloudformation`, `tosca`: the two readers. `native`: the types that both offer.
+//! - `tree`: YAML and JSON with lines. `yaml_1_1`: its scalars. `fields`: typed properties. `inputs`: their values.
+//! - `cloudformation`, `heat`, `tosca`: the readers. `native`: the types that all offer.
 //! - `context`: what the readers collect. `order`: dependencies. [`code`]: local files.
 
 mod cloudformation;
 pub mod code;
 mod context;
 mod fields;
+mod heat;
 mod inputs;
 mod native;
 mod order;
 mod schedule;
 mod tosca;
 mod tree;
+mod yaml_1_1;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -135,7 +137,7 @@ pub struct StackTemplate {
 /// A description and outputs.
 type Front = (Option<String>, Vec<(String, TemplateNode)>);
 
-/// Reads a template of either dialect. `values` has the secrets of earlier applies.
+/// Reads a template of any dialect. `values` has the secrets of earlier applies.
 ///
 /// # Errors
 /// All refusals and missing inputs, by line.
@@ -184,9 +186,15 @@ fn document(cx: &TemplateContext, text: &str) -> Option<Front> {
         .into_iter()
         .for_each(|(line, warning)| cx.note(line, warning.to_string()));
     let section = |key: &str| root.as_map().and_then(|map| map.get(key));
-    let front = if let Some(version) = section("heat_template_version") {
-        cx.refuse(version.line, "this is a Heat template, whose resources are OpenStack's servers, networks and volumes. Allotment provisions no virtual machines: describe workloads in TOSCA or CloudFormation, and get machines from a pool with the provider openstack");
-        return None;
+    let is_heat = section("heat_template_version").is_some();
+    if !is_heat && !cx.settings.inputs.environments.is_empty() {
+        cx.refuse(
+            0,
+            "only Heat templates have environment files; use --inputs",
+        );
+    }
+    let front = if is_heat {
+        heat::read(cx, &root)
     } else if section("tosca_definitions_version")
         .or_else(|| section("topology_template"))
         .is_some()
@@ -198,7 +206,7 @@ fn document(cx: &TemplateContext, text: &str) -> Option<Front> {
     {
         cloudformation::read(cx, &root)
     } else {
-        cx.refuse(root.line, "this is not a template; TOSCA needs `tosca_definitions_version`, and CloudFormation needs `Resources`");
+        cx.refuse(root.line, "this is not a template; TOSCA needs `tosca_definitions_version`, CloudFormation `Resources`, and Heat `heat_template_version`");
         return None;
     };
     cx.enter("");
@@ -267,6 +275,7 @@ fn check(cx: &TemplateContext, resources: &[Resource]) {
         total += len;
         secrets.extend(resource.secrets(&path));
     }
+    secrets.extend(values.generated.iter().map(String::as_str));
     cx.enter("");
     for (noun, n, limit) in [
         ("resources", resources.len(), RESOURCES_MAX),
@@ -284,8 +293,14 @@ fn check(cx: &TemplateContext, resources: &[Resource]) {
 
 /// Outputs as text, without their secrets.
 fn printed(cx: &TemplateContext, outputs: Vec<(String, TemplateNode)>) -> BTreeMap<String, String> {
-    let hide = |found: Placeholder<'_>| {
-        matches!(found, Placeholder::Secret(_)).then(|| "(secret)".to_owned())
+    let hide = |found: Placeholder<'_>| match found {
+        // The user has no other way to learn it.
+        Placeholder::Secret(id) if id.starts_with(placeholder::GENERATED) => Some(format!(
+            "(secret {}/{id})",
+            cx.settings.stack.secrets_path()
+        )),
+        Placeholder::Secret(_) => Some("(secret)".to_owned()),
+        Placeholder::Input(_) | Placeholder::Fact(_) => None,
     };
     let text = |node: &TemplateNode| match node.as_str() {
         Some(text) => placeholder::replace(text, hide),
@@ -294,7 +309,7 @@ fn printed(cx: &TemplateContext, outputs: Vec<(String, TemplateNode)>) -> BTreeM
     };
     let outputs: BTreeMap<_, _> = outputs
         .into_iter()
-        .map(|(name, node)| (name, text(&node)))
+        .map(|(name, node)| (name, native::with_own_origins(&text(&node))))
         .collect();
     let len = serde_json::to_vec(&outputs).map_or(0, |bytes| bytes.len());
     if len > OUTPUTS_LEN_MAX {

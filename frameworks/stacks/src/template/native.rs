@@ -1,9 +1,10 @@
-//! Allotment's own resource types, which both dialects offer. The readers also use them to
+//! Allotment's own resource types, which all dialects offer. The readers also use them to
 //! create what their foreign types stand for.
 
 use allotment_framework_sdk::Role;
 
 use allotment_functions::definition::{self, Definition};
+use allotment_functions::trigger::{Trigger, s3_endpoint};
 use allotment_pools::core::{self as pools, PoolSpec};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -82,13 +83,58 @@ pub(super) fn name(
     }
 }
 
-/// The base URL of an HTTP API of the functions framework.
+/// The URL of an HTTP API on the port of the functions framework, which is known before the API exists.
 pub(super) fn url(api: &str) -> String {
     format!("{}/http/{api}", Placeholder::Fact(placeholder::FUNCTIONS))
 }
 
+/// The URL of a function's own API. Another team may have a function of the same name.
+pub(super) fn function_url(cx: &TemplateContext, name: &str) -> String {
+    let stack = &cx.settings.stack;
+    let team = stack
+        .team()
+        .filter(|_| !name.starts_with(&stack.flat()) && !placeholder::is_missing(name));
+    format!(
+        "{}/",
+        url(&team.map_or_else(
+            || name.to_owned(),
+            |it| definition::qualified_name(name, it)
+        ))
+    )
+}
+
+/// An output with each API's own URL in place of its [`url`].
+pub(super) fn with_own_origins(text: &str) -> String {
+    let prefix = url("");
+    let mut pieces = text.split(&prefix);
+    let mut result = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let rest =
+            piece.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_@".contains(c));
+        let key = format!("{}{}", placeholder::API, &piece[..piece.len() - rest.len()]);
+        result.extend([&Placeholder::Fact(&key).to_string(), rest]);
+    }
+    result
+}
+
+/// The attributes that [`attribute`] knows.
+pub(super) const fn attribute_names(kind: StackResourceKind) -> &'static [&'static str] {
+    match kind {
+        StackResourceKind::App => &["name", "host", "address"],
+        StackResourceKind::Pool => &["name", "address"],
+        StackResourceKind::Function => &["name", "arn", "url"],
+        StackResourceKind::Bucket => &["name", "arn"],
+        _ => &["name"],
+    }
+}
+
 /// An attribute of a resource with this name. Their spelling is free, as the dialects differ.
-pub(super) fn attribute(kind: StackResourceKind, name: &str, attribute: &str) -> Option<String> {
+pub(super) fn attribute(
+    cx: &TemplateContext,
+    kind: StackResourceKind,
+    name: &str,
+    attribute: &str,
+) -> Option<String> {
     Some(match (kind, attribute.to_ascii_lowercase().as_str()) {
         (_, "name") => name.to_owned(),
         (StackResourceKind::App, "host") => {
@@ -101,7 +147,7 @@ pub(super) fn attribute(kind: StackResourceKind, name: &str, attribute: &str) ->
             Placeholder::Fact(&format!("{}{name}", placeholder::POOL)).to_string()
         }
         (StackResourceKind::Function, "arn") => definition::arn(name),
-        (StackResourceKind::Function, "url") => format!("{}/", url(name)),
+        (StackResourceKind::Function, "url") => function_url(cx, name),
         (StackResourceKind::Bucket, "arn") => format!("arn:aws:s3:::{name}"),
         _ => return None,
     })
@@ -402,6 +448,7 @@ pub(super) fn function(cx: &TemplateContext, line: usize, name: String, mut func
         .tags
         .insert(OWNER_LABEL.to_owned(), stack.to_string());
     function.role = function.role.or_else(|| stack.team().map(str::to_owned));
+    connect_to_s3(cx, line, &mut function);
     let spec = json!(function);
     let valid = function.validate().or_else(|error| {
         if lacks_input(&spec) {
@@ -414,6 +461,41 @@ pub(super) fn function(cx: &TemplateContext, line: usize, name: String, mut func
         cx.refuse(line, error.to_string());
     }
     cx.create(StackResourceKind::Function, name, spec);
+}
+
+/// Gives a function the S3 server of `--s3`, unless it has a server or a key of its own.
+fn connect_to_s3(cx: &TemplateContext, line: usize, function: &mut Definition) {
+    let watches = function
+        .triggers
+        .iter()
+        .any(|it| matches!(it, Trigger::S3 { .. }));
+    let environment = &mut function.environment;
+    if s3_endpoint(environment).is_some()
+        || environment.contains_key("AWS_ACCESS_KEY_ID") && !watches
+    {
+        return;
+    }
+    let mut set = |name: &str, value: &str| environment.insert(name.to_owned(), value.to_owned());
+    match &cx.settings.s3 {
+        Some(s3) => {
+            let secret = cx.seal("s3-secret-key", &TemplateNode::text(line, &s3.secret));
+            set("AWS_ENDPOINT_URL_S3", &s3.url);
+            set("AWS_ACCESS_KEY_ID", &s3.key_id);
+            set("AWS_SECRET_ACCESS_KEY", secret.as_str().unwrap_or_default());
+            cx.note(
+                line,
+                "the function's environment gets your S3 server and access key",
+            );
+        }
+        None if watches => {
+            cx.block(
+                line,
+                "the function watches a bucket, which needs an S3 server; pass --s3 URL",
+            );
+            set("AWS_ENDPOINT_URL_S3", "(none)");
+        }
+        None => {}
+    }
 }
 
 /// A command line for the shell.

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers")]
 
 mod engine;
+mod heat;
 mod memory;
 mod templates;
 

@@ -11,7 +11,7 @@ const TOSCA: &str =
 
 /// Each line of the error starts with its expected text.
 #[track_caller]
-fn assert_rejected(text: &str, expected: &[&str]) {
+pub(crate) fn assert_rejected(text: &str, expected: &[&str]) {
     let error = read(text, &[]).unwrap_err();
     assert!(
         error.lines().count() == expected.len()
@@ -37,7 +37,7 @@ fn container(n: usize, kind: &str, properties: &str, host: &str) -> String {
     )
 }
 
-fn only(text: &str) -> Value {
+pub(crate) fn only(text: &str) -> Value {
     read(text, &[]).unwrap().stack.resources.remove(0).spec
 }
 
@@ -67,11 +67,7 @@ Resources:
 }
 
 #[test]
-fn heat_and_ansible_are_rejected_with_an_explanation() {
-    assert_rejected(
-        "heat_template_version: 2018-08-31",
-        &["line 1: this is a Heat template"],
-    );
+fn ansible_is_rejected_with_an_explanation() {
     assert_rejected(
         &format!(
             "{TOSCA}  vm:\n   type: tosca.nodes.indigo.Compute\n   interfaces: {{Standard: {{create: site.yml}}}}"
@@ -255,4 +251,22 @@ fn running_the_code_does_not_change_its_archive() {
     )
     .unwrap();
     assert_eq!(code::pack(&parts).unwrap(), first);
+}
+
+#[test]
+fn cloudformation_reads_yaml_1_1() {
+    let command = |default: &str| {
+        only(&format!(
+            "Parameters: {{Flag: {{Type: String, Default: {default}}}}}
+Conditions: {{IsOn: !Equals [!Ref Flag, 'true']}}
+Resources: {{A: {{Type: Allot::App, Properties: {{cmd: !If [IsOn, first, second]}}}}}}"
+        ))["cmd"]
+            .clone()
+    };
+    for default in ["true", "True", "TRUE", "yes", "On"] {
+        assert_eq!(command(default), "first", "{default}");
+    }
+    for default in ["'True'", "'yes'", "no", "False"] {
+        assert_eq!(command(default), "second", "{default}");
+    }
 }

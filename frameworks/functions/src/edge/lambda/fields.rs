@@ -15,7 +15,7 @@ use crate::definition::{Code, Definition, FunctionView, arn};
 use crate::edge::Functions;
 
 /// A JSON object whose fields are taken one by one. [`Self::finish`] rejects the rest by name.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct LambdaRequestFields(Map<String, Value>);
 
 impl<S: Sync> FromRequest<S> for LambdaRequestFields {
@@ -42,23 +42,24 @@ fn is_blank(value: &Value) -> bool {
     }
 }
 
-/// Whether a field has Lambda's default, which is also what happens here.
-fn is_default(name: &str, value: &Value) -> bool {
+/// The settings that always have Lambda's default here.
+fn defaults() -> Value {
     let architecture = if cfg!(target_arch = "aarch64") {
         "arm64"
     } else {
         "x86_64"
     };
-    *value
-        == match name {
-            "Architectures" => json!([architecture]),
-            "TracingConfig" => json!({ "Mode": "PassThrough" }),
-            "SnapStart" => json!({ "ApplyOn": "None" }),
-            "EphemeralStorage" => json!({ "Size": 512 }),
-            "LoggingConfig" => json!({ "LogFormat": "Text" }),
-            "InvokeMode" => json!("BUFFERED"),
-            _ => Value::Null,
-        }
+    json!({
+        "Architectures": [architecture],
+        "EphemeralStorage": { "Size": 512 },
+        "LoggingConfig": { "LogFormat": "Text" },
+        "SnapStart": { "ApplyOn": "None" },
+        "TracingConfig": { "Mode": "PassThrough" },
+    })
+}
+
+fn is_default(name: &str, value: &Value) -> bool {
+    defaults()[name] == *value || name == "InvokeMode" && value == "BUFFERED"
 }
 
 impl LambdaRequestFields {
@@ -111,6 +112,15 @@ impl LambdaRequestFields {
                 .unwrap_or_default();
             environment.finish()?;
         }
+        // Clients send back the log group that they have read.
+        if let Some(Value::Object(config)) = self.0.get_mut("LoggingConfig") {
+            let is_own = |group: &Value| {
+                group
+                    .as_str()
+                    .is_some_and(|it| it.starts_with("/aws/lambda/"))
+            };
+            config.retain(|name, value| name != "LogGroup" || !is_own(value));
+        }
         if let Some(mut config) = self.object("ImageConfig")? {
             if let Code::Image {
                 entrypoint,
@@ -146,8 +156,12 @@ pub(super) fn configuration(view: &FunctionView) -> Value {
         "MemorySize": definition.memory_mib, "CodeSize": view.code_len,
         "LastModified": time(view.modified), "Version": "$LATEST",
         "RevisionId": view.revision.to_string(), "State": "Active", "LastUpdateStatus": "Successful",
-        "TracingConfig": { "Mode": "PassThrough" },
     });
+    for (name, value) in defaults().as_object().into_iter().flatten() {
+        fields[name] = value.clone();
+    }
+    fields["LoggingConfig"]["LogGroup"] = json!(format!("/aws/lambda/{}", view.name));
+    fields["SnapStart"]["OptimizationStatus"] = json!("Off");
     if let Some(problem) = &view.problem {
         fields["StateReason"] = json!(problem);
     }

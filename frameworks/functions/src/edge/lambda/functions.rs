@@ -34,8 +34,12 @@ pub(super) async fn list(
         .unwrap_or(50_usize)
         .max(1);
     let mut views = visit.views(None).await?;
-    views.retain(|view| query.get("Marker").is_none_or(|marker| view.name > *marker));
-    let marker = (views.len() > limit).then(|| &views[limit - 1].name);
+    views.retain(|view| {
+        query
+            .get("Marker")
+            .is_none_or(|marker| view.unique_name > *marker)
+    });
+    let marker = (views.len() > limit).then(|| &views[limit - 1].unique_name);
     let page: Vec<_> = views
         .iter()
         .take(limit)
@@ -56,7 +60,10 @@ pub(super) async fn show(
     LambdaFunctionName(name): LambdaFunctionName,
 ) -> LambdaReply {
     let view = visit.view(&name).await?;
-    let code = match (&view.definition.code, visit.find(&name, Right::Run).await) {
+    let code = match (
+        &view.definition.code,
+        visit.find(&view.reference(), Right::Run).await,
+    ) {
         (Code::Image { name, .. }, _) => json!({ "RepositoryType": "ECR", "ImageUri": name }),
         (Code::Zip(hash), Ok(function)) => {
             json!({ "RepositoryType": "S3", "Location": visit.leader.state.settings.code_url(&function, hash) })
@@ -140,7 +147,7 @@ pub(super) async fn create(
     code.finish()?;
     fields.configure(&mut definition)?;
     fields.finish()?;
-    if visit.get(&name).await?.is_some() {
+    if (visit.candidates(&name).await?.iter()).any(|it| it.role() == role) {
         return Err(exists(&name).into());
     }
     definition.validate().map_err(Failure::invalid)?;

@@ -1,8 +1,10 @@
 //! AWS Lambda's API: its routes, names and errors.
 //!
 //! - `fields`: its JSON as definitions. `functions`: creating, reading and changing a function.
+//! - `absent`: empty answers about the features that functions cannot have.
 //! - `settings`: concurrency, retries, URLs and tags. `logs`: CloudWatch's `FilterLogEvents`.
 
+mod absent;
 mod fields;
 mod functions;
 mod logs;
@@ -51,7 +53,7 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
         .post(s::create_url)
         .put(s::update_url)
         .delete(s::delete_url);
-    routes
+    absent::routes(routes)
         .route(
             "/2015-03-31/functions",
             access,
@@ -93,6 +95,12 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
             retries,
         )
         .route("/2021-10-31/functions/{name}/url", access, url)
+        .route("/2021-10-31/functions/{name}/urls", access, get(s::urls))
+        .route(
+            "/2019-09-25/functions/{name}/event-invoke-config/list",
+            access,
+            get(s::retry_list),
+        )
         .route(
             "/2017-03-31/tags/{name}",
             access,
@@ -226,10 +234,16 @@ impl<S: Send + Sync> FromRequestParts<S> for LambdaFunctionName {
     async fn from_request_parts(request: &mut Parts, state: &S) -> Result<Self, LambdaApiError> {
         let path = Path::<String>::from_request_parts(request, state).await;
         let Path(raw_name) = path.map_err(|error| Failure::invalid(error.body_text()))?;
-        let mut query = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
+        Ok(Self::parse(&raw_name, &request.uri)?)
+    }
+}
+
+impl LambdaFunctionName {
+    pub(super) fn parse(raw_name: &str, uri: &Uri) -> Result<Self, Failure> {
+        let mut query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
         if let Some((_, qualifier)) = query.find(|(name, _)| name == "Qualifier") {
             plain_name(&format!(":{qualifier}"))?;
         }
-        Ok(Self(plain_name(&raw_name)?))
+        plain_name(raw_name).map(Self)
     }
 }

@@ -14,26 +14,37 @@ use super::functions::{LambdaReply, ROLE_TAG};
 use super::{LambdaApiError, LambdaFunctionName};
 use crate::definition::{Definition, FunctionView, arn};
 use crate::edge::access::FunctionsApiCall;
-use crate::trigger::{Http, Trigger};
+use crate::trigger::{Cors, Http, Trigger};
 
 type LambdaStatusResult = Result<StatusCode, LambdaApiError>;
 
+const ATTEMPTS_MAX: usize = 8;
+
+/// Clients change a function's parts at the same time, so a change that loses the race is repeated.
 async fn change(
     visit: &FunctionsApiCall,
     name: &str,
-    edit: impl FnOnce(&mut Definition) -> Result<(), Failure>,
+    edit: impl FnOnce(&mut Definition) -> Result<(), Failure> + Clone,
 ) -> Result<FunctionView, Failure> {
-    let function = visit.find(name, Right::Run).await?;
-    let mut definition = function.definition.clone();
-    edit(&mut definition)?;
-    visit.define(name, definition, Some(function)).await
+    let mut n_attempts = 0;
+    loop {
+        let function = visit.find(name, Right::Run).await?;
+        let mut definition = function.definition.clone();
+        edit.clone()(&mut definition)?;
+        n_attempts += 1;
+        match visit.define(name, definition, Some(function)).await {
+            Err(failure) if failure.status == StatusCode::CONFLICT && n_attempts < ATTEMPTS_MAX => {
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Applies a change that cannot fail and has no response body.
 async fn clear(
     visit: &FunctionsApiCall,
     name: &str,
-    edit: impl FnOnce(&mut Definition),
+    edit: impl FnOnce(&mut Definition) + Clone,
 ) -> LambdaStatusResult {
     let edit = |definition: &mut Definition| {
         edit(definition);
@@ -75,10 +86,13 @@ pub(super) async fn delete_concurrency(
 }
 
 fn retries_of(view: &FunctionView) -> Json<Value> {
+    // AWS omits an age that was not set, and OpenTofu would see a difference.
+    let age = Some(view.definition.event_age_max_secs)
+        .filter(|it| *it != Definition::default().event_age_max_secs);
     Json(json!({
         "FunctionArn": format!("{}:$LATEST", arn(&view.name)), "LastModified": view.modified,
         "MaximumRetryAttempts": view.definition.retries,
-        "MaximumEventAgeInSeconds": view.definition.event_age_max_secs,
+        "MaximumEventAgeInSeconds": age,
         "DestinationConfig": { "OnSuccess": {}, "OnFailure": {} },
     }))
 }
@@ -106,6 +120,17 @@ pub(super) async fn retries(
     LambdaFunctionName(name): LambdaFunctionName,
 ) -> LambdaReply {
     Ok(retries_of(&visit.view(&name).await?))
+}
+
+pub(super) async fn retry_list(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaReply {
+    let view = visit.view(&name).await?;
+    let mut reset = view.definition.clone();
+    reset_retries(&mut reset);
+    let all = Vec::from_iter((reset != view.definition).then(|| retries_of(&view).0));
+    Ok(Json(json!({ "FunctionEventInvokeConfigs": all })))
 }
 
 pub(super) async fn put_retries(
@@ -137,20 +162,21 @@ pub(super) async fn delete_retries(
     clear(&visit, &name, reset_retries).await
 }
 
-/// The position of the trigger that is the function's URL, and whether it is public.
-fn find_url(definition: &Definition) -> Result<(usize, bool), Failure> {
+/// The position of the trigger that is the function's URL, and its route.
+fn find_url(definition: &Definition) -> Result<(usize, &Http), Failure> {
     let found = definition
         .triggers
         .iter()
         .enumerate()
         .find_map(|(at, trigger)| match trigger {
-            Trigger::Http(Http {
-                api: None,
-                method: None,
-                path: None,
-                public,
-                ..
-            }) => Some((at, *public)),
+            Trigger::Http(
+                route @ Http {
+                    api: None,
+                    method: None,
+                    path: None,
+                    ..
+                },
+            ) => Some((at, route)),
             _ => None,
         });
     found.ok_or_else(|| {
@@ -162,17 +188,28 @@ fn find_url(definition: &Definition) -> Result<(usize, bool), Failure> {
 }
 
 fn url_of(view: &FunctionView) -> LambdaReply {
-    let (_, is_public) = find_url(&view.definition)?;
+    let (_, route) = find_url(&view.definition)?;
+    let cors = route.cors.as_ref().map(|cors| {
+        json!({
+            "AllowCredentials": cors.credentials,
+            "AllowHeaders": cors.headers,
+            "AllowMethods": cors.methods,
+            "AllowOrigins": cors.origins,
+            "ExposeHeaders": cors.expose_headers,
+            "MaxAge": cors.max_age_secs,
+        })
+    });
     Ok(Json(json!({
-        "FunctionUrl": view.urls.get(&view.name), "FunctionArn": arn(&view.name),
-        "AuthType": if is_public { "NONE" } else { "AWS_IAM" }, "InvokeMode": "BUFFERED",
+        "FunctionUrl": view.urls.get(&view.unique_name),
+        "Cors": cors, "FunctionArn": arn(&view.name),
+        "AuthType": if route.public { "NONE" } else { "AWS_IAM" }, "InvokeMode": "BUFFERED",
         "CreationTime": time(view.modified), "LastModifiedTime": time(view.modified),
     })))
 }
 
-fn url_trigger(mut fields: LambdaRequestFields, was_public: bool) -> Result<Trigger, Failure> {
-    let public = match fields.take::<String>("AuthType")?.as_deref() {
-        None => was_public,
+fn url_trigger(mut fields: LambdaRequestFields, mut route: Http) -> Result<Trigger, Failure> {
+    route.public = match fields.take::<String>("AuthType")?.as_deref() {
+        None => route.public,
         Some("NONE") => true,
         Some("AWS_IAM") => false,
         Some(other) => {
@@ -181,11 +218,27 @@ fn url_trigger(mut fields: LambdaRequestFields, was_public: bool) -> Result<Trig
             )));
         }
     };
+    if let Some(mut given) = fields.object("Cors")? {
+        let mut cors = Cors::default();
+        given.set("AllowCredentials", &mut cors.credentials)?;
+        given.set("AllowHeaders", &mut cors.headers)?;
+        given.set("AllowMethods", &mut cors.methods)?;
+        given.set("AllowOrigins", &mut cors.origins)?;
+        given.set("ExposeHeaders", &mut cors.expose_headers)?;
+        cors.max_age_secs = given.take("MaxAge")?;
+        given.finish()?;
+        route.cors = (cors != Cors::default()).then(|| Box::new(cors));
+    }
     fields.finish()?;
-    Ok(Trigger::Http(Http {
-        public,
-        ..Http::default()
-    }))
+    Ok(Trigger::Http(route))
+}
+
+pub(super) async fn urls(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaReply {
+    let all = Vec::from_iter(url_of(&visit.view(&name).await?).ok().map(|url| url.0));
+    Ok(Json(json!({ "FunctionUrlConfigs": all })))
 }
 
 pub(super) async fn url(
@@ -207,7 +260,9 @@ pub(super) async fn create_url(
                 "the function has a URL; update it instead",
             ));
         }
-        definition.triggers.push(url_trigger(fields, false)?);
+        definition
+            .triggers
+            .push(url_trigger(fields, Http::default())?);
         Ok(())
     };
     Ok((
@@ -222,8 +277,8 @@ pub(super) async fn update_url(
     fields: LambdaRequestFields,
 ) -> LambdaReply {
     let edit = |definition: &mut Definition| {
-        let (at, was_public) = find_url(definition)?;
-        definition.triggers[at] = url_trigger(fields, was_public)?;
+        let (at, route) = find_url(definition)?;
+        definition.triggers[at] = url_trigger(fields, route.clone())?;
         Ok(())
     };
     url_of(&change(&visit, &name, edit).await?)
@@ -239,6 +294,32 @@ pub(super) async fn delete_url(
     };
     change(&visit, &name, edit).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// On AWS, a public URL needs two permissions. They are accepted where they already hold.
+pub(super) async fn add_permission(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+    mut fields: LambdaRequestFields,
+) -> Result<(StatusCode, Json<Value>), LambdaApiError> {
+    let function = visit.find(&name, Right::Run).await?;
+    let is_through_url = fields.take("InvokedViaFunctionUrl")? == Some(true);
+    let mut text = |key| fields.take::<String>(key).map(Option::unwrap_or_default);
+    let (id, action) = (text("StatementId")?, text("Action")?);
+    let (principal, _) = (text("Principal")?, text("FunctionUrlAuthType")?);
+    let is_public = find_url(&function.definition).is_ok_and(|(_, route)| route.public);
+    if !(is_public && principal == "*" && (is_through_url || action == "lambda:InvokeFunctionUrl"))
+    {
+        let feature = "resource-based permissions, except those of a URL with the AuthType NONE";
+        return Err(super::unsupported(feature).into());
+    }
+    fields.finish()?;
+    let statement = json!({
+        "Sid": id, "Effect": "Allow", "Principal": "*", "Action": action,
+        "Resource": arn(&function.name),
+    });
+    let body = json!({ "Statement": statement.to_string() });
+    Ok((StatusCode::CREATED, Json(body)))
 }
 
 pub(super) async fn tags(

@@ -14,7 +14,6 @@ pub(super) const IMPLIED: [(&str, &str); 2] = [
     ("ServerlessRestApi", "Api"),
     ("ServerlessHttpApi", "HttpApi"),
 ];
-pub(super) const NO_CORS: &str = "no CORS headers are added; the function must send them";
 const NO_GATEWAY: &str = "requests reach the function unchecked and unchanged";
 const SEGMENTS_MAX: usize = 64;
 
@@ -36,7 +35,7 @@ fn route_key(key: Option<&str>) -> (Option<String>, Option<String>) {
 
 fn format(f: &mut TemplateFields<'_>) -> GatewayPayloadFormat {
     match f.one_of("PayloadFormatVersion", &["1.0", "2.0"]) {
-        Some("1.0") => GatewayPayloadFormat::V1,
+        Some("1.0") => GatewayPayloadFormat::V1Http,
         _ => GatewayPayloadFormat::V2,
     }
 }
@@ -82,9 +81,7 @@ impl CloudFormationReader<'_> {
             }
             self.cx.note(
                 line,
-                format!(
-                    "https://{api}{host} is replaced by the API's URL here, which has no stage"
-                ),
+                format!("https://{api}{host} is replaced by the API's URL here"),
             );
             result.extend([start, &native::url(api)]);
         }
@@ -92,7 +89,7 @@ impl CloudFormationReader<'_> {
     }
 
     /// The API that a property names.
-    fn api_of(&self, f: &mut TemplateFields<'_>, key: &str) -> Option<String> {
+    pub(super) fn api_of(&self, f: &mut TemplateFields<'_>, key: &str) -> Option<String> {
         let (line, id) = (f.line_of(key), f.required(key)?);
         // SAM also takes the bare name of a resource.
         let found = [self.api_name(&id), id.clone()]
@@ -123,7 +120,7 @@ impl CloudFormationReader<'_> {
         !is_private
     }
 
-    pub(super) fn api(&self, id: &str, mut f: TemplateFields<'_>) {
+    pub(super) fn api(&self, id: &str, is_rest: bool, mut f: TemplateFields<'_>) {
         self.cx.note(f.line, format!("the API {} consists of its functions' routes, which are public unless they require AWS_IAM", self.api_name(id)));
         f.reject(
             &["Auth", "Policy", "DisableExecuteApiEndpoint"],
@@ -160,25 +157,19 @@ impl CloudFormationReader<'_> {
         if let Some(target) = f.text("Target") {
             let (method, path) = route_key(f.text("RouteKey").as_deref());
             let route = Http {
-                host: None,
                 api: Some(self.api_name(id)),
                 method,
                 path,
                 public: true,
                 format: GatewayPayloadFormat::V2,
+                ..Http::default()
             };
             self.attach(f.line, Some(target), [Trigger::Http(route)]);
         }
-        f.ignore(&["Cors", "CorsConfiguration"], NO_CORS);
+        self.read_api_settings(id, is_rest, &mut f);
         f.ignore(
-            &[
-                "StageName",
-                "Variables",
-                "StageVariables",
-                "CanarySetting",
-                "AlwaysDeploy",
-            ],
-            "APIs have no stages",
+            &["CanarySetting", "AlwaysDeploy"],
+            "a change applies to all calls at once",
         );
         f.ignore(
             &[
@@ -191,7 +182,6 @@ impl CloudFormationReader<'_> {
                 "FailOnWarnings",
                 "Mode",
                 "MergeDefinitions",
-                "BinaryMediaTypes",
                 "MinimumCompressionSize",
                 "MethodSettings",
                 "DefaultRouteSettings",
@@ -208,7 +198,7 @@ impl CloudFormationReader<'_> {
                 "RouteSelectionExpression",
                 "Parameters",
             ],
-            "an API has no settings of its own, such as caching, throttling, validation or logs",
+            "an API has no caching, throttling, validation or logs",
         );
     }
 
@@ -221,7 +211,11 @@ impl CloudFormationReader<'_> {
             let line = self.globals.get(section).map_or(0, |node| node.line);
             let properties =
                 self.with_globals(section, &TemplateNode::map(line, TemplateMap::new()), &[]);
-            self.api(id, TemplateFields::of(self.cx, "", &properties));
+            self.api(
+                id,
+                section == "Api",
+                TemplateFields::of(self.cx, "", &properties),
+            );
         }
     }
 
@@ -246,7 +240,6 @@ impl CloudFormationReader<'_> {
             ("ApiId", IMPLIED[1])
         };
         let route = Http {
-            host: None,
             method: f.text("Method").as_deref().and_then(method),
             path: f
                 .text("Path")
@@ -266,6 +259,7 @@ impl CloudFormationReader<'_> {
             } else {
                 self.api_name(implied)
             }),
+            ..Http::default()
         };
         Some(Trigger::Http(route))
     }
@@ -303,7 +297,7 @@ impl CloudFormationReader<'_> {
         let kind = integration.text("Type");
         if kind.as_deref() != Some("AWS_PROXY") {
             match kind.as_deref() {
-                Some("MOCK") if method.as_deref() == Some("OPTIONS") => self.cx.no_effect(line, format!("the preflight response: {NO_CORS}")),
+                Some("MOCK") if method.as_deref() == Some("OPTIONS") => self.mock_preflight(api.zip(path), &mut integration),
                 Some(kind) => self.cx.refuse(integration.line, format!("integrations of type {kind:.100} are not supported; use AWS_PROXY with a function")),
                 None => {}
             }
@@ -315,12 +309,12 @@ impl CloudFormationReader<'_> {
         integration.one_of("ResponseTransferMode", &["BUFFERED"]);
         integration.ignore(&["Credentials"], NO_IAM);
         let route = Http {
-            host: None,
             api,
             method,
             path,
             public,
             format: GatewayPayloadFormat::V1,
+            ..Http::default()
         };
         self.attach(line, integration.required("Uri"), [Trigger::Http(route)]);
         integration.ignore_rest(NO_GATEWAY);
@@ -374,7 +368,7 @@ impl CloudFormationReader<'_> {
             return self.cx.refuse(f.line_of("Target"), format!("Target is \"{target:.100}\"; use integrations/ and an integration of this template"));
         };
         let format = if integration.get_str("PayloadFormatVersion") == Some("1.0") {
-            GatewayPayloadFormat::V1
+            GatewayPayloadFormat::V1Http
         } else {
             GatewayPayloadFormat::V2
         };
@@ -383,12 +377,12 @@ impl CloudFormationReader<'_> {
             f.line,
             function,
             [Trigger::Http(Http {
-                host: None,
                 api,
                 method,
                 path,
                 public,
                 format,
+                ..Http::default()
             })],
         );
     }

@@ -1,7 +1,7 @@
 //! `AWS::Serverless::Function` and `AWS::Lambda::Function`, with their code, layers and aliases.
 
 use allotment_functions::definition::{Code, Definition};
-use allotment_functions::trigger::{Http, Trigger, s3_endpoint};
+use allotment_functions::trigger::{Http, Trigger};
 
 use super::{CloudFormationClass, CloudFormationReader, NO_IAM};
 use crate::StackResourceKind;
@@ -203,6 +203,13 @@ impl CloudFormationReader<'_> {
             .collect();
         parts.push(match &inline {
             Some(text) => self.inline(text, &definition.runtime),
+            None if source.is_null() && class == CloudFormationClass::SamFunction => {
+                cx.note(
+                    f.line,
+                    "without CodeUri, the code is the template's whole directory",
+                );
+                cx.local(f.line, ".").map(CodePart::Path)
+            }
             None => self.path(&source).map(CodePart::Path),
         });
         let line = inline.map_or(source.line, |text| text.line);
@@ -306,9 +313,9 @@ impl CloudFormationReader<'_> {
         f.require("AuthType");
         let public = self.is_public(f, "AuthType");
         f.one_of("InvokeMode", &["BUFFERED"]);
-        f.ignore(&["Cors"], super::api::NO_CORS);
         Trigger::Http(Http {
             public,
+            cors: self.cors(f, "Cors"),
             ..Http::default()
         })
     }
@@ -354,7 +361,11 @@ impl CloudFormationReader<'_> {
     }
 
     pub(super) fn finish_functions(&self) {
-        let cx = self.cx;
+        let (cx, mut drafts) = (self.cx, self.functions.take());
+        let triggers = drafts
+            .values_mut()
+            .flat_map(|it| &mut it.definition.triggers);
+        self.apply_api_settings(triggers);
         for (
             name,
             Draft {
@@ -362,47 +373,13 @@ impl CloudFormationReader<'_> {
                 line,
                 mut definition,
             },
-        ) in self.functions.take()
+        ) in drafts
         {
             cx.enter(&id);
             definition.triggers.sort();
             definition.triggers.dedup();
-            let watches = definition
-                .triggers
-                .iter()
-                .any(|it| matches!(it, Trigger::S3 { .. }));
-            if (watches || self.bucket_users.borrow().contains(&id))
-                && s3_endpoint(&definition.environment).is_none()
-            {
-                self.connect_to_s3(line, &mut definition);
-            }
             native::function(cx, line, name, definition);
         }
-    }
-
-    fn connect_to_s3(&self, line: usize, definition: &mut Definition) {
-        let cx = self.cx;
-        let mut set = |name: &str, value: &str| {
-            definition
-                .environment
-                .insert(name.to_owned(), value.to_owned())
-        };
-        let Some(s3) = &cx.settings.s3 else {
-            cx.block(
-                line,
-                "the function uses a bucket, which needs an S3 server; pass --s3 URL",
-            );
-            set("AWS_ENDPOINT_URL_S3", "(none)");
-            return;
-        };
-        let secret = cx.seal("s3-secret-key", &TemplateNode::text(line, &s3.secret));
-        set("AWS_ENDPOINT_URL_S3", &s3.url);
-        set("AWS_ACCESS_KEY_ID", &s3.key_id);
-        set("AWS_SECRET_ACCESS_KEY", secret.as_str().unwrap_or_default());
-        cx.note(
-            line,
-            "the function uses a bucket, so its environment gets your S3 server and access key",
-        );
     }
 }
 

@@ -7,6 +7,14 @@ use crate::placeholder::Placeholder;
 use crate::template::context::{is_unknown, unknown};
 use crate::template::tree::{NODE_WEIGHT, TemplateNode};
 
+/// An entry of `Mappings`. YAML 1.1 reads keys such as `True` and `yes` as `true`.
+fn mapped<'a>(map: &'a TemplateNode, key: &str) -> Option<&'a TemplateNode> {
+    let flag = key.parse::<bool>().ok();
+    let is_same = |name: &str| flag.is_some() && TemplateNode::text(0, name).as_flag() == flag;
+    map.get(key)
+        .or_else(|| Some(map.entries().find(|(name, _)| is_same(name))?.1))
+}
+
 impl CloudFormationReader<'_> {
     /// With all function calls replaced by their results.
     pub(super) fn evaluate(&self, node: &TemplateNode) -> TemplateNode {
@@ -120,9 +128,9 @@ impl CloudFormationReader<'_> {
             }),
             ("Fn::FindInMap", [map, first, second, rest @ ..]) => {
                 let keys = [map.as_str()?, first.as_str()?, second.as_str()?];
-                let found = keys
-                    .iter()
-                    .try_fold(&self.mappings, |node, key| node.get(&cx.reveal(line, key)));
+                let found = keys.iter().try_fold(&self.mappings, |node, key| {
+                    mapped(node, &cx.reveal(line, key))
+                });
                 let found = found.or_else(|| rest.first()?.get("DefaultValue"));
                 let missing = || {
                     cx.invalid(

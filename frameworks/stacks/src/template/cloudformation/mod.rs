@@ -2,8 +2,10 @@
 //!
 //! - `intrinsics`: `Fn::Sub` and the other functions. `references`: `Ref` and `Fn::GetAtt`.
 //! - `function`: both function types, and layers. `events`: schedules and buckets. `api`: routes.
+//! - `api_settings`: their stages and CORS.
 
 mod api;
+mod api_settings;
 mod events;
 mod function;
 mod intrinsics;
@@ -12,12 +14,13 @@ mod references;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::api_settings::ApiSettings;
 use self::function::Draft;
 use super::context::TemplateContext;
 use super::fields::TemplateFields;
 use super::inputs::{TemplateInput, TemplateInputType};
 use super::tree::{Content, TemplateNode};
-use super::{Front, native};
+use super::{Front, native, yaml_1_1};
 use crate::StackResourceKind;
 
 const TRANSFORMS: [&str; 2] = ["AWS::Serverless-2016-10-31", "AWS::LanguageExtensions"];
@@ -117,6 +120,11 @@ fn class(name: &str) -> CloudFormationClass {
     }
 }
 
+/// Whether an API's type is that of a REST API.
+fn is_rest(name: &str) -> bool {
+    matches!(name, "AWS::Serverless::Api" | "AWS::ApiGateway::RestApi")
+}
+
 struct CloudFormationReader<'a> {
     cx: &'a TemplateContext,
     parameters: BTreeMap<String, TemplateNode>,
@@ -129,8 +137,6 @@ struct CloudFormationReader<'a> {
     implied: BTreeMap<String, (CloudFormationClass, String)>,
     /// Whether a reference makes the current resource wait for its target.
     references_order: Cell<bool>,
-    /// The resources that refer to a bucket.
-    bucket_users: RefCell<BTreeSet<String>>,
     /// The class and the evaluated properties of each resource whose condition holds.
     evaluated: BTreeMap<String, (CloudFormationClass, TemplateNode)>,
     /// By name in the cluster. Other resources add their triggers.
@@ -138,10 +144,17 @@ struct CloudFormationReader<'a> {
     /// The names of the APIs, and of their stages.
     apis: BTreeSet<String>,
     stages: BTreeSet<String>,
+    /// By API. They are added to its routes at the end.
+    api_settings: RefCell<BTreeMap<String, ApiSettings>>,
 }
 
 pub(super) fn read(cx: &TemplateContext, root: &TemplateNode) -> Front {
-    let mut f = TemplateFields::of(cx, "", root);
+    // AWS never reads Allotment's own types.
+    let is_own = |node: &TemplateNode| {
+        node.get_str("Type")
+            .is_some_and(|it| it.starts_with("Allot::"))
+    };
+    let mut f = TemplateFields::of(cx, "", &yaml_1_1::resolved(cx, root, &is_own));
     f.one_of("AWSTemplateFormatVersion", &["2010-09-09"]);
     let description = f.text("Description");
     for transform in f.node("Transform").items() {
@@ -177,7 +190,7 @@ pub(super) fn read(cx: &TemplateContext, root: &TemplateNode) -> Front {
         decided: RefCell::default(),
         implied: BTreeMap::new(),
         references_order: false.into(),
-        bucket_users: RefCell::default(),
+        api_settings: RefCell::default(),
         evaluated: BTreeMap::new(),
         functions: RefCell::default(),
         apis: BTreeSet::new(),
@@ -405,15 +418,12 @@ impl CloudFormationReader<'_> {
                 CloudFormationClass::Bucket => self.bucket(f()),
                 CloudFormationClass::Rule => self.rule(f()),
                 CloudFormationClass::Schedule => self.schedule(f()),
-                CloudFormationClass::Api => self.api(id, f()),
+                CloudFormationClass::Api => self.api(id, is_rest(name), f()),
                 CloudFormationClass::ApiPath => self.api_path(f()),
                 CloudFormationClass::ApiMethod => self.method(f()),
                 CloudFormationClass::ApiIntegration => self.integration(f()),
                 CloudFormationClass::ApiRoute => self.route(f()),
-                CloudFormationClass::ApiStage => cx.no_effect(
-                    line,
-                    format!("{name}: APIs have no stages, and a change applies at once"),
-                ),
+                CloudFormationClass::ApiStage => self.stage(name, f()),
                 CloudFormationClass::Inert(reason) | CloudFormationClass::Unsupported(reason) => {
                     cx.no_effect(line, format!("{name}: {reason}"))
                 }

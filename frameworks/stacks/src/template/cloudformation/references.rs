@@ -111,8 +111,7 @@ impl CloudFormationReader<'_> {
             "AWS::StackName" => stack,
             "AWS::StackId" => {
                 // Templates cut unique names out of the UUID.
-                let id = allotment_functions::archive::hash(stack.as_bytes());
-                let uuid = [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..32]].join("-");
+                let uuid = crate::name::uuid(&stack);
                 format!("arn:aws:cloudformation:{REGION}:{ACCOUNT}:stack/{stack}/{uuid}")
             }
             _ => {
@@ -182,17 +181,10 @@ impl CloudFormationReader<'_> {
             };
             text_of("StageName").unwrap_or_else(|| default.to_owned())
         };
-        if matches!(
-            class,
-            CloudFormationClass::Bucket | CloudFormationClass::Native(StackResourceKind::Bucket)
-        ) {
-            self.bucket_users
-                .borrow_mut()
-                .insert(cx.subject().to_string());
-        }
         let value = match (class, attribute) {
             (CloudFormationClass::Unsupported(_), _) => return unknown(line),
             (CloudFormationClass::Native(kind), _) => native::attribute(
+                cx,
                 kind,
                 &named(kind, native::name_key(kind)),
                 attribute.unwrap_or("name"),
@@ -210,7 +202,7 @@ impl CloudFormationReader<'_> {
             }
             (CloudFormationClass::Alias, _) => Some(arn(&target("FunctionName"))),
             (CloudFormationClass::Url, Some("FunctionUrl")) => {
-                Some(format!("{}/", native::url(&target("TargetFunctionArn"))))
+                Some(native::function_url(cx, &target("TargetFunctionArn")))
             }
             (CloudFormationClass::Url, _) => Some(arn(&target("TargetFunctionArn"))),
             (CloudFormationClass::Bucket, Some("DomainName" | "RegionalDomainName")) => {
@@ -225,6 +217,7 @@ impl CloudFormationReader<'_> {
                 ))
             }
             (CloudFormationClass::Bucket, _) => native::attribute(
+                cx,
                 StackResourceKind::Bucket,
                 &named(StackResourceKind::Bucket, "BucketName"),
                 attribute.unwrap_or("name"),

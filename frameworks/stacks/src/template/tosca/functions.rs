@@ -233,9 +233,10 @@ impl ToscaReader<'_> {
                 };
             }
             (ToscaNodeClass::Native(kind), attribute) => {
-                native::attribute(kind, &name(kind), attribute)
+                native::attribute(cx, kind, &name(kind), attribute)
             }
             (ToscaNodeClass::Marathon, attribute) => native::attribute(
+                cx,
                 StackResourceKind::App,
                 &name(StackResourceKind::App),
                 attribute,

@@ -1,0 +1,233 @@
+//! Runs each command of a map in a clean directory, and sends back its output and its files.
+
+use std::ffi::OsStr;
+use std::io::{self, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::runtime::now;
+use bytes::Bytes;
+use nix::libc::{S_IFREG, SIGKILL};
+use prost::Message as _;
+use tokio::io::AsyncReadExt as _;
+use tokio::process::Command;
+use tokio::time::Instant;
+
+use super::calls::WorkerCalls;
+use super::runtime::RuntimeProcessGroup;
+use super::workspace::Workspace;
+use super::{MAP_DIRECTORY, WorkerProgram};
+use crate::job::{JobExit, JobFile, JobOutput, JobRecord, JobSpec};
+use crate::link::{BATCH_LEN, CallOutcome};
+
+const READ_LEN: usize = 64 * 1024;
+/// The size of a record without its data.
+const RECORD_LEN: usize = 16;
+
+/// The result of the current call, which is sent in parts as it grows.
+struct JobResultStream<'a> {
+    calls: &'a WorkerCalls,
+    id: &'a str,
+    output: JobOutput,
+    len: usize,
+}
+
+impl JobResultStream<'_> {
+    async fn add(&mut self, set: impl FnOnce(&mut JobRecord)) {
+        let mut record = JobRecord::default();
+        set(&mut record);
+        self.len += record.encoded_len() + RECORD_LEN;
+        self.output.records.push(record);
+        if self.len >= BATCH_LEN {
+            self.flush().await;
+        }
+    }
+
+    fn take(&mut self) -> Bytes {
+        self.len = 0;
+        std::mem::take(&mut self.output).encode_to_vec().into()
+    }
+
+    async fn flush(&mut self) {
+        if self.len > 0 {
+            let part = self.take();
+            self.calls.send_part(self.id, part).await;
+        }
+    }
+
+    async fn add_file(&mut self, directory: &Path, file: JobFile) -> io::Result<()> {
+        let path = directory.join(OsStr::from_bytes(&file.path));
+        let source = file.is(S_IFREG).then(|| std::fs::File::open(&path));
+        let source = source.transpose().map_err(|error| {
+            let name = String::from_utf8_lossy(&file.path);
+            io::Error::other(format!("cannot read the output file {name}: {error}"))
+        })?;
+        self.add(|it| it.file = Some(file)).await;
+        while let Some(source) = &source {
+            let mut data = Vec::new();
+            if source.take(BATCH_LEN as u64).read_to_end(&mut data)? == 0 {
+                break;
+            }
+            self.add(|it| it.data = data.into()).await;
+        }
+        Ok(())
+    }
+}
+
+struct JobRunner {
+    /// With `--shared`, the user's own directory.
+    shared: Option<PathBuf>,
+    workspace: Workspace,
+    timeout: Duration,
+    host: String,
+    buffers: [Vec<u8>; 2],
+}
+
+fn spawn(spec: &JobSpec, directory: &Path) -> io::Result<RuntimeProcessGroup> {
+    let mut words = spec.words.iter().map(|word| OsStr::from_bytes(word));
+    let mut command = match spec.is_shell {
+        true if Path::new("/bin/bash").exists() => Command::new("/bin/bash"),
+        true => Command::new("/bin/sh"),
+        false => Command::new(words.next().unwrap_or_default()),
+    };
+    command
+        .args(spec.is_shell.then_some("-c"))
+        .args(words)
+        .current_dir(directory)
+        .env("PARALLEL_SEQ", spec.number.to_string())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    RuntimeProcessGroup::spawn(&mut command).map_err(|error| {
+        let program = command.as_std().get_program().display();
+        io::Error::other(match directory.is_dir() {
+            true => format!("cannot run `{program}`: {error}; name a program of the agents, or your own as ./FILE. Pipes need --shell"),
+            false => format!("the worker's account cannot reach {} on its agent; omit --shared", directory.display()),
+        })
+    })
+}
+
+impl JobRunner {
+    async fn run(&mut self, payload: Bytes, stream: &mut JobResultStream<'_>) -> CallOutcome {
+        let start = || {
+            let spec = JobSpec::decode(payload)?;
+            let directory = match &self.shared {
+                Some(directory) => directory.clone(),
+                None => self.workspace.prepare(&spec.files)?,
+            };
+            io::Result::Ok((spawn(&spec, &directory)?, spec, directory))
+        };
+        let (group, spec, directory) = match start() {
+            Ok(started) => started,
+            Err(error) => return CallOutcome::error("Command.NotStarted", &error.to_string()),
+        };
+        let finish = async {
+            let exit = self.wait(group, stream).await?;
+            if self.shared.is_none() && !is_killed(&exit) {
+                for file in self.workspace.changes(&spec.returned)? {
+                    stream.add_file(&directory, file).await?;
+                }
+            }
+            io::Result::Ok(exit)
+        };
+        match finish.await {
+            Ok(exit) => CallOutcome {
+                exit: Some(Box::new(exit)),
+                ..CallOutcome::default()
+            },
+            Err(error) => CallOutcome::error("Command.LostOutput", &error.to_string()),
+        }
+    }
+
+    /// Collects the command's output until it has exited.
+    async fn wait(
+        &mut self,
+        mut group: RuntimeProcessGroup,
+        stream: &mut JobResultStream<'_>,
+    ) -> io::Result<JobExit> {
+        let (started_millis, started) = (now().as_millis(), Instant::now());
+        let pipes = group.child.stdout.take().zip(group.child.stderr.take());
+        let (mut stdout, mut stderr) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+        let [out, err] = &mut self.buffers;
+        let (mut status, mut is_open, mut is_timed_out) = (None, [true; 2], false);
+        let mut deadline = std::pin::pin!(tokio::time::sleep(self.timeout));
+        while status.is_none() || is_open != [false; 2] {
+            tokio::select! {
+                len = stdout.read(out), if is_open[0] => match len? {
+                    0 => is_open[0] = false,
+                    len => stream.add(|it| it.stdout = Bytes::copy_from_slice(&out[..len])).await,
+                },
+                len = stderr.read(err), if is_open[1] => match len? {
+                    0 => is_open[1] = false,
+                    len => stream.add(|it| it.stderr = Bytes::copy_from_slice(&err[..len])).await,
+                },
+                ended = group.child.wait(), if status.is_none() => {
+                    status = Some(ended?);
+                    // Its background processes would keep the pipes open.
+                    group.kill();
+                }
+                () = &mut deadline => {
+                    // A process outside its group may still have the pipes.
+                    if std::mem::replace(&mut is_timed_out, true) {
+                        break;
+                    }
+                    group.kill();
+                    deadline.as_mut().reset(Instant::now() + Duration::from_secs(1));
+                }
+            }
+        }
+        Ok(JobExit {
+            code: status.and_then(|it| it.code()).unwrap_or(0),
+            signal: status.and_then(|it| it.signal()).unwrap_or(0),
+            is_timed_out,
+            started_millis,
+            millis: started.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
+            host: self.host.clone(),
+        })
+    }
+}
+
+/// Whether the kernel may have killed it for its memory.
+const fn is_killed(exit: &JobExit) -> bool {
+    !exit.is_timed_out && (exit.signal == SIGKILL || exit.code == 128 + SIGKILL)
+}
+
+/// Returns only when a command was killed. The agent then reports whether memory was the cause.
+pub(super) fn start(
+    program: &WorkerProgram,
+    calls: &Arc<WorkerCalls>,
+) -> impl Future<Output = io::Result<ExitStatus>> + use<> {
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    let mut runner = JobRunner {
+        shared: std::env::var_os(MAP_DIRECTORY).map(PathBuf::from),
+        workspace: Workspace::new(program.root.clone().unwrap_or_default()),
+        timeout: Duration::from_secs(program.settings.timeout_secs.into()),
+        host: host.to_string_lossy().into_owned(),
+        buffers: [vec![0; READ_LEN], vec![0; READ_LEN]],
+    };
+    let calls = Arc::clone(calls);
+    async move {
+        loop {
+            let call = calls.next("").await;
+            let mut stream = JobResultStream {
+                calls: &calls,
+                id: &call.id,
+                output: JobOutput::default(),
+                len: 0,
+            };
+            let mut outcome = runner.run(call.item.payload, &mut stream).await;
+            match outcome.exit.as_deref() {
+                Some(exit) if is_killed(exit) => {
+                    stream.flush().await;
+                    return Ok(ExitStatus::from_raw(SIGKILL));
+                }
+                Some(_) => outcome.payload = stream.take(),
+                None => stream.flush().await,
+            }
+            calls.respond(&call.id, outcome);
+        }
+    }
+}
