@@ -192,6 +192,7 @@ check_release() {
     release_step 'build the packages' bash packaging/build.sh || return
     release_step 'static binary on a bare kernel' bash packaging/check.sh
     release_step 'package under systemd' bash packaging/systemd.sh
+    release_step 'Ansible role and Heat template' bash packaging/systemd.sh --ansible
     release_step '1,025 simulator seeds' all_seeds
     release_step 'soak with faults' soak faults
     release_step 'soak of pools' soak pools soak

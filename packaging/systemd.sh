@@ -4,16 +4,17 @@
 #   bash packaging/systemd.sh [DEB]                  one virtual machine without a network
 #   bash packaging/systemd.sh --cluster [DEB [OLD]]  three containers, which are lost in turn
 #   bash packaging/systemd.sh --restore [DEB]        three containers, which are restored on three others
+#   bash packaging/systemd.sh --ansible [DEB]        containers that Ansible, and then Heat's engine, set up
 #
 # DEB defaults to the package that packaging/build.sh wrote. With OLD, an earlier package, a fourth
 # container is upgraded from it.
 #
-# Needs root on x86_64 Debian. The checks are in systemd-guest.sh and systemd-cluster.sh. The guests'
-# root file system is built from this machine's apt sources and cached in target/systemd, next to the
-# logs of the last run.
+# Needs root on x86_64 Debian. The checks are in the other systemd-*.sh. The guests' root file system
+# is built from this machine's apt sources and cached in target/systemd, next to the logs of the last run.
 set -euo pipefail
 is_cluster=false cluster_checks=cluster
 [ "${1:-}" != --restore ] || { is_cluster=true cluster_checks=restore; shift; }
+[ "${1:-}" != --ansible ] || { is_cluster=true cluster_checks=ansible; shift; }
 [ "${1:-}" != --cluster ] || { is_cluster=true; shift; }
 deb=${1:+$(realpath "$1")} old=${2:+$(realpath "$2")}
 $is_cluster || [ -z "$old" ] || { echo "$0: a second package needs --cluster" >&2; exit 2; }
@@ -40,6 +41,7 @@ trap 'rm -rf "$work"' EXIT
 # --- Debian, cached ------------------------------------------------------------------------
 suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
 packages=systemd,systemd-sysv,dbus,libpam-systemd,kmod,procps,iproute2,jq,passwd,login
+[ $cluster_checks != ansible ] || packages+=,openssh-server,ansible-core,python3-apt,curl
 debian=$cache/$suite-$(cksum <<< "$packages" | cut -d' ' -f1).tar
 if [ ! -e "$debian" ]; then
     # shellcheck disable=SC2016 # apt expands it
