@@ -26,6 +26,17 @@ if [ ! -x "${ALLOT_TEST_KUBERNETES:-$kubernetes/bin}/kube-apiserver" ]; then
     fi
 fi
 
+# Debian 12 has no OpenTofu.
+opentofu=$cache/opentofu
+if [ ! -x "$opentofu/bin/tofu" ]; then
+    if command -v micromamba >/dev/null; then
+        micromamba create --quiet --yes --prefix "$opentofu" --channel conda-forge \
+            opentofu=1.11.5 terraform-provider-aws=6.46.0 >/dev/null
+    else
+        echo "the test with OpenTofu will fail; install micromamba" >&2
+    fi
+fi
+
 # Debian has no S3 server with notifications.
 seaweedfs=$cache/seaweedfs
 if [ ! -x "$seaweedfs/bin/weed" ] && ! command -v weed >/dev/null; then
@@ -57,6 +68,7 @@ fi
 # prometheus-node-exporter, python3-kubernetes: a pod that reads its host, and a WebSocket client.
 # strace: counts the system calls of a job.
 # parallel: compared with `allot map`.
+# python3-heat, python3-zunclient, ansible-core: Heat's engine, which our reader is compared with, and the role.
 # musl-tools, g++, e2fsprogs: the packages, and their virtual machine.
 need=()
 /usr/bin/python3 -c 'import venv, ensurepip' 2>/dev/null || need+=(python3 python3-venv)
@@ -109,6 +121,9 @@ command -v prometheus-node-exporter >/dev/null || need+=(prometheus-node-exporte
 [ -d /usr/lib/python3/dist-packages/kubernetes ] || need+=(python3-kubernetes)
 command -v strace >/dev/null || need+=(strace)
 command -v parallel >/dev/null || need+=(parallel)
+[ -d /usr/lib/python3/dist-packages/heat ] || need+=(python3-heat)
+[ -d /usr/lib/python3/dist-packages/zunclient ] || need+=(python3-zunclient)
+command -v ansible-playbook >/dev/null || need+=(ansible-core)
 command -v musl-gcc >/dev/null || need+=(musl-tools)
 command -v g++ >/dev/null || need+=(g++)
 command -v mke2fs >/dev/null || need+=(e2fsprogs)
@@ -201,6 +216,6 @@ cached cargo-semver-checks 0.51.0
 cached htcondor trixie
 cached templates 'tosca-parser==2.15.0 aws-sam-translator==1.115.0'
 cached aws 'awscli==1.45.11 boto3==1.43.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
-cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0'
+cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0 fastapi==0.170.1 flask==3.1.2 apig-wsgi==2.20.0'
 cached workflows 'snakemake==9.27.2 snakemake-executor-plugin-slurm==2.8.0 submitit==1.5.4 dask-jobqueue==0.9.0'
 cached rotel 0.0.1a15

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Measures functions and maps beside their peers, on a private cluster without outside network. Needs root.
-# Usage: functions.sh ALLOT [cold|warm|rate|kills|memory]...
+# Measures functions and maps beside their peers, on a private cluster without outside network. Needs root,
+# and Debian's parallel and time.
+# Usage: functions.sh ALLOT [cold|warm|rate|kills|memory|commands]...
 set -euo pipefail
-allot=$(realpath "${1:?usage: functions.sh ALLOT [cold|warm|rate|kills|memory]...}")
+allot=$(realpath "${1:?usage: functions.sh ALLOT [cold|warm|rate|kills|memory|commands]...}")
 shift
 "$allot" --version
 cd "$(dirname "$0")/.."

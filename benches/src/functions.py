@@ -178,8 +178,26 @@ def memory() -> None:
         print(f"{count:,} items in {took:.0f} s; peak MiB: {peaks}")
 
 
+def commands() -> None:
+    """Both programs use all cores. Our time includes the upload and the workers' start."""
+    lines = {
+        "GNU parallel": "parallel --will-cite",
+        "allot map": "allot map",
+        "with a job log": "allot map --joblog log",
+    }
+    times: dict[str, list[float]] = {name: [] for name in lines}
+    for name in [*lines] * 3:
+        times[name].append(timed(lambda: sh(f"seq 10000 | {lines[name]} true")))
+    for name, runs in times.items():
+        print(f"10,000 commands, {name}: {median(runs):.2f} s, {median(times['GNU parallel']) / median(runs):.1f} x")
+    for count in (20_000, 200_000):
+        for line in [*lines.values()][1:]:
+            sh(f"seq {count} | /usr/bin/time -o peak -f %M {line} echo | cmp - <(seq {count})")
+            print(f"{count:,} commands, {line}: peak {int(Path('peak').read_text()) // 1024} MiB")
+
+
 def main() -> None:
-    measurements = {it.__name__: it for it in (cold, warm, rate, kills, memory)}
+    measurements = {it.__name__: it for it in (cold, warm, rate, kills, memory, commands)}
     with tempfile.TemporaryDirectory() as home, contextlib.chdir(home):
         # Variables must not lead the commands to another cluster, or to another Python.
         path = f"{os.environ['PATH'].split(':')[0]}:/usr/bin:/bin"

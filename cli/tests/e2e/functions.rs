@@ -24,6 +24,10 @@ fn python(test: &str) -> Command {
 
 /// Runs a Python module or class on a network of its own, in one of the tools' environments.
 pub(crate) fn python_in(environment: &str, test: &str) -> Command {
+    python_at(&tools().join(environment).join("bin/python"), test)
+}
+
+pub(crate) fn python_at(interpreter: &Path, test: &str) -> Command {
     require_root();
     let mut command = Command::new("unshare");
     command
@@ -33,7 +37,7 @@ pub(crate) fn python_in(environment: &str, test: &str) -> Command {
             "-c",
             r#"ip link set lo up && exec "$0" -B -m unittest "$1""#,
         ])
-        .arg(tools().join(environment).join("bin/python"))
+        .arg(interpreter)
         .arg(test)
         .env("ALLOT_PROGRAM", env!("CARGO_BIN_EXE_allot"))
         .env(
@@ -71,6 +75,24 @@ fn teams_share_a_full_cluster_and_stay_apart() {
 #[ignore = "needs root and the tools of .ci/install.sh"]
 fn maps_deliver_each_result_once_and_in_order() {
     passes(&mut python("test_map.Map"));
+}
+
+#[test]
+#[ignore = "needs root and the tools of .ci/install.sh"]
+fn maps_agree_with_gnu_parallel_and_resume() {
+    passes(&mut python("test_parallel"));
+}
+
+#[test]
+#[ignore = "needs root and the tools of .ci/install.sh"]
+fn web_apps_work_in_chromium_at_their_own_origins() {
+    passes(&mut python("test_web"));
+}
+
+#[test]
+#[ignore = "needs root and the tools of .ci/install.sh"]
+fn opentofu_creates_updates_and_destroys_a_function() {
+    passes(&mut python("test_opentofu"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::common::{finish, temp_dir};
-use crate::functions::python_in;
+use crate::functions::{python_at, python_in};
 use crate::mesos::passes;
 use crate::tutorial::{follow, quoted_after};
 
@@ -13,6 +13,12 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 #[ignore = "needs root and the tools of .ci/install.sh"]
 fn the_readers_agree_with_tosca_parser_and_the_sam_translator() {
     passes(&mut python_in("templates", "test_readers"));
+}
+
+#[test]
+#[ignore = "needs root and the tools of .ci/install.sh"]
+fn heats_engine_agrees_with_the_reader_and_creates_the_cluster_template() {
+    passes(&mut python_at("/usr/bin/python3".as_ref(), "test_heat"));
 }
 
 #[test]

@@ -48,6 +48,12 @@ def zipped(files, *packages):
     return archive.getvalue()
 
 
+def install_wheels(directory, *packages):
+    """Installs packages with their dependencies and bytecode, as `pip install --target` does."""
+    options = ["--quiet", "--no-index", f"--find-links={TOOLS}/wheels", f"--target={directory}"]
+    subprocess.check_call([sys.executable, "-m", "pip", "install", *options, *packages])
+
+
 def pids(pattern):
     """The processes in this test's network namespace whose command line matches."""
     found = subprocess.run(["pgrep", "--ns", str(os.getpid()), "--nslist=net", "-f", pattern], capture_output=True)
@@ -119,6 +125,10 @@ class Member:
     def show(self, name):
         return json.loads(self.sh(f"allot function show {name} -o json"))
 
+    def url(self, name):
+        (url,) = self.show(name)["urls"].values()
+        return url.rstrip("/")
+
     def key(self):
         return json.loads(self.sh("allot access-key create -o json"))
 
@@ -171,7 +181,7 @@ class FunctionsTest(unittest.TestCase):
 
     def tearDown(self):
         for function in self.cluster.list("function"):
-            self.cluster.run("function", "rm", function["name"])
+            self.cluster.run("function", "rm", function.get("unique_name") or function["name"])
         eventually("no worker is left", lambda: not self.workers() and not pids("function-worker --"))
 
     def workers(self, role=None):

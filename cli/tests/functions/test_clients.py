@@ -119,6 +119,12 @@ class Clients(FunctionsTest):
         for kind, words, call, fields in [
             (INVALID, "versions", client.publish_version, {}),
             (INVALID, "aliases", client.invoke, {"Qualifier": "prod"}),
+            (
+                INVALID,
+                "permissions",
+                client.add_permission,
+                {"StatementId": "a", "Action": "lambda:*", "Principal": "*"},
+            ),
             (INVALID, "event source mappings", client.create_event_source_mapping, {}),
             (INVALID, "response streaming", client.invoke_with_response_stream, {}),
             ("InvalidRequestContentException", "json", client.invoke, {"Payload": "{"}),

@@ -30,12 +30,6 @@ class Map(FunctionsTest):
         self.assertEqual(self.alpha.sh("allot map -- echo '<{}>'", "\ufeffa b\r\n\r\nc"), "<a b>\n<c>\n")
         self.assertEqual(self.cluster.list("function"), ())
 
-    def test_replacement_strings_are_those_of_gnu_parallel(self):
-        lines = "a/b.tar.gz\nc\n.d\ne.f/g\n/h\ni/j/\nk//l.\n"
-        command = "echo '<{.}|{/}|{//}|{/.}>'"
-        expected = self.alpha.sh(f"parallel --will-cite --keep-order --quote {command}", lines)
-        self.assertEqual(self.alpha.sh(f"allot map -- {command}", lines), expected)
-
     def test_a_pattern_matches_names_that_are_not_utf8(self):
         for name in [b"a/caf\xe9.txt", b"\xe9/b/c.txt"]:
             self.alpha.write("latin/" + os.fsdecode(name), "x")
@@ -55,7 +49,7 @@ class Map(FunctionsTest):
             f"cd {self.shared}; echo >> $1; [ $(wc -l < $1) -ge $1 ] && echo $1 || {{ echo too early >&2; exit 7; }}"
         )
         self.alpha.write("flaky.sh", script)
-        out, err = self.alpha.run("allot map -- sh flaky.sh", "3\n4\n1\n", code=1)
+        out, err = self.alpha.run("allot map --retries 2 -- sh flaky.sh", "3\n4\n1\n", code=1)
         self.assertEqual(out, "3\n1\n")
         self.assertRegex(err, "too early\nerror: input 4 failed: .*exit status 7\nerror: 1 of 3 inputs failed")
         self.alpha.deploy("f", "--cpus 2")
@@ -69,14 +63,17 @@ class Map(FunctionsTest):
         self.alpha.write("large", b"x" * 7_000_000)
         self.alpha.write("echo.py", ECHO)
         self.alpha.write("needy.py", "import missing\n" + ECHO)
+        self.alpha.sh("echo mine > notes")
         for arguments, code, words in [
             ("--input 'none/*' -- cat", 2, "no file matches"),
             ("--input large -- cat", 2, "--shared"),
             ("--input ../ca.pem -- cat", 2, "outside this directory"),
             ("-- ./missing", 2, "./missing"),
-            ("-- cp {} 'out/{#}'", 2, "{#} is not supported"),
-            ("--input echo.py -- sed -i s/e/E/ {}", 1, "only the worker's copy"),
-            ("--input echo.py -- cp {} {.}.out", 1, "echo.out stays on the worker"),
+            ("-- echo '{%}'", 2, "{%} is not supported"),
+            ("--halt sometime -- echo", 2, "now,fail=1"),
+            ("--resume -- echo", 2, "--joblog"),
+            ("--resume --joblog notes -- echo", 2, "job log"),
+            ("-- echo :::: missing", 2, "missing"),
             ("-- missing", 1, "the map cannot start"),
             ("--code needy.py", 1, "No module named 'missing'"),
             ("--code echo.py", 2, "stdin:2 is not JSON"),

@@ -109,6 +109,21 @@ class Runtimes(FunctionsTest):
         self.alpha.deploy("future", "--runtime python3.99")
         self.assertIn("cannot run python3.99", self.alpha.invoke("future", 1, code=1)["errorMessage"])
 
+    def test_nodes_uncaught_errors_keep_their_message(self):
+        self.alpha.write("node/index.js", "exports.handler = (event) => new Promise((done) => eval(event));")
+        self.alpha.sh("allot function deploy node/ --timeout 60")
+        for statement, kind, message in [
+            ("setTimeout(() => { throw new TypeError('late') })", "TypeError", "late"),
+            (
+                "Promise.reject(new Error('lost')), setTimeout(done, 60000)",
+                "Runtime.UnhandledPromiseRejection",
+                "Error: lost",
+            ),
+        ]:
+            error = self.alpha.invoke("node", statement, code=1)
+            self.assertEqual([error["errorType"], error["errorMessage"]], [kind, message])
+            self.assertEqual(self.alpha.invoke("node", "done(1)"), 1)
+
     def test_only_current_bytecode_is_used(self):
         self.alpha.write("code/app.py", EVAL)
         stale = self.alpha.write("code/stale.py", "value = 1")
@@ -117,6 +132,13 @@ class Runtimes(FunctionsTest):
         self.alpha.sh("allot function deploy code --timeout 60")
         # Python replaces bytecode that it rejects, and then clears this flag.
         self.assertEqual(self.call("code", "[open(__cached__, 'rb').read()[4], __import__('stale').value]")[1], [1, 22])
+        # Another tool's archive has bytecode that records its source's time.
+        self.alpha.sh("cd code && TZ=Asia/Kolkata python3 -m zipfile -c ../other.zip *")
+        self.alpha.sh("allot function deploy other.zip --handler app.handler --timeout 60")
+        recorded = int((stale.parent / "app.py").stat().st_mtime)
+        self.assertEqual(
+            self.call("other", "[os.stat(__file__).st_mtime, __import__('stale').value]")[1], [f"{recorded}.0", 22]
+        )
 
     def test_images_run_and_an_update_follows_a_moved_tag(self):
         storage = {"filesystem": {"rootdirectory": str(self.shared / "registry")}}

@@ -3,7 +3,7 @@
 import json
 
 from cluster import eventually
-from functions import FunctionsTest
+from functions import URL, FunctionsTest
 
 BUSY = "exec allot map -- sleep < <(yes 0.2)"
 
@@ -48,9 +48,13 @@ class Teams(FunctionsTest):
         self.alpha.deploy("f", "--max-workers 1")
         self.beta.deploy("g", "--host-tmp")
         theirs, denied = self.beta.client(), "AccessDeniedException"
-        for call in [theirs.invoke, theirs.get_function, theirs.delete_function]:
+        for call in [theirs.invoke, theirs.delete_function]:
             self.assert_rejects(denied, "nobody", call, FunctionName="f")
-        self.assert_rejects(denied, "nobody", self.beta.client("logs").filter_log_events, logGroupName="/aws/lambda/f")
+        # Tools create a function only after they have not found it.
+        self.assert_rejects("ResourceNotFoundException", "", theirs.get_function, FunctionName="f")
+        self.assert_rejects(denied, "nobody", theirs.get_function, FunctionName="f@alpha")
+        logs = self.beta.client("logs").filter_log_events
+        self.assert_rejects(denied, "nobody", logs, logGroupName="/aws/lambda/f@alpha")
         self.assertIn("run:alpha", self.beta.run("allot map --role alpha -- echo", code=2)[1])
 
         busy = self.alpha.start(
@@ -63,6 +67,23 @@ class Teams(FunctionsTest):
             self.assertRegex(self.beta.invoke("g", poll, code=1)["errorMessage"], "reset|closed|pipe")
         finally:
             self.stop(busy)
+
+    def test_two_teams_use_the_same_name(self):
+        members = {"alpha": self.alpha, "beta": self.beta}
+        for team, member in members.items():
+            member.deploy("same", "--http --public", f"def handler(event, context): return '{team}'")
+        self.cluster.kill("functions")
+        self.start_framework()
+        for team, member in members.items():
+            self.assertEqual(member.invoke("same", 1), team)
+            self.assertEqual(json.load(member.client().invoke(FunctionName="same")["Payload"]), team)
+            self.assertEqual(member.sh("allot map --function same", "1"), f'"{team}"\n')
+            self.assertEqual(self.http(member.url("same"))[2].decode(), team)
+            self.assertEqual(json.loads(self.cluster.allot("function", "invoke", f"same@{team}", "1")), team)
+            self.assertIn("same", member.sh("allot why functions/same"))
+        self.assertEqual(self.http(f"{URL}/http/same")[2], b"alpha")
+        self.alpha.sh("allot function rm same")
+        self.assertEqual(self.beta.invoke("same", 1), "beta")
 
     def test_a_worker_has_its_own_tmp_and_keeps_its_account_after_an_operators_change(self):
         self.alpha.deploy("f")

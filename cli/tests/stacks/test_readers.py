@@ -44,16 +44,20 @@ def take_routes(expanded):
     def chosen(value):
         return value["Fn::If"][1] if "Fn::If" in value else value
 
+    stages = [it["Properties"] for it in expanded["Resources"].values() if it["Type"].endswith("::Stage")]
+    stages = {(it.get("RestApiId") or it["ApiId"])["Ref"]: it["StageName"] for it in stages}
     for api, resource in expanded["Resources"].items():
         for path, methods in resource.get("Properties", {}).pop("Body", {}).get("paths", {}).items():
             for method, operation in chosen(methods).items():
                 integration = chosen(operation)["x-amazon-apigateway-integration"]
                 if integration["type"] == "aws_proxy":
                     function = re.search(r"functions/\$\{(\w+?)(Alias\w+|\.Arn)", str(integration["uri"]))[1]
-                    route = {"type": "http", "api": f"s-{api}", "public": True}
+                    route = {"type": "http", "api": f"s-{api}", "public": True, "stage": stages[api]}
                     route["method"] = None if method.startswith("x-") else method.upper()
                     route["path"] = None if path == "$default" else "/" + path.strip("/")
-                    yield function, {**route, "format": str(integration.get("payloadFormatVersion", "1.0"))}
+                    version = str(integration.get("payloadFormatVersion", "1.0"))
+                    is_http = resource["Type"] == "AWS::ApiGatewayV2::Api"
+                    yield function, {**route, "format": "1.0-http" if is_http and version == "1.0" else version}
 
 
 class Sam(unittest.TestCase):
@@ -71,6 +75,8 @@ class Sam(unittest.TestCase):
         for name in (name for name in ours if ours[name]["kind"] == "function"):
             own, other = ours[name]["definition"], theirs[name]["definition"]
             other["tags"].pop("lambda:createdBy", None)
+            for route in (it for it in own["triggers"] if it.get("api")):
+                route["stage"] = route.get("stage", {}).get("name") or "$default"
             self.assertCountEqual(own.pop("triggers"), other.pop("triggers") + [r for f, r in routes if f == name])
             self.assertEqual(own, other)
             # Both plans are ours, so the translator's literal values are also compared directly.

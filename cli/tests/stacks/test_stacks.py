@@ -40,6 +40,16 @@ Outputs:
 """
 
 
+SIBLINGS = """
+Transform: AWS::Serverless-2016-10-31
+Globals: {Function: {Runtime: python3.11, Handler: app.handler, Timeout: 60, MemorySize: 256}}
+Resources:
+  Files: {Type: AWS::S3::Bucket, Properties: {BucketName: fixed-name}}
+  First: {Type: AWS::Serverless::Function}
+  Second: {Type: AWS::Serverless::Function, Properties: {FunctionName: second}}
+"""
+
+
 class Stacks(functions.FunctionsTest):
     @classmethod
     def setUpClass(cls):
@@ -163,11 +173,55 @@ class Stacks(functions.FunctionsTest):
         self.stack("rm s")
         self.assertIn(b"uploaded", self.http(bucket)[2])
 
-    def test_indigo_apps_and_jobs_run_from_their_image(self):
+    def test_default_clients_reach_the_stacks_bucket_and_functions_and_no_others(self):
+        self.serve(8334, sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", "8334")
+        self.alpha.environment.update(AWS_ACCESS_KEY_ID="id", AWS_SECRET_ACCESS_KEY="sesame")
+        self.alpha.write("sam/template.yaml", SIBLINGS)
+        self.alpha.write("sam/app.py", "import boto3" + functions.EVAL)
+        functions.install_wheels(self.alpha.home / "sam", "boto3")
+        self.stack("apply sam/template.yaml --s3 http://127.0.0.1:8334")
+        self.alpha.deploy("outside")
+
+        def invoke(name, event):
+            return f"boto3.client('lambda').invoke(FunctionName={name!r}, Payload={json.dumps(event)!r})['Payload'].read().decode()"
+
+        put = "boto3.client('s3').put_object(Bucket='fixed-name', Key='k', Body=b'stored') and 1"
+        self.assertEqual(self.alpha.invoke("alpha-sam-First", invoke("second", put)), "1")
+        get = "boto3.client('s3').get_object(Bucket='fixed-name', Key='k')['Body'].read().decode()"
+        self.assertEqual(self.alpha.invoke("alpha-sam-First", get), "stored")
+        self.assertEqual(self.alpha.invoke("second", "open(boto3.__cached__, 'rb').read()[4]"), 1)
+        self.assertRegex(self.alpha.invoke("second", invoke("outside", "1"), code=1)["errorMessage"], "stack")
+        self.alpha.sh("allot function rm outside")
+
+    def serve_nginx_image(self):
         storage = {"filesystem": {"rootdirectory": str(self.shared / "registry")}}
         settings = json.dumps({"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:5000"}})
         self.serve(5000, "docker-registry", "serve", self.alpha.write("registry.yml", settings))
         subprocess.check_call(["bash", functions.ROOT / "benches/src/hosts/images.sh", "localhost:5000", "nginx:1.27"])
+
+    def test_heat_containers_find_each_other_and_keep_their_random_string(self):
+        self.serve_nginx_image()
+        for name in ("containers.yaml", "container.yaml"):
+            self.alpha.write(name, (Path(__file__).parent / "templates/heat" / name).read_text())
+        self.alpha.write("two.yaml", "parameters: {count: 2}\nresource_registry: {My::Client: container.yaml}")
+        apply = "apply containers.yaml -e two.yaml"
+        printed = self.stack(apply)
+        (secret,) = json.loads(self.alpha.sh("allot secret list -o json"))
+        password = self.alpha.sh(f"allot secret get {secret['path']}").strip()
+        self.assertRegex(password, "^[0-9]{12}$")
+        self.assertNotIn(password, printed + self.stack("show containers -o json"))
+        for index in "01":
+            logs = f"allot app logs /alpha/containers/clients-{index}-main"
+            eventually("the client has the page", lambda logs=logs: "Welcome to nginx" in self.alpha.sh(logs))
+            self.assertIn(f"{index} has {password}", self.alpha.sh(logs))
+        self.assertFalse(self.json(apply)["changed"])
+        self.stack(f"{apply} -i count=1")
+        self.assertEqual(
+            [len(self.tasks()), self.alpha.sh(f"allot secret get {secret['path']}").strip()], [2, password]
+        )
+
+    def test_indigo_apps_and_jobs_run_from_their_image(self):
+        self.serve_nginx_image()
         self.alpha.write("s.yaml", (Path(__file__).parent / "templates/indigo.yaml").read_text())
         self.assertRegex(self.stack("apply s.yaml"), r"(?s)web is ready.*first is finished.*second is finished")
         again = self.json("apply s.yaml")

@@ -1,0 +1,1 @@
+resource_registry: {My::Child: Other::Child, Other::Child: child.yaml}
