@@ -1,14 +1,10 @@
 """OpenTofu with the AWS provider. Its only endpoint is the cluster's."""
 
-import json
 import subprocess
 
 from functions import TOOLS, URL, FunctionsTest, zipped
 
 MAIN = """
-terraform {
-  required_providers { aws = { source = "registry.terraform.io/hashicorp/aws" } }
-}
 provider "aws" {
   region                      = "us-east-1"
   skip_credentials_validation = true
@@ -63,14 +59,19 @@ class OpenTofu(FunctionsTest):
 
         self.beta.deploy("greet")
         self.alpha.write("main.tf", MAIN.replace("URL", URL))
-        tofu(f"init -plugin-dir={TOOLS}/opentofu/plugins")
+        # After `tofu init`, every command would hash the provider's 1.3 GB.
+        (provider,) = TOOLS.glob("opentofu/plugins/*/hashicorp/aws/*/*")
+        override = f'"hashicorp/aws" = "{provider}"'
+        self.alpha.write(".tofurc", f"provider_installation {{\n dev_overrides {{\n {override}\n }}\n}}\n")
         for word, summary in [("old", "3 added, 0 changed, 0 destroyed"), ("newer", "0 added, 2 changed, 0 destroyed")]:
             code = f"import os\nhandler = lambda event, context: '{word} ' + os.environ['WORD']"
             self.alpha.write("code.zip", zipped({"app.py": code}))
-            self.assertIn(summary, tofu(f"apply -auto-approve -var=word={word}"))
+            printed = tofu(f"apply -auto-approve -var=word={word}")
+            self.assertIn(summary, printed)
+            self.assertIn(f'url = "{self.alpha.url("greet")}/"', printed)
             origin = f"https://{word}.example"
-            _, headers, body = self.http(json.loads(tofu("output -json"))["url"]["value"], headers={"Origin": origin})
+            _, headers, body = self.http(self.alpha.url("greet"), headers={"Origin": origin})
             self.assertEqual([body.decode(), headers["access-control-allow-origin"]], [f"{word} {word}", origin])
         self.assertIn("No changes", tofu("plan -var=word=newer"))
         self.assertIn("3 destroyed", tofu("destroy -auto-approve -var=word=newer"))
-        self.assertEqual([it["role"] for it in self.cluster.list("function")], ["beta"])
+        self.assertEqual([it["definition"]["role"] for it in self.cluster.list("function")], ["beta"])
