@@ -133,7 +133,7 @@ class Web(FunctionsTest):
         self.assertEqual(self.show_page(self.url("other"), page), "a%20b,blocked")
 
         def event(url):
-            headers = "-H 'x-api-key: k' -H 'X-UPPER: 1' -H 'X-UPPER: 2'"
+            headers = "-H 'x-api-key: k' -H 'X-UPPER: 1' -H 'X-UPPER: 2' -H 'allot-client: 127.9.9.9 http'"
             return json.loads(
                 self.alpha.sh(f"curl -sf --http1.1 --cacert ../ca.pem -XPUT {headers} -d a=1 '{url}?q=1&q=2'")
             )
@@ -142,7 +142,8 @@ class Web(FunctionsTest):
         standby = self.start_framework("standby", "--port=0", "--http-ports=none")
         self.addCleanup(self.cluster.kill, "standby")
         shared = f"https://localhost:{standby.split(':')[1]}/http/alpha-s-ServerlessRestApi/items/1"
-        self.assertEqual(event(shared)["headers"]["x-api-key"], "k")
+        headers = event(shared)["headers"]
+        self.assertEqual([headers["x-api-key"], headers["X-Forwarded-For"]], ["k", "127.0.0.1"])
         rest, http = event(urls["Rest"]), event(urls["Http"])
         self.assertEqual([rest["headers"]["x-api-key"], rest["multiValueHeaders"]["X-UPPER"]], ["k", ["1", "2"]])
         self.assertEqual(

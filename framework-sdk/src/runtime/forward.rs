@@ -143,6 +143,8 @@ impl Forwarder {
             let headers = request.headers_mut();
             headers.clone_from(&head.headers);
             self.rewrite_hop_headers(headers, via.clone());
+            // The leader believes this header, so the client's own must not reach it.
+            headers.remove(CLIENT);
             headers.extend(client.and_then(|it| Some((CLIENT, it.to_header()?))));
             // A site's links and a signature need the host that the client addressed.
             if client.is_some() || sigv4::is_signed(head) {
