@@ -26,7 +26,7 @@ pub(crate) struct MapArgs {
     #[arg(long, value_name = "PATH")]
     pub(super) code: Option<PathBuf>,
     /// Run at most this many items at a time [default: 0, as many as the quota allows]
-    #[arg(long, short, value_name = "COUNT", conflicts_with = "max_workers")]
+    #[arg(long, short, value_name = "COUNT", value_parser = jobs, conflicts_with = "max_workers")]
     jobs: Option<u32>,
     #[command(flatten)]
     pub(super) settings: FunctionSettingsArgs,
@@ -50,7 +50,8 @@ pub(crate) struct MapArgs {
     #[arg(long, conflicts_with_all = FUNCTION, help_heading = INPUTS)]
     pub(super) link: bool,
 
-    /// Run the command with bash [default: only if its first word has spaces or shell syntax]
+    /// Run the command with bash [default: if its first word has spaces or shell syntax, or without
+    /// `--` if another word is an operator such as `|`]
     #[arg(long, conflicts_with_all = FUNCTION, help_heading = COMMANDS)]
     pub(super) shell: bool,
     /// Never run the command with a shell
@@ -126,6 +127,17 @@ pub(crate) struct MapArgs {
     /// Count the inputs first, and show progress with an estimate even without a terminal
     #[arg(long, aliases = ["progress", "bar"], help_heading = RESULTS)]
     pub(super) eta: bool,
+    /// Scripts pass this to GNU parallel, to turn off a notice that a map does not print
+    #[arg(long, alias = "no-notice", hide = true)]
+    will_cite: bool,
+}
+
+/// GNU parallel's forms for all cores stand for no limit. The cluster has no fixed number of them.
+fn jobs(text: &str) -> Result<u32, &'static str> {
+    let count = text.parse().ok().filter(|_| !text.starts_with('+'));
+    count
+        .or_else(|| matches!(text, "+0" | "100%").then_some(0))
+        .ok_or("use a number, or 0 for as many as the quota allows")
 }
 
 fn delimiter(text: &str) -> Result<u8, &'static str> {
@@ -141,6 +153,12 @@ fn delimiter(text: &str) -> Result<u8, &'static str> {
 impl MapArgs {
     pub(super) const fn is_function(&self) -> bool {
         self.function.is_some() || self.code.is_some()
+    }
+
+    /// Whether the command follows `--`, which the parser does not record.
+    pub(super) fn is_escaped(&self) -> bool {
+        let before = std::env::args_os().rev().nth(self.command.len());
+        before.is_some_and(|it| it == "--")
     }
 
     pub(super) fn jobs(&self) -> Option<u32> {

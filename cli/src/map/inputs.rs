@@ -244,7 +244,8 @@ impl MapInputs {
             1
         };
         let mut options = TemplateOptions::default();
-        options.is_shell = args.shell || !args.quote && needs_shell(&words);
+        let has_operator = !args.is_escaped() && words.iter().any(|it| is_operator(it));
+        options.is_shell = args.shell || !args.quote && (has_operator || needs_shell(&words));
         options.repeats_context =
             args.context_replace || args.max_replace_args.is_some() && !fills_commands;
         options.has_positions = sources.has_columns() || inputs_max > 1;
@@ -578,4 +579,11 @@ impl InputSink for MapInputReader<'_> {
         );
         Ok(())
     }
+}
+
+/// Whether a word is a pipe, a list operator or a redirection, as in `parallel sort {} '>' {.}.out`.
+fn is_operator(word: &[u8]) -> bool {
+    const OPERATORS: [&[u8]; 5] = [b"|", b"||", b"&&", b";", b"<"];
+    const OUTPUTS: [&[u8]; 4] = [b">", b"1>", b"2>", b"&>"];
+    OPERATORS.contains(&word) || OUTPUTS.iter().any(|it| word.starts_with(it))
 }

@@ -28,6 +28,7 @@ class Map(FunctionsTest):
         for flags in ["--input 'parts/*.txt'", "--shared --input parts/*.txt"]:
             self.assertEqual(self.alpha.run(f"allot map {flags} -- ./count {{}}")[0], expected)
         self.assertEqual(self.alpha.sh("allot map -- echo '<{}>'", "\ufeffa b\r\n\r\nc"), "<a b>\n<c>\n")
+        self.assertEqual(self.alpha.sh("allot map -- expr {} '>' 1", "2"), "1\n")
         self.assertEqual(self.cluster.list("function"), ())
 
     def test_a_pattern_matches_names_that_are_not_utf8(self):
@@ -70,6 +71,7 @@ class Map(FunctionsTest):
             ("--input ../ca.pem -- cat", 2, "outside this directory"),
             ("-- ./missing", 2, "./missing"),
             ("-- echo '{%}'", 2, "{%} is not supported"),
+            ("-j+2 -- echo", 2, "use a number"),
             ("--halt sometime -- echo", 2, "now,fail=1"),
             ("--resume -- echo", 2, "--joblog"),
             ("--resume --joblog notes -- echo", 2, "job log"),

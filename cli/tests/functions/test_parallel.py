@@ -44,7 +44,8 @@ def generated_line(seed):
         choose.choice(["", "x", "y/"]) + it + choose.choice(["", ".z"])
         for it in choose.sample(strings, choose.randint(0, 3))
     ]
-    command = choose.choice([f"./show {' '.join(words)}", shlex.quote(f"./show {' '.join(words)} | cat; ./show")])
+    show = f"./show {' '.join(words)}"
+    command = choose.choice([show, f"{show} '2>&1' '|' cat '&&' ./show", shlex.quote(f"{show} | cat; ./show")])
     flags += choose.choice(["", "", " --tag", " --tagstring {#}:{/}"])
     sources = "".join(f" ::: {shlex.join(values())}" for _ in range(n_sources))
     end = "\0" if not sources and choose.random() < 0.5 else "\n"
