@@ -191,9 +191,8 @@ def commands() -> None:
     for name, runs in times.items():
         print(f"10,000 commands, {name}: {median(runs):.2f} s, {median(times['GNU parallel']) / median(runs):.1f} x")
     for count in (20_000, 200_000):
-        for line in [*lines.values()][1:]:
-            sh(f"seq {count} | /usr/bin/time -o peak -f %M {line} echo | cmp - <(seq {count})")
-            print(f"{count:,} commands, {line}: peak {int(Path('peak').read_text()) // 1024} MiB")
+        sh(f"seq {count} | /usr/bin/time -o peak -f %M allot map --joblog log echo | cmp - <(seq {count})")
+        print(f"{count:,} commands with a job log: peak {int(Path('peak').read_text()) // 1024} MiB")
 
 
 def main() -> None:
