@@ -53,6 +53,18 @@ class Reader(unittest.TestCase):
                         without_nulls(value),
                     )
 
+    def test_yaql_gives_the_same_values(self):
+        servers = [{"name": "web", "port": 443}, {"name": "db", "port": 80}, {"name": "www", "port": 8080}]
+        data = {"numbers": ["3", "10"], "text": " Ab c ", "none": None, "tree": {"b": 1, "a": [2]}, "servers": servers}
+        lines = (TEMPLATES / "yaql.txt").read_text().splitlines()
+        outputs = {str(n): {"value": [{"yaql": {"expression": it, "data": data}}]} for n, it in enumerate(lines)}
+        outputs["if"] = {"value": [{"if": [{"yaql": {"expression": "$.data > 1", "data": 2}}, "yes", "no"]}]}
+        with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
+            print(json.dumps({"heat_template_version": "rocky", "outputs": outputs}), file=file, flush=True)
+            ours, theirs = plan(file.name), heat.create(file.name)
+        self.assertEqual(ours.stderr, "")
+        self.assertEqual({name: json.loads(it) for name, it in json.loads(ours.stdout)["outputs"].items()}, theirs)
+
     def test_the_same_parameters_are_rejected(self):
         wrong = {"number": [0, 3, 12, "two"], "flag": ["maybe"], "names": ["a,b,c,d"], "tree": ["{"]}
         wrong |= {"size": ["Large"], "code": ["a1", "ab1x", "Xab1"], "unknown": [1]}
@@ -77,6 +89,9 @@ class Reader(unittest.TestCase):
             "repeat: {permutations: false, for_each: {A: [a], B: [b, c]}, template: A}",
             "make_url: {port: 70000}",
             "digest: [crc, a]",
+            "yaql: {expression: '1 +'}",
+            "yaql: {expression: $.data.missing, data: {}}",
+            "yaql: {expression: 'range(100000000000)'}",
             "Fn::Join: [',', [a]]",
         ]:
             with self.subTest(expression), tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:

@@ -88,3 +88,18 @@ fn a_template_that_grows_without_bound_is_rejected() {
         assert!(error.lines().count() < 100, "{error:.500}");
     }
 }
+
+#[test]
+fn yaql_reads_a_secret_and_keeps_its_result_secret() {
+    let text = "heat_template_version: rocky
+parameters: {key: {type: string, hidden: true, default: 'ses\"ame'}}
+resources:
+  a:
+    type: Allot::App
+    properties:
+      cmd: 'true'
+      env: {KEY: {yaql: {expression: $.data.toUpper(), data: {get_param: key}}}}";
+    let template = read(text, &[]).unwrap();
+    let spec = template.stack.resources[0].spec.to_string();
+    assert!(spec.contains("derived") && !spec.contains("AME"), "{spec}");
+}

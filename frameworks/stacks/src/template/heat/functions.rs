@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::Scope;
 use super::text::{self, comparable, python_text};
+use super::{Scope, yaql};
 use crate::placeholder;
 use crate::template::context::{is_unknown, unknown};
 use crate::template::fields::TemplateFields;
-use crate::template::tree::{Content, NODE_WEIGHT, TemplateMap, TemplateNode};
+use crate::template::tree::{self, Content, NODE_WEIGHT, TemplateMap, TemplateNode};
 use crate::template::{TEXT_LEN_MAX, code};
 
 /// The functions that each version has added. An earlier version takes such a name as a plain key.
@@ -205,10 +205,6 @@ impl Scope<'_> {
             ("not", _) => return flag(!self.holds(raw)),
             ("and", all @ [_, _, ..]) => return flag(all.iter().all(|it| self.holds(it))),
             ("or", all @ [_, _, ..]) => return flag(all.iter().any(|it| self.holds(it))),
-            ("yaql", _) => return Some(cx.invalid(
-                line,
-                "yaql is not supported; use the other functions, or pass its result as a parameter",
-            )),
             ("get_attr" | "get_resource", _) if is_condition => {
                 return Some(cx.invalid(
                     line,
@@ -311,6 +307,7 @@ impl Scope<'_> {
             ("digest", [algorithm, value]) => {
                 text::digest(cx, algorithm.as_str()?, value.as_str()?, line)
             }
+            ("yaql", _) => self.yaql(&argument, line, is_condition)?,
             ("make_url", _) => text::make_url(cx, &argument),
             ("Ref", [target]) if is_first_version => match self.parameters.get(target.as_str()?) {
                 Some(value) => value.clone(),
@@ -339,6 +336,38 @@ impl Scope<'_> {
             ),
             _ => return None,
         })
+    }
+
+    fn yaql(
+        &self,
+        argument: &TemplateNode,
+        line: usize,
+        is_condition: bool,
+    ) -> Option<TemplateNode> {
+        let (cx, mut f) = (self.cx, TemplateFields::of(self.cx, "yaql", argument));
+        let (expression, data) = (f.node("expression"), f.node("data"));
+        let expression = expression.as_str()?;
+        let root = TemplateNode::map(line, [("data".into(), data)].into());
+        let root = match python_text(cx, &root) {
+            // As with `equals`, a condition is not secret.
+            text if is_condition => cx.reveal(line, &text),
+            text => text,
+        };
+        Some(cx.transform(line, &root, |root| {
+            let Ok(root) = serde_json::from_str(root) else {
+                return cx.invalid(
+                    line,
+                    "the data of yaql has a number that JSON lacks; quote it",
+                );
+            };
+            match yaql::evaluate(expression, &root, &|weight| cx.afford(line, weight)) {
+                Ok(value) => tree::parse(&value.to_string()).map_or_else(
+                    |(_, error)| cx.invalid(line, format!("the result of yaql: {error}")),
+                    |(node, _)| node.at(line),
+                ),
+                Err(error) => cx.invalid(line, format!("cannot evaluate yaql: {error}")),
+            }
+        }))
     }
 
     fn file_text(&self, location: &str, line: usize) -> TemplateNode {

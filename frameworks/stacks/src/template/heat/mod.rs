@@ -1,7 +1,7 @@
 //! Heat's templates (HOT). Each nested template is read in place, with a scope of its own.
 //!
 //! - `parameters`, `environment`: the values that users give, and the resource registry.
-//! - `functions`, `text`: the intrinsic functions.
+//! - `functions`, `text`, `yaql`: the intrinsic functions.
 //! - `resources`: the types and their attributes. `container`, `random`: two of them.
 
 mod container;
@@ -11,6 +11,7 @@ mod parameters;
 mod random;
 mod resources;
 mod text;
+mod yaql;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
