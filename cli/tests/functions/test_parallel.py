@@ -46,7 +46,8 @@ def generated_line(seed):
     ]
     show = f"./show {' '.join(words)}"
     command = choose.choice([show, f"{show} '2>&1' '|' cat '&&' ./show", shlex.quote(f"{show} | cat; ./show")])
-    flags += choose.choice(["", "", " --tag", " --tagstring {#}:{/}"])
+    # In a tag, the {#} of GNU parallel depends on timing.
+    flags += choose.choice(["", "", " --tag", " --tagstring {.}:{/}"])
     sources = "".join(f" ::: {shlex.join(values())}" for _ in range(n_sources))
     end = "\0" if not sources and choose.random() < 0.5 else "\n"
     stdin = "".join(it + end for it in values() + ["new\nline"] * (end == "\0") if not sources)
