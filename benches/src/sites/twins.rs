@@ -81,9 +81,10 @@ pub fn with_allotment(
         } else {
             "partition:big"
         };
+        // The ports are below 32768, from where the kernel gives them to outgoing connections.
         let agent = format!(
             "allot agent --port 1700{number} --work-dir {node} --attributes {attributes} --resources \
-             \"cpus:{cores_each};mem:8192;ports:[3{number}000-3{number}499]\""
+             \"cpus:{cores_each};mem:8192;ports:[2{number}000-2{number}499]\""
         );
         host.root(&format!("echo 127.0.0.1 {node} >> hosts"))?;
         host.daemon(
