@@ -9,7 +9,7 @@ from pathlib import Path
 from observations import Observations
 
 _KNOWN = Path(__file__).with_name("differences.toml")
-_PAGE = Path(__file__).resolve().parents[3] / "docs/docker-compatibility.md"
+_PAGE = Path(__file__).resolve().parents[3] / "docs/reference/docker-compatibility.md"
 _ABSENT = "(absent)"
 
 

@@ -21,7 +21,7 @@ fn local_processes_run_a_job_and_leave_nothing() {
 #[test]
 #[ignore = "needs root, python3 and tmux"]
 fn the_manuals_example_provider_runs_a_job() {
-    let manual = include_str!("../../../../docs/pool-providers.md");
+    let manual = include_str!("../../../../docs/reference/pool-providers.md");
     let (_, example) = manual.split_once("```python\n").unwrap();
     let (example, _) = example.split_once("```").unwrap();
     let cluster = LoginNodeCluster::start(|_| Ok(()));

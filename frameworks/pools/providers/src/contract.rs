@@ -1,4 +1,4 @@
-//! The contract between the controller and a provider, which `docs/pool-providers.md` describes.
+//! The contract between the controller and a provider, which `docs/reference/pool-providers.md` describes.
 //!
 //! The controller runs `PROVIDER VERB` with a [`ProviderRequest`] on stdin. The provider prints a
 //! [`ProviderResponse`] and exits with 0, or prints the cause of a failure on stderr and exits with

@@ -1,4 +1,4 @@
-//! Generates `docs/marathon-fields.md`: every field of Marathon's definitions, and how it is
+//! Generates `docs/reference/marathon-fields.md`: every field of Marathon's definitions, and how it is
 //! handled here.
 //!
 //! The page is this test's output. After a change that affects it, run the test with
@@ -10,7 +10,7 @@ use crate::common::ServicesScenario;
 use allotment_services::ServicesConfig;
 use serde_json::{Value, json};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/marathon-fields.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/marathon-fields.md");
 
 const HEAD: &str = "# Marathon's fields\n\n\
     How [services](services.md) handles each field of Marathon 1.11 apps, pods and groups, with the value tested.\n\
@@ -324,7 +324,7 @@ fn the_fields_page_matches_the_behaviour() {
         .find(|(now, then)| now != then);
     assert!(
         written == page,
-        "docs/marathon-fields.md is not what happens; run this test with ALLOT_WRITE_FIELDS=1 and \
+        "docs/reference/marathon-fields.md is not what happens; run this test with ALLOT_WRITE_FIELDS=1 and \
          look at it: {differs:?}"
     );
 }

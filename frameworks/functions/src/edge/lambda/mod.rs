@@ -128,7 +128,7 @@ async fn unknown(method: Method, uri: Uri) -> LambdaApiError {
 
 fn unsupported(feature: &str) -> Failure {
     Failure::invalid(format!(
-        "Allotment does not support {feature}; see docs/lambda-compatibility.md"
+        "Allotment does not support {feature}; see docs/reference/lambda-compatibility.md"
     ))
 }
 

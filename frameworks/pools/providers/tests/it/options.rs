@@ -17,7 +17,7 @@ fn error(provider: &str, options: &str) -> String {
 
 #[test]
 fn every_provider_lists_its_options_and_the_manual_describes_them() {
-    let manual = include_str!("../../../../../docs/pool-providers.md");
+    let manual = include_str!("../../../../../docs/reference/pool-providers.md");
     for provider in BUILT_IN {
         let error = error(provider, "colour=red");
         let valid = error.strip_prefix("unknown option \"colour\"; the valid options are ");

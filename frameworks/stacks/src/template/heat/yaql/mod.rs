@@ -24,7 +24,7 @@ pub(super) enum YaqlError {
     #[error("it has more than {0} terms; split it")]
     TooLong(usize),
     #[error(
-        "`{0:.40}` is not supported, or not with these arguments; check them, or see docs/stack-templates.md"
+        "`{0:.40}` is not supported, or not with these arguments; check them, or see docs/reference/stack-templates.md"
     )]
     Call(String),
     #[error("a key or an index is missing; check it, or use get()")]
