@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/marathon-fields.md");
 
 const HEAD: &str = "# Marathon's fields\n\n\
-    How [services](services.md) handles each field of Marathon 1.11 apps, pods and groups, with the value tested.\n\
+    How [services](../services.md) handles each field of Marathon 1.11 apps, pods and groups, with the value tested.\n\
     *Kept* means that the field takes effect, and that responses return it unchanged or in Marathon's newer form.\n\
     An ignored field produces a warning.\n\n\
     | field | tested with | result |\n|---|---|---|\n";
