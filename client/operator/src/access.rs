@@ -6,6 +6,7 @@ use allotment_proto::allot::{
     AccessView, ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest,
 };
 use allotment_security::teams;
+use allotment_security::{Caller, Object, Right};
 use hyper::Method;
 use serde::Serialize;
 use serde_json::json;
@@ -68,4 +69,14 @@ pub async fn create_group(ctx: &ClusterClient, team: &str) -> anyhow::Result<()>
     )
     .await?;
     reply.ok().map(drop)
+}
+
+/// The top-level paths on which the caller has the `run` permission, except `batch` and `pools`.
+pub fn stack_teams(caller: &Caller) -> std::collections::BTreeSet<String> {
+    let grants = caller.grants().iter();
+    let paths = grants.filter_map(|grant| Some(grant.to_string().split_once(":/")?.1.to_owned()));
+    paths
+        .filter(|path| !path.contains('/') && !["batch", "pools"].contains(&path.as_str()))
+        .filter(|team| caller.can(Right::Run, Object::App(&format!("/{team}"))))
+        .collect()
 }

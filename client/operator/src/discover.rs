@@ -13,6 +13,7 @@ use std::time::Duration;
 use allotment_proto::allot::operator_client::OperatorClient;
 use allotment_proto::allot::{FrameworkView, ListFrameworksRequest};
 use tokio::net::TcpStream;
+use tonic::{Code, Status};
 
 use crate::clock;
 use crate::cluster::{ClusterClient, base_url};
@@ -49,7 +50,7 @@ enum FrameworkAddress {
 ///
 /// # Errors
 /// [`CliError::Unreachable`] if it is registered but no longer responds, or if the specified
-/// masters do not respond or do not know it.
+/// masters do not respond or do not know it. [`CliError::Denied`] if they reject the caller.
 pub async fn framework(
     ctx: &ClusterClient,
     peer: PeerComponent,
@@ -98,8 +99,12 @@ async fn find(
                 query_address(operator, name).await
             }
         };
-        let registration =
-            registration.map_err(|cause| PeerComponent::Master.unreachable(&ctx.master, &cause))?;
+        let registration = registration.map_err(|status| match status.code() {
+            Code::Unauthenticated | Code::PermissionDenied => {
+                CliError::Denied(status.message().to_owned())
+            }
+            _ => PeerComponent::Master.unreachable(&ctx.master, status.message()),
+        })?;
         let waited = start.elapsed();
         let (address, cause, limit) = match registration {
             // A slow or filtered address fails the probe too, so the caller gets to try it.
@@ -159,12 +164,15 @@ async fn probe(operator: &mut OperatorClient<LeaderChannel>, name: &str, url: &s
 async fn query_address(
     operator: &mut OperatorClient<LeaderChannel>,
     name: &str,
-) -> Result<FrameworkAddress, String> {
+) -> Result<FrameworkAddress, Status> {
     let listed = operator.list_frameworks(ListFrameworksRequest {});
     match tokio::time::timeout(RETRY_TIMEOUT, listed).await {
         Ok(Ok(listed)) => Ok(framework_address(&listed.into_inner().frameworks, name)),
-        Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("no response within {} s", RETRY_TIMEOUT.as_secs())),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "no response within {} s",
+            RETRY_TIMEOUT.as_secs()
+        ))),
     }
 }
 

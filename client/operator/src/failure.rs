@@ -14,12 +14,16 @@ pub enum CliError {
     /// The peer does not respond. The text has the address, the cause and the fix.
     #[error("{0}")]
     Unreachable(String),
+    /// The cluster does not accept the caller, so a retry will not help.
+    #[error("{0}")]
+    Denied(String),
 }
 
 impl CliError {
     /// The exit code.
     pub const fn code(&self) -> u8 {
         match self {
+            Self::Denied(_) => 1,
             Self::Usage(_) => 2,
             Self::NotFound(_) => 3,
             Self::Unreachable(_) => 4,

@@ -49,6 +49,38 @@ pub async fn require(ctx: &ClusterClient, host: &str, key: &str) -> anyhow::Resu
     view.ok_or_else(|| anyhow::anyhow!("the leading master has no ingress; upgrade the masters"))
 }
 
+/// Everything that needs a person's attention, each with its fix.
+pub fn problems(view: &IngressView) -> Vec<String> {
+    let mut lines = node_problems(view);
+    let is_enabled = view.settings.as_ref().is_some_and(|it| it.is_enabled());
+    for route in &view.routes {
+        let subject = format!("{} {}: the route {}", route.kind, route.key, route.name());
+        if !route.problem.is_empty() {
+            lines.push(format!("{subject} is not published: {}", route.problem));
+        } else if is_enabled
+            && !view
+                .nodes
+                .iter()
+                .any(|node| node.groups.contains(&route.group))
+        {
+            lines.push(format!(
+                "{subject} is in the group {}, which has no node",
+                route.group
+            ));
+        }
+    }
+    if !is_enabled && !view.routes.is_empty() {
+        lines.push(
+            "the ingress is disabled, so no route is served; see `allot ingress enable --help`"
+                .to_owned(),
+        );
+    }
+    let failing = view.certificates.iter().filter(|it| !it.problem.is_empty());
+    lines.extend(failing.map(|it| format!("certificate of {}: {}", it.host, it.problem)));
+    lines.dedup();
+    lines
+}
+
 /// The settings and the nodes, without routes.
 async fn nodes(ctx: &ClusterClient) -> anyhow::Result<IngressView> {
     // No definition has this key.
@@ -157,14 +189,14 @@ pub async fn why_url(ctx: &ClusterClient, url: &str) -> anyhow::Result<UrlExplan
         |route: &RouteView| format!("the route {} of {} {}", route.name(), route.kind, route.key);
     let (mut status, route, mut lines) = match explain::outcome(&view, &target) {
         RoutingOutcome::Disabled => (None, None, vec![
-            "the ingress is disabled; run `allot ingress enable --agent NAME`, or start `allot local` with --ingress-port".to_owned(),
+            "the ingress is disabled; run `allot ingress enable --node NAME`, or start `allot local` with --ingress-port".to_owned(),
         ]),
         RoutingOutcome::SchemeOff => (None, None, vec![format!(
             "the ingress does not serve {scheme}; use {other_scheme}, or run `allot ingress enable --{scheme}-port PORT`"
         )]),
         RoutingOutcome::InvalidPath => (Some(400), None, vec!["the path has the segment . or ..; resolve it".to_owned()]),
         RoutingOutcome::Unserved(route) => (Some(404), Some(route), vec![format!(
-            "{} is in the group {1}, which has no node; run `allot ingress enable --group {1} --agent NAME`",
+            "{} is in the group {1}, which has no node; run `allot ingress enable --group {1} --node NAME`",
             of(route), route.group
         )]),
         RoutingOutcome::Unpublished(route) => (Some(404), Some(route), vec![format!("{} is not published: {}", of(route), route.problem)]),

@@ -4,7 +4,7 @@
 //! - [`rpc`], [`http`]: requests and their errors. [`leader`]: retries across a change of leader.
 //! - [`failure`]: the errors that have their own exit code. [`message`]: peers' message texts.
 //! - [`access`], [`apps`], [`framework`], [`master`], [`network`], [`node`], [`role`], [`secret`],
-//!   [`task`]: the calls that several commands share. [`view`]: helpers for their results.
+//!   [`task`], [`volume`]: the calls that several commands share. [`view`]: helpers for their results.
 //! - [`why`]: explanations of apps and jobs. [`doctor`]: checks of the host and the cluster.
 //! - [`status`]: leaders, replicas and tolerated failures. [`replica`]: changes to replica groups.
 //! - [`host`], [`clock`]: the local machine.
@@ -34,6 +34,7 @@ pub mod secret;
 pub mod status;
 pub mod task;
 pub mod view;
+pub mod volume;
 pub mod why;
 
 pub use cluster::{ClusterClient, base_url};

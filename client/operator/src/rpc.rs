@@ -97,7 +97,7 @@ impl PeerComponent {
             ),
             Self::Kubernetes => (
                 "the Kubernetes framework",
-                "an administrator starts it with `allot kubernetes up`",
+                "an administrator starts it with `allot kubernetes add`",
             ),
             Self::Spark => (
                 "the Spark framework",

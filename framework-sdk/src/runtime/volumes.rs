@@ -91,7 +91,7 @@ pub enum VolumeError {
     NotFound(String),
     /// This task may be writing to the volumes.
     #[error(
-        "{0} may still use the volume; scale its owner to 0 or drain its node, or run `allot node remove` if the node is lost"
+        "{0} may still use the volume; scale its owner to 0 or drain its node, or run `allot node rm` if the node is lost"
     )]
     InUse(String),
     /// This owner could not run on the new agent.

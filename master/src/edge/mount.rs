@@ -122,6 +122,11 @@ impl WebUiMount {
         OperatorClient::new(self.authenticated_routes.clone())
     }
 
+    /// The transport for a client of any other gRPC service of this master, as in [`Self::operator`].
+    pub fn services(&self) -> Router {
+        self.authenticated_routes.clone()
+    }
+
     /// Returns `None` if this master is the leader, and otherwise the leader's `host:port` if it is
     /// known.
     pub fn leader_elsewhere(&self) -> Option<Option<String>> {

@@ -111,7 +111,7 @@ fn quorum(cluster: &ClusterFacts) -> Vec<DoctorFinding> {
                 "does not respond: {}",
                 cause(&reason.to_string(), &base_url(address))
             ),
-            format!("start it, or run `allot master remove {address}`"),
+            format!("start it, or run `allot master rm {address}`"),
         ));
     }
     if problems.is_empty() && !cluster.quorum.all_follow_leader {
@@ -141,9 +141,7 @@ fn frameworks(views: &[FrameworkView]) -> Vec<DoctorFinding> {
         DoctorCheck("frameworks", &format!("framework {name}")).finding(
             DoctorStatus::Error,
             "is not connected to the leader",
-            format!(
-                "start it and check its log, or kill its tasks with `allot framework remove {id}`"
-            ),
+            format!("start it and check its log, or kill its tasks with `allot framework rm {id}`"),
         )
     });
     DoctorCheck("frameworks", SUBJECT)
@@ -170,7 +168,7 @@ fn agents(views: &[AgentView]) -> Vec<DoctorFinding> {
                     .clone()
                     .unwrap_or_else(|| format!("is {}", agent.state)),
                 format!(
-                    "start it and check its log, or run `allot node remove {}`",
+                    "start it and check its log, or run `allot node rm {}`",
                     agent.id
                 ),
             )

@@ -46,7 +46,7 @@ fn unexpected_responder(
     (status.id != master.id).then(|| {
         format!(
             "{} responds at this address, and is already a member. Remove the duplicate: `allot \
-             master remove {:x}`",
+             master rm {:x}`",
             status.address, master.id
         )
     })

@@ -47,7 +47,7 @@ pub(super) fn problems(agents: &[AgentView]) -> Vec<StatusProblem> {
         let AgentView { id, hostname, .. } = agent;
         let fix = format!(
             "run `systemctl start allot.target` on {hostname}; if the machine or its disk is lost, \
-             run `allot node remove {id}`"
+             run `allot node rm {id}`"
         );
         StatusProblem::error("agents", format!("{hostname} does not respond"), fix)
     };

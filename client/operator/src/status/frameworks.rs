@@ -66,7 +66,7 @@ fn problem_of(
         ReplicaState::Unreachable if facts.n_members() > 1 => (
             "does not respond".to_owned(),
             format!(
-                "{start}; if the machine will not return, run `allot replica remove {name} \
+                "{start}; if the machine will not return, run `allot replica rm {name} \
                  {address}` and set up another"
             ),
         ),
@@ -108,7 +108,7 @@ pub(super) fn assess(facts: &FrameworkFacts, agents: &[AgentView]) -> ComponentS
         Some(("no process responds", fix))
     } else if n_needed > 1 && up.filter(|it| it.in_sync == Some(true)).count() < n_needed {
         let fix = format!(
-            "start the missing replicas, or drop the lost ones with `allot replica remove {name} \
+            "start the missing replicas, or drop the lost ones with `allot replica rm {name} \
              REPLICA`"
         );
         Some(("changes wait until two replicas are in sync", fix))

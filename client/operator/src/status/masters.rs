@@ -83,7 +83,7 @@ fn problem_of(replica: &ReplicaStatus) -> Option<StatusProblem> {
             "does not respond",
             format!(
                 "run `systemctl start allot.target` on {machine}; if the machine will not return, \
-                 run `allot master remove {address}` and set up another"
+                 run `allot master rm {address}` and set up another"
             ),
         ),
         ReplicaState::Unhealthy => (

@@ -219,7 +219,7 @@ fn redundancy_problem(components: &[ComponentStatus]) -> Option<StatusProblem> {
              token add master`"
         }
         [super::kubernetes::NAME] => {
-            "run the control plane on three nodes; see `allot kubernetes up --help`"
+            "run the control plane on three nodes; see `allot kubernetes add --help`"
         }
         _ => "run `allot setup --roles NAME` on each master's machine that lacks the component",
     };

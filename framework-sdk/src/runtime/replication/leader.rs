@@ -336,7 +336,7 @@ impl<'a> TermSupervisor<'a> {
         *lock(&self.directory.0.stall) = (is_stalled && !awaited.is_empty()).then(|| {
             format!(
                 "{0} accepts a change only when two replicas have it, and is waiting for {1}; \
-                 start a replica, or continue without a lost one with `allot replica remove {0} \
+                 start a replica, or continue without a lost one with `allot replica rm {0} \
                  HOST`",
                 self.membership.framework,
                 awaited.join(", ")

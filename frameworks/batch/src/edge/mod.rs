@@ -3,6 +3,7 @@
 //! - [`service`]: the queue as a service of the SDK's runtime; `database`: its storage.
 //! - `routes`: the endpoints and their permissions; [`serve`](mod@serve): the gRPC methods.
 //! - `explain`: `/v1/why`. `schedules`: `/v1/schedules`. `summaries`: long lists of jobs.
+//! - `command_jobs`: `/v1/jobs`.
 //! - `dependencies`: checks the jobs that a submission waits for.
 //! - [`http`]: the HTTP endpoints; [`output_paths`]: checks of the paths that jobs will write.
 //! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
@@ -18,6 +19,7 @@
 //! - [`waiters`]: callers that wait for jobs to end; [`why`]: human-readable explanations.
 
 pub(crate) mod chirp;
+mod command_jobs;
 mod dag_status;
 mod database;
 mod dependencies;

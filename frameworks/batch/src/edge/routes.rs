@@ -5,7 +5,7 @@ use allotment_proto::MESSAGE_LEN_MAX;
 use allotment_proto::allot::batch_server::BatchServer;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{any, get};
+use axum::routing::{any, get, post};
 use std::sync::Arc;
 use tonic::codegen::Service as _;
 
@@ -61,6 +61,11 @@ pub(super) fn declare(routes: Routes<BatchQueueService>) -> Routes<BatchQueueSer
             Access::PerObject,
             Audit::IfDenied,
             any(super::summaries::grpc),
+        )
+        .route(
+            "/v1/jobs",
+            Access::PerObject,
+            post(super::command_jobs::submit),
         )
         .route("/spool/{token}/{at}", Access::Token, get(serve_input))
         .fallback(Access::Public, any(not_found))

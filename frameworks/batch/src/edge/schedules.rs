@@ -63,11 +63,19 @@ impl<S: Send + Sync> FromRequestParts<S> for ScheduleCall {
     }
 }
 
-fn invalid(error: &dyn std::fmt::Display) -> Status {
+pub(super) fn invalid(error: &dyn std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+/// A failed precondition would become 503, which invites a retry.
+pub(super) fn without_retry(status: Status) -> Status {
+    match status.code() {
+        tonic::Code::FailedPrecondition => invalid(&status.message()),
+        _ => status,
+    }
+}
+
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
     let text = allotment_types::text::decode(body).map_err(|error| invalid(&error))?;
     serde_json::from_str(&text).map_err(|error| invalid(&format!("the body is invalid: {error}")))
 }
@@ -134,11 +142,7 @@ async fn put(leader: QueueLeader, call: ScheduleCall, body: Bytes) -> ScheduleRe
         origin.transpose()?,
         SubmitJobsRequest { clusters },
     );
-    let (mut request, mut locations) = prepared.await.map_err(|status| match status.code() {
-        // It would become 503, which invites a retry.
-        tonic::Code::FailedPrecondition => invalid(&status.message()),
-        _ => status,
-    })?;
+    let (mut request, mut locations) = prepared.await.map_err(without_retry)?;
     let location = locations.pop().unwrap_or_default();
     let schedule = Box::new(StoredSchedule {
         expression: definition.expression.trim().to_owned(),

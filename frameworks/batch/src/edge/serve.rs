@@ -180,6 +180,42 @@ impl QueueServer {
         .await
     }
 
+    /// Authorizes a submission and queues its jobs.
+    pub(super) async fn submit(
+        &self,
+        caller: QueueCaller,
+        auth: Option<AuthContext>,
+        origin: Option<SubmitMachine>,
+        request: allot::SubmitJobsRequest,
+    ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
+        let prepared = self.prepare_submission(caller, origin, request);
+        let (request, locations) = prepared.await?;
+        for cluster in &request.clusters {
+            if let Some(spool) = &cluster.template.spool {
+                self.mirror(&Path::new(&self.spool_dir).join(spool)).await?;
+            }
+        }
+        let is_deferred = locations.iter().any(|location| location.is_remote);
+        let (request, failures) = self.resolve_dependencies(request).await?;
+        let request = QueueRequest::SubmitFrom(request, locations, failures);
+        match self.send_request(request).await? {
+            QueueReply::Submitted(clusters) => {
+                let submitted = JobSelection {
+                    clusters: clusters.iter().map(|new| new.cluster).collect(),
+                    ..JobSelection::default()
+                };
+                auth.inspect(|auth| auth.about(permissions::describe_selection(&submitted)));
+                let mut response = Response::new(allot::SubmitJobsResponse { clusters });
+                if is_deferred {
+                    let metadata = response.metadata_mut();
+                    metadata.insert(DEFERRED_HEADER, MetadataValue::from_static("1"));
+                }
+                Ok(response)
+            }
+            _ => Err(Status::internal("unexpected response from the queue")),
+        }
+    }
+
     /// Authorizes an action and applies it to the selected jobs.
     async fn act(
         &self,
@@ -288,32 +324,8 @@ impl Batch for QueueServer {
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
         let origin = submit_machines::origin(request.metadata())?;
-        let prepared = self.prepare_submission(caller, origin, request.into_inner());
-        let (request, locations) = prepared.await?;
-        for cluster in &request.clusters {
-            if let Some(spool) = &cluster.template.spool {
-                self.mirror(&Path::new(&self.spool_dir).join(spool)).await?;
-            }
-        }
-        let is_deferred = locations.iter().any(|location| location.is_remote);
-        let (request, failures) = self.resolve_dependencies(request).await?;
-        let request = QueueRequest::SubmitFrom(request, locations, failures);
-        match self.send_request(request).await? {
-            QueueReply::Submitted(clusters) => {
-                let submitted = JobSelection {
-                    clusters: clusters.iter().map(|new| new.cluster).collect(),
-                    ..JobSelection::default()
-                };
-                auth.inspect(|auth| auth.about(permissions::describe_selection(&submitted)));
-                let mut response = Response::new(allot::SubmitJobsResponse { clusters });
-                if is_deferred {
-                    let metadata = response.metadata_mut();
-                    metadata.insert(DEFERRED_HEADER, MetadataValue::from_static("1"));
-                }
-                Ok(response)
-            }
-            _ => Err(Status::internal("unexpected response from the queue")),
-        }
+        self.submit(caller, auth, origin, request.into_inner())
+            .await
     }
 
     async fn list_clusters(

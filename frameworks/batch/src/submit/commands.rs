@@ -212,7 +212,7 @@ const CONTAINER: &str =
 const UNIVERSE: &str = "the grid and vm universes are not supported";
 const TRANSFER: &str = "every new or changed file at the top of the sandbox is transferred back, or the files \
      listed in transfer_output_files; remove it";
-const SCHEDULE: &str = "see docs/schedules.md for the commands that set a start time";
+const SCHEDULE: &str = "see docs/reference/batch.md for the commands that set a start time";
 
 /// The rejected commands, in lower case. A trailing `*` matches any suffix.
 const REFUSED: &[(&str, &str)] = &[

@@ -10,7 +10,8 @@
 //! - `queue`: waiting pods as demand. `extender`: the scheduler's calls. `offers`: held offers.
 //!   `replicas`: room for replacements. `workload`: the connection to the SDK's scheduler.
 //! - `nodes`, `services`, `claims`, `files`, `budgets`, `firewalls`, `events`, `ephemeral`: one kind
-//!   of object each. `why`: explanations. `targets`: where containers are.
+//!   of object each. `why`: explanations. `summaries`: the list of pods.
+//!   `targets`: where containers are.
 
 mod admit;
 mod budgets;
@@ -34,6 +35,7 @@ mod queue;
 mod replicas;
 mod report;
 mod services;
+mod summaries;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -60,6 +62,7 @@ pub use self::io::{
 };
 use self::outbox::ApiWriteOutbox;
 use self::pod::{PodState, PodUid};
+pub use self::summaries::{ContainerSummary, PodSummary};
 pub(crate) use self::targets::{MeasuredObject, PodContainerTarget};
 pub use crate::spec::group::uid_of;
 use crate::spec::{NamespacedName, ReferencedObjects};

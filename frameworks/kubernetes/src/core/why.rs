@@ -27,7 +27,7 @@ impl KubernetesCore {
     }
 
     /// The state of a pod, and its cause if something is wrong.
-    fn diagnosis(&self, uid: &str, state: &PodState) -> (&'static str, Option<String>) {
+    pub(super) fn diagnosis(&self, uid: &str, state: &PodState) -> (&'static str, Option<String>) {
         let troubled = state.shown_statuses().into_iter().find_map(|it| {
             let waiting = it.state.as_ref()?.waiting.as_ref()?;
             Some(format!(

@@ -26,19 +26,21 @@ use std::time::Duration;
 
 use allotment_framework_sdk::proto::allot::Ipv4Range;
 use allotment_framework_sdk::runtime::{
-    self, Access, Context, Input, InputOf, Launch, Metric, Replicated, Routes, Running, Service,
-    StartError, Term,
+    self, Access, Context, Failure, Input, InputOf, Launch, Leader, Metric, Replicated, Routes,
+    Running, Service, StartError, Term,
 };
-use allotment_framework_sdk::security::Right;
+use allotment_framework_sdk::security::{Caller, Right};
 use allotment_framework_sdk::{AgentId, Capability, Cluster, Event, Sandboxes, Scheduler, Store};
 use anyhow::Context as _;
 use axum::routing::{get, post};
+use axum::{Extension, Json};
 use futures_util::future::BoxFuture;
 
 use self::api_servers::MonitoredApiServer;
 pub use self::login::KubernetesLogin;
 use self::relay::LeaderRelay;
 use crate::NAME;
+use crate::core::PodSummary;
 use crate::core::{
     AgentAddressError, KubernetesCore, KubernetesEffect, KubernetesNotice, KubernetesSettings,
 };
@@ -53,7 +55,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 pub struct KubernetesConfig {
     /// The settings of every framework.
     pub launch: Launch,
-    /// The file with the keys and addresses that `allot kubernetes up` has chosen.
+    /// The file with the keys and addresses that `allot kubernetes add` has chosen.
     pub file: PathBuf,
     /// The number of this node, if the control plane is replicated.
     pub member: Option<u32>,
@@ -113,7 +115,7 @@ impl Kubernetes {
         };
         let file: FrameworkFile = read.await.with_context(|| {
             format!(
-                "cannot read {}; `allot kubernetes up` writes that file and starts this process",
+                "cannot read {}; `allot kubernetes add` writes that file and starts this process",
                 config.file.display()
             )
         })?;
@@ -124,7 +126,7 @@ impl Kubernetes {
             Some(number) => {
                 let own = plane.members.iter().find(|it| it.number == number);
                 let own = own.with_context(|| {
-                    format!("the control plane has no member {number}; run `allot kubernetes up`")
+                    format!("the control plane has no member {number}; run `allot kubernetes add`")
                 })?;
                 for node in &plane.members {
                     api_servers.push(MonitoredApiServer {
@@ -163,6 +165,16 @@ impl Kubernetes {
     }
 }
 
+async fn list_pods(
+    leader: Leader<Kubernetes>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<Vec<PodSummary>>, Failure> {
+    let pods = leader
+        .handle
+        .inspect(move |core| core.pod_summaries(&caller));
+    Ok(Json(pods.await?))
+}
+
 impl Service for Kubernetes {
     type Framework = KubernetesCore;
     type Storage = Replicated;
@@ -175,6 +187,7 @@ impl Service for Kubernetes {
     fn routes(routes: Routes<Self>) -> Routes<Self> {
         routes
             .route("/v1/login", Access::PerObject, post(login::issue))
+            .route("/v1/pods", Access::PerObject, get(list_pods))
             .route("/v1/volumes", Access::PerObject, get(volumes::list))
             .route(
                 "/v1/volumes",

@@ -62,7 +62,7 @@ impl Drop for LocalRelayTarget {
 impl LeaderRelay {
     pub(super) async fn bind(address: SocketAddr) -> anyhow::Result<Self> {
         let listener = TcpListener::bind(address).await.with_context(|| {
-            format!("cannot listen on {address}; free the port, or pass another --port to `allot kubernetes up`")
+            format!("cannot listen on {address}; free the port, or pass another --port to `allot kubernetes add`")
         })?;
         let (targets, receiver) = watch::channel(RelayTargets::default());
         let mut tasks = JoinSet::new();

@@ -1,4 +1,4 @@
-//! `allot kubernetes down`.
+//! `allot kubernetes rm`.
 
 use std::time::Duration;
 
@@ -92,7 +92,7 @@ async fn check_nodes_respond(ctx: &ClusterClient, plane: &Plane) -> anyhow::Resu
     agents.retain(|agent| plane.members.iter().any(|it| it.agent == agent.id));
     match agents.iter().find(|agent| agent.state != "registered") {
         Some(agent) => Err(usage(format!(
-            "node {} is {}, so its data cannot be deleted; bring it back, or run `allot node remove {}` if it is lost",
+            "node {} is {}, so its data cannot be deleted; bring it back, or run `allot node rm {}` if it is lost",
             agent.hostname, agent.state, agent.id
         ))),
         None => Ok(()),

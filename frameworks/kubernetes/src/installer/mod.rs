@@ -44,7 +44,7 @@ async fn find_installation(ctx: &ClusterClient) -> anyhow::Result<Option<Install
 /// The stored settings and keys.
 pub async fn installation(ctx: &ClusterClient) -> anyhow::Result<Installation> {
     let missing =
-        "this cluster has no Kubernetes control plane; start one with `allot kubernetes up`";
+        "this cluster has no Kubernetes control plane; start one with `allot kubernetes add`";
     Ok(find_installation(ctx)
         .await?
         .ok_or_else(|| CliError::NotFound(missing.to_owned()))?)

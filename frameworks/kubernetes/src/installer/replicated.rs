@@ -32,7 +32,7 @@ pub(super) async fn check_change(
             Ok(listed) => listed,
             Err(error) => {
                 return Ok(Some(format!(
-                    "{error}. The nodes can change only while etcd runs. If its data is lost, run `allot kubernetes down --delete-data --keep-claims`, `up --node NODES` and `restore FILE`"
+                    "{error}. The nodes can change only while etcd runs. If its data is lost, run `allot kubernetes rm --delete-data --keep-claims`, `up --node NODES` and `restore FILE`"
                 )));
             }
         };

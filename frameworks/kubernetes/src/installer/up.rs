@@ -1,4 +1,4 @@
-//! `allot kubernetes up`. Every step can be repeated, so it also resumes and updates.
+//! `allot kubernetes add`. Every step can be repeated, so it also resumes and updates.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -37,6 +37,8 @@ pub struct InstallOptions {
     pub allot: Option<PathBuf>,
     /// How long to wait for each step.
     pub timeout: Duration,
+    /// Only check the settings, and return the installation that they would make.
+    pub dry_run: bool,
 }
 
 /// Starts or updates the control plane, and waits until pods can run. `is_volume_missing` tells
@@ -72,6 +74,9 @@ pub async fn install(
             .as_ref()
             .map_or_else(ControlPlaneKeys::generate, |it| Ok(it.keys.clone()))?,
     };
+    if args.dry_run {
+        return Ok(installation);
+    }
     if let Some(before) = before.as_ref().filter(|_| is_changed) {
         replicated::check_change(ctx, &apps, (before, &installation), args.timeout).await?;
     }
@@ -148,7 +153,7 @@ fn settings(
         .filter(|(requested, stored)| requested != stored)
     {
         return Err(usage(format!(
-            "--service-range cannot change from {stored} to {requested}; start again after `allot kubernetes down --delete-data`, which destroys all Kubernetes objects"
+            "--service-range cannot change from {stored} to {requested}; start again after `allot kubernetes rm --delete-data`, which destroys all Kubernetes objects"
         )));
     }
     let allot = match (&args.allot, before) {
@@ -163,7 +168,7 @@ fn settings(
         && requested != running.port
     {
         return Err(usage(format!(
-            "--port cannot change from {} to {requested}, because etcd's members find each other by it; change it before you add nodes, or run `allot kubernetes backup FILE`, `down --delete-data --keep-claims`, `up` and `restore FILE`",
+            "--port cannot change from {} to {requested}, because etcd's members find each other by it; change it before you add nodes, or run `allot kubernetes backup FILE`, `rm --delete-data --keep-claims`, `add` and `restore FILE`",
             running.port
         )));
     }
@@ -207,7 +212,7 @@ async fn check_abandoned(
         for app in ["etcd", "framework"].map(|program| node.app(program)) {
             if is_volume_missing(&app).await? {
                 return Err(usage(format!(
-                    "node {}, which has all Kubernetes objects, has left the cluster; if it is lost, abandon its data with `allot volume rm {app} --force`, and then run `up` and `restore`",
+                    "node {}, which has all Kubernetes objects, has left the cluster; if it is lost, abandon its data with `allot volume rm {app} --force`, and then run `allot kubernetes add` and `restore`",
                     node.hostname
                 )));
             }
@@ -224,7 +229,7 @@ fn note_nodes(ctx: &ClusterClient, agents: &[AgentView], before: Option<&Plane>,
         .filter(|it| !nodes::is_up(agents, &it.agent))
     {
         ctx.note(&format!(
-            "node {} is down, so the control plane tolerates no further failure; bring it back, or replace it with `allot kubernetes up --node A,B,C`",
+            "node {} is down, so the control plane tolerates no further failure; bring it back, or replace it with `allot kubernetes add --node A,B,C`",
             node.hostname
         ));
     }
@@ -233,7 +238,7 @@ fn note_nodes(ctx: &ClusterClient, agents: &[AgentView], before: Option<&Plane>,
             "existing kubeconfigs know only one node; users get all three with `allot kubernetes config`",
         ),
         (Some(2..), 1) => ctx.note(
-            "the control plane now has one node, and tolerates no failure; add two with `allot kubernetes up --node A,B,C`",
+            "the control plane now has one node, and tolerates no failure; add two with `allot kubernetes add --node A,B,C`",
         ),
         _ => {}
     }

@@ -69,7 +69,7 @@ pub(crate) enum MembershipStep {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MembershipError {
     #[error(
-        "none of the chosen nodes has etcd's data yet; include {holder} in --node, or finish the earlier change with `allot kubernetes up`"
+        "none of the chosen nodes has etcd's data yet; include {holder} in --node, or finish the earlier change with `allot kubernetes add`"
     )]
     NoData { holder: String },
     #[error(

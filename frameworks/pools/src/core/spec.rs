@@ -34,7 +34,7 @@ const RESERVED_FLAGS: [(&str, &str); 9] = [
     ("--ephemeral", "nothing: it is always set"),
 ];
 
-/// An operator's definition of a pool. `docs/autoscaling.md` describes the fields.
+/// An operator's definition of a pool. `docs/reference/pools.md` describes the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PoolSpec {

@@ -100,7 +100,7 @@ async fn root_route(
         return about::redirect_to_ui(&process).await;
     }
     let reason = format!(
-        "route {} not found; see docs/services.md for the API routes",
+        "route {} not found; see docs/reference/apps.md for the API routes",
         uri.path()
     );
     ServicesResponse::error(404, reason)

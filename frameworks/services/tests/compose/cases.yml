@@ -1,4 +1,4 @@
-# Compose projects for the comparison with `docker-compose config`; see docs/compose.md.
+# Compose projects for the comparison with `docker-compose config`; see docs/reference/compose.md.
 #
 # Each case is a directory of files. Without a compose.yml it gets one service with `env_file: a.env`.
 # The environment is H=from-shell, EMPTY= and HOME=/home/user.

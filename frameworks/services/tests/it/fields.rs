@@ -10,7 +10,10 @@ use crate::common::ServicesScenario;
 use allotment_services::ServicesConfig;
 use serde_json::{Value, json};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/marathon-fields.md");
+const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../docs/reference/marathon-fields.md"
+);
 
 const HEAD: &str = "# Marathon's fields\n\n\
     How [services](../services.md) handles each field of Marathon 1.11 apps, pods and groups, with the value tested.\n\

@@ -47,22 +47,9 @@ impl StackCallerIdentity {
         self.caller.can(Right::Administer, Object::Cluster)
     }
 
-    /// The top-level paths on which the caller has the `run` permission, except `batch` and
-    /// `pools`.
+    /// The teams whose stacks the caller may change.
     pub fn teams(&self) -> BTreeSet<String> {
-        let paths = self
-            .caller
-            .grants()
-            .iter()
-            .filter_map(|grant| Some(grant.to_string().split_once(":/")?.1.to_owned()));
-        let may_run = |team: &String| {
-            self.caller
-                .can(Right::Run, Object::App(&format!("/{team}")))
-        };
-        paths
-            .filter(|path| !path.contains('/') && !["batch", "pools"].contains(&path.as_str()))
-            .filter(may_run)
-            .collect()
+        allotment_operator::access::stack_teams(&self.caller)
     }
 
     /// Qualifies a stack name with a team. A member of exactly one team may omit it.

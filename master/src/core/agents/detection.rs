@@ -298,7 +298,7 @@ impl MasterCore {
             return Some(format!(
                 "{cause}; {n_missing} of {n_agents} agents are missing, which suggests a network \
                  partition, so none will be marked unreachable for {}; if the machine is lost, \
-                 run `allot node remove`",
+                 run `allot node rm`",
                 format_span(now, release_at)
             ));
         }

@@ -132,7 +132,7 @@ impl MasterCore {
             }
             CopyVerdict::Suspected(format!(
                 "{name} was rejected, because it has the work directory of agent {registered_hostname} ({id}); if it \
-                 is a copy, give it an empty work directory, and if it replaces {registered_hostname}, run `allot node remove {id}`"
+                 is a copy, give it an empty work directory, and if it replaces {registered_hostname}, run `allot node rm {id}`"
             ))
         };
         if let CopyVerdict::Proven(message) | CopyVerdict::Suspected(message) = &verdict {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use allotment_proto::allot;
+use allotment_types::{AgentId, Resources};
 
 use super::explain::describe_needs;
 use super::{ClusterDemand, PlanningView};
@@ -13,6 +14,15 @@ use crate::core::registry::PreemptionRecord;
 const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 impl ClusterDemand {
+    /// The room that is withheld from offers: that of holds, and kept room.
+    pub(in crate::core) fn held_room(&self) -> impl Iterator<Item = (&AgentId, &Resources)> {
+        let claims = self.holds.iter().flat_map(|hold| &hold.claims);
+        let kept = self.kept.iter().map(|room| (&room.agent, &room.resources));
+        claims
+            .map(|claim| (&claim.agent, &claim.resources))
+            .chain(kept)
+    }
+
     /// A stored setting takes precedence over the master's flag.
     pub(in crate::core) fn new(stored: Option<&PreemptionRecord>, flag: Option<Duration>) -> Self {
         Self {

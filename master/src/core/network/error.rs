@@ -52,7 +52,7 @@ pub(in crate::core) enum FrameworkDomainError {
     UnusableFrameworkName,
     #[error(
         "the domain {name} belongs to a framework of {owner}; rename one of the frameworks, or \
-         remove the other with `allot framework remove`"
+         remove the other with `allot framework rm`"
     )]
     Taken { name: String, owner: String },
     #[error("the name {name} is outside its framework's domain; use a name that ends in {suffix}")]

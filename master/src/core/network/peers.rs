@@ -170,7 +170,7 @@ impl MasterNetworkState {
         Some(match self.subnets.get(id)?.fault.as_ref()? {
             SubnetFault::Exhausted { pool } => format!(
                 "its address pool {pool} is exhausted: no /24 is free for its containers; start \
-                 it with a larger --network-pool, or remove unused agents with `allot node remove`"
+                 it with a larger --network-pool, or remove unused agents with `allot node rm`"
             ),
             SubnetFault::Overlap { subnet, with } => format!(
                 "its subnet {subnet} overlaps that of agent {} ({with}), so other agents cannot \

@@ -3,6 +3,7 @@
 //! Long lists are returned in pages, so that each takes only a short step of the event loop. The
 //! caller concatenates the pages and searches its own copy.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use allotment_allocator::Amounts;
@@ -27,6 +28,8 @@ pub enum UiQuery {
     Task(Option<FrameworkId>, TaskId),
     /// The most recent completed runs, oldest first.
     Runs,
+    /// The use of the next agents after this one.
+    Occupancy(Option<AgentId>),
 }
 
 /// The reply to a [`UiQuery`].
@@ -42,6 +45,8 @@ pub enum UiQueryReply {
     Task(Box<TaskDetail>),
     /// The reply to [`UiQuery::Runs`].
     Runs(Vec<TaskRunRecord>),
+    /// The reply to [`UiQuery::Occupancy`].
+    Occupancy(Vec<AgentOccupancy>),
 }
 
 /// How many completed runs are retained. They take 6 MiB, and a replay processes them in seconds.
@@ -57,6 +62,15 @@ pub struct CpuMemSize {
 }
 
 impl CpuMemSize {
+    /// The fewer cores and the less memory of the two.
+    #[must_use]
+    pub fn least(self, other: Self) -> Self {
+        Self {
+            cpus: self.cpus.min(other.cpus),
+            mem: self.mem.min(other.mem),
+        }
+    }
+
     pub(in super::super) fn of(resources: &Resources) -> Self {
         Self {
             cpus: resources.cpus(),
@@ -204,4 +218,53 @@ pub struct TaskDetail {
     pub events: Vec<Arc<allot::ClusterEvent>>,
     /// The name in the certificate of the task's agent.
     pub agent_certificate: Option<String>,
+}
+
+/// Cores, memory and GPUs, in this order.
+pub type MainResources = [Fixed; 3];
+
+/// Who uses one agent, and how much of it is held for waiting tasks.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct AgentOccupancy {
+    /// The agent.
+    pub agent: UiAgentRow,
+    /// All of its resources.
+    pub total: MainResources,
+    /// Those of its tasks and executors.
+    pub allocated: MainResources,
+    /// Those of its tasks, by role.
+    pub roles: BTreeMap<Role, MainResources>,
+    /// The room that waiting tasks will get, part of which may still be allocated.
+    pub held: MainResources,
+    /// The fewest cores and the least memory that any of its tasks has.
+    pub smallest_task: Option<CpuMemSize>,
+}
+
+impl AgentOccupancy {
+    /// An agent with these resources, none of which is in use.
+    pub fn idle(agent: UiAgentRow, total: &Resources) -> Self {
+        Self {
+            agent,
+            total: main_resources(total),
+            allocated: MainResources::default(),
+            roles: BTreeMap::new(),
+            held: MainResources::default(),
+            smallest_task: None,
+        }
+    }
+}
+
+pub(in super::super) fn main_resources(resources: &Resources) -> MainResources {
+    [
+        resources.cpus(),
+        resources.mem(),
+        resources.scalar(&ResourceName::GPUS),
+    ]
+}
+
+pub(in super::super) fn add_main_resources(sum: &mut MainResources, resources: &Resources) {
+    for (sum, amount) in sum.iter_mut().zip(main_resources(resources)) {
+        *sum = sum.saturating_add(amount);
+    }
 }

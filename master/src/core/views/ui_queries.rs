@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-use allotment_types::{FrameworkId, Role, TaskId};
+use allotment_proto::convert::is_terminal;
+use allotment_types::{AgentId, FrameworkId, Role, TaskId};
 
 use super::super::MasterCore;
 use super::super::agents::agent::{MasterAgent, print_attribute};
@@ -12,8 +13,8 @@ use super::super::frameworks::framework::MasterFramework;
 use super::super::io::MasterRequestError;
 use super::super::tasks::task::EndedTask;
 use super::rows::{
-    ClusterSummary, CpuMemSize, TaskDetail, TaskRunRecord, UiAgentRow, UiFrameworkRow, UiQuery,
-    UiQueryReply, UiTaskRow,
+    AgentOccupancy, ClusterSummary, CpuMemSize, TaskDetail, TaskRunRecord, UiAgentRow,
+    UiFrameworkRow, UiQuery, UiQueryReply, UiTaskRow, add_main_resources, main_resources,
 };
 use super::{agent_state, ended_view, framework_state};
 
@@ -46,7 +47,41 @@ impl MasterCore {
                 UiQueryReply::Task(Box::new(self.task_detail(framework.as_ref(), task)?))
             }
             UiQuery::Runs => UiQueryReply::Runs(self.recent_runs.iter().cloned().collect()),
+            UiQuery::Occupancy(after) => UiQueryReply::Occupancy(self.occupancy(after.as_ref())),
         })
+    }
+
+    /// A page ends after [`PAGE_SIZE`] agents and tasks together.
+    fn occupancy(&self, after: Option<&AgentId>) -> Vec<AgentOccupancy> {
+        let (mut rows, mut n_visited) = (BTreeMap::new(), 0);
+        for (id, agent) in self.agents.range(range_after(after)) {
+            let mut row =
+                AgentOccupancy::idle(agent_row(agent, self.is_suspect(agent)), &agent.total);
+            row.allocated = main_resources(&agent.allocated);
+            let tasks = agent.tasks.iter();
+            let tasks = tasks
+                .filter_map(|(framework, task)| self.frameworks.get(framework)?.tasks.get(task));
+            // A terminal task stays until it is acknowledged, but has released its resources.
+            for task in tasks.filter(|task| !is_terminal(task.state)) {
+                let (role, resources) = (task.grant.role.clone(), &task.grant.resources);
+                add_main_resources(row.roles.entry(role).or_default(), resources);
+                let size = CpuMemSize::of(resources);
+                if !size.cpus.is_zero() && !size.mem.is_zero() {
+                    row.smallest_task = Some(row.smallest_task.map_or(size, |it| it.least(size)));
+                }
+            }
+            rows.insert(id, row);
+            n_visited += 1 + agent.tasks.len();
+            if n_visited >= PAGE_SIZE {
+                break;
+            }
+        }
+        for (agent, resources) in self.demand.held_room() {
+            if let Some(row) = rows.get_mut(agent) {
+                add_main_resources(&mut row.held, resources);
+            }
+        }
+        rows.into_values().collect()
     }
 
     fn summary(&self) -> ClusterSummary {

@@ -41,7 +41,7 @@ fn new_key_owner(
         _ => Err(Status::permission_denied(
             "an access key never expires, so you need a certificate from `allot login TOKEN` to \
              create one; an OpenID login or a password is not enough. An administrator can run \
-             `allot access-key create --user NAME` for you",
+             `allot access-key add --user NAME` for you",
         )),
     }
 }
@@ -141,7 +141,7 @@ impl AccessService {
         let (key, owner) = access.by_access_key(key_id).ok_or_else(|| {
             Status::unauthenticated(format!(
                 "{UNKNOWN_KEY}: the access key \"{key_id:.40}\" does not exist in this cluster or \
-                 was revoked; create one with `allot access-key create`"
+                 was revoked; create one with `allot access-key add`"
             ))
         })?;
         let seal = self.keys.seal().ok();

@@ -444,7 +444,7 @@ impl ReplicaLoop {
                 theirs = %claim.cluster,
                 masters = %claim.masters,
                 "the masters of another cluster list this master as a member; stop them, or \
-                 remove this master from that cluster with `allot master remove`"
+                 remove this master from that cluster with `allot master rm`"
             );
             self.claimed_by.push(claim.cluster);
         }

@@ -282,7 +282,7 @@ fn parse_route(
         let truncated: String = path.chars().take(200).collect();
         ServicesResponse::error(
             404,
-            format!("route {truncated} not found; see docs/services.md for the API routes"),
+            format!("route {truncated} not found; see docs/reference/apps.md for the API routes"),
         )
     };
     let decoded = percent_decode(path).ok_or_else(no_route)?;
@@ -292,7 +292,7 @@ fn parse_route(
     let not_allowed = || {
         ServicesResponse::error(
             405,
-            format!("method {method} is not allowed for {path}; see docs/services.md"),
+            format!("method {method} is not allowed for {path}; see docs/reference/apps.md"),
         )
     };
     let (area, rest) = match parts.as_slice() {

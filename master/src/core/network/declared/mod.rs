@@ -299,7 +299,7 @@ impl MasterNetworkState {
             .find(|(_, zone)| check::zones_overlap(&zone.claim.name, &requested.name))?;
         Some(format!(
             "the zone {} overlaps the zone {} of framework {owner}, so none of its services \
-             exists; choose another zone, or run `allot framework remove {owner}`",
+             exists; choose another zone, or run `allot framework rm {owner}`",
             requested.name, zone.claim.name
         ))
     }

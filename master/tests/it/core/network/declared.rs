@@ -369,7 +369,7 @@ fn a_zone_passes_to_the_next_framework_when_its_owner_is_removed() {
     s.declares(0, all(vec![service("web", Some(1), Vec::new())]));
     let taken = vec![service("web", Some(2), vec![s.at(0, None)])];
     s.declares(second, all(taken));
-    assert!(s.reported()[0].1.contains("allot framework remove"));
+    assert!(s.reported()[0].1.contains("allot framework rm"));
     assert_eq!(s.backends_of("web"), "");
     s.tears_down(0);
     assert_eq!(

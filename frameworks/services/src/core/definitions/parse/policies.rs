@@ -28,7 +28,7 @@ pub(super) fn check(app: &AppDefinition, p: &mut ValidationProblems) {
     {
         p.rule_error(
             label_path(label),
-            "is not a known label; see docs/app-policies.md for their names",
+            "is not a known label; see docs/reference/apps.md for their names",
         );
     }
     check_conflicts(app, p);

@@ -1,0 +1,202 @@
+//! The agents' volumes, joined with the frameworks' claims.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_framework_sdk::Fixed;
+use allotment_framework_sdk::runtime::volumes::{PATH, VolumeClaim, VolumeClaims, VolumeRequest};
+use allotment_proto::allot::{AgentView, VolumeRef, VolumeSeal, VolumeStatus};
+use anyhow::bail;
+use hyper::Method;
+use serde::Serialize;
+
+use crate::failure::usage;
+use crate::http;
+use crate::rpc::PeerComponent;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ListedVolumeKind {
+    #[default]
+    Persistent,
+    Named,
+    External,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ListedVolumeState {
+    InUse,
+    Unused,
+    Leaving,
+    Incomplete,
+    /// Its agent does not respond.
+    Unreachable,
+    /// Its agent has left the cluster, or does not have it.
+    #[default]
+    Missing,
+}
+
+/// A volume on one agent.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct ListedVolume {
+    pub id: String,
+    pub kind: ListedVolumeKind,
+    pub state: ListedVolumeState,
+    pub owner: Option<String>,
+    pub framework: Option<String>,
+    /// The framework that created it has responded, and does not claim it.
+    pub is_orphan: bool,
+    pub role: Option<String>,
+    pub size_mib: Option<f64>,
+    pub used_mib: Option<f64>,
+    /// The agent's host name, or its id if it has left.
+    pub node: String,
+    pub agent_id: String,
+    pub path: Option<String>,
+    pub tasks: Vec<String>,
+    #[serde(skip)]
+    pub data: Option<VolumeRef>,
+    /// The claims on the volume, each with the URL of its framework.
+    #[serde(skip)]
+    pub claims: Vec<(String, VolumeClaim)>,
+}
+
+impl ListedVolume {
+    fn on(agent: &AgentView, status: VolumeStatus) -> Self {
+        let (data, resources) = (&status.volume, status.volume.resources());
+        let role = resources.volumes().find_map(|(lot, _)| lot.reserved_for());
+        let mib = |bytes: u64| Fixed::from_thousandths(bytes / 1024 * 1000 / 1024).as_f64();
+        Self {
+            id: data.id().to_owned(),
+            kind: match (&data.persistent, &data.named) {
+                (Some(_), _) => ListedVolumeKind::Persistent,
+                (_, Some(_)) => ListedVolumeKind::Named,
+                _ => ListedVolumeKind::External,
+            },
+            state: match status.seal() {
+                VolumeSeal::None if status.holders.is_empty() => ListedVolumeState::Unused,
+                VolumeSeal::None => ListedVolumeState::InUse,
+                VolumeSeal::Leaving => ListedVolumeState::Leaving,
+                _ => ListedVolumeState::Incomplete,
+            },
+            owner: (data.named().split_once('/')).map(|(uid, _)| format!("uid {uid}")),
+            role: role.map(ToString::to_string),
+            size_mib: role.map(|_| resources.disk().as_f64()),
+            used_mib: status.used_bytes.map(mib),
+            node: agent.hostname.clone(),
+            agent_id: agent.id.clone(),
+            path: status.path,
+            tasks: status.holders,
+            data: Some(status.volume),
+            ..Self::default()
+        }
+    }
+
+    /// The volume's reference on its agent. Fails with the reason if its files are unreachable.
+    pub fn files(&self) -> anyhow::Result<&VolumeRef> {
+        let (id, node) = (&self.id, &self.node);
+        match (&self.data, self.state) {
+            _ if self.kind == ListedVolumeKind::External => Err(usage(format!(
+                "{id} is an external volume, which follows its task; use its plugin's tools to copy or delete it"
+            ))),
+            (Some(data), _) => Ok(data),
+            (None, ListedVolumeState::Unreachable) => bail!(
+                "node {node}, which has the volume {id}, does not respond; bring it back, or run `allot node rm {node}` if it is lost"
+            ),
+            (None, _) => bail!(
+                "the volume {id} is missing from node {node}; start that node's agent, restore the data with `allot volume import --to NODE`, or abandon it with `allot volume rm --force`"
+            ),
+        }
+    }
+
+    /// Notifies the volume's framework, if any, that the data is on `agent`, or abandoned.
+    pub async fn reassign(&self, agent: Option<&AgentView>, dry_run: bool) -> anyhow::Result<()> {
+        for (url, claim) in &self.claims {
+            let request = VolumeRequest::new(
+                claim.instance.clone(),
+                agent.map(|it| it.id.clone()),
+                dry_run,
+            );
+            let (url, body) = (format!("{url}{PATH}"), serde_json::to_vec(&request)?.into());
+            http::request(PeerComponent::Framework, Method::POST, &url, Some(body))
+                .await?
+                .ok()?;
+        }
+        Ok(())
+    }
+}
+
+/// Joins each agent's listing with the claims, each after its framework's name and URL. Returns
+/// the volumes, and a warning for each agent that did not respond.
+///
+/// Query the agents first: a framework stores its claim before it creates a volume, so a new volume
+/// then never looks like an orphan.
+pub fn join<E: std::fmt::Display>(
+    agents: &[AgentView],
+    listings: Vec<Result<Vec<VolumeStatus>, E>>,
+    responses: impl IntoIterator<Item = (String, String, VolumeClaims)>,
+) -> (Vec<ListedVolume>, Vec<String>) {
+    let (mut volumes, mut warnings, mut unresponsive) =
+        (BTreeMap::new(), Vec::new(), BTreeSet::new());
+    for (agent, listing) in agents.iter().zip(listings) {
+        let listed = listing.unwrap_or_else(|error| {
+            warnings.push(format!(
+                "cannot list the volumes of node {}: {error}",
+                agent.hostname
+            ));
+            unresponsive.insert(&agent.id);
+            Vec::new()
+        });
+        for volume in listed
+            .into_iter()
+            .map(|status| ListedVolume::on(agent, status))
+        {
+            // Ids are unique only within a role.
+            let key = (volume.id.clone(), agent.id.clone());
+            volumes.entry(key).or_insert_with(Vec::new).push(volume);
+        }
+    }
+    let hostnames: BTreeMap<_, _> = agents.iter().map(|it| (&it.id, &it.hostname)).collect();
+    let mut prefixes = Vec::new();
+    for (name, url, response) in responses {
+        for claim in response.claims {
+            let absent = || {
+                vec![ListedVolume {
+                    id: claim.id.clone(),
+                    state: if unresponsive.contains(&claim.agent) {
+                        ListedVolumeState::Unreachable
+                    } else {
+                        ListedVolumeState::Missing
+                    },
+                    role: Some(claim.role.clone()),
+                    size_mib: Some(claim.size_mib),
+                    node: hostnames
+                        .get(&claim.agent)
+                        .copied()
+                        .unwrap_or(&claim.agent)
+                        .clone(),
+                    agent_id: claim.agent.clone(),
+                    ..ListedVolume::default()
+                }]
+            };
+            for volume in volumes
+                .entry((claim.id.clone(), claim.agent.clone()))
+                .or_insert_with(absent)
+            {
+                (volume.owner, volume.framework) = (Some(claim.owner.clone()), Some(name.clone()));
+                volume.claims.push((url.clone(), claim.clone()));
+            }
+        }
+        prefixes.push(response.id_prefix);
+    }
+    let mut volumes: Vec<ListedVolume> = volumes.into_values().flatten().collect();
+    for volume in volumes
+        .iter_mut()
+        .filter(|it| it.kind == ListedVolumeKind::Persistent)
+    {
+        volume.is_orphan =
+            volume.claims.is_empty() && prefixes.iter().any(|it| volume.id.starts_with(it));
+    }
+    volumes.sort_by(|a, b| a.owner.cmp(&b.owner));
+    (volumes, warnings)
+}
