@@ -1,19 +1,21 @@
 //! The services framework: its apps and pods as one list, and its own API for the rest.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use allotment_client::apps::AppsRequest;
 use axum::Json;
 use axum::extract::Query;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use bytes::Bytes;
-use http::{Method, Uri, header};
+use http::{Method, Uri};
 use serde_json::{Value, json};
 
 use super::WebUiRequest;
 use super::problem::{WebUiError, WebUiResult};
 use super::remote::{items, text};
-use crate::model::listing::{ListFilter, passes};
+use crate::model::groups;
+use crate::model::listing::ListFilter;
 
 /// Proxies Marathon's API, which the browser may not call at another origin.
 pub(super) async fn marathon(
@@ -22,12 +24,11 @@ pub(super) async fn marathon(
     uri: Uri,
     body: Bytes,
 ) -> Result<Response, WebUiError> {
-    let target = uri.path_and_query().map_or("", |target| target.as_str());
-    let services = visit.framework("services").await?;
-    let (status, body) = services
-        .send(method, target.trim_start_matches("/ui/api"), body)
-        .await?;
-    Ok((status, [(header::CONTENT_TYPE, "application/json")], body).into_response())
+    visit
+        .framework("services")
+        .await?
+        .proxy(method, &uri, body)
+        .await
 }
 
 fn app_row(app: &Value) -> Value {
@@ -100,14 +101,34 @@ async fn rows(visit: &WebUiRequest) -> Result<Vec<Value>, WebUiError> {
     Ok(rows.into_values().collect())
 }
 
-pub(super) async fn list(visit: WebUiRequest, Query(filter): Query<ListFilter>) -> WebUiResult {
+async fn cached_rows(visit: &WebUiRequest) -> Result<Arc<Vec<Value>>, WebUiError> {
     let caller_caches = visit.page.caches.for_caller(&visit.visitor.caller);
-    let rows = caller_caches.apps.get(rows(&visit)).await?;
-    let matched = rows.iter().filter(|row| {
-        let fields = ["id", "state", "labels"].map(|field| text(&row[field]));
-        passes(&filter.state, text(&row["state"])) && filter.text.are_in(&fields)
-    });
+    caller_caches.apps.get(rows(visit)).await
+}
+
+pub(super) async fn list(visit: WebUiRequest, Query(filter): Query<ListFilter>) -> WebUiResult {
     Ok(Json(
-        filter.page(&matched.collect::<Vec<_>>(), |row| (*row).clone()),
+        filter.search(&cached_rows(&visit).await?, &["id", "labels"]),
     ))
+}
+
+pub(super) async fn groups(visit: WebUiRequest, Query(filter): Query<ListFilter>) -> WebUiResult {
+    let apps = cached_rows(&visit).await?;
+    let tree = groups::tree(&filter.select(&apps, &["id", "labels"]));
+    Ok(Json(filter.page(&tree, Value::clone)))
+}
+
+pub(super) async fn deployments(
+    visit: WebUiRequest,
+    Query(filter): Query<ListFilter>,
+) -> WebUiResult {
+    let all = visit
+        .framework("services")
+        .await?
+        .get("/v2/deployments")
+        .await?;
+    Ok(Json(filter.search(
+        items(&all),
+        &["id", "affectedApps", "affectedPods"],
+    )))
 }

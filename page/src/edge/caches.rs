@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_master::core::rows::{
-    ClusterSummary, TaskDetail, TaskRunRecord, UiAgentRow, UiQuery, UiQueryReply, UiTaskRow,
+    AgentOccupancy, ClusterSummary, TaskDetail, TaskRunRecord, UiAgentRow, UiQuery, UiQueryReply,
+    UiTaskRow,
 };
 use allotment_proto::allot::ClusterEvent;
 use allotment_security::teams::{TaskScope, app_of_task};
@@ -23,6 +24,7 @@ use crate::model::history::{self, AllocationHistory};
 pub(super) struct WebUiCaches {
     summary: AdaptiveCache<ClusterSummary>,
     agents: AdaptiveCache<Vec<UiAgentRow>>,
+    occupancy: AdaptiveCache<Vec<AgentOccupancy>>,
     live: AdaptiveCache<Vec<UiTaskRow>>,
     ended: AdaptiveCache<Vec<UiTaskRow>>,
     events: AdaptiveCache<Vec<Arc<ClusterEvent>>>,
@@ -36,6 +38,20 @@ pub(super) struct WebUiCaches {
 pub(super) struct CallerCaches {
     pub(super) attention: AdaptiveCache<Value>,
     pub(super) apps: AdaptiveCache<Vec<Value>>,
+    pub(super) pods: AdaptiveCache<Value>,
+    pub(super) volumes: AdaptiveCache<Value>,
+    pub(super) replicas: AdaptiveCache<Vec<Value>>,
+}
+
+impl CallerCaches {
+    /// Frees the expired values. Returns whether none is left.
+    fn expire(&self) -> bool {
+        self.attention.expire()
+            & self.apps.expire()
+            & self.pods.expire()
+            & self.volumes.expire()
+            & self.replicas.expire()
+    }
 }
 
 pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -67,9 +83,8 @@ impl WebUiCaches {
         self.live.expire();
         self.ended.expire();
         self.events.expire();
-        lock(&self.per_caller).retain(|_, caller_caches| {
-            !(caller_caches.attention.expire() & caller_caches.apps.expire())
-        });
+        self.occupancy.expire();
+        lock(&self.per_caller).retain(|_, caller_caches| !caller_caches.expire());
     }
 }
 
@@ -112,6 +127,21 @@ impl WebUiState {
             }
         };
         self.caches.agents.get(fetch).await
+    }
+
+    pub(super) async fn occupancy(&self) -> Result<Arc<Vec<AgentOccupancy>>, WebUiError> {
+        let fetch = async {
+            let mut all: Vec<AgentOccupancy> = Vec::new();
+            loop {
+                let next = UiQuery::Occupancy(all.last().map(|last| last.agent.id.clone()));
+                match self.master.survey(next).await? {
+                    UiQueryReply::Occupancy(slice) if slice.is_empty() => return Ok(all),
+                    UiQueryReply::Occupancy(slice) => all.extend(slice),
+                    _ => return Err(mismatch()),
+                }
+            }
+        };
+        self.caches.occupancy.get(fetch).await
     }
 
     async fn tasks(

@@ -49,6 +49,36 @@ pub(super) async fn map(visit: WebUiRequest) -> WebUiResult {
     Ok(Json(model::agents::map(&visit.page.agents().await?)))
 }
 
+#[derive(Debug, Deserialize)]
+pub(super) struct OccupancyQuery {
+    resource: String,
+}
+
+pub(super) async fn occupancy(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Query(OccupancyQuery { resource }): Query<OccupancyQuery>,
+    Query(filter): Query<ListFilter>,
+) -> WebUiResult {
+    let at = model::occupancy::RESOURCES
+        .iter()
+        .position(|name| *name == resource);
+    let at = at.ok_or_else(|| {
+        WebUiError::invalid(format!(
+            "the map cannot show {resource:?}; use cpus, mem or gpus"
+        ))
+    })?;
+    let (rooms, summary) = (page.occupancy().await?, page.summary().await?);
+    // Do not block a thread that serves the master's connections.
+    let map = spawn_blocking(move || {
+        let waiting = summary
+            .frameworks
+            .iter()
+            .filter_map(|it| Some(it.oldest_waiting?.0));
+        model::occupancy::map(&rooms, at, waiting, (&visitor.caller, &filter))
+    });
+    map.await.map(Json).map_err(WebUiError::bug)
+}
+
 pub(super) async fn agents(visit: WebUiRequest, Query(filter): Query<ListFilter>) -> WebUiResult {
     Ok(Json(model::agents::list(
         &visit.page.agents().await?,

@@ -7,9 +7,12 @@
 //!   task on its agent. `apps`, `jobs`: the frameworks. `concerns`: waiting or failing work in all
 //!   of them.
 //! - `accounting`: usage over a period. `spark`: Spark applications. `pools`: agent pools.
+//! - `workloads`: functions, schedules and pods. `app_logs`, `network`, `replicas`, `stacks`,
+//!   `volumes`: the screens of those names.
 //! - `problem`: error responses.
 
 mod accounting;
+mod app_logs;
 mod apps;
 mod assets;
 mod cached;
@@ -19,12 +22,17 @@ mod cluster;
 mod concerns;
 mod guard;
 mod jobs;
+mod network;
 mod pools;
 mod problem;
 mod remote;
+mod replicas;
 mod sandbox;
 mod shell;
 mod spark;
+mod stacks;
+mod volumes;
+mod workloads;
 
 use std::sync::Arc;
 
@@ -120,6 +128,7 @@ fn routes(master: WebUiMount, settings: WebUiSettings, simulator: Option<Simulat
         .route("/ui/api/history", get(cluster::history))
         .route("/ui/api/attention", get(concerns::all))
         .route("/ui/api/map", get(cluster::map))
+        .route("/ui/api/occupancy", get(cluster::occupancy))
         .route("/ui/api/agents", get(cluster::agents))
         .route("/ui/api/agent", get(cluster::agent).post(changes::agent))
         .route("/ui/api/tasks", get(cluster::tasks))
@@ -142,6 +151,20 @@ fn routes(master: WebUiMount, settings: WebUiSettings, simulator: Option<Simulat
         )
         .route("/ui/api/apps", get(apps::list))
         .route("/ui/api/v2/{*route}", any(apps::marathon))
+        .route("/ui/api/groups", get(apps::groups))
+        .route("/ui/api/deployments", get(apps::deployments))
+        .route("/ui/api/app-logs", get(app_logs::merged))
+        .route("/ui/api/functions", get(workloads::functions))
+        .route("/ui/api/function-why", get(workloads::function_why))
+        .route("/ui/api/schedules", get(workloads::schedules))
+        .route("/ui/api/pods", get(workloads::pods))
+        .route("/ui/api/v1/{*route}", any(workloads::proxy))
+        .route("/ui/api/stacks", get(stacks::list))
+        .route("/ui/api/stack", get(stacks::show))
+        .route("/ui/api/routes", get(network::routes))
+        .route("/ui/api/services", get(network::services))
+        .route("/ui/api/volumes", get(volumes::list))
+        .route("/ui/api/replicas", get(replicas::list))
         .route("/ui/api/spark", get(spark::list))
         .route("/ui/api/spark-app", get(spark::show).delete(spark::kill))
         .route("/ui/api/pools", get(pools::list))

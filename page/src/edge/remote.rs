@@ -3,6 +3,7 @@
 //!
 //! Addresses come from registrations, never from a request.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_client::channel::{endpoint, innermost};
@@ -10,6 +11,7 @@ use allotment_master::core::rows::{ClusterSummary, TaskDetail, UiFrameworkRow};
 use allotment_security::http::ask;
 use allotment_security::{Credentials, PrincipalKind};
 use axum::body::{Body, to_bytes};
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::{Method, StatusCode, Uri, header};
 use serde_json::Value;
@@ -18,12 +20,14 @@ use tonic::transport::Channel;
 use super::WebUiRequest;
 use super::problem::WebUiError;
 
+/// The most frameworks that one screen queries.
+const FRAMEWORKS_MAX: usize = 100;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The response size limit, enough for the definitions of some ten thousand apps.
 const ANSWER_LEN_MAX: usize = 64 << 20;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct RemoteComponent {
     /// The name used in error messages.
     name: String,
@@ -53,11 +57,25 @@ impl WebUiRequest {
     pub(super) async fn framework(&self, name: &str) -> Result<RemoteComponent, WebUiError> {
         let summary = self.page.summary().await?;
         let found = serving(&summary, name).ok_or_else(|| {
-            let reason =
-                format!("no framework named {name} is registered; start it with `allot {name}`");
+            let verb = if name == "kubernetes" { " add" } else { "" };
+            let reason = format!(
+                "no framework named {name} is registered; start it with `allot {name}{verb}`"
+            );
             WebUiError::new(StatusCode::NOT_FOUND, reason)
         })?;
         self.remote(found)
+    }
+
+    /// The framework of each name that has a URL.
+    pub(super) async fn frameworks(&self) -> Result<Vec<UiFrameworkRow>, WebUiError> {
+        let summary = self.page.summary().await?;
+        let with_url = summary.frameworks.iter().filter(|f| f.url.is_some());
+        let names = BTreeSet::from_iter(with_url.map(|f| f.name.as_str()));
+        let found = names
+            .into_iter()
+            .take(FRAMEWORKS_MAX)
+            .filter_map(|name| serving(&summary, name));
+        Ok(found.cloned().collect())
     }
 
     pub(super) fn remote(&self, found: &UiFrameworkRow) -> Result<RemoteComponent, WebUiError> {
@@ -75,11 +93,22 @@ impl WebUiRequest {
     }
 
     pub(super) fn agent_of(&self, task: &TaskDetail) -> Result<RemoteComponent, WebUiError> {
-        let audience = task.agent_certificate.as_deref();
+        self.agent(
+            &task.view.hostname,
+            &task.view.agent_url,
+            task.agent_certificate.as_deref(),
+        )
+    }
+
+    pub(super) fn agent(
+        &self,
+        host: &str,
+        url: &str,
+        certificate: Option<&str>,
+    ) -> Result<RemoteComponent, WebUiError> {
         let (credentials, delegation_token) =
-            self.page.master.on_behalf(&self.visitor, audience)?;
-        let name = format!("agent {}", task.view.hostname);
-        let url = task.view.agent_url.clone();
+            self.page.master.on_behalf(&self.visitor, certificate)?;
+        let (name, url) = (format!("agent {host}"), url.to_owned());
         Ok(RemoteComponent {
             name,
             url,
@@ -153,6 +182,28 @@ impl RemoteComponent {
         answer
             .map_err(|error| self.unreachable_error(&error))?
             .map_err(|error| self.unreachable_error(&*error))
+    }
+
+    /// Forwards a request below `/ui/api`, because the browser may not call another origin.
+    pub(super) async fn proxy(
+        &self,
+        method: Method,
+        uri: &Uri,
+        body: Bytes,
+    ) -> Result<Response, WebUiError> {
+        let target = uri.path_and_query().map_or("", |target| target.as_str());
+        let (status, body) = self
+            .send(method, target.trim_start_matches("/ui/api"), body)
+            .await?;
+        Ok((status, [(header::CONTENT_TYPE, "application/json")], body).into_response())
+    }
+
+    /// The same process at another of the addresses that it has registered.
+    pub(super) fn at(&self, url: &str) -> Self {
+        Self {
+            url: url.to_owned(),
+            ..self.clone()
+        }
     }
 
     pub(super) async fn get(&self, target: &str) -> Result<Value, WebUiError> {

@@ -1,9 +1,13 @@
 //! A task on its agent: its resource usage, its files, and the tail of a growing file.
 
+use std::collections::VecDeque;
+
 use allotment_proto::allot::sandbox_client::SandboxClient;
 use allotment_proto::allot::{
     SandboxChunk, SandboxEntry, SandboxListRequest, SandboxReadRequest, TaskView,
 };
+use allotment_proto::timed_logs::{self, LogStart};
+use allotment_types::Timestamp;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::Query;
@@ -24,6 +28,8 @@ use crate::model::listing::ListFilter;
 
 /// The most bytes of a file in one response. A reader that is further behind skips ahead.
 const TAIL_LEN: u64 = 64 << 10;
+/// A longer line of a merged log is cut.
+const LINE_LEN_MAX: usize = 2000;
 
 /// A position in a sandbox file.
 #[derive(Debug, Default, Deserialize)]
@@ -152,6 +158,59 @@ pub(super) async fn last_stderr_line(visit: &WebUiRequest, named: &WebTaskQuery)
             .take(200)
             .collect(),
     )
+}
+
+/// The last `count` lines of a task's `stream`, each with the time at which it began.
+pub(super) async fn last_lines(
+    visit: &WebUiRequest,
+    named: WebTaskQuery,
+    stream: &str,
+    count: usize,
+) -> Result<Vec<(Timestamp, String)>, WebUiError> {
+    let RemoteSandbox {
+        agent,
+        mut client,
+        task,
+    } = RemoteSandbox::of(visit, &named).await?;
+    let mut request = agent.request(SandboxReadRequest {
+        framework_id: task.framework_id,
+        task_id: task.id,
+        path: stream.to_owned(),
+        ..SandboxReadRequest::default()
+    });
+    let mut start = LogStart::default();
+    start.tail = Some(count as u64);
+    let header = start.to_header().parse().map_err(WebUiError::bug)?;
+    request.metadata_mut().insert(timed_logs::HEADER, header);
+    let response = client.read(request).await?;
+    if !response.metadata().contains_key(timed_logs::HEADER) {
+        return Err(WebUiError::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "its agent records no times; upgrade it",
+        ));
+    }
+    let (mut chunks, mut is_within_line) = (response.into_inner(), false);
+    let mut lines: VecDeque<(Timestamp, Vec<u8>)> = VecDeque::new();
+    while let Some((time, bytes)) = chunks
+        .message()
+        .await?
+        .and_then(|chunk| timed_logs::decode(chunk.data))
+    {
+        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
+            if !std::mem::replace(&mut is_within_line, !piece.ends_with(b"\n")) {
+                lines.push_back((time, Vec::new()));
+            }
+            if let Some((_, line)) = lines.back_mut() {
+                line.extend(piece.iter().take(LINE_LEN_MAX - line.len()));
+            }
+        }
+        lines.drain(..lines.len().saturating_sub(count));
+    }
+    let text = |line: &[u8]| String::from_utf8_lossy(line).trim_end().to_owned();
+    Ok(lines
+        .into_iter()
+        .map(|(time, line)| (time, text(&line)))
+        .collect())
 }
 
 pub(super) async fn usage(visit: WebUiRequest, Query(named): Query<WebTaskQuery>) -> WebUiResult {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::listing::{ListFilter, passes};
 
 /// The maximum number of cells in the map. Beyond it, a cell represents several agents.
-const CELLS_MAX: usize = 600;
+pub(super) const CELLS_MAX: usize = 600;
 
 /// An agent's state in one word: its problem if it has one, otherwise the activity that operators
 /// set.
@@ -29,22 +29,29 @@ fn load(agent: &UiAgentRow) -> f64 {
     part(used.cpus, all.cpus).max(part(used.mem, all.mem))
 }
 
-fn by_name(a: &UiAgentRow, b: &UiAgentRow) -> Ordering {
+pub(super) fn by_name(a: &UiAgentRow, b: &UiAgentRow) -> Ordering {
     (&a.hostname, &a.id).cmp(&(&b.hostname, &b.id))
 }
 
+pub(super) fn matches(agent: &UiAgentRow, filter: &ListFilter) -> bool {
+    let attributes = agent.attributes.join(" ");
+    let fields = [
+        agent.id.as_str(),
+        &agent.hostname,
+        state(agent),
+        &attributes,
+    ];
+    passes(&filter.state, state(agent)) && filter.text.are_in(&fields)
+}
+
+pub(super) fn least_healthy<'a>(
+    agents: impl Iterator<Item = &'a UiAgentRow>,
+) -> Option<&'a UiAgentRow> {
+    agents.min_by_key(|a| (a.state == "registered", a.activity == "active"))
+}
+
 pub(crate) fn list(agents: &[UiAgentRow], filter: &ListFilter) -> Value {
-    let matches = |agent: &&UiAgentRow| {
-        let attributes = agent.attributes.join(" ");
-        let fields = [
-            agent.id.as_str(),
-            &agent.hostname,
-            state(agent),
-            &attributes,
-        ];
-        passes(&filter.state, state(agent)) && filter.text.are_in(&fields)
-    };
-    let mut matched: Vec<&UiAgentRow> = agents.iter().filter(matches).collect();
+    let mut matched = Vec::from_iter(agents.iter().filter(|agent| matches(agent, filter)));
     filter.order(&mut matched, &|a, b| {
         let first = match filter.sort.as_str() {
             "fullest" => load(b).total_cmp(&load(a)),
@@ -72,8 +79,7 @@ pub(crate) fn map(agents: &[UiAgentRow]) -> Value {
     sorted.sort_unstable_by(|a, b| by_name(a, b));
     let each = agents.len().div_ceil(CELLS_MAX).max(1);
     let cells = sorted.chunks(each).filter_map(|cell| {
-        let fine = |a: &&&UiAgentRow| (a.state == "registered", a.activity == "active");
-        let worst = cell.iter().min_by_key(fine)?;
+        let worst = least_healthy(cell.iter().copied())?;
         let load = cell.iter().map(|agent| load(agent)).sum::<f64>() / cell.len() as f64;
         Some(json!({
             "id": worst.id.as_str(),

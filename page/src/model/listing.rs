@@ -77,6 +77,29 @@ impl ListFilter {
         rows[..end].sort_unstable_by(order);
     }
 
+    /// The rows whose `state` passes, and that have the search words in it or in these fields.
+    pub(crate) fn select<'a>(&self, rows: &'a [Value], fields: &[&str]) -> Vec<&'a Value> {
+        let text = |value: &Value| {
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+        };
+        let matches = |row: &&Value| {
+            let values = fields.iter().chain(&["state"]).map(|field| &row[field]);
+            let texts = Vec::from_iter(values.filter(|it| !it.is_null()).map(text));
+            passes(&self.state, row["state"].as_str().unwrap_or_default())
+                && self
+                    .text
+                    .are_in(&Vec::from_iter(texts.iter().map(String::as_str)))
+        };
+        rows.iter().filter(matches).collect()
+    }
+
+    /// One page of the rows that [`Self::select`] returns.
+    pub(crate) fn search(&self, rows: &[Value], fields: &[&str]) -> Value {
+        self.page(&self.select(rows, fields), |row| (*row).clone())
+    }
+
     /// One page of the matching rows.
     pub(crate) fn page<T>(&self, matched: &[T], show: impl Fn(&T) -> Value) -> Value {
         let skip = self.first(matched.len());

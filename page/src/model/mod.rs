@@ -1,7 +1,7 @@
 //! Pure functions of the master's rows, with no sockets and no clock.
 //!
 //! - `listing`: search and pagination. `agents`, `tasks`: their lists. `overview`: the cluster's
-//!   totals.
+//!   totals. `occupancy`: the map of agents by team. `groups`: the tree of apps.
 //! - `attention`: waiting or failing work. `fair`: each role's fair share. `history`: allocation
 //!   over time.
 //! - `replay`: the last hours under different rules. `terminal`: a shell's screen. `format`:
@@ -12,8 +12,10 @@ pub(crate) mod attention;
 pub(crate) mod csv;
 mod fair;
 pub(crate) mod format;
+pub(crate) mod groups;
 pub(crate) mod history;
 pub(crate) mod listing;
+pub(crate) mod occupancy;
 pub(crate) mod overview;
 pub(crate) mod replay;
 pub(crate) mod tasks;

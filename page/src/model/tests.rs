@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use allotment_master::core::rows::{
-    ClusterSummary, CpuMemSize, TaskRunRecord, UiAgentRow, UiFrameworkRow, UiTaskRow,
+    AgentOccupancy, ClusterSummary, CpuMemSize, TaskRunRecord, UiAgentRow, UiFrameworkRow,
+    UiTaskRow,
 };
 use allotment_proto::allot::{RoleView, ScalarView};
 use allotment_proto::convert::resources_view;
@@ -14,8 +15,9 @@ use serde_json::{Value, json};
 
 use super::fair::FairShares;
 use super::history::AllocationHistory;
+use super::listing::ListFilter;
 use super::replay::{RecentActivity, compare};
-use super::{agents, attention, tasks};
+use super::{agents, attention, groups, occupancy, tasks};
 
 fn cores(n: u64) -> CpuMemSize {
     CpuMemSize {
@@ -244,5 +246,64 @@ fn an_invalid_proposal_is_rejected_with_a_message() {
         replayed(0, rule(1.0, ""))
             .unwrap_err()
             .contains("nothing to replay")
+    );
+}
+
+#[test]
+fn the_map_divides_an_agent_among_teams_held_and_stranded_room() {
+    let room = |number, role: &str, (cpus, mem), held| {
+        let total: Resources = "cpus:8;mem:800".parse().unwrap();
+        let mut room = AgentOccupancy::idle(agent(number, "registered"), &total);
+        room.allocated = [cpus, mem, 0].map(Fixed::units);
+        room.roles
+            .insert(Role::parse(role).unwrap(), room.allocated);
+        room.held = [held, 0, 0].map(Fixed::units);
+        room.smallest_task = Some(cores(1));
+        room
+    };
+    let rooms = [
+        room(1, "eng/web", (2, 750), 0),
+        room(2, "ops", (3, 300), 8),
+        room(3, "eng", (1, 100), 2),
+    ];
+    let map = |caller: &Caller| {
+        occupancy::map(
+            &rooms,
+            0,
+            std::iter::empty(),
+            (caller, &ListFilter::default()),
+        )
+    };
+    let all = map(&Caller::anybody());
+    assert_eq!(all["teams"], json!(["eng", "ops"]));
+    let parts = json!({ "total": 24.0, "teams": [3.0, 3.0, 0.0, 0.0, 0.0, 0.0], "others": 0.0, "held": 7.0, "stranded": 6.0 });
+    assert_eq!(all["all"], parts);
+    assert_eq!(all["cells"][1]["parts"]["held"], 5.0);
+
+    let member = map(&Caller::new(
+        PrincipalKind::User,
+        "user1",
+        vec!["view:ops".parse().unwrap()],
+    ));
+    assert_eq!(
+        (&member["teams"], &member["all"]["others"]),
+        (&json!(["ops"]), &json!(3.0))
+    );
+}
+
+#[test]
+fn a_group_sums_its_apps_and_shows_the_worst_state() {
+    let app = |id: &str, state: &str| json!({ "id": id, "state": state, "instances": 2, "running": 1, "cpus": 0.5, "mem": 8 });
+    let apps = [
+        app("/a-b", "running"),
+        app("/a/x/web", "failing"),
+        app("/a/db", "running"),
+    ];
+    let tree = groups::tree(&Vec::from_iter(&apps));
+    let ids = Vec::from_iter(tree.iter().map(|row| row["id"].as_str().unwrap()));
+    assert_eq!(ids, ["/a", "/a/db", "/a/x", "/a/x/web", "/a-b"]);
+    assert_eq!(
+        tree[0],
+        json!({ "id": "/a", "depth": 0, "is_group": true, "state": "failing", "apps": 2.0, "running": 2.0, "instances": 4.0, "cpus": 2.0, "mem": 32.0 })
     );
 }

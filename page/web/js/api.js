@@ -48,6 +48,9 @@ export const marathon = (kind, id = "") =>
     .map(encodeURIComponent)
     .join("/")}`;
 
+/** @type {(kind: "functions" | "schedules", name?: string) => string} The route of a function or a schedule. */
+export const named = (kind, name = "") => `v1/${kind}/${encodeURIComponent(name)}`;
+
 /** @type {(error: unknown) => string} */
 export const reason = (error) => (error instanceof Error ? error.message : String(error));
 

@@ -27,7 +27,7 @@ export function fullness({ name, total, allocated, offered }) {
 }
 
 /** @type {(name: string, tone: string) => Tag} */
-const swatch = (name, tone) => h("span", { class: `swatch ${tone}` }, name);
+export const swatch = (name, tone) => h("span", { class: `swatch ${tone}` }, name);
 
 /**
  * Areas lie on top of each other, lines do not.

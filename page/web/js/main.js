@@ -7,32 +7,60 @@ import { heading, link, missing, prose, state } from "./parts.js";
 import { address, current } from "./route.js";
 import { clock } from "./words.js";
 
-/** @type {Record<string, [string, () => Promise<Open>]>} Each screen's place in the menu, and its code. */
+/** @type {(module: string, name: string) => () => Promise<Open>} */
+const code = (module, name) => async () => (await import(`./screens/${module}.js`))[name];
+
+/** @type {Record<string, [string, string, () => Promise<Open>]>} Each screen's menu item and tab, and its code. */
 const SCREENS = {
-  "": ["Cluster", async () => (await import("./screens/cluster.js")).cluster],
-  apps: ["Apps", async () => (await import("./screens/apps.js")).apps],
-  app: ["Apps", async () => (await import("./screens/apps.js")).app],
-  "app-form": ["Apps", async () => (await import("./screens/app-form.js")).appForm],
-  jobs: ["Jobs", async () => (await import("./screens/jobs.js")).jobs],
-  cluster: ["Jobs", async () => (await import("./screens/jobs.js")).cluster],
-  job: ["Jobs", async () => (await import("./screens/jobs.js")).job],
-  spark: ["Spark", async () => (await import("./screens/spark.js")).spark],
-  agents: ["Agents", async () => (await import("./screens/agents.js")).agents],
-  agent: ["Agents", async () => (await import("./screens/agents.js")).agent],
-  pools: ["Pools", async () => (await import("./screens/pools.js")).pools],
-  pool: ["Pools", async () => (await import("./screens/pools.js")).pool],
-  tasks: ["Tasks", async () => (await import("./screens/tasks.js")).tasks],
-  task: ["Tasks", async () => (await import("./screens/tasks.js")).task],
-  sharing: ["Sharing", async () => (await import("./screens/sharing.js")).sharing],
-  framework: ["Sharing", async () => (await import("./screens/sharing.js")).framework],
-  role: ["Sharing", async () => (await import("./screens/sharing.js")).role],
-  usage: ["Usage", async () => (await import("./screens/usage.js")).usage],
-  "what-if": ["What if", async () => (await import("./screens/what-if.js")).whatIf],
-  events: ["Events", async () => (await import("./screens/events.js")).events],
-  find: ["", async () => (await import("./screens/find.js")).find],
+  "": ["Cluster", "Overview", code("cluster", "cluster")],
+  map: ["Cluster", "Map", code("map", "map")],
+  replicas: ["Cluster", "Replicas", code("replicas", "replicas")],
+  events: ["Cluster", "Events", code("events", "events")],
+  apps: ["Apps", "All apps", code("apps", "apps")],
+  app: ["Apps", "All apps", code("apps", "app")],
+  "app-form": ["Apps", "All apps", code("app-form", "appForm")],
+  groups: ["Apps", "Groups", code("groups", "groups")],
+  deployments: ["Apps", "Deployments", code("deployments", "deployments")],
+  jobs: ["Jobs", "Queue", code("jobs", "jobs")],
+  cluster: ["Jobs", "Queue", code("jobs", "cluster")],
+  job: ["Jobs", "Queue", code("jobs", "job")],
+  "job-form": ["Jobs", "Queue", code("job-form", "jobForm")],
+  schedules: ["Jobs", "Schedules", code("schedules", "schedules")],
+  schedule: ["Jobs", "Schedules", code("schedules", "schedule")],
+  functions: ["Functions", "", code("functions", "functions")],
+  function: ["Functions", "", code("functions", "oneFunction")],
+  spark: ["Spark", "", code("spark", "spark")],
+  pods: ["Kubernetes", "", code("kubernetes", "pods")],
+  pod: ["Kubernetes", "", code("kubernetes", "pod")],
+  stacks: ["Stacks", "", code("stacks", "stacks")],
+  stack: ["Stacks", "", code("stacks", "stack")],
+  tasks: ["Tasks", "", code("tasks", "tasks")],
+  task: ["Tasks", "", code("tasks", "task")],
+  routes: ["Network", "Routes", code("network", "routes")],
+  services: ["Network", "Service names", code("network", "services")],
+  service: ["Network", "Service names", code("network", "service")],
+  agents: ["Agents", "All agents", code("agents", "agents")],
+  agent: ["Agents", "All agents", code("agents", "agent")],
+  pools: ["Agents", "Pools", code("pools", "pools")],
+  pool: ["Agents", "Pools", code("pools", "pool")],
+  volumes: ["Agents", "Volumes", code("volumes", "volumes")],
+  sharing: ["Sharing", "Shares", code("sharing", "sharing")],
+  framework: ["Sharing", "Shares", code("sharing", "framework")],
+  role: ["Sharing", "Shares", code("sharing", "role")],
+  usage: ["Sharing", "Usage", code("usage", "usage")],
+  "what-if": ["Sharing", "What if", code("what-if", "whatIf")],
+  find: ["", "", code("find", "find")],
 };
-/** The first screen of each place. */
-const MENU = Object.entries(SCREENS).filter(([, [place]], at, all) => place && place !== all[at - 1]?.[1][0]);
+
+/** @type {(name: string, level: 0 | 1, chosen: string, item?: string) => View} Links to the first screen of each label. */
+function menu(name, level, chosen, item) {
+  const links = Object.entries(SCREENS)
+    .filter(([, place]) => place[level] && (item === undefined || place[0] === item))
+    .filter(([, place], at, all) => place[level] !== all[at - 1]?.[1][level])
+    .map(([screen, place]) => h("a", { href: address(screen), "aria-current": place[level] === chosen }, place[level]));
+  return links.length > 0 && h("nav", { key: name, class: name.toLowerCase(), "aria-label": name }, links);
+}
+
 /** A master that takes longer for its sums counts as gone. */
 const SILENT_MS = 8000;
 
@@ -52,7 +80,7 @@ function find(event) {
 
 /** @type {(trouble?: unknown) => void} The last data stay, grey, under what is wrong. */
 function drawFrame(trouble) {
-  const place = SCREENS[current().screen]?.[0];
+  const [item = "", tab = ""] = SCREENS[current().screen] ?? [];
   const box = {
     id: "find",
     name: "find",
@@ -63,15 +91,12 @@ function drawFrame(trouble) {
   };
   patch(byId("header"), [
     h("strong", {}, "Allotment"),
-    h(
-      "nav",
-      { "aria-label": "Screens" },
-      MENU.map(([screen, [label]]) => h("a", { href: address(screen), "aria-current": label === place }, label)),
-    ),
+    menu("Screens", 0, item),
     h("form", { role: "search", onsubmit: find }, h("input", box)),
     known?.visitor,
     !!known?.has_session && h("a", { href: "logout" }, "Sign out"),
     state(trouble ? "offline" : "live"),
+    menu("Tabs", 1, tab, item),
   ]);
   const masters = known && known.masters.length > 1 ? known.masters : [];
   patch(
@@ -109,7 +134,7 @@ async function draw() {
   }
   const shown = opened;
   try {
-    const [, load] = Object.hasOwn(SCREENS, screen) ? SCREENS[screen] : SCREENS[""];
+    const [, , load] = Object.hasOwn(SCREENS, screen) ? SCREENS[screen] : SCREENS[""];
     /** @type {Cluster} */
     const cluster = await ask("GET", "cluster", {}, undefined, SILENT_MS);
     const open = await load();

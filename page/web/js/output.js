@@ -8,6 +8,9 @@ const KEPT = 500_000;
 // biome-ignore lint/suspicious/noControlCharactersInRegex: colours for a terminal, which are left out
 const ESCAPES = /\u001b\[[0-9;?]*[A-Za-z]/g;
 
+/** @type {(text: string) => string} */
+export const plain = (text) => text.replace(ESCAPES, "");
+
 /** @type {WeakSet<Element>} Where the reader has scrolled back. */
 const detached = new WeakSet();
 
@@ -39,7 +42,7 @@ export function follower(task) {
       offset: before.offset,
       file: before.file,
     });
-    const piece = { key: `${file} ${offset}`, text: (skipped ? "[…]\n" : "") + text.replace(ESCAPES, "") };
+    const piece = { key: `${file} ${offset}`, text: (skipped ? "[…]\n" : "") + plain(text) };
     const pieces = text ? [...before.pieces.slice(-2000), piece] : before.pieces;
     while (pieces.reduce((n, { text }) => n + text.length, 0) > KEPT) pieces.shift();
     if (text || before !== read) read = { path, pieces, offset, file };

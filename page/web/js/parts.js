@@ -6,9 +6,11 @@ import { address, here } from "./route.js";
 import { quoted } from "./words.js";
 
 const TONES = {
-  runs: /^(running|active|connected|healthy|live|stable|done|completed|finished|succeeded|full)$/,
-  fails: /^(fail|lost|error|gone|dropped|unreachable|disconnected|silent|suspect|disk-full|unhealthy|futile|offline)/,
-  rests: /^(held|suspended|scheduled|deactivated|drained|killed|removed|ended|blocked)$/,
+  runs: /^(running|active|connected|healthy|live|stable|done|completed|finished|succeeded|full|leader|follower|standby|published|ready|in-use|complete)$/,
+  fails:
+    /^(fail|lost|error|gone|dropped|unreachable|disconnected|silent|suspect|disk-full|unhealthy|futile|offline|unpublished|unready|missing|incomplete|rolled back)/,
+  rests:
+    /^(held|suspended|scheduled|deactivated|drained|killed|removed|ended|blocked|paused|unused|disabled|kept|skipped)$/,
 };
 
 /** @type {(word: string) => string} The class of a state. */

@@ -14,7 +14,16 @@ type Open = (params: Params, left: AbortSignal) => Draw;
 type Column<T> = [string, "" | "number" | "short" | "part", (row: T) => View];
 type Series = { name: string; tone: string; values: number[] };
 
-type Listed<T> = { matched: number; skip: number; rows: T[] };
+type Listed<T> = { matched: number; skip: number; rows: T[]; warnings?: string[] };
+/** A screen that is one list. Its route is also its address. */
+type Listing<T> = Record<"title" | "hint" | "empty", string> & {
+  route: keyof Routes;
+  states?: string[];
+  command: string[];
+  key: (row: T) => string;
+  columns: (now: number) => Column<T>[];
+  below?: (page: Listed<T>) => View;
+};
 type Held = { cpus: number; mem: number };
 type Shared = Held & { name: string; share: number; fair: number | null };
 type Framework = Shared & {
@@ -134,12 +143,72 @@ type Pool = Record<"name" | "state" | "summary", string> & {
   demand: PoolDemand[];
   events: { time: number; text: string }[];
 };
+type MapCell = Record<"id" | "host" | "state" | "words", string> & { picture: View };
+type RoomParts = Record<"total" | "others" | "held" | "stranded", number> & { teams: number[] };
+type Explanation = Record<"state" | "headline" | "next", string>;
+type FunctionRow = Record<"id" | "name" | "state" | "runtime", string> &
+  Record<"workers" | "waiting" | "failed_events", number> &
+  Record<"role" | "problem", string | null> & { is_map: boolean };
+type Trigger = Partial<Record<"type" | "method" | "path" | "expression" | "bucket" | "prefix" | "suffix", string>>;
+type FunctionView = Record<"name" | "unique_name", string> &
+  Record<"workers" | "waiting" | "failed_events" | "modified", number> & {
+    problem: string | null;
+    url_problem?: string;
+    urls: Record<string, string>;
+    definition: Record<"runtime" | "handler", string> &
+      Record<"memory_mib" | "timeout_secs", number> & {
+        role: string | null;
+        code: { image?: { name: string } };
+        workers_max: number | null;
+        environment: Record<string, string>;
+        triggers: Trigger[];
+      };
+  };
+type FailedEvent = Record<"request_id" | "error" | "payload", string> & Record<"accepted" | "attempts", number>;
+type Schedule = Record<"name" | "owner" | "state" | "expression" | "overlap" | "missed", string> & {
+  time_zone: string | null;
+  command: string[];
+  next_run: number | null;
+  runs: { due: number; cluster: number | null; state: string; count: number; note: string | null }[];
+};
+type Pod = Record<"id" | "state", string> &
+  Record<"role" | "cause" | "node" | "controller", string | null> & {
+    created: number | null;
+    containers: { name: string; image: string; restarts: number; task: string | null }[];
+  };
+type Revision = { number: number; by: string; at: number; restores: number | null; description: string };
+type StackRow = { name: string; state: string; error: string | null; latest: Revision | null };
+type StackResource = Record<"kind" | "name" | "id" | "phase", string> & { cluster: number | null };
+type Route = Record<"name" | "state" | "kind" | "key" | "team" | "group" | "problem" | "last_error", string> &
+  Record<"port" | "requests" | "errors", number> & { schemes: string[]; canary_percent: number | null };
+type IngressNode = Record<"agent_id" | "hostname" | "address" | "state", string> & {
+  groups: string[];
+  connections: number;
+};
+type Endpoint = Record<"task_id" | "agent_id" | "hostname", string> &
+  Record<"address" | "reason", string | null> & { ports: string[]; ready: boolean };
+type Service = Record<"name" | "state" | "framework" | "role", string> &
+  Record<"names" | "published", string[]> &
+  Record<"backends" | "backends_ready", number> & { vip: string | null; endpoints: Endpoint[] };
+type Volume = Record<"id" | "kind" | "state" | "node" | "agent_id", string> &
+  Record<"owner" | "role", string | null> & { is_orphan: boolean; size_mib: number | null };
+type Replica = Record<"component" | "address" | "state", string> &
+  Partial<Record<"machine" | "version" | "message", string | null>> & { in_sync?: boolean | null };
+type GroupNode = Held &
+  Record<"id" | "state", string> &
+  Record<"depth" | "apps" | "running" | "instances", number> & { is_group: boolean };
+type Difference = { path: string; from: unknown; to: unknown };
 
 type Routes = {
   cluster: Cluster;
   attention: { total: number; rows: Concern[] };
   history: Record<"times" | "total" | "allocated" | "offered", number[]> & { roles: Record<string, number[]> };
   map: { each: number; cells: { id: string; host: string; state: string; load: number }[] };
+  occupancy: Record<"each" | "agents", number> & {
+    teams: string[];
+    all: RoomParts;
+    cells: { id: string; host: string; state: string; parts: RoomParts }[];
+  };
   agents: Listed<AgentRow>;
   agent: { view: AgentView; concern: Concern | null };
   tasks: Listed<TaskRow>;
@@ -166,6 +235,22 @@ type Routes = {
   why: { kind: string; id: string; lines: string[] };
   replay: Record<"today" | "proposed", Played> & Record<"seconds" | "tasks" | "agents" | "one_in", number>;
   apps: Listed<AppRow>;
+  groups: Listed<GroupNode>;
+  deployments: Listed<Deployment>;
+  "app-logs": {
+    tasks: { id: string; host: string; problem: string | null }[];
+    omitted: number;
+    lines: [number, number, string][];
+  };
+  functions: Listed<FunctionRow>;
+  schedules: Listed<Schedule>;
+  pods: Listed<Pod>;
+  stacks: Listed<StackRow>;
+  stack: StackRow & { revisions: Revision[] | null; resources: Listed<StackResource> };
+  routes: Listed<Route> & { nodes: IngressNode[] };
+  services: Listed<Service>;
+  volumes: Listed<Volume>;
+  replicas: Listed<Replica>;
   clusters: Listed<JobCluster>;
   jobs: { rows: Job[]; next: number | null };
   job: { job: Job; lines: string[] };
@@ -194,7 +279,10 @@ type App = Held & {
 type AppWhy = { verdict: string; headline?: string; next?: string; lines: string[] };
 type Deployment = {
   id: string;
+  version: string;
   affectedApps: string[];
+  affectedPods?: string[];
+  allotStatus?: { stopped?: string };
   currentStep: number;
   totalSteps: number;
   currentActions: { action: string; app?: string; pod?: string }[];

@@ -135,7 +135,7 @@ export function appForm({ id }) {
         ],
         { class: "fields", oninput, disabled: !verdict.ready },
       ),
-      command("app", "diff", "FILE"),
+      command("app", "add", "--dry-run", "FILE"),
     ];
   };
 }

@@ -2,6 +2,7 @@
 
 import { button, confirmed, field, form } from "../actions.js";
 import { ask, get, marathon, patient, Refusal } from "../api.js";
+import { changes, logs } from "../app-details.js";
 import { bar } from "../charts.js";
 import { h } from "../dom.js";
 import { choice, pager, ROWS, searchBox, table, unfiltered } from "../lists.js";
@@ -9,6 +10,7 @@ import { apart, columns, command, heading, link, missing, panel, quiet, state, w
 import { address, here } from "../route.js";
 import * as tables from "../tables.js";
 import { clock, counted, mib, number } from "../words.js";
+import { doing, undo } from "./deployments.js";
 
 /** @type {(method: string, route: string, body?: unknown, query?: Query) => Promise<unknown>} Asks before it overrides. */
 export async function change(method, route, body, query = {}) {
@@ -47,24 +49,21 @@ export const apps = () => async (params) => {
 };
 
 /** @type {(deployment: Deployment, app: App) => Tag} */
-function deploying({ id, currentStep, totalSteps, currentActions, affectedApps }, app) {
+function deploying(deployment, app) {
+  const { currentStep, totalSteps, currentActions } = deployment;
   const replaces = currentActions.some((one) => one.app === app.id && one.action === "RestartApplication");
   const running = app.tasks.filter((task) => task.state === "TASK_RUNNING");
   const done = running.filter((task) => !replaces || task.version === app.version).length;
-  const doing = currentActions
-    .slice(0, 5)
-    .map((one) => `${one.action.replace(/Application|Pod/, "").toLowerCase()} ${one.app ?? one.pod}`);
-  const undo = () => ask("DELETE", `v2/deployments/${encodeURIComponent(id)}`);
   return panel(
     "Deployment",
     [
       apart(
-        `Step ${currentStep} of ${totalSteps}: ${doing.join(", ")}`,
+        `Step ${currentStep} of ${totalSteps}: ${doing(deployment)}`,
         `${done} of ${app.instances} running${replaces ? ` the new version, ${running.length - done} an old one` : ""}`,
       ),
       bar(app.instances, { c0: done }),
     ],
-    button("Undo", undo, `Roll back ${counted(affectedApps.length, "app")} to the state before this deployment?`),
+    undo(deployment),
   );
 }
 
@@ -116,8 +115,8 @@ const remove = (route, id) =>
 /** @type {(definition: unknown) => Tag} */
 const json = (definition) => h("pre", { tabindex: 0 }, JSON.stringify(definition, null, 2));
 
-/** @type {(id: string) => Promise<View>} */
-async function pod(id) {
+/** @type {(id: string, log: () => Promise<View>) => Promise<View>} */
+async function pod(id, log) {
   const route = marathon("pods", id);
   /** @type {[PodStatus, AppWhy]} */
   const [status, reasons] = await Promise.all([
@@ -147,6 +146,7 @@ async function pod(id) {
         "No instances.",
       ),
     ),
+    await log(),
     panel("Definition", json(status.spec)),
     command("why", id),
   ];
@@ -155,9 +155,11 @@ async function pod(id) {
 /** @type {Open} */
 export function app({ id = "" }) {
   const route = marathon("apps", id);
-  const stderr = patient(null);
+  const [stderr, output] = [patient(null), logs(id)];
+  /** @type {(version: string) => Promise<unknown>} */
+  const definitionOf = (version) => ask("GET", `${route}/versions/${encodeURIComponent(version)}`);
   /** @type {(app: App, params: Params) => Promise<View>} */
-  const draw = async (app, { skip, version: chosen = app.version }) => {
+  const draw = async (app, { skip, log, against, version: chosen = app.version }) => {
     const failure = app.lastTaskFailure;
     /** @type {[AppWhy, {attention: {id: string, state: string}[]}, Deployment[], {versions: string[]}, View, View]} */
     const [reasons, { attention }, deployments, { versions }, definition, said] = await Promise.all([
@@ -165,9 +167,13 @@ export function app({ id = "" }) {
       ask("GET", "v2/why"),
       ask("GET", "v2/deployments"),
       ask("GET", `${route}/versions`),
-      ask("GET", `${route}/versions/${encodeURIComponent(chosen)}`).then(json, missing),
+      definitionOf(chosen).then(json, missing),
       failure && stderr(() => lastWords(failure.taskId)),
     ]);
+    const other = against ?? versions[versions.indexOf(chosen) + 1];
+    const [older, newer] = [other, chosen].toSorted();
+    const changed =
+      !!other && (await Promise.all([older, newer].map(definitionOf)).then(([a, b]) => changes(a, b), missing));
     const deployment = deployments.find((one) => one.affectedApps.includes(app.id));
     const trouble = attention.find((one) => one.id === app.id)?.state;
     const atRest = app.instances ? (app.allotStatus?.state ?? "running") : "suspended";
@@ -189,7 +195,12 @@ export function app({ id = "" }) {
       remove(route, id),
     ];
     const history = table(versions, String, [
-      ["Version", "", (version) => h("a", { href: here({ version }) }, dated(version))],
+      ["Version", "", (version) => h("a", { href: here({ version, against: "" }) }, dated(version))],
+      [
+        "Compare",
+        "short",
+        (version) => (version === chosen ? "shown" : h("a", { href: here({ against: version }) }, "Compare")),
+      ],
       [
         "Action",
         "short",
@@ -211,6 +222,8 @@ export function app({ id = "" }) {
           link("task", { id: failure.taskId }, "View task"),
         ),
       panel("Instances", instances(app, Number(skip) || 0)),
+      await output(log),
+      changed && panel("Changes", changed, quiet(`from ${dated(older)} to ${dated(newer)}`)),
       columns(panel("Versions", history), panel("Definition", definition, quiet(`of ${dated(chosen)}`))),
       command("why", app.id),
     ];
@@ -218,6 +231,6 @@ export function app({ id = "" }) {
   return (params) =>
     /** @type {Promise<{app: App}>} */ (ask("GET", route)).then(
       ({ app }) => draw(app, params),
-      (error) => pod(id).catch(() => Promise.reject(error)),
+      (error) => pod(id, () => output(params.log)).catch(() => Promise.reject(error)),
     );
 }

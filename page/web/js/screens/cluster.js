@@ -1,16 +1,18 @@
 // Is all well? If not: what, and why?
 
+import { grid, teamMap } from "../agent-map.js";
 import { get, patient } from "../api.js";
 import { bar, chart, fullness } from "../charts.js";
 import { h } from "../dom.js";
 import { table } from "../lists.js";
-import { columns, command, heading, link, missing, panel, prose, quiet, state, tabs, tone } from "../parts.js";
-import { address } from "../route.js";
-import { events, SHARE, serial } from "../tables.js";
+import { columns, command, heading, link, missing, panel, prose, quiet, state, tabs } from "../parts.js";
+import { events, SHARE } from "../tables.js";
 import { amount, counted, named, number, percent, span } from "../words.js";
 
 /** Up to so many agents have their names on the map. */
 const NAMED_MAX = 40;
+/** With more agents, adding up the teams would delay the first render. */
+const TEAMS_MAX = 200;
 /** @type {Record<string, string>} The list in which the others of a row are. */
 const LISTS = {
   agent: "agents",
@@ -20,6 +22,9 @@ const LISTS = {
   framework: "sharing",
   spark: "spark",
   pool: "pools",
+  function: "functions",
+  pod: "pods",
+  schedule: "schedules",
 };
 
 /** @type {(concern: Concern) => View} */
@@ -82,19 +87,22 @@ function curves(resource, { times, total, allocated, offered, roles }) {
   return chart("area", times, series, (n) => amount(resource, n));
 }
 
-/** @type {(map: Routes["map"]) => Tag} */
-function map({ each, cells }) {
-  const dense = cells.length > NAMED_MAX;
-  const all = cells.map(({ id, host, state, load }) => {
-    const title = `${host}: ${state}, ${percent(load)} allocated`;
-    const props = { key: id, href: address("agent", { id }), class: tone(state), title, tabindex: dense && -1 };
-    return h("a", props, !dense && [host, serial(id)], bar(1, { c0: load }));
-  });
-  return panel(
-    "Agents",
-    h("div", { class: dense ? "map dense" : "map" }, all),
-    quiet(each > 1 ? `allocated share; ${each} agents per cell` : "allocated share"),
-  );
+/** @type {(agents: number, resource: string) => Promise<Tag>} */
+async function map(agents, resource) {
+  const whole = link("map", {}, "Map");
+  if (agents <= TEAMS_MAX) {
+    const shown = ["mem", "gpus"].includes(resource) ? resource : "cpus";
+    const teams = teamMap(await get("occupancy", { resource: shown }), shown, NAMED_MAX, "small");
+    return panel("Agents", teams, [quiet(`${named(shown)} by team`), whole]);
+  }
+  const { each, cells } = await get("map");
+  const all = cells.map(({ load, ...agent }) => ({
+    ...agent,
+    words: `${percent(load)} allocated`,
+    picture: bar(1, { c0: load }),
+  }));
+  const legend = each > 1 ? `allocated share; ${each} agents per cell` : "allocated share";
+  return panel("Agents", grid(all, true, "small"), [quiet(legend), whole]);
 }
 
 /** @type {Open} */
@@ -104,7 +112,7 @@ export function cluster() {
     const [head, history, agents, lately] = await Promise.all([
       concerns(() => attention(sums).catch((error) => [heading("Cluster"), missing(error)])),
       get("history", { resource, seconds }),
-      get("map"),
+      map(sums.agents, resource),
       get("events").then(({ rows }) => events(rows.slice(0, 6)), missing),
     ]);
     const largest = sums.frameworks.toSorted((a, b) => b.share - a.share).slice(0, 8);
@@ -137,7 +145,7 @@ export function cluster() {
           panel("Allocation over time", curves(resource, history), choices),
           panel("Now", sums.resources.map(fullness)),
         ),
-        columns(map(agents), panel("Shares by framework", shares, link("sharing", {}, "Sharing"))),
+        columns(agents, panel("Shares by framework", shares, link("sharing", {}, "Sharing"))),
       ],
       panel("Recent events", lately, link("events", {}, "All events")),
       command("top"),

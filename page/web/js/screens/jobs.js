@@ -7,7 +7,7 @@ import { graph } from "../graph.js";
 import { choice, pager, searchBox, table, unfiltered } from "../lists.js";
 import { following } from "../output.js";
 import { command, facts, heading, link, missing, panel, prose, quiet, state, tabs, why } from "../parts.js";
-import { here } from "../route.js";
+import { address, here } from "../route.js";
 import { clusters, progress } from "../tables.js";
 import { bytes, counted, mib, number, span } from "../words.js";
 
@@ -67,9 +67,10 @@ export const jobs =
       heading("Jobs", quiet(counted(page.matched, "cluster")), [
         searchBox("Number, name, owner or command"),
         choice("state", "any state", "idle", "running", "held", "failed"),
+        h("a", { class: "button", href: address("job-form") }, "Submit jobs"),
       ]),
       panel("", [
-        clusters(page.rows, unfiltered(params, "The queue is empty. Submit jobs with `allot job submit FILE`.")),
+        clusters(page.rows, unfiltered(params, "The queue is empty. Submit jobs here, or with `allot job add FILE`.")),
         pager(page),
       ]),
       ended.rows.length > 0 && panel("Ended", listed(ended, now)),

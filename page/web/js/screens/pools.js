@@ -7,7 +7,7 @@ import { serial } from "../tables.js";
 import { clock, number, span } from "../words.js";
 
 const ABOUT = "A pool starts agents when work is waiting, and stops them when they are idle.";
-const EXAMPLE = "`allot pool add small --resources 'cpus:2;mem:2g' --max 3`";
+const EXAMPLE = "`allot pool add small --cpus 2 --mem 2g --max 3`";
 
 /** @type {(pool: Pool, ...phases: string[]) => string} */
 const count = ({ machines }, ...phases) => number(machines.filter((machine) => phases.includes(machine.state)).length);
