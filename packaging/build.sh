@@ -3,7 +3,7 @@
 # image.
 #
 #   bash packaging/build.sh                    builds the program, too; needs musl-gcc (musl-tools)
-#   bash packaging/build.sh --machine aarch64  for another kind of machine; docs/install.md has the tools
+#   bash packaging/build.sh --machine aarch64  for another kind of machine; docs/reference/operations.md has the tools
 #   bash packaging/build.sh --program FILE     packs a program that was built before
 #   bash packaging/build.sh --out DIR          puts everything elsewhere
 set -euo pipefail

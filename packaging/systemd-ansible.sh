@@ -69,7 +69,7 @@ replaces_the_first_master() {
     wipe_disk one
     boot one
     play --limit one
-    on two allot node remove "$agent"
+    on two allot node rm "$agent"
     eventually is_healthy one
 }
 

@@ -73,7 +73,7 @@ user_sees_the_status() {
     prints '["healthy",1,"never"]' query '[.state, .machine_failures_tolerated, .last_backup.state]' \
         on three allot status --credentials viewer.pem
     prints 9 query length on three allot replica list --credentials viewer.pem
-    rejected administer on three allot replica remove batch two --credentials viewer.pem
+    rejected administer on three allot replica rm batch two --credentials viewer.pem
 }
 
 agents() { query '[.[] | {id, certificate}] | sort' on one allot node list; }
@@ -216,8 +216,8 @@ returns_with_an_empty_disk() {
     on one touch open
     on one dpkg --install /root/allot.deb
     follow operations.md 'Replace a lost machine'
-    rejected "allot node remove $agent" on two allot status
-    on two allot node remove "$agent"
+    rejected "allot node rm $agent" on two allot status
+    on two allot node rm "$agent"
     eventually is_redundant one
 }
 
@@ -237,7 +237,7 @@ rejoins_without_its_data() {
     on two rm -rf /var/lib/allot
     on two systemctl start allot.target
     eventually on two allot setup
-    on one allot node remove "$agent"
+    on one allot node rm "$agent"
     eventually is_redundant two
 }
 

@@ -20,6 +20,7 @@ use allotment_operator::access::{change, client, list};
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{ChangeAccessResponse, WhoAmIRequest};
 use allotment_security::Invitation;
+use serde_json::json;
 
 use crate::context::CliContext;
 use crate::exit::CliError;
@@ -50,7 +51,7 @@ pub(crate) struct LoginArgs {
 pub(crate) async fn login(ctx: &CliContext, args: LoginArgs) -> anyhow::Result<ExitCode> {
     let file = credentials::user_file(ctx.credentials.as_deref())?;
     let Some(token) = &args.token else {
-        return oidc::login(&file, &args.oidc.unwrap_or_default(), args.issuer).await;
+        return oidc::login(ctx, &file, &args.oidc.unwrap_or_default(), args.issuer).await;
     };
     let enrolled = enroll(token, EnrollmentRequest::default()).await;
     let material = enrolled.map_err(CliError::Usage)?.material;
@@ -60,7 +61,8 @@ pub(crate) async fn login(ctx: &CliContext, args: LoginArgs) -> anyhow::Result<E
     let identity = identity.map_or_else(String::new, |identity| {
         format!("{identity} of cluster {}", identity.cluster)
     });
-    output::line(&format!("logged in as {identity}"))?;
+    let result = json!({ "identity": identity, "credentials": file });
+    output::done(ctx.output, result, &format!("logged in as {identity}"))?;
     output::note(&format!(
         "keep {} private: it authenticates as {identity}; `allot whoami` shows your permissions",
         file.display()
@@ -95,14 +97,24 @@ pub(crate) async fn whoami(ctx: &CliContext) -> anyhow::Result<ExitCode> {
 /// Applies a change and prints the master's message.
 async fn change_and_print(ctx: &CliContext, requested: Change) -> anyhow::Result<ExitCode> {
     let done = change(ctx, requested).await?;
-    output::line(&output::sanitize(&done.message))?;
+    output::done(ctx.output, json!({}), &output::sanitize(&done.message))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints a newly created secret on stdout, and instructions for it on stderr.
-fn print_secret(done: &ChangeAccessResponse, advice: &str) -> anyhow::Result<ExitCode> {
+/// Prints a newly created secret on stdout, and instructions for it on stderr. `key` is its
+/// name in JSON.
+fn print_secret(
+    ctx: &CliContext,
+    key: &str,
+    done: &ChangeAccessResponse,
+    advice: &str,
+) -> anyhow::Result<ExitCode> {
     allotment_security::private::restrict_stdout();
-    output::line(done.token().trim_end())?;
+    let secret = done.token().trim_end();
+    match ctx.output {
+        output::OutputFormat::Table => output::line(secret)?,
+        format => output::done(format, json!({ key: secret }), &done.message)?,
+    }
     output::note(&format!("{}; {advice}", done.message));
     Ok(ExitCode::SUCCESS)
 }

@@ -36,6 +36,26 @@ pub(crate) fn size(text: &str) -> Result<f64, String> {
     Ok(number.parse::<f64>().map_err(|_| wrong())? * unit / MIB)
 }
 
+/// GPUs: none, a whole number, or a fraction of one.
+pub(crate) fn gpus(text: &str) -> Result<Fixed, String> {
+    let number = text.trim().parse::<f64>().ok();
+    let gpus = number.and_then(|number| {
+        let gpus = Fixed::from_f64(number).ok()?;
+        (number == 0.0 || !gpus.is_zero()).then_some(gpus)
+    });
+    let gpus = gpus.ok_or("use a whole number of GPUs, or a fraction from 0.001 to 0.999")?;
+    allotment_types::gpus::check_gpus(gpus).map_err(|error| error.to_string())?;
+    Ok(gpus)
+}
+
+/// Converts `cpus=2,mem=4g` to Mesos' syntax, `cpus:2;mem:4g`. Any other text stays as it is.
+pub(crate) fn resource_list(text: &str) -> String {
+    if text.contains([':', '[', '{']) || !text.split(',').all(|part| part.contains('=')) {
+        return text.to_owned();
+    }
+    text.replace('=', ":").replace(',', ";")
+}
+
 fn positive(number: f64) -> Result<Fixed, String> {
     let amount = Fixed::from_f64(number).map_err(|error| error.to_string())?;
     if amount.is_zero() {

@@ -26,18 +26,21 @@ use std::process::ExitCode;
 
 use allotment_operator::apps::AppsRequest;
 use allotment_services::core::json;
+use allotment_types::Fixed;
 use anyhow::Context as _;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use crate::amount;
 use crate::context::CliContext;
+use crate::conventions::WaitArgs;
 use crate::exit::CliError;
 use crate::http::RestResponse;
 use crate::output::{self, OutputFormat, WatchArgs};
 use crate::task_io::logs::LogArgs;
 use crate::values::shutdown_delay;
+use crate::work::WorkItem;
 use api::{ServicesApiClient, checked_id, force_query, group_path, path};
-use logs::logs;
 use pods::{is_pod, pod_path};
 use versions::{rollback, versions};
 use view::{AppDetails, show};
@@ -55,9 +58,26 @@ struct AppChangeFlags {
     /// Override a deployment that is already changing the app
     #[arg(long)]
     force: bool,
-    /// Wait until the deployment is complete
-    #[arg(long)]
-    wait: bool,
+    /// Show the changes without applying them
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: WaitArgs<false>,
+}
+
+/// The resources that `allot app update` changes.
+#[derive(Debug, clap::Args)]
+#[group(id = "size")]
+struct AppSizeArgs {
+    /// Set the cores of each instance
+    #[arg(long, value_name = "CORES", value_parser = amount::cores)]
+    cpus: Option<Fixed>,
+    /// Set the memory of each instance, in MiB or with a unit such as 1g
+    #[arg(long, value_name = "SIZE", value_parser = amount::mib)]
+    mem: Option<Fixed>,
+    /// Set the GPUs of each instance: a whole number, or a fraction of one such as 0.25
+    #[arg(long, value_name = "N", value_parser = amount::gpus)]
+    gpus: Option<Fixed>,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -68,19 +88,17 @@ enum AppCommand {
     Add {
         /// Read the definition from this file; `-` reads stdin
         file: String,
-        /// Show the changes without applying them
-        #[arg(long, conflicts_with = "wait")]
-        dry_run: bool,
         #[command(flatten)]
         change: AppChangeFlags,
     },
     /// Create an app from an image, and wait until its instances are ready
     ///
-    /// Example: `allot app run --name web --replicas 3 -p 8082:80 nginx`
+    /// Example: `allot app run --name web --instances 3 -p 8082:80 nginx`
     Run(Box<run::AppRunArgs>),
     /// Show how a definition would change an app and each of its instances
     ///
     /// Example: `allot app diff web.json`
+    #[command(hide = true)]
     Diff {
         /// Read the definition from this file; `-` reads stdin
         file: String,
@@ -95,7 +113,7 @@ enum AppCommand {
         #[arg(long)]
         name: Option<String>,
         /// Print the group's definition without creating it
-        #[arg(long, conflicts_with_all = ["wait", "force"])]
+        #[arg(long, conflicts_with_all = ["wait", "force", "dry_run"])]
         print: bool,
         #[command(flatten)]
         change: AppChangeFlags,
@@ -103,7 +121,6 @@ enum AppCommand {
     /// List apps and pods
     ///
     /// Example: `allot app list --watch`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -136,7 +153,7 @@ enum AppCommand {
         #[command(flatten)]
         change: AppChangeFlags,
     },
-    /// Update an app's image, variables, hosts, policies or the fields in a JSON file, and keep the rest
+    /// Update an app's image, variables, resources, hosts, policies or the fields in a JSON file, and keep the rest
     ///
     /// Example: `allot app update /web --image nginx:1.27 --wait`
     Update {
@@ -144,7 +161,7 @@ enum AppCommand {
         app: String,
         /// Read the changes from this file; `-` reads stdin. A group's `apps` list must name every
         /// app to keep
-        #[arg(required_unless_present_any = ["image", "env", "traffic", "policies"], conflicts_with_all = ["image", "env", "traffic", "policies"])]
+        #[arg(required_unless_present_any = ["image", "env", "size", "traffic", "policies"], conflicts_with_all = ["image", "env", "size", "traffic", "policies"])]
         file: Option<String>,
         /// Set the app's image
         #[arg(long)]
@@ -152,6 +169,8 @@ enum AppCommand {
         /// Set an environment variable (repeatable)
         #[arg(long, short, value_parser = run::pair, value_name = "NAME=VALUE")]
         env: Vec<(String, String)>,
+        #[command(flatten)]
+        size: AppSizeArgs,
         #[command(flatten)]
         traffic: Box<traffic::TrafficArgs>,
         #[command(flatten)]
@@ -165,9 +184,8 @@ enum AppCommand {
     Promote {
         /// App or pod id
         app: String,
-        /// Wait until the update is complete
-        #[arg(long)]
-        wait: bool,
+        #[command(flatten)]
+        wait: WaitArgs<false>,
     },
     /// Block connections from other teams' containers to a group, with a rolling update
     ///
@@ -190,16 +208,17 @@ enum AppCommand {
     /// Delete an app and kill its tasks
     ///
     /// Example: `allot app rm /web`
-    #[command(visible_alias = "remove")]
     Rm {
         /// App id, or group id with --group
         app: String,
         /// Delete a group and all of its apps
         #[arg(long)]
         group: bool,
-        /// Wait until the last task has stopped
-        #[arg(long)]
-        wait: bool,
+        /// Show the changes without applying them
+        #[arg(long, conflicts_with = "wait")]
+        dry_run: bool,
+        #[command(flatten)]
+        wait: WaitArgs<false>,
     },
     /// List the versions of an app, newest first
     ///
@@ -242,15 +261,9 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
         import::print(ctx, &import::read(file, name.as_deref())?)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let api = ServicesApiClient {
-        url: ctx.services_url().await?,
-    };
+    let api = ServicesApiClient::find_in(ctx).await?;
     match args.command {
-        AppCommand::Add {
-            file,
-            dry_run,
-            change,
-        } => add(ctx, &api, read(&file)?, dry_run, change).await?,
+        AppCommand::Add { file, change } => add(ctx, &api, read(&file)?, change).await?,
         AppCommand::Run(args) => run::run(ctx, &api, &args).await?,
         AppCommand::Close { group, change } => {
             network::set_closed(ctx, &api, &group, true, change).await?
@@ -274,19 +287,24 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
             instances,
             change,
         } => {
-            let (reply, kind) = if let Some(mut pod) = api.pod(&app).await? {
+            let (request, body, kind) = if let Some(mut pod) = api.pod(&app).await? {
                 pod["scaling"]["instances"] = json!(instances);
-                (api.put_pod(&app, pod, change.force).await?, "pod")
+                ((Method::PUT, pod_path(&app, "", change.force)?), pod, "pod")
             } else {
-                let body = json!({ "instances": instances });
                 let request = AppsRequest::patch(checked_id(&app)?).force_if(change.force);
-                (api.send(request, Some(body)).await?, "app")
+                (
+                    request.into_parts(),
+                    json!({ "instances": instances }),
+                    "app",
+                )
             };
             let summary = format!("{kind} {} scaled to {instances}", path(&app));
-            report_deployment(ctx, &api, &summary, &reply, change.wait).await?;
+            change
+                .apply(ctx, &api, request, Some(body), &summary)
+                .await?;
         }
         AppCommand::Restart { app, change } => {
-            let ((method, target), kind) = match api.pod(&app).await? {
+            let (request, kind) = match api.pod(&app).await? {
                 Some(_) => (
                     (Method::POST, pod_path(&app, "::restart", change.force)?),
                     "pod",
@@ -296,15 +314,15 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                     (request.into_parts(), "app")
                 }
             };
-            let reply = api.request(method, &target, None).await?;
             let summary = format!("{kind} {} restarted", path(&app));
-            report_deployment(ctx, &api, &summary, &reply, change.wait).await?;
+            change.apply(ctx, &api, request, None, &summary).await?;
         }
         AppCommand::Update {
             app,
             file,
             image,
             env,
+            size,
             traffic,
             policies,
             change,
@@ -313,7 +331,15 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                 Some(file) => read(&file)?,
                 None => {
                     let labels = traffic.labels().into_iter().chain(policies.labels());
-                    changes(api.app(&app).await?, image, env, labels)?
+                    let mut body = changes(api.app(&app).await?, image, env, labels)?;
+                    for (name, amount) in
+                        [("cpus", size.cpus), ("mem", size.mem), ("gpus", size.gpus)]
+                    {
+                        if let Some(amount) = amount {
+                            body[name] = amount.as_f64().into();
+                        }
+                    }
+                    body
                 }
             };
             let (method, target, kind) = if is_group(&body) {
@@ -325,13 +351,23 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                 let (method, target) = request.into_parts();
                 (method, target, "app")
             };
-            let reply = api.request(method, &target, Some(body)).await?;
             let summary = format!("{kind} {} updated", path(&app));
-            report_deployment(ctx, &api, &summary, &reply, change.wait).await?;
-            traffic.report(ctx, &path(&app)).await?;
+            change
+                .apply(ctx, &api, (method, target), Some(body), &summary)
+                .await?;
+            if !change.dry_run {
+                traffic.report(ctx, &path(&app)).await?;
+            }
         }
-        AppCommand::Promote { app, wait } => traffic::promote(ctx, &api, &app, wait).await?,
-        AppCommand::Rm { app, group, wait } => {
+        AppCommand::Promote { app, wait } => {
+            traffic::promote(ctx, &api, &app, wait.waits()).await?
+        }
+        AppCommand::Rm {
+            app,
+            group,
+            dry_run,
+            wait,
+        } => {
             let (target, kind) = if group {
                 (group_path(&app, true)?, "group")
             } else if api.pod(&app).await?.is_some() {
@@ -340,9 +376,15 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
                 let request = AppsRequest::delete(checked_id(&app)?).force(true);
                 (request.target().to_owned(), "app")
             };
-            let reply = api.request(Method::DELETE, &target, None).await?;
             let summary = format!("{kind} {} removed", path(&app));
-            report_deployment(ctx, &api, &summary, &reply, wait).await?;
+            let change = AppChangeFlags {
+                force: true,
+                dry_run,
+                wait,
+            };
+            change
+                .apply(ctx, &api, (Method::DELETE, target), None, &summary)
+                .await?;
         }
         AppCommand::Versions { app } => versions(ctx, &api, &app).await?,
         AppCommand::Rollback {
@@ -350,7 +392,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
             version,
             change,
         } => rollback(ctx, &api, &app, version, change).await?,
-        AppCommand::Logs { app, log } => return logs(ctx, &api, &app, log).await,
+        AppCommand::Logs { app, log } => return logs::merged(ctx, &api, &app, log).await,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -416,40 +458,50 @@ async fn add(
     ctx: &CliContext,
     api: &ServicesApiClient,
     body: Value,
-    dry_run: bool,
     change: AppChangeFlags,
 ) -> anyhow::Result<()> {
-    if dry_run {
-        let (method, target) = match &body {
-            Value::Array(_) => AppsRequest::put_all().dry_run().into_parts(),
-            group if is_group(group) => (
-                Method::POST,
-                "/v2/groups?dryRun=true&embed=changes".to_owned(),
-            ),
-            pod if is_pod(pod) => (Method::POST, "/v2/pods?dryRun=true".to_owned()),
-            _ => AppsRequest::create().dry_run().into_parts(),
-        };
-        let reply = api.request(method, &target, Some(body)).await?;
-        return diff::print_changes(ctx, &reply.json()?);
-    }
-    if body.is_array() {
+    let id = path(body["id"].as_str().unwrap_or_default());
+    let (request, summary) = if body.is_array() {
         let request = AppsRequest::put_all().force_if(change.force);
-        let reply = api.send(request, Some(body)).await?;
-        return report_deployment(ctx, api, "apps deployed", &reply, change.wait).await;
-    }
-    if is_group(&body) || is_pod(&body) {
+        (request.into_parts(), "apps deployed".to_owned())
+    } else if is_group(&body) || is_pod(&body) {
         let kind = if is_pod(&body) { "pod" } else { "group" };
-        let id = body.get("id").and_then(Value::as_str).unwrap_or_default();
-        let summary = format!("{kind} {} added", path(id));
         let target = format!("/v2/{kind}s{}", force_query(change.force));
-        let reply = api.request(Method::POST, &target, Some(body)).await?;
-        return report_deployment(ctx, api, &summary, &reply, change.wait).await;
+        ((Method::POST, target), format!("{kind} {id} added"))
+    } else {
+        let request = AppsRequest::create().force_if(change.force);
+        (request.into_parts(), format!("app {id} added"))
+    };
+    change.apply(ctx, api, request, Some(body), &summary).await
+}
+
+impl AppChangeFlags {
+    /// Sends a change and reports its deployment, or only previews it.
+    async fn apply(
+        self,
+        ctx: &CliContext,
+        api: &ServicesApiClient,
+        (method, target): (Method, String),
+        body: Option<Value>,
+        summary: &str,
+    ) -> anyhow::Result<()> {
+        if self.dry_run {
+            return diff::preview(ctx, api, (method, target), body).await;
+        }
+        let reply = api.request(method, &target, body).await?;
+        report_deployment(ctx, api, summary, &reply, self.wait.waits()).await
     }
-    let request = AppsRequest::create().force_if(change.force);
-    let reply = api.send(request, Some(body)).await?;
-    let created: AppDetails = reply.json()?;
-    let summary = format!("app {} added", created.id);
-    report_deployment(ctx, api, &summary, &reply, change.wait).await
+}
+
+/// The apps and pods, for `allot ps`.
+pub(crate) async fn work(ctx: &CliContext) -> anyhow::Result<Vec<WorkItem>> {
+    let apps = ServicesApiClient::find_in(ctx).await?.apps().await?;
+    Ok(apps.iter().map(AppDetails::work_item).collect())
+}
+
+/// The merged output of an app's instances, for `allot logs`.
+pub(crate) async fn logs(ctx: &CliContext, app: &str, log: LogArgs) -> anyhow::Result<ExitCode> {
+    logs::merged(ctx, &ServicesApiClient::find_in(ctx).await?, app, log).await
 }
 
 /// Whether a definition is a group. Only groups contain apps, groups or pods.

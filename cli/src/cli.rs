@@ -9,10 +9,10 @@ use futures_util::FutureExt as _;
 use crate::components::shipped;
 use crate::context::{self, COMMON_HEADING, CliContext, ConnectionArgs};
 use crate::{
-    access, aliases, app, backup, completions, components, demo, doctor, events, framework,
-    function, help, image, ingress, job, kubernetes, local, manual, map, network, node, output,
-    pool, replica, role, run, serve, setup, sim, stack, status, store, task, top, usage, volume,
-    why,
+    access, aliases, app, backup, completions, components, conventions, demo, doctor, events,
+    framework, function, help, image, ingress, job, kubernetes, local, manual, map, network, node,
+    output, pool, ps, replica, role, run, serve, setup, sim, stack, status, store, task, top,
+    usage, volume, why,
 };
 
 /// The release, the commit if it is known, and the build profile.
@@ -93,8 +93,16 @@ pub(crate) enum AllotCommand {
     Map(Box<map::MapArgs>),
     /// Run Kubernetes workloads with kubectl and helm
     Kubernetes(Box<kubernetes::KubernetesArgs>),
-    /// Deploy a whole site from a TOSCA or CloudFormation template
+    /// Deploy a whole site from a TOSCA, CloudFormation or Heat template
     Stack(Box<stack::StackArgs>),
+    /// List your apps, jobs, functions and other work in all frameworks
+    ///
+    /// Example: `allot ps --watch`
+    Ps(ps::PsArgs),
+    /// Print the output of an app, job, function or any other work
+    ///
+    /// Example: `allot logs /web --follow`
+    Logs(ps::LogsArgs),
     /// List, drain and manage nodes (agents)
     Node(node::NodeArgs),
     /// Manage pools of agents that grow with demand (autoscaling)
@@ -105,7 +113,7 @@ pub(crate) enum AllotCommand {
     Network(network::NetworkArgs),
     /// Show and manage the ingress, which routes requests by host name and serves TLS
     ///
-    /// Example: `allot ingress enable --agent edge1`
+    /// Example: `allot ingress enable --node edge1`
     Ingress(ingress::IngressArgs),
     /// Manage the container images cached on nodes
     Image(image::ImageArgs),
@@ -213,6 +221,18 @@ impl AllotCommand {
         !needs_none && !self.is_server()
     }
 
+    /// What the command prints instead of a result that `--output` could format.
+    fn raw_output(&self) -> Option<&'static str> {
+        match self {
+            _ if self.is_server() => Some("progress"),
+            Self::Run(_) => Some("the output of your command"),
+            Self::Task(args) if args.is_session() => Some("the output of your command"),
+            Self::Completions(_) => Some("a script"),
+            Self::Manual(_) => Some("a manual"),
+            _ => None,
+        }
+    }
+
     fn is_server(&self) -> bool {
         if let Self::Master(args) = self {
             return args.serves();
@@ -285,7 +305,14 @@ pub(crate) fn parse() -> AllotCli {
         return cli;
     }
     let mut command = help::grouped(command());
-    let mut matches = command.get_matches_mut();
+    let mut matches = command
+        .try_get_matches_from_mut(&words)
+        .unwrap_or_else(|mut error| {
+            let words =
+                Vec::from_iter(words.iter().map(|word| word.to_string_lossy().into_owned()));
+            conventions::suggest_client(&command, &words, &mut error);
+            error.exit()
+        });
     context::keep_to_one_cluster(&mut matches);
     let parsed = AllotCli::from_arg_matches_mut(&mut matches);
     parsed.unwrap_or_else(|error| error.format(&mut command).exit())
@@ -323,9 +350,9 @@ fn apply_common_settings(command: clap::Command) -> clap::Command {
     // `--watch 5` means five seconds, except in commands with positional arguments, where 5 could
     // be a job.
     let has_positionals = command.get_positionals().next().is_some();
-    command
+    conventions::with_verb_aliases(command)
         .mut_args(|arg| {
-            let arg = completions::with_completer(arg);
+            let arg = conventions::with_flag_aliases(completions::with_completer(arg));
             match arg.get_id().as_str() {
                 "watch" => arg.require_equals(has_positionals),
                 _ => arg,
@@ -338,6 +365,14 @@ fn apply_common_settings(command: clap::Command) -> clap::Command {
 pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
     if cli.wide {
         output::disable_truncation();
+    }
+    if cli.connection.output != output::OutputFormat::Table {
+        match cli.command.raw_output() {
+            Some(what) => output::note(&format!(
+                "--output has no effect, because this command prints {what}"
+            )),
+            None => output::reserve_stdout(),
+        }
     }
     let ctx = if cli.command.uses_user_credentials() {
         CliContext::for_user(cli.connection)?
@@ -359,6 +394,8 @@ pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
         AllotCommand::Map(args) => map::run(&ctx, *args).boxed_local(),
         AllotCommand::Kubernetes(args) => kubernetes::run(&ctx, *args).boxed_local(),
         AllotCommand::Stack(args) => stack::run(&ctx, *args).boxed_local(),
+        AllotCommand::Ps(args) => ps::list(&ctx, args).boxed_local(),
+        AllotCommand::Logs(args) => ps::logs(&ctx, args).boxed_local(),
         AllotCommand::Node(args) => node::run(&ctx, args).boxed_local(),
         AllotCommand::Pool(args) => pool::run(&ctx, args).boxed_local(),
         AllotCommand::Network(args) => network::run(&ctx, args).boxed_local(),
@@ -372,7 +409,7 @@ pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
         AllotCommand::Top => top::run(&ctx).boxed_local(),
         AllotCommand::Usage(args) => usage::run(&ctx, args).boxed_local(),
         AllotCommand::Events(ref args) => events::run(&ctx, args).boxed_local(),
-        AllotCommand::Setup(args) => setup::run(args).boxed_local(),
+        AllotCommand::Setup(args) => setup::run(&ctx, args).boxed_local(),
         AllotCommand::Status => status::run(&ctx).boxed_local(),
         AllotCommand::Replica(args) => replica::run(&ctx, args).boxed_local(),
         AllotCommand::Backup(args) => backup::run(&ctx, args).boxed_local(),

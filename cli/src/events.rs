@@ -52,8 +52,10 @@ fn print_event(format: OutputFormat, event: &ClusterEvent) -> anyhow::Result<()>
                 TableCell::from(event.message.as_str()).painted(colours)
             ))
         }
-        OutputFormat::Json => output::line(&serde_json::to_string(event)?),
-        OutputFormat::Yaml => output::text(&format!("---\n{}", serde_yaml_ng::to_string(event)?)),
+        OutputFormat::Json => output::data_line(&serde_json::to_string(event)?),
+        OutputFormat::Yaml => {
+            output::bytes(format!("---\n{}", serde_yaml_ng::to_string(event)?).as_bytes())
+        }
     }
 }
 

@@ -64,7 +64,7 @@ impl FrameworkEndpoint {
 
     /// Like `explain`, but returns nothing for a framework that is disconnected or has no
     /// `/v1/why`.
-    async fn try_explain(&self, subject: Option<&str>) -> Vec<Explanation> {
+    pub(crate) async fn try_explain(&self, subject: Option<&str>) -> Vec<Explanation> {
         if !self.is_connected {
             return Vec::new();
         }

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use allotment_operator::framework::{find, frameworks};
 use allotment_proto::allot::{FrameworkView, RemoveFrameworkRequest};
+use serde_json::json;
 
 use crate::context::CliContext;
 use crate::output::{self, TableCell, TableRow, WatchArgs};
@@ -21,7 +22,6 @@ enum FrameworkCommand {
     /// List frameworks
     ///
     /// Example: `allot framework list --watch`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -48,10 +48,13 @@ pub(crate) async fn run(ctx: &CliContext, args: FrameworkArgs) -> anyhow::Result
             };
             let answer = ctx.operator().await?.remove_framework(request).await;
             answer.map_err(|status| ctx.refused(&status))?;
-            output::line(&format!(
+            let message = format!(
                 "framework {} ({}) removed; killing {} active tasks",
                 found.id, found.name, found.tasks_live
-            ))?;
+            );
+            let result =
+                json!({ "id": found.id, "name": found.name, "tasks_killed": found.tasks_live });
+            output::done(ctx.output, result, &message)?;
         }
     }
     Ok(ExitCode::SUCCESS)

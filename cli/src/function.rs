@@ -12,11 +12,14 @@ use std::process::ExitCode;
 
 use allotment_functions::definition::FunctionView;
 use hyper::Method;
+use serde_json::json;
 
 use crate::context::CliContext;
 use crate::function_client::api::FunctionsApi;
 use crate::output::{self, WatchArgs};
+use crate::task_io::logs::LogArgs;
 use crate::values::name;
+use crate::work::WorkItem;
 
 /// Arguments of `allot function`.
 #[derive(Debug, clap::Args)]
@@ -31,7 +34,8 @@ enum FunctionCommand {
     ///
     /// An update keeps the settings that you omit. Any trigger flag replaces all triggers.
     ///
-    /// Example: `allot function deploy hello.py --timeout 30s --http`
+    /// Example: `allot function add hello.py --timeout 30s --http`
+    #[command(name = "add", alias = "deploy")]
     Deploy(Box<deploy::FunctionDeployArgs>),
     /// Call a function and print its result; exits with 1 if the function fails
     ///
@@ -50,7 +54,6 @@ enum FunctionCommand {
     /// List functions
     ///
     /// Example: `allot function list --watch`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -90,9 +93,9 @@ pub(crate) async fn run(ctx: &CliContext, args: FunctionArgs) -> anyhow::Result<
     let api = FunctionsApi::find(ctx).await?;
     match args.command {
         FunctionCommand::Deploy(args) => deploy::run(ctx, &api, *args).await?,
-        FunctionCommand::Invoke(args) => invoke::run(&api, args).await?,
+        FunctionCommand::Invoke(args) => invoke::run(ctx, &api, args).await?,
         FunctionCommand::Logs { named, follow } => {
-            view::logs(&api, &named.function, follow).await?
+            view::logs(ctx, &api, &named.function, LogArgs::new(follow, false)).await?
         }
         FunctionCommand::List { watch } => {
             let all = async || {
@@ -123,14 +126,38 @@ pub(crate) async fn run(ctx: &CliContext, args: FunctionArgs) -> anyhow::Result<
             api.request(method, &format!("{function}/failed"), None)
                 .await?
                 .ok()?;
-            output::line(&format!(
-                "the failed events of function {function} are {done}"
-            ))?;
+            output::done(
+                ctx.output,
+                json!({ "name": function, "retried": retry }),
+                &format!("the failed events of function {function} are {done}"),
+            )?;
         }
         FunctionCommand::Rm(FunctionNameArg { function }) => {
             api.request(Method::DELETE, &function, None).await?.ok()?;
-            output::line(&format!("function {function} removed"))?;
+            output::done(
+                ctx.output,
+                json!({ "name": function }),
+                &format!("function {function} removed"),
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The functions and maps, for `allot ps`.
+pub(crate) async fn work(ctx: &CliContext) -> anyhow::Result<Vec<WorkItem>> {
+    let all: Vec<FunctionView> = FunctionsApi::find(ctx).await?.get("").await?;
+    let mut namesakes = std::collections::BTreeMap::new();
+    all.iter()
+        .for_each(|it| *namesakes.entry(&it.name).or_insert(0) += 1);
+    Ok(all
+        .iter()
+        .map(|it| view::work_item(it, namesakes[&it.name] == 1))
+        .collect())
+}
+
+/// The output of a function's workers, for `allot logs`.
+pub(crate) async fn logs(ctx: &CliContext, function: &str, log: LogArgs) -> anyhow::Result<()> {
+    let function = name(function).map_err(crate::exit::usage)?;
+    view::logs(ctx, &FunctionsApi::find(ctx).await?, &function, log).await
 }

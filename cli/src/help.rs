@@ -20,8 +20,10 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "map",
             "kubernetes",
             "stack",
-            "task",
+            "ps",
+            "logs",
             "why",
+            "task",
         ],
     ),
     (

@@ -8,6 +8,7 @@ use allotment_proto::allot::{
 };
 use anyhow::bail;
 use serde::Serialize;
+use serde_json::json;
 use tonic::transport::Channel;
 
 use crate::context::CliContext;
@@ -27,7 +28,6 @@ enum ImageCommand {
     /// List the images cached on nodes
     ///
     /// Example: `allot image list --node node1`
-    #[command(visible_alias = "ls")]
     List {
         /// List only the images on this node (id, id prefix or host name; repeatable) [default: all
         /// nodes]
@@ -52,8 +52,8 @@ enum ImageCommand {
     },
     /// Delete a cached image; nodes also delete images automatically when they need space
     ///
-    /// Example: `allot image remove nginx:1.27 --node node1`
-    #[command(visible_alias = "rm")]
+    /// Example: `allot image rm nginx:1.27 --node node1`
+    #[command(name = "rm")]
     Remove {
         /// Image name, id or id prefix
         image: String,
@@ -95,7 +95,7 @@ pub(crate) async fn run(ctx: &CliContext, args: ImageArgs) -> anyhow::Result<Exi
         ImageCommand::Pull { image, nodes, anew } => {
             let nodes = select_nodes(ctx, &nodes).await?;
             let pulls = nodes.iter().map(|node| pull(node, &image, anew));
-            return print_results(futures_util::future::join_all(pulls).await);
+            return print_results(ctx, futures_util::future::join_all(pulls).await);
         }
         ImageCommand::Remove { image, nodes } => {
             let named = !nodes.is_empty();
@@ -109,7 +109,7 @@ pub(crate) async fn run(ctx: &CliContext, args: ImageArgs) -> anyhow::Result<Exi
             let results = results
                 .into_iter()
                 .map(|results| results.map_err(|(_, reason)| reason));
-            return print_results(results.collect());
+            return print_results(ctx, results.collect());
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -212,13 +212,21 @@ async fn remove(node: &AgentView, image: &str) -> Result<String, (bool, String)>
 }
 
 /// Prints the result for each node, and fails if any node failed.
-fn print_results(results: Vec<Result<String, String>>) -> anyhow::Result<ExitCode> {
-    let mut failed = Vec::new();
-    for results in results {
-        match results {
-            Ok(line) => output::line(&line)?,
-            Err(reason) => failed.push(reason),
-        }
+fn print_results(
+    ctx: &CliContext,
+    results: Vec<Result<String, String>>,
+) -> anyhow::Result<ExitCode> {
+    let (mut succeeded, mut failed) = (Vec::new(), Vec::new());
+    for result in results {
+        result.map_or_else(|reason| failed.push(reason), |line| succeeded.push(line));
+    }
+    match ctx.output {
+        output::OutputFormat::Table => succeeded.iter().try_for_each(|line| output::line(line))?,
+        format => output::one(
+            format,
+            &json!({ "succeeded": succeeded, "failed": failed }),
+            &[],
+        )?,
     }
     if failed.is_empty() {
         return Ok(ExitCode::SUCCESS);

@@ -24,7 +24,7 @@ pub(crate) struct IngressArgs {
 enum IngressCommand {
     /// Serve routes on the given agents, or change the settings; omitted ones stay as they are
     ///
-    /// Example: `allot ingress enable --agent edge1 --agent edge2 --acme-email ops@example.org`
+    /// Example: `allot ingress enable --node edge1 --node edge2 --acme-email ops@example.org`
     Enable(Box<enable::EnableArgs>),
     /// Stop serving, after the open requests have finished
     ///

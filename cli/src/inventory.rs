@@ -1,23 +1,21 @@
-//! The agents' volumes, joined with the frameworks' claims.
+//! Gathers the volumes of agents and frameworks, and selects among them.
 
 pub(crate) mod node;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_framework_sdk::runtime::volumes::{PATH, VolumeClaim, VolumeClaims, VolumeRequest};
-use allotment_proto::allot::{AgentView, VolumeRef, VolumeSeal, VolumeStatus};
-use allotment_types::Fixed;
-use anyhow::{Context as _, bail};
+use allotment_framework_sdk::runtime::volumes::{PATH, VolumeClaims};
+use allotment_operator::volume;
+pub(crate) use allotment_operator::volume::{ListedVolume, ListedVolumeKind, ListedVolumeState};
+use allotment_proto::allot::{AgentView, VolumeStatus};
+use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
 use hyper::Method;
-use serde::Serialize;
 use tokio::time::timeout;
 
 use self::node::AgentVolumeClient;
 use crate::context::CliContext;
 use crate::exit::CliError;
-use crate::exit::usage;
 use crate::explanations::{self, FrameworkEndpoint};
 use crate::rpc::PeerComponent;
 use crate::{http, output};
@@ -25,123 +23,6 @@ use crate::{http, output};
 const REQUESTS_AT_ONCE: usize = 64;
 const FRAMEWORK_TIMEOUT: Duration = Duration::from_secs(5);
 const AGENT_TIMEOUT: Duration = Duration::from_secs(30);
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum ListedVolumeKind {
-    #[default]
-    Persistent,
-    Named,
-    External,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum ListedVolumeState {
-    InUse,
-    Unused,
-    Leaving,
-    Incomplete,
-    /// Its agent does not respond.
-    Unreachable,
-    /// Its agent has left the cluster, or does not have it.
-    #[default]
-    Missing,
-}
-
-/// A volume on one agent.
-#[derive(Debug, Clone, Default, Serialize)]
-pub(crate) struct ListedVolume {
-    pub(crate) id: String,
-    pub(crate) kind: ListedVolumeKind,
-    pub(crate) state: ListedVolumeState,
-    pub(crate) owner: Option<String>,
-    pub(crate) framework: Option<String>,
-    /// The framework that created it has responded, and does not claim it.
-    pub(crate) is_orphan: bool,
-    pub(crate) role: Option<String>,
-    pub(crate) size_mib: Option<f64>,
-    pub(crate) used_mib: Option<f64>,
-    /// The agent's host name, or its id if it has left.
-    pub(crate) node: String,
-    pub(crate) agent_id: String,
-    pub(crate) path: Option<String>,
-    pub(crate) tasks: Vec<String>,
-    #[serde(skip)]
-    pub(crate) data: Option<VolumeRef>,
-    /// The claims on the volume, each with the URL of its framework.
-    #[serde(skip)]
-    pub(crate) claims: Vec<(String, VolumeClaim)>,
-}
-
-impl ListedVolume {
-    fn on(agent: &AgentView, status: VolumeStatus) -> Self {
-        let (data, resources) = (&status.volume, status.volume.resources());
-        let role = resources.volumes().find_map(|(lot, _)| lot.reserved_for());
-        let mib = |bytes: u64| Fixed::from_thousandths(bytes / 1024 * 1000 / 1024).as_f64();
-        Self {
-            id: data.id().to_owned(),
-            kind: match (&data.persistent, &data.named) {
-                (Some(_), _) => ListedVolumeKind::Persistent,
-                (_, Some(_)) => ListedVolumeKind::Named,
-                _ => ListedVolumeKind::External,
-            },
-            state: match status.seal() {
-                VolumeSeal::None if status.holders.is_empty() => ListedVolumeState::Unused,
-                VolumeSeal::None => ListedVolumeState::InUse,
-                VolumeSeal::Leaving => ListedVolumeState::Leaving,
-                _ => ListedVolumeState::Incomplete,
-            },
-            owner: (data.named().split_once('/')).map(|(uid, _)| format!("uid {uid}")),
-            role: role.map(ToString::to_string),
-            size_mib: role.map(|_| resources.disk().as_f64()),
-            used_mib: status.used_bytes.map(mib),
-            node: agent.hostname.clone(),
-            agent_id: agent.id.clone(),
-            path: status.path,
-            tasks: status.holders,
-            data: Some(status.volume),
-            ..Self::default()
-        }
-    }
-
-    /// The volume's reference on its agent. Fails with the reason if its files are unreachable.
-    pub(crate) fn files(&self) -> anyhow::Result<&VolumeRef> {
-        let (id, node) = (&self.id, &self.node);
-        match (&self.data, self.state) {
-            _ if self.kind == ListedVolumeKind::External => Err(usage(format!(
-                "{id} is an external volume, which follows its task; use its plugin's tools to copy or delete it"
-            ))),
-            (Some(data), _) => Ok(data),
-            (None, ListedVolumeState::Unreachable) => bail!(
-                "node {node}, which has the volume {id}, does not respond; bring it back, or run `allot node remove {node}` if it is lost"
-            ),
-            (None, _) => bail!(
-                "the volume {id} is missing from node {node}; start that node's agent, restore the data with `allot volume import --to NODE`, or abandon it with `allot volume rm --force`"
-            ),
-        }
-    }
-
-    /// Notifies the volume's framework, if any, that the data is on `agent`, or abandoned.
-    pub(crate) async fn reassign(
-        &self,
-        agent: Option<&AgentView>,
-        dry_run: bool,
-    ) -> anyhow::Result<()> {
-        for (url, claim) in &self.claims {
-            let request = VolumeRequest::new(
-                claim.instance.clone(),
-                agent.map(|it| it.id.clone()),
-                dry_run,
-            );
-            let (url, body) = (format!("{url}{PATH}"), serde_json::to_vec(&request)?.into());
-            http::request(PeerComponent::Framework, Method::POST, &url, Some(body))
-                .await?
-                .ok()?;
-        }
-        Ok(())
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct VolumeInventory {
@@ -178,31 +59,8 @@ impl VolumeInventory {
         let is_wanted = |agent: &str| only.is_none_or(|only| only == agent);
         let mut agents = allotment_operator::node::agents(ctx).await?;
         agents.retain(|agent| is_wanted(&agent.id));
-        // Query the agents first: a framework stores its claim before it creates a volume, so a new
-        // volume never looks like an orphan.
         let listings = stream::iter(&agents).map(|agent| volumes_of(agent, measure));
         let listings: Vec<_> = listings.buffered(REQUESTS_AT_ONCE).collect().await;
-        let (mut volumes, mut warnings, mut unresponsive) =
-            (BTreeMap::new(), Vec::new(), BTreeSet::new());
-        for (agent, listing) in agents.iter().zip(listings) {
-            let listed = listing.unwrap_or_else(|error| {
-                warnings.push(format!(
-                    "cannot list the volumes of node {}: {error}",
-                    agent.hostname
-                ));
-                unresponsive.insert(&agent.id);
-                Vec::new()
-            });
-            for volume in listed
-                .into_iter()
-                .map(|status| ListedVolume::on(agent, status))
-            {
-                // Ids are unique only within a role.
-                let key = (volume.id.clone(), agent.id.clone());
-                volumes.entry(key).or_insert_with(Vec::new).push(volume);
-            }
-        }
-        let hostnames: BTreeMap<_, _> = agents.iter().map(|it| (&it.id, &it.hostname)).collect();
         let connected = explanations::list(ctx)
             .await?
             .into_iter()
@@ -212,52 +70,14 @@ impl VolumeInventory {
             .buffered(REQUESTS_AT_ONCE)
             .collect()
             .await;
-        let mut prefixes = Vec::new();
-        for (framework, response) in responses.into_iter().flatten() {
-            for claim in response
-                .claims
-                .into_iter()
-                .filter(|it| is_wanted(&it.agent))
-            {
-                let absent = || {
-                    vec![ListedVolume {
-                        id: claim.id.clone(),
-                        state: if unresponsive.contains(&claim.agent) {
-                            ListedVolumeState::Unreachable
-                        } else {
-                            ListedVolumeState::Missing
-                        },
-                        role: Some(claim.role.clone()),
-                        size_mib: Some(claim.size_mib),
-                        node: hostnames
-                            .get(&claim.agent)
-                            .copied()
-                            .unwrap_or(&claim.agent)
-                            .clone(),
-                        agent_id: claim.agent.clone(),
-                        ..ListedVolume::default()
-                    }]
-                };
-                for volume in volumes
-                    .entry((claim.id.clone(), claim.agent.clone()))
-                    .or_insert_with(absent)
-                {
-                    (volume.owner, volume.framework) =
-                        (Some(claim.owner.clone()), Some(framework.name.clone()));
-                    volume.claims.push((framework.url.clone(), claim.clone()));
-                }
-            }
-            prefixes.push(response.id_prefix);
-        }
-        let mut volumes: Vec<ListedVolume> = volumes.into_values().flatten().collect();
-        for volume in volumes
-            .iter_mut()
-            .filter(|it| it.kind == ListedVolumeKind::Persistent)
-        {
-            volume.is_orphan =
-                volume.claims.is_empty() && prefixes.iter().any(|it| volume.id.starts_with(it));
-        }
-        volumes.sort_by(|a, b| a.owner.cmp(&b.owner));
+        let responses = responses
+            .into_iter()
+            .flatten()
+            .map(|(framework, mut response)| {
+                response.claims.retain(|it| is_wanted(&it.agent));
+                (framework.name, framework.url, response)
+            });
+        let (volumes, warnings) = volume::join(&agents, listings, responses);
         Ok(Self {
             volumes,
             warnings,

@@ -18,11 +18,17 @@ use std::process::ExitCode;
 use allotment_batch::client::parse;
 use allotment_batch::protocol::Relocation;
 use allotment_proto::allot::{EditJobsRequest, JobActionRequest, JobId, JobSelection};
+use serde_json::json;
 
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, WatchArgs};
 use crate::queue::{StdioOutput, connect};
+use crate::task_io::logs::LogArgs;
+
+pub(crate) use self::follow::logs;
+pub(crate) use self::list::work;
+pub(crate) use self::schedule::{logs as schedule_logs, work as schedule_work};
 
 /// Arguments of `allot job`.
 #[derive(Debug, clap::Args)]
@@ -35,11 +41,13 @@ pub(crate) struct JobArgs {
 enum JobCommand {
     /// Submit jobs from an HTCondor submit file
     ///
-    /// Example: `allot job submit wordcount.sub --wait`
+    /// Example: `allot job add wordcount.sub --wait`
+    #[command(name = "add", alias = "submit", mut_arg("wait", |arg| arg.short_alias('w')))]
     Submit(submit::JobSubmitArgs),
     /// Submit a command as a job or job array, now or on a schedule
     ///
     /// Example: `allot job run --mem 256 --stdout date.txt --wait -- /bin/date`
+    #[command(mut_arg("wait", |arg| arg.short_alias('w')))]
     Run(Box<submit::JobRunArgs>),
     /// Manage the schedules that `allot job run --schedule` creates
     ///
@@ -52,7 +60,6 @@ enum JobCommand {
     /// List job clusters, or the jobs in them
     ///
     /// Example: `allot job list 12 --state held`
-    #[command(visible_alias = "ls")]
     List(list::JobListArgs),
     /// Show a job
     ///
@@ -78,7 +85,7 @@ enum JobCommand {
     /// Example: `allot job edit 12.3 request_memory=2G`
     Edit {
         /// Job ids (CLUSTER or CLUSTER.PROC) and new values for `request_cpus`, `request_memory`,
-        /// `request_disk` or `priority`
+        /// `request_disk`, `requirements` or `priority`
         #[arg(required = true, value_name = "JOB|NAME=VALUE")]
         words: Vec<String>,
     },
@@ -171,7 +178,7 @@ pub(crate) async fn run(ctx: &CliContext, args: JobArgs) -> anyhow::Result<ExitC
             job,
             follow,
             stderr,
-        } => follow::logs(ctx, &job, follow, stderr).await,
+        } => follow::logs(ctx, &job, LogArgs::new(follow, stderr)).await,
         JobCommand::Account(args) => account::run(ctx, args).await,
         JobCommand::History { jobs, limit, watch } => list::history(ctx, &jobs, limit, watch).await,
     }
@@ -217,7 +224,8 @@ async fn change(
     if answer.unchanged > 0 {
         line += &format!(", {} {otherwise}", answer.unchanged);
     }
-    output::line(&line)?;
+    let result = json!({ "changed": answer.changed, "unchanged": answer.unchanged });
+    output::done(ctx.output, result, &line)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -241,7 +249,8 @@ async fn edit(ctx: &CliContext, words: Vec<String>) -> anyhow::Result<ExitCode> 
     if answer.unchanged > 0 {
         line += &format!(", {} already had these settings", answer.unchanged);
     }
-    output::line(&line)?;
+    let result = json!({ "changed": answer.changed, "unchanged": answer.unchanged });
+    output::done(ctx.output, result, &line)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -261,7 +270,7 @@ async fn relocate(
     let mut batch = connect(ctx).await?;
     let answer = batch.client.edit_jobs(request).await;
     let changed = answer.map_err(|s| batch.call_error(&s))?.get_ref().changed;
-    let result = serde_json::json!({ "relocated": changed });
+    let result = json!({ "relocated": changed });
     output::one(
         ctx.output,
         &result,

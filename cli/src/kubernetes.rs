@@ -4,6 +4,7 @@ mod backup;
 mod config;
 mod down;
 mod forward;
+mod pods;
 mod status;
 mod up;
 
@@ -13,6 +14,7 @@ use std::process::ExitCode;
 use allotment_framework_sdk::runtime::{Descriptor, StartError};
 use allotment_kubernetes::{KubernetesConfig, NAME};
 
+pub(crate) use self::pods::{logs, work};
 use crate::components::framework::FrameworkFlags;
 use crate::components::{self, RunningComponent};
 use crate::context::CliContext;
@@ -27,7 +29,7 @@ const DESCRIPTOR: Descriptor = Descriptor {
     start: |_| {
         Box::pin(async {
             Err(StartError::Framework(anyhow::anyhow!(
-                "run `allot kubernetes up`"
+                "run `allot kubernetes add`"
             )))
         })
     },
@@ -44,11 +46,13 @@ pub(crate) struct KubernetesArgs {
 enum KubernetesCommand {
     /// Start or update the control plane, and write an administrator's kubeconfig
     ///
-    /// Example: `allot kubernetes up --binaries /opt/kubernetes/bin`
+    /// Example: `allot kubernetes add --binaries /opt/kubernetes/bin`
+    #[command(name = "add", alias = "up")]
     Up(up::KubernetesUpArgs),
     /// Stop the control plane and all pods; objects and volumes remain
     ///
-    /// Example: `allot kubernetes down`
+    /// Example: `allot kubernetes rm`
+    #[command(name = "rm", alias = "down")]
     Down(down::KubernetesDownArgs),
     /// Show the control plane's nodes, and whether their etcd and API server are ready
     ///
@@ -88,7 +92,7 @@ enum KubernetesCommand {
         /// A file from `allot kubernetes backup`
         file: PathBuf,
     },
-    /// Run the framework; `allot kubernetes up` starts this as an app
+    /// Run the framework; `allot kubernetes add` starts this as an app
     ///
     /// Example: `allot kubernetes serve --config framework.json --data data`
     #[command(mut_arg("port", |arg| arg.help("Listen on this port [default: 6447]")))]

@@ -50,7 +50,7 @@ pub(crate) struct LocalArgs {
     /// Set an agent's resources, such as `cpus:2;mem:2048;ports:[31000-31099]`; pass it once for
     /// all agents or once per agent [default for each omitted resource: an equal share of this
     /// machine]
-    #[arg(long, value_name = "RESOURCES", value_parser = allotment_agent::resources)]
+    #[arg(long, value_name = "RESOURCES", value_parser = |text: &str| allotment_agent::resources(&crate::amount::resource_list(text)))]
     resources: Vec<DeclaredResources>,
     #[command(flatten)]
     oversubscription: components::oversubscription::OversubscriptionFlags,

@@ -1,6 +1,7 @@
 //! The `allot` binary: every component and every operator command.
 //!
 //! - [`cli`]: the tree of commands and flags. [`help`]: their groups. `reference`: their pages.
+//! - [`conventions`]: the spellings that all commands share.
 //! - [`context`]: which cluster a command talks to. [`allotment_operator`] connects to it.
 //! - [`credentials`]: the caller's credentials.
 //! - [`output`]: printing; [`exit`]: exit codes.
@@ -8,7 +9,7 @@
 //! - [`completions`]: shell completion.
 //! - [`amount`], [`files`]: parsing of amounts and files from users.
 //! - [`values`], [`view`], [`explanations`], [`function_client`], [`inventory`], [`queue`],
-//!   [`task_io`]: code that several commands share. A command never imports another.
+//!   [`task_io`], [`work`]: code that several commands share. A command never imports another.
 //! - One module per command. The actual work is in the components' crates.
 
 mod access;
@@ -20,6 +21,7 @@ mod cli;
 mod completions;
 mod components;
 mod context;
+mod conventions;
 mod credentials;
 mod demo;
 mod doctor;
@@ -45,6 +47,7 @@ mod network;
 mod node;
 mod output;
 mod pool;
+mod ps;
 mod queue;
 mod reference;
 mod replica;
@@ -67,6 +70,7 @@ mod values;
 mod view;
 mod volume;
 mod why;
+mod work;
 mod workload;
 
 use std::process::ExitCode;

@@ -9,6 +9,7 @@ use allotment_proto::allot::change_masters_request::Change;
 use allotment_proto::allot::{AddMaster, BackupRequest, ChangeMastersRequest, MasterView};
 use allotment_security::private;
 use anyhow::Context as _;
+use serde_json::json;
 
 use crate::context::CliContext;
 use crate::output::{self, CellTone, TableCell, TableRow, WatchArgs};
@@ -19,7 +20,6 @@ pub(crate) enum MasterCommand {
     /// List masters
     ///
     /// Example: `allot master list --watch`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -36,8 +36,8 @@ pub(crate) enum MasterCommand {
     },
     /// Remove a master permanently; its data directory cannot be used again
     ///
-    /// Example: `allot master remove master2:5050`
-    #[command(visible_alias = "rm")]
+    /// Example: `allot master rm master2:5050`
+    #[command(name = "rm")]
     Remove {
         /// Master address or id
         // The argument's id cannot be `master`, which is the flag that selects the cluster.
@@ -91,7 +91,7 @@ pub(crate) async fn run(ctx: &CliContext, command: MasterCommand) -> anyhow::Res
         MasterCommand::Promote { master } => change(ctx, Change::Promote(bare(&master))).await?,
         MasterCommand::Check => return check(ctx).await,
         MasterCommand::Backup { file } => backup(ctx, file).await?,
-        MasterCommand::Restore { file, data } => restore(file, data).await?,
+        MasterCommand::Restore { file, data } => restore(ctx, file, data).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -114,7 +114,7 @@ async fn change(ctx: &CliContext, change: Change) -> anyhow::Result<()> {
         tonic::Code::Unavailable => anyhow::anyhow!(status.message().to_owned()),
         _ => ctx.refused(&status),
     })?;
-    output::line(&answer.into_inner().message)
+    output::done(ctx.output, json!({}), &answer.into_inner().message)
 }
 
 async fn check(ctx: &CliContext) -> anyhow::Result<ExitCode> {
@@ -124,9 +124,8 @@ async fn check(ctx: &CliContext) -> anyhow::Result<ExitCode> {
         // Like every command, this learns the masters and renews the user's certificate.
         let _ = tokio::time::timeout(STATUS_TIMEOUT, ctx.leader()).await;
     }
-    for line in &verdict.lines {
-        output::line(line)?;
-    }
+    let result = json!({ "healthy": verdict.healthy, "has_quorum": verdict.has_quorum });
+    output::done(ctx.output, result, &verdict.lines.join("\n"))?;
     Ok(if verdict.healthy {
         ExitCode::SUCCESS
     } else {
@@ -161,14 +160,15 @@ async fn backup(ctx: &CliContext, file: PathBuf) -> anyhow::Result<()> {
         })
         .and_then(|()| std::fs::rename(&unfinished, &file));
     written.with_context(|| format!("cannot write {}", file.display()))?;
-    output::line(&format!(
-        "wrote {} bytes to {}",
-        bytes.len(),
-        file.display()
-    ))
+    let message = format!("wrote {} bytes to {}", bytes.len(), file.display());
+    output::done(
+        ctx.output,
+        json!({ "file": file.to_string_lossy(), "bytes": bytes.len() }),
+        &message,
+    )
 }
 
-async fn restore(file: PathBuf, data: Option<PathBuf>) -> anyhow::Result<()> {
+async fn restore(ctx: &CliContext, file: PathBuf, data: Option<PathBuf>) -> anyhow::Result<()> {
     let data = data.map_or_else(|| allotment_operator::host::state_directory("master"), Ok)?;
     let bytes = std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let directory = data.clone();
@@ -177,12 +177,16 @@ async fn restore(file: PathBuf, data: Option<PathBuf>) -> anyhow::Result<()> {
         allotment_master::restore(&directory, bytes, "127.0.0.1:5050")
     });
     restored.await??;
-    output::line(&format!(
-        "restored the registry to {}; start the master with `allot master --bootstrap --data \
+    output::done(
+        ctx.output,
+        json!({ "data": data.to_string_lossy() }),
+        &format!(
+            "restored the registry to {}; start the master with `allot master --bootstrap --data \
          {}`, then join the other masters with empty data directories",
-        data.display(),
-        data.display()
-    ))
+            data.display(),
+            data.display()
+        ),
+    )
 }
 
 impl TableRow for MasterView {

@@ -12,6 +12,7 @@ use allotment_proto::allot::{
 };
 use allotment_proto::convert;
 use allotment_types::{Resources, Role};
+use serde_json::json;
 
 use crate::components::duration;
 use crate::context::CliContext;
@@ -31,7 +32,6 @@ enum NodeCommand {
     /// List nodes
     ///
     /// Example: `allot node list --watch`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -66,8 +66,8 @@ enum NodeCommand {
     Drain(drain::NodeDrainArgs),
     /// Remove a lost node; if it returns, its remaining tasks are killed
     ///
-    /// Example: `allot node remove node1`
-    #[command(visible_alias = "rm")]
+    /// Example: `allot node rm node1`
+    #[command(name = "rm")]
     Remove {
         /// Node id, id prefix or host name
         node: String,
@@ -93,11 +93,11 @@ enum NodeCommand {
     },
     /// Reserve unused resources of a node for a role
     ///
-    /// Example: `allot node reserve node1 'cpus:2;mem:512' --role eng`
+    /// Example: `allot node reserve node1 cpus=2,mem=512 --role eng`
     Reserve(NodeReservationArgs),
     /// Release a reservation made by `allot node reserve` or a framework
     ///
-    /// Example: `allot node unreserve node1 'cpus:2;mem:512' --role eng`
+    /// Example: `allot node unreserve node1 cpus=2,mem=512 --role eng`
     Unreserve(NodeReservationArgs),
 }
 
@@ -106,7 +106,8 @@ enum NodeCommand {
 struct NodeReservationArgs {
     /// Node id, id prefix or host name
     node: String,
-    /// Resources, such as 'cpus:2; mem:512'
+    /// Resources, such as cpus=2,mem=512
+    #[arg(value_parser = |text: &str| crate::amount::resource_list(text).parse::<Resources>())]
     resources: Resources,
     /// Name the reservation's role; repeat with a child role to refine the reservation
     #[arg(long, required = true, value_name = "ROLE")]
@@ -136,7 +137,12 @@ pub(crate) async fn run(ctx: &CliContext, args: NodeArgs) -> anyhow::Result<Exit
             };
             let answer = ctx.operator().await?.remove_agent(request).await;
             answer.map_err(|status| ctx.refused(&status))?;
-            output::line(&format!("agent {} ({}) removed", agent.id, agent.hostname))?;
+            let message = format!("agent {} ({}) removed", agent.id, agent.hostname);
+            output::done(
+                ctx.output,
+                json!({ "id": agent.id, "hostname": agent.hostname }),
+                &message,
+            )?;
         }
         NodeCommand::Maintenance {
             node,

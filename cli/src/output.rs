@@ -15,6 +15,7 @@ use std::time::Duration;
 
 pub(crate) use allotment_operator::view::{format_decimal, format_unix_time, mib};
 use anyhow::Context as _;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use console::{Style, Term};
 use serde::Serialize;
 
@@ -90,6 +91,22 @@ pub(crate) fn lines(text: &str) -> String {
 /// Whether `c` is a control character, a line separator or a bidirectional text control.
 pub(crate) fn is_terminal_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Whether `c` is unsafe in text of several lines.
+pub(crate) fn needs_escape(c: char) -> bool {
+    is_terminal_control(c) && !matches!(c, '\n' | '\t')
+}
+
+/// Bytes as a string for JSON or YAML, after the name of its encoding.
+pub(crate) fn encoded(value: &[u8]) -> (&'static str, String) {
+    match str::from_utf8(value)
+        .ok()
+        .filter(|text| !text.contains(needs_escape))
+    {
+        Some(text) => ("utf-8", text.to_owned()),
+        None => ("base64", BASE64_STANDARD.encode(value)),
+    }
 }
 
 /// `--watch` of listings.
@@ -209,19 +226,56 @@ pub(crate) fn one<T: Serialize>(
 
 fn structured<T: Serialize + ?Sized>(format: OutputFormat, object: &T) -> anyhow::Result<()> {
     match format {
-        OutputFormat::Table | OutputFormat::Json => line(&serde_json::to_string_pretty(object)?),
-        OutputFormat::Yaml => text(&serde_yaml_ng::to_string(object)?),
+        OutputFormat::Table | OutputFormat::Json => {
+            data_line(&serde_json::to_string_pretty(object)?)
+        }
+        OutputFormat::Yaml => bytes(serde_yaml_ng::to_string(object)?.as_bytes()),
     }
 }
 
-/// Prints one line on stdout.
+/// Reports the result of a command: `message` for humans, and `result` with it for programs.
+pub(crate) fn done(
+    format: OutputFormat,
+    mut result: serde_json::Value,
+    message: &str,
+) -> anyhow::Result<()> {
+    if format == OutputFormat::Table {
+        return line(&message.replace(|c| c != '\n' && is_terminal_control(c), " "));
+    }
+    result["message"] = message.into();
+    structured(format, &result)
+}
+
+/// Whether stdout carries JSON or YAML.
+static IS_STDOUT_RESERVED: AtomicBool = AtomicBool::new(false);
+
+/// Sends text for humans to stderr from now on, so that it cannot corrupt JSON or YAML.
+pub(crate) fn reserve_stdout() {
+    IS_STDOUT_RESERVED.store(true, Ordering::Relaxed);
+}
+
+/// Prints one line for programs on stdout.
+pub(crate) fn data_line(content: &str) -> anyhow::Result<()> {
+    bytes(format!("{content}\n").as_bytes())
+}
+
+/// Prints one line for humans.
 pub(crate) fn line(content: &str) -> anyhow::Result<()> {
     text(&format!("{content}\n"))
 }
 
-/// Prints text on stdout and flushes it.
+/// Prints text for humans.
 pub(crate) fn text(content: &str) -> anyhow::Result<()> {
-    bytes(content.as_bytes())
+    text_bytes(content.as_bytes())
+}
+
+/// Prints text for humans: on stdout, unless that is [reserved](reserve_stdout).
+pub(crate) fn text_bytes(content: &[u8]) -> anyhow::Result<()> {
+    if IS_STDOUT_RESERVED.load(Ordering::Relaxed) {
+        error_bytes(content);
+        return Ok(());
+    }
+    bytes(content)
 }
 
 /// Writes bytes to stdout and flushes it.

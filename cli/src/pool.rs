@@ -10,15 +10,17 @@ use allotment_pools::core::view::PoolView;
 use allotment_pools::core::{PoolMachinePhase, check_name};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
+use serde_json::json;
 
 use crate::context::CliContext;
+use crate::conventions::WaitArgs;
 use crate::discover;
 use crate::exit::usage;
 use crate::http::{self, RestResponse};
-use crate::output::{self, OutputFormat, WatchArgs};
+use crate::output::{self, WatchArgs};
 use crate::rpc::PeerComponent;
 
-/// The poll interval for a pool that is being removed.
+/// The poll interval for a pool that is starting or being removed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `allot pool`.
@@ -32,12 +34,11 @@ pub(crate) struct PoolArgs {
 enum PoolCommand {
     /// Add a pool, which starts agents for waiting work and stops them when idle
     ///
-    /// Example: `allot pool add hpc --provider slurm --resources 'cpus:8;mem:32g' --max 20 --lifetime 8h`
+    /// Example: `allot pool add hpc --provider slurm --cpus 8 --mem 32g --max 20 --lifetime 8h`
     Add(Box<add::PoolAddArgs>),
     /// List pools
     ///
     /// Example: `allot pool list --watch`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -61,28 +62,15 @@ enum PoolCommand {
         /// Remove it without calling the provider; you must stop its machines yourself
         #[arg(long, conflicts_with = "force")]
         forget: bool,
-        /// Return before its machines have stopped
-        #[arg(long)]
-        no_wait: bool,
+        #[command(flatten)]
+        wait: WaitArgs<true>,
     },
 }
 
 /// Runs the command.
 pub(crate) async fn run(ctx: &CliContext, args: PoolArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        PoolCommand::Add(args) => {
-            let (path, query) = (path(&args.name)?, format!("?replace={}", args.replace));
-            let body = serde_json::to_vec(&args.spec()?)?.into();
-            let reply = request(ctx, Method::PUT, &(path + &query), Some(body)).await?;
-            let pool: PoolView = reply.ok()?.json()?;
-            match ctx.output {
-                OutputFormat::Table => output::line(&format!(
-                    "pool {} keeps {} to {} agents on {}; see `allot pool show {0}`",
-                    pool.name, pool.spec.min, pool.spec.max, pool.spec.provider
-                ))?,
-                format => output::one(format, &pool, &[])?,
-            }
-        }
+        PoolCommand::Add(args) => add::run(ctx, *args).await?,
         PoolCommand::List { watch } => {
             let pools = async || {
                 request(ctx, Method::GET, "", None)
@@ -100,7 +88,7 @@ pub(crate) async fn run(ctx: &CliContext, args: PoolArgs) -> anyhow::Result<Exit
             pool,
             force,
             forget,
-            no_wait,
+            wait,
         } => {
             let mode = match (force, forget) {
                 (true, _) => "force",
@@ -109,14 +97,17 @@ pub(crate) async fn run(ctx: &CliContext, args: PoolArgs) -> anyhow::Result<Exit
             };
             let path = format!("{}?mode={mode}", path(&pool)?);
             request(ctx, Method::DELETE, &path, None).await?.ok()?;
-            if no_wait {
-                output::line(&format!(
-                    "pool {pool} is being removed; see `allot pool show {pool}`"
-                ))?;
-            } else {
+            let message = if wait.waits() {
                 await_removal(ctx, &pool).await?;
-                output::line(&format!("pool {pool} removed"))?;
-            }
+                format!("pool {pool} removed")
+            } else {
+                format!("pool {pool} is being removed; see `allot pool show {pool}`")
+            };
+            output::done(
+                ctx.output,
+                json!({ "name": pool, "removed": wait.waits() }),
+                &message,
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)

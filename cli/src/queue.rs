@@ -49,7 +49,7 @@ pub(crate) struct StdioOutput;
 
 impl CommandOutput for StdioOutput {
     fn bytes(&self, data: &[u8]) -> anyhow::Result<()> {
-        output::bytes(data)
+        output::text_bytes(data)
     }
 
     fn error_bytes(&self, data: &[u8]) {

@@ -21,7 +21,6 @@ enum ReplicaCommand {
     /// List replicas, and show which are in sync
     ///
     /// Example: `allot replica list batch`
-    #[command(visible_alias = "ls")]
     List {
         /// Framework name [default: all that have replicas]
         framework: Option<String>,
@@ -30,8 +29,8 @@ enum ReplicaCommand {
     },
     /// Remove a replica whose machine will not return; a running one joins again
     ///
-    /// Example: `allot replica remove batch three`
-    #[command(visible_alias = "rm")]
+    /// Example: `allot replica rm batch three`
+    #[command(name = "rm")]
     Remove(ReplicaTarget),
     /// Make a replica the leader, and wait until it serves
     ///

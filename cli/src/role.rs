@@ -26,7 +26,6 @@ enum RoleCommand {
     /// List roles
     ///
     /// Example: `allot role list --watch`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,

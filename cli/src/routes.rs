@@ -1,42 +1,10 @@
 //! The tables of the ingress, which `allot ingress` and `allot network` share.
 
-use allotment_operator::ingress::node_problems;
-use allotment_routes::wire::{CertificateView, IngressNodeView, IngressView, RouteView};
+pub(crate) use allotment_operator::ingress::problems;
+use allotment_routes::wire::{CertificateView, IngressNodeView, RouteView};
 use allotment_types::Timestamp;
 
 use crate::output::{CellTone, TableCell, TableRow};
-
-/// Everything that needs a person's attention, each with its fix.
-pub(crate) fn problems(view: &IngressView) -> Vec<String> {
-    let mut lines = node_problems(view);
-    let is_enabled = view.settings.as_ref().is_some_and(|it| it.is_enabled());
-    for route in &view.routes {
-        let subject = format!("{} {}: the route {}", route.kind, route.key, route.name());
-        if !route.problem.is_empty() {
-            lines.push(format!("{subject} is not published: {}", route.problem));
-        } else if is_enabled
-            && !view
-                .nodes
-                .iter()
-                .any(|node| node.groups.contains(&route.group))
-        {
-            lines.push(format!(
-                "{subject} is in the group {}, which has no node",
-                route.group
-            ));
-        }
-    }
-    if !is_enabled && !view.routes.is_empty() {
-        lines.push(
-            "the ingress is disabled, so no route is served; see `allot ingress enable --help`"
-                .to_owned(),
-        );
-    }
-    let failing = view.certificates.iter().filter(|it| !it.problem.is_empty());
-    lines.extend(failing.map(|it| format!("certificate of {}: {}", it.host, it.problem)));
-    lines.dedup();
-    lines
-}
 
 impl TableRow for RouteView {
     const COLUMNS: &'static [&'static str] = &[

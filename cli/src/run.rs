@@ -82,6 +82,9 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     workload: WorkloadFlags,
 
+    #[command(flatten)]
+    foreground: crate::conventions::ForegroundArgs,
+
     /// Allocate a terminal, which `allot task attach` can connect to
     #[arg(long, short)]
     tty: bool,
@@ -120,6 +123,7 @@ pub(crate) async fn run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<ExitC
 }
 
 async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
+    (args.foreground).check("use `allot job run` or `allot app run`")?;
     let (role, interactive) = (args.workload.role.clone(), args.interactive);
     let (host_user, has_image) = (args.host_user.clone(), args.container.image.is_some());
     let run_time = (args.workload.run_time()).map_or(RunTime::Unknown, RunTime::AtMost);

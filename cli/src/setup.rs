@@ -236,7 +236,10 @@ fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: SetupArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(
+    ctx: &crate::context::CliContext,
+    args: SetupArgs,
+) -> anyhow::Result<ExitCode> {
     if !nix::unistd::geteuid().is_root() {
         let reason = "setup writes to /etc/allot and starts units; run it as root";
         return Err(CliError::Usage(reason.to_owned()).into());
@@ -276,7 +279,12 @@ pub(crate) async fn run(args: SetupArgs) -> anyhow::Result<ExitCode> {
         restore.finish(restored, &own_master).await?;
     }
     let roles: Vec<&str> = plan.roles.iter().map(|unit| unit.name()).collect();
-    output::line(&format!("{} runs {}", plan.name, roles.join(", ")))?;
+    let message = format!("{} runs {}", plan.name, roles.join(", "));
+    output::done(
+        ctx.output,
+        serde_json::json!({ "name": plan.name, "roles": roles }),
+        &message,
+    )?;
     if plan.join.is_none() && !plan.is_member {
         output::note(
             "you are the cluster's administrator; to add a machine, create a token with `allot \

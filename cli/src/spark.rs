@@ -14,7 +14,9 @@ use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, WatchArgs};
 use crate::rpc::PeerComponent;
-use crate::{discover, exit, http, task_io};
+use crate::task_io::logs::{LogArgs, print_task_log};
+use crate::work::{WorkItem, WorkKind};
+use crate::{discover, exit, http};
 
 /// The subcommands of `allot spark`.
 #[derive(Debug, clap::Subcommand)]
@@ -26,7 +28,6 @@ pub(crate) enum SparkCommand {
     /// List Spark applications
     ///
     /// Example: `allot spark list --all`
-    #[command(visible_alias = "ls")]
     List {
         /// Include recently finished applications
         #[arg(long, short)]
@@ -93,34 +94,79 @@ pub(crate) async fn run(ctx: &CliContext, command: SparkCommand) -> anyhow::Resu
             stdout,
         } => {
             let app = find(ctx, &named.application).await?;
-            let (pod, id) = log_source(&app, executor.as_deref())?;
-            let file = if stdout || (pod.id == "driver" && !stderr) {
-                "stdout"
-            } else {
-                "stderr"
-            };
-            task_io::logs(
-                &allotment_operator::task::find(ctx, id).await?,
-                file,
-                follow,
+            print_log(
+                ctx,
+                &app,
+                executor.as_deref(),
+                stdout,
+                LogArgs::new(follow, stderr),
             )
             .await?;
         }
         SparkCommand::Wait(args) => return Ok(exit::of_command(wait::run(ctx, &args).await)),
         SparkCommand::Rm(named) => {
             let app = request_application(ctx, Method::DELETE, &named.application).await?;
-            output::line(&match (app.state.as_str(), app.mode.as_str()) {
-                ("removed", "client") => format!(
-                    "application {} removed; it gets no more executors, so stop its driver where \
+            output::done(
+                ctx.output,
+                serde_json::json!(app),
+                &match (app.state.as_str(), app.mode.as_str()) {
+                    ("removed", "client") => format!(
+                        "application {} removed; it gets no more executors, so stop its driver where \
                      you started it",
-                    app.id
-                ),
-                ("removed", _) => format!("application {} removed", app.id),
-                (state, _) => format!("application {} has already terminated ({state})", app.id),
-            })?;
+                        app.id
+                    ),
+                    ("removed", _) => format!("application {} removed", app.id),
+                    (state, _) => {
+                        format!("application {} has already terminated ({state})", app.id)
+                    }
+                },
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints a pod's log: by default stdout of the driver, or stderr of an executor.
+async fn print_log(
+    ctx: &CliContext,
+    app: &AppView,
+    executor: Option<&str>,
+    wants_stdout: bool,
+    mut args: LogArgs,
+) -> anyhow::Result<()> {
+    let (pod, id) = log_source(app, executor)?;
+    args.stderr |= pod.id != "driver" && !wants_stdout;
+    print_task_log(
+        &allotment_operator::task::find(ctx, id).await?,
+        args,
+        ctx.output,
+    )
+    .await
+}
+
+/// The output of an application, for `allot logs`.
+pub(crate) async fn logs(ctx: &CliContext, application: &str, args: LogArgs) -> anyhow::Result<()> {
+    print_log(ctx, &find(ctx, application).await?, None, false, args).await
+}
+
+/// The applications, for `allot ps`.
+pub(crate) async fn work(ctx: &CliContext) -> anyhow::Result<Vec<WorkItem>> {
+    let item = |app: AppView| WorkItem {
+        running: app.running as u64,
+        waiting: app.waiting as u64,
+        owner: app.owner,
+        role: Some(app.role),
+        alias: Some(app.name).filter(|name| !name.is_empty()),
+        description: format!("{} mode", app.mode),
+        why: Some(app.headline).filter(|text| !text.is_empty()),
+        has_ended: app.ended.is_some(),
+        ..WorkItem::new(WorkKind::Spark, &app.id, &app.state)
+    };
+    Ok(list(&url(ctx).await?)
+        .await?
+        .into_iter()
+        .map(item)
+        .collect())
 }
 
 async fn url(ctx: &CliContext) -> Result<String, CliError> {

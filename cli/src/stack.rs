@@ -15,6 +15,7 @@ use allotment_stacks::StackName;
 
 use crate::components::duration;
 use crate::context::CliContext;
+use crate::conventions::ForegroundArgs;
 use crate::output::WatchArgs;
 
 /// Arguments of `allot stack`.
@@ -28,7 +29,8 @@ pub(crate) struct StackArgs {
 enum StackCommand {
     /// Show what applying a TOSCA, CloudFormation or Heat template would change
     ///
-    /// Example: `allot stack plan site.yaml --input team=physics`
+    /// Example: `allot stack add --dry-run site.yaml --input team=physics`
+    #[command(hide = true)]
     Plan {
         #[command(flatten)]
         template: template::StackTemplateArgs,
@@ -41,10 +43,18 @@ enum StackCommand {
     ///
     /// Run it again to resume after an interruption.
     ///
-    /// Example: `allot stack apply site.yaml --input team=physics`
+    /// Example: `allot stack add site.yaml --input team=physics`
+    #[command(name = "add", aliases = ["apply", "update"])]
     Apply {
         #[command(flatten)]
         template: template::StackTemplateArgs,
+        /// Show the plan, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        /// Plan for an empty cluster, without connecting to one; missing inputs are listed, and are
+        /// not an error
+        #[arg(long, requires = "dry_run")]
+        offline: bool,
         /// Leave the resources as they are after a failure, so that you can inspect them
         #[arg(long)]
         no_rollback: bool,
@@ -54,7 +64,6 @@ enum StackCommand {
     /// List stacks
     ///
     /// Example: `allot stack list`
-    #[command(visible_alias = "ls")]
     List {
         /// List only this team's stacks [default: all that you may change]
         team: Option<String>,
@@ -110,19 +119,26 @@ struct StackChangeFlags {
     /// Do not ask on a terminal before deleting or replacing resources
     #[arg(long, short)]
     yes: bool,
+    #[command(flatten)]
+    foreground: ForegroundArgs,
 }
 
 /// Runs the command.
 pub(crate) async fn run(ctx: &CliContext, args: StackArgs) -> anyhow::Result<ExitCode> {
     use futures_util::FutureExt as _;
     let command = match &args.command {
-        StackCommand::Plan { template, offline } => {
-            template::plan(ctx, template, *offline).boxed_local()
-        }
+        StackCommand::Plan { template, offline }
+        | StackCommand::Apply {
+            template,
+            offline,
+            dry_run: true,
+            ..
+        } => template::plan(ctx, template, *offline).boxed_local(),
         StackCommand::Apply {
             template,
             no_rollback,
             pace,
+            ..
         } => change::apply(ctx, template, !no_rollback, pace).boxed_local(),
         StackCommand::List { team, watch } => {
             view::list(ctx, team.as_deref(), *watch).boxed_local()

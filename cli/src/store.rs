@@ -7,14 +7,12 @@ use allotment_framework_sdk::store::fence::{EPOCH, LEADER, reload_ops};
 use allotment_framework_sdk::{StoreKeyEntry, default_role};
 use allotment_proto::allot::store_client::StoreClient;
 use allotment_proto::allot::{StoreCommitRequest, StoreListRequest, StoreOperation};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Serialize;
 
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::leader::LeaderChannel;
-use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
+use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, needs_escape};
 
 /// Frameworks keep confidential values under this key or below it, as Spark does its signing key.
 const SECRET_KEY: &str = "secret";
@@ -31,7 +29,6 @@ enum StoreCommand {
     /// List the namespaces, or the keys of one with their sizes
     ///
     /// Example: `allot store list services app/`
-    #[command(visible_alias = "ls")]
     List {
         /// Namespace, which is the framework's name [default: list the namespaces]
         #[arg(value_parser = name)]
@@ -275,20 +272,12 @@ impl StoreCommandClient<'_> {
 }
 
 fn record(entry: &StoreKeyEntry) -> StoreValueOutput {
-    let is_plain = |text: &&str| !text.contains(needs_escape);
-    let (encoding, value) = match str::from_utf8(&entry.value).ok().filter(is_plain) {
-        Some(text) => ("utf-8", text.to_owned()),
-        None => ("base64", BASE64.encode(&entry.value)),
-    };
+    let (encoding, value) = output::encoded(&entry.value);
     StoreValueOutput {
         row: entry.into(),
         encoding,
         value,
     }
-}
-
-fn needs_escape(c: char) -> bool {
-    output::is_terminal_control(c) && !matches!(c, '\n' | '\t')
 }
 
 /// Text that cannot control a terminal. Invalid UTF-8 becomes `\xNN`.

@@ -2,8 +2,9 @@
 
 use std::process::ExitCode;
 
-use allotment_operator::task::{find, list};
+use allotment_operator::task::{find, find_running, list};
 use allotment_proto::allot::{KillTaskRequest, TaskView};
+use serde_json::json;
 
 use crate::context::CliContext;
 use crate::exit;
@@ -24,7 +25,6 @@ enum TaskCommand {
     /// List tasks
     ///
     /// Example: `allot task list --framework services --all`
-    #[command(visible_alias = "ls")]
     List {
         /// Include recently finished tasks
         #[arg(long, short)]
@@ -71,6 +71,13 @@ enum TaskCommand {
     },
 }
 
+impl TaskArgs {
+    /// Whether the command connects its streams to a process.
+    pub(crate) const fn is_session(&self) -> bool {
+        matches!(self.command, TaskCommand::Exec(_) | TaskCommand::Attach(_))
+    }
+}
+
 /// Runs the command.
 pub(crate) async fn run(ctx: &CliContext, args: TaskArgs) -> anyhow::Result<ExitCode> {
     match args.command {
@@ -109,14 +116,14 @@ pub(crate) async fn run(ctx: &CliContext, args: TaskArgs) -> anyhow::Result<Exit
         }
         TaskCommand::Exec(args) => {
             let ended = async {
-                let task = find(ctx, &args.task).await?;
+                let task = find_running(ctx, &args.task).await?;
                 exec::run(&task, args).await
             };
             return Ok(exit::of_command(ended.await));
         }
         TaskCommand::Attach(args) => {
             let ended = async {
-                let task = find(ctx, &args.task).await?;
+                let task = find_running(ctx, &args.task).await?;
                 attach::run(ctx, &task).await
             };
             return Ok(exit::of_command(ended.await));
@@ -129,7 +136,12 @@ pub(crate) async fn run(ctx: &CliContext, args: TaskArgs) -> anyhow::Result<Exit
             };
             let answer = ctx.operator().await?.kill_task(request).await;
             answer.map_err(|status| ctx.refused(&status))?;
-            output::line(&format!("task {} is being killed", task.id))?;
+            let message = format!("task {} is being killed", task.id);
+            output::done(
+                ctx.output,
+                json!({ "id": task.id, "framework_id": task.framework_id }),
+                &message,
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -2,13 +2,14 @@
 //!
 //! - [`exec`]: runs a command in a task's container. [`attach`]: connects to a task's live output
 //!   and terminal.
-//! - [`mod@logs`]: output with its times, merged from several tasks.
+//! - [`mod@logs`]: output with its times, merged from several tasks. [`untimed`]: other output.
 //! - `terminal`: the local terminal. `writer`: this process's output.
 
 pub(crate) mod attach;
 pub(crate) mod exec;
 pub(crate) mod logs;
 mod terminal;
+pub(crate) mod untimed;
 mod writer;
 
 use allotment_proto::allot::sandbox_client::SandboxClient;

@@ -41,7 +41,7 @@ pub(crate) fn amounts(text: &str) -> Result<QuotaAmounts, String> {
              unit)"
     };
     let one = |part: &str| {
-        let (name, amount) = part.split_once('=')?;
+        let (name, amount) = part.split_once(['=', ':'])?;
         let name = name.trim();
         let value = match name {
             "mem" | "disk" => amount::size(amount).ok()?,
@@ -53,7 +53,7 @@ pub(crate) fn amounts(text: &str) -> Result<QuotaAmounts, String> {
             lot: None,
         })
     };
-    let parts: Option<Vec<_>> = text.split(',').map(one).collect();
+    let parts: Option<Vec<_>> = text.split([',', ';']).map(one).collect();
     parts.map(QuotaAmounts).ok_or_else(|| wrong().to_owned())
 }
 
@@ -63,7 +63,8 @@ pub(crate) struct QuotaAmounts(pub(crate) Vec<ScalarView>);
 
 /// Reads a duration, which may be `0` without a unit.
 pub(crate) fn delay(text: &str) -> Result<Duration, &'static str> {
-    options::duration(text).ok_or("use a duration such as 30s or 5m")
+    let time = options::duration(text).or_else(|| crate::components::duration(text).ok());
+    time.ok_or("use a duration such as 30s or 5m")
 }
 
 /// Reads a shutdown delay, which may be `0` without a unit.

@@ -25,7 +25,6 @@ enum VolumeCommand {
     /// List volumes with their owners, sizes and nodes
     ///
     /// Example: `allot volume list --orphans`
-    #[command(visible_alias = "ls")]
     List {
         /// List only the volumes of this node [default: all nodes]
         #[arg(long)]
@@ -79,7 +78,6 @@ enum VolumeCommand {
     /// Its owner gets a new, empty volume. The other volumes of its instance are destroyed too.
     ///
     /// Example: `allot volume rm /db --force`
-    #[command(visible_alias = "remove")]
     Rm {
         #[command(flatten)]
         selector: VolumeSelector,

@@ -17,7 +17,7 @@ pub(crate) struct WorkloadFlags {
     pub(crate) gpus: Option<Fixed>,
 
     /// Kill the command after this time, such as 90s, 20m or 2h [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = time_limit)]
+    #[arg(long, alias = "timeout", value_name = "DURATION", value_parser = time_limit)]
     pub(crate) time: Option<Duration>,
 
     /// Declare that the command ends within this time, so that it avoids agents that leave sooner;

@@ -194,7 +194,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} replicas of {{ $labels.framework }} are out of sync and cannot take over."
-          description: "Run `allot status`. Restart the replica, or remove it with `allot replica remove`."
+          description: "Run `allot status`. Restart the replica, or remove it with `allot replica rm`."
       # A write needs two replicas, so the last two stay in sync even if one of them is dead.
       - alert: AllotmentWritesBlocked
         expr: |
@@ -214,7 +214,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.framework }} cannot accept work, because its leader reaches no other replica."
-          description: "Run `allot status`. Start a replica, or remove the lost ones with `allot replica remove`."
+          description: "Run `allot status`. Start a replica, or remove the lost ones with `allot replica rm`."
 
       # --- Backups, disks and certificates ---
       # A new cluster has a day for its first backup. A change of leader does not restart that time.

@@ -13,7 +13,7 @@ use http::{Method, StatusCode};
 /// How long the new agent and *services* may take to register.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The default of `allot kubernetes up`. It includes pulling the images.
+/// The default of `allot kubernetes add`. It includes pulling the images.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Starts the control plane on a new agent with its old settings and keys, loads the objects in
@@ -29,7 +29,7 @@ pub async fn restore_kubernetes(ctx: &ClusterClient, file: &Path) -> anyhow::Res
     };
     restoring.await.with_context(|| {
         format!(
-            "everything but Kubernetes is restored; finish with `allot kubernetes up` and `allot \
+            "everything but Kubernetes is restored; finish with `allot kubernetes add` and `allot \
              kubernetes restore {}`",
             file.display()
         )
@@ -39,6 +39,7 @@ pub async fn restore_kubernetes(ctx: &ClusterClient, file: &Path) -> anyhow::Res
 
 fn install_options() -> InstallOptions {
     InstallOptions {
+        dry_run: false,
         binaries: None,
         image_repository: None,
         node: None,

@@ -7,7 +7,7 @@ use allotment_master::core::registry::MasterRegistry;
 /// What became of the agents in a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldAgents {
-    /// They are lost. They are marked as gone, as by `allot node remove`, so frameworks replace
+    /// They are lost. They are marked as gone, as by `allot node rm`, so frameworks replace
     /// their tasks at once. Otherwise the master would take their silence for a network partition,
     /// and wait.
     Gone,

@@ -68,7 +68,7 @@ pub(crate) async fn run(ctx: &CliContext, args: CaArgs) -> anyhow::Result<ExitCo
             let request = Change::RequestCertificate(RequestCertificate {});
             let advice = "have your CA sign it as an intermediate CA (CA:TRUE), then run `allot \
                 ca certify FILE`";
-            print_secret(&change(ctx, request).await?, advice)
+            print_secret(ctx, "request", &change(ctx, request).await?, advice)
         }
         CaCommand::Certify { file } => {
             let chain = certificates(&file).map_err(|error| CliError::Usage(error.to_string()))?;

@@ -6,6 +6,7 @@ use allotment_proto::allot::{
     AccessKeyView, CreateAccessKeyRequest, CreatedAccessKey, DeleteAccessKeyRequest,
     ListAccessKeysRequest, WhoAmIRequest,
 };
+use serde_json::json;
 
 use super::client;
 use crate::context::CliContext;
@@ -24,8 +25,8 @@ enum AccessKeyCommand {
     ///
     /// The key has its owner's permissions, and is valid until it or its owner is removed.
     ///
-    /// Example: `eval "$(allot access-key create)"`
-    Create {
+    /// Example: `eval "$(allot access-key add)"`
+    Add {
         /// Create it for this user or service account; needs `administer` [default: you]
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
@@ -33,7 +34,6 @@ enum AccessKeyCommand {
     /// List your access keys, or all of them if you are an administrator
     ///
     /// Example: `allot access-key list`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -51,7 +51,7 @@ enum AccessKeyCommand {
 pub(crate) async fn run(ctx: &CliContext, args: AccessKeyArgs) -> anyhow::Result<ExitCode> {
     let refused = |status| ctx.refused(&status);
     match args.command {
-        AccessKeyCommand::Create { user } => create(ctx, user).await?,
+        AccessKeyCommand::Add { user } => create(ctx, user).await?,
         AccessKeyCommand::List { watch } => {
             let keys = async || {
                 let mut client = client(ctx).await?;
@@ -66,10 +66,12 @@ pub(crate) async fn run(ctx: &CliContext, args: AccessKeyArgs) -> anyhow::Result
                 .delete_access_key(DeleteAccessKeyRequest { id })
                 .await;
             let key = removed.map_err(refused)?.into_inner();
-            output::line(&format!(
-                "access key {} of {} is revoked",
-                key.id, key.owner
-            ))?;
+            let message = format!("access key {} of {} is revoked", key.id, key.owner);
+            output::done(
+                ctx.output,
+                json!({ "id": key.id, "owner": key.owner }),
+                &message,
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -9,6 +9,7 @@ use allotment_proto::allot::{IssuerOptions, IssuerView, TrustIssuer};
 use allotment_security::credentials::Material;
 use allotment_security::site::certificates;
 use allotment_security::verify::fingerprint;
+use serde_json::json;
 
 use super::{change_and_print, list};
 use crate::components::duration;
@@ -129,6 +130,7 @@ fn cluster(named: &str, file: &Path) -> Result<(String, Vec<String>), CliError> 
 
 /// Runs `allot login --oidc`.
 pub(super) async fn login(
+    ctx: &CliContext,
     file: &Path,
     named: &str,
     issuer: Option<String>,
@@ -144,9 +146,9 @@ pub(super) async fn login(
     credentials::back_up(file)?;
     material.write(file)?;
     let until = ends_at.utc();
-    output::line(&output::sanitize(&format!(
-        "logged in as user {name} until {until}"
-    )))?;
+    let result = json!({ "identity": format!("user {name}"), "credentials": file, "until": ends_at.as_secs_f64() });
+    let message = output::sanitize(&format!("logged in as user {name} until {until}"));
+    output::done(ctx.output, result, &message)?;
     Ok(ExitCode::SUCCESS)
 }
 

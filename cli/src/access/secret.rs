@@ -9,6 +9,7 @@ use allotment_operator::secret::set;
 use allotment_proto::allot::secrets_client::SecretsClient;
 use allotment_proto::allot::{SecretPath, SecretView};
 use allotment_security::private;
+use serde_json::json;
 
 use crate::context::CliContext;
 use crate::exit::CliError;
@@ -28,6 +29,7 @@ enum SecretCommand {
     /// Create or replace a secret, byte for byte
     ///
     /// Example: `allot secret set /eng/db-password --file password.txt`
+    #[command(aliases = ["add", "create"])]
     Set {
         /// The secret's path, which is also the scope of its permissions
         path: String,
@@ -45,7 +47,6 @@ enum SecretCommand {
     /// List the secrets that you may see, without their values
     ///
     /// Example: `allot secret list /eng`
-    #[command(visible_alias = "ls")]
     List {
         /// List only this path and those below it
         #[arg(default_value = "/")]
@@ -106,16 +107,27 @@ pub(crate) async fn run(ctx: &CliContext, args: SecretArgs) -> anyhow::Result<Ex
     match args.command {
         SecretCommand::Set { path, file } => {
             let path = set(ctx, path, read_value(file.as_deref())?).await?;
-            output::line(&format!("secret {path} set"))?;
+            output::done(
+                ctx.output,
+                json!({ "path": path }),
+                &format!("secret {path} set"),
+            )?;
         }
         SecretCommand::Get { path } => {
             let found = client()
                 .await?
-                .get(SecretPath { path })
+                .get(SecretPath { path: path.clone() })
                 .await
                 .map_err(refused)?;
             private::restrict_stdout();
-            output::bytes(&found.into_inner().value)?;
+            let value = found.into_inner().value;
+            if ctx.output == output::OutputFormat::Table {
+                output::bytes(&value)?;
+            } else {
+                let (encoding, value) = output::encoded(&value);
+                let secret = json!({ "path": path, "encoding": encoding, "value": value });
+                output::one(ctx.output, &secret, &[])?;
+            }
         }
         SecretCommand::List { path, watch } => {
             let secrets = async || {
@@ -128,7 +140,11 @@ pub(crate) async fn run(ctx: &CliContext, args: SecretArgs) -> anyhow::Result<Ex
         SecretCommand::Rm { path } => {
             let request = SecretPath { path: path.clone() };
             client().await?.delete(request).await.map_err(refused)?;
-            output::line(&format!("secret {path} deleted"))?;
+            output::done(
+                ctx.output,
+                json!({ "path": path }),
+                &format!("secret {path} deleted"),
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -6,6 +6,7 @@ use allotment_operator::access::{TeamRow, create_group, teams_of};
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{MakeToken, SetQuotaRequest, SetWeightRequest, TeamMembers};
 use allotment_security::private;
+use serde_json::json;
 
 use super::{change, change_and_print, list};
 use crate::context::CliContext;
@@ -26,7 +27,6 @@ enum TeamCommand {
     /// Example: `allot team add eng user1 user2 --limit cpus=8,mem=16g`
     Add(TeamAddArgs),
     /// List the teams and their members
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -88,6 +88,7 @@ async fn add(ctx: &CliContext, args: TeamAddArgs) -> anyhow::Result<()> {
     };
     let done = change(ctx, with(Vec::new())).await?;
     set_share(ctx, &args).await?;
+    let mut tokens = serde_json::Map::new();
     for name in new {
         let make = MakeToken {
             kind: "user".to_owned(),
@@ -96,12 +97,22 @@ async fn add(ctx: &CliContext, args: TeamAddArgs) -> anyhow::Result<()> {
         };
         let token = change(ctx, Change::MakeToken(make)).await?;
         private::restrict_stdout();
-        output::line(&format!("{name} {}", token.token()))?;
+        if ctx.output == output::OutputFormat::Table {
+            output::line(&format!("{name} {}", token.token()))?;
+        }
+        tokens.insert(name.clone(), token.token().into());
     }
     if !args.members.is_empty() {
         change(ctx, with(args.members.clone())).await?;
     }
-    output::note(&done.message);
+    match ctx.output {
+        output::OutputFormat::Table => output::note(&done.message),
+        format => output::done(
+            format,
+            json!({ "team": args.team, "tokens": tokens }),
+            &done.message,
+        )?,
+    }
     if let Err(error) = create_group(ctx, &args.team).await {
         output::note(&format!(
             "the app group /{} was not created: {error:#}. Members' apps there still run in the \

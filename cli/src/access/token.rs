@@ -42,7 +42,6 @@ enum TokenCommand {
     /// List valid tokens
     ///
     /// Example: `allot token list --watch`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -84,6 +83,8 @@ pub(crate) async fn run(ctx: &CliContext, args: TokenArgs) -> anyhow::Result<Exi
             });
             let done = change(ctx, make).await?;
             print_secret(
+                ctx,
+                "token",
                 &done,
                 match kind {
                     PrincipalKind::Agent => "start the machine with `allot agent --join TOKEN`",

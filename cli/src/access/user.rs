@@ -33,7 +33,6 @@ enum UserCommand {
         rights: Vec<Grant>,
     },
     /// List users, service accounts and groups with their permissions
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -110,7 +109,7 @@ pub(crate) async fn run(ctx: &CliContext, args: UserArgs) -> anyhow::Result<Exit
             let done = change(ctx, make).await?;
             let advice =
                 format!("{name} can use this token once, within a day: `allot login TOKEN`");
-            return print_secret(&done, &advice);
+            return print_secret(ctx, "token", &done, &advice);
         }
         UserCommand::Password {
             name,
@@ -131,7 +130,7 @@ pub(crate) async fn run(ctx: &CliContext, args: UserArgs) -> anyhow::Result<Exit
                 "use it with `curl --user {name}:TOKEN`, or in the header `Authorization: Bearer \
                  TOKEN`"
             );
-            return print_secret(&done, &advice);
+            return print_secret(ctx, "password", &done, &advice);
         }
         UserCommand::Grant { name, rights } => Change::Grant(ChangeRights {
             name,

@@ -28,6 +28,11 @@ const CANARY_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl ServicesApiClient {
+    pub(super) async fn find_in(ctx: &allotment_operator::ClusterClient) -> anyhow::Result<Self> {
+        let url = ctx.services_url().await?;
+        Ok(Self { url })
+    }
+
     pub(super) async fn request(
         &self,
         method: Method,

@@ -1,4 +1,4 @@
-//! Human-readable previews of a change: `allot app diff` and `--dry-run`.
+//! Human-readable previews of a change: `--dry-run`.
 
 use allotment_operator::apps::AppsRequest;
 use hyper::Method;
@@ -11,33 +11,39 @@ use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, OutputFormat};
 
-/// Sends a definition as a dry run and prints what would change.
+/// The released command `allot app diff`: previews a definition whether or not its app exists.
 pub(super) async fn diff(
     ctx: &CliContext,
     api: &ServicesApiClient,
     body: Value,
 ) -> anyhow::Result<()> {
+    let id = body["id"].as_str();
+    let id = id.ok_or_else(|| CliError::Usage("the definition in the file has no id".to_owned()));
     let target = if body.is_array() {
-        AppsRequest::put_all().dry_run().target().to_owned()
+        AppsRequest::put_all().target().to_owned()
     } else if is_group(&body) {
-        "/v2/groups?dryRun=true&embed=changes".to_owned()
+        "/v2/groups".to_owned()
+    } else if is_pod(&body) {
+        pod_path(id?, "", false)?
     } else {
-        let id = body.get("id").and_then(Value::as_str);
-        let id =
-            id.ok_or_else(|| CliError::Usage("the definition in the file has no id".to_owned()))?;
-        if is_pod(&body) {
-            format!("{}?dryRun=true", pod_path(id, "", false)?)
-        } else {
-            let request = AppsRequest::put(checked_id(id)?).dry_run();
-            request.target().to_owned()
-        }
+        AppsRequest::put(checked_id(id?)?).target().to_owned()
     };
-    let reply = api.request(Method::PUT, &target, Some(body)).await?;
-    print_changes(ctx, &reply.json()?)
+    preview(ctx, api, (Method::PUT, target), Some(body)).await
 }
 
-/// Prints the response to a dry run.
-pub(super) fn print_changes(ctx: &CliContext, answer: &Value) -> anyhow::Result<()> {
+/// Sends a request as a dry run and prints what would change.
+pub(super) async fn preview(
+    ctx: &CliContext,
+    api: &ServicesApiClient,
+    (method, target): (Method, String),
+    body: Option<Value>,
+) -> anyhow::Result<()> {
+    let separator = if target.contains('?') { '&' } else { '?' };
+    let target = format!("{target}{separator}dryRun=true&embed=changes");
+    print_changes(ctx, &api.request(method, &target, body).await?.json()?)
+}
+
+fn print_changes(ctx: &CliContext, answer: &Value) -> anyhow::Result<()> {
     if ctx.output != OutputFormat::Table {
         return output::one(ctx.output, answer, &[]);
     }

@@ -9,7 +9,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::api::{ServicesApiClient, group_path};
-use super::{AppChangeFlags, bytes_of, report_deployment};
+use super::{AppChangeFlags, bytes_of};
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, OutputFormat};
@@ -75,6 +75,15 @@ pub(super) async fn apply(
             (method, target, apps, "updated")
         }
     };
+    let summary = format!("group {id} {summary}");
+    if change.dry_run {
+        for path in secrets.keys() {
+            output::note(&format!("secret {path} would be set"));
+        }
+        return change
+            .apply(ctx, api, (method, target), Some(body), &summary)
+            .await;
+    }
     if !secrets.is_empty() {
         // An invalid file must not overwrite the secrets of running apps.
         let dry_run = format!("{target}&dryRun=true");
@@ -85,9 +94,9 @@ pub(super) async fn apply(
         let path = secret::set(ctx, path, value).await?;
         output::note(&format!("secret {path} set"));
     }
-    let reply = api.request(method, &target, Some(body)).await?;
-    let summary = format!("group {id} {summary}");
-    report_deployment(ctx, api, &summary, &reply, change.wait).await
+    change
+        .apply(ctx, api, (method, target), Some(body), &summary)
+        .await
 }
 
 /// The group's apps with absolute ids. Prints a note for each `present` app that is not in the

@@ -32,7 +32,7 @@ fn has_ended(task: &TaskView) -> bool {
 
 /// The tasks of an app that have a sandbox, in the order of their launch.
 async fn tasks_of(ctx: &CliContext, app: &str) -> anyhow::Result<Vec<TaskView>> {
-    let prefix = format!("{}.instance-", app.trim_matches('/').replace('/', "_"));
+    let prefix = task::prefix_of_app(app);
     let mut tasks = task::list(ctx, None, true).await?;
     tasks.retain(|task| task.id.starts_with(&prefix));
     tasks.retain(|task| {
@@ -54,7 +54,7 @@ fn task_summary(app: &AppDetails) -> Value {
     json!([tasks, field("lastTaskFailure"), field(STATUS_FIELD)])
 }
 
-pub(super) async fn logs(
+pub(super) async fn merged(
     ctx: &CliContext,
     api: &ServicesApiClient,
     id: &str,
@@ -70,7 +70,7 @@ pub(super) async fn logs(
     }
     if let Some(last) = tasks.last().filter(|_| tasks.iter().all(has_ended)) {
         output::note(&format!(
-            "no instance of {app} is running; the last one, {} on {}, terminated with {} at {} (`allot why {app}` shows when the next one starts)",
+            "no instance of {app} is running; the last one, {} on {}, terminated with {} at {} (`allot why {app}` shows its state)",
             last.id,
             last.hostname,
             last.state,
@@ -106,7 +106,10 @@ pub(super) async fn logs(
         let shown = api.app(id).await;
         is_expecting = match &shown {
             Ok(app) => !app.has_stopped(),
-            Err(error) => !matches!(error.downcast_ref(), Some(CliError::NotFound(_))),
+            Err(error) => !matches!(
+                error.downcast_ref(),
+                Some(CliError::NotFound(_) | CliError::Denied(_))
+            ),
         };
         // The master lists the tasks of the whole cluster, so it is rarely asked without a change.
         let seen = shown.ok().map(|app| task_summary(&app));

@@ -4,8 +4,8 @@ use allotment_services::core::options::AppPublishedPort;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::AppChangeFlags;
 use super::api::{ServicesApiClient, group_path, path};
-use super::{AppChangeFlags, report_deployment};
 use crate::context::CliContext;
 
 /// The names and published ports in an app's explanation.
@@ -46,13 +46,13 @@ pub(super) async fn set_closed(
     change: AppChangeFlags,
 ) -> anyhow::Result<()> {
     let target = group_path(group, change.force)?;
-    let reply = api
-        .request(Method::PATCH, &target, Some(json!({ "closed": closed })))
-        .await?;
     let summary = format!(
         "group {} {}",
         path(group),
         if closed { "closed" } else { "opened" }
     );
-    report_deployment(ctx, api, &summary, &reply, change.wait).await
+    let body = json!({ "closed": closed });
+    change
+        .apply(ctx, api, (Method::PATCH, target), Some(body), &summary)
+        .await
 }

@@ -1,12 +1,10 @@
 //! Pod support: every `allot app` command accepts an app or a pod, and lists show both.
 
-use hyper::Method;
 use serde_json::{Value, json};
 
 use super::api::{ServicesApiClient, checked_id, force_query};
 use super::view::AppDetails;
 use crate::exit::CliError;
-use crate::http::RestResponse;
 
 /// Whether a definition is a pod's.
 pub(super) fn is_pod(body: &Value) -> bool {
@@ -64,17 +62,6 @@ impl ServicesApiClient {
             .iter()
             .map(|status| Ok(serde_json::from_value(as_app(status, &deployments))?))
             .collect()
-    }
-
-    /// Replaces a pod's definition.
-    pub(super) async fn put_pod(
-        &self,
-        id: &str,
-        pod: Value,
-        force: bool,
-    ) -> anyhow::Result<RestResponse> {
-        self.request(Method::PUT, &pod_path(id, "", force)?, Some(pod))
-            .await
     }
 }
 

@@ -14,6 +14,7 @@ use super::{network, note_warnings, report};
 use crate::amount;
 use crate::components::duration;
 use crate::context::CliContext;
+use crate::conventions::WaitArgs;
 use crate::exit::CliError;
 use crate::output::{self, OutputFormat};
 
@@ -27,7 +28,7 @@ pub(super) struct AppRunArgs {
     name: String,
     /// Set the number of instances
     #[arg(long, default_value_t = 1, value_name = "N", conflicts_with = "global")]
-    replicas: u32,
+    instances: u32,
     /// Forward a port of every agent to the ready instances (repeatable)
     #[arg(long, short, value_name = "[127.0.0.1:]PUBLISHED:TARGET[/udp]")]
     publish: Vec<AppPublishedPort>,
@@ -59,13 +60,13 @@ pub(super) struct AppRunArgs {
     #[arg(long, value_parser = super::shutdown_delay, value_name = "DURATION")]
     shutdown_delay: Option<Duration>,
     /// Set the cores of each instance
-    #[arg(long, value_parser = amount::cores, default_value = "0.1")]
+    #[arg(long, value_name = "CORES", value_parser = amount::cores, default_value = "0.1")]
     cpus: Fixed,
     /// Set the memory of each instance, in MiB or with a unit such as 1g
-    #[arg(long, value_parser = amount::mib, default_value = "128")]
+    #[arg(long, value_name = "SIZE", value_parser = amount::mib, default_value = "128")]
     mem: Fixed,
     /// Set the GPUs of each instance: a whole number, or a fraction of one such as 0.25
-    #[arg(long, value_parser = gpus, default_value = "0", value_name = "N")]
+    #[arg(long, value_parser = amount::gpus, default_value = "0", value_name = "N")]
     gpus: Fixed,
     /// Never move instances that are concentrated on one agent
     #[arg(long)]
@@ -73,9 +74,11 @@ pub(super) struct AppRunArgs {
     /// Run in the role of the app's top-level group [default: the framework's role]
     #[arg(long)]
     role: Option<String>,
-    /// Return without waiting for the instances
-    #[arg(long, short)]
-    detach: bool,
+    /// Show the app that would be added, and change nothing
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: WaitArgs<true>,
     /// Image to run, followed by the arguments that replace its default command
     #[arg(
         required = true,
@@ -109,17 +112,6 @@ struct HealthCheckArgs {
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
-}
-
-fn gpus(text: &str) -> Result<Fixed, String> {
-    let number = text.trim().parse::<f64>().ok();
-    let gpus = number.and_then(|number| {
-        let gpus = Fixed::from_f64(number).ok()?;
-        (number == 0.0 || !gpus.is_zero()).then_some(gpus)
-    });
-    let gpus = gpus.ok_or("use a whole number of GPUs, or a fraction from 0.001 to 0.999")?;
-    allotment_types::gpus::check_gpus(gpus).map_err(|error| error.to_string())?;
-    Ok(gpus)
 }
 
 impl HealthCheckArgs {
@@ -208,7 +200,7 @@ impl AppRunArgs {
         }
         Ok(json!({
             "id": path(&self.name),
-            "instances": self.replicas,
+            "instances": self.instances,
             "cpus": self.cpus.as_f64(),
             "mem": self.mem.as_f64(),
             "gpus": self.gpus.as_f64(),
@@ -229,13 +221,17 @@ pub(super) async fn run(
     args: &AppRunArgs,
 ) -> anyhow::Result<()> {
     let (id, lookup) = (path(&args.name), AppsRequest::get(checked_id(&args.name)?));
+    if args.dry_run {
+        let request = AppsRequest::create().into_parts();
+        return super::diff::preview(ctx, api, request, Some(args.definition()?)).await;
+    }
     let reply = api
         .send(AppsRequest::create(), Some(args.definition()?))
         .await?;
     let answer: Value = reply.json()?;
     note_warnings(&answer);
     let deployment = reply.deployment.clone().unwrap_or_default();
-    if !args.detach {
+    if args.wait.waits() {
         let mut failed = BTreeSet::new();
         let check = async || check_failures(&id, &api.get(lookup.target()).await?, &mut failed);
         api.wait_with(&deployment, check).await?;
@@ -245,7 +241,7 @@ pub(super) async fn run(
         &format!("app {id} added"),
         &answer,
         &deployment,
-        !args.detach,
+        args.wait.waits(),
     )?;
     if ctx.output == OutputFormat::Table {
         for (name, text) in network::rows(&api.explanation(&id).await?) {
@@ -336,7 +332,7 @@ mod tests {
         assert_eq!(shared["labels"], json!({ "ALLOT_REBALANCE": "false" }));
         assert_eq!(app("run --name a --gpus 2 x")["gpus"].to_string(), "2");
         for text in ["1.5", "0.0001", "-1", "all", "NaN"] {
-            assert!(gpus(text).is_err(), "{text}");
+            assert!(crate::amount::gpus(text).is_err(), "{text}");
         }
     }
 

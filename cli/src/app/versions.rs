@@ -4,9 +4,9 @@ use allotment_operator::apps::AppsRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::AppChangeFlags;
 use super::api::{ServicesApiClient, checked_id, path};
 use super::pods::pod_path;
-use super::{AppChangeFlags, report_deployment};
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, TableCell, TableRow};
@@ -87,13 +87,16 @@ pub(super) async fn rollback(
         let definition = api
             .get(&pod_path(app, &format!("::versions/{version}"), false)?)
             .await?;
-        let reply = api.put_pod(app, definition, change.force).await?;
+        let request = (hyper::Method::PUT, pod_path(app, "", change.force)?);
         let summary = format!("pod {} rolled back to {version}", path(app));
-        return report_deployment(ctx, api, &summary, &reply, change.wait).await;
+        return change
+            .apply(ctx, api, request, Some(definition), &summary)
+            .await;
     }
     let request = AppsRequest::put(checked_id(app)?).force_if(change.force);
     let body = json!({ "version": version });
-    let reply = api.send(request, Some(body)).await?;
     let summary = format!("app {} rolled back to {version}", path(app));
-    report_deployment(ctx, api, &summary, &reply, change.wait).await
+    change
+        .apply(ctx, api, request.into_parts(), Some(body), &summary)
+        .await
 }

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::api::ServicesApiClient;
 use crate::context::CliContext;
 use crate::output::{self, CellTone, TableCell, TableRow};
+use crate::work::{WorkItem, WorkKind};
 
 /// An app as the framework shows it; fields that are not listed here stay in `rest`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -93,6 +94,27 @@ impl AppDetails {
             return TableCell::new("stale", CellTone::Busy);
         }
         TableCell::new("running", CellTone::Good)
+    }
+
+    pub(super) fn work_item(&self) -> WorkItem {
+        let n_completed = self.status("completed").as_u64().unwrap_or_default();
+        let n_started = u64::from(self.tasks_running) + n_completed;
+        let n_wanted = if self.has_stopped() {
+            0
+        } else {
+            self.instances
+        };
+        WorkItem {
+            running: self.tasks_running.into(),
+            waiting: u64::from(n_wanted).saturating_sub(n_started),
+            role: self
+                .rest
+                .get("role")
+                .and_then(Value::as_str)
+                .map(str::to_owned),
+            description: self.command(),
+            ..WorkItem::new(WorkKind::App, &self.id, &self.state().painted(false))
+        }
     }
 
     pub(super) fn health(&self) -> String {

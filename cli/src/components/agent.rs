@@ -47,7 +47,7 @@ pub(crate) struct AgentArgs {
     /// Mesos JSON, or a file with either as file:///path. `disk:0` or `ports:[]` offers none of a
     /// kind [default for omitted cpus, mem, disk and ports: detected from the machine, within the
     /// limits of the agent's cgroup or batch job]
-    #[arg(long, value_parser = allotment_agent::resources)]
+    #[arg(long, value_parser = |text: &str| allotment_agent::resources(&crate::amount::resource_list(text)))]
     resources: Option<allotment_agent::DeclaredResources>,
     #[command(flatten)]
     oversubscription: OversubscriptionFlags,

@@ -213,10 +213,15 @@ enum ComponentExit {
     IsRemoved,
 }
 
-/// Durations on the command line: `15s`, `1m 30s`, `500ms`, `168h`.
+/// Durations on the command line: `15s`, `1m 30s`, `500ms`, `7d`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = "use a number with a unit, such as 500ms, 15s, 5m or 168h";
-    let parsed: jiff::SignedDuration = text.parse().map_err(|_| wrong.to_owned())?;
+    let wrong = "use a number with a unit, such as 500ms, 15s, 5m or 7d";
+    let with_days = |_| {
+        let span: jiff::Span = text.parse()?;
+        span.to_duration(jiff::SpanRelativeTo::days_are_24_hours())
+    };
+    let parsed = text.parse::<jiff::SignedDuration>().or_else(with_days);
+    let parsed = parsed.map_err(|_| wrong.to_owned())?;
     Duration::try_from(parsed).map_err(|_| wrong.to_owned())
 }
 
@@ -243,6 +248,7 @@ mod tests {
     fn durations_need_a_unit_and_no_sign() {
         assert_eq!(duration("1m 30s"), Ok(Duration::from_secs(90)));
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(duration("7d"), duration("168h"));
         for wrong in ["", "15", "-1s", "1 year", "soon"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }

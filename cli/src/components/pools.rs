@@ -92,7 +92,7 @@ async fn run(
         let request = serde_json::from_reader(std::io::stdin().lock())
             .map_err(|error| usage(format!("stdin is not a provider's JSON request: {error}")))?;
         let response = allotment_providers::run(&name, verb, &request)?;
-        output::line(&serde_json::to_string(&response)?)?;
+        output::data_line(&serde_json::to_string(&response)?)?;
         return Ok(ExitCode::SUCCESS);
     }
     let directory = args.data.map_or_else(|| state_directory("pools"), Ok)?;

@@ -8,7 +8,7 @@
 //! - [`full_cluster`]: a service starts although jobs fill the cluster.
 //! - [`files`]: the examples that are submitted, shipped inside the binary.
 //!
-//! It uses only public interfaces: `allot app add`, `allot job submit` and the public APIs.
+//! It uses only public interfaces: `allot app add`, `allot job add` and the public APIs.
 
 mod batch;
 mod files;

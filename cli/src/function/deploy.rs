@@ -1,12 +1,15 @@
-//! `allot function deploy`.
+//! `allot function add`.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use allotment_functions::definition::{Code, Definition, FunctionView, parse_reference};
 use allotment_functions::trigger::{Cors, Http, Trigger};
 use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
 
 use crate::context::CliContext;
+use crate::conventions::WaitArgs;
 use crate::exit::usage;
 use crate::function_client::api::FunctionsApi;
 use crate::function_client::settings::{FunctionSettingsArgs, seconds};
@@ -31,6 +34,12 @@ pub(super) struct FunctionDeployArgs {
     /// Reset the settings, variables and triggers that you omit to their defaults
     #[arg(long)]
     replace: bool,
+    /// Check the code and show the settings that would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    // Workers start with the first call, so the change is complete as soon as it is accepted.
+    #[command(flatten)]
+    _wait: WaitArgs<true>,
     #[command(flatten)]
     triggers: TriggerArgs,
 }
@@ -134,11 +143,47 @@ impl FunctionDeployArgs {
             }
             (path, _) => (text, path),
         };
-        let name = parse_reference(&name).map_err(|reason| {
-            usage(format!("{reason}, as in `allot function deploy NAME PATH`"))
-        })?;
+        let name = parse_reference(&name)
+            .map_err(|reason| usage(format!("{reason}, as in `allot function add NAME PATH`")))?;
         Ok((name, path.map(PathBuf::as_path)))
     }
+}
+
+/// Prints the names of the settings that would change. Values are omitted, because variables may
+/// hold passwords.
+fn preview(
+    ctx: &CliContext,
+    name: &str,
+    before: Option<&Definition>,
+    after: &Definition,
+) -> anyhow::Result<()> {
+    after.validate().map_err(usage)?;
+    let (old, new) = (json!(before), json!(after));
+    let names = [&old, &new]
+        .into_iter()
+        .filter_map(Value::as_object)
+        .flat_map(|fields| fields.keys());
+    let changed = BTreeSet::from_iter(
+        names
+            .filter(|name| old[name] != new[name])
+            .map(String::as_str),
+    );
+    let message = match before {
+        None => format!(
+            "function {name} would be added: {}",
+            super::view::code(after)
+        ),
+        Some(_) if changed.is_empty() => "nothing would change".to_owned(),
+        Some(_) => format!(
+            "function {name} would be changed: {}",
+            Vec::from_iter(changed.clone()).join(", ")
+        ),
+    };
+    output::done(
+        ctx.output,
+        json!({ "name": name, "is_new": before.is_none(), "changed": changed }),
+        &message,
+    )
 }
 
 pub(super) async fn run(
@@ -167,6 +212,7 @@ pub(super) async fn run(
         }
         _ => reply.ok()?.json::<FunctionView>()?.definition,
     };
+    let before = (!is_new).then(|| definition.clone());
     if args.replace {
         let Definition {
             role,
@@ -210,6 +256,9 @@ pub(super) async fn run(
     let triggers = args.triggers.into_list();
     if !triggers.is_empty() {
         definition.triggers.clone_from(&triggers);
+    }
+    if args.dry_run {
+        return preview(ctx, &name, before.as_ref(), &definition);
     }
     let view = api.define(&name, &definition, archive, is_new).await?;
     for trigger in triggers

@@ -9,8 +9,10 @@ use allotment_functions::link::CallOutcome;
 use hyper::Request;
 
 use super::FunctionNameArg;
+use crate::context::CliContext;
 use crate::exit::usage;
 use crate::function_client::api::FunctionsApi;
+use crate::output::OutputFormat;
 use crate::rpc::PeerComponent;
 use crate::{http, output};
 
@@ -28,8 +30,11 @@ pub(super) struct FunctionInvokeArgs {
     #[arg(long, short, conflicts_with = "event")]
     file: Option<PathBuf>,
     /// Queue the event durably, and print its request id without waiting for the result
-    #[arg(long = "async")]
+    #[arg(long = "no-wait", alias = "async", short_alias = 'd')]
     is_async: bool,
+    /// Wait for the result (the default)
+    #[arg(long, conflicts_with = "is_async")]
+    wait: bool,
 }
 
 fn read(source: impl Read) -> anyhow::Result<String> {
@@ -61,7 +66,11 @@ async fn explain(api: &FunctionsApi, name: &str) -> std::convert::Infallible {
     }
 }
 
-pub(super) async fn run(api: &FunctionsApi, args: FunctionInvokeArgs) -> anyhow::Result<()> {
+pub(super) async fn run(
+    ctx: &CliContext,
+    api: &FunctionsApi,
+    args: FunctionInvokeArgs,
+) -> anyhow::Result<()> {
     let name = &args.named.function;
     let event = match &args.file {
         Some(file) => std::fs::File::open(file).map_err(Into::into).and_then(read),
@@ -92,9 +101,24 @@ pub(super) async fn run(api: &FunctionsApi, args: FunctionInvokeArgs) -> anyhow:
     let headers = response.headers().clone();
     let payload = http::read(response, &url).await?.ok()?.body;
     if let Some(id) = headers.get("x-amzn-requestid").filter(|_| args.is_async) {
-        return output::line(id.to_str()?);
+        return match ctx.output {
+            OutputFormat::Table => output::line(id.to_str()?),
+            format => output::one(
+                format,
+                &serde_json::json!({ "request_id": id.to_str()? }),
+                &[],
+            ),
+        };
     }
-    output::bytes(&[payload.strip_suffix(b"\n").unwrap_or(&payload), b"\n"].concat())?;
+    let result = payload.strip_suffix(b"\n").unwrap_or(&payload);
+    // JSON is also YAML, and is not parsed into a value, which could round its numbers.
+    if ctx.output == OutputFormat::Table
+        || serde_json::from_slice::<serde::de::IgnoredAny>(result).is_ok()
+    {
+        output::bytes(&[result, b"\n"].concat())?;
+    } else {
+        output::one(ctx.output, &String::from_utf8_lossy(result), &[])?;
+    }
     anyhow::ensure!(
         !headers.contains_key("x-amz-function-error"),
         "function {name} failed: {}; see `allot function logs {name}`",

@@ -5,8 +5,13 @@ use std::time::Duration;
 use allotment_functions::LogPage;
 use allotment_functions::definition::{Code, Definition, FailedEvent, FunctionView};
 
+use crate::context::CliContext;
+use crate::exit::usage;
 use crate::function_client::api::FunctionsApi;
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
+use crate::task_io::logs::LogArgs;
+use crate::task_io::untimed::UntimedLog;
+use crate::work::{WorkItem, WorkKind};
 
 const FOLLOW_EVERY: Duration = Duration::from_millis(250);
 
@@ -113,16 +118,62 @@ pub(super) async fn failed(
     }
 }
 
-pub(super) async fn logs(api: &FunctionsApi, name: &str, follow: bool) -> anyhow::Result<()> {
-    let mut after = 0;
+pub(super) async fn logs(
+    ctx: &CliContext,
+    api: &FunctionsApi,
+    name: &str,
+    args: LogArgs,
+) -> anyhow::Result<()> {
+    if args.stderr {
+        return Err(usage(
+            "a function has one log for stdout and stderr; omit --stderr",
+        ));
+    }
+    let (mut log, mut after) = (
+        UntimedLog::new(args, ctx.output, ("function", name.to_owned()))?,
+        None,
+    );
     loop {
-        let page: LogPage = api.get(&format!("{name}/logs?after={after}")).await?;
+        let page: LogPage = api
+            .get(&format!("{name}/logs?after={}", after.unwrap_or(0)))
+            .await?;
         // awslambdaric separates the lines of a traceback with carriage returns.
-        output::text(&page.text.replace("\r\n", "\n").replace('\r', "\n"))?;
-        if !follow {
-            return Ok(());
+        let text = page.text.replace("\r\n", "\n").replace('\r', "\n");
+        if after.is_none() {
+            log.count(text.as_bytes());
         }
-        after = page.next;
+        log.print(text.as_bytes())?;
+        if !args.follow {
+            return log.finish();
+        }
+        after = Some(page.next);
         tokio::time::sleep(FOLLOW_EVERY).await;
+    }
+}
+
+pub(super) fn work_item(view: &FunctionView, has_unique_name: bool) -> WorkItem {
+    let kind = if view.definition.temporary {
+        WorkKind::Map
+    } else {
+        WorkKind::Function
+    };
+    let state = match (view.workers, view.waiting) {
+        (0, 0) => "idle",
+        (0, _) => "waiting",
+        _ => "running",
+    };
+    let name = if has_unique_name {
+        view.name.clone()
+    } else {
+        view.reference()
+    };
+    WorkItem {
+        running: view.workers as u64,
+        waiting: view.waiting as u64,
+        role: view.definition.role.clone(),
+        alias: (!has_unique_name).then(|| view.name.clone()),
+        description: code(&view.definition),
+        why: view.problem.clone(),
+        ..WorkItem::new(kind, &name, state)
     }
 }

@@ -1,4 +1,4 @@
-//! The flags that describe a function's code and workers, in `allot function deploy` and `allot map`.
+//! The flags that describe a function's code and workers, in `allot function add` and `allot map`.
 
 use std::path::{Path, PathBuf};
 
@@ -26,10 +26,10 @@ pub(crate) struct FunctionSettingsArgs {
     #[arg(long, value_name = "CORES", value_parser = amount::cores, allow_negative_numbers = true)]
     cpus: Option<Fixed>,
     /// Limit each worker's memory, in MiB or with a unit [default: 512 for a map, 128 for a function]
-    #[arg(long, alias = "memory", value_name = "SIZE", value_parser = mib, allow_negative_numbers = true)]
+    #[arg(long, value_name = "SIZE", value_parser = mib, allow_negative_numbers = true)]
     mem: Option<u32>,
     /// Fail a call or input after this long [default: 1h for a map, 3s for a function]
-    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    #[arg(long, alias = "time", value_name = "DURATION", value_parser = seconds)]
     timeout: Option<u32>,
     /// Run at most this many workers [default: as many as the quota allows]
     #[arg(long, value_name = "COUNT")]

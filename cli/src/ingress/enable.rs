@@ -21,7 +21,7 @@ const NONE: &str = "none";
 #[derive(Debug, clap::Args)]
 pub(super) struct EnableArgs {
     /// Serve on this agent, by host name or id (repeatable)
-    #[arg(long, visible_alias = "node", value_name = "NAME")]
+    #[arg(long = "node", value_name = "NAME")]
     agent: Vec<String>,
     /// Serve on the agents with this attribute, also future ones (repeatable)
     #[arg(long, value_name = "NAME:VALUE")]

@@ -8,6 +8,8 @@ use allotment_batch::dag::runner;
 
 use super::StdioOutput;
 use crate::context::CliContext;
+use crate::conventions::ForegroundArgs;
+use crate::output::{self, OutputFormat};
 
 /// Arguments of `allot job dag`.
 #[derive(Debug, Clone, clap::Args)]
@@ -54,9 +56,13 @@ pub(super) struct JobDagArgs {
     /// Override DAGMAN_ALWAYS_RUN_POST with false
     #[arg(long, hide = true, conflicts_with = "always_run_post")]
     dont_always_run_post: bool,
+    #[command(flatten)]
+    foreground: ForegroundArgs,
 }
 
 pub(super) async fn run(ctx: &CliContext, args: JobDagArgs) -> anyhow::Result<ExitCode> {
+    args.foreground.check("use `condor_submit_dag`")?;
+    let file = args.file.to_string_lossy().into_owned();
     let args = runner::DagRunOptions {
         file: args.file,
         max_jobs: args.max_jobs,
@@ -73,5 +79,10 @@ pub(super) async fn run(ctx: &CliContext, args: JobDagArgs) -> anyhow::Result<Ex
         log_dir: args.log_dir,
         dont_always_run_post: args.dont_always_run_post,
     };
-    runner::run(ctx, Arc::new(StdioOutput), args).await
+    let code = runner::run(ctx, Arc::new(StdioOutput), args).await?;
+    if ctx.output != OutputFormat::Table {
+        let result = serde_json::json!({ "file": file, "succeeded": code == ExitCode::SUCCESS });
+        output::one(ctx.output, &result, &[])?;
+    }
+    Ok(code)
 }

@@ -7,10 +7,13 @@ use allotment_batch::client::failover::Reconnection;
 use allotment_batch::client::summaries::resuming;
 use allotment_batch::client::{BatchConnection, Connect as _, parse_job};
 use allotment_proto::allot::{JobSelection, ListJobsRequest, ReadJobLogRequest, WaitJobsRequest};
+use serde_json::{Value, json};
 
 use super::{connect, selection};
 use crate::context::CliContext;
 use crate::output;
+use crate::task_io::logs::LogArgs;
+use crate::task_io::untimed::UntimedLog;
 
 /// If no job ends for this long, the command checks whether any still can.
 const HELD_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -19,28 +22,39 @@ pub(super) async fn wait(ctx: &CliContext, jobs: &[String]) -> anyhow::Result<Ex
     let request = WaitJobsRequest {
         selection: selection(jobs)?,
     };
-    until_ended(ctx, request).await
+    until_ended(ctx, request, json!({})).await
 }
 
 /// Waits until all jobs have ended; exit code 1 when one of them did not succeed. The wait
-/// continues at the next leader.
+/// continues at the next leader. In JSON, the counts are added to `result`.
 pub(super) async fn until_ended(
     ctx: &CliContext,
     request: WaitJobsRequest,
+    mut result: Value,
 ) -> anyhow::Result<ExitCode> {
     let mut batch = ctx.connect_for_retries().await?;
-    resuming(ctx, &mut batch, async |batch, reconnection| {
+    let (total, ended, failed) = resuming(ctx, &mut batch, async |batch, reconnection| {
         follow_leader(batch, request.clone(), reconnection).await
     })
-    .await
+    .await?;
+    (result["total"], result["finished"], result["failed"]) =
+        (total.into(), ended.into(), failed.into());
+    let message = format!("{ended} of {total} job(s) finished, {failed} failed");
+    output::done(ctx.output, result, &message)?;
+    Ok(if failed == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
-/// Waits at one leader. Its first event counts the jobs that have ended before.
+/// Waits at one leader, and returns the numbers of all, ended and failed jobs. Its first event
+/// counts the jobs that have ended before.
 async fn follow_leader(
     batch: &mut BatchConnection,
     request: WaitJobsRequest,
     reconnection: &mut Reconnection,
-) -> anyhow::Result<ExitCode> {
+) -> anyhow::Result<(u64, u64, u64)> {
     let selection = request.selection.clone();
     let answer = batch.client.wait_jobs(request).await;
     let mut events = answer.map_err(|s| batch.call_error(&s))?.into_inner();
@@ -78,14 +92,7 @@ async fn follow_leader(
             }
         }
     }
-    output::line(&format!(
-        "{ended} of {total} job(s) finished, {failed} failed"
-    ))?;
-    Ok(if failed == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok((total, ended, failed))
 }
 
 /// The message to print if all awaited jobs are held, so that the wait would never end; otherwise
@@ -127,22 +134,31 @@ async fn only_held(
     Ok(text)
 }
 
-pub(super) async fn logs(
-    ctx: &CliContext,
-    job: &str,
-    follow: bool,
-    stderr: bool,
-) -> anyhow::Result<ExitCode> {
-    let request = ReadJobLogRequest {
-        job: parse_job(job)?,
-        stderr,
-        follow,
-    };
+pub(crate) async fn logs(ctx: &CliContext, job: &str, args: LogArgs) -> anyhow::Result<ExitCode> {
+    let job = parse_job(job)?;
+    let source = ("job", format!("{}.{}", job.cluster, job.proc));
+    let mut log = UntimedLog::new(args, ctx.output, source)?;
     let mut batch = connect(ctx).await?;
-    let answer = batch.client.read_job_log(request).await;
-    let mut chunks = answer.map_err(|s| batch.call_error(&s))?.into_inner();
-    while let Some(chunk) = chunks.message().await.map_err(|s| batch.call_error(&s))? {
-        output::bytes(&chunk.data)?;
+    let mut read = async |follow: bool, sink: &mut dyn FnMut(&[u8]) -> anyhow::Result<()>| {
+        let request = ReadJobLogRequest {
+            job,
+            stderr: args.stderr,
+            follow,
+        };
+        let answer = batch.client.read_job_log(request).await;
+        let mut chunks = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+        while let Some(chunk) = chunks.message().await.map_err(|s| batch.call_error(&s))? {
+            sink(&chunk.data)?;
+        }
+        anyhow::Ok(())
+    };
+    if log.has_tail() {
+        read(false, &mut |bytes| {
+            log.count(bytes);
+            Ok(())
+        })
+        .await?;
     }
-    Ok(ExitCode::SUCCESS)
+    read(args.follow, &mut |bytes| log.print(bytes)).await?;
+    log.finish().map(|()| ExitCode::SUCCESS)
 }

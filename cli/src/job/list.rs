@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::{connect, selection};
 use crate::context::CliContext;
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, WatchArgs};
+use crate::work::{WorkItem, WorkKind};
 
 /// Arguments of `allot job list`.
 #[derive(Debug, clap::Args)]
@@ -67,6 +68,32 @@ pub(super) async fn list(ctx: &CliContext, args: JobListArgs) -> anyhow::Result<
     })
     .await?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The job clusters, for `allot ps`.
+pub(crate) async fn work(ctx: &CliContext) -> anyhow::Result<Vec<WorkItem>> {
+    let mut batch = connect(ctx).await?;
+    let answer = batch.client.list_clusters(ListClustersRequest {}).await;
+    let clusters = answer
+        .map_err(|s| batch.call_error(&s))?
+        .into_inner()
+        .clusters;
+    let item = |jobs: JobClusterView| {
+        let state = match (jobs.running, jobs.idle, jobs.held) {
+            (1.., _, _) => "running",
+            (0, 0, 1..) => "held",
+            _ => "waiting",
+        };
+        WorkItem {
+            running: jobs.running.into(),
+            waiting: u64::from(jobs.idle) + u64::from(jobs.held),
+            owner: Some(jobs.owner),
+            alias: Some(jobs.batch_name).filter(|name| !name.is_empty()),
+            description: jobs.command,
+            ..WorkItem::new(WorkKind::Job, &jobs.cluster.to_string(), state)
+        }
+    };
+    Ok(clusters.into_iter().map(item).collect())
 }
 
 pub(super) async fn history(

@@ -14,6 +14,8 @@ use crate::exit::CliError;
 use crate::http;
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, WatchArgs};
 use crate::rpc::PeerComponent;
+use crate::task_io::logs::LogArgs;
+use crate::work::{WorkItem, WorkKind};
 
 /// The flags of `allot job run` that make it a schedule.
 #[derive(Debug, clap::Args)]
@@ -51,7 +53,6 @@ enum ScheduleCommand {
     /// List schedules
     ///
     /// Example: `allot job schedule list`
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
@@ -141,6 +142,7 @@ pub(super) async fn create(
     name: String,
     flags: ScheduleFlags,
     job: CommandJob,
+    dry_run: bool,
 ) -> anyhow::Result<ExitCode> {
     let definition = ScheduleDefinition {
         expression: flags.schedule.unwrap_or_default(),
@@ -163,6 +165,16 @@ pub(super) async fn create(
     } else {
         name
     };
+    if dry_run {
+        schedule_api::check_name(&name).map_err(crate::exit::usage)?;
+        let message = format!("schedule {name} is valid");
+        output::done(
+            ctx.output,
+            json!({ "name": name, "definition": definition }),
+            &message,
+        )?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let view = request(
         ctx,
         Method::PUT,
@@ -228,17 +240,31 @@ pub(super) async fn run(ctx: &CliContext, args: JobScheduleArgs) -> anyhow::Resu
             follow,
             stderr,
         } => {
-            let ScheduleView { name, runs, .. } =
-                request(ctx, Method::GET, &schedule.name, None).await?;
-            let cluster = runs.iter().find_map(|run| run.cluster).ok_or_else(|| {
-                CliError::NotFound(format!(
-                    "schedule {name} has not run yet; start it with `allot job schedule run {name}`"
-                ))
-            })?;
-            return super::follow::logs(ctx, &format!("{cluster}.0"), follow, stderr).await;
+            return logs(ctx, &schedule.name, LogArgs::new(follow, stderr)).await;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the output of a schedule's latest run.
+pub(crate) async fn logs(ctx: &CliContext, name: &str, args: LogArgs) -> anyhow::Result<ExitCode> {
+    let ScheduleView { name, runs, .. } = request(ctx, Method::GET, name, None).await?;
+    let cluster = runs.iter().find_map(|run| run.cluster).ok_or_else(|| {
+        CliError::NotFound(format!(
+            "schedule {name} has not run yet; start it with `allot job schedule run {name}`"
+        ))
+    })?;
+    super::logs(ctx, &format!("{cluster}.0"), args).await
+}
+
+/// The schedules, for `allot ps`.
+pub(crate) async fn work(ctx: &CliContext) -> anyhow::Result<Vec<WorkItem>> {
+    let item = |view: ScheduleView| WorkItem {
+        description: format!("{}: {}", times(&view), view.command.join(" ")),
+        owner: Some(view.owner),
+        ..WorkItem::new(WorkKind::Schedule, &view.name, &view.state)
+    };
+    Ok(list(ctx).await?.into_iter().map(item).collect())
 }
 
 fn state_cell(state: &str) -> TableCell {

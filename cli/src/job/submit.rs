@@ -13,24 +13,26 @@ use allotment_batch::job_options::{self, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE};
 use allotment_batch::submit::spec::PROC_PLACEHOLDER;
 use allotment_batch::submit::{self, SubmissionForm};
 use allotment_proto::allot::{SubmittedCluster, WaitJobsRequest};
-use allotment_types::Role;
+use allotment_types::{Fixed, Role};
 use anyhow::Context as _;
+use serde_json::json;
 
 use super::StdioOutput;
 use super::schedule::{self, ScheduleFlags};
+use crate::amount;
 use crate::context::CliContext;
+use crate::conventions::WaitArgs;
 use crate::exit::CliError;
-use crate::output::{self, OutputFormat};
+use crate::output;
 use crate::workload::{self, WorkloadFlags};
 
-/// Arguments of `allot job submit`.
+/// Arguments of `allot job add`.
 #[derive(Debug, clap::Args)]
 pub(super) struct JobSubmitArgs {
     /// Submit file; `-` reads stdin
     file: PathBuf,
-    /// Wait until all submitted jobs have finished
-    #[arg(long, short)]
-    wait: bool,
+    #[command(flatten)]
+    wait: WaitArgs<false>,
     /// Validate the file and count its jobs without submitting them
     #[arg(long)]
     dry_run: bool,
@@ -40,10 +42,10 @@ pub(super) struct JobSubmitArgs {
 #[derive(Debug, clap::Args)]
 pub(super) struct JobRunArgs {
     /// Request this many cores for each job
-    #[arg(long, default_value_t = 1.0, allow_negative_numbers = true)]
-    cpus: f64,
-    /// Request this much memory for each job, in MiB or with K, M, G or T [default: 128]
-    #[arg(long, value_name = "MIB", value_parser = submit::values::memory_mib)]
+    #[arg(long, default_value = "1", value_name = "CORES", value_parser = amount::cores, allow_negative_numbers = true)]
+    cpus: Fixed,
+    /// Request this much memory for each job, in MiB or with a unit such as 16g [default: 128]
+    #[arg(long, value_name = "SIZE", value_parser = whole_mib)]
     mem: Option<u64>,
     #[command(flatten)]
     workload: WorkloadFlags,
@@ -67,7 +69,7 @@ pub(super) struct JobRunArgs {
     count: u32,
     /// Retry a failed job at most this many times [default: no retries]
     #[arg(long, value_name = "N")]
-    max_retries: Option<u32>,
+    retries: Option<u32>,
     /// Set the batch name shown in job lists, which also names a schedule
     #[arg(long, default_value = "")]
     name: String,
@@ -80,9 +82,11 @@ pub(super) struct JobRunArgs {
     /// Write the job event log to this file [default: none]
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
-    /// Wait until all submitted jobs have finished
-    #[arg(long, short)]
-    wait: bool,
+    #[command(flatten)]
+    wait: WaitArgs<false>,
+    /// Validate the flags and count the jobs without submitting them
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     schedule: ScheduleFlags,
     /// Program and its arguments; the program must be installed on the agent or in the image
@@ -102,12 +106,10 @@ pub(super) async fn submit(ctx: &CliContext, args: JobSubmitArgs) -> anyhow::Res
         output::error_bytes(format!("warning: {}, {warning}\n", source.name).as_bytes());
     }
     if args.dry_run {
-        let (jobs, clusters) = (preview.jobs(), preview.clusters.len());
-        output::line(&format!("{jobs} job(s) in {clusters} cluster(s) are valid"))?;
-        return Ok(ExitCode::SUCCESS);
+        return report_valid(ctx, preview.jobs() as u64, preview.clusters.len());
     }
     let accepted = submit_file(ctx, &StdioOutput, &source, preview).await?;
-    wait_if(ctx, args.wait, print_submitted(ctx, &accepted)?).await
+    report_submitted(ctx, &accepted, args.wait.waits()).await
 }
 
 pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<ExitCode> {
@@ -121,11 +123,11 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     let mut job = CommandJob {
         command: args.command,
         image: args.image,
-        cpus: Some(args.cpus),
+        cpus: Some(args.cpus.as_f64()),
         mem: args.mem,
         gpus: Some(flags.gpus.unwrap_or_default().as_f64()),
         env: flags.variables()?,
-        retries: args.max_retries,
+        retries: args.retries,
         count: Some(args.count),
         directory: Some(text(&directory)),
         stdout: absolute(args.stdout),
@@ -163,11 +165,18 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
         check_queue(ctx, role).await?;
     }
     if args.schedule.schedule.is_some() {
-        return schedule::create(ctx, args.name, args.schedule, job).await;
+        return schedule::create(ctx, args.name, args.schedule, job, args.dry_run).await;
+    }
+    if args.dry_run {
+        return report_valid(
+            ctx,
+            cluster.procs.iter().map(|run| u64::from(run.count)).sum(),
+            1,
+        );
     }
     cluster.batch_name = args.name;
     let accepted = submit_cluster(ctx, &StdioOutput, &cluster).await?;
-    wait_if(ctx, args.wait, print_submitted(ctx, &accepted)?).await
+    report_submitted(ctx, &accepted, args.wait.waits()).await
 }
 
 /// Fails if the queue is too old for a job's options, or would not run it in `role`.
@@ -175,7 +184,7 @@ async fn check_queue(ctx: &CliContext, role: Option<&Role>) -> anyhow::Result<()
     let site = super::connect(ctx).await?.site().await?;
     match role.filter(|role| !site.roles.iter().any(|it| it == role.as_str())) {
         Some(role) => Err(CliError::Usage(format!(
-            "--role {role}: the role is not configured; use one of {}, or create it with `allot role set`",
+            "--role {role}: the role is not configured; use one of {}, or create it with `allot team add {role}`",
             site.roles.join(", ")
         ))
         .into()),
@@ -183,29 +192,39 @@ async fn check_queue(ctx: &CliContext, role: Option<&Role>) -> anyhow::Result<()
     }
 }
 
-/// Prints what `condor_submit` prints, and returns the clusters.
-fn print_submitted(ctx: &CliContext, accepted: &[SubmittedCluster]) -> anyhow::Result<Vec<u32>> {
-    for cluster in accepted {
-        if ctx.output != OutputFormat::Table {
-            let view = serde_json::json!({ "cluster": cluster.cluster, "jobs": cluster.jobs });
-            output::one(ctx.output, &view, &[])?;
-            continue;
-        }
-        output::line(&format!(
-            "{} job(s) submitted to cluster {}.",
-            cluster.jobs, cluster.cluster
-        ))?;
-    }
-    Ok(accepted.iter().map(|cluster| cluster.cluster).collect())
+fn report_valid(ctx: &CliContext, jobs: u64, clusters: usize) -> anyhow::Result<ExitCode> {
+    let message = format!("{jobs} job(s) in {clusters} cluster(s) are valid");
+    output::done(ctx.output, json!({ "jobs": jobs }), &message)?;
+    Ok(ExitCode::SUCCESS)
 }
 
-async fn wait_if(ctx: &CliContext, wait: bool, clusters: Vec<u32>) -> anyhow::Result<ExitCode> {
-    if !wait {
+/// Prints what `condor_submit` prints, or one object after any wait.
+async fn report_submitted(
+    ctx: &CliContext,
+    accepted: &[SubmittedCluster],
+    waits: bool,
+) -> anyhow::Result<ExitCode> {
+    let lines = accepted
+        .iter()
+        .map(|it| format!("{} job(s) submitted to cluster {}.", it.jobs, it.cluster));
+    let message = Vec::from_iter(lines).join("\n");
+    let clusters = Vec::from_iter(accepted.iter().map(|it| it.cluster));
+    let n_jobs: u64 = accepted.iter().map(|it| u64::from(it.jobs)).sum();
+    let result = json!({ "cluster": clusters.first(), "clusters": clusters, "jobs": n_jobs });
+    if !waits {
+        output::done(ctx.output, result, &message)?;
         return Ok(ExitCode::SUCCESS);
     }
+    output::line(&message)?;
     let mut request = WaitJobsRequest::default();
     request.selection.clusters = clusters;
-    super::follow::until_ended(ctx, request).await
+    super::follow::until_ended(ctx, request, result).await
+}
+
+/// A size as in a submit file, or as in the other commands.
+fn whole_mib(text: &str) -> Result<u64, String> {
+    let rounded_up = |mib: Fixed| mib.thousandths().div_ceil(1000);
+    submit::values::memory_mib(text).or_else(|_| amount::mib(text).map(rounded_up))
 }
 
 fn text(path: &Path) -> String {

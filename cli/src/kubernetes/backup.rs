@@ -6,6 +6,7 @@ use std::path::Path;
 use allotment_kubernetes::installer::{self, installation};
 use allotment_kubernetes::plane::backup;
 use anyhow::Context as _;
+use serde_json::json;
 
 use crate::context::CliContext;
 use crate::output;
@@ -22,13 +23,22 @@ pub(super) async fn save(ctx: &CliContext, file: &Path) -> anyhow::Result<()> {
         anyhow::Ok(written.persist(file)?)
     };
     finish().with_context(|| format!("cannot write {}", file.display()))?;
-    output::line(&format!(
-        "saved {n_keys} objects to {}; the data in volumes is not included, so save it with `allot volume export`",
-        file.display()
-    ))
+    let result = json!({ "file": file.to_string_lossy(), "objects": n_keys });
+    output::done(
+        ctx.output,
+        result,
+        &format!(
+            "saved {n_keys} objects to {}; the data in volumes is not included, so save it with `allot volume export`",
+            file.display()
+        ),
+    )
 }
 
 pub(super) async fn restore(ctx: &CliContext, file: &Path) -> anyhow::Result<()> {
     installer::restore(ctx, file).await?;
-    output::line(&format!("restored {}", file.display()))
+    output::done(
+        ctx.output,
+        json!({ "file": file.to_string_lossy() }),
+        &format!("restored {}", file.display()),
+    )
 }

@@ -162,13 +162,15 @@ pub(super) async fn for_user(ctx: &CliContext, target: &KubeconfigArgs) -> anyho
         &login.authority,
         &login.namespace,
     )?)?;
-    output::line(&format!(
-        "{written}, with the namespace {}",
-        login.namespace
-    ))
+    let message = format!("{written}, with the namespace {}", login.namespace);
+    output::done(
+        ctx.output,
+        json!({ "context": "allot", "namespace": login.namespace }),
+        &message,
+    )
 }
 
-/// Writes the kubeconfig of `up`, and returns a message for the user.
+/// Writes the kubeconfig of `add`, and returns a message for the user.
 ///
 /// kubectl runs no command for a user with a certificate, so such a context cannot fail over. With
 /// three nodes, `allot` therefore uses the login, and each node gets a context with a certificate.
@@ -220,7 +222,7 @@ async fn login_through_failover(ctx: &CliContext) -> anyhow::Result<KubernetesLo
         };
         let is_rejected = matches!(
             error.downcast_ref(),
-            Some(CliError::Usage(_) | CliError::NotFound(_))
+            Some(CliError::Usage(_) | CliError::NotFound(_) | CliError::Denied(_))
         );
         if is_rejected || start.elapsed() >= FAILOVER_TIMEOUT {
             return Err(error);
@@ -244,5 +246,5 @@ pub(super) async fn token(ctx: &CliContext, forward: Option<u16>) -> anyhow::Res
         "status": { "token": login.token, "expirationTimestamp": login.expires },
     });
     private::restrict_stdout();
-    output::line(&credential.to_string())
+    output::data_line(&credential.to_string())
 }

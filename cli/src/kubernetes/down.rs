@@ -1,11 +1,13 @@
-//! `allot kubernetes down`.
+//! `allot kubernetes rm`.
 
 use std::time::Duration;
 
 use allotment_kubernetes::installer::{self, UninstallOptions};
+use serde_json::json;
 
 use crate::components::duration;
 use crate::context::CliContext;
+use crate::conventions::{ForegroundArgs, RUN_IN_BACKGROUND};
 use crate::output;
 
 #[derive(Debug, clap::Args)]
@@ -19,18 +21,25 @@ pub(super) struct KubernetesDownArgs {
     /// Wait this long for the pods to exit
     #[arg(long, value_parser = duration, default_value = "10m", value_name = "DURATION")]
     timeout: Duration,
+    #[command(flatten)]
+    foreground: ForegroundArgs,
 }
 
 pub(super) async fn run(ctx: &CliContext, args: &KubernetesDownArgs) -> anyhow::Result<()> {
+    args.foreground.check(RUN_IN_BACKGROUND)?;
     let options = UninstallOptions {
         delete_data: args.delete_data,
         keep_claims: args.keep_claims,
         timeout: args.timeout,
     };
     installer::uninstall(ctx, &options).await?;
-    output::line(if args.delete_data {
-        "Kubernetes is deleted"
-    } else {
-        "Kubernetes and its pods are stopped; `allot kubernetes up` resumes with the same objects and volumes"
-    })
+    output::done(
+        ctx.output,
+        json!({ "deleted_data": args.delete_data }),
+        if args.delete_data {
+            "Kubernetes is deleted"
+        } else {
+            "Kubernetes and its pods are stopped; `allot kubernetes add` resumes with the same objects and volumes"
+        },
+    )
 }

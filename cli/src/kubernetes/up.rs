@@ -1,4 +1,4 @@
-//! `allot kubernetes up`.
+//! `allot kubernetes add`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,10 +6,12 @@ use std::time::Duration;
 use allotment_kubernetes::installer::{self, InstallOptions};
 use allotment_kubernetes::plane::N_PORTS;
 use ipnet::Ipv4Net;
+use serde_json::json;
 
 use super::config;
 use crate::components::duration;
 use crate::context::CliContext;
+use crate::conventions::{ForegroundArgs, RUN_IN_BACKGROUND};
 use crate::output;
 
 #[derive(Debug, clap::Args)]
@@ -40,6 +42,11 @@ pub(super) struct KubernetesUpArgs {
     /// Give up waiting for a step after this long; the apps keep trying
     #[arg(long, value_parser = duration, default_value = "5m", value_name = "DURATION")]
     timeout: Duration,
+    /// Check the settings and show the control plane's addresses, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    foreground: ForegroundArgs,
     #[command(flatten)]
     target: config::KubeconfigArgs,
 }
@@ -61,6 +68,7 @@ fn port_range(text: &str) -> Result<(u16, u16), String> {
 }
 
 pub(super) async fn run(ctx: &CliContext, args: KubernetesUpArgs) -> anyhow::Result<()> {
+    args.foreground.check(RUN_IN_BACKGROUND)?;
     let kubeconfig = args.target.open()?;
     let options = InstallOptions {
         binaries: args.binaries,
@@ -71,12 +79,20 @@ pub(super) async fn run(ctx: &CliContext, args: KubernetesUpArgs) -> anyhow::Res
         node_ports: args.node_ports,
         allot: args.allot,
         timeout: args.timeout,
+        dry_run: args.dry_run,
     };
     let is_volume_missing = async |app: &str| crate::inventory::is_missing(ctx, app).await;
     let installation = installer::install(ctx, &options, is_volume_missing).await?;
+    let servers = installation.plane.servers();
+    if args.dry_run {
+        let message = format!("Kubernetes would serve at {}", servers.join(", "));
+        return output::done(ctx.output, json!({ "servers": servers }), &message);
+    }
     let written = config::for_administrator(ctx, kubeconfig, &installation)?;
-    output::line(&format!(
-        "Kubernetes is ready at {}\n{written}",
-        installation.plane.servers().join(", ")
-    ))
+    let message = format!("Kubernetes is ready at {}\n{written}", servers.join(", "));
+    output::done(
+        ctx.output,
+        json!({ "servers": servers, "context": "allot" }),
+        &message,
+    )
 }

@@ -371,7 +371,7 @@ impl MapInputs {
         self.read(&mut NumberedInputs(0, |number, values| {
             let line = command.line(&command.expand(number, &values));
             match format {
-                OutputFormat::Json => output::line(&format!(
+                OutputFormat::Json => output::data_line(&format!(
                     "{{{}}}",
                     super::print::json_field("command", &line)
                 )),

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_functions::job::JobExit;
-use allotment_functions::link::{CallOutcome, MapFunctionStatus};
+use allotment_functions::link::{CallOutcome, LinkError, MapFunctionStatus};
 use allotment_functions::map::body::{ResultBody, Spool};
 use allotment_functions::map::download::{DownloadNote, Downloads};
 use allotment_functions::map::halt::HaltPolicy;
@@ -24,6 +24,7 @@ use super::inputs::{MapInputs, MapItem};
 use super::print::{ItemOutput, ResultPrinter};
 use super::progress::{LimitedNotes, MapProgress};
 use crate::context::CliContext;
+use crate::exit::CliError;
 use crate::function_client::api::FunctionsApi;
 use crate::output::{self, OutputFormat};
 
@@ -352,7 +353,18 @@ impl MapResults {
 
 impl Consumer<MapItem> for MapResults {
     async fn url(&mut self) -> anyhow::Result<String> {
-        Ok(FunctionsApi::find(&self.ctx).await?.url)
+        let found = FunctionsApi::find(&self.ctx).await;
+        found
+            .map(|api| api.url)
+            .map_err(|error| match error.downcast() {
+                Ok(CliError::Denied(message)) => LinkError::Rejected {
+                    status: hyper::StatusCode::FORBIDDEN,
+                    message,
+                }
+                .into(),
+                Ok(other) => other.into(),
+                Err(error) => error,
+            })
     }
 
     fn repeats(&self, outcome: &CallOutcome, n_repeats: u32) -> bool {

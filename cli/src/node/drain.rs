@@ -8,6 +8,7 @@ use anyhow::bail;
 
 use crate::components::duration;
 use crate::context::CliContext;
+use crate::conventions::WaitArgs;
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -25,9 +26,8 @@ pub(super) struct NodeDrainArgs {
     /// Wait this long between SIGTERM and SIGKILL [default: each task's own grace period]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     grace: Option<Duration>,
-    /// Print progress on stderr until the node has no tasks
-    #[arg(long)]
-    wait: bool,
+    #[command(flatten)]
+    wait: WaitArgs<false>,
 }
 
 /// Starts the drain, and returns the node's latest state.
@@ -45,7 +45,7 @@ pub(super) async fn run(ctx: &CliContext, args: NodeDrainArgs) -> anyhow::Result
     if !args.immediate && agent.drain_deadline.is_none() {
         output::note("the master is too old for drain deadlines, and kills all tasks now");
     }
-    if args.wait {
+    if args.wait.waits() {
         wait(ctx, agent).await
     } else {
         Ok(agent)
@@ -61,7 +61,7 @@ async fn wait(ctx: &CliContext, mut agent: AgentView) -> anyhow::Result<AgentVie
             ("drained", _) => return Ok(agent),
             ("draining", "unreachable") => bail!(
                 "node {host} is unreachable, so its tasks cannot be stopped; start its agent, or \
-                 run `allot node remove {}`",
+                 run `allot node rm {}`",
                 agent.id
             ),
             ("draining", _) => {}

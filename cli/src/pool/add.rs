@@ -1,20 +1,38 @@
-//! The flags of `allot pool add`.
+//! `allot pool add`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_pools::core::PoolSpec;
+use allotment_pools::core::view::PoolView;
+use allotment_pools::core::{PoolMachinePhase, PoolSpec};
+use allotment_types::Fixed;
+use hyper::Method;
+use serde_json::json;
 
+use super::{POLL_INTERVAL, path, request};
+use crate::amount;
 use crate::components::duration;
+use crate::context::CliContext;
+use crate::conventions::WaitArgs;
 use crate::exit::usage;
+use crate::output::{self, OutputFormat};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PoolAddArgs {
     /// Name of the pool: lowercase letters, digits and hyphens
-    pub(super) name: String,
-    /// Give each agent these resources, such as `cpus:4;mem:16g`; cpus and mem are required
-    #[arg(long)]
-    resources: String,
+    name: String,
+    /// Give each agent this many cores
+    #[arg(long, value_name = "CORES", value_parser = amount::cores, required_unless_present = "resources", requires = "mem")]
+    cpus: Option<Fixed>,
+    /// Give each agent this much memory, in MiB or with a unit such as 16g
+    #[arg(long, value_name = "SIZE", value_parser = amount::mib, requires = "cpus")]
+    mem: Option<Fixed>,
+    /// Give each agent this many GPUs [default: none]
+    #[arg(long, value_name = "N", requires = "cpus")]
+    gpus: Option<u32>,
+    /// Give each agent these resources instead, such as cpus=4,mem=16g,disk=100g
+    #[arg(long, conflicts_with = "cpus")]
+    resources: Option<String>,
     /// Never have more than this many machines
     #[arg(long, value_name = "N")]
     max: u32,
@@ -73,7 +91,12 @@ pub(super) struct PoolAddArgs {
     agent_flags: Vec<String>,
     /// Replace the whole definition of an existing pool; agents of the old shape finish their tasks
     #[arg(long)]
-    pub(super) replace: bool,
+    replace: bool,
+    /// Check the flags and show the pool's settings, without contacting the controller or provider
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: WaitArgs<false>,
 }
 
 fn seconds(text: &str) -> Result<u64, String> {
@@ -83,7 +106,7 @@ fn seconds(text: &str) -> Result<u64, String> {
 }
 
 impl PoolAddArgs {
-    pub(super) fn spec(self) -> anyhow::Result<PoolSpec> {
+    fn spec(self) -> anyhow::Result<PoolSpec> {
         let mut options = BTreeMap::new();
         for option in &self.options {
             let pair = option.split_once('=').filter(|(key, _)| !key.is_empty());
@@ -95,10 +118,19 @@ impl PoolAddArgs {
                 )));
             }
         }
+        let amounts = [
+            ("cpus", self.cpus.map(Fixed::as_f64)),
+            ("mem", self.mem.map(Fixed::as_f64)),
+            ("gpus", self.gpus.map(f64::from)),
+        ];
+        let amounts = amounts
+            .into_iter()
+            .filter_map(|(name, amount)| Some(format!("{name}:{}", amount?)));
+        let listed = self.resources.as_deref().map(amount::resource_list);
         let spec = PoolSpec {
             provider: self.provider,
             options,
-            resources: self.resources,
+            resources: listed.unwrap_or_else(|| Vec::from_iter(amounts).join(";")),
             attributes: self.attributes.unwrap_or_default(),
             domain: self.domain,
             roles: self.roles,
@@ -116,5 +148,43 @@ impl PoolAddArgs {
         };
         spec.validate().map_err(usage)?;
         Ok(spec)
+    }
+}
+
+pub(super) async fn run(ctx: &CliContext, args: PoolAddArgs) -> anyhow::Result<()> {
+    let (name, dry_run, waits) = (args.name.clone(), args.dry_run, args.wait.waits());
+    let (path, query) = (path(&name)?, format!("?replace={}", args.replace));
+    let spec = args.spec()?;
+    let size = format!("{} to {} agents on {}", spec.min, spec.max, spec.provider);
+    if dry_run {
+        let message = format!(
+            "pool {name} would keep {size}, each with {}",
+            spec.resources
+        );
+        return output::done(ctx.output, json!({ "name": name, "spec": spec }), &message);
+    }
+    let body = serde_json::to_vec(&spec)?.into();
+    let reply = request(ctx, Method::PUT, &format!("{path}{query}"), Some(body)).await?;
+    let mut pool: PoolView = reply.ok()?.json()?;
+    let n_running = |pool: &PoolView| {
+        pool.machines
+            .iter()
+            .filter(|it| it.state == PoolMachinePhase::Running)
+            .count()
+    };
+    while waits && n_running(&pool) < spec.min as usize {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        pool = request(ctx, Method::GET, &path, None).await?.ok()?.json()?;
+        anyhow::ensure!(
+            pool.state != "failing",
+            "{}; it keeps trying, see `allot pool show {name}`",
+            pool.summary
+        );
+    }
+    match ctx.output {
+        OutputFormat::Table => output::line(&format!(
+            "pool {name} keeps {size}; see `allot pool show {name}`"
+        )),
+        format => output::one(format, &pool, &[]),
     }
 }

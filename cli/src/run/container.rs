@@ -47,7 +47,7 @@ pub(super) struct ContainerFlags {
 
     /// Start the command in this directory of the image, or else of the agent [default: the image's
     /// working directory, or the sandbox]
-    #[arg(long, short, value_name = "DIR")]
+    #[arg(long, short_alias = 'w', value_name = "DIR")]
     workdir: Option<String>,
 
     /// Override the image's entrypoint; CMD becomes its arguments

@@ -108,7 +108,11 @@ pub(super) async fn run(ctx: &CliContext, args: &SparkConfArgs) -> anyhow::Resul
         None => own_address(authority).await?,
     };
     rewrite(&directory.join("spark-env.sh"), &environment(host))?;
-    output::line(&directory.to_string_lossy())
+    let directory = directory.to_string_lossy();
+    match ctx.output {
+        output::OutputFormat::Table => output::line(&directory),
+        format => output::one(format, &serde_json::json!({ "directory": directory }), &[]),
+    }
 }
 
 fn storage(shared: Option<&str>) -> String {

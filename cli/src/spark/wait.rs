@@ -83,6 +83,6 @@ async fn until_ended(ctx: &CliContext, mut app: AppView) -> anyhow::Result<AppVi
 fn is_temporary(error: &anyhow::Error) -> bool {
     !matches!(
         error.downcast_ref(),
-        Some(CliError::Usage(_) | CliError::NotFound(_))
+        Some(CliError::Usage(_) | CliError::NotFound(_) | CliError::Denied(_))
     )
 }

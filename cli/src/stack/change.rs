@@ -1,4 +1,4 @@
-//! `allot stack apply`, `rollback` and `rm`: lock the stack, plan, confirm and apply.
+//! `allot stack add`, `rollback` and `rm`: lock the stack, plan, confirm and apply.
 
 use std::io::IsTerminal as _;
 
@@ -18,8 +18,9 @@ use anyhow::{anyhow, ensure};
 use super::template::{self, LoadedTemplate, TemplateFindings};
 use super::{StackChangeFlags, StoredStackArgs, reporter, view};
 use crate::context::CliContext;
+use crate::conventions::RUN_IN_BACKGROUND;
 use crate::exit::CliError;
-use crate::output::{self, OutputFormat};
+use crate::output;
 
 const REJECTED: &str = "nothing was changed, because the plan cannot be applied";
 
@@ -61,6 +62,7 @@ pub(super) async fn apply(
     rolls_back: bool,
     pace: &StackChangeFlags,
 ) -> anyhow::Result<()> {
+    pace.foreground.check(RUN_IN_BACKGROUND)?;
     let text = args.text()?;
     let identity = args.identity(ctx, &text).await?;
     let name = identity.qualify(&args.name())?;
@@ -90,6 +92,7 @@ pub(super) async fn restore(
     args: &StoredStackArgs,
     target: RestoreTarget,
 ) -> anyhow::Result<()> {
+    args.pace.foreground.check(RUN_IN_BACKGROUND)?;
     let identity = StackCallerIdentity::find(ctx).await?;
     let name = identity.qualify(&args.stack)?;
     let work = async |lease: Option<&StackLease>| {
@@ -170,10 +173,7 @@ async fn perform(
     report.add(&plan);
     report.check(Severity::Blocked, REJECTED)?;
     let text = view::plan_text(&name, &plan, &report.findings);
-    match ctx.output {
-        OutputFormat::Table => output::text(&text)?,
-        _ => output::error_bytes(text.as_bytes()),
-    }
+    output::text(&text)?;
     ensure!(
         pace.yes || is_confirmed(&plan).await,
         "cancelled; nothing was changed"

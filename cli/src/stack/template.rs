@@ -1,4 +1,4 @@
-//! A template with its inputs, and `allot stack plan`.
+//! A template with its inputs, and `allot stack add --dry-run`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -243,7 +243,7 @@ impl StackTemplateArgs {
             self.load(text, &self.name(), true, BTreeMap::new())?;
             Err(match error.downcast() {
                 Ok(CliError::Unreachable(reason)) => CliError::Unreachable(format!(
-                    "{reason}\n`allot stack plan --offline` needs no cluster"
+                    "{reason}\n`allot stack add --dry-run --offline` needs no cluster"
                 ))
                 .into(),
                 Ok(other) => other.into(),

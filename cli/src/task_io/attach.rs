@@ -36,7 +36,7 @@ key, including Ctrl-C, and its window size follows yours. Press Ctrl-P Ctrl-Q to
 Exit codes: as for `allot run`, with the task as the command; 128 + N when signal N stopped this
 command.")]
 pub(crate) struct TaskAttachArgs {
-    /// Task id or id prefix
+    /// Task id or id prefix, or an app, which selects one of its running instances
     pub(crate) task: String,
 }
 

@@ -42,7 +42,7 @@ Exit codes:
   203      the task was not found or is not running
   204      master or agent cannot be reached")]
 pub(crate) struct TaskExecArgs {
-    /// Task id or id prefix
+    /// Task id or id prefix, or an app, which selects one of its running instances
     pub(crate) task: String,
     /// Forward stdin to the command
     #[arg(long, short)]

@@ -18,7 +18,7 @@ use crate::output::{self, OutputFormat};
 use crate::values;
 
 /// A longer line is split, so that memory stays bounded.
-const LINE_LEN_MAX: usize = 1024 * 1024;
+pub(super) const LINE_LEN_MAX: usize = 1024 * 1024;
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Covers the restart of an agent.
 const RECONNECTS_MAX: u32 = 60;
@@ -31,19 +31,30 @@ pub(crate) struct LogArgs {
     pub(crate) follow: bool,
     /// Print stderr instead of stdout
     #[arg(long)]
-    stderr: bool,
+    pub(crate) stderr: bool,
     /// Start at this UTC date (2026-11-01), time (2026-11-01T08:00+01:00) or age (10m, 7d)
     #[arg(long, value_name = "TIME", value_parser = |text: &str| values::time(text, jiff::Timestamp::now()))]
-    since: Option<u64>,
+    pub(super) since: Option<u64>,
     /// Start with the last N lines of each task
     #[arg(long, short = 'n', value_name = "N")]
-    tail: Option<u64>,
+    pub(super) tail: Option<u64>,
     /// Begin each line with the UTC time at which it was written
     #[arg(long, short)]
-    timestamps: bool,
+    pub(super) timestamps: bool,
 }
 
 impl LogArgs {
+    /// A whole log, without times.
+    pub(crate) const fn new(follow: bool, stderr: bool) -> Self {
+        Self {
+            follow,
+            stderr,
+            since: None,
+            tail: None,
+            timestamps: false,
+        }
+    }
+
     fn stream(self) -> &'static str {
         if self.stderr { "stderr" } else { "stdout" }
     }
@@ -358,17 +369,40 @@ fn print_lines(
         } else {
             let text = String::from_utf8_lossy(line);
             let record = json!({ "time": time, "task": task.id, "host": task.hostname, "stream": args.stream(), "text": text });
-            // A JSON object is also an item of a YAML list.
-            printed.extend(if format == OutputFormat::Yaml {
-                &b"- "[..]
-            } else {
-                &[]
-            });
-            serde_json::to_writer(&mut printed, &record)?;
+            write_record(&mut printed, format, &record)?;
         }
         printed.push(b'\n');
     }
     output::bytes(&printed)
+}
+
+/// Appends one line of a log for programs, without the line break.
+pub(super) fn write_record(
+    out: &mut Vec<u8>,
+    format: OutputFormat,
+    record: &serde_json::Value,
+) -> anyhow::Result<()> {
+    // A JSON object is also an item of a YAML list.
+    if format == OutputFormat::Yaml {
+        out.extend(b"- ");
+    }
+    Ok(serde_json::to_writer(out, record)?)
+}
+
+/// Prints the merged logs of these tasks. Fails if none can be read.
+pub(crate) async fn print_task_logs(
+    tasks: Vec<TaskView>,
+    args: LogArgs,
+    format: OutputFormat,
+) -> anyhow::Result<()> {
+    let mut merger = LogMerger::new(args, format);
+    merger.add(tasks).await?;
+    merger.follow().await?;
+    anyhow::ensure!(
+        merger.has_read_any(),
+        "no output could be read; see `allot task list --all`"
+    );
+    Ok(())
 }
 
 /// Prints one task's log.

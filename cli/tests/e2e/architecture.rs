@@ -86,10 +86,12 @@ fn every_directory_is_on_the_map() {
 /// The pages that name files of this repository.
 fn pages() -> Vec<String> {
     let mut pages = vec!["README.md".to_owned(), "ARCHITECTURE.md".to_owned()];
-    for directory in ["docs", "docs/design"] {
+    for directory in ["docs", "docs/design", "docs/reference"] {
         for entry in std::fs::read_dir(root().join(directory)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
-            if name.ends_with(".md") {
+            // Generated pages name the reader's files.
+            let text = std::fs::read_to_string(root().join(directory).join(&name));
+            if name.ends_with(".md") && !text.unwrap().contains("<!-- Generated") {
                 pages.push(format!("{directory}/{name}"));
             }
         }
@@ -120,6 +122,54 @@ fn every_path_named_in_the_docs_exists() {
     assert!(
         wrong.is_empty(),
         "these are not there:\n{}",
+        wrong.join("\n")
+    );
+}
+
+/// The anchors that GitHub gives a page's headings.
+fn anchors(text: &str) -> BTreeSet<String> {
+    let lines = text.split("```").step_by(2).flat_map(str::lines);
+    let headings = lines.filter(|line| line.starts_with('#'));
+    let anchor = |heading: &str| {
+        let words = heading
+            .trim_start_matches('#')
+            .trim()
+            .to_lowercase()
+            .replace(' ', "-");
+        words.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    };
+    headings.map(anchor).collect()
+}
+
+#[test]
+fn every_link_in_the_docs_has_its_target() {
+    let mut wrong = Vec::new();
+    for name in pages()
+        .into_iter()
+        .chain(["CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(str::to_owned))
+    {
+        let (text, path) = (page(&name), root().join(&name));
+        let prose = text.split("```").step_by(2);
+        let links = prose
+            .flat_map(|it| it.split("](").skip(1))
+            .filter_map(|it| Some(it.split_once(')')?.0));
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() {
+                path.clone()
+            } else {
+                path.parent().unwrap().join(file)
+            };
+            let has_anchor =
+                || anchors(&std::fs::read_to_string(&target).unwrap()).contains(anchor);
+            if !target.exists() || !(anchor.is_empty() || has_anchor()) {
+                wrong.push(format!("{name}: {link}"));
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "these lead nowhere:\n{}",
         wrong.join("\n")
     );
 }
@@ -206,12 +256,14 @@ fn core_is_found_in_code_but_not_in_comments() {
 }
 
 /// The modules of `cli/src` that are not commands. Any module may import them.
-const SHARED_MODULES: [&str; 21] = [
+const SHARED_MODULES: [&str; 23] = [
+    "work",
     "workload",
     "amount",
     "cli",
     "components",
     "context",
+    "conventions",
     "credentials",
     "exit",
     "explanations",
@@ -232,8 +284,9 @@ const SHARED_MODULES: [&str; 21] = [
 
 /// The files that dispatch to commands. `allot master` and `allot spark` are both a component and a
 /// group of commands.
-const DISPATCHERS: [&str; 4] = [
+const DISPATCHERS: [&str; 5] = [
     "main.rs",
+    "ps.rs",
     "cli.rs",
     "components/master.rs",
     "components/spark.rs",

@@ -217,7 +217,7 @@ fn jobs_follow_their_files_through_handovers_and_the_loss_of_their_machine() {
             "input = data\nhold = true\ntransfer_input_files = data",
         ),
     );
-    b.run("allot job submit 2.sub").ok();
+    b.run("allot job add 2.sub").ok();
     let script = format!(
         "[ -e saved ] || {{ cp data saved; exit 85; }}; {}; cat saved; exit 0",
         gate("go")

@@ -91,7 +91,7 @@ fn a_viewer_sees_each_failure_and_an_administrator_manages_replicas() {
     let (code, degraded) = status(&site);
     assert_eq!((code, &degraded["state"]), (1, &json!("degraded")));
     assert_eq!(states(&degraded, "services"), ["unreachable"]);
-    let fix = format!("allot replica remove batch {first}");
+    let fix = format!("allot replica rm batch {first}");
     assert!(
         degraded["problems"].to_string().contains(&fix),
         "{degraded}"

@@ -15,14 +15,7 @@ fn the_quick_start_prints_what_the_readme_shows() {
     let readme = std::fs::read_to_string(format!("{ROOT}/README.md")).unwrap();
     let (_, rest) = readme.split_once("\n## Quick start\n").unwrap();
     let (section, _) = rest.split_once("\n## ").unwrap();
-    let home = temp_dir();
-    // The jobs write their results beside their input.
-    let mut copy = Command::new("cp");
-    finish(
-        copy.args(["-r", &format!("{ROOT}/examples")])
-            .arg(home.path()),
-    )
-    .ok();
+    let home = home_with_examples();
     follow(section, quoted_after(section, "Run "), home.path());
 }
 
@@ -35,9 +28,21 @@ fn the_tutorial_prints_what_it_shows() {
     follow(steps, start, temp_dir().path());
 }
 
+/// A reader's directory. It has a copy of the examples, because jobs write beside their input.
+pub(crate) fn home_with_examples() -> tempfile::TempDir {
+    let home = temp_dir();
+    let mut copy = Command::new("cp");
+    finish(
+        copy.args(["-r", &format!("{ROOT}/examples")])
+            .arg(home.path()),
+    )
+    .ok();
+    home
+}
+
 /// Starts a cluster with the command `start`, and follows every code block of `page`.
 ///
-/// A `console` block is executed. Any other block is a file that the text before it names.
+/// A `console` block is executed. Any other block is a file if the text before it says "Save this as".
 pub(crate) fn follow(page: &str, start: &str, home: &Path) {
     let mut cluster = ComponentProcess::start_command(in_new_network(start, home));
     cluster.ready("functions");
@@ -46,7 +51,11 @@ pub(crate) fn follow(page: &str, start: &str, home: &Path) {
     for pair in parts.chunks_exact(2) {
         let (language, block) = pair[1].split_once('\n').unwrap();
         if language != "console" {
-            std::fs::write(home.join(quoted_after(pair[0], "Save this as ")), block).unwrap();
+            if pair[0].contains("Save this as `") {
+                let file = home.join(quoted_after(pair[0], "Save this as "));
+                std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+                std::fs::write(file, block).unwrap();
+            }
             continue;
         }
         for step in format!("\n{block}").split("\n$ ").skip(1) {

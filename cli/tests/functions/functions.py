@@ -117,7 +117,7 @@ class Member:
 
     def deploy(self, name, flags="", source=EVAL):
         self.write(f"{name}.py", source)
-        return self.sh(f"allot function deploy {name}.py --timeout 80 {flags}")
+        return self.sh(f"allot function add {name}.py --timeout 80 {flags}")
 
     def invoke(self, name, event, code=0):
         return json.loads(self.run(f"allot function invoke {name} -", json.dumps(event), code)[0])
@@ -130,7 +130,7 @@ class Member:
         return url.rstrip("/")
 
     def key(self):
-        return json.loads(self.sh("allot access-key create -o json"))
+        return json.loads(self.sh("allot access-key add -o json"))
 
     def client(self, service="lambda", key=None, **config):
         import boto3

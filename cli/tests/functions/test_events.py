@@ -56,7 +56,7 @@ class Events(FunctionsTest):
         needed = self.shared / "needed"
         self.alpha.deploy("picky", "--retry-delay 0")
         event = json.dumps(f"os.remove('{needed}')")
-        request = self.alpha.sh("allot function invoke picky --async -", event).strip()
+        request = self.alpha.sh("allot function invoke picky --no-wait -", event).strip()
         eventually("the event has failed", lambda: self.alpha.show("picky")["failed_events"])
         self.start_framework("standby", "--port=0")
         self.cluster.kill("functions")
@@ -87,17 +87,17 @@ class Events(FunctionsTest):
             ("--schedule '*/5 * * * *'", "cron(0 12 * * ? *)"),
             ("--s3 pictures", "AWS_ENDPOINT_URL_S3"),
         ]:
-            self.assertIn(words, self.alpha.run(f"allot function deploy watch {flags}", code=2)[1])
+            self.assertIn(words, self.alpha.run(f"allot function add watch {flags}", code=2)[1])
 
     def test_an_asgi_app_serves_its_team_or_the_public(self):
         self.alpha.write("site.zip", zipped({"app.py": ASGI}, "mangum", "typing_extensions"))
-        self.alpha.sh("allot function deploy site.zip --http --timeout 60")
+        self.alpha.sh("allot function add site.zip --http --timeout 60")
         url, body = f"{URL}/http/site/a%20b?x=1&x=2", bytes(range(256))
         self.assertEqual(self.http(url)[0], 401)
         login = base64.b64encode(f"daemon:{self.cluster.allot('user', 'password', 'daemon')}".encode())
         status, headers, echoed = self.http(url, body, {"Authorization": b"Basic " + login})
         self.assertEqual([status, headers["set-cookie"], echoed], [201, "a=1", body])
         self.assertEqual(headers["x-seen"], "['POST', '/a b', b'x=1&x=2', False]")
-        self.alpha.sh("allot function deploy site --http --public")
+        self.alpha.sh("allot function add site --http --public")
         self.assertEqual(self.http(url)[0], 201)
         self.assertEqual(self.http(url, body * 30000)[0], 413)

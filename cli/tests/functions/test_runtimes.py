@@ -38,7 +38,7 @@ class Runtimes(FunctionsTest):
     def deploy_both(self, files, flags):
         for name, packages in [("ours", ()), ("theirs", RIC)]:
             self.alpha.write(f"{name}.zip", zipped(files, *packages))
-            self.alpha.sh(f"allot function deploy {name}.zip {flags}")
+            self.alpha.sh(f"allot function add {name}.zip {flags}")
 
     def test_our_python_client_answers_as_awslambdaric(self):
         files = {"app.py": EVAL, "broken.py": "def (", "raises.py": "1 / 0", "sub/app.py": EVAL}
@@ -87,7 +87,7 @@ class Runtimes(FunctionsTest):
             self.assertEqual(error["errorType"], kind, error)
             self.assertIn(words, error["errorMessage"])
             self.assertEqual(self.call("theirs", "1"), (None, 1))
-        self.alpha.sh("allot function deploy theirs --timeout 2")
+        self.alpha.sh("allot function add theirs --timeout 2")
         self.assertEqual(self.alpha.invoke("theirs", "time.sleep(99)", code=1)["errorType"], "Sandbox.Timedout")
         self.assertIn("timed out after 2.00 seconds", self.alpha.sh("allot why theirs"))
         self.assertEqual(self.call("theirs", "1"), (None, 1))
@@ -101,17 +101,17 @@ class Runtimes(FunctionsTest):
             ("callback/index.js", "exports.handler = (event, context, done) => { done(null, [event]); };"),
         ]:
             name = self.alpha.write(file, text).parent.name
-            self.alpha.sh(f"allot function deploy {name}/ --timeout 60")
+            self.alpha.sh(f"allot function add {name}/ --timeout 60")
             self.assertEqual([self.call(name, n) for n in (1, "é")], [(None, [1]), (None, ["é"])])
         self.alpha.write("shell/bootstrap", BOOTSTRAP.replace("\n", "\r\n"))
-        self.alpha.sh("allot function deploy shell")
+        self.alpha.sh("allot function add shell")
         self.assertIn("CRLF", self.alpha.invoke("shell", 1, code=1)["errorMessage"])
         self.alpha.deploy("future", "--runtime python3.99")
         self.assertIn("cannot run python3.99", self.alpha.invoke("future", 1, code=1)["errorMessage"])
 
     def test_nodes_uncaught_errors_keep_their_message(self):
         self.alpha.write("node/index.js", "exports.handler = (event) => new Promise((done) => eval(event));")
-        self.alpha.sh("allot function deploy node/ --timeout 60")
+        self.alpha.sh("allot function add node/ --timeout 60")
         for statement, kind, message in [
             ("setTimeout(() => { throw new TypeError('late') })", "TypeError", "late"),
             (
@@ -129,12 +129,12 @@ class Runtimes(FunctionsTest):
         stale = self.alpha.write("code/stale.py", "value = 1")
         subprocess.check_call(["python3", "-m", "compileall", "-q", stale.parent])
         stale.write_text("value = 22")
-        self.alpha.sh("allot function deploy code --timeout 60")
+        self.alpha.sh("allot function add code --timeout 60")
         # Python replaces bytecode that it rejects, and then clears this flag.
         self.assertEqual(self.call("code", "[open(__cached__, 'rb').read()[4], __import__('stale').value]")[1], [1, 22])
         # Another tool's archive has bytecode that records its source's time.
         self.alpha.sh("cd code && TZ=Asia/Kolkata python3 -m zipfile -c ../other.zip *")
-        self.alpha.sh("allot function deploy other.zip --handler app.handler --timeout 60")
+        self.alpha.sh("allot function add other.zip --handler app.handler --timeout 60")
         recorded = int((stale.parent / "app.py").stat().st_mtime)
         self.assertEqual(
             self.call("other", "[os.stat(__file__).st_mtime, __import__('stale').value]")[1], [f"{recorded}.0", 22]
@@ -175,7 +175,7 @@ class Runtimes(FunctionsTest):
                 "--dest-tls-verify=false",
             ]
             subprocess.check_call([*copy, f"docker://{images}/lambda:{release}", f"docker://{images}/lambda:latest"])
-            self.alpha.sh(f"allot function deploy moved --image {images}/lambda --handler own --timeout 60")
+            self.alpha.sh(f"allot function add moved --image {images}/lambda --handler own --timeout 60")
             self.assertEqual(self.alpha.invoke("moved", 5), [release, "own", 5])
-        self.alpha.sh(f"allot function deploy moved --image {images}/missing")
+        self.alpha.sh(f"allot function add moved --image {images}/missing")
         self.assertIn("library/missing", self.alpha.invoke("moved", 5, code=1)["errorMessage"])

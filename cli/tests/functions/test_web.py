@@ -107,7 +107,7 @@ class Web(FunctionsTest):
 
     def deploy_app(self, name, source, *packages):
         install_wheels(self.alpha.write(f"{name}/app.py", source).parent, *packages)
-        self.alpha.sh(f"allot function deploy {name}/ --handler app.handler --http --public --timeout 60 --mem 256")
+        self.alpha.sh(f"allot function add {name}/ --handler app.handler --http --public --timeout 60 --mem 256")
 
     def test_a_flask_form_redirects_and_keeps_its_session(self):
         self.deploy_app("site", FLASK, "flask", "apig-wsgi")
@@ -127,7 +127,7 @@ class Web(FunctionsTest):
             self.alpha.deploy(name, "--http --public", PAGE)
         self.alpha.write("s.yaml", SAM.replace("ORIGIN", repr(self.url("allowed"))))
         self.cluster.allot("team", "add", "alpha", "daemon")
-        urls = json.loads(self.alpha.sh("allot stack apply s.yaml -o json"))["outputs"]
+        urls = json.loads(self.alpha.sh("allot stack add s.yaml -o json"))["outputs"]
         page = FETCH.replace("URLS", json.dumps([urls["Rest"], urls["Http"]]))
         self.assertEqual(self.show_page(self.url("allowed"), page), "a%20b,a b")
         self.assertEqual(self.show_page(self.url("other"), page), "a%20b,blocked")

@@ -1,4 +1,4 @@
-"""Compares `allot stack plan --offline` with Heat's engine, which also runs the template of `packaging/heat`."""
+"""Compares `allot stack add --dry-run --offline` with Heat's engine, which also runs the template of `packaging/heat`."""
 
 from heat_engine import Failed, Heat  # isort: skip
 

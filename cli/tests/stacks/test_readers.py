@@ -1,4 +1,4 @@
-"""Compares `allot stack plan --offline` with aws-sam-translator and tosca-parser."""
+"""Compares `allot stack add --dry-run --offline` with aws-sam-translator and tosca-parser."""
 
 import copy
 import json

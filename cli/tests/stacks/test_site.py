@@ -45,10 +45,10 @@ class Site(ClusterTest):
         member = Member(cluster, "daemon", "physics", cluster.allot("token", "add", "user", "daemon"))
         for name in ["analysis.sub", "sum.py"]:
             shutil.copy(EXAMPLES / name, member.home)
-        member.sh("allot job submit analysis.sub --wait")
+        member.sh("allot job add analysis.sub --wait")
         self.assertEqual((member.sh("cat words-*.out"), origin.requests), ("3\n3\n", ["/part-00.txt"]))
         self.assertEqual([len(pool["machines"]) for pool in cluster.list("pool")], [1, 1])
-        member.sh("sed 's/1GB 32GB/64GB/' analysis.sub > large.sub && allot job submit large.sub")
+        member.sh("sed 's/1GB 32GB/64GB/' analysis.sub > large.sub && allot job add large.sub")
         eventually("the quota holds", lambda: "quota" in member.sh("allot why 2.0"))
         member.sh("allot job rm 2")
 

@@ -110,7 +110,7 @@ class Stacks(functions.FunctionsTest):
         failed = self.stack("apply s.yaml -i 'Command=exit 7'", 1)
         self.assertRegex(failed, r"(?s)tasks have failed.*7.*rolled back to revision 1")
         self.beta.write("s.yaml", WEB)
-        self.beta.sh("allot stack apply s.yaml -i Cpus=3.8")
+        self.beta.sh("allot stack add s.yaml -i Cpus=3.8")
         before = self.tasks()
         failed = self.stack("apply s.yaml -i Cpus=2 --timeout 2s", 1)
         self.assertRegex(failed, r"(?s)gave up after 2 s.*cpus: requested 2.*rolled back to revision 1")
@@ -121,7 +121,7 @@ class Stacks(functions.FunctionsTest):
         command = f"cd {self.shared}; echo ran >> runs; until [ -e go ]; do sleep 0.1; done"
         job = f"    DependsOn: Job\n  Job: {{Type: Allot::Job, Properties: {{command: '{command}'}}}}"
         self.alpha.write("s.yaml", WEB + job)
-        with self.alpha.start("exec allot stack apply s.yaml") as first:
+        with self.alpha.start("exec allot stack add s.yaml") as first:
             try:
                 eventually("the job runs", (self.shared / "runs").exists)
                 self.assertIn("is being changed by daemon", self.stack("apply s.yaml -i Key=other", 1))

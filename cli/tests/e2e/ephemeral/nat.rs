@@ -51,7 +51,7 @@ fn start_with_token(
 fn use_the_agent(client: &TestHost, round: u32) -> anyhow::Result<()> {
     let job = format!(
         "cd shared; seq {round} 100000 > input
-         allot job submit job.sub; allot job wait {round}; cmp input job{round}.out"
+         allot job add job.sub; allot job wait {round}; cmp input job{round}.out"
     );
     client.ok(&job)?;
     assert_eq!(client.ok("allot run --cpus 0.1 -- echo hello")?, "hello\n");

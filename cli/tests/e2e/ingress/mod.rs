@@ -95,7 +95,7 @@ impl IngressSite {
             sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' admin.pem > ca.pem
             allot login $(allot team add alpha daemon | cut -d ' ' -f 2) --credentials alpha.pem
             allot login $(allot team add beta nobody | cut -d ' ' -f 2) --credentials beta.pem
-            allot ingress enable --agent one --agent two",
+            allot ingress enable --node one --node two",
         )?;
         Ok(site)
     }

@@ -11,7 +11,7 @@ const COUNT_NEW: &str = "echo =$(curl -sS -H Host:canary 'two/?[1-100]' | grep -
 
 pub(super) fn canaries(site: &mut IngressSite) -> anyhow::Result<()> {
     site.ok(
-        "allot app run --name canary --replicas 2 --shutdown-delay 1s --host canary nginx:1.27",
+        "allot app run --name canary --instances 2 --shutdown-delay 1s --host canary nginx:1.27",
     )?;
     let update = "allot app update canary --image nginx:1.28 --canary-traffic 10 --wait";
     site.says(update, "allot app promote /canary")?;
@@ -66,7 +66,7 @@ pub(super) fn function(site: &mut IngressSite) -> anyhow::Result<()> {
         .start_framework("three", ReplicatedFramework::Functions, "")?;
     site.write("echo.py", "def handler(event, context): return event")?;
     site.awaits(
-        "allot function deploy echo.py --http --public --host api.example",
+        "allot function add echo.py --http --public --host api.example",
         "",
     )?;
     let request = "curl -fsS -k -H Host:api.example -H X-Forwarded-For:192.0.2.1 -D head 'https://two/items/7?a=b'";
@@ -86,7 +86,7 @@ pub(super) fn function(site: &mut IngressSite) -> anyhow::Result<()> {
 
     site.ok("allot ingress enable --functions-domain fn.example")?;
     site.awaits(&get("echo.fn.example", "/"), " 200 ")?;
-    site.ok("cp echo.py private.py; allot function deploy private.py --http")?;
+    site.ok("cp echo.py private.py; allot function add private.py --http")?;
     site.awaits(
         "curl -sS -i -k -H Host:private.fn.example https://two",
         " 401 ",

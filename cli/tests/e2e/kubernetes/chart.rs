@@ -86,15 +86,8 @@ pub(super) fn move_the_claim(
 pub(super) fn delete_everything(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let admin = site.admin();
     site.steady()?;
-    admin.exits(
-        "allot kubernetes down --delete-data",
-        2,
-        "volumes of claims",
-    )?;
+    admin.exits("allot kubernetes rm --delete-data", 2, "volumes of claims")?;
     admin.ok("kubectl delete statefulsets,pvc --all --all-namespaces --timeout=80s")?;
     admin.awaits("kubectl get pv -o name", "")?;
-    admin.awaits(
-        "allot kubernetes down --delete-data",
-        "Kubernetes is deleted",
-    )
+    admin.awaits("allot kubernetes rm --delete-data", "Kubernetes is deleted")
 }

@@ -30,6 +30,7 @@ pub(super) fn logs(_: &KubernetesTestCluster, member: &UserShell<'_>) -> anyhow:
     member.prints("kubectl logs talker --since 1h", "first\nsecond")?;
     member.awaits("kubectl logs talker --since 1s", "")?;
     member.prints("kubectl logs talker --tail 1", "second")?;
+    member.prints("allot logs pod logs/talker --tail 1", "second")?;
     member.prints("kubectl logs talker --limit-bytes 3", "fir")?;
     let stamped =
         "kubectl logs talker --timestamps | sed -E 's/^[0-9-]{10}T[0-9:]{8}[.][0-9]{9}Z /T /'";

@@ -46,13 +46,21 @@ pub(super) fn routes(site: &KubernetesTestCluster, member: &UserShell<'_>) -> an
     let get = "curl -sS --connect-to ::one: https://localhost:6447/v1";
     let curl = |route: &str| format!("{get}/{route} -o /dev/null -w %{{http_code}}");
     let own = "--cacert ~/.config/allot/credentials.pem --cert ~/.config/allot/credentials.pem";
-    for route in ["login -X POST", "why"] {
+    for route in ["login -X POST", "why", "pods"] {
         admin.prints(&format!("{} --cacert admin.pem", curl(route)), "401")?;
         member.prints(&format!("{} {own}", curl(route)), "200")?;
     }
     let why = format!("{get}/why?subject=private {own} | grep -c routes/private");
     member.awaits(&why, "1")?;
     other.prints(&format!("{why} || true"), "0")?;
+    let listed = "allot ps --all | grep -c '^pod *routes/private '";
+    member.awaits(listed, "1")?;
+    other.prints(&format!("{listed} || true"), "0")?;
+    let in_web_ui = format!(
+        "curl -sS --connect-to ::one: {own} https://localhost:5050/ui/api/pods -L | grep -c routes/private"
+    );
+    member.awaits(&in_web_ui, "1")?;
+    other.prints(&format!("{in_web_ui} || true"), "0")?;
 
     // `view` does not include `run`.
     admin.ok("allot user add viewer1 view; allot user password viewer1 > ~/password")?;

@@ -11,7 +11,7 @@ pub(super) fn with_tls(site: &KubernetesTestCluster, member: &UserShell<'_>) -> 
         kubectl create ingress shop --rule 'shop.example/*=api:80,tls=shop' --rule shop.example/settings/greeting=web:80
         kubectl create ingress locked --rule 'shop.example/admin*=api:80' \
             --annotation nginx.ingress.kubernetes.io/auth-type=basic")?;
-    admin.ok("allot ingress enable --agent two")?;
+    admin.ok("allot ingress enable --node two")?;
     member.awaits(
         "kubectl get ingress shop -o jsonpath='{.status..ip}'",
         "10.78.0.2",

@@ -105,12 +105,11 @@ pub(super) fn down_and_up(
     // The steps that `up --node` advises for moving the control plane.
     let admin = site.admin();
     admin.exits(
-        "allot kubernetes up --node two",
+        "allot kubernetes add --node two",
         2,
         "--delete-data --keep-claims",
     )?;
-    admin
-        .ok("allot kubernetes backup ~/whole; allot kubernetes down --delete-data --keep-claims")?;
+    admin.ok("allot kubernetes backup ~/whole; allot kubernetes rm --delete-data --keep-claims")?;
     admin.prints("allot task list | grep -c _steady_ || true", "0")?;
     site.up("two")?;
     admin.ok("allot kubernetes restore ~/whole")?;

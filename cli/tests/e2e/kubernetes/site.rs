@@ -147,7 +147,7 @@ impl KubernetesTestCluster {
     }
 
     pub(super) fn up(&self, node: &str) -> anyhow::Result<()> {
-        let up = "allot kubernetes up --binaries $PWD/bin --allot $PWD/bin/allot \
+        let up = "allot kubernetes add --binaries $PWD/bin --allot $PWD/bin/allot \
                   --kubeconfig $KUBECONFIG --timeout 80s";
         self.admin().ok(&format!("{up} --node {node}")).map(drop)
     }

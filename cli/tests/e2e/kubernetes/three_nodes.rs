@@ -38,7 +38,7 @@ fn reject_bad_nodes(site: &mut KubernetesTestCluster) -> anyhow::Result<()> {
         ("one,two,one", "three different nodes"),
         ("one,two,four", "named four"),
     ] {
-        let up = format!("allot kubernetes up --node {nodes}");
+        let up = format!("allot kubernetes add --node {nodes}");
         site.admin().exits(&up, 2, fix)?;
     }
     site.admin()
@@ -108,7 +108,7 @@ fn lose_the_first_machine(site: &mut KubernetesTestCluster) -> anyhow::Result<()
 }
 
 fn replace_the_first_machine(site: &mut KubernetesTestCluster) -> anyhow::Result<()> {
-    site.admin().ok("allot node remove one")?;
+    site.admin().ok("allot node rm one")?;
     std::fs::rename(site.cluster.path("one/agent"), site.cluster.path("lost"))?;
     let one = site.cluster.power_on("one")?;
     one.ok("systemctl start allot-master")?;

@@ -17,7 +17,8 @@ fn a_running_task_is_plotted_and_appears_in_the_usage_report() {
     user.goes_to(&format!("task?id={task}"))
         .sees("Memory over time")
         .turns_to_a_phone();
-    user.chooses("Usage")
+    user.chooses("Sharing")
+        .chooses("Usage")
         .sees("Core hours allocated")
         .sees("Total")
         .takes_a_picture("usage", "light");

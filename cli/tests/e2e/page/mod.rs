@@ -5,6 +5,7 @@ mod accounting;
 mod guards;
 mod monitoring;
 mod pools;
+mod screens;
 mod spark;
 mod stories;
 mod top;

@@ -10,7 +10,9 @@ use crate::pools::{ONE_CORE, PoolsTestCluster};
 fn pools_show_their_machines_and_a_providers_error_as_text() {
     let mut site = PoolsTestCluster::without_controller();
     let mut user = BrowserUser::at(&site.cluster.url);
-    user.chooses("Pools").sees("start it with allot pools");
+    user.chooses("Agents")
+        .chooses("Pools")
+        .sees("start it with allot pools");
     site.start_controller(&[]);
     user.sees("No pools.");
 

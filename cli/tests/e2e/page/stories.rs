@@ -11,6 +11,9 @@ use crate::masters::ThreeMasters;
 
 const MARKUP: &str = "<img src=//127.0.0.1:9/ onerror=alert(1)>";
 
+/// The app's screen shows no deployment.
+const IS_DEPLOYED: &str = "!document.querySelector('main').innerText.includes('Deployment')";
+
 #[test]
 #[ignore = "needs Chromium and curl"]
 fn a_user_deploys_breaks_understands_and_repairs_an_app() {
@@ -36,11 +39,11 @@ fn a_user_deploys_breaks_understands_and_repairs_an_app() {
     );
     user.chooses("Deploy")
         .sees("1 of 1 running,")
-        .sees_no("Deployment");
+        .until(IS_DEPLOYED);
     user.fills("instances", "3")
         .chooses("Scale")
         .sees("3 of 3 running,")
-        .sees_no("Deployment");
+        .until(IS_DEPLOYED);
 
     // Open a task with the keyboard: its usage, its files, a shell, and its live output.
     user.presses("j")
@@ -87,7 +90,7 @@ fn a_user_deploys_breaks_understands_and_repairs_an_app() {
     }
     user.sees("serving the shop")
         .sees("3 of 3 running,")
-        .sees_no("Deployment");
+        .until(IS_DEPLOYED);
     // The crashes may have left two instances on one agent, which takes minutes to repair itself.
     user.chooses("Cluster")
         .until("/Nothing needs attention|One instance is moved in/.test(document.body.innerText)")
@@ -151,7 +154,8 @@ fn an_operator_sees_why_work_waits_and_replays_a_quota_before_setting_it() {
         .sees("role research");
     user.takes_a_picture("cluster", "light");
 
-    user.chooses("What if")
+    user.chooses("Sharing")
+        .chooses("What if")
         .fills("limit of batch", "four")
         .chooses("Replay")
         .sees("is not a valid quota");
@@ -203,7 +207,8 @@ fn an_operator_sees_why_work_waits_and_replays_a_quota_before_setting_it() {
         .types("train")
         .presses("Enter")
         .sees("Requests 32 cores");
-    user.chooses("Events")
+    user.chooses("Cluster")
+        .chooses("Events")
         .sees("allot events")
         .turns_to_a_phone();
     user.goes_to("task?id=nothing")

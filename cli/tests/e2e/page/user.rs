@@ -74,13 +74,14 @@ impl BrowserUser {
         ))
     }
 
-    /// Presses Enter on the first focusable link or button whose text starts with `label`.
+    /// Presses Enter on the first focusable link or button whose text starts with `label`. An entry of the menu must match exactly.
     #[track_caller]
     pub(super) fn chooses(&mut self, label: &str) -> &mut Self {
         self.until(&format!(
-            "[...document.querySelectorAll('a, button')].some((one) => one.textContent.startsWith({}) \
+            "[...document.querySelectorAll('a, button')].some((one) => \
+             (one.closest('header nav') ? one.textContent === {label} : one.textContent.startsWith({label})) \
              && (one.focus(), one === document.activeElement))",
-            json!(label)
+            label = json!(label)
         ));
         self.presses("Enter")
     }

@@ -76,7 +76,7 @@ pub(super) fn bad_input(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
 
 pub(super) fn stack(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
     let host = &cluster.outside;
-    let apply = format!("{ALPHA} allot stack apply -n alpha/site stack.yml --yes");
+    let apply = format!("{ALPHA} allot stack add -n alpha/site stack.yml --yes");
     std::fs::write(cluster.path("stack.yml"), STACK)?;
     host.fails(&apply, "line 4")?;
     for every in ["1h", "2s"] {
@@ -84,7 +84,7 @@ pub(super) fn stack(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
         host.ok(&apply)?;
         host.says("allot job schedule list", &format!("@every {every}"))?;
     }
-    host.says(&format!("{ALPHA} allot stack plan -n alpha/site stack.yml -o json | grep -c '\"action\": \"unchanged\"'"), "2")?;
+    host.says(&format!("{ALPHA} allot stack add --dry-run -n alpha/site stack.yml -o json | grep -c '\"action\": \"unchanged\"'"), "2")?;
     host.awaits(
         &format!("{ALPHA} allot job schedule logs alpha/site/Tick"),
         "tick",

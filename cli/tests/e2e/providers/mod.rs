@@ -101,7 +101,7 @@ impl LoginNodeCluster {
                    until [ -e {ROOT}/home/finish ]; do sleep 0.2; done; echo result' > job.sh
              printf '%s\\n' 'executable = /bin/sh' 'transfer_executable = false' \
                  'arguments = job.sh' 'transfer_input_files = job.sh' 'output = job.out' \
-                 'should_transfer_files = yes' 'request_memory = 64' queue | allot job submit -"
+                 'should_transfer_files = yes' 'request_memory = 64' queue | allot job add -"
         ));
     }
 

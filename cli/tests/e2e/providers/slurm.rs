@@ -104,7 +104,7 @@ const SUBMIT_ANALYSIS: &str = r#"mkdir plots; echo input > data.txt
     printf '%s\n' '#!/bin/sh' 'trap "exit 0" TERM' 'hostname >> starts' \
         'until [ -e finish ]; do sleep 0.2 & wait; done' 'cp data.txt plots/p' > analyse
     chmod +x analyse
-    printf '%s\n' 'executable = analyse' 'request_memory = 64' queue | allot job submit -"#;
+    printf '%s\n' 'executable = analyse' 'request_memory = 64' queue | allot job add -"#;
 
 fn a_cancelled_job_runs_again(cluster: &LoginNodeCluster) {
     cluster.ok(SUBMIT_ANALYSIS);

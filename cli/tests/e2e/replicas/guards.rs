@@ -47,7 +47,7 @@ fn one_of_two_members_acknowledges_nothing_until_the_other_returns_or_is_removed
     let reason = eventually("the leader reports that its commit waits", || {
         health(&site, "batch-a")?.message
     });
-    assert!(reason.contains("allot replica remove"), "{reason}");
+    assert!(reason.contains("allot replica rm"), "{reason}");
     assert_eq!(submission.lines_so_far(), [""; 0]);
     site.run("batch-b", &[]);
     submission.line("to cluster 1.");

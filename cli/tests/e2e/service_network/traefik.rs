@@ -11,7 +11,7 @@ fn an_update_and_a_drain_lose_no_request_behind_traefik() {
     require_root();
     let cluster = ThreeHostCluster::start(allot(), &["nginx:1.27", "nginx:1.28"], 1).unwrap();
     let outside = &cluster.outside;
-    let run = "allot app run --name web --replicas 3 -p 8082:80 nginx:1.27";
+    let run = "allot app run --name web --instances 3 -p 8082:80 nginx:1.27";
     outside.ok(run).unwrap();
     let traefik = start_traefik(&cluster).unwrap();
     let requests = Requests::start(outside, &[traefik, traefik]).unwrap();
