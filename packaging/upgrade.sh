@@ -8,7 +8,7 @@
 # Needs root. The checks are in upgrade-cluster.sh, which runs in its own network, PID and mount
 # namespaces. If one fails, the components' logs are copied to target/upgrade/logs.
 set -euo pipefail
-release=0a7d05c
+release=a24cf5cb
 old=${1:+$(realpath "$1")} new=${2:+$(realpath "$2")}
 cd "$(dirname "$0")/.."
 machine=$(uname -m)

@@ -1,8 +1,6 @@
 //! Operator actions and failures. A failure occurs immediately, while an operator waits for the
 //! cluster to converge.
 
-use std::path::Path;
-
 use anyhow::Context as _;
 
 use super::machines::TestSite;
@@ -162,13 +160,18 @@ impl SiteTestAction {
     }
 }
 
-fn restart(cluster: &ThreeHostCluster, host: &str, unit: &str, signal: &str) -> anyhow::Result<()> {
+pub(super) fn restart(
+    cluster: &ThreeHostCluster,
+    host: &str,
+    unit: &str,
+    signal: &str,
+) -> anyhow::Result<()> {
     let script =
         format!("systemctl kill --signal={signal} allot-{unit}; systemctl start allot-{unit}");
     cluster.host(host).ok(&script).map(drop)
 }
 
-fn operate(cluster: &ThreeHostCluster, script: &str) -> anyhow::Result<()> {
+pub(super) fn operate(cluster: &ThreeHostCluster, script: &str) -> anyhow::Result<()> {
     checks::converged(cluster)?;
     cluster.outside.ok(script).map(drop)
 }
@@ -186,22 +189,4 @@ fn decommission(cluster: &ThreeHostCluster, name: &str, destination: &str) -> an
     (cluster.host(name))
         .ok("systemctl kill --signal=USR1 allot-agent; rm -rf $HOME/agent $HOME/allot-agent.log")?;
     cluster.start_agent(name, "")
-}
-
-/// Masters first, then agents, then frameworks, as the manual says.
-pub(super) fn upgrade(cluster: &mut ThreeHostCluster, allot: &Path) -> anyhow::Result<()> {
-    cluster.install(allot)?;
-    let everywhere = ["master", "agent"].map(|unit| NAMES.map(|host| (host, unit)));
-    let frameworks = FRAMEWORKS.map(|unit| ("one", unit));
-    for (host, unit) in [
-        everywhere.as_flattened(),
-        &frameworks,
-        &[("one", "services")],
-    ]
-    .concat()
-    {
-        restart(cluster, host, unit, "TERM")?;
-        cluster.outside.until("allot master check")?;
-    }
-    operate(cluster, "allot app restart /kubernetes/framework")
 }

@@ -2,6 +2,7 @@
 //!
 //! - `actions`: what a seed does. `checks`: what must hold afterwards.
 //! - `machines`: the components on each host, and its loss. `disks`: torn writes.
+//! - `upgrade`: the rolling upgrade from an older binary.
 //! - `deploy.sh` starts the workloads. `writer.sh` and `client.sh` record each acknowledged write,
 //!   job and event in the directory `shared`.
 
@@ -9,6 +10,7 @@ mod actions;
 mod checks;
 mod disks;
 mod machines;
+mod upgrade;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,7 +75,7 @@ pub fn run(allot: &Path, args: &SiteTestArgs, report: &dyn Fn(&str)) -> anyhow::
         if old.is_some() {
             checks::all(&site.cluster)?;
             report("upgrade");
-            actions::upgrade(&mut site.cluster, allot)?;
+            upgrade::run(&mut site.cluster, allot)?;
         }
         site.replicate()?;
         report(&format!("started: {}", checks::all(&site.cluster)?));
