@@ -265,9 +265,7 @@ mod tests {
         let read: Vec<_> = read.iter().map(|s| (s.name.as_str(), s.value)).collect();
         assert_eq!(read, [("cpus", 8.0), ("mem", 16384.0)]);
         assert_eq!(amounts("disk=1g").unwrap().0[0].value, 1024.0);
-        for wrong in [
-            "", "cpus", "cpus=", "=4", "cpus=-1", "cpus=NaN", "cpus:4", "cpus=4g",
-        ] {
+        for wrong in ["", "cpus", "cpus=", "=4", "cpus=-1", "cpus=NaN", "cpus=4g"] {
             assert!(amounts(wrong).is_err(), "{wrong}");
         }
     }

@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn flags_make_a_valid_app_that_waits_for_its_port() {
         let app = app(
-            "run --name web --replicas 3 -p 8082:80 --alias www -e A=b=c --shutdown-delay 0 nginx nginx -g x",
+            "run --name web --instances 3 -p 8082:80 --alias www -e A=b=c --shutdown-delay 0 nginx nginx -g x",
         );
         let labels = json!({
             "ALLOT_PUBLISH": "8082:80/tcp", "ALLOT_ALIASES": "www",
