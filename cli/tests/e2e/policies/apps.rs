@@ -25,7 +25,7 @@ pub(super) fn bad_input(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
         ("--autoscale 5:2 --target-cpu 50%", "--autoscale"),
         ("--autoscale 1:2 --target-cpu lots", "ALLOT_AUTOSCALE_CPU"),
         ("--autoscale 1:2", "ALLOT_AUTOSCALE_MAX"),
-        ("--global --replicas 2", "--replicas"),
+        ("--global --instances 2", "--instances"),
         ("--label ALLOT_SCHEDULE=daily", "ALLOT_SCHEDULE"),
     ] {
         cluster.outside.fails(
