@@ -244,13 +244,10 @@ pub(super) async fn show(
             .flatten()
             .map(Value::to_string)
             .collect();
-        let mut line = format!(
-            "{}  {}  {}:{}",
-            text("id"),
-            text("state"),
-            text("host"),
-            ports.join(",")
-        );
+        let mut line = format!("{}  {}  {}", text("id"), text("state"), text("host"));
+        if !ports.is_empty() {
+            line += &format!(":{}", ports.join(","));
+        }
         if let Some(secrets) = task[STATUS_FIELD]["staleSecrets"].as_array() {
             let names = Vec::from_iter(secrets.iter().filter_map(Value::as_str));
             line += &format!("  stale: {}", names.join(", "));

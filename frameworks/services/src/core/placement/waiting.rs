@@ -339,7 +339,21 @@ impl ServicesCore {
         let needs = dedicated.fold(needs.to_string(), |needs, (_, volume)| {
             format!("{needs}, an unused {}", disks::describe(volume))
         });
-        (!fits && !self.scheduler.plan().agents.is_empty() && app.instances > 0).then(|| Warning { path: app.id.to_string(), message: format!("fits no agent, not even an empty one; each instance needs {needs}, its ports and its constraints; request less or add an agent") })
+        if fits || self.scheduler.plan().agents.is_empty() || app.instances == 0 {
+            return None;
+        }
+        let advice = if app.constraints.is_empty() {
+            "request less or add an agent"
+        } else {
+            "check the constraints, request less or add an agent"
+        };
+        Some(Warning {
+            path: app.id.to_string(),
+            message: format!(
+                "fits no agent, not even an empty one; each instance needs {needs}, its ports and \
+                 its constraints; {advice}"
+            ),
+        })
     }
 
     /// Why the master cannot start the app's next instance.
