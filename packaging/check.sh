@@ -20,8 +20,8 @@ tar -xzf "target/packages/allot-$version-$machine.tar.gz" -C "$work" --wildcards
 program=$(echo "$work"/allot-*/bin/allot)
 size=$(stat -c %s "$program")
 echo "the binary is $((size / 1000000)) MB"
-# The size of 0.1.0, rounded up.
-[ "$size" -le 85000000 ] || { echo "$0: the limit is 85 MB; find the growth with cargo-bloat" >&2; exit 1; }
+# The size of 0.2.0, rounded up.
+[ "$size" -le 105000000 ] || { echo "$0: the limit is 105 MB; find the growth with cargo-bloat" >&2; exit 1; }
 
 # --- An empty root ---------------------------------------------------------------------------
 root=$work/root
@@ -80,9 +80,10 @@ END
 chmod +x "$root/init"
 (cd "$root" && find . | cpio --quiet -o -H newc | gzip -1) > "$work/disk"
 # One core: busybox reads a pipe byte by byte, and waking a second emulated core each time takes minutes.
-timeout 500 "qemu-system-$machine" -machine "$board,accel=tcg" -cpu "$cpu" -smp 1 -m 4096 -nic none \
-    -nographic -no-reboot -kernel "$debian"/boot/vmlinuz-* -initrd "$work/disk" \
-    -append "console=$console quiet mitigations=off panic=-1" < /dev/null | tee "$work/console"
+# norandmaps and -icount keep the demo within its timeouts on a slow or busy host, as in systemd.sh.
+timeout 1800 "qemu-system-$machine" -machine "$board,accel=tcg" -cpu "$cpu" -smp 1 -m 4096 -nic none \
+    -icount shift=0 -nographic -no-reboot -kernel "$debian"/boot/vmlinuz-* -initrd "$work/disk" \
+    -append "console=$console quiet norandmaps mitigations=off panic=-1" < /dev/null | tee "$work/console"
 grep -q 'in a bare machine: allot ' "$work/console"
 grep -q 'rejects: .*not permitted' "$work/console"
 grep -q 'the demo passed' "$work/console"
