@@ -105,7 +105,7 @@ app_pid() { pgrep --uid user1 --exact --full 'sleep 100001'; }
 job_pid() { pgrep --uid user1 --exact --full 'sleep 100002'; }
 
 runs_an_app() {
-    echo '{"id": "/eng/worker", "cmd": "exec sleep 100001", "cpus": 0.1, "mem": 48, "user": "user1"}' |
+    echo '{"id": "/eng/worker", "cmd": "echo started; exec sleep 100001", "cpus": 0.1, "mem": 48, "user": "user1"}' |
         as user1 allot app add - --wait
     eventually app_pid
 }
@@ -191,6 +191,11 @@ app_returns() {
     app_has_limits
 }
 
+shows_the_app() {
+    prints running query '.[] | select(.name == "/eng/worker").state' as user1 allot ps
+    prints 2 grep -c started <(as user1 allot logs /eng/worker)
+}
+
 interrupted_job_in_history() {
     query '.[] | select(.output | endswith("/interrupted.out")) | {state, starts, exit_code, exit_signal}' \
         allot job history
@@ -265,6 +270,7 @@ case $1 in
         require 'the cluster is healthy after a reboot' eventually is_healthy
         check 'no unit had to be killed at shutdown' stopped_cleanly
         check 'the app returns' app_returns
+        check 'allot ps lists it, and allot logs has its output of both boots' shows_the_app
         check 'the interrupted job runs again' job_runs_again
         check 'the user is still logged in' runs_a_command
         check 'apt remove stops everything and keeps the data' removes
