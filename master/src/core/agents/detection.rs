@@ -20,6 +20,10 @@ use super::responsiveness::TIMER_DELAY_MAX;
 
 /// The time between two reviews, while any agent is missing.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// A review's work grows with the missing agents, so the interval is at least this much for each.
+/// Otherwise the reviews of a large cluster leave a new leader no time to register the agents.
+const REVIEW_COST: Duration = Duration::from_micros(50);
+const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// With fast detection, how long an agent has to answer a ping.
 pub(super) const FAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// More missing agents than this share suggest a partition. One of three zones exceeds it.
@@ -58,7 +62,7 @@ pub(in super::super) struct FailureDetector {
     /// and this master needs time to read their messages after a stall.
     held_until: Timestamp,
     /// The latest non-empty list that each framework was sent.
-    announced: BTreeMap<ConnId, BTreeSet<AgentId>>,
+    announced: BTreeMap<ConnId, Vec<AgentId>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -153,10 +157,14 @@ impl MasterCore {
 
     /// Schedules a review, because an agent has gone missing.
     pub(in super::super) fn review_agents_soon(&mut self) {
+        self.review_agents_after(REVIEW_INTERVAL);
+    }
+
+    fn review_agents_after(&mut self, interval: Duration) {
         if self.config.detection != DetectionConfig::default()
             && self.failure_detector.next_review.is_none()
         {
-            let at = self.out.now + REVIEW_INTERVAL;
+            let at = self.out.now + interval;
             self.failure_detector.next_review = Some(at);
             self.timers.set(at, MasterTimer::ReviewAgents);
         }
@@ -186,7 +194,9 @@ impl MasterCore {
             self.announce_suspects(&missing.suspects);
         }
         if self.failure_detector.partition.is_some() || missing.n_missing > 0 {
-            self.review_agents_soon();
+            let n_missing = u32::try_from(missing.n_missing).unwrap_or(u32::MAX);
+            let interval = (REVIEW_COST * n_missing).clamp(REVIEW_INTERVAL, REVIEW_INTERVAL_MAX);
+            self.review_agents_after(interval);
         }
     }
 
@@ -202,6 +212,7 @@ impl MasterCore {
                 missing.overdue.push((at, agent.id.clone()));
             }
         }
+        missing.suspects.sort_unstable();
         missing.overdue.sort_unstable();
         missing
     }
@@ -247,20 +258,21 @@ impl MasterCore {
 
     /// Sends each framework the suspect agents that run its tasks, if they have changed.
     fn announce_suspects(&mut self, suspects: &[AgentId]) {
-        let mut current = BTreeMap::<ConnId, BTreeSet<AgentId>>::new();
+        let mut current = BTreeMap::<ConnId, Vec<AgentId>>::new();
+        let connected = Vec::from_iter(self.frameworks.values().filter_map(|it| it.conn()));
         let agents = suspects.iter().filter_map(|id| self.agents.get(id));
         // Some have just been marked unreachable.
         for agent in agents.filter(|agent| agent.is_missing()) {
-            let frameworks: BTreeSet<_> = match agent.state {
+            let mut add = |conn: ConnId| current.entry(conn).or_default().push(agent.id.clone());
+            if matches!(agent.state, AgentState::Recovering { .. }) {
                 // A new leader does not know yet whose tasks it runs.
-                AgentState::Recovering { .. } => self.frameworks.keys().collect(),
-                _ => agent.tasks.iter().map(|(framework, _)| framework).collect(),
-            };
-            let conns = frameworks
-                .into_iter()
-                .filter_map(|id| self.frameworks.get(id)?.conn());
-            for conn in conns {
-                current.entry(conn).or_default().insert(agent.id.clone());
+                connected.iter().copied().for_each(add);
+                continue;
+            }
+            for id in BTreeSet::from_iter(agent.tasks.iter().map(|(framework, _)| framework)) {
+                if let Some(conn) = self.frameworks.get(id).and_then(|it| it.conn()) {
+                    add(conn);
+                }
             }
         }
         for conn in self.framework_conns.keys() {

@@ -75,6 +75,25 @@ fn a_new_leader_of_10_000_agents_gives_them_time_before_it_pings_or_suspects() {
 }
 
 #[test]
+fn a_leader_that_misses_20_000_agents_reviews_them_once_a_second() {
+    let mut c = CoreTestCluster::with_fast_detection();
+    c.checked = false;
+    let all = agents(&mut c, 20_000);
+    c.master_restarts();
+    let fw = c.framework("web");
+    pass(&mut c, 6, &[]);
+    // Each return changes the list, so each review sends it.
+    for agent in &all[..8] {
+        c.reregisters(agent, Vec::new(), &[]);
+        c.now = c.now + SECOND / 4;
+        c.step(MasterInput::Tick);
+    }
+    let events = c.drain_framework_inbox(&fw).into_iter();
+    let sizes = events.filter_map(|event| Some(event.suspect_agents?.agent_ids.len()));
+    assert_eq!(Vec::from_iter(sizes), [19_999, 19_995]);
+}
+
+#[test]
 fn a_partition_replaces_nothing_even_while_it_heals() {
     let mut c = CoreTestCluster::with_fast_detection();
     let mut alive = agents(&mut c, 10);
