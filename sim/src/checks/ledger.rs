@@ -144,8 +144,7 @@ impl ResourceLedger {
     pub(crate) fn new(limits: BTreeMap<String, u64>, offer_timeout: Duration) -> Self {
         Self {
             limits,
-            // The timeout runs on a master's clock, which drifts by up to one per cent.
-            offer_timeout: offer_timeout.mul_f64(0.98),
+            offer_timeout,
             ..Self::default()
         }
     }
@@ -187,7 +186,8 @@ impl ResourceLedger {
         }
     }
 
-    /// Records an event that the master sends to a framework.
+    /// Records an event that the master sends to a framework. `now` is on the master's clock,
+    /// because only that distinguishes an expiry from a rescind shortly before it.
     ///
     /// # Errors
     /// Fails if an offer exceeds what is left on its agent, or repeats an expired offer too soon.
@@ -222,7 +222,8 @@ impl ResourceLedger {
         {
             let withheld = ExpiredOfferFilter {
                 resources: offered.resources.clone(),
-                until: now + self.offer_timeout,
+                // The filter may have started shortly before the event was sent.
+                until: now + self.offer_timeout.mul_f64(0.98),
             };
             let key = (offered.framework.clone(), agent.clone());
             self.withheld.insert(key, withheld);

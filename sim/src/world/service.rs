@@ -92,13 +92,14 @@ impl SimWorld {
 
     fn perform_effect(&mut self, master: usize, effect: master::MasterEffect) -> InvariantResult {
         let (now, checked) = (self.now(), self.checked);
+        let local = self.masters[master].clock.local(now);
         let Some(process) = self.process(master) else {
             return Ok(());
         };
         match effect {
             master::MasterEffect::ToFramework { conn, event } => {
                 if checked {
-                    process.ledger.on_event(now, conn.0, &event)?;
+                    process.ledger.on_event(local, conn.0, &event)?;
                 }
                 if let Some(subscribed) = &event.subscribed
                     && let Ok(id) = FrameworkId::try_from(&subscribed.framework_id)
