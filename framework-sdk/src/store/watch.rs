@@ -27,18 +27,21 @@ pub enum WatchEvent {
     CaughtUp,
 }
 
-/// A watch on a set of keys. It ends when its master stops leading.
+/// A watch on a set of keys. It ends when its master stops leading or responding.
 #[derive(Debug)]
 pub struct Watch {
     events: Streaming<allot::StoreWatchEvent>,
     buffered: VecDeque<WatchEvent>,
+    /// Without a client, hyper takes a connection with one stream for idle and sends no keep-alive
+    /// pings. The store drops its own client whenever a call fails.
+    _client: StoreClient<Channel>,
 }
 
 impl Watch {
     /// The next event.
     ///
     /// # Errors
-    /// [`StoreError::Unavailable`]: the watch has ended, because the master is no longer the leader or this reader was too slow. Watch again. The new watch starts with the current entries, so keys deleted in between are missing without an event.
+    /// [`StoreError::Unavailable`]: the watch has ended, because the master is lost or no longer the leader, or this reader was too slow. Watch again. The new watch starts with the current entries, so keys deleted in between are missing without an event.
     pub async fn next(&mut self) -> Result<WatchEvent, StoreError> {
         if let Some(event) = self.buffered.pop_front() {
             return Ok(event);
@@ -88,5 +91,6 @@ pub(super) async fn open(
     Ok(Watch {
         events,
         buffered: event(first).into_iter().collect(),
+        _client: client,
     })
 }

@@ -241,3 +241,37 @@ async fn nobody_waits_for_the_lease_of_a_process_that_is_certainly_dead() {
     follows(&mut c, "d").await;
     master.stop().await;
 }
+
+#[tokio::test]
+async fn a_watch_that_outlives_its_store_notices_a_silent_master() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
+    let address = master.url().strip_prefix("http://").unwrap().to_owned();
+    let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", proxy.local_addr().unwrap());
+    let (silence, silenced) = tokio::sync::watch::channel(false);
+    tokio::spawn(async move {
+        loop {
+            let (mut client, _) = proxy.accept().await.unwrap();
+            let mut server = tokio::net::TcpStream::connect(&address).await.unwrap();
+            let mut silenced = silenced.clone();
+            tokio::spawn(async move {
+                tokio::select! {
+                    _ = tokio::io::copy_bidirectional(&mut client, &mut server) => return,
+                    _ = silenced.changed() => {}
+                }
+                // Like a lost machine, it closes nothing.
+                std::future::pending::<()>().await;
+            });
+        }
+    });
+
+    let store = Store::new(&[url], "tested").unwrap();
+    let mut watch = store.watch("").await.unwrap();
+    assert_eq!(watch.next().await.unwrap(), WatchEvent::CaughtUp);
+    drop(store);
+    silence.send_replace(true);
+
+    let ended = tokio::time::timeout(TEST_TIMEOUT, watch.next()).await;
+    assert!(matches!(ended, Ok(Err(_))), "{ended:?}");
+}

@@ -234,8 +234,8 @@ impl ReplicatedDirectory {
                 let is_same = |it: &ReplicaGroup| (&it.id, it.term) == (&group.id, group.term);
                 latest.version > record.version && !latest.group.as_ref().is_some_and(is_same)
             };
-            // The watch can hang on a master that was lost with the leader, so a silent leader
-            // also prompts reads of the record.
+            // The watch takes up to ten seconds to notice a master that was lost with the leader,
+            // so a silent leader also prompts reads of the record.
             let is_heard = AtomicBool::new(false);
             let poll_until_replaced = async {
                 loop {
