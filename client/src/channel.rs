@@ -20,6 +20,8 @@ pub fn endpoint(
         .connect_timeout(connect_timeout)
         .http2_keep_alive_interval(keep_alive)
         .keep_alive_timeout(keep_alive)
+        // hyper also counts a connection as idle if a response stream outlives its `Channel`.
+        .keep_alive_while_idle(true)
         .tcp_nodelay(true))
 }
 

@@ -32,9 +32,6 @@ pub enum WatchEvent {
 pub struct Watch {
     events: Streaming<allot::StoreWatchEvent>,
     buffered: VecDeque<WatchEvent>,
-    /// Without a client, hyper takes a connection with one stream for idle and sends no keep-alive
-    /// pings. The store drops its own client whenever a call fails.
-    _client: StoreClient<Channel>,
 }
 
 impl Watch {
@@ -91,6 +88,5 @@ pub(super) async fn open(
     Ok(Watch {
         events,
         buffered: event(first).into_iter().collect(),
-        _client: client,
     })
 }
