@@ -189,3 +189,16 @@ fn helpers_work_without_a_cluster() {
     assert_eq!(get(&format!("{url}/../a.txt")).unwrap().0, 404);
     assert_eq!(server.terminate(), 0);
 }
+
+#[test]
+fn a_broken_stream_names_its_peer_and_exits_as_unreachable() {
+    let mut cluster = E2eCluster::start(&["cpus:2;mem:512"]);
+    let mut events = ComponentProcess::start(&["events", "--follow", "--master", &cluster.url]);
+    events.line("agent-registered");
+
+    cluster.master.take().unwrap().kill_9();
+
+    assert_eq!(events.wait(), 4, "{}", events.stderr());
+    let expected = format!("lost the connection to the master at {}", cluster.url);
+    assert!(events.stderr().contains(&expected), "{}", events.stderr());
+}

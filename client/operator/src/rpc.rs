@@ -1,5 +1,6 @@
 //! gRPC connections to the components, with readable errors.
 
+use std::error::Error as _;
 use std::time::Duration;
 
 use allotment_client::channel::{endpoint, innermost};
@@ -240,6 +241,15 @@ pub fn call_error(peer: PeerComponent, url: &str, status: &tonic::Status) -> any
         tonic::Code::Cancelled if message == TIMED_OUT => {
             let cause = format!("no response within {} s", ANSWER_TIMEOUT.as_secs());
             peer.unreachable(url, &cause).into()
+        }
+        // A status that the peer sent has no source.
+        tonic::Code::Unknown | tonic::Code::Cancelled if status.source().is_some() => {
+            let ((name, _), cause) = (peer.name_and_advice(), innermost(status));
+            CliError::Unreachable(format!(
+                "lost the connection to {name} at {url}: {cause}; see `allot status`, and check \
+                 whether a change was applied before you repeat it"
+            ))
+            .into()
         }
         code if message.is_empty() => {
             anyhow::anyhow!("{url} returned {code} without a message")
