@@ -1,23 +1,26 @@
-//! The agent's configuration.
+//! The agent's configuration, as plain data. [`AgentConfig::validate`] checks it.
 
-use std::ffi::OsString;
+mod declared;
+mod lifecycle;
+mod log_destination;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use allotment_images::LayerUnpacker;
-use allotment_images::unpacker::UnpackerError;
+use allotment_proto::attributes::Attributes;
 use allotment_security::Credentials;
 use allotment_types::FaultDomain;
 
-use super::attributes::Attributes;
 use super::core::logs::LogSizeError;
 use super::core::{ExecutorSettings, Oversubscription};
 pub use super::fetcher::{FetcherSettings, Proxies};
 pub use super::isolation::{Isolation, Isolator, IsolatorSettings, LinuxCapabilities};
-use super::lifecycle::{AgentLifecycle, RelayMode};
-use super::offered::UnusableDiskError;
+pub use super::launcher_command::LauncherCommand;
 use super::provisioning::ProvisionSettings;
+pub use declared::{DeclaredResources, DiskRootError, UnusableDiskError};
+pub use lifecycle::{AgentLifecycle, RelayMode};
+pub use log_destination::{LogDestination, LogDestinationError};
 
 /// The settings of one agent.
 ///
@@ -39,7 +42,7 @@ pub struct AgentConfig {
     pub work_dir: PathBuf,
     /// The resources to offer. Omitted kinds default to the machine's cores, memory and disk, and
     /// ports 31000 to 32000.
-    pub resources: crate::DeclaredResources,
+    pub resources: DeclaredResources,
     /// Offer allocated but unused CPU as revocable; `None`: off.
     pub oversubscription: Option<Oversubscription>,
     /// The attributes by which frameworks can select agents, such as `rack:r7; gpu:a100`.
@@ -97,7 +100,7 @@ pub struct AgentConfig {
     /// How many rotated files are kept for each stream.
     pub log_files_max: u32,
     /// The collector that gets the output of all tasks.
-    pub log_destination: Option<crate::LogDestination>,
+    pub log_destination: Option<LogDestination>,
     /// How long a custom executor may take from its start to its first SUBSCRIBE (Mesos: 1 min).
     pub executor_registration_timeout: Duration,
     /// How long a custom executor may take to resubscribe after an agent restart (Mesos: 2 s).
@@ -115,46 +118,6 @@ pub struct AgentConfig {
     /// The agent's own credentials and the parties it trusts. With none, all traffic is plaintext
     /// and unauthenticated.
     pub credentials: Credentials,
-}
-
-/// How the launcher process is started.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LauncherCommand {
-    /// The program; `/proc/self/exe` is the running binary itself.
-    pub program: PathBuf,
-    /// The leading arguments. Followed by `--socket-fd N` they must call [`super::launcher_main`];
-    /// followed by `--unpack` and its arguments, [`super::unpack_main`].
-    pub args: Vec<String>,
-}
-
-impl LauncherCommand {
-    /// Checks whether an agent of the current user can run container images on this machine.
-    /// Blocks.
-    ///
-    /// # Errors
-    /// The reason why it cannot.
-    pub fn check_image_support(&self) -> Result<(), UnpackerError> {
-        self.unpacker().is_ready()
-    }
-
-    /// The image unpacker for this process.
-    pub(crate) fn unpacker(&self) -> LayerUnpacker {
-        if nix::unistd::geteuid().is_root() {
-            return LayerUnpacker::InProcess;
-        }
-        let first = self.args.iter().map(OsString::from);
-        let words = std::iter::once(self.program.clone().into()).chain(first);
-        LayerUnpacker::Program(words.chain(["--unpack".into()]).collect())
-    }
-}
-
-impl Default for LauncherCommand {
-    fn default() -> Self {
-        Self {
-            program: PathBuf::from("/proc/self/exe"),
-            args: vec!["launcher".to_owned()],
-        }
-    }
 }
 
 /// An invalid setting or combination of settings.
@@ -236,7 +199,7 @@ impl Default for AgentConfig {
             advertise: None,
             masters: vec!["http://127.0.0.1:5050".to_owned()],
             work_dir: PathBuf::from("allot-agent"),
-            resources: crate::DeclaredResources::default(),
+            resources: DeclaredResources::default(),
             oversubscription: None,
             attributes: Attributes::default(),
             domain: None,
@@ -285,189 +248,10 @@ impl AgentConfig {
     pub fn log_size(text: &str) -> Result<u64, LogSizeError> {
         super::core::logs::parse_size(text)?.ok_or(LogSizeError::Unlimited)
     }
-
-    /// Checks that the settings make sense together.
-    ///
-    /// # Errors
-    /// [`AgentConfigError`] with the names and values of the settings that do not.
-    pub fn validate(&self) -> Result<(), AgentConfigError> {
-        let zero = |name, example| Err(AgentConfigError::Zero { name, example });
-        if self.reconnect_min.is_zero() {
-            return zero("reconnect_min", "100ms");
-        }
-        let (registration, recovery) = (self.executor_registration_timeout, self.recovery_timeout);
-        if registration.is_zero() {
-            return zero("executor_registration_timeout", "1m");
-        }
-        if self.executor_reregistration_timeout > recovery {
-            return Err(AgentConfigError::Exceeds {
-                smaller_name: "executor_reregistration_timeout",
-                smaller: self.executor_reregistration_timeout,
-                larger_name: "recovery_timeout",
-                larger: recovery,
-            });
-        }
-        if self
-            .oversubscription
-            .is_some_and(|o| o.evict_after.is_zero())
-        {
-            return zero("evict_starved_after", "30s");
-        }
-        if self.pids_max == 0 {
-            return zero("pids_max", "4096");
-        }
-        if self.log_size_max == Some(0) {
-            return zero("log_size_max", "10MB");
-        }
-        if !(0.0..=1.0).contains(&self.gc_disk_headroom) {
-            let value = self.gc_disk_headroom;
-            return Err(AgentConfigError::Headroom { value });
-        }
-        if self.disk_watch_interval.is_zero() {
-            return zero("disk_watch_interval", "1min");
-        }
-        if self.isolators.disk_watch_interval.is_zero() {
-            return zero("container_disk_watch_interval", "15s");
-        }
-        if self.fetches_max == 0 {
-            return zero("fetches_max", "8");
-        }
-        if self.reconnect_min > self.reconnect_max {
-            return Err(AgentConfigError::Exceeds {
-                smaller_name: "reconnect_min",
-                smaller: self.reconnect_min,
-                larger_name: "reconnect_max",
-                larger: self.reconnect_max,
-            });
-        }
-        self.lifecycle.validate()?;
-        self.validate_names()?;
-        (self.resources.check_disks(&self.work_dir)).map_err(AgentConfigError::Disk)?;
-        if self.masters.is_empty() {
-            return Err(AgentConfigError::NoMaster);
-        }
-        for address in &self.masters {
-            let uri = address.parse::<http::Uri>().ok();
-            let is_valid = uri.is_some_and(|uri| {
-                uri.scheme_str() == Some("http")
-                    && uri.host().is_some_and(|host| !host.is_empty())
-                    && uri.port_u16().is_some_and(|port| port != 0)
-            });
-            if !is_valid {
-                return Err(AgentConfigError::MasterAddress {
-                    address: address.clone(),
-                });
-            }
-        }
-        for name in [
-            Self::ISOLATION_ATTRIBUTE,
-            Self::ENDS_AT_ATTRIBUTE,
-            Self::EPHEMERAL_ATTRIBUTE,
-        ] {
-            if self.attributes.has(name) {
-                let name = name.to_owned();
-                return Err(AgentConfigError::ReservedAttribute { name });
-            }
-        }
-        Ok(())
-    }
-
-    fn validate_names(&self) -> Result<(), AgentConfigError> {
-        if self.work_dir.as_os_str().is_empty() {
-            return Err(AgentConfigError::EmptyWorkDir);
-        }
-        let reject = |name, value: &str, example| {
-            Err(AgentConfigError::Host {
-                name,
-                value: value.to_owned(),
-                example,
-            })
-        };
-        let is_invalid = |c: char| c.is_whitespace() || c.is_control() || c == '/';
-        match self.hostname.as_deref() {
-            Some(name) if name.is_empty() || name.contains(is_invalid) => {
-                return reject("hostname", name, "node7");
-            }
-            _ => {}
-        }
-        let is_invalid = |c: char| !c.is_alphanumeric() && !['.', '-', '_'].contains(&c);
-        match self.advertise.as_deref() {
-            Some(name) if address_v6(name).is_some() => Ok(()),
-            Some(name) if name.is_empty() || name.contains(is_invalid) => {
-                reject("advertise", name, "10.0.0.7, without scheme and port")
-            }
-            _ => Ok(()),
-        }
-    }
 }
 
 /// Parses an IPv6 address, with or without brackets.
 pub(crate) fn address_v6(name: &str) -> Option<Ipv6Addr> {
     let inner = name.strip_prefix('[').and_then(|n| n.strip_suffix(']'));
     inner.unwrap_or(name).parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn invalid_master_address_is_rejected_and_named() {
-        for address in [
-            "",
-            "localhost:5050",
-            "http://",
-            "http://a",
-            "https://a:1",
-            "x y",
-        ] {
-            let config = AgentConfig {
-                masters: vec![address.to_owned()],
-                ..AgentConfig::default()
-            };
-            let error = config.validate().unwrap_err().to_string();
-            assert!(error.contains(&format!("{address:?}")), "{error}");
-        }
-        AgentConfig::default().validate().unwrap();
-    }
-
-    #[test]
-    fn invalid_host_names_are_rejected_with_an_example() {
-        let with = |hostname: &str, advertise: &str| AgentConfig {
-            hostname: Some(hostname.to_owned()),
-            advertise: Some(advertise.to_owned()),
-            ..AgentConfig::default()
-        };
-        for name in ["", " ", "node 7", "a/b"] {
-            let error = with(name, "a").validate().unwrap_err().to_string();
-            assert!(error.contains(&format!("hostname is {name:?}")), "{error}");
-        }
-        for name in ["", "http://10.0.0.7", "10.0.0.7:5051", "a b"] {
-            let error = with("a", name).validate().unwrap_err().to_string();
-            assert!(error.contains(&format!("advertise is {name:?}")), "{error}");
-        }
-        for name in ["node-7.example", "10.0.0.7", "::1", "[::1]"] {
-            assert!(with("a", name).validate().is_ok(), "{name}");
-        }
-        let config = AgentConfig {
-            work_dir: PathBuf::new(),
-            ..AgentConfig::default()
-        };
-        assert!(matches!(
-            config.validate(),
-            Err(AgentConfigError::EmptyWorkDir)
-        ));
-    }
-
-    #[test]
-    fn contradicting_settings_are_refused_with_both_values() {
-        let config = AgentConfig {
-            reconnect_min: Duration::from_secs(20),
-            ..AgentConfig::default()
-        };
-        assert_eq!(
-            config.validate().unwrap_err().to_string(),
-            "reconnect_min 20s must not exceed reconnect_max 10s"
-        );
-    }
 }

@@ -4,80 +4,17 @@
 
 mod disks;
 mod error;
-
-use std::collections::BTreeSet;
-use std::path::Path;
+mod gpus;
 
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::{json, mesos};
 use allotment_types::gpus::check_devices;
-use allotment_types::{ResourceName, Resources, text};
+use allotment_types::{ResourceName, text};
 use serde_json::Value;
 
-pub use error::{DiskRootError, ResourcesFlagError, UnusableDiskError};
-
-/// The kinds that an agent can detect.
-const DETECTED: [ResourceName; 4] = [
-    ResourceName::CPUS,
-    ResourceName::MEM,
-    ResourceName::DISK,
-    ResourceName::PORTS,
-];
-
-/// The resources that an operator declared. The default declares nothing.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DeclaredResources {
-    resources: Resources,
-    /// The kinds that were named, including those with an amount of zero.
-    kinds: BTreeSet<ResourceName>,
-}
-
-impl DeclaredResources {
-    /// These resources, and nothing that is detected.
-    pub fn exactly(resources: Resources) -> Self {
-        let kinds = resources.iter().map(|(name, ..)| name.clone());
-        Self {
-            kinds: kinds.chain(DETECTED).collect(),
-            resources,
-        }
-    }
-
-    /// Checks the roots of the PATH and MOUNT disks. Blocks.
-    pub(crate) fn check_disks(&self, work_dir: &Path) -> Result<(), UnusableDiskError> {
-        disks::check_roots(&self.resources, work_dir)
-    }
-
-    /// The declared resources, plus the amounts in `available` of the kinds that were not named.
-    pub fn completed(&self, available: &Resources) -> Resources {
-        let omitted = available.filter(|name, _| !self.kinds.contains(name));
-        self.resources.plus(&omitted)
-    }
-
-    /// The total for a restarting agent whose previous total was `before` and whose tasks hold
-    /// `held`.
-    ///
-    /// Data that tasks wrote reduces the detected free disk. If tasks, reservations or volumes
-    /// would no longer fit, the omitted kinds keep their earlier amounts.
-    pub(crate) fn total_after_restart(
-        &self,
-        detected: &Resources,
-        before: &Resources,
-        held: &Resources,
-    ) -> Resources {
-        let current_total = self.completed(detected);
-        if current_total.contains(&held.without_revocable_cpus().declared())
-            && before.reapplied_to(&current_total).is_ok()
-        {
-            return current_total;
-        }
-        // A custom kind that was dropped from the flag is removed. Recovery reports anything that
-        // still uses it.
-        let is_kept = |name: &ResourceName| self.kinds.is_empty() || DETECTED.contains(name);
-        let retained = before.declared().filter(|name, _| is_kept(name));
-        let new = detected.filter(|name, _| retained.iter().all(|(known, ..)| known != name));
-        self.completed(&retained.plus(&new))
-    }
-}
+use crate::config::DeclaredResources;
+pub(crate) use disks::check_roots;
+pub use error::ResourcesFlagError;
 
 /// Parses `cpus:4;mem:16g`, a JSON list of Mesos' `Resource` messages, or `file:///path`.
 ///
@@ -105,7 +42,7 @@ fn parse_declared(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
     let text = text.trim();
     if !text.starts_with(['[', '{']) {
         // In a file there may be one kind a line.
-        let line = crate::gpus::resolve_auto_gpus(&text.replace('\n', ";"), "/dev".as_ref());
+        let line = gpus::resolve_auto_gpus(&text.replace('\n', ";"), "/dev".as_ref());
         let resources = line.parse()?;
         check_devices(&resources)?;
         let kinds = line
@@ -143,6 +80,8 @@ fn parse_declared(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
 
 #[cfg(test)]
 mod tests {
+    use allotment_types::Resources;
+
     use super::*;
 
     const JSON: &str = r#"[

@@ -1,16 +1,13 @@
 //! The operator's settings for images and networks.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use allotment_images::login::Logins;
 use allotment_images::{RegistrySettings, TagResolver};
-use allotment_ingress::IngressNodeSettings;
 use allotment_network::{ClusterSettings, Subnet};
 
-use crate::config::AgentConfig;
 use crate::fetcher::{self, FetcherSettings};
 
 /// Settings of images and networks.
@@ -101,45 +98,5 @@ impl ProvisionSettings {
             cni_plugin_dirs: self.cni_plugin_dirs.clone(),
             cluster,
         }
-    }
-}
-
-impl AgentConfig {
-    /// How the agent runs the ingress' proxy, should the operator pick it.
-    pub(crate) fn ingress(&self, work_dir: &Path) -> IngressNodeSettings {
-        let mut command: Vec<OsString> = vec![self.launcher.program.clone().into()];
-        command.extend(self.launcher.args.iter().map(OsString::from));
-        command.push("--ingress".into());
-        let lifetime = if self.tasks_outlive_agent {
-            "detached"
-        } else {
-            "attached"
-        };
-        command.push(lifetime.into());
-        IngressNodeSettings {
-            directory: work_dir.join("ingress"),
-            command,
-        }
-    }
-
-    /// How an agent with the advertised address `ip` takes part in the cluster network.
-    pub(crate) fn cluster_network(&self, ip: Option<IpAddr>) -> Option<ClusterSettings> {
-        let advertised = match ip {
-            Some(IpAddr::V4(ip)) if !ip.is_loopback() && !self.listen.ip().is_loopback() => {
-                Some(ip)
-            }
-            _ => None,
-        };
-        let mut standby: Vec<OsString> = Vec::new();
-        if self.tasks_outlive_agent {
-            standby.push(self.launcher.program.clone().into());
-            standby.extend(self.launcher.args.iter().map(OsString::from));
-            standby.push("--standby-dns".into());
-        }
-        self.provisioning.cluster_network.then(|| ClusterSettings {
-            address: self.provisioning.network_address.or(advertised),
-            is_root: nix::unistd::geteuid().is_root(),
-            standby,
-        })
     }
 }

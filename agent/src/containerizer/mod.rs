@@ -10,11 +10,12 @@
 //!   resource usage.
 //! - `sys`: all unsafe code.
 //! - `cpu_time`: cheap CPU samples for oversubscription. `statistics`: Mesos' resource statistics.
-//! - `sockets`: finds the container at the other end of a connection.
+//! - `sockets`: finds the container at the other end of a connection. `gpus`: the machine's GPUs.
 //!
 //! [`crate::core`] decides which containers to start and kill, and when.
 
 mod cpu_time;
+mod gpus;
 mod init;
 mod isolators;
 mod launcher;
@@ -27,6 +28,7 @@ mod unpack;
 mod usage;
 
 pub(crate) use cpu_time::sample_cpu;
+pub(crate) use gpus::nvidia_numbers;
 #[cfg(feature = "benchmarks")]
 pub use isolators::CgroupTrial;
 pub use launcher::launcher_main;

@@ -6,6 +6,8 @@ use std::path::Path;
 use allotment_types::{Fixed, Ranges, ResourceName, Resources};
 use nix::sys::statvfs::statvfs;
 
+use crate::allocation::memory_bytes;
+
 /// The ports that are offered by default, as in Mesos.
 const PORTS: (u64, u64) = (31_000, 32_000);
 const MIB: u64 = 1 << 20;
@@ -33,14 +35,6 @@ pub(super) fn resources(work_dir: &Path) -> Resources {
     )
     .with_scalar(ResourceName::DISK, offered_mib(disk, 5 * 1024))
     .with_ranges(ResourceName::PORTS, Ranges::new([PORTS]))
-}
-
-/// The memory of the whole machine.
-pub(super) fn memory_bytes() -> u64 {
-    sysinfo::System::new().map_or(0, |mut system| {
-        system.refresh_memory();
-        system.total_memory()
-    })
 }
 
 /// The used fraction of the file system that holds a directory; `None` if it cannot be determined.

@@ -17,14 +17,14 @@
 //! - `store`: the work directory. `checkpoint`: the state persisted there. `detect`: the machine's
 //!   resources and identity.
 //! - `platform`: the attribute that describes the host. `address`: the host's IP address.
-//! - `allocation`: the limits and the end of the agent's cgroup or batch job. `ephemeral`: a work
+//! - `cancellation`: the exits of tasks when Slurm cancels the agent's job. `ephemeral`: a work
 //!   directory that is deleted on exit. `streams`: open output streams, which delay an exit.
 //! - `startup`: the steps of [`start`]. `settings`: derives the core's settings from the
 //!   configuration.
 
 mod address;
-mod allocation;
 mod attach;
+mod cancellation;
 mod checkpoint;
 mod copy_marker;
 mod cpu_sampler;
@@ -72,8 +72,7 @@ use super::config::{AgentConfig, AgentConfigError, Isolator};
 use super::containerizer::LauncherError;
 use super::containerizer::supervisor::provision::Provisioner;
 use super::core::{AgentInput, Departure, ResourcesShrunkError};
-pub(crate) use allocation::gpus as job_gpus;
-pub use allocation::within_allocation;
+pub use crate::allocation::within_allocation;
 pub use copy_marker::CopyMarkerError;
 pub use ephemeral::EphemeralDir;
 pub use platform::assumed_attributes;

@@ -1,5 +1,5 @@
 //! The value of the attribute
-//! [`AgentConfig::PLATFORM_ATTRIBUTE`](crate::AgentConfig::PLATFORM_ATTRIBUTE): the host's
+//! [`AgentConfig::PLATFORM_ATTRIBUTE`]: the host's
 //! processor, distribution and software as `key=value` pairs between commas.
 //!
 //! It is one attribute because every offer repeats it. Detection reads a few files and does not
@@ -12,9 +12,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use allotment_images::squashfs::UNSQUASHFS;
+use allotment_proto::attributes::Attributes;
 use allotment_proto::{features, mesos};
 
-use crate::{AgentConfig, Attributes, Isolation, Isolator};
+use crate::config::{AgentConfig, Isolation, Isolator};
 
 /// The flags that levels 2, 3 and 4 of the x86-64 psABI add, by their names in `/proc/cpuinfo`.
 const LEVELS: [&str; 3] = [

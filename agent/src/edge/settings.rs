@@ -1,11 +1,16 @@
-//! Derives the core's settings from the configuration and from what is detected on the host.
+//! Derives the settings of the core, the ingress and the cluster network from the configuration
+//! and from what is detected on the host.
 
-use std::net::SocketAddr;
+use std::ffi::OsString;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use allotment_ingress::IngressNodeSettings;
+use allotment_network::ClusterSettings;
 use allotment_types::Resources;
 
-use super::{allocation, detect, platform};
+use super::{detect, platform};
+use crate::allocation;
 use crate::config::{AgentConfig, Isolator, address_v6};
 use crate::containerizer::supervisor::handle::Containerizer;
 use crate::core::{AgentCoreSettings, Checkpoint, ExecutorSettings, ExitPolicy, LogBound};
@@ -130,4 +135,44 @@ fn permille(fraction: f64) -> u32 {
     )]
     let thousandths = (fraction * 1000.0).round() as u32;
     thousandths
+}
+
+impl AgentConfig {
+    /// How the agent runs the ingress' proxy, should the operator pick it.
+    pub(super) fn ingress(&self, work_dir: &Path) -> IngressNodeSettings {
+        let mut command: Vec<OsString> = vec![self.launcher.program.clone().into()];
+        command.extend(self.launcher.args.iter().map(OsString::from));
+        command.push("--ingress".into());
+        let lifetime = if self.tasks_outlive_agent {
+            "detached"
+        } else {
+            "attached"
+        };
+        command.push(lifetime.into());
+        IngressNodeSettings {
+            directory: work_dir.join("ingress"),
+            command,
+        }
+    }
+
+    /// How an agent with the advertised address `ip` takes part in the cluster network.
+    pub(super) fn cluster_network(&self, ip: Option<IpAddr>) -> Option<ClusterSettings> {
+        let advertised = match ip {
+            Some(IpAddr::V4(ip)) if !ip.is_loopback() && !self.listen.ip().is_loopback() => {
+                Some(ip)
+            }
+            _ => None,
+        };
+        let mut standby: Vec<OsString> = Vec::new();
+        if self.tasks_outlive_agent {
+            standby.push(self.launcher.program.clone().into());
+            standby.extend(self.launcher.args.iter().map(OsString::from));
+            standby.push("--standby-dns".into());
+        }
+        self.provisioning.cluster_network.then(|| ClusterSettings {
+            address: self.provisioning.network_address.or(advertised),
+            is_root: nix::unistd::geteuid().is_root(),
+            standby,
+        })
+    }
 }

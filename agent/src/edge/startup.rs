@@ -20,10 +20,11 @@ use super::query::AgentQuery;
 use super::settings::{advertised_host, settings, total_resources};
 use super::store::{self, WorkDirError, cgroup_name};
 use super::{
-    AgentStartError, RunningAgent, address, allocation, checkpoint, copy_marker, cpu_sampler,
+    AgentStartError, RunningAgent, address, cancellation, checkpoint, copy_marker, cpu_sampler,
     detect, driver, ephemeral, exec, executors, files, guard, host_sampler, http, images,
     log_forwarding, mesos, nested, sampler, streams, sync_barrier,
 };
+use crate::allocation;
 use crate::clock;
 use crate::config::AgentConfig;
 use crate::containerizer::supervisor::handle::{Containerizer, ContainerizerSettings};
@@ -300,7 +301,7 @@ impl AgentStartup {
         provisioner.clean_up_earlier_run().await;
         let mut events = inputs.clone();
         if self.batch_job.is_slurm_job && !config.tasks_outlive_agent {
-            events = allocation::cancellation::hold_exits(events).map_err(unusable(work_dir))?;
+            events = cancellation::hold_exits(events).map_err(unusable(work_dir))?;
         }
         let containerizer =
             Containerizer::start(container_settings, earlier_containers, events).await?;

@@ -11,7 +11,8 @@ use allotment_proto::mesos;
 use allotment_types::Resources;
 use allotment_types::resources::DiskSource;
 
-use super::error::{DiskRootError, ResourcesFlagError, UnusableDiskError};
+use super::error::ResourcesFlagError;
+use crate::config::{DiskRootError, UnusableDiskError};
 use crate::containerizer::supervisor::sandbox::volumes::has_foreign_files;
 
 fn is_mount(disk: &DiskSource) -> bool {
@@ -39,7 +40,8 @@ pub(super) fn check_declared(wire: &[mesos::Resource]) -> Result<(), ResourcesFl
     Ok(())
 }
 
-pub(super) fn check_roots(resources: &Resources, work_dir: &Path) -> Result<(), UnusableDiskError> {
+/// Checks the roots of the PATH and MOUNT disks. Blocks.
+pub(crate) fn check_roots(resources: &Resources, work_dir: &Path) -> Result<(), UnusableDiskError> {
     let work_dir = resolved(work_dir);
     let mut seen: Vec<(&DiskSource, PathBuf)> = Vec::new();
     for disk in resources.iter().filter_map(|(_, lot, _)| lot.disk_source()) {

@@ -1,7 +1,6 @@
 //! Errors in the resources that an operator declares.
 
 use std::io;
-use std::path::PathBuf;
 
 use allotment_proto::convert::ResourceError;
 use allotment_proto::json::BodyError;
@@ -41,37 +40,4 @@ pub enum ResourcesFlagError {
          PATH disk"
     )]
     DuplicateMountDisk { root: String },
-}
-
-/// A PATH or MOUNT disk cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[error("the {kind} disk {root} {error}")]
-pub struct UnusableDiskError {
-    /// `PATH` or `MOUNT`.
-    pub kind: &'static str,
-    /// The root directory as it was declared.
-    pub root: String,
-    /// What is wrong with that directory.
-    pub error: DiskRootError,
-}
-
-/// What is wrong with the root directory of a PATH or MOUNT disk.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum DiskRootError {
-    #[error("needs an absolute `root` without `..`")]
-    NotAbsolute,
-    #[error("cannot be opened: {error}; create or mount that directory")]
-    Open { error: io::Error },
-    #[error("is not a directory; give the directory where the disk is mounted")]
-    NotDirectory,
-    #[error("overlaps the work directory {work_dir}; choose a directory outside it")]
-    OverlapsWorkDir { work_dir: PathBuf },
-    #[error("overlaps the {kind} disk {root}; give each disk its own directory")]
-    OverlapsDisk { kind: &'static str, root: String },
-    #[error(
-        "contains files that belong to no volume of this agent, and creating a volume would \
-         delete them; move them away, or make it a PATH disk"
-    )]
-    ForeignFiles,
 }

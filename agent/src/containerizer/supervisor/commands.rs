@@ -29,9 +29,9 @@ use super::staging::needs_provisioning;
 use super::user::ContainerUser;
 use super::volume_owner::VolumeUse;
 use super::{LauncherSupervisor, devices, encode_request, named_volumes, nested, rootless};
-use crate::config::Isolator;
 use crate::core::image::SANDBOX;
 use crate::core::{ContainerId, ContainerLaunch, ContainerOutcome};
+use crate::isolation::Isolator;
 
 /// How many commands are handled before anything is written to the launcher.
 const BATCH_LEN: usize = 64;

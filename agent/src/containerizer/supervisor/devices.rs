@@ -222,7 +222,7 @@ fn detect_nvidia_gpus(dev: &Path) -> Option<VendorGpus> {
             .collect(),
         ..CdiEdits::default()
     };
-    let numbers = crate::gpus::nvidia_numbers(dev);
+    let numbers = crate::containerizer::gpus::nvidia_numbers(dev);
     let common = NVIDIA_COMMON.iter().filter(|name| dev.join(name).exists());
     (!numbers.is_empty()).then(|| VendorGpus {
         common: edits(common.map(|name| (*name).to_owned()).collect()),

@@ -18,9 +18,10 @@ use super::permissions;
 use super::process::{LauncherConnection, LauncherError};
 use super::provision::{ProvisionedResources, Provisioner};
 use super::user::ContainerUser;
-use crate::config::{Isolation, Isolator, IsolatorSettings, LauncherCommand};
 use crate::core::{AgentInput, ContainerId, ContainerLaunch, RecoveredContainer};
 use crate::fetcher::Fetcher;
+use crate::isolation::{Isolation, Isolator, IsolatorSettings};
+use crate::launcher_command::LauncherCommand;
 
 /// The capacity of the command queue. The core's loop waits when it is full; the launcher's events
 /// are always read.

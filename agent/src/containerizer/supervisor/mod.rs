@@ -82,8 +82,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::protocol::messages;
 use super::protocol::messages::{encode_framed, launcher_request};
-use crate::config::Isolator;
 use crate::core::{AgentInput, ContainerId, ContainerOutcome};
+use crate::isolation::Isolator;
 use containers::{LiveContainer, LiveContainers, RequestedAction};
 use exec::SessionEvent;
 use handle::{ContainerizerCommand, ContainerizerSettings};

@@ -13,7 +13,8 @@ use super::super::protocol::messages::{
     LauncherEvent, MessageBuffer, encode_framed, launcher_event, launcher_request,
 };
 use super::handle::ContainerizerSettings;
-use crate::config::{Isolation, Isolator, LauncherCommand};
+use crate::isolation::{Isolation, Isolator};
+use crate::launcher_command::LauncherCommand;
 
 /// The journal's directory, relative to the work directory.
 const JOURNAL: &str = "meta/containers";

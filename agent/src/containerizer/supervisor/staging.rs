@@ -12,8 +12,8 @@ use super::rootless::is_rootless;
 use super::user::ContainerUser;
 use super::volume_owner::{VolumeUse, chown_tree};
 use super::{LauncherSupervisor, sandbox_login};
-use crate::config::Isolator;
 use crate::core::ContainerLaunch;
+use crate::isolation::Isolator;
 
 impl LauncherSupervisor {
     /// Stages a container in a separate task, which sends the result to the command queue.

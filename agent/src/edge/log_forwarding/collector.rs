@@ -13,7 +13,7 @@ use url::Url;
 
 use super::backlog::LogLines;
 use super::encode;
-use crate::LogDestination;
+use crate::config::LogDestination;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_LEN_MAX: usize = 64 * 1024;

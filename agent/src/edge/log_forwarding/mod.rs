@@ -24,7 +24,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 
 use super::query::AgentQuery;
-use crate::LogDestination;
+use crate::config::LogDestination;
 use crate::core::LogSource;
 use backlog::LogBacklog;
 use collector::{CollectorConnection, DeliveryError};

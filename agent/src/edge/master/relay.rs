@@ -11,6 +11,7 @@ use allotment_client::channel::endpoint;
 use allotment_proto::allot::relay_client::RelayClient;
 use allotment_proto::allot::relay_event::Event;
 use allotment_proto::allot::{Register, RelayData, RelayEvent, RelayRequest};
+use allotment_proto::attributes::Attributes;
 use allotment_proto::pools;
 use allotment_security::incoming::PeerSocket;
 use allotment_security::{Credentials, Incoming, PrincipalKind};
@@ -25,7 +26,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::leader::AgentLeaderConnection;
 use super::link::{describe, status_text};
-use crate::{Attributes, RelayMode};
+use crate::config::RelayMode;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The keepalive interval, which also keeps an idle connection in a NAT's table.

@@ -23,14 +23,14 @@ pub(super) struct MachineSize {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct AllocationLimit {
+pub(crate) struct AllocationLimit {
     pub(super) amount: Fixed,
     pub(super) source: String,
 }
 
 /// The tightest limit of each kind. Memory is in MiB.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in super::super) struct AllocationLimits {
+pub(crate) struct AllocationLimits {
     pub(super) cpus: Option<AllocationLimit>,
     pub(super) mem: Option<AllocationLimit>,
 }
@@ -79,7 +79,7 @@ impl AllocationLimits {
     }
 
     /// The machine's `detected` resources within these limits.
-    pub(in super::super) fn apply(&self, detected: &Resources) -> Resources {
+    pub(crate) fn apply(&self, detected: &Resources) -> Resources {
         let cpus = self.cpus.as_ref().map(|limit| limit.amount);
         let mem = self.mem.as_ref().map(|limit| {
             let mib = limit.amount.whole();
@@ -97,7 +97,7 @@ impl AllocationLimits {
     }
 
     /// One sentence for each limit.
-    pub(in super::super) fn describe(&self) -> Vec<String> {
+    pub(crate) fn describe(&self) -> Vec<String> {
         let limits = [("cpus", &self.cpus), ("mem", &self.mem)];
         let sentences = limits.into_iter().filter_map(|(name, limit)| {
             let AllocationLimit { amount, source } = limit.as_ref()?;

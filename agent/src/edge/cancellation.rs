@@ -16,9 +16,7 @@ const HOLD: Duration = Duration::from_secs(5);
 
 /// Returns a sender for the containerizer's events. It forwards them to `core`, except that it
 /// pauses after SIGCONT and sends `Stop` first on SIGTERM.
-pub(in super::super) fn hold_exits(
-    core: mpsc::Sender<AgentInput>,
-) -> io::Result<mpsc::Sender<AgentInput>> {
+pub(super) fn hold_exits(core: mpsc::Sender<AgentInput>) -> io::Result<mpsc::Sender<AgentInput>> {
     let mut continued = signal(SignalKind::from_raw(libc::SIGCONT))?;
     let mut terminated = signal(SignalKind::terminate())?;
     let (sender, mut events) = mpsc::channel(core.max_capacity());

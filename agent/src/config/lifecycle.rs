@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::config::{AgentConfig, AgentConfigError};
+use super::{AgentConfig, AgentConfigError};
 
 /// When an agent leaves the cluster by itself. By default it never does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -5,13 +5,15 @@
 
 use std::path::Path;
 
+use crate::containerizer::nvidia_numbers;
+
 /// Replaces `gpus:auto` in a resource text with the detected number.
-pub(crate) fn resolve_auto_gpus(text: &str, dev: &Path) -> String {
+pub(super) fn resolve_auto_gpus(text: &str, dev: &Path) -> String {
     let parts = text.split(';').map(|part| match part.split_once(':') {
         Some((name, value))
             if name.trim() == "gpus" && value.trim().eq_ignore_ascii_case("auto") =>
         {
-            let n_job_gpus = crate::edge::job_gpus().map(|names| names.len());
+            let n_job_gpus = crate::allocation::gpus().map(|names| names.len());
             format!(
                 "gpus:{}",
                 n_job_gpus.unwrap_or_else(|| nvidia_numbers(dev).len())
@@ -20,17 +22,6 @@ pub(crate) fn resolve_auto_gpus(text: &str, dev: &Path) -> String {
         _ => part.to_owned(),
     });
     parts.collect::<Vec<_>>().join(";")
-}
-
-/// The `N` of each `nvidiaN` in a directory of devices, in order.
-pub(crate) fn nvidia_numbers(dev: &Path) -> Vec<u32> {
-    let entries = std::fs::read_dir(dev).into_iter().flatten().flatten();
-    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    let mut numbers: Vec<u32> = names
-        .filter_map(|name| name.strip_prefix("nvidia")?.parse().ok())
-        .collect();
-    numbers.sort_unstable();
-    numbers
 }
 
 #[cfg(test)]

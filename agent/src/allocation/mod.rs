@@ -3,12 +3,10 @@
 //!
 //! - `limits`: CPU and memory, from cgroups, CPU affinity, Slurm and HTCondor.
 //! - `end`: when the batch job ends.
-//! - `cancellation`: the exits of tasks when Slurm cancels the job.
 //!
-//! The first two are pure functions of an [`AllocationFactSource`]. This file reads the real ones,
+//! Both are pure functions of an [`AllocationFactSource`]. This file reads the real ones,
 //! and logs the result.
 
-pub(super) mod cancellation;
 mod end;
 mod limits;
 
@@ -21,15 +19,15 @@ use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::{Pid, SysconfVar, sysconf};
 
 use crate::clock;
-use crate::lifecycle::AgentLifecycle;
-pub(super) use limits::AllocationLimits;
+use crate::config::AgentLifecycle;
+pub(crate) use limits::AllocationLimits;
 
 /// A busy Slurm controller must not keep the agent from starting.
 const SQUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The host from which this process's Slurm job was submitted, or an empty name if that is unknown.
 /// `None` outside a Slurm job.
-pub(super) fn slurm_submit_host(follows_batch_job: bool) -> Option<String> {
+pub(crate) fn slurm_submit_host(follows_batch_job: bool) -> Option<String> {
     let facts = CurrentProcessFacts { follows_batch_job };
     let host = || facts.variable("SLURM_SUBMIT_HOST").unwrap_or_default();
     facts.is_slurm_job().then(host)
@@ -76,7 +74,7 @@ impl AllocationFactSource for CurrentProcessFacts {
 }
 
 /// The limits of this process that are below the machine's size.
-pub(super) fn limits(follows_batch_job: bool) -> AllocationLimits {
+pub(crate) fn limits(follows_batch_job: bool) -> AllocationLimits {
     let online = sysconf(SysconfVar::_NPROCESSORS_ONLN).ok().flatten();
     let affinity = sched_getaffinity(Pid::from_raw(0)).ok().map(|set| {
         let allowed = (0..CpuSet::count()).filter(|cpu| set.is_set(*cpu) == Ok(true));
@@ -85,7 +83,7 @@ pub(super) fn limits(follows_batch_job: bool) -> AllocationLimits {
     let machine = limits::MachineSize {
         n_cpus: online.and_then(|n| n.try_into().ok()).unwrap_or(u64::MAX),
         n_allowed_cpus: affinity,
-        memory_bytes: super::detect::memory_bytes(),
+        memory_bytes: memory_bytes(),
     };
     AllocationLimits::detect(&CurrentProcessFacts { follows_batch_job }, &machine)
 }
@@ -104,7 +102,7 @@ pub(crate) fn gpus() -> Option<Vec<String>> {
 }
 
 /// Warns about declared resources that exceed a limit.
-pub(super) fn warn_of_excess(limits: &AllocationLimits, total: &Resources) {
+pub(crate) fn warn_of_excess(limits: &AllocationLimits, total: &Resources) {
     let total = total.flattened();
     let kinds = [
         ("cpus", total.cpus(), &limits.cpus),
@@ -123,7 +121,7 @@ pub(super) fn warn_of_excess(limits: &AllocationLimits, total: &Resources) {
 }
 
 /// When the agent must leave, and the source of that deadline.
-pub(super) async fn end(
+pub(crate) async fn end(
     lifecycle: &AgentLifecycle,
     started: Timestamp,
 ) -> Option<(Timestamp, String)> {
@@ -188,4 +186,12 @@ impl<const N: usize> AllocationFactSource for [(&str, &str); N] {
     fn variable(&self, name: &str) -> Option<String> {
         self.file(Path::new(name))
     }
+}
+
+/// The memory of the whole machine.
+pub(crate) fn memory_bytes() -> u64 {
+    sysinfo::System::new().map_or(0, |mut system| {
+        system.refresh_memory();
+        system.total_memory()
+    })
 }
