@@ -8,16 +8,17 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use allotment_containerizer::ProvisionSettings;
+pub use allotment_containerizer::{
+    FetcherSettings, Isolation, Isolator, IsolatorSettings, LauncherCommand, LinuxCapabilities,
+    Proxies,
+};
 use allotment_proto::attributes::Attributes;
 use allotment_security::Credentials;
 use allotment_types::FaultDomain;
 
 use super::core::logs::LogSizeError;
 use super::core::{ExecutorSettings, Oversubscription};
-pub use super::fetcher::{FetcherSettings, Proxies};
-pub use super::isolation::{Isolation, Isolator, IsolatorSettings, LinuxCapabilities};
-pub use super::launcher_command::LauncherCommand;
-use super::provisioning::ProvisionSettings;
 pub use declared::{DeclaredResources, DiskRootError, UnusableDiskError};
 pub use lifecycle::{AgentLifecycle, RelayMode};
 pub use log_destination::{LogDestination, LogDestinationError};

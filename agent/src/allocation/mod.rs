@@ -4,8 +4,8 @@
 //! - `limits`: CPU and memory, from cgroups, CPU affinity, Slurm and HTCondor.
 //! - `end`: when the batch job ends.
 //!
-//! Both are pure functions of an [`AllocationFactSource`]. This file reads the real ones,
-//! and logs the result.
+//! Both are pure functions of an [`AllocationFactSource`]. This file reads the real ones, and logs
+//! the result.
 
 mod end;
 mod limits;
@@ -14,11 +14,11 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use allotment_containerizer::clock;
 use allotment_types::{Resources, Timestamp};
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::{Pid, SysconfVar, sysconf};
 
-use crate::clock;
 use crate::config::AgentLifecycle;
 pub(crate) use limits::AllocationLimits;
 

@@ -7,6 +7,7 @@ mod error;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use allotment_containerizer::spec::RecoveredContainer;
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
 use allotment_proto::{allot, mesos};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, TaskId};
@@ -16,7 +17,6 @@ use super::confinement::Confinement;
 use super::executor::{AgentExecutorKey, is_default};
 use super::io::Record;
 use super::nested;
-use super::nested::Nesting;
 use super::sandbox::{ContainerId, SandboxId, SandboxOwner};
 use super::task::{CustomExecutorTask, TaskHost};
 pub use error::CheckpointRecordError;
@@ -56,22 +56,6 @@ pub(super) struct SavedExecutor {
     /// The token of a custom executor.
     pub(super) token: Option<String>,
     pub(super) progress: Option<allot::ExecutorProgress>,
-}
-
-/// A container that an earlier run started, or was about to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecoveredContainer {
-    /// Its name.
-    pub container: ContainerId,
-    /// Its sandbox, relative to the work directory. For a nested container, that of its top-level
-    /// ancestor.
-    pub sandbox: String,
-    /// The run of the default executor that it belongs to.
-    pub group_run: Option<ContainerId>,
-    /// Set for a nested container.
-    pub nested: Option<Nesting>,
-    /// Bytes of disk it was granted; `None`: not counted.
-    pub disk_limit_bytes: Option<u64>,
 }
 
 impl Checkpoint {

@@ -179,7 +179,7 @@ impl AgentCore {
             }
             None => {}
         }
-        let container = ContainerId::from_random(&mut self.random);
+        let container = self.random.container_id();
         let token = self.settings.executor_token(&container);
         let held: Vec<_> = info
             .resources

@@ -6,8 +6,6 @@
 //! task terminates in any state other than TASK_FINISHED, the rest of its group is killed. The
 //! executor exists as long as one of its tasks does.
 
-use std::net::IpAddr;
-
 use allotment_proto::convert::{ResourceError, resources_from_wire};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
@@ -19,7 +17,7 @@ use super::executors::TaskLaunchContext;
 use super::launch;
 use super::launch::{ContainerLaunch, GroupRun, LaunchRejection};
 use super::lifecycle;
-use super::network::{ContainerNetworkSpec, NetworkRequestError};
+use super::network::{self, ContainerNetworkSpec, NetworkRequestError};
 use super::sandbox::ContainerId;
 use super::task::{AgentTask, TaskHost, TaskKillReason, TaskKillRequest};
 use super::volumes;
@@ -148,10 +146,7 @@ impl AgentCore {
                     });
                 }
                 free.subtract(&new_executor.unshared());
-                (
-                    ContainerId::from_random(&mut self.random),
-                    Some(new_executor),
-                )
+                (self.random.container_id(), Some(new_executor))
             }
         };
         let run = GroupRun {
@@ -162,7 +157,7 @@ impl AgentCore {
             .map_err(|problem| invalid(format!("executor {} asks for {problem}", key.1)))?;
         let mut launches = Vec::with_capacity(tasks.len());
         for (id, task) in tasks {
-            let container = ContainerId::from_random(&mut self.random);
+            let container = self.random.container_id();
             let (owner, executor) = ((&context.agent, context.info), (&key, info, &run));
             let launch = self.plan_member(owner, executor, (id, &container, task), &free)?;
             free.subtract(&launch.resources.unshared());
@@ -196,7 +191,7 @@ impl AgentCore {
         self.join_processes(key, task, &mut launch)
             .map_err(|problem| invalid(format!("task {id} asks for {problem}")))?;
         if let (Some(network), None) = (&network, &launch.network.kind) {
-            launch.network.enter(network);
+            network::enter(&mut launch.network, network);
         }
         if launch.network.kind.is_none() {
             launch.set_container_ip(self.settings.ip);
@@ -354,19 +349,6 @@ impl AgentCore {
     }
 }
 
-impl ContainerLaunch {
-    /// Sets the address variable for a task of the default executor, as Mesos does.
-    pub(crate) fn set_container_ip(&mut self, address: Option<IpAddr>) {
-        const NAME: &str = "MESOS_CONTAINER_IP";
-        self.fill_in_address(address);
-        let is_set = self.environment.iter().any(|(name, _)| name == NAME);
-        if let Some(address) = address.filter(|_| self.sandbox.group_run().is_some() && !is_set) {
-            self.environment
-                .push((NAME.to_owned(), address.to_string()));
-        }
-    }
-}
-
 /// The executor's own network, if it has one. Tasks that specify no network share it.
 fn shared_network(
     info: &mesos::ExecutorInfo,
@@ -375,7 +357,7 @@ fn shared_network(
     let Some(container) = &info.container else {
         return Ok(None);
     };
-    let mut network = ContainerNetworkSpec::from_wire(container, &RunOptions::default())?;
+    let mut network = network::from_wire(container, &RunOptions::default())?;
     network.executor_container = Some(run.container.clone());
     Ok(network.kind.is_some().then_some(network))
 }
@@ -397,7 +379,7 @@ fn check_ports(
     let Some(container) = &info.container else {
         return Ok(());
     };
-    let network = ContainerNetworkSpec::from_wire(container, &RunOptions::default())?;
+    let network = network::from_wire(container, &RunOptions::default())?;
     let mut held = Resources::EMPTY;
     for resources in tasks
         .iter()
@@ -406,7 +388,7 @@ fn check_ports(
     {
         held.add(&resources_from_wire(resources)?);
     }
-    Ok(network.check_ports(&held.ports())?)
+    Ok(network::check_held_ports(&network, &held.ports())?)
 }
 
 fn invalid(message: String) -> LaunchRejection {

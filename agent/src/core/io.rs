@@ -1,9 +1,9 @@
 //! The inputs and effects of the core.
 
 use std::net::IpAddr;
-use std::num::NonZeroU64;
 use std::time::Duration;
 
+pub use allotment_containerizer::spec::{ContainerOutcome, OutOfMemory};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::{allot, executor, mesos};
 use allotment_types::{AgentId, FaultDomain, Fixed, Resources, Timestamp};
@@ -225,72 +225,21 @@ pub enum AgentInput {
     Leave,
 }
 
-/// The kernel's OOM killer killed a process of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OutOfMemory {
-    /// Whether the machine, or a cgroup that contains this agent, ran out of memory. Otherwise the
-    /// container reached its own limit.
-    pub is_machine_wide: bool,
-    /// Its limit.
-    pub limit_bytes: u64,
-    /// Its peak usage, if known.
-    pub peak_bytes: Option<NonZeroU64>,
-}
-
-/// How a container terminated.
-#[derive(Debug, Clone, PartialEq)]
-pub enum ContainerOutcome {
-    /// The main process exited.
-    Exited {
-        /// Its exit status and resource usage.
-        exit: allot::TaskExit,
-        /// Set if the OOM killer killed one of its processes.
-        out_of_memory: Option<OutOfMemory>,
-        /// Whether it failed and its sandbox's disk is full.
-        disk_full: bool,
-        /// Set if it was killed for exceeding its disk limit: the limit and the usage, in bytes.
-        disk_exceeded: Option<(u64, u64)>,
-    },
-    /// It never ran.
-    NotStarted {
-        /// The step that failed.
-        step: allot::LaunchStep,
-        /// The error message, one sentence.
-        message: String,
-    },
-    /// No process of it ever existed or can still start, so it may be launched again in another
-    /// container.
-    NeverStarted,
-    /// The agent lost track of it, and it was killed.
-    Lost {
-        /// The explanation, one sentence.
-        message: String,
-    },
-    /// It was killed with an earlier run of the agent or by a reboot.
-    Restarted {
-        /// The explanation, one sentence.
-        message: String,
-    },
-}
-
-impl ContainerOutcome {
-    /// Whether a shutdown of the machine explains this outcome. A shutdown sends SIGTERM, SIGHUP
-    /// and finally SIGKILL to every process, and a shell reports those as 128 plus the signal.
-    pub(super) fn may_be_shutdown(&self) -> bool {
-        let Self::Exited {
-            exit,
-            out_of_memory,
-            disk_exceeded,
-            ..
-        } = self
-        else {
-            return true;
-        };
-        let signal = exit.signal.or_else(|| Some(exit.code? - 128));
-        let is_shutdown_signal =
-            matches!(signal, Some(libc::SIGTERM | libc::SIGHUP | libc::SIGKILL));
-        is_shutdown_signal && out_of_memory.is_none() && disk_exceeded.is_none()
-    }
+/// Whether a shutdown of the machine explains an outcome. A shutdown sends SIGTERM, SIGHUP
+/// and finally SIGKILL to every process, and a shell reports those as 128 plus the signal.
+pub(super) fn may_be_shutdown(outcome: &ContainerOutcome) -> bool {
+    let ContainerOutcome::Exited {
+        exit,
+        out_of_memory,
+        disk_exceeded,
+        ..
+    } = outcome
+    else {
+        return true;
+    };
+    let signal = exit.signal.or_else(|| Some(exit.code? - 128));
+    let is_shutdown_signal = matches!(signal, Some(libc::SIGTERM | libc::SIGHUP | libc::SIGKILL));
+    is_shutdown_signal && out_of_memory.is_none() && disk_exceeded.is_none()
 }
 
 /// A checkpoint record, which must be persisted before a step's effects become visible.

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use allotment_containerizer::spec::confinement::requests_revocable_cpus;
+use allotment_containerizer::spec::gpus::CUDA_DEVICES;
+pub use allotment_containerizer::spec::{ContainerLaunch, FetchUri};
 use allotment_proto::convert::{resources_from_wire, variable_from_wire};
 use allotment_proto::mesos::framework_info::capability::Type;
 use allotment_proto::mesos::task_status::Reason;
@@ -12,16 +15,12 @@ use allotment_types::{
 };
 
 use super::check;
-use super::gpus::CUDA_DEVICES;
-use super::image::{ContainerImageSpec, ImageAndNetwork, SANDBOX};
-use super::lifecycle::{LaunchAttempt, LifecycleSpec, lifecycle_of};
+use super::image::{ImageAndNetwork, SANDBOX};
+use super::lifecycle::{LifecycleSpec, apply_lifecycle_labels, first_attempt, lifecycle_of};
 use super::logs;
-use super::logs::LogBounds;
-use super::nested::Nesting;
-use super::network::ContainerNetworkSpec;
-use super::oversubscription::requests_revocable_cpus;
-use super::shared::{self, SharedVolumeSet};
-use super::volumes::{PersistentMount, persistent_mounts, resolve_persistent};
+use super::network::{check_held_ports, join_cluster};
+use super::shared;
+use super::volumes::{persistent_mounts, resolve_persistent};
 use super::{AgentCoreSettings, Confinement, ContainerId, SandboxId, SandboxOwner};
 
 /// The memory of a task that requests none, as in Mesos.
@@ -31,65 +30,6 @@ const MEM_MIN: Fixed = Fixed::units(4);
 /// Limits on the size of one task's command, close to the kernel's own.
 const ARGUMENTS_MAX: usize = 100_000;
 const URIS_MAX: usize = 1000;
-
-/// A file to fetch into the sandbox.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FetchUri {
-    /// The source: an absolute path, `file://`, `http://` or `https://`.
-    pub value: String,
-    /// Make it executable.
-    pub executable: bool,
-    /// Unpack it when it is an archive, which is the default.
-    pub extract: bool,
-    /// Keep it for other tasks.
-    pub cache: bool,
-    /// Its name in the sandbox; `None`: the last part of the URI.
-    pub output_file: Option<String>,
-}
-
-/// A container to start.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ContainerLaunch {
-    /// Its name.
-    pub container: ContainerId,
-    /// Its sandbox.
-    pub sandbox: SandboxId,
-    /// The agent's id when it was launched.
-    pub agent: AgentId,
-    /// The program. A name without a slash is searched for in the task's `PATH`.
-    pub program: String,
-    /// Its arguments, `argv[0]` first.
-    pub argv: Vec<String>,
-    /// Its environment. If a name occurs twice, the later value wins.
-    pub environment: Vec<(String, String)>,
-    /// Its effective host user; `None`: the agent's own. Without an image it runs as this account,
-    /// if the agent may switch users. The user inside an image is [`ContainerImageSpec::user`].
-    pub user: Option<String>,
-    /// The files to fetch before it starts.
-    pub uris: Vec<FetchUri>,
-    /// The writable persistent volumes that are linked into its sandbox. The others are in its
-    /// `confinement`.
-    pub volumes: Vec<PersistentMount>,
-    /// The resources that it holds on this agent.
-    pub resources: Resources,
-    /// Its memory limit in bytes; [`Confinement::UNLIMITED`] for none.
-    pub memory_bytes: u64,
-    /// The size limits of its output.
-    pub logs: LogBounds,
-    /// Its other container settings.
-    pub confinement: Confinement,
-    /// Its root file system; `None`: the host's.
-    pub image: Option<Box<ContainerImageSpec>>,
-    /// The network that it is in.
-    pub network: ContainerNetworkSpec,
-    /// The volumes of its default executor, if that has `shared_volumes`.
-    pub shared: Option<Box<SharedVolumeSet>>,
-    /// Set for an additional program in a running container. Then only `container` is its own, and
-    /// everything else is its top-level ancestor's.
-    pub nested: Option<Nesting>,
-    /// Set for a task with a lifecycle.
-    pub attempt: Option<LaunchAttempt>,
-}
 
 /// Why a task is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -388,8 +328,7 @@ fn build_launch(
         mut network,
         environment: container_variables,
     } = image_and_network.map_err(|problem| invalid(format!(" asks for {problem}")))?;
-    network
-        .check_ports(&resources.ports())
+    check_held_ports(&network, &resources.ports())
         .map_err(|problem| invalid(format!(" asks for {problem}")))?;
     let persistent = (&volumes[..], image.is_some());
     resolve_persistent(&mut confinement.volumes, persistent, &settings.work_dir)
@@ -432,8 +371,7 @@ fn build_launch(
         .iter()
         .find_map(|resource| resource.allocation_info.as_ref()?.role.clone())
         .unwrap_or_else(|| Role::star().to_string());
-    network
-        .join_cluster(info, &role)
+    join_cluster(&mut network, info, &role)
         .map_err(|problem| invalid(format!(" asks for {problem}")))?;
     // Mesos sets it only in Docker containers, and programs use it to detect one.
     if info
@@ -477,8 +415,7 @@ fn build_launch(
         .collect();
     let mut launch = ContainerLaunch {
         container: sandbox.container.clone(),
-        attempt: lifecycle_of(info)
-            .map(|variables| LaunchAttempt::first(variables, &sandbox.container)),
+        attempt: lifecycle_of(info).map(|variables| first_attempt(variables, &sandbox.container)),
         sandbox,
         agent: agent.clone(),
         program,
@@ -498,7 +435,7 @@ fn build_launch(
         nested: None,
     };
     if launch.attempt.is_some() {
-        let applied = launch.apply_lifecycle_labels(info);
+        let applied = apply_lifecycle_labels(&mut launch, info);
         applied.map_err(|problem| invalid(format!(" asks for {problem}")))?;
     }
     shared::add_shared_volumes(&mut launch, default_executor, &settings.work_dir)

@@ -6,28 +6,12 @@
 //! (`10MB`; `0B` for no limit) and `CONTAINER_LOGGER_LOGROTATE_STDOUT_OPTIONS` (`rotate 9`), and
 //! the same for STDERR.
 
+pub use allotment_containerizer::spec::logs::{LogBound, LogBounds};
+
 /// The smallest size limit, as in Mesos: one page.
 const SIZE_MIN: u64 = 4096;
 /// The most rotated files for one stream. Each is renamed at every rotation.
 const FILES_MAX: u32 = 1000;
-
-/// The rotation limits of one stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LogBound {
-    /// The size in bytes at which `stdout` becomes `stdout.1`; `None`: unlimited.
-    pub size_max: Option<u64>,
-    /// How many files are kept besides the current one.
-    pub files_max: u32,
-}
-
-/// The rotation limits of both streams.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LogBounds {
-    /// The limits of stdout.
-    pub stdout: LogBound,
-    /// The limits of stderr.
-    pub stderr: LogBound,
-}
 
 /// Why the size limit of a log is rejected. The text follows the rejected value.
 #[derive(Debug, thiserror::Error)]
@@ -55,24 +39,6 @@ pub(super) enum LogVariableError {
          remove the other options"
     )]
     RotateOptions { name: String, text: String },
-}
-
-impl LogBounds {
-    /// Whether either stream has a size limit.
-    pub const fn has_size_limit(&self) -> bool {
-        self.stdout.size_max.is_some() || self.stderr.size_max.is_some()
-    }
-}
-
-impl super::ContainerLaunch {
-    /// See [`allotment_proto::output_files`].
-    pub(crate) fn hides_output_files(&self) -> bool {
-        let mut names = self.environment.iter().map(|(name, _)| name);
-        names.any(|name| name == allotment_proto::output_files::HIDE_VARIABLE)
-            && self.confinement.terminal.is_none()
-            && self.nested.is_none()
-            && self.attempt.is_none()
-    }
 }
 
 /// The limits of a task with this environment.

@@ -25,6 +25,7 @@
 //! - [`volumes`]: reservations and volumes created at run time.
 //! - [`shared`]: the volumes that the tasks of a group share.
 //! - [`random`]: the seeded generator behind ids and jitter.
+//! - `spec`: re-exports the container descriptions, which the containerizer's crate defines.
 //! - `register`: the registration message and the master's reply.
 //!
 //! [`AgentCore`] takes inputs and the time, and returns effects. The edge starts processes, fetches
@@ -43,17 +44,14 @@
 
 pub mod check;
 pub mod checkpoint;
-pub mod confinement;
 mod departure;
 pub mod disk_pressure;
 mod dispatch;
-pub mod docker;
 pub mod exec;
 mod executor;
 mod executors;
-pub(crate) mod external;
 mod garbage;
-pub(crate) mod gpus;
+mod gpus;
 mod group_control;
 mod groups;
 mod history;
@@ -72,10 +70,9 @@ mod oversubscription;
 pub mod random;
 pub mod recover;
 mod register;
-pub mod sandbox;
 pub mod shared;
+mod spec;
 mod standalone;
-mod startup;
 pub mod task;
 mod tasks;
 pub(crate) mod volume_holders;
@@ -84,6 +81,7 @@ pub mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub use allotment_containerizer::spec::LaunchAttempt;
 use allotment_proto::{allot, mesos};
 use allotment_types::{AgentId, Effects, ExecutorId, FrameworkId, Resources, TaskId, Timestamp};
 
@@ -101,8 +99,7 @@ pub use io::{
     ExecutorStates, OutOfMemory, Record, is_externally_visible, must_survive_power_loss,
 };
 pub use launch::ContainerLaunch;
-pub(crate) use lifecycle::EXIT_MESSAGE_FILES;
-pub use lifecycle::{LaunchAttempt, ProbeProtocol, ProbeRequest};
+pub use lifecycle::{ProbeProtocol, ProbeRequest};
 pub use listing::{
     AgentListing, ContainerPart, ExecutorRunIds, ListedContainer, ListedExecutor, ListedFramework,
     ListedTask, ListedTaskStage,
@@ -121,6 +118,7 @@ pub use oversubscription::{CpuSample, CpuTarget, Oversubscription};
 use random::AgentRandom;
 pub use recover::ResourcesShrunkError;
 pub use sandbox::{ContainerId, SandboxId, SandboxOwner};
+pub use spec::{confinement, docker, sandbox};
 pub use standalone::STANDALONE;
 use task::{AgentTask, TaskHost};
 

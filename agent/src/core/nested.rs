@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+pub use allotment_containerizer::spec::Nesting;
 use allotment_proto::{allot, mesos};
 
 use super::checkpoint::CheckpointRecordError;
@@ -40,27 +41,6 @@ impl NestedId {
     /// Whether it has no parent, and so names a standalone container.
     pub const fn is_standalone(&self) -> bool {
         self.parents.is_empty()
-    }
-}
-
-/// The position of a nested container.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Nesting {
-    /// Its parent container.
-    pub parent: ContainerId,
-    /// The names from its top-level ancestor's sandbox down to its own.
-    pub path: Vec<String>,
-}
-
-impl Nesting {
-    /// Its sandbox, relative to that of its top-level ancestor.
-    pub fn directory(&self) -> String {
-        let directories: Vec<String> = self
-            .path
-            .iter()
-            .map(|name| format!("containers/{name}"))
-            .collect();
-        directories.join("/")
     }
 }
 
@@ -408,7 +388,7 @@ impl AgentCore {
                 depth_max: DEPTH_MAX,
             });
         }
-        let container = ContainerId::from_random(&mut self.random);
+        let container = self.random.container_id();
         let sandbox = launch.sandbox.directory(&launch.agent);
         let nesting = Nesting { parent, path };
         let entry = NestedContainer {

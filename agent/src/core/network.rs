@@ -2,8 +2,9 @@
 
 mod error;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+pub use allotment_containerizer::spec::network::ContainerNetworkSpec;
 use allotment_images::run_options::PublishOption;
 use allotment_network::{Dns, HostPortMapping, NetworkScope, Protocol, RequestedNetwork};
 use allotment_proto::mesos;
@@ -19,200 +20,172 @@ const MESOS_BRIDGE: &str = "mesos-bridge";
 
 const SEARCH_DOMAINS_MAX: usize = 128;
 
-/// The network of a container.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ContainerNetworkSpec {
-    /// The kind of network; `None`: the host's.
-    pub kind: Option<RequestedNetwork>,
-    /// The host ports that are forwarded to it.
-    pub ports: Vec<HostPortMapping>,
-    /// Its host name; `None`: the host's, or a short generated one if it has its own network.
-    pub hostname: Option<String>,
-    /// The domain of its host name, for `/etc/hosts`.
-    pub domainname: Option<String>,
-    /// Additional names and addresses for `/etc/hosts`.
-    pub hosts: Vec<(String, String)>,
-    /// DNS settings that override those of its network.
-    pub dns: Dns,
-    /// The host's search domains follow those of `dns`, which otherwise replace them.
-    pub keeps_search: bool,
-    /// The labels that are passed to network plugins.
-    pub labels: BTreeMap<String, String>,
-    /// Its search domains and, with the `CLOSED` label, the top-level role to which access to it is
-    /// restricted.
-    pub scope: NetworkScope,
-    /// It uses the cluster's DNS server, where the agent has one.
-    pub resolves_names: bool,
-    /// The container of the default executor whose network this is, for all of its tasks.
-    pub executor_container: Option<super::ContainerId>,
+/// Reads a container's network settings. `options` are its Docker parameters.
+///
+/// # Errors
+/// The unsupported request. The message follows "asks for".
+pub(super) fn from_wire(
+    container: &mesos::ContainerInfo,
+    options: &RunOptions,
+) -> Result<ContainerNetworkSpec, NetworkRequestError> {
+    let info = match &container.network_infos[..] {
+        [] => None,
+        [info] => Some(info),
+        more => return Err(NetworkRequestError::TooManyNetworks { count: more.len() }),
+    };
+    let named = info.map(|info| info.name.as_deref().unwrap_or("bridge"));
+    let kind = match (&options.network, &container.docker) {
+        (Some(name), _) => named_kind(name),
+        (None, Some(docker)) => match docker.network() {
+            docker_info::Network::Host if docker.network.is_some() || named.is_none() => None,
+            docker_info::Network::Bridge => Some(RequestedNetwork::Bridge),
+            docker_info::Network::None => Some(RequestedNetwork::None),
+            docker_info::Network::Host | docker_info::Network::User => {
+                named_kind(named.ok_or(NetworkRequestError::UnnamedUserNetwork)?)
+            }
+        },
+        (None, None) => named.and_then(named_kind),
+    };
+    let mut ports = Vec::new();
+    if kind.is_some() {
+        let docker_ports = container.docker.iter().flat_map(|d| &d.port_mappings);
+        let docker_ports =
+            docker_ports.map(|port| (port.host_port, port.container_port, &port.protocol));
+        let mesos_ports = info.iter().flat_map(|info| &info.port_mappings);
+        let mesos_ports =
+            mesos_ports.map(|port| (port.host_port, port.container_port, &port.protocol));
+        for (host, inside, protocol) in docker_ports.chain(mesos_ports) {
+            let port = port(host, inside, protocol.as_deref())?;
+            if !ports.contains(&port) {
+                ports.push(port);
+            }
+        }
+    }
+    let ports = restrict_host_addresses(&ports, &options.publish)?;
+    if kind == Some(RequestedNetwork::None) && !ports.is_empty() {
+        return Err(NetworkRequestError::PortsWithoutNetwork);
+    }
+    if info.is_some_and(|info| {
+        let mut addresses = info.ip_addresses.iter();
+        addresses.any(|address| address.ip_address.is_some())
+    }) {
+        return Err(NetworkRequestError::FixedAddress);
+    }
+    let hostname = container
+        .hostname
+        .clone()
+        .or_else(|| options.hostname.clone());
+    if let Some(name) = &hostname {
+        let checked = allotment_images::run_options::hostname(name);
+        checked.map_err(|error| NetworkRequestError::Hostname {
+            name: name.clone(),
+            error,
+        })?;
+    }
+    let labels = info.iter().flat_map(|info| &info.labels);
+    let labels = labels.flat_map(|labels| &labels.labels);
+    Ok(ContainerNetworkSpec {
+        kind,
+        executor_container: None,
+        scope: NetworkScope::default(),
+        resolves_names: false,
+        ports,
+        hostname,
+        domainname: options.domainname.clone(),
+        keeps_search: container.lifecycle.is_some(),
+        hosts: options.hosts.clone(),
+        dns: Dns {
+            servers: options.dns_servers.clone(),
+            search: options.dns_search.clone(),
+            options: options.dns_options.clone(),
+        },
+        labels: labels
+            .map(|label| (label.key.clone(), label.value.clone().unwrap_or_default()))
+            .collect(),
+    })
 }
 
-impl ContainerNetworkSpec {
-    /// Reads a container's network settings. `options` are its Docker parameters.
-    ///
-    /// # Errors
-    /// The unsupported request. The message follows "asks for".
-    pub(super) fn from_wire(
-        container: &mesos::ContainerInfo,
-        options: &RunOptions,
-    ) -> Result<Self, NetworkRequestError> {
-        let info = match &container.network_infos[..] {
-            [] => None,
-            [info] => Some(info),
-            more => return Err(NetworkRequestError::TooManyNetworks { count: more.len() }),
-        };
-        let named = info.map(|info| info.name.as_deref().unwrap_or("bridge"));
-        let kind = match (&options.network, &container.docker) {
-            (Some(name), _) => named_kind(name),
-            (None, Some(docker)) => match docker.network() {
-                docker_info::Network::Host if docker.network.is_some() || named.is_none() => None,
-                docker_info::Network::Bridge => Some(RequestedNetwork::Bridge),
-                docker_info::Network::None => Some(RequestedNetwork::None),
-                docker_info::Network::Host | docker_info::Network::User => {
-                    named_kind(named.ok_or(NetworkRequestError::UnnamedUserNetwork)?)
-                }
-            },
-            (None, None) => named.and_then(named_kind),
-        };
-        let mut ports = Vec::new();
-        if kind.is_some() {
-            let docker_ports = container.docker.iter().flat_map(|d| &d.port_mappings);
-            let docker_ports =
-                docker_ports.map(|port| (port.host_port, port.container_port, &port.protocol));
-            let mesos_ports = info.iter().flat_map(|info| &info.port_mappings);
-            let mesos_ports =
-                mesos_ports.map(|port| (port.host_port, port.container_port, &port.protocol));
-            for (host, inside, protocol) in docker_ports.chain(mesos_ports) {
-                let port = port(host, inside, protocol.as_deref())?;
-                if !ports.contains(&port) {
-                    ports.push(port);
-                }
-            }
-        }
-        let ports = restrict_host_addresses(&ports, &options.publish)?;
-        if kind == Some(RequestedNetwork::None) && !ports.is_empty() {
-            return Err(NetworkRequestError::PortsWithoutNetwork);
-        }
-        if info.is_some_and(|info| {
-            let mut addresses = info.ip_addresses.iter();
-            addresses.any(|address| address.ip_address.is_some())
-        }) {
-            return Err(NetworkRequestError::FixedAddress);
-        }
-        let hostname = container
-            .hostname
-            .clone()
-            .or_else(|| options.hostname.clone());
-        if let Some(name) = &hostname {
-            let checked = allotment_images::run_options::hostname(name);
-            checked.map_err(|error| NetworkRequestError::Hostname {
-                name: name.clone(),
-                error,
-            })?;
-        }
-        let labels = info.iter().flat_map(|info| &info.labels);
-        let labels = labels.flat_map(|labels| &labels.labels);
-        Ok(Self {
-            kind,
-            executor_container: None,
-            scope: NetworkScope::default(),
-            resolves_names: false,
-            ports,
-            hostname,
-            domainname: options.domainname.clone(),
-            keeps_search: container.lifecycle.is_some(),
-            hosts: options.hosts.clone(),
-            dns: Dns {
-                servers: options.dns_servers.clone(),
-                search: options.dns_search.clone(),
-                options: options.dns_options.clone(),
-            },
-            labels: labels
-                .map(|label| (label.key.clone(), label.value.clone().unwrap_or_default()))
-                .collect(),
-        })
-    }
-
-    /// Reads the task's part in the cluster network from its labels.
-    ///
-    /// # Errors
-    /// The invalid label, as a phrase that follows "asks for".
-    pub(super) fn join_cluster(
-        &mut self,
-        task: &mesos::TaskInfo,
-        role: &str,
-    ) -> Result<(), NetworkRequestError> {
-        let label = |key: &str| {
-            let mut labels = task.labels.iter().flat_map(|labels| &labels.labels);
-            labels
-                .find(|label| label.key == key)
-                .map(mesos::Label::value)
-        };
-        let domains = label(SEARCH).unwrap_or_default().split(',').map(str::trim);
-        let domains = domains.filter(|domain| !domain.is_empty());
-        self.scope.search = domains.map(str::to_ascii_lowercase).collect();
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-        let is_invalid = |domain: &&String| domain.len() > 253 || !domain.bytes().all(is_plain);
-        if let Some(domain) = self.scope.search.iter().find(is_invalid) {
-            return Err(NetworkRequestError::SearchDomain {
-                domain: domain.clone(),
-            });
-        }
-        if self.scope.search.len() > SEARCH_DOMAINS_MAX {
-            return Err(NetworkRequestError::TooManySearchDomains {
-                count: self.scope.search.len(),
-            });
-        }
-        self.scope.closed_for = match label(CLOSED) {
-            None | Some("false") => None,
-            Some("true") => role.split('/').next().map(str::to_owned),
-            Some(other) => {
-                return Err(NetworkRequestError::ClosedLabel {
-                    value: other.to_owned(),
-                });
-            }
-        };
-        self.resolves_names = self.kind == Some(RequestedNetwork::Bridge)
-            || task.discovery.is_some()
-            || !self.scope.search.is_empty()
-            || self.keeps_search && !self.dns.search.is_empty();
-        Ok(())
-    }
-
-    /// Whether a default executor has a network of its own for its tasks.
-    pub(super) fn is_shared_by(executor: &mesos::ExecutorInfo) -> bool {
-        let container = executor.container.as_ref();
-        let network = container.and_then(|container_info| {
-            Self::from_wire(container_info, &RunOptions::default()).ok()
+/// Reads the task's part in the cluster network from its labels.
+///
+/// # Errors
+/// The invalid label, as a phrase that follows "asks for".
+pub(super) fn join_cluster(
+    network: &mut ContainerNetworkSpec,
+    task: &mesos::TaskInfo,
+    role: &str,
+) -> Result<(), NetworkRequestError> {
+    let label = |key: &str| {
+        let mut labels = task.labels.iter().flat_map(|labels| &labels.labels);
+        labels
+            .find(|label| label.key == key)
+            .map(mesos::Label::value)
+    };
+    let domains = label(SEARCH).unwrap_or_default().split(',').map(str::trim);
+    let domains = domains.filter(|domain| !domain.is_empty());
+    network.scope.search = domains.map(str::to_ascii_lowercase).collect();
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let is_invalid = |domain: &&String| domain.len() > 253 || !domain.bytes().all(is_plain);
+    if let Some(domain) = network.scope.search.iter().find(is_invalid) {
+        return Err(NetworkRequestError::SearchDomain {
+            domain: domain.clone(),
         });
-        network.is_some_and(|network| network.kind.is_some())
     }
-
-    /// Moves a task into its executor's network. It keeps its own names and resolver settings.
-    pub(super) fn enter(&mut self, shared: &Self) {
-        let previous = std::mem::replace(self, shared.clone());
-        self.hostname = previous.hostname.or_else(|| self.hostname.take());
-        (self.domainname, self.hosts) = (previous.domainname, previous.hosts);
-        (self.dns, self.scope) = (previous.dns, previous.scope);
-        (self.resolves_names, self.keeps_search) = (true, true);
+    if network.scope.search.len() > SEARCH_DOMAINS_MAX {
+        return Err(NetworkRequestError::TooManySearchDomains {
+            count: network.scope.search.len(),
+        });
     }
-
-    /// Checks that the task holds every host port that is forwarded to it.
-    ///
-    /// # Errors
-    /// A port that it does not hold. The message follows "asks for".
-    pub(super) fn check_ports(&self, held: &Ranges) -> Result<(), NetworkRequestError> {
-        let is_foreign = |port: &&HostPortMapping| {
-            let port = u64::from(port.host_port);
-            !held.contains(&Ranges::new([(port, port)]))
-        };
-        match self.ports.iter().find(is_foreign) {
-            None => Ok(()),
-            Some(port) => Err(NetworkRequestError::PortNotHeld {
-                port: port.host_port,
-                held: held.clone(),
-            }),
+    network.scope.closed_for = match label(CLOSED) {
+        None | Some("false") => None,
+        Some("true") => role.split('/').next().map(str::to_owned),
+        Some(other) => {
+            return Err(NetworkRequestError::ClosedLabel {
+                value: other.to_owned(),
+            });
         }
+    };
+    network.resolves_names = network.kind == Some(RequestedNetwork::Bridge)
+        || task.discovery.is_some()
+        || !network.scope.search.is_empty()
+        || network.keeps_search && !network.dns.search.is_empty();
+    Ok(())
+}
+
+/// Whether a default executor has a network of its own for its tasks.
+pub(super) fn is_shared_by(executor: &mesos::ExecutorInfo) -> bool {
+    let container = executor.container.as_ref();
+    let network =
+        container.and_then(|container_info| from_wire(container_info, &RunOptions::default()).ok());
+    network.is_some_and(|network| network.kind.is_some())
+}
+
+/// Moves a task into its executor's network. It keeps its own names and resolver settings.
+pub(super) fn enter(network: &mut ContainerNetworkSpec, shared: &ContainerNetworkSpec) {
+    let previous = std::mem::replace(network, shared.clone());
+    network.hostname = previous.hostname.or_else(|| network.hostname.take());
+    (network.domainname, network.hosts) = (previous.domainname, previous.hosts);
+    (network.dns, network.scope) = (previous.dns, previous.scope);
+    (network.resolves_names, network.keeps_search) = (true, true);
+}
+
+/// Checks that the task holds every host port that is forwarded to it.
+///
+/// # Errors
+/// A port that it does not hold. The message follows "asks for".
+pub(super) fn check_held_ports(
+    network: &ContainerNetworkSpec,
+    held: &Ranges,
+) -> Result<(), NetworkRequestError> {
+    let is_foreign = |port: &&HostPortMapping| {
+        let port = u64::from(port.host_port);
+        !held.contains(&Ranges::new([(port, port)]))
+    };
+    match network.ports.iter().find(is_foreign) {
+        None => Ok(()),
+        Some(port) => Err(NetworkRequestError::PortNotHeld {
+            port: port.host_port,
+            held: held.clone(),
+        }),
     }
 }
 
@@ -296,7 +269,7 @@ mod tests {
 
     fn of(container: mesos::ContainerInfo) -> anyhow::Result<ContainerNetworkSpec> {
         let options = crate::core::docker::options(&container)?;
-        Ok(ContainerNetworkSpec::from_wire(&container, &options)?)
+        Ok(from_wire(&container, &options)?)
     }
 
     fn docker(network: docker_info::Network) -> mesos::ContainerInfo {
@@ -357,7 +330,7 @@ mod tests {
                 ..Default::default()
             };
             let mut network = ContainerNetworkSpec::default();
-            network.join_cluster(&task, "shop/prod").map(|()| network)
+            join_cluster(&mut network, &task, "shop/prod").map(|()| network)
         };
         let searching = joined(SEARCH, "Shop.f.allot, f.allot").unwrap();
         assert_eq!(searching.scope.search, ["shop.f.allot", "f.allot"]);
@@ -373,9 +346,8 @@ mod tests {
     #[test]
     fn a_port_that_the_task_does_not_hold_is_refused() {
         let network = of(docker(docker_info::Network::Bridge)).unwrap();
-        network.check_ports(&Ranges::new([(31000, 31001)])).unwrap();
-        let error = network
-            .check_ports(&Ranges::new([(1, 2)]))
+        check_held_ports(&network, &Ranges::new([(31000, 31001)])).unwrap();
+        let error = check_held_ports(&network, &Ranges::new([(1, 2)]))
             .unwrap_err()
             .to_string();
         assert!(

@@ -9,9 +9,11 @@ mod estimator;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use allotment_containerizer::spec::confinement::requests_revocable_cpus;
+pub use allotment_containerizer::spec::{CpuSample, CpuTarget};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::{allot, mesos};
-use allotment_types::{Fixed, ResourceName, Resources, TaskId, Timestamp};
+use allotment_types::{Fixed, Resources, TaskId, Timestamp};
 
 use super::executor::AgentExecutorKind;
 use super::launch::LaunchRejection;
@@ -37,30 +39,6 @@ impl Default for Oversubscription {
     }
 }
 
-/// A running container to sample.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CpuTarget {
-    /// Its id.
-    pub container: ContainerId,
-    /// Its first process.
-    pub init: i32,
-    /// The cores allocated to it.
-    pub cpus: Fixed,
-    /// Whether those cores are revocable.
-    pub revocable: bool,
-}
-
-/// One measurement of a container.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CpuSample {
-    /// The container.
-    pub target: CpuTarget,
-    /// A counter of its CPU time. Only differences are meaningful.
-    pub cpu_time: Duration,
-    /// Whether a thread is running or waiting for a core. Ignored unless it is revocable.
-    pub runnable: bool,
-}
-
 impl AgentCoreSettings {
     /// The most that tasks may hold. Revocable cores are admitted up to the largest possible
     /// estimate, so that a launch does not fail when it crosses a smaller estimate in flight.
@@ -70,18 +48,6 @@ impl AgentCoreSettings {
             .map_or(Fixed::ZERO, |_| self.resources.cpus());
         self.resources.plus(&Resources::from_revocable_cpus(cpus))
     }
-}
-
-/// Whether a task or executor requests revocable cores.
-pub(super) fn requests_revocable_cpus(resources: &[mesos::Resource]) -> bool {
-    resources.iter().any(|resource| {
-        resource.revocable.is_some()
-            && resource.name == ResourceName::CPUS.as_str()
-            && resource
-                .scalar
-                .as_ref()
-                .is_some_and(|cpus| cpus.value > 0.0)
-    })
 }
 
 /// Rejects a mix of revocable and ordinary cpus in a custom executor and its task. They share one

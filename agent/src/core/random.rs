@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use allotment_containerizer::spec::sandbox::{ContainerId, new_container_id};
+
 /// The single source of an agent's random numbers.
 #[derive(Debug, Clone)]
 pub struct AgentRandom(allotment_types::Random);
@@ -15,6 +17,11 @@ impl AgentRandom {
     /// The next number.
     pub const fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
+    }
+
+    /// The id of a new container.
+    pub(super) fn container_id(&mut self) -> ContainerId {
+        new_container_id(self.uuid())
     }
 
     /// The bytes of a version 4 uuid.

@@ -332,7 +332,7 @@ impl AgentCore {
         if !task.may_relaunch() {
             return false;
         }
-        let new_container = ContainerId::from_random(&mut self.random);
+        let new_container = self.random.container_id();
         let available = task.available_with_own(&self.free);
         let run = task.group_run();
         let planned = launch::plan_launch(

@@ -114,7 +114,7 @@ impl AgentCore {
             id: Some((&key.0).into()),
             ..Default::default()
         };
-        let container = ContainerId::from_random(&mut self.random);
+        let container = self.random.container_id();
         let ids = (&key.0, &key.1, &container);
         let launch = launch::plan_launch(
             &self.settings,

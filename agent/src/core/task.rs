@@ -612,7 +612,7 @@ impl AgentTask {
             AgentTaskPhase::Running { .. } | AgentTaskPhase::Hosted | AgentTaskPhase::Ended => None,
         };
         self.recovering = false;
-        let outcome = if self.is_from_earlier_boot && outcome.may_be_shutdown() {
+        let outcome = if self.is_from_earlier_boot && super::io::may_be_shutdown(&outcome) {
             ContainerOutcome::Restarted {
                 message: "The machine rebooted, and its tasks were lost".to_owned(),
             }

@@ -139,7 +139,7 @@ impl AgentCore {
         step: &mut AgentStep,
     ) {
         self.assign_gpus(std::iter::once(&mut info));
-        let container = ContainerId::from_random(&mut self.random);
+        let container = self.random.container_id();
         let planned = launch::plan_launch(
             &self.settings,
             &context.agent,
@@ -203,7 +203,7 @@ impl AgentCore {
     ) {
         self.counts.other += 1;
         self.counts.error += u64::from(rejection.state == mesos::TaskState::TaskError);
-        let container = ContainerId::from_random(&mut self.random);
+        let container = self.random.container_id();
         let owner = (&context.agent, &context.framework);
         let task = AgentTask::rejected(now, owner, info, container, rejection, &mut self.random);
         self.add_task(now, (context.framework.clone(), id), task, step);

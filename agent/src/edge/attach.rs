@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use allotment_containerizer::supervisor::exec::SessionStdin;
 use allotment_proto::allot::SandboxChunk;
 use allotment_types::ExponentialBackoff;
 use tokio::sync::{mpsc, oneshot};
@@ -13,7 +14,6 @@ use tonic::Status;
 use super::exec::{ExecService, rejection_status};
 use super::follow::{FilePosition, SandboxFileReader};
 use super::query::{AgentQuery, ExecTarget};
-use crate::containerizer::supervisor::exec::SessionStdin;
 use crate::core::AttachableTask;
 
 /// How many chunks may be queued for a slow client.

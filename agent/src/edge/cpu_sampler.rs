@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use allotment_containerizer::{clock, sample_cpu};
 use tokio::sync::{mpsc, oneshot};
 
 use super::AgentStartError;
 use super::query::AgentQuery;
-use crate::clock;
 use crate::config::Isolator;
-use crate::containerizer::sample_cpu;
 use crate::core::AgentInput;
 
 /// `/proc` counts in steps of 10 ms, so this resolves a hundredth of a core.

@@ -11,6 +11,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_containerizer::supervisor::handle::{ContainerResize, Containerizer};
+use allotment_containerizer::supervisor::nested::NestedSandbox;
+use allotment_containerizer::supervisor::provision::Provisioner;
+use allotment_containerizer::supervisor::sandbox::{destroy_volume, make_volume, remove_sandbox};
+use allotment_containerizer::{OutcomeCounters, clock};
 use allotment_proto::allot::HostReport;
 use allotment_types::{AgentId, Effects, FrameworkId, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -29,17 +34,9 @@ use super::query::{AgentQuery, NestedWaiter};
 use super::store;
 use super::sync_barrier::SyncBarrier;
 use super::{AgentRunError, EventLoopError};
-use crate::clock;
-use crate::containerizer::supervisor::handle::{
-    ContainerResize, Containerizer, ContainerizerCommand,
-};
-use crate::containerizer::supervisor::nested::NestedSandbox;
-use crate::containerizer::supervisor::provision::Provisioner;
-use crate::containerizer::supervisor::sandbox::{destroy_volume, make_volume, remove_sandbox};
 use crate::core::{
     AgentCore, AgentEffect, AgentInput, CheckProbe, Record, must_survive_power_loss,
 };
-use crate::outcomes::OutcomeCounters;
 
 /// How many queued inputs one turn processes before it writes and performs effects.
 const BATCH_LEN: usize = 256;
@@ -240,25 +237,11 @@ impl AgentEventLoop {
                 {
                     forwarder.add(source);
                 }
-                self.containerizer
-                    .send(ContainerizerCommand::Start(launch))
-                    .await;
+                self.containerizer.launch(launch).await;
             }
-            AgentEffect::Terminate(id) => {
-                self.containerizer
-                    .send(ContainerizerCommand::Terminate(id))
-                    .await
-            }
-            AgentEffect::Destroy(id) => {
-                self.containerizer
-                    .send(ContainerizerCommand::Destroy(id))
-                    .await
-            }
-            AgentEffect::Release(id) => {
-                self.containerizer
-                    .send(ContainerizerCommand::Release(id))
-                    .await
-            }
+            AgentEffect::Terminate(id) => self.containerizer.terminate(id).await,
+            AgentEffect::Destroy(id) => self.containerizer.destroy(id).await,
+            AgentEffect::Release(id) => self.containerizer.release(id).await,
             AgentEffect::ReleaseNetwork(run) => self.provisioner.release_network(&run),
             AgentEffect::SetFirewall {
                 framework,
@@ -274,13 +257,13 @@ impl AgentEventLoop {
                 memory_bytes,
                 disk_limit_bytes,
             } => {
-                let container_command = ContainerizerCommand::Resize(ContainerResize {
+                let resize = ContainerResize {
                     container,
                     cpus_milli: resources.cpus().thousandths(),
                     memory_bytes,
                     disk_limit_bytes,
-                });
-                self.containerizer.send(container_command).await;
+                };
+                self.containerizer.resize(resize).await;
             }
             AgentEffect::AnswerExecutor { number, answer } => self.executors.answer(number, answer),
             AgentEffect::ToExecutor { number, event } => self.executors.send(number, *event),
@@ -337,8 +320,11 @@ impl AgentEventLoop {
                 run,
                 command: container_command,
             } => {
-                self.provisioner
-                    .change_volumes(run, container_command, &self.inputs);
+                self.provisioner.change_volumes(
+                    run,
+                    container_command,
+                    super::container_events::sender(self.inputs.clone()),
+                );
             }
             AgentEffect::DeleteSandbox { agent, sandbox } => {
                 let _ = self.garbage.send(sandbox.directory(&agent));

@@ -7,6 +7,10 @@
 use std::time::Duration;
 
 use allotment_client::guard::{AccessPermit, AuthContext};
+use allotment_containerizer::supervisor::exec::{
+    ExecSession, OutputStreamKind, SessionOutput, SessionOutputEvent, SessionStarter, SessionStdin,
+    SessionStdio, WindowSize, code_or_signal,
+};
 use allotment_proto::allot::containers_server::Containers;
 use allotment_proto::allot::exec_input::Input;
 use allotment_proto::allot::exec_output::Output;
@@ -24,10 +28,6 @@ use super::files::{SandboxService, parse_task_ids};
 use super::guard::{auth_context, may_run_as};
 use super::nested::NestedService;
 use super::query::{AgentQuery, ExecTarget};
-use crate::containerizer::supervisor::exec::{
-    ExecSession, OutputStreamKind, SessionOutput, SessionOutputEvent, SessionStarter, SessionStdin,
-    SessionStdio, WindowSize, code_or_signal,
-};
 use crate::core::{ContainerLaunch, ExecCommand, ExecError};
 
 /// How many chunks may be queued for a slow reader, which then blocks only its own command.

@@ -9,6 +9,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use allotment_containerizer::log_index::file_number;
+use allotment_containerizer::supervisor::sandbox::{CONTAINERS, TASKS};
 use allotment_proto::allot::sandbox_server::Sandbox;
 use allotment_proto::allot::{
     SandboxChunk, SandboxEntry, SandboxListRequest, SandboxListResponse, SandboxReadRequest,
@@ -28,9 +30,7 @@ use tonic::{Request, Response, Status};
 use super::follow::{FilePosition, POLL, SandboxFileReader};
 use super::guard::auth_context;
 use super::query::AgentQuery;
-use crate::containerizer::supervisor::sandbox::{CONTAINERS, TASKS};
 use crate::core::{ContainerId, STANDALONE, SandboxId};
-use crate::log_index::file_number;
 
 /// How many chunks may be queued for a slow reader, which then blocks only its own stream.
 const CHUNK_QUEUE_LEN: usize = 4;

@@ -1,15 +1,16 @@
 //! Follows a growing file in a sandbox, across log rotations.
 //!
 //! An init rotates a long `stdout` to `stdout.1`, the previous `stdout.1` to `stdout.2`, and so on,
-//! and continues in a new file (`containerizer/init/logs.rs`). A reader keeps its file open, so it
-//! loses nothing when the file is renamed. It looks for the successor only at the end of the file.
-//! Once a successor exists, nothing more is written to the older file.
+//! and continues in a new file (`agent/containerizer/src/init/logs.rs`). A reader keeps its file
+//! open, so it loses nothing when the file is renamed. It looks for the successor only at the
+//! end of the file. Once a successor exists, nothing more is written to the older file.
 
 use std::fs::File;
 use std::io::{self, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use allotment_containerizer::log_index::file_number;
 use allotment_proto::allot::SandboxChunk;
 use allotment_types::ExponentialBackoff;
 use allotment_types::{FrameworkId, TaskId};
@@ -20,7 +21,6 @@ use tonic::{Code, Status};
 
 use super::files::{SandboxService, open_file};
 use super::query::AgentQuery;
-use crate::log_index::file_number;
 
 const CHUNK_LEN: usize = 64 * 1024;
 /// The polling intervals for non-interactive readers.

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use allotment_client::host;
+use allotment_containerizer::clock;
 use allotment_proto::MESSAGE_LEN_MAX;
 use allotment_proto::allot::HostReport;
 use allotment_proto::allot::containers_server::ContainersServer;
@@ -33,7 +34,6 @@ use super::mesos::sessions::MesosSessions;
 use super::mesos::{AgentOperatorApi, AgentProcessInfo};
 use super::query::AgentQuery;
 use super::volumes::VolumeService;
-use crate::clock;
 use crate::core::AgentOverview;
 
 #[derive(Debug, Clone)]

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use allotment_containerizer::clock;
 use allotment_images::{ImagePuller, ImageReference, StoredImage};
 use allotment_proto::allot::images_server::Images as Service;
 use allotment_proto::allot::{
@@ -11,8 +12,6 @@ use allotment_proto::allot::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-
-use crate::clock;
 
 /// How often a client that waits for a pull receives its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);

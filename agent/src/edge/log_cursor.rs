@@ -6,6 +6,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use allotment_containerizer::clock;
+use allotment_containerizer::log_index::{ENTRY_LEN, LogIndexEntry, index_name};
 use allotment_proto::timed_logs::LogStart;
 use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -13,8 +15,6 @@ use tonic::Status;
 
 use super::files::open_file;
 use super::follow::{LocatedFile, ROTATED_FILES_MAX, find, read_error, successor};
-use crate::clock;
-use crate::log_index::{ENTRY_LEN, LogIndexEntry, index_name};
 
 const CHUNK_LEN: u64 = 64 * 1024;
 /// The most pieces that one read returns.
@@ -279,7 +279,7 @@ mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
-    use crate::log_index::file_number;
+    use allotment_containerizer::log_index::file_number;
 
     /// Writes a file as an init does, from pieces with their times in seconds.
     fn write(sandbox: &Path, name: &str, pieces: &[(u64, &str)]) {

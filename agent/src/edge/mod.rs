@@ -3,7 +3,7 @@
 //! - [`start`] and [`RunningAgent`]: starting and stopping an agent in this process.
 //! - `driver`: the event loop that owns the core. `sync_barrier`: effects that wait until the
 //!   checkpoint is durable.
-//! - `master`: the connection to the master.
+//! - `master`: the connection to the master. `container_events`: the containerizer's reports.
 //! - `exec`: commands run in tasks' containers; `attach`: tasks' own terminals; `nested`: nested
 //!   containers; `probe`: checks of tasks; `tasks`: connections to their ports.
 //! - `images`: the agent's container images. `sampler`: CPU and memory samples for accounting.
@@ -26,6 +26,7 @@ mod address;
 mod attach;
 mod cancellation;
 mod checkpoint;
+mod container_events;
 mod copy_marker;
 mod cpu_sampler;
 mod detect;
@@ -64,13 +65,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use allotment_containerizer::LauncherError;
+use allotment_containerizer::supervisor::provision::Provisioner;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinHandle};
 
 use super::config::{AgentConfig, AgentConfigError, Isolator};
-use super::containerizer::LauncherError;
-use super::containerizer::supervisor::provision::Provisioner;
 use super::core::{AgentInput, Departure, ResourcesShrunkError};
 pub use crate::allocation::within_allocation;
 pub use copy_marker::CopyMarkerError;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use allotment_containerizer::supervisor::nested::NestedSandbox;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use super::exec::rejection_status;
 use super::query::{AgentQuery, NestedWaitCondition};
-use crate::containerizer::supervisor::nested::NestedSandbox;
 use crate::core::{
     AgentInput, ExecError, NestedCommand, NestedCommandResult, NestedId, NestedKillMode,
     NestedState, NestedView,

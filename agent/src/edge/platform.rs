@@ -1,6 +1,5 @@
-//! The value of the attribute
-//! [`AgentConfig::PLATFORM_ATTRIBUTE`]: the host's
-//! processor, distribution and software as `key=value` pairs between commas.
+//! The value of the attribute [`AgentConfig::PLATFORM_ATTRIBUTE`]: the host's processor,
+//! distribution and software as `key=value` pairs between commas.
 //!
 //! It is one attribute because every offer repeats it. Detection reads a few files and does not
 //! start Java.

@@ -4,6 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_containerizer::supervisor::exec::{
+    SessionOutput, SessionOutputEvent, SessionStarter, SessionStdio, code_or_signal,
+};
+use allotment_containerizer::supervisor::handle::PortRoute;
 use allotment_security::http::{Body, ask};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -14,10 +18,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::probe_request::{self, ProbeTarget};
-use crate::containerizer::supervisor::exec::{
-    SessionOutput, SessionOutputEvent, SessionStarter, SessionStdio, code_or_signal,
-};
-use crate::containerizer::supervisor::handle::PortRoute;
 use crate::core::{CheckProbe, CheckProbeResult, ContainerLaunch, ExecError, ProbeRequest};
 
 /// How many bytes of a command's output are kept. The end is kept, because it is the most

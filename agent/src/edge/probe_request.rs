@@ -6,6 +6,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::task::{Context, Poll};
 
+use allotment_containerizer::supervisor::handle::PortRoute;
 use bytes::{BufMut, Bytes};
 use http::header::{ACCEPT, CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Uri};
@@ -19,7 +20,6 @@ use tonic::codegen::Service;
 use tonic::transport::Endpoint;
 
 use super::probe::{NetworkProbeError, UNREACHABLE, connect, connect_failed, handshake};
-use crate::containerizer::supervisor::handle::PortRoute;
 use crate::core::{CheckProbeResult, ProbeProtocol, ProbeRequest};
 use allotment_security::http::{Body, ask};
 

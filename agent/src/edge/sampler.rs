@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use allotment_containerizer::{UsageSampler, clock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::query::AgentQuery;
-use crate::clock;
-use crate::containerizer::UsageSampler;
 use crate::core::{AgentInput, ContainerId, UsageReading};
 
 const PAUSE_MIN: Duration = Duration::from_secs(5);

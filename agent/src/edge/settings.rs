@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use allotment_containerizer::supervisor::handle::Containerizer;
 use allotment_ingress::IngressNodeSettings;
 use allotment_network::ClusterSettings;
 use allotment_types::Resources;
@@ -12,7 +13,6 @@ use allotment_types::Resources;
 use super::{detect, platform};
 use crate::allocation;
 use crate::config::{AgentConfig, Isolator, address_v6};
-use crate::containerizer::supervisor::handle::Containerizer;
 use crate::core::{AgentCoreSettings, Checkpoint, ExecutorSettings, ExitPolicy, LogBound};
 
 /// The host in the agent's URL.

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_client::guard::Guard;
+use allotment_containerizer::supervisor::handle::{Containerizer, ContainerizerSettings};
+use allotment_containerizer::supervisor::provision::Provisioner;
+use allotment_containerizer::{Fetcher, OutcomeCounters, clock};
 use allotment_proto::allot::HostReport;
 use allotment_security::Incoming;
 use allotment_types::{ResourceName, Timestamp};
@@ -20,18 +23,13 @@ use super::query::AgentQuery;
 use super::settings::{advertised_host, settings, total_resources};
 use super::store::{self, WorkDirError, cgroup_name};
 use super::{
-    AgentStartError, RunningAgent, address, cancellation, checkpoint, copy_marker, cpu_sampler,
-    detect, driver, ephemeral, exec, executors, files, guard, host_sampler, http, images,
-    log_forwarding, mesos, nested, sampler, streams, sync_barrier,
+    AgentStartError, RunningAgent, address, cancellation, checkpoint, container_events,
+    copy_marker, cpu_sampler, detect, driver, ephemeral, exec, executors, files, guard,
+    host_sampler, http, images, log_forwarding, mesos, nested, sampler, streams, sync_barrier,
 };
 use crate::allocation;
-use crate::clock;
 use crate::config::AgentConfig;
-use crate::containerizer::supervisor::handle::{Containerizer, ContainerizerSettings};
-use crate::containerizer::supervisor::provision::Provisioner;
 use crate::core::{AgentCore, AgentCoreSettings, AgentInput, Checkpoint, ExitPolicy};
-use crate::fetcher::Fetcher;
-use crate::outcomes::OutcomeCounters;
 
 /// The capacity of the event loop's input queue. Senders block when it is full.
 const INPUT_QUEUE_LEN: usize = 4096;
@@ -303,8 +301,12 @@ impl AgentStartup {
         if self.batch_job.is_slurm_job && !config.tasks_outlive_agent {
             events = cancellation::hold_exits(events).map_err(unusable(work_dir))?;
         }
-        let containerizer =
-            Containerizer::start(container_settings, earlier_containers, events).await?;
+        let containerizer = Containerizer::start(
+            container_settings,
+            earlier_containers,
+            container_events::sender(events),
+        )
+        .await?;
         if config.oversubscription.is_some() {
             if let Err(error) = cpu_sampler::require_cpu_isolator(&containerizer.probes) {
                 containerizer.stop().await;

@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use allotment_containerizer::clock;
 use allotment_types::{AgentId, ExecutorId, FrameworkId, IdError, lock_soon};
 use serde::{Deserialize, Serialize};
 
-use crate::clock;
 use crate::core::{AgentInput, ContainerId, SandboxId, SandboxOwner};
 
 const LOCK: &str = "agent.lock";

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use allotment_containerizer::{clock, host_usage, process_tree_usage};
 use allotment_proto::allot::measurement::Usage;
 use allotment_proto::allot::tasks_server::Tasks;
 use allotment_proto::allot::{MeasureRequest, Measurement, TaskConnectInput, TaskConnectOutput};
@@ -21,8 +22,6 @@ use super::files::parse_task_ids;
 use super::guard::auth_context;
 use super::probe_request::socket_in_namespace_of;
 use super::query::AgentQuery;
-use crate::clock;
-use crate::containerizer::{host_usage, process_tree_usage};
 
 const CHUNK_LEN: usize = 32 * 1024;
 const CHUNK_QUEUE_LEN: usize = 4;
@@ -110,7 +109,7 @@ impl Tasks for ExecService {
             );
         }
         let measure = move || {
-            let usage = |measured: crate::containerizer::ProcessTreeUsage| {
+            let usage = |measured: allotment_containerizer::ProcessTreeUsage| {
                 let mut usage = Usage::default();
                 (usage.cpu_seconds, usage.memory_bytes) =
                     (measured.cpu_seconds, measured.memory_kib * 1024);

@@ -2,6 +2,7 @@
 //! `GET /usage/FRAMEWORK/TASK/history`: its samples over time.
 
 use allotment_client::guard::AuthContext;
+use allotment_containerizer::{clock, process_tree_usage};
 use allotment_security::Right;
 use allotment_types::{FrameworkId, TaskId};
 use axum::extract::{Path, State};
@@ -13,8 +14,6 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::files::parse_task_ids;
 use super::query::AgentQuery;
-use crate::clock;
-use crate::containerizer::process_tree_usage;
 
 pub(super) fn router(queries: mpsc::Sender<AgentQuery>) -> Router {
     let routes = Router::new()

@@ -3,6 +3,10 @@
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
+use allotment_containerizer::supervisor::named_volumes;
+use allotment_containerizer::supervisor::sandbox::destroy_volume;
+use allotment_containerizer::supervisor::volume_seal::{self, LockedVolume, SealError};
+use allotment_containerizer::supervisor::volume_transfer::{ImportError, used_bytes};
 use allotment_proto::allot::volumes_server::Volumes;
 use allotment_proto::allot::{
     ImportVolumeRequest, ListVolumesRequest, ListVolumesResponse, SealVolumeRequest, VolumeChanged,
@@ -17,10 +21,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::guard::auth_context;
 use super::query::AgentQuery;
-use crate::containerizer::supervisor::named_volumes;
-use crate::containerizer::supervisor::sandbox::destroy_volume;
-use crate::containerizer::supervisor::volume_seal::{self, LockedVolume, SealError};
-use crate::containerizer::supervisor::volume_transfer::{ImportError, used_bytes};
 use crate::core::volume_holders::{VolumeHolders, VolumeKey};
 use crate::core::volumes::volume_directory;
 
@@ -34,10 +34,8 @@ pub(super) struct VolumeService {
     pub(super) queries: mpsc::Sender<AgentQuery>,
 }
 
-impl From<SealError> for Status {
-    fn from(error: SealError) -> Self {
-        Self::failed_precondition(error.to_string())
-    }
+fn seal_status(error: SealError) -> Status {
+    Status::failed_precondition(error.to_string())
 }
 
 async fn blocking<T: Send + 'static>(
@@ -80,7 +78,8 @@ impl VolumeService {
                 "\"{id:.200}\" is neither a persistent volume nor a named one, such as 1000/cache"
             ))
         })?;
-        let locked = blocking(move || Ok(LockedVolume::lock(work_dir, directory)?)).await?;
+        let locked =
+            blocking(move || LockedVolume::lock(work_dir, directory).map_err(seal_status)).await?;
         let holders = self.holders().await?;
         if let Some(holder) = holders.by_volume.get(&key).and_then(|all| all.first()) {
             return Err(Status::failed_precondition(format!(
@@ -173,7 +172,7 @@ impl Volumes for VolumeService {
     ) -> Result<Response<Self::ExportStream>, Status> {
         auth_context(&request)?.about(format!("volume {}", request.get_ref().id()));
         let locked = self.lock_existing(request.get_ref()).await?;
-        locked.require_complete()?;
+        locked.require_complete().map_err(seal_status)?;
         let (chunks, stream) = mpsc::channel(CHUNKS_QUEUED);
         tokio::task::spawn_blocking(move || {
             let exported = locked.export(&mut BufWriter::with_capacity(
@@ -229,7 +228,7 @@ impl Volumes for VolumeService {
                         "the volume already exists on this agent",
                     ));
                 }
-                _ if exists => locked.require_complete()?,
+                _ if exists => locked.require_complete().map_err(seal_status)?,
                 _ => {}
             }
             locked.set_seal(seal)?;

@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
+use allotment_containerizer::supervisor::sandbox::volumes::has_foreign_files;
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::mesos;
 use allotment_types::Resources;
@@ -13,7 +14,6 @@ use allotment_types::resources::DiskSource;
 
 use super::error::ResourcesFlagError;
 use crate::config::{DiskRootError, UnusableDiskError};
-use crate::containerizer::supervisor::sandbox::volumes::has_foreign_files;
 
 fn is_mount(disk: &DiskSource) -> bool {
     matches!(disk, DiskSource::Mount { .. })

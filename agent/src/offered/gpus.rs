@@ -3,9 +3,9 @@
 //! This is never the default, because an agent with GPUs is offered only to frameworks that declare
 //! GPU support.
 
-use std::path::Path;
+use allotment_containerizer::nvidia_numbers;
 
-use crate::containerizer::nvidia_numbers;
+use std::path::Path;
 
 /// Replaces `gpus:auto` in a resource text with the detected number.
 pub(super) fn resolve_auto_gpus(text: &str, dev: &Path) -> String {

@@ -1,5 +1,6 @@
 //! The labels of [`allotment_proto::groups`] that change a task's container.
 
+use allotment_containerizer::spec::EXIT_MESSAGE_FILES;
 use allotment_proto::groups::{
     EXIT_MESSAGE, EXIT_MESSAGE_FROM_LOG, FOLLOW_REDIRECTS, JOIN, OOM_SCORE_ADJ,
     OPTIONAL_CAPABILITIES, STDIN, label,
@@ -12,10 +13,6 @@ use super::super::executor::AgentExecutorKey;
 use super::super::launch::{self, ContainerLaunch};
 use super::super::{AgentCore, ContainerId};
 
-/// The sandbox files for an exit message. The second one falls back to the log.
-pub(crate) const EXIT_MESSAGE_FILES: [&str; 2] =
-    [".allot.exit-message", ".allot.exit-message-or-log"];
-
 /// A label has an invalid value. The text follows "asks for".
 #[derive(Debug, thiserror::Error)]
 #[error("the label {key}={value:?}; use {valid}")]
@@ -25,61 +22,47 @@ pub(in super::super) struct LifecycleLabelError {
     valid: &'static str,
 }
 
-impl ContainerLaunch {
-    pub(in super::super) fn apply_lifecycle_labels(
-        &mut self,
-        task: &mesos::TaskInfo,
-    ) -> Result<(), LifecycleLabelError> {
-        let invalid = |key, value: &str, valid| LifecycleLabelError {
-            key,
-            value: value.to_owned(),
-            valid,
+pub(in super::super) fn apply_lifecycle_labels(
+    launch: &mut ContainerLaunch,
+    task: &mesos::TaskInfo,
+) -> Result<(), LifecycleLabelError> {
+    let invalid = |key, value: &str, valid| LifecycleLabelError {
+        key,
+        value: value.to_owned(),
+        valid,
+    };
+    let is_bounded = launch.memory_bytes <= launch::memory_bytes(&launch.resources);
+    let confinement = &mut launch.confinement;
+    confinement.capabilities_are_optional = label(task, OPTIONAL_CAPABILITIES) == Some("true");
+    confinement.stdin_closes = match label(task, STDIN) {
+        None => None,
+        Some("open") => Some(false),
+        Some("once") => Some(true),
+        Some(other) => return Err(invalid(STDIN, other, "open or once")),
+    };
+    if let Some(text) = label(task, OOM_SCORE_ADJ) {
+        // A task that can outgrow its request must not be safer than its neighbours.
+        let (lowest, valid) = match is_bounded && launch.memory_bytes != Confinement::UNLIMITED {
+            true => (-997, "-997 to 1000"),
+            false => (0, "0 to 1000, or a memory limit that equals the request"),
         };
-        let is_bounded = self.memory_bytes <= launch::memory_bytes(&self.resources);
-        let confinement = &mut self.confinement;
-        confinement.capabilities_are_optional = label(task, OPTIONAL_CAPABILITIES) == Some("true");
-        confinement.stdin_closes = match label(task, STDIN) {
-            None => None,
-            Some("open") => Some(false),
-            Some("once") => Some(true),
-            Some(other) => return Err(invalid(STDIN, other, "open or once")),
-        };
-        if let Some(text) = label(task, OOM_SCORE_ADJ) {
-            // A task that can outgrow its request must not be safer than its neighbours.
-            let (lowest, valid) = match is_bounded && self.memory_bytes != Confinement::UNLIMITED {
-                true => (-997, "-997 to 1000"),
-                false => (0, "0 to 1000, or a memory limit that equals the request"),
-            };
-            let value = text.parse().ok().filter(|it| (lowest..=1000).contains(it));
-            confinement.oom_score_adj =
-                Some(value.ok_or_else(|| invalid(OOM_SCORE_ADJ, text, valid))?);
-        }
-        if let Some(path) = label(task, EXIT_MESSAGE) {
-            if self.image.is_none() || !path.strip_prefix('/').is_some_and(stays_inside_base) {
-                return Err(invalid(EXIT_MESSAGE, path, "an absolute path in an image"));
-            }
-            let falls_back = label(task, EXIT_MESSAGE_FROM_LOG) == Some("true");
-            let file = EXIT_MESSAGE_FILES[usize::from(falls_back)];
-            confinement.volumes.push(ContainerVolume {
-                container_path: path.to_owned(),
-                read_only: false,
-                populate: false,
-                source: Some(MountSource::Sandbox(file.to_owned())),
-            });
-        }
-        Ok(())
+        let value = text.parse().ok().filter(|it| (lowest..=1000).contains(it));
+        confinement.oom_score_adj = Some(value.ok_or_else(|| invalid(OOM_SCORE_ADJ, text, valid))?);
     }
-
-    /// The sandbox file that must exist for the exit message.
-    pub(crate) fn exit_message_file(&self) -> Option<&str> {
-        let mut volumes = self.confinement.volumes.iter();
-        volumes.find_map(|volume| match &volume.source {
-            Some(MountSource::Sandbox(path)) if EXIT_MESSAGE_FILES.contains(&path.as_str()) => {
-                Some(path.as_str())
-            }
-            _ => None,
-        })
+    if let Some(path) = label(task, EXIT_MESSAGE) {
+        if launch.image.is_none() || !path.strip_prefix('/').is_some_and(stays_inside_base) {
+            return Err(invalid(EXIT_MESSAGE, path, "an absolute path in an image"));
+        }
+        let falls_back = label(task, EXIT_MESSAGE_FROM_LOG) == Some("true");
+        let file = EXIT_MESSAGE_FILES[usize::from(falls_back)];
+        confinement.volumes.push(ContainerVolume {
+            container_path: path.to_owned(),
+            read_only: false,
+            populate: false,
+            source: Some(MountSource::Sandbox(file.to_owned())),
+        });
     }
+    Ok(())
 }
 
 impl AgentCore {

@@ -21,8 +21,8 @@ use allotment_proto::allot;
 use allotment_proto::allot::lifecycle::Stage;
 use allotment_types::{Resources, Timestamp};
 
-pub use attempt::LaunchAttempt;
-pub(crate) use labels::EXIT_MESSAGE_FILES;
+pub(super) use attempt::first_attempt;
+pub(super) use labels::apply_lifecycle_labels;
 pub(super) use probes::{LifecycleProber, ProbeEvaluation};
 pub use probes::{ProbeProtocol, ProbeRequest};
 pub(super) use spec::{HookAction, LifecycleSpec, add_default_lifecycles, lifecycle_of};
@@ -217,7 +217,7 @@ impl AgentCore {
             Ok(mut launch) => {
                 task.adapt_launch(&mut launch);
                 if let Some(borrowed) = borrowed {
-                    launch.borrow_resources(&borrowed);
+                    attempt::borrow_resources(&mut launch, &borrowed);
                 }
                 step.then.push(AgentEffect::Start(Box::new(launch)));
                 self.advance_task(now, key, step);

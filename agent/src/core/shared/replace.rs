@@ -1,34 +1,23 @@
 //! Framework messages to a default executor, which replace the files of a volume, and the removal
 //! of its shared volumes.
 
+use allotment_containerizer::spec::shared::shared_volumes_spec;
 use allotment_proto::allot::{self, shared_volume};
 use prost::Message;
 
 use super::super::executor::{AgentExecutor, AgentExecutorKey, AgentExecutorKind};
 use super::super::{AgentCore, AgentEffect, AgentStep, ContainerId};
-use super::error::ReplaceRequestError;
-use super::{VolumeFileSet, shared_volumes_spec};
+use super::{FilesReplacement, SharedVolumeCommand, VolumeFileSet, VolumeFilesError};
 
-/// An operation that the edge performs on the shared volumes of a default executor's run.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SharedVolumeCommand {
-    /// Replaces the files of a volume. Answered by [`crate::core::AgentInput::FilesReplaced`].
-    Replace(Box<FilesReplacement>),
-    /// Removes the volumes, because the executor's last task has ended.
-    Remove,
-}
-
-/// The new files of a volume.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FilesReplacement {
-    /// The volume's name.
-    pub volume: String,
-    /// The framework's number for the request.
-    pub id: u64,
-    /// The complete new set of files.
-    pub files: VolumeFileSet,
-    /// The executor has an `fs_group`, which can read them.
-    pub group_reads: bool,
+/// Why a `ReplaceFiles` message is rejected.
+#[derive(Debug, thiserror::Error)]
+enum ReplaceRequestError {
+    #[error("the message is no `allot.v1.ReplaceFiles`: {error}")]
+    Decode { error: prost::DecodeError },
+    #[error("the executor has no `files` volume of this name; name one from its `shared_volumes`")]
+    UnknownVolume,
+    #[error(transparent)]
+    Files(#[from] VolumeFilesError),
 }
 
 impl AgentCore {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use allotment_containerizer::supervisor::provision::Provisioner;
 use allotment_proto::allot::agent_client::AgentClient;
 use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::mesos::agent_info::Feature;
@@ -19,7 +20,6 @@ use tonic::Request;
 use super::leader::{AgentLeaderConnection, LeaderFence};
 use super::network;
 use super::relay::{self, AgentRelay};
-use crate::containerizer::supervisor::provision::Provisioner;
 use crate::core::AgentInput;
 
 /// How many messages may be queued for a slow master. Beyond that the connection is closed, and

@@ -1,10 +1,9 @@
 //! The cluster network's part of a session: reports to the master, and the endpoint table from it.
 
+use allotment_containerizer::supervisor::provision::Provisioner;
 use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::{AgentMessage, NetworkApplied, NetworkUpdate};
 use tokio::sync::mpsc;
-
-use crate::containerizer::supervisor::provision::Provisioner;
 
 /// Updates that may wait to be applied; with more, the agent stops reading from the master.
 pub(super) const UPDATE_QUEUE_LEN: usize = 256;

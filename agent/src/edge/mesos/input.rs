@@ -1,13 +1,13 @@
 //! A client's input to a session, or to a task that has a terminal.
 
 use allotment_client::mesos::Failure;
+use allotment_containerizer::supervisor::exec::{SessionStdin, WindowSize};
 use allotment_proto::agent::process_io::{control, data};
 use allotment_proto::agent::{ProcessIo, process_io};
 use allotment_proto::mesos;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::sessions::{MesosSessions, bad_request};
-use crate::containerizer::supervisor::exec::{SessionStdin, WindowSize};
 use crate::core::ContainerId;
 
 /// The input of a session or a task, which one connection holds at a time.

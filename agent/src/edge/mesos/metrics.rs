@@ -2,11 +2,11 @@
 
 use allotment_client::mesos::Failure;
 use allotment_client::mesos::process::{Metrics, system_metrics};
+use allotment_containerizer::clock;
 use allotment_types::ResourceName;
 
 use super::super::query::AgentQuery;
 use super::{AgentOperatorApi, query_event_loop};
-use crate::clock;
 use crate::core::AgentOverview;
 
 impl AgentOperatorApi {

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_client::mesos::{Failure, endpoint};
+use allotment_containerizer::{Fetcher, OutcomeCounters};
 use allotment_images::ImagePuller;
 use allotment_proto::mesos::Flag;
 use allotment_types::Timestamp;
@@ -35,8 +36,6 @@ use axum::http::StatusCode;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::query::AgentQuery;
-use crate::fetcher::Fetcher;
-use crate::outcomes::OutcomeCounters;
 use sessions::MesosSessions;
 
 /// The name of Mesos' agent process, which can precede every path.

@@ -11,6 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use allotment_client::mesos::Failure;
+use allotment_containerizer::supervisor::exec::{
+    ExecSession, OutputStreamKind, SessionOutput, SessionOutputEvent, SessionStdin, SessionStdio,
+};
 use allotment_proto::agent::process_io::{Control, Data, control, data};
 use allotment_proto::agent::{ProcessIo, call, process_io};
 use allotment_proto::allot::SandboxChunk;
@@ -23,9 +26,6 @@ use super::super::attach::OutputStart;
 use super::super::exec::ExecService;
 use super::super::query::{ExecTarget, NestedWaitCondition};
 use super::input::{AttachedInput, InputHandle, TerminalInputClaim, size};
-use crate::containerizer::supervisor::exec::{
-    ExecSession, OutputStreamKind, SessionOutput, SessionOutputEvent, SessionStdin, SessionStdio,
-};
 use crate::core::{
     AttachableTask, ContainerId, ExecCommand, NestedCommand, NestedCommandResult, NestedEnd,
     NestedId, NestedKillMode, NestedState,

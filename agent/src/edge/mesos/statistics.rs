@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 
 use allotment_client::guard::AuthContext;
 use allotment_client::mesos::Failure;
+use allotment_containerizer::{clock, statistics};
 use allotment_proto::agent::response::get_containers::Container;
 use allotment_proto::mesos::{ExecutorInfo, ResourceStatistics};
 
 use super::super::query::AgentQuery;
 use super::view::AuthorizedAgentView;
 use super::{AgentOperatorApi, query_event_loop};
-use crate::clock;
-use crate::containerizer::statistics;
 use crate::core::{ContainerId, ContainerPart, ListedContainer};
 
 /// Selects the containers to list. Executors' containers are always listed.

@@ -9,14 +9,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use allotment_client::mesos::Failure;
+use allotment_containerizer::{AcceptedConnection, clock};
 use allotment_security::incoming::PeerSocket;
 use allotment_types::Timestamp;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::super::query::AgentQuery;
 use super::{blocking, query_event_loop};
-use crate::clock;
-use crate::containerizer::AcceptedConnection;
 use crate::core::{ContainerId, TokenlessExecutor};
 
 /// How long a proof is reused for its connection: far less than inode numbers take to wrap around.

@@ -24,7 +24,7 @@ use allotment_types::Timestamp;
 
 use super::super::docker;
 use super::super::lifecycle::{GroupKey, LifecycleSpec, lifecycle_of};
-use super::super::network::ContainerNetworkSpec;
+use super::super::network;
 use super::super::sandbox::ContainerId;
 use super::{AgentTask, AgentTaskPhase, TaskHost};
 pub(in super::super) use next_run::NextRunError;
@@ -68,8 +68,7 @@ impl AgentTask {
         };
         let has_network = self.info.container.as_deref().is_some_and(|container| {
             let options = docker::options(container).unwrap_or_default();
-            ContainerNetworkSpec::from_wire(container, &options)
-                .is_ok_and(|network| network.kind.is_some())
+            network::from_wire(container, &options).is_ok_and(|network| network.kind.is_some())
         });
         self.lifecycle = Some(Box::new(LifecycleState {
             spec,

@@ -9,7 +9,7 @@ use allotment_proto::mesos::TaskState;
 use allotment_types::Timestamp;
 
 use super::super::super::random::AgentRandom;
-use super::super::super::{ContainerId, ContainerLaunch, ContainerOutcome, check};
+use super::super::super::{ContainerLaunch, ContainerOutcome, check};
 use super::super::verdict::TaskKillInProgress;
 use super::super::{AgentTask, AgentTaskPhase, RELAUNCHES_MAX, TaskKillReason, TaskVerdict};
 use super::LifecycleState;
@@ -22,7 +22,7 @@ impl AgentTask {
             return;
         };
         if lifecycle.status.phase() == WirePhase::Backoff {
-            self.container = ContainerId::from_random(random);
+            self.container = random.container_id();
         }
         lifecycle.status.set_phase(WirePhase::Creating);
         lifecycle.status.backoff_seconds = None;

@@ -1,0 +1,50 @@
+//! Docker's named volumes: directories that an agent keeps for each host user.
+
+use std::path::{Path, PathBuf};
+
+use nix::unistd::geteuid;
+
+use super::permissions::directories_in;
+use super::user::ContainerUser;
+use crate::spec::ContainerLaunch;
+use crate::spec::confinement::MountSource;
+
+/// In the work directory: `UID/NAME` for each volume.
+pub(super) const NAMED_VOLUMES: &str = "named-volumes";
+
+/// Replaces each name with the volume's directory, which is then treated like that of a persistent
+/// volume.
+pub(super) fn resolve(launch: &mut ContainerLaunch, work_dir: &Path, host_user: &ContainerUser) {
+    let uid = host_user.host_credentials().map(|(uid, ..)| uid);
+    let uid = uid.unwrap_or_else(|| geteuid().as_raw());
+    for volume in &mut launch.confinement.volumes {
+        if let Some(MountSource::Named(name)) = &volume.source {
+            let path = format!("{}/{NAMED_VOLUMES}/{uid}/{name}", work_dir.display());
+            volume.source = Some(MountSource::Persistent(path));
+        }
+    }
+}
+
+/// The directory and the name of the volume `UID/NAME`, if that is a valid id.
+pub fn locate<'a>(work_dir: &Path, id: &'a str) -> Option<(PathBuf, &'a str)> {
+    let (uid, name) = id.split_once('/')?;
+    let uid: u32 = uid.parse().ok()?;
+    let is_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+    is_valid.then(|| (work_dir.join(format!("{NAMED_VOLUMES}/{uid}/{name}")), name))
+}
+
+/// The ids of all named volumes. Blocks.
+pub fn list(work_dir: &Path) -> Vec<String> {
+    let top = work_dir.join(NAMED_VOLUMES);
+    let mut ids = Vec::new();
+    for user in directories_in(&top) {
+        for volume in directories_in(&user) {
+            let id = volume.strip_prefix(&top).ok().and_then(Path::to_str);
+            ids.extend(id.map(str::to_owned));
+        }
+    }
+    ids
+}

@@ -1,0 +1,138 @@
+//! Creates and destroys the directories of persistent volumes.
+//!
+//! The root of a MOUNT disk belongs to the operator: it is emptied, never removed. While it may
+//! hold a volume's files, the marker `meta/disks/ROOT/in-use` exists. Without the marker, any files
+//! there are foreign data, and the agent does not start.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use allotment_images::remove::remove_all;
+use nix::unistd::{getegid, geteuid};
+
+use super::super::{permissions, volume_owner, volume_seal};
+use crate::spec::volumes::is_mount_root;
+
+/// Belongs to the file system.
+pub(in super::super) const LOST_AND_FOUND: &str = "lost+found";
+
+/// Creates an empty directory for a volume. Any files there were left by a destroyed volume and are
+/// deleted.
+pub fn make_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
+    // Keep the seal: a move seals its destination before the volume is created.
+    delete_files(work_dir, directory)?;
+    ensure_volume(work_dir, &work_dir.join(directory))
+}
+
+/// Ensures that a volume's directory and marker exist, even after a crash.
+pub(in super::super) fn ensure_volume(work_dir: &Path, volume: &Path) -> io::Result<()> {
+    if !is_mount_root(volume) {
+        volume.parent().map(permissions::make_private).transpose()?;
+        return fs::create_dir_all(volume);
+    }
+    let marker = in_use_marker(work_dir, volume);
+    if !marker.exists() {
+        marker.parent().map(fs::create_dir_all).transpose()?;
+        fs::File::create(marker)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Destroys a volume. Unless it is a MOUNT disk, it is renamed first, so that a later volume of
+/// that name never sees its files even if the deletion fails.
+pub fn destroy_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
+    delete_files(work_dir, directory)?;
+    volume_seal::delete_seal(work_dir, &work_dir.join(directory))
+}
+
+fn delete_files(work_dir: &Path, directory: &str) -> io::Result<()> {
+    let volume = work_dir.join(directory);
+    volume_owner::delete_record(work_dir, &volume)?;
+    if is_mount_root(&volume) {
+        reset_mount_root(&volume)?;
+        return match fs::remove_file(in_use_marker(work_dir, &volume)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            other => other,
+        };
+    }
+    let mut destroyed = volume.clone().into_os_string();
+    // No volume's id contains a space.
+    destroyed.push(" destroyed");
+    let destroyed = PathBuf::from(destroyed);
+    // Left by a run that exited during the deletion.
+    remove_all(&destroyed)?;
+    match fs::rename(&volume, &destroyed) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        other => other?,
+    }
+    remove_all(&destroyed)
+}
+
+/// Whether the root of a MOUNT disk has files that no volume of this agent put there.
+pub fn has_foreign_files(work_dir: &Path, root: &Path) -> io::Result<bool> {
+    if in_use_marker(work_dir, root).exists() {
+        return Ok(false);
+    }
+    let mut entries = fs::read_dir(root)?.flatten();
+    Ok(entries.any(|entry| entry.file_name() != LOST_AND_FOUND))
+}
+
+fn in_use_marker(work_dir: &Path, root: &Path) -> PathBuf {
+    volume_owner::disk_records(work_dir, root).join("in-use")
+}
+
+/// Resets the owner and permissions of a MOUNT disk's root, and empties it.
+fn reset_mount_root(root: &Path) -> io::Result<()> {
+    let (uid, gid) = (geteuid(), getegid());
+    let take_ownership = |directory: &Path| {
+        std::os::unix::fs::chown(directory, Some(uid.as_raw()), Some(gid.as_raw()))?;
+        permissions::remove_acls(directory)?;
+        permissions::set_mode(directory, permissions::PRIVATE)
+    };
+    match take_ownership(root) {
+        // An agent without root may have only write access.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && !uid.is_root() => {}
+        other => other?,
+    }
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        if entry.file_name() != LOST_AND_FOUND || !entry.file_type()?.is_dir() {
+            remove(&entry)?;
+        } else if take_ownership(&entry.path()).is_ok() {
+            fs::read_dir(entry.path())?.try_for_each(|child| remove(&child?))?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a directory entry without following symlinks.
+pub(in super::super) fn remove(entry: &fs::DirEntry) -> io::Result<()> {
+    if entry.file_type()?.is_dir() {
+        remove_all(&entry.path())
+    } else {
+        fs::remove_file(entry.path())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_made_again_under_its_name_is_empty() {
+        let work_dir = tempfile::tempdir().unwrap();
+        let file = work_dir.path().join("volumes/roles/eng web/data/file");
+        let neighbour = "volumes/roles/eng web/data.destroyed";
+        make_volume(work_dir.path(), neighbour).unwrap();
+        make_volume(work_dir.path(), "volumes/roles/eng web/data").unwrap();
+        fs::write(&file, "kept").unwrap();
+        destroy_volume(work_dir.path(), "volumes/roles/eng web/data").unwrap();
+        assert!(!file.exists());
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(&file, "of an earlier one").unwrap();
+        make_volume(work_dir.path(), "volumes/roles/eng web/data").unwrap();
+        assert!(file.parent().unwrap().exists() && !file.exists());
+        assert!(work_dir.path().join(neighbour).exists());
+    }
+}

@@ -1,0 +1,10 @@
+//! The entry points of the containerizer's processes. The crate `allotment-containerizer` has the
+//! implementation.
+//!
+//! [`crate::core`] decides which containers to start and kill, and when.
+
+#[cfg(feature = "benchmarks")]
+pub use allotment_containerizer::CgroupTrial;
+pub use allotment_containerizer::{
+    LauncherError, launcher_main, restore_wrapped_task, unpack_main,
+};
