@@ -23,6 +23,12 @@ pub use declared::{DeclaredResources, DiskRootError, UnusableDiskError};
 pub use lifecycle::{AgentLifecycle, RelayMode};
 pub use log_destination::{LogDestination, LogDestinationError};
 
+// These are the names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    AgentConfig as Config, AgentConfigError as ConfigError, LinuxCapabilities as Capabilities,
+};
+
 /// The settings of one agent.
 ///
 /// [`AgentConfig::default`] serves on 127.0.0.1:5051, looks for a master on 127.0.0.1:5050, offers

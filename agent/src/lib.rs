@@ -31,3 +31,11 @@ pub use edge::{
     assumed_attributes, cgroup_name, start, within_allocation,
 };
 pub use offered::{ResourcesFlagError, resources};
+
+// These are the names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    AgentConfig as Config, AgentConfigError as ConfigError, AgentLifecycle as Lifecycle,
+    AgentRunError as RunError, AgentStartError as StartError, DeclaredResources as Declared,
+    LinuxCapabilities as Capabilities, RunningAgent as Running, VolumePluginPaths as PluginPlaces,
+};

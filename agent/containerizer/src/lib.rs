@@ -23,12 +23,14 @@
 //! - `cpu_time`: cheap CPU samples for oversubscription. `statistics`: Mesos' resource statistics.
 //! - `sockets`: finds the container at the other end of a connection. `gpus`: the machine's GPUs.
 //! - [`log_index`]: when output was written. `outcomes`: counts of successes and failures.
+//! - `former_names`: the method names of release 0.1.0.
 //!
 //! The agent's core decides which containers to start and kill, and when.
 
 pub mod clock;
 mod cpu_time;
 mod fetcher;
+mod former_names;
 mod gpus;
 mod init;
 mod isolation;

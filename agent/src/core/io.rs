@@ -20,6 +20,14 @@ use super::oversubscription::{CpuSample, Oversubscription};
 use super::sandbox::{ContainerId, SandboxId};
 use super::shared::SharedVolumeCommand;
 
+// These are the names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    AgentCoreSettings as Settings, AgentCounters as Counts, AgentEffect as Effect,
+    AgentInput as Input, AgentOverview as Overview, ContainerOutcome as Outcome,
+    is_externally_visible as tells, must_survive_power_loss as outlasts_power,
+};
+
 /// The settings of the core while an agent runs.
 #[derive(Debug, Clone)]
 pub struct AgentCoreSettings {

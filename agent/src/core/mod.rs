@@ -26,6 +26,7 @@
 //! - [`shared`]: the volumes that the tasks of a group share.
 //! - [`random`]: the seeded generator behind ids and jitter.
 //! - `spec`: re-exports the container descriptions, which the containerizer's crate defines.
+//! - `former_names`: the method names of release 0.1.0.
 //! - `register`: the registration message and the master's reply.
 //!
 //! [`AgentCore`] takes inputs and the time, and returns effects. The edge starts processes, fetches
@@ -50,6 +51,7 @@ mod dispatch;
 pub mod exec;
 mod executor;
 mod executors;
+mod former_names;
 mod garbage;
 mod gpus;
 mod group_control;
@@ -121,6 +123,22 @@ pub use sandbox::{ContainerId, SandboxId, SandboxOwner};
 pub use spec::{confinement, docker, sandbox};
 pub use standalone::STANDALONE;
 use task::{AgentTask, TaskHost};
+
+// These are the names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    AgentCore as Core, AgentCoreSettings as Settings, AgentCounters as Counts,
+    AgentEffect as Effect, AgentInput as Input, AgentListing as Listing, AgentOverview as Overview,
+    AttachableTask as Attachable, CheckKind as Which, CheckProbe as Probe,
+    CheckProbeResult as Probed, ContainerLaunch as Launch, ContainerOutcome as Outcome,
+    ExecCommand as Command, ExecError as NoEntry, ExecutorCallError as CallRefusal,
+    ExecutorRunIds as Run, LaunchAttempt as Attempt, ListedTaskStage as Stage,
+    NestedCommand as NestedOrder, NestedCommandResult as Done, NestedKillMode as Harshness,
+    ProbeProtocol as Exchange, ProbeRequest as Request, RecoveredContainer as Earlier,
+    ResourcesShrunkError as Shrunk, SandboxOwner as Owner, UsagePoint as Point,
+    UsageReading as Reading, is_externally_visible as tells,
+    must_survive_power_loss as outlasts_power,
+};
 
 /// How long an agent that shuts down permanently waits for frameworks to acknowledge status
 /// updates, so that it can send the remaining ones.

@@ -15,6 +15,10 @@ use allotment_types::Ranges;
 use super::docker::RunOptions;
 pub(super) use error::NetworkRequestError;
 
+// These are the names of release 0.1.0.
+#[doc(hidden)]
+pub use self::ContainerNetworkSpec as Network;
+
 /// The name that Mesos operators give the network that is built in here.
 const MESOS_BRIDGE: &str = "mesos-bridge";
 

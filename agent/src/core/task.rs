@@ -40,6 +40,10 @@ pub(super) use updates::{network, running_delay};
 use verdict::TaskKillInProgress;
 pub(super) use verdict::TaskVerdict;
 
+// These are the names of release 0.1.0.
+#[doc(hidden)]
+pub use self::AgentTask as Task;
+
 /// How often one run of the agent relaunches a task whose container never started. A task whose
 /// launch crashes the launcher must not do so forever.
 const RELAUNCHES_MAX: u32 = 3;

@@ -15,6 +15,10 @@ use allotment_types::{ResourceName, Resources};
 
 use super::{AgentCore, AgentEffect, AgentStep};
 
+// These are the names of release 0.1.0.
+#[doc(hidden)]
+pub use self::PersistentMount as Mounted;
+
 impl AgentCore {
     /// Adopts the total resources that the master computed after an operation, persists them, and
     /// creates and destroys the directories of volumes.

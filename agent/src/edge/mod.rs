@@ -79,6 +79,13 @@ pub use ephemeral::EphemeralDir;
 pub use platform::assumed_attributes;
 pub use store::{WorkDirError, cgroup_name};
 
+// These are the names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    AgentRunError as RunError, AgentStartError as StartError, RunningAgent as Running,
+    WorkDirError as StoreError,
+};
+
 /// Why an agent did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentStartError {
