@@ -283,6 +283,10 @@ impl TaskLedger {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{LedgerViolation as Wrong, TaskLedger as Ledger, TaskRunCounts as Wrote};
+
 #[cfg(test)]
 mod tests {
     use allotment_framework_sdk::api::{Source, TaskState::*};

@@ -11,6 +11,7 @@
 //! - [`port`]: ports on which a server can restart. [`browser`]: Chromium, for the web UI.
 
 pub mod browser;
+mod compat;
 pub mod faults;
 pub mod hosts;
 pub mod ledger;

@@ -216,3 +216,7 @@ impl TaskLoad {
         Ok(Task::new(id, resources, Command::Shell(line)))
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{SharedTaskLedger as Books, TaskLoadPlan as Plan};

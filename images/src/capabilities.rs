@@ -128,3 +128,7 @@ pub fn capability_names(bits: u64) -> String {
         names.join(", ")
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::LinuxCapabilities as Capabilities;

@@ -124,3 +124,7 @@ impl<R: BufRead> Read for MultiFrameZstdReader<R> {
         Ok(0)
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::ArchiveCompression as Packing;

@@ -499,3 +499,7 @@ fn set_time(path: &Path, seconds: u64) -> io::Result<()> {
     };
     Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{AppliedLayer as Applied, LayerLimits as Limits, UnpackPrivileges as Rights};

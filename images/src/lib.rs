@@ -22,6 +22,7 @@
 pub mod apptainer;
 pub mod capabilities;
 mod clock;
+mod compat;
 pub mod compression;
 pub mod errors;
 pub mod import;
@@ -52,3 +53,12 @@ pub use store::{ImageRootLayers, StoredImage};
 pub use tags::TagResolver;
 pub use unpacker::LayerUnpacker;
 pub use web::DownloadClient;
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    DownloadClient as Web, ImageProcess as Process, ImagePuller as Images, ImageReference as Name,
+    ImageRootLayers as Root, LayerUnpacker as Unpacker, PinnedImage as Pulled,
+    PullProgress as Progress, RegistrySettings as Registries, StoredImage as Image,
+    TagResolver as Tags, compression as packing, local_image as made,
+};

@@ -207,3 +207,7 @@ async fn answer(State(image): State<LocalImage>, uri: Uri, headers: HeaderMap) -
         None => ([(header::CONTENT_TYPE, kind)], bytes.clone()).into_response(),
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{LocalImage as Made, LocalImageBuilder as Builder};

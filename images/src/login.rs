@@ -308,6 +308,10 @@ async fn read(file: &Path) -> Result<DockerConfig, RegistryLoginError> {
     })
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::RegistryLogin as Login;
+
 #[cfg(test)]
 mod tests {
     use super::*;

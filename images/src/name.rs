@@ -85,6 +85,10 @@ impl ImageReference {
     }
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::ImageReference as Name;
+
 #[cfg(test)]
 mod tests {
     use super::*;

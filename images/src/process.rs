@@ -221,6 +221,10 @@ pub fn group_id(wanted: &str, group: &str) -> Result<u32, ImageProcessError> {
         })
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{ImageProcess as Process, ImageUser as Identity, RequestedCommand as Asked};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -184,11 +184,13 @@ impl ImagePuller {
     ///
     /// # Errors
     /// [`PullError`].
-    pub fn pull<'a>(
-        &'a self,
-        name: &'a ImageReference,
+    pub fn pull(
+        &self,
+        name: &ImageReference,
         force: bool,
-    ) -> BoxFuture<'a, Result<PinnedImage, PullError>> {
+    ) -> BoxFuture<'_, Result<PinnedImage, PullError>> {
+        // The future borrows only one argument, so that this function is an `AsyncFn`.
+        let name = name.clone();
         Box::pin(async move {
             let text = name.to_string();
             if !force
@@ -198,7 +200,7 @@ impl ImagePuller {
             {
                 return Ok(PinnedImage::new(image, pin));
             }
-            let key = self.key(name);
+            let key = self.key(&name);
             let pull = {
                 let mut in_progress = self
                     .in_progress
@@ -209,7 +211,7 @@ impl ImagePuller {
             // The first caller pulls the image. If it is cancelled, the next one takes over.
             let image = pull
                 .image
-                .get_or_try_init(|| self.pull_from_registry(name, &pull.progress));
+                .get_or_try_init(|| self.pull_from_registry(&name, &pull.progress));
             let image = image.await.cloned();
             let mut in_progress = self
                 .in_progress
@@ -657,3 +659,7 @@ fn choose(name: &ImageReference, index: &ImageIndex) -> Result<String, PullError
         host: format!("linux/{architecture}"),
     })
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{ImagePuller as Images, PinnedImage as Pulled, PullProgress as Progress};

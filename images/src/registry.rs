@@ -539,3 +539,7 @@ async fn document(answer: Response<HttpResponseBody>) -> Result<Bytes, String> {
     let read = read.map_err(|_| "its response stalled".to_owned())?;
     Ok(read.map_err(|error| error.to_string())?.to_bytes())
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::RegistrySettings as Registries;

@@ -415,6 +415,10 @@ fn size(value: &str) -> Result<u64, RunOptionError> {
     bytes.ok_or(RunOptionError::InvalidSize)
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{DockerVolumeOption as Volume, PublishOption as Publish};
+
 #[cfg(test)]
 mod tests {
     use super::*;

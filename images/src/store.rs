@@ -545,6 +545,12 @@ fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
     File::open(path.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    ImagePin as Pin, ImageRootLayers as Root, ImageStore as Store, StoredImage as Image,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;

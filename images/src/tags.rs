@@ -31,6 +31,10 @@ impl TagResolver {
     }
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::TagResolver as Tags;
+
 #[cfg(test)]
 mod tests {
     use super::*;

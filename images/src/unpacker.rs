@@ -174,3 +174,7 @@ fn serve_one(
     let applied = layer::apply(archive, Path::new(layers), &below, &text(name), rights);
     Ok(applied?)
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::LayerUnpacker as Unpacker;

@@ -229,6 +229,10 @@ fn redirected(from: &Url, to: &[u8]) -> Result<Url, WebRedirectError> {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{DownloadClient as Web, HttpResponseBody as Body};
+
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;

@@ -12,6 +12,7 @@
 //! different one; see [`start_with`] and `docs/allocator-modules.md`.
 
 pub mod access;
+mod compat;
 pub mod config;
 pub mod core;
 pub mod edge;

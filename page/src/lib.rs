@@ -14,3 +14,7 @@ pub use edge::{WebUiSettings, router, router_with_simulator};
 pub use model::csv::usage_csv;
 pub use model::format::escaped;
 pub use model::replay::Simulator;
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::WebUiSettings as Settings;

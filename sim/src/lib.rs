@@ -49,3 +49,9 @@ pub use report::{InvariantViolation, SeedReport};
 pub use run::{SeedRangeSummary, run_seed, run_seeds};
 pub use scenario::Scenario;
 pub use trace::TraceDepth;
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    InvariantViolation as Violation, SeedRangeSummary as Summary, SeedReport as Report,
+};

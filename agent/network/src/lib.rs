@@ -24,6 +24,7 @@ mod assignments;
 mod attach;
 mod cluster;
 mod cni;
+mod compat;
 mod detach;
 pub mod error;
 mod forwarding;
@@ -52,3 +53,11 @@ pub use request::{
     NetworkAttachRequest, NetworkScope, Protocol, RequestedNetwork,
 };
 pub use subnet::Subnet;
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    AgentNetworkSettings as Settings, AttachedNetwork as Attached, HostPortMapping as PortMapping,
+    NetworkAttachRequest as Request, NetworkScope as Scope, RequestedNetwork as Network,
+    rootless as apart,
+};

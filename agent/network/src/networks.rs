@@ -165,12 +165,14 @@ impl Networks {
     ///
     /// # Errors
     /// As [`Networks::attach`].
-    pub fn reattach<'a>(
-        &'a self,
-        request: &'a NetworkAttachRequest,
+    pub fn reattach(
+        &self,
+        request: &NetworkAttachRequest,
         namespace: Option<OwnedFd>,
-    ) -> BoxFuture<'a, Result<Option<AttachedNetwork>, ContainerNetworkError>> {
-        Box::pin(async move { self.agent.reattach(request, namespace).await })
+    ) -> BoxFuture<'_, Result<Option<AttachedNetwork>, ContainerNetworkError>> {
+        // The future borrows only one argument, so that this function is an `AsyncFn`.
+        let request = request.clone();
+        Box::pin(async move { self.agent.reattach(&request, namespace).await })
     }
 
     /// Releases everything that [`Networks::attach`] set up, after the container has exited.

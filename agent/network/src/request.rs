@@ -158,3 +158,10 @@ pub struct Dns {
     pub search: Vec<String>,
     pub options: Vec<String>,
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    AgentNetworkSettings as Settings, AttachedNetwork as Attached, HostPortMapping as PortMapping,
+    NetworkAttachRequest as Request, NetworkScope as Scope, RequestedNetwork as Network,
+};

@@ -64,3 +64,7 @@ impl PortProxies {
         })
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::set_up_namespace as furnish;

@@ -423,3 +423,7 @@ fn until<T>(what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyho
         }
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::FaultsBenchArgs as Args;

@@ -200,3 +200,7 @@ impl Drop for TunNetwork {
         }
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{TunHost as Host, TunNetwork as Net};

@@ -384,3 +384,7 @@ fn shared_directory() -> anyhow::Result<tempfile::TempDir> {
     }
     Ok(directory)
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{HostCommandOutput as Printed, TestHost as Host, ThreeHostCluster as Cluster};

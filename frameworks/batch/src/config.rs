@@ -168,3 +168,7 @@ impl BatchConfig {
         Ok(())
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{BatchConfig as Config, BatchConfigError as ConfigError};

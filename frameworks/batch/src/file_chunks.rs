@@ -121,3 +121,7 @@ pub fn write(piece: &FilePiece, path: &Path) -> io::Result<bool> {
     }
     Ok(is_last)
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{CHUNK_BYTES_MAX as PIECE, FileChunks as Pieces};

@@ -15,6 +15,7 @@
 
 pub mod client;
 pub mod command_job;
+mod compat;
 pub mod condor;
 pub mod config;
 pub mod core;
@@ -36,3 +37,7 @@ pub use config::{BatchConfig, BatchConfigError};
 pub use edge::chirp::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 pub use edge::permissions::USER_HEADER;
 pub use edge::service::{DESCRIPTOR, start};
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{BatchConfig as Config, BatchConfigError as ConfigError, file_chunks as pieces};

@@ -747,3 +747,9 @@ fn pair(key: JobKey) -> (u32, u32) {
 fn key_of((cluster, proc): (u32, u32)) -> JobKey {
     JobKey { cluster, proc }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    HistoryJob as Past, HistoryReader as Reader, QueueStore as Store, QueueStoreError as StoreError,
+};

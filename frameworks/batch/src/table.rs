@@ -204,3 +204,7 @@ impl IndexedJobTable {
         })
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{IndexedJobTable as Table, JobTableRow as Row, count_marks as marks};

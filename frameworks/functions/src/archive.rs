@@ -38,7 +38,7 @@ pub struct Packer {
 
 impl Packer {
     /// Leaves out Python's bytecode.
-    fn without_bytecode() -> Self {
+    pub fn without_bytecode() -> Self {
         Self {
             bytecode_depth: usize::MAX,
             ..Self::default()

@@ -155,6 +155,10 @@ pub fn complete(
     Ok(())
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::DetectedCodeFiles as Files;
+
 #[cfg(test)]
 mod tests {
     use super::*;

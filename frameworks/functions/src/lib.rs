@@ -31,3 +31,7 @@ pub mod trigger;
 pub mod worker;
 
 pub use edge::{DESCRIPTOR, FunctionsConfig, HTTP_PORTS, IDLE_TIMEOUT, LogPage, PORT, start};
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::FunctionsConfig as Config;

@@ -323,3 +323,7 @@ impl FunctionLink {
         let _late = tokio::time::timeout(Duration::from_secs(1), drained).await;
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{CallOutcome as Outcome, MapFunctionStatus as Status};

@@ -269,3 +269,7 @@ impl fmt::Display for Trigger {
         }
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::GatewayPayloadFormat as Format;

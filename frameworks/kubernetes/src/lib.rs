@@ -26,3 +26,7 @@ pub use edge::{KubernetesConfig, KubernetesLogin, start};
 
 /// The framework's name, and the role, app group and secret path of the control plane.
 pub const NAME: &str = "kubernetes";
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{KubernetesConfig as Config, KubernetesLogin as Login};

@@ -10,3 +10,7 @@ pub mod core;
 mod edge;
 
 pub use edge::{DESCRIPTOR, PORT, PoolsConfig, start};
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::PoolsConfig as Config;

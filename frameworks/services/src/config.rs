@@ -219,6 +219,10 @@ impl ServicesConfig {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{ServicesConfig as Config, ServicesConfigError as ConfigError};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,6 +10,7 @@
 //! name, so another process can take over. Several processes may run: one leads, and the others
 //! forward their requests to it.
 
+mod compat;
 pub mod compose;
 pub mod config;
 pub mod core;
@@ -19,3 +20,7 @@ mod edge;
 pub use allotment_framework_sdk::runtime::{Running, StartError};
 pub use config::{ServicesConfig, ServicesConfigError};
 pub use edge::{DESCRIPTOR, start, start_with};
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{ServicesConfig as Config, ServicesConfigError as ConfigError};

@@ -7,6 +7,7 @@
 //! - [`SparkConfig`], [`start`], [`Running`]: the process around it. It stores nothing on disk: its
 //!   state is in the masters' store, and one of several processes with the same name is the leader.
 
+mod compat;
 pub mod core;
 
 mod config;
@@ -15,3 +16,7 @@ mod edge;
 pub use allotment_framework_sdk::runtime::{Running, StartError};
 pub use config::{PORT, SparkConfig, SparkConfigError};
 pub use edge::{DESCRIPTOR, SparkSiteSettings, start};
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{SparkConfig as Config, SparkConfigError as ConfigError, SparkSiteSettings as Site};

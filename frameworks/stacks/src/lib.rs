@@ -19,3 +19,10 @@ pub use resource::{
     OWNER_LABEL, Resource, Stack, StackJob, StackQuota, StackResourceKey, StackResourceKind,
     StackSchedule, StackTeam,
 };
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    StackJob as Job, StackQuota as Quota, StackResourceKey as Key, StackResourceKind as Kind,
+    StackTeam as Team,
+};

@@ -254,3 +254,7 @@ impl PlaceholderValues {
         text.replace('\0', "(secret)")
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::PlaceholderValues as Values;

@@ -11,6 +11,7 @@
 //! Entries are opaque bytes here. The application defines their meaning.
 
 mod clock;
+mod compat;
 mod lease;
 mod log;
 pub mod member;
@@ -22,3 +23,11 @@ pub use member::{
     MemberError, MemberStatus, RaftEffect, RaftMember, RaftMemberConfig, RaftMemberInput, RaftWrite,
 };
 pub use members::{ChangeError, MemberInfo, MembershipChange, RaftMembers};
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    MemberStatus as Standing, MembershipChange as Change, RaftEffect as Effect,
+    RaftMember as Member, RaftMemberConfig as Config, RaftMemberInput as Input,
+    RaftMembers as Members, RaftWrite as Write,
+};

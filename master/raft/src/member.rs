@@ -454,6 +454,14 @@ fn send(message: &Message) -> RaftEffect {
     RaftEffect::Send(Box::new(wire::message_to_wire(message)))
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    MemberStatus as Standing, RaftEffect as Effect, RaftMember as Member,
+    RaftMemberConfig as Config, RaftMemberInput as Input, RaftPeerStatus as Peer, RaftRole as Role,
+    RaftWrite as Write,
+};
+
 #[cfg(test)]
 mod tests {
     use super::succession_rank;

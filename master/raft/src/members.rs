@@ -199,3 +199,7 @@ impl RaftMembers {
         }
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{MembershipChange as Change, RaftMembers as Members};

@@ -206,6 +206,10 @@ pub(crate) fn message_from_wire(message: allot::RaftMessage) -> Result<Message, 
     Ok(converted)
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{RaftWireError as WireError, is_response as is_answer};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -496,3 +496,7 @@ fn permissions_outcome(principal: &PrincipalRecord) -> AccessChangeOutcome {
         format_permissions(&principal.rights)
     ))
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{AccessChangeInputs as Fresh, AccessChangeOutcome as Done};

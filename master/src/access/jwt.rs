@@ -208,3 +208,7 @@ pub fn check_keys(text: &str) -> Result<usize, KeySetError> {
     }
     Ok(usable)
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{OidcClaims as Claims, OidcTokenError as Invalid, OidcTokenPurpose as Purpose};

@@ -337,5 +337,9 @@ pub fn fingerprint(authority: &AuthorityRecord) -> String {
     known.unwrap_or_else(|| hex(&authority.certificate))
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::AccessControl as Access;
+
 #[cfg(test)]
 mod tests;

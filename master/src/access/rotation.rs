@@ -250,6 +250,10 @@ fn still_in_use(id: &str, holders: &[HolderView]) -> AccessChangeError {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{CertificateCensus as Census, IssuedCertificate as Issued};
+
 #[cfg(test)]
 mod tests {
     use allotment_proto::allot::PrincipalRecord;

@@ -277,3 +277,10 @@ pub enum MasterRequestError {
     #[error("{0}")]
     Exhausted(String),
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    CoreRequestId as RequestId, MasterEffect as Effect, MasterInput as Input, MasterReply as Reply,
+    MasterRequest as Request, MasterRequestError as Refusal,
+};

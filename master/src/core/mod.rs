@@ -410,3 +410,12 @@ impl MasterCore {
         .min()
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    CoreRequestId as RequestId, DetectionConfig as Detection, MasterCore as Core,
+    MasterCounters as Counters, MasterEffect as Effect, MasterInput as Input,
+    MasterMetrics as Metrics, MasterReply as Reply, MasterRequest as Request,
+    MasterRequestError as Refusal, MesosOperatorCommand as Command,
+};

@@ -719,3 +719,7 @@ impl Drop for RunningMaster {
         self.ingress_controller.abort();
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{HttpVisitor as Visitor, WebUiMount as Mount};

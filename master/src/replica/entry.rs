@@ -138,6 +138,10 @@ pub fn decode_registry(data: Bytes) -> Result<(MasterRegistry, Timestamp), Entry
     Ok((registry, Timestamp::from_nanos(snapshot.time)))
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{RecordEnvelope as Boxed, RegistryLogEntry as Entry, RegistrySnapshot as Snapshot};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -150,6 +150,10 @@ fn split_into_batches(records: Vec<RegistryRecord>) -> Vec<(Vec<RegistryRecord>,
     batches
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::RegistryProposal as Proposal;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -267,6 +267,10 @@ impl RegistryReplica {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{RegistryReplica as Replica, ReplicaEffect as Effect, ReplicaInput as Input};
+
 #[cfg(test)]
 mod tests {
     use super::*;

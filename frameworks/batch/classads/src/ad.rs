@@ -113,3 +113,7 @@ impl fmt::Display for ClassAd {
         f.write_str(" ]")
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{AdAttributeName as Name, ClassAd as Ad};

@@ -282,3 +282,7 @@ impl fmt::Display for AdExpression {
         }
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::AdExpression as Expression;

@@ -27,3 +27,10 @@ pub use expression::AdExpression;
 pub use maps::{UserMapError, UserMaps};
 pub use parse::AdParseError;
 pub use value::AdValue;
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    AdEnvironment as Surroundings, AdExpression as Expression, AdParseError as ParseError,
+    AdValue as Value, ClassAd as Ad,
+};

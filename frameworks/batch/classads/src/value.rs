@@ -215,3 +215,7 @@ pub(crate) fn write_list(f: &mut fmt::Formatter<'_>, items: &[AdExpression]) -> 
     }
     f.write_str(" }")
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{AdAbsoluteTime as Moment, AdList as List, AdRecord as Record, AdValue as Value};

@@ -119,3 +119,11 @@ impl BatchConnection {
         last.unwrap_or_else(PoisonError::into_inner).take()
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    BatchClientError as Failure, BatchConnection as Batch, BatchGrpcClient as Client,
+    CommandOutput as Output, OutputTone as Tone, StatusToError as Explain,
+    UserHeaderInterceptor as AsUser, parse_job as one,
+};

@@ -18,9 +18,29 @@ pub trait CommandOutput: Send + Sync {
     /// Prints a note on stderr.
     fn note(&self, what: &str);
     /// Prints an error that does not stop the command on stderr.
-    fn print_error(&self, what: &str);
+    ///
+    /// You must implement this. Its default only calls the name that it had in release 0.1.0.
+    fn print_error(&self, what: &str) {
+        self.complain(what);
+    }
+
+    /// The former name of [`Self::print_error`].
+    #[doc(hidden)]
+    fn complain(&self, what: &str) {
+        self.print_error(what);
+    }
     /// Sanitizes text from other users into one line that is safe to print on a terminal.
-    fn sanitize(&self, text: &str) -> String;
+    ///
+    /// You must implement this. Its default only calls the name that it had in release 0.1.0.
+    fn sanitize(&self, text: &str) -> String {
+        self.readable(text)
+    }
+
+    /// The former name of [`Self::sanitize`].
+    #[doc(hidden)]
+    fn readable(&self, text: &str) -> String {
+        self.sanitize(text)
+    }
     /// `text` in the colour of `tone`, if `colours` is true.
     fn paint(&self, text: &str, tone: OutputTone, colours: bool) -> String;
     /// Whether stdout is a terminal.
@@ -42,5 +62,11 @@ pub trait CommandOutput: Send + Sync {
     fn sanitize_lines(&self, text: &str) -> String {
         let lines: Vec<_> = text.split('\n').map(|line| self.sanitize(line)).collect();
         lines.join("\n")
+    }
+
+    /// The former name of [`Self::sanitize_lines`].
+    #[doc(hidden)]
+    fn lines(&self, text: &str) -> String {
+        self.sanitize_lines(text)
     }
 }

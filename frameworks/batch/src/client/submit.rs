@@ -216,3 +216,7 @@ pub(crate) fn assemble_submit_text(
     }
     lines.join("\n") + "\n"
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::SubmitFileSource as Source;

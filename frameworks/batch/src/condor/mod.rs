@@ -341,3 +341,7 @@ async fn ssh_to_job(ctx: &dyn CondorPool, args: &CondorArgs) -> anyhow::Result<E
     };
     ctx.exec(command).await.map(ExitCode::from)
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{CondorPool as Pool, PoolConnector as Connector};

@@ -84,3 +84,7 @@ impl QueueCore {
         Ok(answer)
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::is_unrestricted as is_open;

@@ -511,3 +511,7 @@ fn bytes(out: &mut String, sent: u64, names: &[&str]) {
         let _infallible = writeln!(out, "\t{count}  -  {name}");
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::JobLogEvent as Event;

@@ -204,3 +204,7 @@ pub(crate) fn about_cluster(cluster: u32, batch_name: &str, state: &str) -> Expl
         ..Explanation::default()
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::QueueRequest as Request;

@@ -620,3 +620,10 @@ pub(super) fn text_attribute(spec: &JobSpec, name: &str) -> Option<String> {
         _ => None,
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    ActiveRun as Running, BatchJob as Job, BatchJobState as State, JobCluster as Cluster,
+    JobRun as Run, JobSize as Size, ParallelNode as Node, RunEnding as Ending, RunExit as Exit,
+};

@@ -392,3 +392,10 @@ fn add_spec_attributes(ad: &mut JobAdBuilder<'_>, spec: &JobSpec) {
     );
     ad.expression("Rank", spec.rank.as_deref().unwrap_or("0.0"));
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    SUMMARY_ATTRIBUTES as BRIEF, from_view as of, is_left_in_queue as stays,
+    partial_from_view as part, view_as_submitted as submitted,
+};

@@ -785,3 +785,14 @@ impl QueueCore {
         self.out.then.push(QueueEffect::Reply(ticket, answer));
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    ARCHIVE_PREFIX as ARCHIVE, FinishedJob as Ended, JobAction as Action,
+    OutputTransfer as Transfer, OutputTransferError as TransferProblem, QueueCore as Core,
+    QueueCounters as Counts, QueueEffect as Effect, QueueEffects as Effects, QueueInput as Input,
+    QueueRecord as Record, QueueRejection as Refusal, QueueReply as Answer,
+    QueueSettings as Settings, QueueTicket as Ticket, StoredQueue as Durable,
+    output_transfer as outcome, spool as kept,
+};

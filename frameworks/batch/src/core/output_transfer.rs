@@ -326,6 +326,13 @@ pub fn is_inside_sandbox(path: &str) -> bool {
     !path.is_empty() && path.split('/').all(|part| !part.is_empty() && part != "..") && path != "."
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    OutputSelection as What, WantedOutput as Wanted, changed_files as changed,
+    is_inside_sandbox as is_inside, is_plain_name as is_plain,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;

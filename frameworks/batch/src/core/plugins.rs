@@ -112,3 +112,7 @@ pub(super) fn wrap(spec: &JobSpec, program: &mut JobProgram) {
         .arguments
         .splice(..0, ["-c".to_owned(), script, "sh".to_owned(), path]);
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::ERROR_FILE as ERROR;

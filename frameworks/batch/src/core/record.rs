@@ -727,3 +727,7 @@ fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
         }
     };
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{QueueRecord as Record, StoredQueue as Durable};

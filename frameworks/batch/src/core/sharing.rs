@@ -148,3 +148,7 @@ impl FileSharing {
         }
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{DirectFileAccess as Direct, FileSharing as Sharing};

@@ -169,6 +169,10 @@ impl QueueCore {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{JobFileAccess as Access, rebase_path as below, spool_dir_name as folder_name};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -372,3 +372,7 @@ fn base_view(key: JobKey, cluster: &JobCluster, spec: JobSpec, default_memory_mi
         ..JobView::default()
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{JobSelectionSet as Meant, history_view as past};

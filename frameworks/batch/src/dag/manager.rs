@@ -591,6 +591,13 @@ impl DagManager {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    DagAction as Order, DagInput as Input, DagLimits as Limits, DagManager as Manager,
+    DagNodeProgress as Progress, DagNodeStage as Stage,
+};
+
 #[cfg(test)]
 mod tests {
     use super::super::read::read;

@@ -133,3 +133,10 @@ pub struct Dag {
     /// Warnings about settings that are accepted but have no effect.
     pub warnings: Vec<String>,
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    Dag as Graph, DagNode as Node, DagNodeDescription as Description, DagNodeKind as Part,
+    DagScript as Script, DagVariable as Variable,
+};

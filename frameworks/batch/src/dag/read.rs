@@ -796,6 +796,10 @@ fn variables(text: &str) -> Option<Vec<(String, String)>> {
     (!pairs.is_empty()).then_some(pairs)
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{DagFileReader as Files, DagParseError as ReadError};
+
 #[cfg(test)]
 mod tests {
     use super::*;

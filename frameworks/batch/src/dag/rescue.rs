@@ -110,3 +110,7 @@ pub fn apply(graph: &mut Dag, text: &str) -> Result<(), RescueFileError> {
     }
     Ok(())
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::NUMBER_MAX as MOST;

@@ -423,3 +423,10 @@ pub fn is_harmless(name: &str, value: &str) -> bool {
                 )
         )
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    PolicyCommand as Policy, SubmitCommand as Command, SubmitCommandSupport as Verdict,
+    classify as judge,
+};

@@ -235,6 +235,12 @@ pub fn changes<'a>(settings: impl IntoIterator<Item = &'a str>) -> Result<JobSpe
     Ok(spec)
 }
 
+/// [`resolve_attributes`] as release 0.1.0 has it.
+#[doc(hidden)]
+pub fn interpreted(changes: JobSpec) -> Result<JobSpec, String> {
+    resolve_attributes(changes).map_err(|error| error.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -516,3 +516,10 @@ fn push_jobs(
     cluster.procs.push(proc_range);
     bytes
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    LocalSubmitEnvironment as Machine, SubmissionForm as Form, SubmitEnvironment as World,
+    SubmitFileError as SubmitError, submit_host as world,
+};

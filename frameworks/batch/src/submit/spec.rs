@@ -180,6 +180,12 @@ fn substitute_number(spec: &mut JobSpec, mark: &str, number: u32) {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    NODE_PLACEHOLDER as NODE, PROC_PLACEHOLDER as PROC, is_late_materialized as is_late,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,7 +23,17 @@ pub enum SubmitPathKind {
 /// The submitting machine as submit files see it. Tests provide a fake.
 pub trait SubmitEnvironment {
     /// The absolute directory against which relative paths resolve.
-    fn working_dir(&self) -> &Path;
+    ///
+    /// You must implement this. Its default only calls the name that it had in release 0.1.0.
+    fn working_dir(&self) -> &Path {
+        self.folder()
+    }
+
+    /// The former name of [`Self::working_dir`].
+    #[doc(hidden)]
+    fn folder(&self) -> &Path {
+        self.working_dir()
+    }
     /// One environment variable.
     fn variable(&self, name: &str) -> Option<String>;
     /// All environment variables, sorted by name.
@@ -228,3 +238,9 @@ impl SubmitEnvironment for LocalSubmitEnvironment {
         (high ^ low).checked_rem(bound).unwrap_or(0)
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    LocalSubmitEnvironment as Machine, SubmitEnvironment as World, SubmitPathKind as Kind,
+};

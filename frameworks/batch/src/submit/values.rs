@@ -188,3 +188,7 @@ pub fn memory_mib(value: &str) -> Result<u64, SubmitValueError> {
 pub(super) fn disk_kib(value: &str) -> Result<u64, SubmitValueError> {
     size(value, 1, 0.0)
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::positive_amount as whole;

@@ -4,6 +4,7 @@
 
 mod ahead;
 mod common;
+mod compat;
 mod containers;
 mod crash;
 mod event_log;

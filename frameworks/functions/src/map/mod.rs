@@ -204,3 +204,7 @@ async fn send_all(link: &mut FunctionLink, frames: Vec<LinkFrame>) -> bool {
     }
     true
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{MapInput as Input, MapRun as Map};

@@ -259,3 +259,7 @@ mod range_text {
             .map_err(de::Error::custom)
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::ControlPlaneKeys as Keys;

@@ -163,3 +163,10 @@ pub enum ListedMachineState {
     /// removes it from the list.
     Ended,
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    ListedMachine as Listed, ListedMachineState as State, ProviderMachine as Machine,
+    ProviderRequest as Request, ProviderResponse as Response, ProviderVerb as Verb,
+};

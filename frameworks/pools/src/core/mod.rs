@@ -332,3 +332,11 @@ impl Framework for PoolsCore {
         self.explanations(query)
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    PoolChangeRequest as Request, PoolMachinePhase as Phase, PoolSpec as Spec, PoolsCore as Core,
+    PoolsEffect as Effect, PoolsNotice as Notice, PoolsSettings as Settings,
+    ProviderTarget as Target,
+};

@@ -308,3 +308,7 @@ fn explain_pool(view: &PoolView) -> Explanation {
         ..Explanation::new("pool", &view.name, &view.state, &view.summary)
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{PoolEvent as Event, PoolsStats as Stats};

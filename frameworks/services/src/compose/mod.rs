@@ -227,3 +227,7 @@ fn label(name: &str) -> String {
     let label: String = name.chars().map(plain).collect();
     label.trim_matches('-').to_owned()
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::ComposeContext as Around;

@@ -655,3 +655,12 @@ impl ServicesCore {
         version
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    InstanceProbe as Probe, ServicesCore as Core, ServicesEffect as Effect, ServicesInput as Input,
+    ServicesLoadError as LoadError, ServicesRecord as Record, ServicesRequest as Request,
+    ServicesRequestId as RequestId, ServicesSettings as Settings, ServicesStats as Stats,
+    events as told, response as answer,
+};

@@ -823,3 +823,9 @@ fn load_error(key: &str, reason: &dyn std::fmt::Display) -> ServicesLoadError {
         reason: reason.to_string(),
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    LastTaskFailure as Failure, ServicesLoadError as LoadError, ServicesRecord as Record,
+};

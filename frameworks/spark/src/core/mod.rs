@@ -214,3 +214,12 @@ impl SparkCore {
         }
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    SparkClusterSurvey as Survey, SparkCore as Core, SparkEffect as Effect, SparkInput as Input,
+    SparkLoadError as LoadError, SparkRecord as Record, SparkRequest as Request,
+    SparkRequestId as RequestId, SparkResponse as Answer, SparkStats as Stats,
+    SurveyedAgent as Room,
+};

@@ -221,3 +221,10 @@ pub fn read(
     };
     Ok((scope, action))
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    SparkAction as Action, SparkRequest as Request, SparkRequestScope as Scope,
+    SparkResponse as Answer,
+};

@@ -163,3 +163,7 @@ impl SparkSelector {
         self.fields.is_empty() && self.labels.iter().all(is_wide)
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::SparkSelector as Selector;

@@ -21,3 +21,14 @@ pub use state::{
     HEADS, NAMESPACE, Op, Revision, StackHead, StackRecord, StackResourcePhase, StackState,
     StackStatus, lease_key,
 };
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    LiveResources as Live, ResourceWriteMode as Write, StackApplyOptions as Options,
+    StackCluster as Cluster, StackFault as Fault, StackGoal as Goal, StackGoalSource as Source,
+    StackHead as Head, StackOutcome as Outcome, StackPlan as Plan, StackPlanAction as Action,
+    StackPlanStep as Step, StackRecord as Record, StackResourceHealth as Health,
+    StackResourcePhase as Phase, StackRun as Run, StackState as State, StackStatus as Status,
+    StackValueChange as Change,
+};

@@ -83,7 +83,17 @@ pub trait StackCluster {
     /// Waits briefly, reports the reason, and returns the elapsed time.
     async fn pause(&mut self, reason: &str) -> Duration;
     /// Reports progress.
-    fn report_progress(&mut self, text: &str);
+    ///
+    /// You must implement this. Its default only calls the name that it had in release 0.1.0.
+    fn report_progress(&mut self, text: &str) {
+        self.tell(text);
+    }
+
+    /// The former name of [`Self::report_progress`].
+    #[doc(hidden)]
+    fn tell(&mut self, text: &str) {
+        self.report_progress(text);
+    }
 }
 
 /// How an apply, a rollback or a removal has ended.

@@ -212,3 +212,7 @@ impl TemplateContext {
         NO_HASH.to_owned()
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::CodePart as Part;

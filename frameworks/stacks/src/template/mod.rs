@@ -322,3 +322,10 @@ fn printed(cx: &TemplateContext, outputs: Vec<(String, TemplateNode)>) -> BTreeM
     }
     outputs
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    StackTemplate as Template, TemplateFinding as Finding, TemplateInputs as Inputs,
+    TemplateSettings as Settings,
+};

@@ -380,3 +380,11 @@ fn read_snapshot(
     }
     Ok(snapshot)
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    DiskDirectory as DiskFolder, InitialRaftState as First, MemoryDirectory as MemoryFolder,
+    RaftStore as Store, RaftStoreError as StoreError, RecoveredRaftState as Recovered,
+    StoreDirectory as Folder,
+};

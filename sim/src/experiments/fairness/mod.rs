@@ -151,6 +151,10 @@ pub fn fairness_experiment(
     })
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{DemandReporting as Speech, FrameworkFairnessResult as Fared};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -37,7 +37,7 @@ pub use amount::{Distribution, ScenarioDuration, ScenarioNumber};
 pub use file::{
     FrameworkGroup, LabScenario, OfferPolicy, RoleSettings, ScenarioAgentGroup, ScenarioError,
 };
-pub use parts::{SizeReport, compare_with_partitions};
+pub use parts::{SizeReport, compare_with_partitions, compare_with_parts};
 pub use report::{
     ClusterSample, Fairness, GroupReport, LabReport, Percentiles, ResourceReport,
     ScenarioRoleReport,
@@ -206,3 +206,11 @@ fn module(scenario: &LabScenario) -> Result<AllocatorSetup, SimulationError> {
 fn thousandths(weight: f64) -> u64 {
     (weight * 1000.0).round() as u64
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    ClusterSample as Moment, OfferPolicy as Policy, ScenarioAgentGroup as AgentGroup,
+    ScenarioDuration as Span, ScenarioNumber as Number, ScenarioProgress as Progress,
+    ScenarioRoleReport as RoleReport,
+};

@@ -94,6 +94,12 @@ pub fn compare_with_partitions(
     Ok(reports)
 }
 
+/// [`compare_with_partitions`] as release 0.1.0 has it.
+#[doc(hidden)]
+pub fn compare_with_parts(scenario: &LabScenario, seed: u64) -> Result<Vec<SizeReport>, String> {
+    compare_with_partitions(scenario, seed).map_err(|error| error.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -367,6 +367,10 @@ pub(crate) fn quantile(ascending: &[f64], part: f64) -> f64 {
     ascending.get(index).copied().unwrap_or(0.0)
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::SharingOutcome as Outcome;
+
 #[cfg(test)]
 mod tests {
     use super::*;

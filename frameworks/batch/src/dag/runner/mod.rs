@@ -448,3 +448,7 @@ impl DagRunner<'_> {
         self.journal.remove()
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::DagRunOptions as Args;

@@ -328,3 +328,7 @@ impl ServicesCore {
         }
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::MarathonEvent as Told;

@@ -494,6 +494,12 @@ pub(in crate::core) fn objects(body: &Value) -> Result<Vec<&Map<String, Value>>,
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    KillOptions as KillHow, RestQuery as Query, ServicesRequest as Request, parse_request as read,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;

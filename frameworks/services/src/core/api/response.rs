@@ -183,3 +183,7 @@ impl ValidationProblems {
         ServicesResponse::json(422, json!({ "message": message, "details": details }))
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{ServicesResponse as Answer, ValidationProblems as Problems};

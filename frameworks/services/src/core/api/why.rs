@@ -786,3 +786,7 @@ fn describe_request(app: &AppDefinition) -> String {
     }
     text
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::AgentCapacity as AgentRoom;

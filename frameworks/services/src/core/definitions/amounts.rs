@@ -90,3 +90,9 @@ impl AppResourceLimit {
         }
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    AppResourceLimit as Limit, AppResourceLimits as Limits, RequestedAmounts as Amounts,
+};

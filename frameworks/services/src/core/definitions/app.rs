@@ -545,6 +545,10 @@ pub(in crate::core) mod amount {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{AppDefinition as App, AppFetchFile as Fetch, UnreachableStrategy as Unreachable};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -432,6 +432,13 @@ pub struct PeerInstances<'a> {
     pub spread: Spread,
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    AppConstraint as Constraint, ConstraintFields as Place, ConstraintOperator as Operator,
+    PeerInstances as Peers,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;

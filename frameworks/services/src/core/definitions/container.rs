@@ -310,3 +310,12 @@ impl AppContainer {
         volumes.chain(pull)
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    AppContainer as Container, AppContainerType as Engine, AppDockerInfo as Docker,
+    AppExternalVolume as External, AppNetwork as Network, AppPortMapping as PortMapping,
+    AppSeccomp as Seccomp, AppVolume as Volume, AppVolumeMode as Mode,
+    PersistentVolumeSpec as Persistent,
+};

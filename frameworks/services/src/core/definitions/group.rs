@@ -142,3 +142,7 @@ impl ServicesCore {
         }
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{AppGroup as Group, GroupChanges as Groups};

@@ -347,6 +347,10 @@ pub fn iso(at: Timestamp) -> String {
         )
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::AppVersion as Version;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -363,6 +363,10 @@ pub fn is_blank(value: &Value) -> bool {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{JsonFieldReader as Fields, is_blank as says_nothing};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -125,6 +125,10 @@ impl AppLabelSelector {
     }
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::AppLabelSelector as Selector;
+
 #[cfg(test)]
 mod tests {
     use super::*;

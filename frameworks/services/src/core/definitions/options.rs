@@ -345,3 +345,7 @@ impl AppDefinition {
             })
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::AppPublishedPort as Published;

@@ -259,3 +259,10 @@ fn without_nulls(object: Value) -> Map<String, Value> {
     fields.retain(|_, value| !value.is_null());
     fields
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    PodContainerLifecycle as Lifecycle, PodContainerTask as Part, PodDefinition as Pod,
+    PodEndpoint as Endpoint, PodImage as Image, PodVolumeMount as Mount,
+};

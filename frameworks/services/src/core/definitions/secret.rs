@@ -53,3 +53,7 @@ pub fn placeholder(source: &str) -> String {
 pub fn placeholder_source(value: &str) -> Option<&str> {
     value.strip_prefix('\0')
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{AppEnvValue as Variable, placeholder_source as awaited};

@@ -63,6 +63,10 @@ impl LaunchBackoff {
     }
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::LaunchBackoff as Backoff;
+
 #[cfg(test)]
 mod tests {
     use super::*;

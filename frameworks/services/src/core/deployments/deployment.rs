@@ -196,3 +196,10 @@ pub fn plan_steps(
     let steps = [stop, start].into_iter().chain(layered.into_values());
     steps.filter(|step| !step.is_empty()).collect()
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    DeploymentAction as Action, DeploymentActionKind as Kind, DeploymentAppChange as Change,
+    plan_steps as plan,
+};

@@ -223,3 +223,7 @@ impl AppInstance {
         (rank, youngest, oldest, self.id.clone())
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{AppInstance as Instance, InstanceGoal as Goal, InstanceTask as Task};

@@ -440,3 +440,7 @@ impl ServicesCore {
         }
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{InstanceVolumeLocation as Home, ParkedInstance as Parked};

@@ -72,6 +72,10 @@ pub fn next_actions(
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{RestartActions as Moves, RestartCounts as Census, next_actions as moves};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -237,3 +237,7 @@ impl ServicesCore {
         }
     }
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::TaskTrafficState as Traffic;

@@ -192,3 +192,10 @@ impl MarathonCheck {
         Some(wire)
     }
 }
+
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    MarathonCheck as Check, MarathonCheckAction as Question, MarathonCheckResult as Found,
+    MarathonCheckTarget as Socket, MarathonCommand as Program,
+};

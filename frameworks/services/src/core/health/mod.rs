@@ -202,6 +202,10 @@ impl CheckState {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{HealthProbeOutcome as Outcome, HealthVerdict as Verdict};
+
 #[cfg(test)]
 mod tests {
     use super::*;

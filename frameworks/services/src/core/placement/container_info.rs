@@ -307,3 +307,7 @@ pub fn encoded_len_with_secrets(info: &ContainerInfo) -> usize {
     let files = files.filter_map(|volume| volume.source.as_ref()?.secret.as_ref());
     info.encoded_len() + login.chain(files).count() * crate::core::secret::LEN_MAX
 }
+
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::encoded_len_with_secrets as len;

@@ -117,6 +117,10 @@ fn steps(processed: u64, declined: &BTreeMap<OfferDeclineReason, u64>) -> Vec<Va
         .collect()
 }
 
+// Release 0.1.0 has this name.
+#[doc(hidden)]
+pub use self::OfferFunnel as Funnel;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -467,6 +467,13 @@ pub(in crate::core) fn variable_name(key: &str) -> String {
     name
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    CandidateOffer as Room, OfferDeclineReason as Reason, accepted_resources as accepted,
+    blocks_inbound_connections as is_cut_off, satisfies_constraints as suits, secrets_len as len,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;

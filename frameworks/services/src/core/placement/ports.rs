@@ -278,6 +278,14 @@ pub fn named_probe_target(
     ))
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{
+    InstancePort as Port, InstanceProbeTarget as Asked, instance_ports as of,
+    listening_port as listening, named_probe_target as named, probe_target as asked,
+    readiness_ports as awaited, requested as wanted, to_wire_labels as labels_of,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;

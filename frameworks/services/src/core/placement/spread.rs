@@ -246,6 +246,10 @@ impl Revivals {
     }
 }
 
+// Release 0.1.0 has these names.
+#[doc(hidden)]
+pub use self::{OFFER_WAIT as PATIENCE, counts_by_value as groups};
+
 #[cfg(test)]
 mod tests {
     use super::*;
