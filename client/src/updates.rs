@@ -33,11 +33,13 @@ const SPREAD_MAX: Duration = Duration::from_secs(120);
 /// The renewal failed, and the old certificate stays.
 pub fn apply<'a>(
     credentials: &'a Credentials,
-    leader: &'a Channel,
-    answer: Option<&'a GetLeaderResponse>,
+    leader: &Channel,
+    answer: Option<&GetLeaderResponse>,
 ) -> BoxFuture<'a, Result<bool, String>> {
+    // The future borrows only one argument, so that this function is an `AsyncFn`.
+    let (leader, answer) = (leader.clone(), answer.cloned());
     Box::pin(async move {
-        if let Some(answer) = answer {
+        if let Some(answer) = &answer {
             store_masters(credentials, &answer.masters).await;
         }
         let is_outdated =
@@ -45,7 +47,7 @@ pub fn apply<'a>(
         if !is_outdated && !credentials.are_due() {
             return Ok(false);
         }
-        renew(credentials, leader.clone(), credentials.hosts()).await?;
+        renew(credentials, leader, credentials.hosts()).await?;
         Ok(true)
     })
 }
@@ -67,11 +69,9 @@ async fn store_masters(credentials: &Credentials, masters: &[String]) {
 
 /// Applies every change that the leader at `url` announces. Returns when the connection fails or
 /// that master stops leading.
-pub fn watch<'a>(
-    credentials: &'a Credentials,
-    url: &'a str,
-    leader: &'a Channel,
-) -> BoxFuture<'a, ()> {
+pub fn watch<'a>(credentials: &'a Credentials, url: &str, leader: &Channel) -> BoxFuture<'a, ()> {
+    // The future borrows only one argument, so that this function is an `AsyncFn`.
+    let (url, leader) = (url.to_owned(), leader.clone());
     Box::pin(async move {
         let mut client = MastersClient::new(leader.clone());
         let mut revision = None;
@@ -86,11 +86,11 @@ pub fn watch<'a>(
                 Ok(answer) if answer.get_ref().here => answer.into_inner(),
                 Ok(_) | Err(_) => return,
             };
-            members::learn(url, &answer);
+            members::learn(&url, &answer);
             if credentials.are_outdated(&answer.authorities) {
                 tokio::time::sleep(random_delay(answer.spread_seconds * RENEWAL_COST)).await;
             }
-            match apply(credentials, leader, Some(&answer)).await {
+            match apply(credentials, &leader, Some(&answer)).await {
                 Ok(renewed) => {
                     if renewed {
                         tracing::info!("renewed the certificate");

@@ -358,29 +358,11 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`]. Nothing was written unless it has `maybe_applied`.
-    pub fn commit<'a>(&'a self, ops: &'a [StoreOp]) -> BoxFuture<'a, Result<u64, StoreError>> {
+    pub fn commit(&self, ops: &[StoreOp]) -> BoxFuture<'_, Result<u64, StoreError>> {
+        // The future borrows only one argument, so that this function is an `AsyncFn`.
+        let request = self.commit_request(ops);
         Box::pin(async move {
-            if let Some(op) = ops
-                .iter()
-                .find(|op| op.value.as_ref().is_some_and(|v| v.len() > VALUE_LEN_MAX))
-            {
-                return Err(StoreError::TooLarge(format!(
-                    "the value of key {:?} is {} bytes and the limit is {VALUE_LEN_MAX}; split it",
-                    op.key,
-                    op.value.as_ref().map_or(0, Bytes::len)
-                )));
-            }
-            let len = self.namespace.len() + ops.iter().map(StoreOp::len).sum::<usize>();
-            if len > MESSAGE_LEN_MAX {
-                return Err(StoreError::TooLarge(format!(
-                    "the commit is {len} bytes and the limit is {MESSAGE_LEN_MAX}; split it into \
-                     several"
-                )));
-            }
-            let request = allot::StoreCommitRequest {
-                namespace: self.namespace.clone(),
-                operations: merge_by_key(ops)?.iter().map(StoreOp::to_wire).collect(),
-            };
+            let request = request?;
             self.call_with_failover(false, |mut client| {
                 let request = request.clone();
                 async move {
@@ -392,23 +374,44 @@ impl Store {
         })
     }
 
+    /// Checks the limits of a commit, and builds its request.
+    fn commit_request(&self, ops: &[StoreOp]) -> Result<allot::StoreCommitRequest, StoreError> {
+        if let Some(op) = ops
+            .iter()
+            .find(|op| op.value.as_ref().is_some_and(|v| v.len() > VALUE_LEN_MAX))
+        {
+            return Err(StoreError::TooLarge(format!(
+                "the value of key {:?} is {} bytes and the limit is {VALUE_LEN_MAX}; split it",
+                op.key,
+                op.value.as_ref().map_or(0, Bytes::len)
+            )));
+        }
+        let len = self.namespace.len() + ops.iter().map(StoreOp::len).sum::<usize>();
+        if len > MESSAGE_LEN_MAX {
+            return Err(StoreError::TooLarge(format!(
+                "the commit is {len} bytes and the limit is {MESSAGE_LEN_MAX}; split it into \
+                 several"
+            )));
+        }
+        Ok(allot::StoreCommitRequest {
+            namespace: self.namespace.clone(),
+            operations: merge_by_key(ops)?.iter().map(StoreOp::to_wire).collect(),
+        })
+    }
+
     /// The entries whose keys begin with `prefix`, in key order.
     ///
     /// # Errors
     /// [`StoreError`].
-    pub fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<StoreKeyEntry>, StoreError>> {
+    pub fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<StoreKeyEntry>, StoreError>> {
+        // The future borrows only one argument, so that this function is an `AsyncFn`.
+        let request = allot::StoreListRequest {
+            namespace: self.namespace.clone(),
+            prefix: prefix.to_owned(),
+        };
         Box::pin(async move {
-            self.call_with_failover(true, |client| {
-                let request = allot::StoreListRequest {
-                    namespace: self.namespace.clone(),
-                    prefix: prefix.to_owned(),
-                };
-                list(client, request)
-            })
-            .await
+            self.call_with_failover(true, |client| list(client, request.clone()))
+                .await
         })
     }
 

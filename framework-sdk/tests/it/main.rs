@@ -4,6 +4,8 @@
 
 mod compat;
 mod compat_0a7d05c;
+mod compat_a24cf5cb;
+mod compat_d03e755d;
 mod driver;
 mod election;
 mod fake_master;

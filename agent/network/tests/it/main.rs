@@ -5,6 +5,7 @@
 mod bridge;
 mod cluster;
 mod cni;
+mod compat;
 mod forwarding;
 mod hosts;
 mod resolver;
