@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
-# Fails if the public Rust API breaks a program that compiles against the baseline release.
-# CONTRIBUTING.md has the rule. Needs cargo-semver-checks, Python 3 and the baseline's commit.
+# Fails if the public Rust API breaks a program that compiles against a release.
+# CONTRIBUTING.md has the rules. Needs cargo-semver-checks, Python 3 and the releases' commits.
+#
+#   bash .ci/semver.sh                    Checks the checkout.
+#   bash .ci/semver.sh --record COMMIT    Writes a release's public paths to .ci/api/COMMIT.txt.
 set -euo pipefail
 
-baseline=a24cf5cb
-# The SDK and the crates that it re-exports, the allocator module API, and the map.
-frozen=(framework-sdk types proto client security allocator master map)
-# The master's modules that only the simulator and the tests use. Its entry point is the rest.
-master_internals=(access core edge replica)
+# The frozen crates of each release: the SDK and the crates that it re-exports, the allocator module
+# API, the map, and since 0.2.0 the test cluster.
+declare -A frozen
+frozen[a24cf5cb]='framework-sdk types proto client security allocator master map'
+frozen[d03e755d]="${frozen[a24cf5cb]} test-cluster"
 
 # Cargo runs this script as rustdoc. Only rustdoc gets RUSTC_BOOTSTRAP, which JSON output needs:
 # build scripts watch that variable, so giving it to Cargo would rebuild the dependencies.
@@ -22,70 +25,132 @@ if [ -n "${SEMVER_JSON:-}" ]; then
         --document-private-items --document-hidden-items --cap-lints allow
 fi
 
+fail() { echo "semver.sh: $1" >&2; exit 1; }
+
 self=$(realpath "$0")
 cd "$(dirname "$self")/.."
 cache=${XDG_CACHE_HOME:-${HOME:-/var/tmp}/.cache}/allotment
 export PATH=$cache/cargo-semver-checks/bin:$PATH
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR
-tool=$(cargo semver-checks --version 2> /dev/null) ||
-    { echo "semver.sh: cargo-semver-checks is not installed; run \`bash .ci/install.sh\`" >&2; exit 1; }
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# `describe DIRECTORY CARGO_ARGUMENT...` writes one JSON file for each frozen crate.
+# `describe DIRECTORY CARGO_ARGUMENT...` writes one JSON file for each selected crate.
 describe() {
     mkdir "$1"
     # The flag differs on every run, so Cargo never takes earlier output for current.
     SEMVER_JSON=$1 RUSTDOC=$self RUSTDOCFLAGS="--cfg=run_$$_$RANDOM" \
-        cargo doc --quiet --locked --no-deps --lib "${frozen[@]/#/--package=allotment-}" "${@:2}"
-    python3 - "$1/allotment_master.json" "${master_internals[@]}" <<'PYTHON'
-import json, pathlib, sys
-path = pathlib.Path(sys.argv[1])
-crate = json.loads(path.read_bytes())
-for item in crate["index"].values():
-    if item["name"] in sys.argv[2:] and "module" in item["inner"] and item["visibility"] == "public":
-        if len(crate["paths"][str(item["id"])]["path"]) == 2:
-            item["visibility"] = "crate"
-path.write_text(json.dumps(crate))
-PYTHON
+        cargo doc --quiet --no-deps --lib "${@:2}"
 }
 
-# The format of the JSON depends on the toolchain, and its contents on this script.
-known=$cache/semver/$({ rustdoc --version; echo "$tool"; cat "$self"; } | sha256sum | cut -c-16)
-if [ ! -d "$known" ]; then
-    git cat-file -e "$baseline^{commit}" 2> /dev/null ||
-        { echo "semver.sh: commit $baseline is not in this clone; run \`git fetch --unshallow\`" >&2; exit 1; }
-    echo "describing the API of $baseline"
-    mkdir -p "$work/source" "$cache/semver"
-    git archive "$baseline" | tar -x -C "$work/source"
-    # With a wrapper, Cargo keeps these crates apart from the checkout's, and shares the dependencies.
-    (cd "$work/source" && RUSTC_WORKSPACE_WRAPPER=$(command -v env) \
-        describe "$work/baseline" --features allotment-allocator/conformance)
-    mv -T "$work/baseline" "$known.$$"
-    mv -T "$known.$$" "$known"
-fi
+# `describe_release COMMIT DIRECTORY [CRATE...]` describes these crates of a release, or all of them.
+describe_release() {
+    local source=$work/source-$1 user=$work/user-$1 packages
+    git cat-file -e "$1^{commit}" 2> /dev/null ||
+        fail "commit $1 is not in this clone; run \`git fetch --unshallow\`"
+    echo "describing the API of $1"
+    mkdir "$source" "$user"
+    git archive "$1" | tar -x -C "$source"
+    # One lock file cannot hold two packages with the same name and version.
+    sed -i '0,/^version = .*/s//version = "0.0.0"/' "$source/Cargo.toml"
+    # A package that uses the release has the checkout's versions, features and profiles. Cargo then
+    # compiles only the release's own crates, and takes their dependencies from the checkout's build.
+    cp Cargo.lock "$user"
+    cargo metadata --no-deps --format-version=1 --manifest-path "$source/Cargo.toml" |
+        python3 .ci/api/manifest.py "$PWD" "${@:3}" > "$user/Cargo.toml"
+    mapfile -t packages < <(sed -n 's/^\([a-z-]*\) = { path .*/--package=\1@0.0.0/p' "$user/Cargo.toml")
+    CARGO_INCREMENTAL=0 describe "$2" --manifest-path "$user/Cargo.toml" "${packages[@]}"
+}
 
-# The last package selects the features of the whole workspace, whose dependencies Clippy has checked.
-describe "$work/current" --package allotment-workspace-hack
+# `cargo doc --workspace` has already compiled most of this. The command line's library is no API.
+check_libraries() {
+    cargo check --quiet --locked --workspace --exclude allotment-cli --lib \
+        --message-format=json-render-diagnostics > "$work/libraries"
+}
 
+case $#:${1:-} in
+    0:) ;;
+    2:--record)
+        describe_release "$2" "$work/release"
+        check_libraries
+        python3 .ci/api/paths.py "$work/libraries" --record "$work/release" > "$work/list"
+        mv "$work/list" ".ci/api/$2.txt"
+        exit;;
+    *) fail "unknown arguments \"$*\"; pass nothing, or --record COMMIT";;
+esac
+
+tool=$(cargo semver-checks --version 2> /dev/null) ||
+    fail 'cargo-semver-checks is not installed; run `bash .ci/install.sh`'
 status=0
-for crate in "${frozen[@]}"; do
-    file=allotment_${crate//-/_}.json
-    sum=$(sha256sum < "$work/current/$file")
-    if [ "$sum" = "$(cat "$known/$crate.passed" 2> /dev/null)" ]; then
+
+# --- Every crate keeps its released names --------------------------------------------------
+check_libraries
+lists=()
+for release in "${!frozen[@]}"; do lists+=(".ci/api/$release.txt"); done
+python3 .ci/api/paths.py "$work/libraries" --check "${lists[@]}" || status=1
+
+# --- The frozen crates stay compatible -----------------------------------------------------
+# The format of the JSON depends on the toolchain, and its contents on these scripts.
+known=$cache/semver/$({ rustdoc --version; echo "$tool"; cat "$self" .ci/api/{manifest,prune}.py; } | sha256sum | cut -c-16)
+mkdir -p "$known/passed"
+for release in "${!frozen[@]}"; do
+    [ ! -d "$known/$release" ] || continue
+    # shellcheck disable=SC2086 # The value is a list of crates.
+    describe_release "$release" "$work/$release" ${frozen[$release]}
+    python3 .ci/api/prune.py "$work/$release"/*.json
+    mv -T "$work/$release" "$known/$release.$$"
+    mv -T "$known/$release.$$" "$known/$release"
+done
+
+# `stamp CRATE FILE` names the file whose existence shows that the crate has passed with this content.
+stamp() { echo "$known/passed/$1-$(sha256sum < "$2" | cut -c-32)"; }
+
+# A crate needs no new description while the compiler's metadata for it stays the same.
+declare -A changed=()
+for crate in $(printf '%s\n' "${frozen[@]}" | tr ' ' '\n' | sort -u); do
+    metadata=$(grep -o "[^\"]*/liballotment_${crate//-/_}-[0-9a-f]*\.rmeta" "$work/libraries")
+    compiled=$(stamp "$crate" "$metadata")
+    if [ -e "$compiled" ]; then
         echo "allotment-$crate: unchanged since it last passed"
+    else
+        changed[$crate]=$compiled
+    fi
+done
+[ ${#changed[@]} != 0 ] || exit $status
+
+crates=("${!changed[@]}")
+# The last package selects the features of the whole workspace.
+describe "$work/current" --locked "${crates[@]/#/--package=allotment-}" --package allotment-workspace-hack
+python3 .ci/api/prune.py "$work/current"/*.json
+
+# `is_compatible CRATE FILE` compares the crate with each release in which it is frozen.
+is_compatible() {
+    local release result=0
+    for release in "${!frozen[@]}"; do
+        [[ " ${frozen[$release]} " = *" $1 "* ]] || continue
+        # From 0.1 to 0.2 every break would be allowed, so the release type is fixed.
+        if cargo semver-checks --release-type minor --current-rustdoc "$2" \
+            --baseline-rustdoc "$known/$release/${2##*/}" &> "$work/report"; then
+            echo "allotment-$1: compatible with $release"
+        else
+            cat "$work/report"
+            echo "allotment-$1: not compatible with $release; add a new type instead (CONTRIBUTING.md)" >&2
+            result=1
+        fi
+    done
+    return $result
+}
+
+for crate in "${crates[@]}"; do
+    file=$work/current/allotment_${crate//-/_}.json
+    described=$(stamp "$crate" "$file.sum")
+    if [ -e "$described" ]; then
+        echo "allotment-$crate: has the API that last passed"
+    elif ! is_compatible "$crate" "$file"; then
+        status=1
         continue
     fi
-    # From 0.1 to 0.2 every break would be allowed, so the release type is fixed.
-    if cargo semver-checks --release-type minor \
-        --baseline-rustdoc "$known/$file" --current-rustdoc "$work/current/$file" &> "$work/report"; then
-        echo "$sum" > "$known/$crate.passed"
-        echo "allotment-$crate: compatible with $baseline"
-    else
-        cat "$work/report"
-        echo "allotment-$crate: not compatible with $baseline; add a new type instead (CONTRIBUTING.md)" >&2
-        status=1
-    fi
+    touch "$described" "${changed[$crate]}"
 done
 exit $status
