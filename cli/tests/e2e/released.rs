@@ -2,7 +2,9 @@
 //! wrote registry, agent checkpoints, queue and services' keys of format 1, and was ended by `kill
 //! -9`.
 
+mod all_formats;
 mod flags;
+mod recorded;
 mod replicated;
 mod secured;
 

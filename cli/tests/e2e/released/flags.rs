@@ -1,15 +1,23 @@
-//! Every command and long flag of release `0a7d05c` is still accepted.
+//! Every command and long flag of a release is still accepted. The recording scripts in
+//! `cli/tests/fixtures` wrote the lists from each release's help.
 
 use crate::common::allot;
 
-/// Written by `record.sh` from that release's help.
-const FLAGS: &str = include_str!("../../fixtures/0a7d05c-flags.txt");
-
 #[test]
 fn the_commands_and_flags_of_0a7d05c_are_accepted() {
-    assert!(FLAGS.lines().count() > 50, "the recording is incomplete");
+    assert_accepted(include_str!("../../fixtures/0a7d05c-flags.txt"));
+}
+
+#[test]
+fn the_commands_and_flags_of_d03e755d_are_accepted() {
+    assert_accepted(include_str!("../../fixtures/d03e755d-flags.txt"));
+}
+
+#[track_caller]
+fn assert_accepted(recorded: &str) {
+    assert!(recorded.lines().count() > 50, "the recording is incomplete");
     let mut rejected = Vec::new();
-    for line in FLAGS.lines() {
+    for line in recorded.lines() {
         let (command, flags) = line.split_once(':').unwrap();
         let words: Vec<_> = command.split_whitespace().collect();
         let help = allot(&[&words[..], &["--help"]].concat()).ok();

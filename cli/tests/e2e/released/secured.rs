@@ -2,155 +2,25 @@
 //! `cli/tests/fixtures/record.sh` wrote them with that release's binary.
 
 use std::fs;
-use std::io::Write as _;
-use std::path::PathBuf;
 use std::process::Command;
 
 use allotment_security::Invitation;
 use serde_json::{Value, json};
 
-use super::{FIXTURES, build_recorded_clock};
-use crate::common::{
-    ComponentProcess, FinishedCommand, command, curl, eventually, finish, free_port, require_root,
-    temp_dir,
-};
+use super::recorded::{ADMIN, Recorded};
+use crate::common::{curl, eventually, finish, require_root};
 
-const RECORDED_MASTER: &str = "127.0.0.1:5050";
-const ADMIN: &str = "master/admin.pem";
+const RELEASE: &str = "0a7d05c";
 
-/// The recorded cluster an hour later. No component gets a token: each has its old certificate.
-struct Recorded {
-    master: String,
-    processes: Vec<ComponentProcess>,
-    files: tempfile::TempDir,
-}
-
-impl Recorded {
-    /// Starts the master. `tar_flags` choose what is unpacked.
-    fn start(tar_flags: &[&str]) -> Self {
-        let mut cluster = Self {
-            master: format!("127.0.0.1:{}", free_port()),
-            processes: Vec::new(),
-            files: temp_dir(),
-        };
-        let mut tar = Command::new("tar");
-        tar.args(["xzf", &format!("{FIXTURES}/0a7d05c.tar.gz")]);
-        finish(tar.args(tar_flags).current_dir(&cluster.files)).ok();
-
-        build_recorded_clock(cluster.files.path());
-
-        // Credentials name the master, whose port differs from the recording.
-        let mut find = Command::new("find");
-        let found = finish(find.arg(cluster.files.path()).args(["-name", "*.pem"]));
-        for file in found.ok().lines() {
-            let held = fs::read_to_string(file).unwrap();
-            fs::write(file, held.replace(RECORDED_MASTER, &cluster.master)).unwrap();
-        }
-
-        cluster.start_master();
-        cluster
-    }
-
-    fn start_master(&mut self) {
-        let port = self.master.replace("127.0.0.1:", "--port=");
-        self.component(&["master", &port, "--data=master"]);
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.files.path().join(name)
-    }
-
-    fn read(&self, name: &str) -> String {
-        let content = fs::read_to_string(self.path(name)).unwrap();
-        content.trim().to_owned()
-    }
-
-    fn command(&self, args: &[&str]) -> Command {
-        let mut command = command(args);
-        command.env("LD_PRELOAD", self.path("clock.so"));
-        command.current_dir(&self.files);
-        command
-    }
-
-    /// Returns its URL.
-    fn component(&mut self, args: &[&str]) -> String {
-        let mut process = ComponentProcess::start_command(self.command(args));
-        let url = process.ready(args[0]);
-        self.processes.push(process);
-        url
-    }
-
-    fn framework(&mut self, name: &str, flags: &[&str]) -> String {
-        let credentials = format!("--credentials={name}.pem");
-        let url = self.component(&[&[name, "--port=0", &credentials], flags].concat());
-        // Until then, commands would go to its recorded address.
-        eventually("the framework has subscribed", || {
-            (self.row("framework", "name", name)["state"] == "connected").then_some(())
-        });
-        url
-    }
-
-    /// Starts one of the two recorded agents, before any framework, and removes the other.
-    fn agent(&mut self, name: &str, flags: &[&str]) {
-        // With a quota, a master offers nothing until the agents that it knew at its start are back.
-        let other = if name == "plain" { "isolated" } else { "plain" };
-        eventually("the other agent is removed", || {
-            (self.by(ADMIN, &["node", "remove", other]).code == 0).then_some(())
-        });
-        assert_eq!(self.processes.remove(0).terminate(), 0);
-        self.start_master();
-
-        let common = [
-            "agent",
-            "--port=0",
-            "--resources=cpus:4;mem:2048;disk:4096;ports:[31000-31009]",
-            "--tasks-end-with-agent",
-            "--hostname",
-            name,
-            "--work-dir",
-            name,
-        ];
-        self.component(&[&common, flags].concat());
-    }
-
-    fn by(&self, credentials: &str, args: &[&str]) -> FinishedCommand {
-        finish(self.command(args).env("ALLOT_CREDENTIALS", credentials))
-    }
-
-    /// The administrator's answer, as soon as the component is up.
-    #[track_caller]
-    fn ask(&self, args: &[&str]) -> Value {
-        eventually(&format!("allot {args:?} answers"), || {
-            let ended = self.by(ADMIN, &[args, &["--output=json"]].concat());
-            (ended.code == 0).then(|| ended.json())
-        })
-    }
-
-    /// The row of `allot KIND list` with this value.
-    #[track_caller]
-    fn row(&self, kind: &str, key: &str, value: &str) -> Value {
-        let rows = self.ask(&[kind, "list"]);
-        let found = rows
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|row| row[key] == value);
-        found
-            .unwrap_or_else(|| panic!("no {value} in {rows}"))
-            .clone()
-    }
-}
-
-impl Drop for Recorded {
-    fn drop(&mut self) {
-        while let Some(process) = self.processes.pop() {
-            if std::thread::panicking() {
-                let _ = writeln!(std::io::stderr(), "{}", process.stderr());
-            } else {
-                assert_eq!(process.terminate(), 0);
-            }
-        }
-    }
+/// Starts one of the two recorded agents, before any framework, and removes the other.
+fn start_only_agent(cluster: &mut Recorded, name: &str, flags: &[&str]) {
+    // With a quota, a master offers nothing until the agents that it knew at its start are back.
+    let other = if name == "plain" { "isolated" } else { "plain" };
+    eventually("the other agent is removed", || {
+        (cluster.by(ADMIN, &["node", "remove", other]).code == 0).then_some(())
+    });
+    cluster.restart_master();
+    cluster.start_agent(name, flags);
 }
 
 /// Only root can use the directory of the agent with the image.
@@ -158,7 +28,7 @@ const WITHOUT_IMAGES: &[&str] = &["--exclude=./isolated"];
 
 #[test]
 fn the_registry_and_credentials_of_0a7d05c_are_valid() {
-    let cluster = Recorded::start(WITHOUT_IMAGES);
+    let cluster = Recorded::start(RELEASE, WITHOUT_IMAGES);
     let role = cluster.ask(&["role", "show", "eng"]);
     assert_eq!([&role["weight"], &role["limits"][0]["value"]], [2.0, 3.0]);
 
@@ -189,9 +59,13 @@ fn the_registry_and_credentials_of_0a7d05c_are_valid() {
 
 #[test]
 fn the_agent_apps_jobs_and_spark_applications_of_0a7d05c_are_recovered() {
-    let mut cluster = Recorded::start(WITHOUT_IMAGES);
+    let mut cluster = Recorded::start(RELEASE, WITHOUT_IMAGES);
     let recorded = cluster.row("node", "hostname", "plain");
-    cluster.agent("plain", &["--isolation=none", "--no-switch-user"]);
+    start_only_agent(
+        &mut cluster,
+        "plain",
+        &["--isolation=none", "--no-switch-user"],
+    );
     cluster.framework("services", &[]);
     cluster.framework("batch", &["--data=batch"]);
     cluster.framework("spark", &[]);
@@ -240,7 +114,7 @@ fn the_agent_apps_jobs_and_spark_applications_of_0a7d05c_are_recovered() {
 #[test]
 #[ignore = "needs curl"]
 fn the_passwords_and_spark_tokens_of_0a7d05c_are_valid() {
-    let mut cluster = Recorded::start(WITHOUT_IMAGES);
+    let mut cluster = Recorded::start(RELEASE, WITHOUT_IMAGES);
     let [services, spark] =
         ["services", "spark"].map(|name| cluster.framework(name, &[]).replace("http:", "https:"));
     cluster.ask(&["app", "list"]);
@@ -267,7 +141,7 @@ fn the_images_and_networks_of_0a7d05c_are_recovered() {
     require_root();
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     finish(Command::new("ip").args(["link", "set", "lo", "up"])).ok();
-    let mut cluster = Recorded::start(&[]);
+    let mut cluster = Recorded::start(RELEASE, &[]);
     let records = |cluster: &Recorded| -> Vec<String> {
         let files = fs::read_dir(cluster.path("isolated/network/containers")).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
@@ -275,7 +149,7 @@ fn the_images_and_networks_of_0a7d05c_are_recovered() {
     };
     let (subnet, old) = (cluster.read("isolated/network/subnet"), records(&cluster));
     assert_eq!(old.len(), 1);
-    cluster.agent("isolated", &["--network-pool=10.99.0.0/16"]);
+    start_only_agent(&mut cluster, "isolated", &["--network-pool=10.99.0.0/16"]);
 
     // It is not run: an image of that release needs its registry once more (docs/upgrades.md).
     eventually("the old image is listed", || {
