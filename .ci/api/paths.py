@@ -121,7 +121,8 @@ def escape(path: str) -> str:
 def mention(path: str, member: str) -> str:
     """Returns a statement that compiles only if the member is public."""
     if member.startswith("."):
-        return f"let {escape(path)} {{ {escape(member[1:])}: _, .. }} = loop {{}};"
+        # Rust would check a field's privacy in a pattern only if there were no inference errors.
+        return f"let it @ {escape(path)} {{ .. }} = loop {{}}; let _ = it.{escape(member[1:])};"
     if member.endswith("{}"):
         return f"if let {escape(f'{path}::{member[:-2]}')} {{ .. }} = loop {{}} {{}}"
     return f"let _ = {escape(f'{path}::{member}')};"
