@@ -3,6 +3,9 @@
 use crate::accounts::DYNAMIC_PREFIX;
 use crate::rights::{Caller, Denied, Grant, Object, Right, Scope};
 
+/// The store namespace of `allot stack`, which all teams share. Its keys are `TABLE/TEAM/...`.
+pub const STACKS_NAMESPACE: &str = "allotment/stacks";
+
 /// Ends the app's part of a task id that Marathon or *services* made.
 const INSTANCE_MARK: &str = ".instance-";
 

@@ -3,10 +3,11 @@
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{
-    AccessView, ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest,
+    AccessView, CallerView, ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest,
+    WhoAmIRequest,
 };
 use allotment_security::teams;
-use allotment_security::{Caller, Object, Right};
+use allotment_security::{Caller, Object, PrincipalKind, Right};
 use hyper::Method;
 use serde::Serialize;
 use serde_json::json;
@@ -23,6 +24,26 @@ pub async fn client(ctx: &ClusterClient) -> anyhow::Result<AccessClient<LeaderCh
 pub async fn list(ctx: &ClusterClient) -> anyhow::Result<AccessView> {
     let answer = client(ctx).await?.list(ListAccessRequest {}).await;
     Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
+}
+
+/// The caller's identity and permissions, as the masters see them.
+pub async fn who_am_i(ctx: &ClusterClient) -> anyhow::Result<CallerView> {
+    let answer = client(ctx).await?.who_am_i(WhoAmIRequest {}).await;
+    Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
+}
+
+/// The caller that the masters describe. The servers enforce its permissions.
+pub fn caller_of(view: &CallerView) -> Caller {
+    let rights = view.rights.iter();
+    let grants = rights.filter_map(|right| right.parse().ok()).collect();
+    match &view.name {
+        _ if view.unlimited() => Caller::anybody(),
+        Some(name) if view.kind() == PrincipalKind::Program.as_str() => {
+            Caller::new(PrincipalKind::Program, name, grants)
+        }
+        Some(name) => Caller::new(PrincipalKind::User, name, grants),
+        None => Caller::anonymous(grants),
+    }
 }
 
 pub async fn change(ctx: &ClusterClient, change: Change) -> anyhow::Result<ChangeAccessResponse> {

@@ -21,6 +21,9 @@ use crate::failure::CliError;
 use crate::leader::{LeaderChannel, RETRY_TIMEOUT};
 use crate::rpc::PeerComponent;
 
+/// The secret with the settings and keys of Kubernetes' control plane, if the cluster has one.
+pub const KUBERNETES_INSTALLATION: &str = "/kubernetes/installation";
+
 /// How long the masters may take to respond before the default address is used, or before
 /// their leader is looked up again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -36,6 +36,14 @@ pub fn usage(error: impl fmt::Display) -> anyhow::Error {
     CliError::Usage(error.to_string()).into()
 }
 
+/// The error for something that this build of `allot` lacks, because a Cargo feature was off.
+pub fn left_out(what: &str, feature: &str) -> CliError {
+    CliError::Usage(format!(
+        "{what} is not in this build, which lacks the feature `{feature}`; to get every feature, \
+         run `cargo build` or `cargo install --locked --path cli`"
+    ))
+}
+
 /// Whether the error means that the reader of the output closed the pipe.
 pub fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use allotment_proto::allot;
 use allotment_proto::allot::store_server::Store;
 use allotment_proto::allot::store_watch_event::Event as StoreWatchEventKind;
+use allotment_security::teams::STACKS_NAMESPACE;
 use allotment_security::{Object, PrincipalKind, Right};
 use futures_util::StreamExt as _;
 use tonic::{Request as GrpcRequest, Response, Status};
@@ -170,9 +171,6 @@ fn watch_events(update: StoreWatchUpdate) -> BoxStream<allot::StoreWatchEvent> {
         }
     }
 }
-
-/// The namespace of `allot stack`, which all teams share. Its keys are `TABLE/TEAM/...`.
-const STACKS_NAMESPACE: &str = "allotment/stacks";
 
 /// The namespace in which `allot backup` records its last success. Only administrators write it,
 /// because a forged record would silence the backup alerts.

@@ -16,7 +16,7 @@ use super::remote::{items, text};
 use crate::model::listing::ListFilter;
 
 /// `frameworks/stacks/src/engine/state.rs` defines the keys.
-const NAMESPACE: &str = "allotment/stacks";
+const NAMESPACE: &str = allotment_security::teams::STACKS_NAMESPACE;
 
 async fn entries(visit: &WebUiRequest, prefix: String) -> Result<Vec<(String, Value)>, WebUiError> {
     let namespace = NAMESPACE.to_owned();

@@ -5,7 +5,7 @@
 //! - [`submit`]: sends the jobs of a submit file. `spool`: file transfer to and from a remote
 //!   queue.
 //! - [`failover`]: calls that continue at the next leader. [`summaries`]: long lists, and waiting.
-//! - [`interactive`]: signals and shells of interactive jobs.
+//! - [`interactive`]: signals and shells of interactive jobs. [`history`]: requests for replays.
 //! - [`account`]: fair-share accounts. `ids`: job ids. `files`: text files.
 //! - `output`: the destination of command output ([`CommandOutput`]).
 //!
@@ -15,6 +15,7 @@
 pub mod account;
 pub mod failover;
 pub(crate) mod files;
+pub mod history;
 mod ids;
 pub mod interactive;
 mod output;

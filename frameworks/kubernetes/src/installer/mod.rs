@@ -12,6 +12,7 @@ mod status;
 mod up;
 
 use allotment_operator::ClusterClient;
+use allotment_operator::discover::KUBERNETES_INSTALLATION as INSTALLATION;
 use allotment_operator::failure::CliError;
 use allotment_proto::allot::SecretPath;
 use allotment_proto::allot::secrets_client::SecretsClient;
@@ -22,9 +23,6 @@ pub use self::restore::restore;
 pub use self::status::{PlaneNodeStatus, status};
 pub use self::up::{InstallOptions, install};
 use crate::plane::Installation;
-
-/// The secret with the settings and keys.
-const INSTALLATION: &str = "/kubernetes/installation";
 
 /// The stored settings and keys, if `up` has run.
 async fn find_installation(ctx: &ClusterClient) -> anyhow::Result<Option<Installation>> {

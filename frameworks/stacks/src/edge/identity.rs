@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use allotment_operator::ClusterClient;
 use allotment_operator::failure::CliError;
-use allotment_proto::allot::WhoAmIRequest;
-use allotment_proto::allot::access_client::AccessClient;
-use allotment_security::{Caller, Object, PrincipalKind, Right};
+use allotment_operator::{ClusterClient, access};
+use allotment_security::{Caller, Object, Right};
 
 use crate::StackName;
 
@@ -20,26 +18,10 @@ pub struct StackCallerIdentity {
 
 impl StackCallerIdentity {
     pub async fn find(ctx: &ClusterClient) -> anyhow::Result<Self> {
-        let answer = AccessClient::new(ctx.leader().await?)
-            .who_am_i(WhoAmIRequest {})
-            .await;
-        let view = answer.map_err(|status| ctx.refused(&status))?.into_inner();
-        let grants = view
-            .rights
-            .iter()
-            .filter_map(|right| right.parse().ok())
-            .collect();
-        let caller = match &view.name {
-            _ if view.unlimited() => Caller::anybody(),
-            Some(name) if view.kind() == PrincipalKind::Program.as_str() => {
-                Caller::new(PrincipalKind::Program, name, grants)
-            }
-            Some(name) => Caller::new(PrincipalKind::User, name, grants),
-            None => Caller::anonymous(grants),
-        };
+        let view = access::who_am_i(ctx).await?;
         Ok(Self {
             is_secured: !view.unlimited() || view.name.is_some(),
-            caller,
+            caller: access::caller_of(&view),
         })
     }
 
@@ -49,7 +31,7 @@ impl StackCallerIdentity {
 
     /// The teams whose stacks the caller may change.
     pub fn teams(&self) -> BTreeSet<String> {
-        allotment_operator::access::stack_teams(&self.caller)
+        access::stack_teams(&self.caller)
     }
 
     /// Qualifies a stack name with a team. A member of exactly one team may omit it.

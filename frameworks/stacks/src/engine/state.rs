@@ -17,7 +17,7 @@ use super::run::{StackCluster, StackFault};
 use crate::{Resource, Stack, StackName, StackResourceKey};
 
 /// The namespace of all stacks.
-pub const NAMESPACE: &str = "allotment/stacks";
+pub const NAMESPACE: &str = allotment_security::teams::STACKS_NAMESPACE;
 /// The start of the keys of all [`StackHead`]s.
 pub const HEADS: &str = "head/";
 
