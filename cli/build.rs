@@ -13,17 +13,25 @@ fn git(arguments: &[&str]) -> Option<String> {
     Some(text.trim().to_owned()).filter(|text| output.status.success() && !text.is_empty())
 }
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// The checked-out commit.
+fn head() -> Option<String> {
     // The reflog grows with every commit and checkout. Watching a missing file would rebuild the
     // crate every time.
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"]);
     if let Some(log) = log.filter(|log| Path::new(log).exists()) {
         println!("cargo::rerun-if-changed={log}");
     }
+    git(&["rev-parse", "--short=12", "HEAD"])
+}
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
     // This path is right for both packages.
     println!("cargo::rerun-if-changed=../cli/build.rs");
 
-    let commit = git(&["rev-parse", "--short=12", "HEAD"]);
+    // Packagers without a repository set it. An empty value keeps commits from causing a rebuild.
+    println!("cargo::rerun-if-env-changed=ALLOT_BUILD_COMMIT");
+    let commit = std::env::var("ALLOT_BUILD_COMMIT").ok().or_else(head);
+    let commit = commit.filter(|commit| !commit.is_empty());
     let commit = commit.map(|commit| format!("commit {commit}, "));
     // `PROFILE` does not name custom profiles. `OUT_DIR` is below `PROFILE/build`.
     let out = std::env::var("OUT_DIR")?;

@@ -17,8 +17,8 @@ use std::process::ExitCode;
 
 use allotment_client::enroll::{EnrollmentRequest, enroll};
 use allotment_operator::access::{change, client, list};
+use allotment_proto::allot::ChangeAccessResponse;
 use allotment_proto::allot::change_access_request::Change;
-use allotment_proto::allot::{ChangeAccessResponse, WhoAmIRequest};
 use allotment_security::Invitation;
 use serde_json::json;
 
@@ -72,8 +72,7 @@ pub(crate) async fn login(ctx: &CliContext, args: LoginArgs) -> anyhow::Result<E
 
 /// Runs `allot whoami`.
 pub(crate) async fn whoami(ctx: &CliContext) -> anyhow::Result<ExitCode> {
-    let answer = client(ctx).await?.who_am_i(WhoAmIRequest {}).await;
-    let caller = answer.map_err(|status| ctx.refused(&status))?.into_inner();
+    let caller = allotment_operator::access::who_am_i(ctx).await?;
     let identity = match (&caller.kind, &caller.name) {
         (Some(kind), Some(name)) => format!("{kind} {name}"),
         _ => "anonymous".to_owned(),

@@ -1,15 +1,12 @@
-//! HTCondor's and Slurm's commands, which are this program invoked under their names.
+//! HTCondor's commands, which are this program invoked under their names.
 //!
-//! [`allotment_batch::condor`] and [`allotment_slurm`] implement them. This file installs them and
-//! connects them to the cluster.
+//! [`allotment_batch::condor`] implements them. This file installs them and connects them to the
+//! cluster, which Slurm's commands need too.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use allotment_batch::condor::{
-    self, Addresses, CondorPool, PoolConnector, TOOLS, TaskCommand, Tool,
-};
+use allotment_batch::condor::{self, Addresses, CondorPool, PoolConnector, TOOLS, TaskCommand};
 use allotment_proto::allot::AgentView;
 use allotment_security::Credentials;
 use anyhow::Context as _;
@@ -22,22 +19,6 @@ use crate::exit::CliError;
 use crate::output;
 use crate::queue::StdioOutput;
 use crate::rpc::{self, PeerComponent};
-
-/// A command of another batch system.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Alias {
-    Condor(Tool),
-    Slurm(&'static str),
-}
-
-/// The command that this process was started as.
-pub(crate) fn invoked(program: Option<OsString>) -> Option<Alias> {
-    let program = PathBuf::from(program?);
-    let name = program.file_name()?.to_str()?;
-    let condor = TOOLS.iter().find(|(known, _)| *known == name);
-    let slurm = allotment_slurm::TOOLS.into_iter().find(|it| *it == name);
-    (condor.map(|(_, tool)| Alias::Condor(*tool))).or_else(|| slurm.map(Alias::Slurm))
-}
 
 /// Arguments of `allot install-condor` and `allot install-slurm`.
 #[derive(Debug, clap::Args)]
@@ -55,12 +36,12 @@ pub(crate) fn install_condor(ctx: &CliContext, args: &InstallArgs) -> anyhow::Re
     )
 }
 
-/// Runs `allot install-slurm`.
-pub(crate) fn install_slurm(ctx: &CliContext, args: &InstallArgs) -> anyhow::Result<ExitCode> {
-    install(ctx, args, &allotment_slurm::TOOLS)
-}
-
-fn install(ctx: &CliContext, args: &InstallArgs, names: &[&str]) -> anyhow::Result<ExitCode> {
+/// Links each name to this program.
+pub(crate) fn install(
+    ctx: &CliContext,
+    args: &InstallArgs,
+    names: &[&str],
+) -> anyhow::Result<ExitCode> {
     let program =
         std::env::current_exe().context("cannot determine the path of this executable")?;
     allotment_operator::host::create_directory(&args.dir)?;
@@ -96,20 +77,22 @@ fn install(ctx: &CliContext, args: &InstallArgs, names: &[&str]) -> anyhow::Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the command that this process was started as.
-pub(crate) async fn run(alias: Alias) -> ExitCode {
-    let result = match alias {
-        Alias::Condor(tool) => {
-            let arguments = std::env::args().skip(1).collect();
-            condor::run(tool, arguments, &Environment, &StdioOutput).await
-        }
-        Alias::Slurm(tool) => {
-            let arguments = std::env::args_os().skip(1).collect();
-            let code = allotment_slurm::run(tool, arguments, &Environment, &StdioOutput);
-            code.await.map(ExitCode::from)
-        }
+/// Runs as the executable `name`, if that is one of HTCondor's.
+pub(crate) fn try_condor(name: &str) -> Option<ExitCode> {
+    let (_, tool) = TOOLS.iter().find(|(known, _)| *known == name)?;
+    let arguments = std::env::args().skip(1).collect();
+    let command = condor::run(*tool, arguments, &Environment, &StdioOutput);
+    Some(run(Box::pin(command)))
+}
+
+/// Runs a command of another batch system, and reports a failure in its style.
+pub(crate) fn run(command: LocalBoxFuture<'_, anyhow::Result<ExitCode>>) -> ExitCode {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = match runtime.enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return crate::exit::report(&error.into()),
     };
-    match result {
+    match runtime.block_on(command) {
         Ok(code) => code,
         Err(error) if crate::exit::is_closed_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
@@ -122,7 +105,7 @@ pub(crate) async fn run(alias: Alias) -> ExitCode {
 }
 
 /// Uses environment variables for the settings that a command's options omit.
-struct Environment;
+pub(crate) struct Environment;
 
 impl PoolConnector for Environment {
     fn pool(&self, addresses: Addresses) -> anyhow::Result<Box<dyn CondorPool>> {

@@ -8,11 +8,11 @@ use futures_util::FutureExt as _;
 
 use crate::components::shipped;
 use crate::context::{self, COMMON_HEADING, CliContext, ConnectionArgs};
+use crate::parts::command::{PartInvocation, suggest_feature};
 use crate::{
     access, aliases, app, backup, completions, components, conventions, demo, doctor, events,
-    framework, function, help, image, ingress, job, kubernetes, local, manual, map, network, node,
-    output, pool, ps, replica, role, run, serve, setup, sim, stack, status, store, task, top,
-    usage, volume, why,
+    framework, help, image, ingress, job, local, manual, network, node, output, ps, replica, role,
+    run, serve, setup, status, store, task, top, usage, volume, why,
 };
 
 /// The release, the commit if it is known, and the build profile.
@@ -83,18 +83,8 @@ pub(crate) enum AllotCommand {
     App(app::AppArgs),
     /// Submit and manage batch jobs
     Job(job::JobArgs),
-    /// Deploy and call functions (AWS Lambda handlers)
-    Function(function::FunctionArgs),
-    /// Run a command or function over many inputs, and print the results in order
-    ///
-    /// It takes GNU parallel's replacement strings and many of its flags.
-    ///
-    /// Example: `allot map ./count {} ::: parts/*.txt`
-    Map(Box<map::MapArgs>),
-    /// Run Kubernetes workloads with kubectl and helm
-    Kubernetes(Box<kubernetes::KubernetesArgs>),
-    /// Deploy a whole site from a TOSCA, CloudFormation or Heat template
-    Stack(Box<stack::StackArgs>),
+    #[command(flatten)]
+    Part(PartInvocation),
     /// List your apps, jobs, functions and other work in all frameworks
     ///
     /// Example: `allot ps --watch`
@@ -105,8 +95,6 @@ pub(crate) enum AllotCommand {
     Logs(ps::LogsArgs),
     /// List, drain and manage nodes (agents)
     Node(node::NodeArgs),
-    /// Manage pools of agents that grow with demand (autoscaling)
-    Pool(pool::PoolArgs),
     /// Show subnets, service names, virtual IPs, published ports, routes and network problems
     ///
     /// Example: `allot network --output json`
@@ -175,16 +163,10 @@ pub(crate) enum AllotCommand {
     /// Check this host and the cluster, and print a fix for each problem
     #[command(after_help = doctor::HELP)]
     Doctor,
-    /// Simulate clusters in virtual time
-    Sim(sim::SimArgs),
     /// Install HTCondor-compatible commands, such as `condor_submit`, for the batch queue
     ///
     /// Example: `allot install-condor ~/.local/bin`
     InstallCondor(aliases::InstallArgs),
-    /// Install Slurm-compatible commands, such as `sbatch`, for the batch queue
-    ///
-    /// Example: `allot install-slurm ~/.local/bin`
-    InstallSlurm(aliases::InstallArgs),
     /// Serve the files of a directory over HTTP
     ///
     /// Example: `allot serve --dir public --port 8000`
@@ -214,10 +196,9 @@ impl AllotCommand {
             Self::Login(_)
                 | Self::Setup(_)
                 | Self::InstallCondor(_)
-                | Self::InstallSlurm(_)
                 | Self::Manual(_)
                 | Self::Completions(_)
-        ) || matches!(self, Self::Sim(args) if !args.reads_cluster());
+        ) || matches!(self, Self::Part(part) if !part.0.uses_user_credentials());
         !needs_none && !self.is_server()
     }
 
@@ -237,8 +218,8 @@ impl AllotCommand {
         if let Self::Master(args) = self {
             return args.serves();
         }
-        if let Self::Kubernetes(args) = self {
-            return args.is_server();
+        if let Self::Part(part) = self {
+            return part.0.is_server();
         }
         if let Self::Shipped(args) = self {
             return args.is_server();
@@ -281,23 +262,6 @@ pub(crate) fn ingress_directory(args: impl Iterator<Item = OsString>) -> Option<
     Some((args.next()?, is_attached))
 }
 
-/// The remaining arguments of `allot function-worker -- ...`, the first process of a function's
-/// task.
-pub(crate) fn worker_runtime(args: impl Iterator<Item = OsString>) -> Option<Vec<OsString>> {
-    let mut args = args.skip(1);
-    let is_match = args.next()? == allotment_functions::worker::COMMAND && args.next()? == "--";
-    is_match.then(|| args.collect())
-}
-
-/// The remaining arguments of `allot job-node ...`, which runs in the containers of Slurm jobs.
-pub(crate) fn job_node_arguments(
-    mut args: impl Iterator<Item = OsString>,
-) -> Option<Vec<OsString>> {
-    let is_allot = aliases::invoked(args.next()).is_none();
-    let is_match = is_allot && args.next()? == allotment_batch::job_options::slurm::NODE_COMMAND;
-    is_match.then(|| args.collect())
-}
-
 /// Parses the command line. On a usage error, prints it and exits with 2.
 pub(crate) fn parse() -> AllotCli {
     let words: Vec<OsString> = std::env::args_os().collect();
@@ -311,6 +275,7 @@ pub(crate) fn parse() -> AllotCli {
             let words =
                 Vec::from_iter(words.iter().map(|word| word.to_string_lossy().into_owned()));
             conventions::suggest_client(&command, &words, &mut error);
+            suggest_feature(&mut error);
             error.exit()
         });
     context::keep_to_one_cluster(&mut matches);
@@ -390,14 +355,10 @@ pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
         AllotCommand::Run(args) => run::run(&ctx, args).boxed_local(),
         AllotCommand::App(args) => app::run(&ctx, args).boxed_local(),
         AllotCommand::Job(args) => job::run(&ctx, args).boxed_local(),
-        AllotCommand::Function(args) => function::run(&ctx, args).boxed_local(),
-        AllotCommand::Map(args) => map::run(&ctx, *args).boxed_local(),
-        AllotCommand::Kubernetes(args) => kubernetes::run(&ctx, *args).boxed_local(),
-        AllotCommand::Stack(args) => stack::run(&ctx, *args).boxed_local(),
+        AllotCommand::Part(part) => part.0.run(&ctx),
         AllotCommand::Ps(args) => ps::list(&ctx, args).boxed_local(),
         AllotCommand::Logs(args) => ps::logs(&ctx, args).boxed_local(),
         AllotCommand::Node(args) => node::run(&ctx, args).boxed_local(),
-        AllotCommand::Pool(args) => pool::run(&ctx, args).boxed_local(),
         AllotCommand::Network(args) => network::run(&ctx, args).boxed_local(),
         AllotCommand::Ingress(args) => ingress::run(&ctx, args).boxed_local(),
         AllotCommand::Image(args) => image::run(&ctx, args).boxed_local(),
@@ -425,9 +386,7 @@ pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
         AllotCommand::Secure(args) => access::secure::run(&ctx, args).boxed_local(),
         AllotCommand::Why(ref args) => why::run(&ctx, args).boxed_local(),
         AllotCommand::Doctor => doctor::run(&ctx).boxed_local(),
-        AllotCommand::Sim(ref args) => sim::run(&ctx, args).boxed_local(),
         AllotCommand::InstallCondor(args) => return aliases::install_condor(&ctx, &args),
-        AllotCommand::InstallSlurm(args) => return aliases::install_slurm(&ctx, &args),
         AllotCommand::Serve(ref args) => serve::run(args).boxed_local(),
         AllotCommand::Manual(args) => return manual::run(&args),
         AllotCommand::Completions(args) => return completions::run(&args),

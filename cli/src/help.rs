@@ -81,7 +81,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
 /// Each heading with its commands. The shipped frameworks follow the other components.
 pub(crate) fn groups() -> [(&'static str, Vec<&'static str>); 5] {
     GROUPS.map(|(heading, names)| {
-        let frameworks = crate::components::shipped::names().filter(|_| heading == COMPONENTS);
+        let frameworks = crate::components::shipped::all_names().filter(|_| heading == COMPONENTS);
         (heading, names.iter().copied().chain(frameworks).collect())
     })
 }

@@ -8,6 +8,7 @@ use allotment_agent::{Attributes, DeclaredResources};
 use allotment_backup::OldAgents;
 use allotment_batch::core::sharing::FILE_SYSTEM_DOMAIN;
 use allotment_operator::ClusterClient;
+use allotment_operator::failure::left_out;
 use allotment_operator::host::create_directory;
 use allotment_operator::ingress;
 use allotment_routes::route::DEFAULT_GROUP;
@@ -21,7 +22,7 @@ use crate::components::cluster::{
 use crate::components::restore::RestoreFlags;
 use crate::components::shipped;
 use crate::components::{self, RunningComponent};
-use crate::{output, signals};
+use crate::{output, parts, signals};
 
 /// Arguments of `allot local`.
 #[derive(Debug, clap::Args)]
@@ -78,6 +79,10 @@ pub(crate) async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
     let (backup, ingress_port) = (args.backup.clone(), args.ingress_port);
     let settings = settings(args)?;
     let kubernetes = restore(&backup, &settings)?;
+    for name in parts::absent_frameworks().filter(|name| settings.directory.join(name).exists()) {
+        let what = format!("the {name} framework, whose data is kept but not used,");
+        output::note(&left_out(&what, name).to_string());
+    }
     // All agents share the machine, so the note is printed only for the first.
     let mut noted = false;
     let mut is_past_batch = false;
@@ -198,7 +203,7 @@ fn settings(args: LocalArgs) -> anyhow::Result<LocalClusterSettings> {
     let directory = directory
         .canonicalize()
         .with_context(|| format!("cannot find the directory {}", directory.display()))?;
-    let frameworks = shipped::SHIPPED.iter();
+    let frameworks = shipped::SHIPPED.iter().copied();
     let frameworks =
         frameworks.map(|shipped| (shipped, args.ports.of(shipped.descriptor, args.port)));
     let n_agents = usize::from(args.agents);

@@ -23,7 +23,10 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
         return Err(wrong().into());
     }
     // The Kubernetes client logs each failed request, which its callers report or retry.
-    let configured = format!("kube_client=off,kube_runtime=off,{filter}");
+    let configured = format!(
+        "kube_client=off,kube_runtime=off,{}",
+        with_containerizer(filter)
+    );
     let filter: EnvFilter = configured.parse().map_err(|_| wrong())?;
     let builder = tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
@@ -40,6 +43,21 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
         .try_init()
         .map_err(anyhow::Error::from_boxed)
         .context("cannot start logging")
+}
+
+/// Applies the filter's rules for the agent to its containerizer too, which is a crate of its own.
+/// They come first, so that an explicit rule for that crate wins.
+fn with_containerizer(filter: &str) -> String {
+    let translated = filter.split(',').filter_map(|rule| {
+        let rest = rule.strip_prefix("allotment_agent")?;
+        let is_moved =
+            rest.is_empty() || rest.starts_with(['=', '[']) || rest.starts_with("::fetcher");
+        let rest = rest
+            .strip_prefix("::containerizer")
+            .or_else(|| is_moved.then_some(rest))?;
+        Some(format!("allotment_containerizer{rest},"))
+    });
+    translated.chain([filter.to_owned()]).collect()
 }
 
 /// The filter for one of Mesos' logging levels. Only Allotment's own crates are raised, because
@@ -60,6 +78,25 @@ fn raised(configured: &str, level: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_filter_for_the_agent_covers_its_containerizer() {
+        for (rule, added) in [
+            ("allotment_agent=debug", "allotment_containerizer=debug,"),
+            (
+                "allotment_agent::containerizer::init=info",
+                "allotment_containerizer::init=info,",
+            ),
+            (
+                "allotment_agent::fetcher=off",
+                "allotment_containerizer::fetcher=off,",
+            ),
+            ("allotment_agent::core=debug", ""),
+        ] {
+            let filter = format!("warn,{rule}");
+            assert_eq!(with_containerizer(&filter), format!("{added}{filter}"));
+        }
+    }
 
     #[test]
     fn a_logging_level_never_lowers_the_configured_one() {

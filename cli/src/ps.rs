@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_operator::task;
-use allotment_stacks::edge::identity::StackCallerIdentity;
+use allotment_operator::{access, task};
 use clap::ValueEnum as _;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -16,9 +15,10 @@ use crate::context::CliContext;
 use crate::exit::{CliError, usage};
 use crate::explanations::{self, FrameworkEndpoint};
 use crate::output::{self, WatchArgs};
+use crate::parts::{OptionalPart, PARTS};
 use crate::task_io::logs::{LogArgs, print_task_log};
 use crate::work::{WorkItem, WorkKind};
-use crate::{app, function, job, kubernetes, spark};
+use crate::{app, job};
 
 /// How long one framework may delay the list.
 const FRAMEWORK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,11 +57,17 @@ async fn work_of(
             Ok([jobs?, schedules.unwrap_or_default()].concat())
         }
         .boxed_local(),
-        "functions" => function::work(ctx).boxed_local(),
-        "spark" => spark::work(ctx).boxed_local(),
-        "kubernetes" => kubernetes::work(ctx).boxed_local(),
-        "pools" => return Some(Ok(Vec::new())),
-        _ => return None,
+        name => {
+            let has_framework = |part: &&OptionalPart| {
+                part.feature == name && (part.is_shipped_framework || !part.work_kinds.is_empty())
+            };
+            let part = PARTS.iter().find(has_framework)?;
+            match part.code("its client").map(|code| code.work) {
+                Ok(Some(work)) => (work.list)(ctx),
+                Err(error) if !part.work_kinds.is_empty() => return Some(Err(error.into())),
+                _ => return Some(Ok(Vec::new())),
+            }
+        }
     };
     if !framework.is_connected {
         return Some(Err(anyhow::anyhow!(
@@ -113,7 +119,7 @@ async fn gather(ctx: &CliContext) -> anyhow::Result<Vec<WorkItem>> {
 
 /// Runs `allot ps`.
 pub(crate) async fn list(ctx: &CliContext, args: PsArgs) -> anyhow::Result<ExitCode> {
-    let caller = StackCallerIdentity::find(ctx).await?.caller;
+    let caller = access::caller_of(&access::who_am_i(ctx).await?);
     // An administrator's jobs have the name of their Unix user.
     let users = [
         caller.name().map(str::to_owned),
@@ -235,9 +241,16 @@ pub(crate) async fn logs(
         WorkKind::App => return app::logs(ctx, &name, log).await,
         WorkKind::Job => return job::logs(ctx, &name, log).await,
         WorkKind::Schedule => return job::schedule_logs(ctx, &name, log).await,
-        WorkKind::Function | WorkKind::Map => function::logs(ctx, &name, log).await?,
-        WorkKind::Spark => spark::logs(ctx, &name, log).await?,
-        WorkKind::Pod => kubernetes::logs(ctx, &name, log).await?,
+        WorkKind::Function | WorkKind::Map | WorkKind::Spark | WorkKind::Pod => {
+            for part in PARTS.iter().filter(|part| part.work_kinds.contains(&kind)) {
+                let code = part.code(&format!("`allot logs {}`", kind.name()))?;
+                if let Some(work) = code.work {
+                    return (work.logs)(ctx, &name, log)
+                        .await
+                        .map(|()| ExitCode::SUCCESS);
+                }
+            }
+        }
         WorkKind::Run | WorkKind::Framework => others::logs(ctx, &name, log).await?,
         WorkKind::Task => print_task_log(&task::find(ctx, &name).await?, log, ctx.output).await?,
     }

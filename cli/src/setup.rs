@@ -18,6 +18,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use allotment_client::enroll::{EnrollmentRequest, enroll_as};
+use allotment_operator::failure::left_out;
 use allotment_operator::host::hostname;
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::change_access_request::Change;
@@ -188,6 +189,9 @@ fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
         )?,
         None => default_name,
     };
+    for name in crate::parts::absent_frameworks() {
+        output::note(&left_out(&format!("the {name} framework"), name).to_string());
+    }
     let names: Vec<&str> = UNITS.iter().map(|unit| unit.name()).collect();
     let (all, choices) = (names.join(","), names.join(", "));
     let all = if join.is_some() { BY_TOKEN } else { &all };

@@ -214,7 +214,7 @@ impl StoreCommandClient<'_> {
         }
         // A team may use its part of the stacks' namespace, which has no fence.
         let fence = match namespace {
-            allotment_stacks::engine::NAMESPACE => Vec::new(),
+            allotment_security::teams::STACKS_NAMESPACE => Vec::new(),
             _ => self.entries(namespace, EPOCH).await?,
         };
         let reload = reload_ops(&fence)

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use allotment_functions::definition::{FunctionDefinitionError, parse_reference};
 use allotment_proto::allot::ScalarView;
 use allotment_services::core::options;
 use jiff::tz::TimeZone;
@@ -71,11 +70,6 @@ pub(crate) fn delay(text: &str) -> Result<Duration, &'static str> {
 pub(crate) fn shutdown_delay(text: &str) -> Result<Duration, String> {
     let delay = options::duration(text).filter(|delay| *delay <= options::SHUTDOWN_DELAY_MAX);
     delay.ok_or_else(|| "use a duration from 0s to 1h, such as 5s".to_owned())
-}
-
-/// Parses a function's `NAME` or `NAME@ROLE`.
-pub(crate) fn name(text: &str) -> Result<String, FunctionDefinitionError> {
-    parse_reference(text)
 }
 
 /// The environment that `--env-file` and `--env` describe.

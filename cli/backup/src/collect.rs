@@ -13,15 +13,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::replication::{self, GroupRegistry, ReplicationError};
-use allotment_kubernetes::installer::installation;
 use allotment_master::edge::BACKUP_FILE_METADATA;
-use allotment_operator::failure::CliError;
 use allotment_operator::rpc::{self, PeerComponent};
 use allotment_operator::{ClusterClient, access, base_url, clock, discover, framework, master};
 use allotment_proto::allot::masters_client::MastersClient;
+use allotment_proto::allot::secrets_client::SecretsClient;
 use allotment_proto::allot::store_client::StoreClient;
 use allotment_proto::allot::{
-    BackupChunk, BackupRequest, GetMasterStatusRequest, StoreListRequest,
+    BackupChunk, BackupRequest, GetMasterStatusRequest, SecretPath, StoreListRequest,
 };
 use allotment_security::Credentials;
 use anyhow::Context as _;
@@ -108,16 +107,16 @@ impl PartCollector<'_> {
     }
 
     async fn copy_kubernetes(&mut self) -> Result<(), BackupError> {
-        let installation = match installation(self.ctx).await {
-            Err(error) if matches!(error.downcast_ref(), Some(CliError::NotFound(_))) => {
-                return Ok(());
-            }
-            found => found,
-        };
+        let path = discover::KUBERNETES_INSTALLATION.to_owned();
+        let mut secrets = SecretsClient::new(self.ctx.leader().await.map_err(anyhow::Error::from)?);
+        let found = secrets.get(SecretPath { path }).await;
+        if found.is_err_and(|status| status.code() == tonic::Code::NotFound) {
+            return Ok(());
+        }
         let to = self.staging.join(BackupPartKind::Kubernetes.path(""));
         let mut out = BufWriter::new(create_private(&to)?);
         let saving = async {
-            allotment_kubernetes::plane::backup::save(&installation?, &mut out).await?;
+            crate::kubernetes::save(self.ctx, &mut out).await?;
             anyhow::Ok(out.flush()?)
         };
         let saved = saving.await;

@@ -1,6 +1,7 @@
-//! Brings Kubernetes back once the restored cluster runs. Its etcd is an app, so its objects cannot
-//! be written to a directory beforehand.
+//! Saves Kubernetes' objects, and brings them back once the restored cluster runs. Its etcd is an
+//! app, so they cannot be written to a directory beforehand.
 
+use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,6 +17,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The default of `allot kubernetes add`. It includes pulling the images.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// Writes all objects of the control plane.
+pub(crate) async fn save(ctx: &ClusterClient, out: &mut impl Write) -> anyhow::Result<()> {
+    let installation = installer::installation(ctx).await?;
+    allotment_kubernetes::plane::backup::save(&installation, out).await?;
+    Ok(())
+}
+
 /// Starts the control plane on a new agent with its old settings and keys, loads the objects in
 /// `file` and deletes that. The old agents must be gone.
 ///
@@ -27,13 +35,7 @@ pub async fn restore_kubernetes(ctx: &ClusterClient, file: &Path) -> anyhow::Res
         installer::install(ctx, &install_options(), async |_: &str| Ok(false)).await?;
         installer::restore(ctx, file).await
     };
-    restoring.await.with_context(|| {
-        format!(
-            "everything but Kubernetes is restored; finish with `allot kubernetes add` and `allot \
-             kubernetes restore {}`",
-            file.display()
-        )
-    })?;
+    (restoring.await).with_context(|| crate::restore::kubernetes_advice(file))?;
     std::fs::remove_file(file).with_context(|| format!("cannot delete {}", file.display()))
 }
 

@@ -14,6 +14,7 @@ mod cipher;
 mod collect;
 mod create;
 mod error;
+#[cfg_attr(not(feature = "kubernetes"), path = "without_kubernetes.rs")]
 mod kubernetes;
 mod manifest;
 mod registry;

@@ -241,3 +241,12 @@ fn sync_tree(root: &Path) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// The commands that finish a restore which has left Kubernetes' objects in `file`.
+pub(crate) fn kubernetes_advice(file: &Path) -> String {
+    format!(
+        "everything but Kubernetes is restored; finish with `allot kubernetes add` and `allot \
+         kubernetes restore {}`",
+        file.display()
+    )
+}

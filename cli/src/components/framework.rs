@@ -43,7 +43,7 @@ pub(crate) struct ReplicaFlag {
     /// Join the running framework if the data directory is empty: copy its state, stand by, and
     /// take over when its machine is lost
     #[arg(long)]
-    pub(super) replica: bool,
+    pub(crate) replica: bool,
 }
 
 /// The role, and the role for a new installation, given the flag that sets it.

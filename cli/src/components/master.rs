@@ -152,7 +152,7 @@ pub(crate) async fn start(
         allocator_config: allocator.config.clone(),
     };
     let make = allocator.make()?;
-    let simulator = allotment_sim::lab::run_in_memory;
+    let simulator = crate::parts::simulator();
     let page = move |master| allotment_page::router_with_simulator(master, settings, simulator);
     Ok(allotment_master::start_with_page(config, Box::new(move || make()), page).await?)
 }

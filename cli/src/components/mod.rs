@@ -9,16 +9,13 @@ pub(crate) mod batch;
 pub(crate) mod cluster;
 mod ephemeral;
 pub(crate) mod framework;
-pub(crate) mod functions;
 pub(crate) mod master;
 pub(crate) mod network;
 pub(crate) mod oversubscription;
-pub(crate) mod pools;
 mod registries;
 pub(crate) mod restore;
 pub(crate) mod services;
 pub(crate) mod shipped;
-pub(crate) mod spark;
 
 use std::fmt;
 use std::net::IpAddr;

@@ -45,7 +45,7 @@ impl RestoreFlags {
             root: root.to_owned(),
             master_address: master_address.to_owned(),
             old_agents,
-            principals: shipped::names().map(principal).collect(),
+            principals: shipped::all_names().map(principal).collect(),
         };
         let restored = allotment_backup::restore(&options).map_err(BackupError::with_exit_code)?;
         output::note(&format!(

@@ -1,9 +1,10 @@
 //! The table of shipped frameworks. It drives their subcommands, `allot local` and `allot setup`.
 //!
-//! To ship another one, add its crate to both `Cargo.toml` files and a row to [`SHIPPED`].
+//! To ship another one, add its crate to both `Cargo.toml` files and a row to [`parts::PARTS`].
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use allotment_framework_sdk::runtime::{Descriptor, Launch, Running, StartError};
 use clap::error::ErrorKind;
@@ -12,11 +13,18 @@ use futures_util::future::{BoxFuture, LocalBoxFuture};
 
 use crate::components::cluster::LocalClusterSettings;
 use crate::components::framework::FrameworkFlags;
-use crate::components::{self, batch, functions, pools, services, spark};
+use crate::components::{self, batch, services};
 use crate::context::CliContext;
+use crate::parts;
 
-/// The shipped frameworks, in the order in which `allot local` starts them.
-pub(crate) static SHIPPED: [ShippedFramework; 5] = [
+/// The shipped frameworks in this build, in the order in which `allot local` starts them.
+pub(crate) static SHIPPED: LazyLock<Vec<&ShippedFramework>> = LazyLock::new(|| {
+    let optional = parts::compiled().filter_map(|code| code.framework.as_ref());
+    CORE.iter().chain(optional).collect()
+});
+
+/// The frameworks that every build has.
+static CORE: [ShippedFramework; 2] = [
     ShippedFramework {
         descriptor: &allotment_services::DESCRIPTOR,
         command: Some(services::COMMAND),
@@ -26,21 +34,6 @@ pub(crate) static SHIPPED: [ShippedFramework; 5] = [
         descriptor: &allotment_batch::DESCRIPTOR,
         command: Some(batch::COMMAND),
         start_local: Some(batch::start_local),
-    },
-    ShippedFramework {
-        descriptor: &allotment_spark::DESCRIPTOR,
-        command: Some(spark::COMMAND),
-        start_local: None,
-    },
-    ShippedFramework {
-        descriptor: &allotment_pools::DESCRIPTOR,
-        command: Some(pools::COMMAND),
-        start_local: Some(pools::start_local),
-    },
-    ShippedFramework {
-        descriptor: &allotment_functions::DESCRIPTOR,
-        command: Some(functions::COMMAND),
-        start_local: None,
     },
 ];
 
@@ -57,7 +50,7 @@ type ExtensionRunFn = for<'a> fn(
 pub(crate) struct ShippedFramework {
     pub(crate) descriptor: &'static Descriptor,
     /// Flags and subcommands beyond the common [`FrameworkFlags`].
-    command: Option<FrameworkCommandExtension>,
+    pub(crate) command: Option<FrameworkCommandExtension>,
     /// Replaces the descriptor's `start` in `allot local`, to apply that command's own flags.
     pub(crate) start_local: Option<fn(Launch, &LocalClusterSettings) -> FrameworkStartFuture>,
 }
@@ -69,7 +62,12 @@ pub(crate) struct FrameworkCommandExtension {
     pub(crate) run: ExtensionRunFn,
 }
 
-/// The names of all shipped frameworks.
+/// The names of all shipped frameworks, including those that this build leaves out.
+pub(crate) fn all_names() -> impl Iterator<Item = &'static str> {
+    names().chain(parts::absent_frameworks())
+}
+
+/// The names of the shipped frameworks in this build.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     SHIPPED.iter().map(|shipped| shipped.descriptor.name)
 }
@@ -77,6 +75,7 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 fn find(name: &str) -> Option<&'static ShippedFramework> {
     SHIPPED
         .iter()
+        .copied()
         .find(|shipped| shipped.descriptor.name == name)
 }
 
@@ -148,7 +147,7 @@ impl FromArgMatches for FrameworkInvocation {
 
 impl clap::Subcommand for FrameworkInvocation {
     fn augment_subcommands(root: Command) -> Command {
-        root.subcommands(SHIPPED.iter().map(ShippedFramework::command))
+        root.subcommands(SHIPPED.iter().map(|shipped| shipped.command()))
     }
 
     fn augment_subcommands_for_update(root: Command) -> Command {
@@ -165,8 +164,8 @@ impl clap::Subcommand for FrameworkInvocation {
 pub(crate) struct FrameworkPortArgs(BTreeMap<&'static str, u16>);
 
 /// clap needs names that live as long as the program.
-static PORT_FLAGS: std::sync::LazyLock<Vec<String>> =
-    std::sync::LazyLock::new(|| names().map(|name| format!("{name}-port")).collect());
+static PORT_FLAGS: LazyLock<Vec<String>> =
+    LazyLock::new(|| names().map(|name| format!("{name}-port")).collect());
 
 impl FrameworkPortArgs {
     /// The ports that a framework tries in order, in a cluster whose master has `master_port`.

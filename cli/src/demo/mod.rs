@@ -138,7 +138,7 @@ fn settings(directory: PathBuf) -> anyhow::Result<LocalClusterSettings> {
         frameworks: crate::components::shipped::SHIPPED
             .iter()
             .filter(|shipped| ["services", "batch"].contains(&shipped.descriptor.name))
-            .map(|shipped| (shipped, vec![0]))
+            .map(|shipped| (*shipped, vec![0]))
             .collect(),
         services_role: None,
         file_system_domain: None,

@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
+use allotment_batch::client::history::HistoryJobRequest;
 use allotment_batch::client::parse_job;
 use allotment_proto::allot::{
     JobClusterView, JobView, ListClustersRequest, ListHistoryRequest, ListJobsRequest,
     ShowJobRequest,
 };
-use allotment_sim::replay::HistoryJobRequest;
 use serde::Serialize;
 
 use super::{connect, selection};

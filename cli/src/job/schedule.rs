@@ -6,6 +6,7 @@ use allotment_batch::command_job::CommandJob;
 use allotment_batch::schedule_api::{self, ScheduleDefinition, ScheduleRunView, ScheduleView};
 use allotment_framework_sdk::schedule::Timetable;
 use hyper::Method;
+use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -133,7 +134,7 @@ fn default_name(definition: &ScheduleDefinition) -> String {
     let program =
         Some(String::from_iter(program.take(40))).filter(|it| it.starts_with(char::is_alphabetic));
     let identity = json!([allotment_operator::host::user(), definition]).to_string();
-    let hash = allotment_functions::archive::hash(identity.as_bytes());
+    let hash = hex::encode(digest(&SHA256, identity.as_bytes()));
     format!("{}-{hash:.8}", program.as_deref().unwrap_or("job"))
 }
 

@@ -256,7 +256,8 @@ fn core_is_found_in_code_but_not_in_comments() {
 }
 
 /// The modules of `cli/src` that are not commands. Any module may import them.
-const SHARED_MODULES: [&str; 23] = [
+const SHARED_MODULES: [&str; 24] = [
+    "aliases",
     "work",
     "workload",
     "amount",
@@ -268,11 +269,11 @@ const SHARED_MODULES: [&str; 23] = [
     "exit",
     "explanations",
     "files",
-    "function_client",
     "help",
     "inventory",
     "logging",
     "output",
+    "parts",
     "queue",
     "reference",
     "routes",
@@ -282,15 +283,8 @@ const SHARED_MODULES: [&str; 23] = [
     "view",
 ];
 
-/// The files that dispatch to commands. `allot master` and `allot spark` are both a component and a
-/// group of commands.
-const DISPATCHERS: [&str; 5] = [
-    "main.rs",
-    "ps.rs",
-    "cli.rs",
-    "components/master.rs",
-    "components/spark.rs",
-];
+/// The files that dispatch to commands. `allot master` is both a component and a group of commands.
+const DISPATCHERS: [&str; 4] = ["lib.rs", "ps.rs", "cli.rs", "components/master.rs"];
 
 fn source_files(directory: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap();
@@ -369,4 +363,15 @@ fn commands_do_not_import_commands() {
         "move the shared code out of the command:\n{}",
         wrong.join("\n")
     );
+}
+
+#[test]
+fn only_the_list_of_parts_tests_for_their_features() {
+    let src = root().join("cli/src");
+    let mut files = source_files(&src);
+    files.retain(|file| {
+        let source = std::fs::read_to_string(file).unwrap();
+        (source.replace("feature = \"default\"", "")).contains("(feature = ")
+    });
+    assert_eq!(files, [src.join("parts/mod.rs")]);
 }

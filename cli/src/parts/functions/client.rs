@@ -2,3 +2,5 @@
 
 pub(crate) mod api;
 pub(crate) mod settings;
+
+pub(crate) use allotment_functions::definition::parse_reference as name;

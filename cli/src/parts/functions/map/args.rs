@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use allotment_functions::map::halt::HaltPolicy;
 
-use crate::function_client::settings::FunctionSettingsArgs;
+use crate::parts::functions::client::settings::FunctionSettingsArgs;
 
 const INPUTS: &str = "Inputs";
 const COMMANDS: &str = "Commands";
@@ -20,7 +20,7 @@ pub(crate) struct MapArgs {
     #[arg(trailing_var_arg = true, value_name = "CMD")]
     pub(super) command: Vec<OsString>,
     /// Call this deployed function, with its own settings
-    #[arg(long, value_name = "NAME", value_parser = crate::values::name, conflicts_with_all = ["code", "FunctionSettingsArgs"])]
+    #[arg(long, value_name = "NAME", value_parser = crate::parts::functions::client::name, conflicts_with_all = ["code", "FunctionSettingsArgs"])]
     pub(super) function: Option<String>,
     /// Call the handler in this file, directory or zip archive, without deploying it first
     #[arg(long, value_name = "PATH")]

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use crate::context::CliContext;
 use crate::conventions::WaitArgs;
 use crate::exit::usage;
-use crate::function_client::api::FunctionsApi;
-use crate::function_client::settings::{FunctionSettingsArgs, seconds};
 use crate::output::{self, OutputFormat};
+use crate::parts::functions::client::api::FunctionsApi;
+use crate::parts::functions::client::settings::{FunctionSettingsArgs, seconds};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct FunctionDeployArgs {

@@ -11,8 +11,8 @@ use hyper::Request;
 use super::FunctionNameArg;
 use crate::context::CliContext;
 use crate::exit::usage;
-use crate::function_client::api::FunctionsApi;
 use crate::output::OutputFormat;
+use crate::parts::functions::client::api::FunctionsApi;
 use crate::rpc::PeerComponent;
 use crate::{http, output};
 

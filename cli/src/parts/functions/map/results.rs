@@ -25,8 +25,8 @@ use super::print::{ItemOutput, ResultPrinter};
 use super::progress::{LimitedNotes, MapProgress};
 use crate::context::CliContext;
 use crate::exit::CliError;
-use crate::function_client::api::FunctionsApi;
 use crate::output::{self, OutputFormat};
+use crate::parts::functions::client::api::FunctionsApi;
 
 const DEFAULT_RETRIES: u32 = 2;
 /// Further results that wait for an earlier one go to a temporary file.

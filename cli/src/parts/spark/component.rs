@@ -3,13 +3,15 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use allotment_operator::host::state_directory;
 use allotment_spark::{DESCRIPTOR, SparkConfig};
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::FrameworkFlags;
-use super::{RunningComponent, duration, serve, state_directory, usage};
+use crate::components::framework::FrameworkFlags;
 use crate::components::shipped::FrameworkCommandExtension;
+use crate::components::{RunningComponent, duration, serve};
 use crate::context::CliContext;
+use crate::exit::usage;
 
 pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension {
     augment: SparkComponentArgs::augment_args,
@@ -20,7 +22,7 @@ pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension 
 #[command(args_conflicts_with_subcommands = true)]
 struct SparkComponentArgs {
     #[command(subcommand)]
-    command: Option<crate::spark::SparkCommand>,
+    command: Option<super::SparkCommand>,
     /// Keep shuffle files in this storage, which drivers and all agents must share [default: none;
     /// lost shuffle data is recomputed]
     #[arg(long, value_name = "DIR|URL")]
@@ -42,7 +44,7 @@ async fn run(
 ) -> anyhow::Result<ExitCode> {
     let args = SparkComponentArgs::from_arg_matches(matches)?;
     if let Some(command) = args.command {
-        return crate::spark::run(ctx, command).await;
+        return super::run(ctx, command).await;
     }
     let directory = state_directory("spark").unwrap_or_default();
     let (launch, common) = flags.launch(ctx, &DESCRIPTOR, directory).await?;

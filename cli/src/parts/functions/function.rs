@@ -2,7 +2,7 @@
 //!
 //! - `deploy`, `invoke`: those commands. `view`: listings, logs and failed events.
 //!
-//! The requests and flags that `allot map` shares are in `crate::function_client`.
+//! The requests and flags that `allot map` shares are in `crate::parts::functions::client`.
 
 mod deploy;
 mod invoke;
@@ -15,10 +15,10 @@ use hyper::Method;
 use serde_json::json;
 
 use crate::context::CliContext;
-use crate::function_client::api::FunctionsApi;
 use crate::output::{self, WatchArgs};
+use crate::parts::functions::client::api::FunctionsApi;
+use crate::parts::functions::client::name;
 use crate::task_io::logs::LogArgs;
-use crate::values::name;
 use crate::work::WorkItem;
 
 /// Arguments of `allot function`.

@@ -7,8 +7,8 @@ use allotment_functions::definition::{Code, Definition, FailedEvent, FunctionVie
 
 use crate::context::CliContext;
 use crate::exit::usage;
-use crate::function_client::api::FunctionsApi;
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
+use crate::parts::functions::client::api::FunctionsApi;
 use crate::task_io::logs::LogArgs;
 use crate::task_io::untimed::UntimedLog;
 use crate::work::{WorkItem, WorkKind};

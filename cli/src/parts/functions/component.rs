@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use allotment_functions::runtimes::{self, Runtime, Runtimes};
 use allotment_functions::{DESCRIPTOR, FunctionsConfig, HTTP_PORTS, IDLE_TIMEOUT};
+use allotment_operator::host::state_directory;
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::{FrameworkFlags, ReplicaFlag};
-use super::{RunningComponent, duration, serve, state_directory};
+use crate::components::framework::{FrameworkFlags, ReplicaFlag};
 use crate::components::shipped::FrameworkCommandExtension;
+use crate::components::{RunningComponent, duration, serve};
 use crate::context::CliContext;
 
 pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension {

@@ -28,8 +28,8 @@ use self::inputs::MapInputs;
 use self::results::{MapEnd, MapResults};
 use crate::context::CliContext;
 use crate::exit::{CliError, usage};
-use crate::function_client::api::FunctionsApi;
 use crate::output::{self, OutputFormat};
+use crate::parts::functions::client::api::FunctionsApi;
 use crate::signals;
 
 /// The exit code that a shell reports after Ctrl-C.

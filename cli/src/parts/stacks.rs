@@ -13,10 +13,30 @@ use std::time::Duration;
 
 use allotment_stacks::StackName;
 
+use super::command::{PartCommand, PartCommands};
+use super::{CliFuture, PartCode};
 use crate::components::duration;
 use crate::context::CliContext;
 use crate::conventions::ForegroundArgs;
 use crate::output::WatchArgs;
+
+pub(super) static CODE: PartCode = PartCode {
+    commands: Some(PartCommands::of::<StacksCommands>()),
+    ..PartCode::EMPTY
+};
+
+#[derive(Debug, clap::Subcommand)]
+enum StacksCommands {
+    /// Deploy a whole site from a TOSCA, CloudFormation or Heat template
+    Stack(StackArgs),
+}
+
+impl PartCommand for StacksCommands {
+    fn run(self: Box<Self>, ctx: &CliContext) -> CliFuture<'_, ExitCode> {
+        let Self::Stack(args) = *self;
+        Box::pin(run(ctx, args))
+    }
+}
 
 /// Arguments of `allot stack`.
 #[derive(Debug, clap::Args)]

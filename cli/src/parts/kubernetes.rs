@@ -14,10 +14,38 @@ use std::process::ExitCode;
 use allotment_framework_sdk::runtime::{Descriptor, StartError};
 use allotment_kubernetes::{KubernetesConfig, NAME};
 
-pub(crate) use self::pods::{logs, work};
+use super::command::{PartCommand, PartCommands};
+use super::{CliFuture, PartCode, WorkSource};
 use crate::components::framework::FrameworkFlags;
 use crate::components::{self, RunningComponent};
 use crate::context::CliContext;
+
+pub(super) static CODE: PartCode = PartCode {
+    commands: Some(PartCommands::of::<KubernetesCommands>()),
+    work: Some(WorkSource {
+        list: |ctx| Box::pin(pods::work(ctx)),
+        logs: |ctx, name, args| Box::pin(pods::logs(ctx, name, args)),
+    }),
+    ..PartCode::EMPTY
+};
+
+#[derive(Debug, clap::Subcommand)]
+enum KubernetesCommands {
+    /// Run Kubernetes workloads with kubectl and helm
+    Kubernetes(KubernetesArgs),
+}
+
+impl PartCommand for KubernetesCommands {
+    fn is_server(&self) -> bool {
+        let Self::Kubernetes(args) = self;
+        matches!(args.command, KubernetesCommand::Serve(_))
+    }
+
+    fn run(self: Box<Self>, ctx: &CliContext) -> CliFuture<'_, ExitCode> {
+        let Self::Kubernetes(args) = *self;
+        Box::pin(run(ctx, args))
+    }
+}
 
 /// Only for the defaults of the common flags: `allot local` and `allot setup` do not run it.
 const DESCRIPTOR: Descriptor = Descriptor {
@@ -113,13 +141,6 @@ struct KubernetesServeArgs {
     member: Option<u32>,
     #[command(flatten)]
     flags: FrameworkFlags,
-}
-
-impl KubernetesArgs {
-    /// Whether the command is a server.
-    pub(crate) const fn is_server(&self) -> bool {
-        matches!(self.command, KubernetesCommand::Serve(_))
-    }
 }
 
 /// Runs the command.

@@ -4,15 +4,17 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use allotment_framework_sdk::runtime::Launch;
+use allotment_operator::host::state_directory;
 use allotment_pools::core::{AgentFlagsError, PoolsSettings};
 use allotment_pools::{DESCRIPTOR, PoolsConfig};
 use allotment_providers::contract::ProviderVerb;
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::{FrameworkFlags, ReplicaFlag};
-use super::{RunningComponent, serve, state_directory, usage};
+use crate::components::framework::{FrameworkFlags, ReplicaFlag};
 use crate::components::shipped::{FrameworkCommandExtension, FrameworkStartFuture};
+use crate::components::{RunningComponent, serve};
 use crate::context::CliContext;
+use crate::exit::usage;
 use crate::output;
 
 pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension {

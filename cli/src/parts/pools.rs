@@ -1,6 +1,7 @@
 //! `allot pool add|list|show|rm`: pools of agents that grow with demand.
 
 mod add;
+mod component;
 mod view;
 
 use std::process::ExitCode;
@@ -12,6 +13,9 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde_json::json;
 
+use super::command::{PartCommand, PartCommands};
+use super::{CliFuture, PartCode};
+use crate::components::shipped::ShippedFramework;
 use crate::context::CliContext;
 use crate::conventions::WaitArgs;
 use crate::discover;
@@ -19,6 +23,29 @@ use crate::exit::usage;
 use crate::http::{self, RestResponse};
 use crate::output::{self, WatchArgs};
 use crate::rpc::PeerComponent;
+
+pub(super) static CODE: PartCode = PartCode {
+    commands: Some(PartCommands::of::<PoolsCommands>()),
+    framework: Some(ShippedFramework {
+        descriptor: &allotment_pools::DESCRIPTOR,
+        command: Some(component::COMMAND),
+        start_local: Some(component::start_local),
+    }),
+    ..PartCode::EMPTY
+};
+
+#[derive(Debug, clap::Subcommand)]
+enum PoolsCommands {
+    /// Manage pools of agents that grow with demand (autoscaling)
+    Pool(PoolArgs),
+}
+
+impl PartCommand for PoolsCommands {
+    fn run(self: Box<Self>, ctx: &CliContext) -> CliFuture<'_, ExitCode> {
+        let Self::Pool(args) = *self;
+        Box::pin(run(ctx, args))
+    }
+}
 
 /// The poll interval for a pool that is starting or being removed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -20,9 +20,35 @@ use serde::Serialize;
 
 use self::progress::SimulationProgress;
 
+use super::command::{PartCommand, PartCommands};
+use super::{CliFuture, PartCode};
 use crate::cli::VERSION;
 use crate::context::CliContext;
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
+
+pub(super) static CODE: PartCode = PartCode {
+    commands: Some(PartCommands::of::<SimCommands>()),
+    simulator: Some(allotment_sim::lab::run_in_memory),
+    ..PartCode::EMPTY
+};
+
+#[derive(Debug, clap::Subcommand)]
+enum SimCommands {
+    /// Simulate clusters in virtual time
+    Sim(SimArgs),
+}
+
+impl PartCommand for SimCommands {
+    fn uses_user_credentials(&self) -> bool {
+        let Self::Sim(args) = self;
+        matches!(&args.command, SimCommand::Replay(args) if args.cluster)
+    }
+
+    fn run(self: Box<Self>, ctx: &CliContext) -> CliFuture<'_, ExitCode> {
+        let Self::Sim(args) = *self;
+        Box::pin(async move { run(ctx, &args).await })
+    }
+}
 
 /// How many failing seeds are shrunk before they are shown.
 const SHRUNK_MAX: usize = 5;
@@ -78,13 +104,6 @@ enum SimCommand {
     ///
     /// Example: `allot sim replay --cluster --last 30d --compare agents=+10`
     Replay(Box<replay::SimReplayArgs>),
-}
-
-impl SimArgs {
-    /// Whether the command reads a running cluster.
-    pub(crate) fn reads_cluster(&self) -> bool {
-        matches!(&self.command, SimCommand::Replay(args) if args.cluster)
-    }
 }
 
 /// Runs the command; clusters with faults succeed only if every seed was clean.

@@ -1,5 +1,6 @@
 //! `allot spark conf|list|show|logs|wait|rm`: the applications of Apache Spark.
 
+mod component;
 mod conf;
 mod wait;
 
@@ -10,6 +11,8 @@ use hyper::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::{PartCode, WorkSource};
+use crate::components::shipped::ShippedFramework;
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, WatchArgs};
@@ -17,6 +20,19 @@ use crate::rpc::PeerComponent;
 use crate::task_io::logs::{LogArgs, print_task_log};
 use crate::work::{WorkItem, WorkKind};
 use crate::{discover, exit, http};
+
+pub(super) static CODE: PartCode = PartCode {
+    framework: Some(ShippedFramework {
+        descriptor: &allotment_spark::DESCRIPTOR,
+        command: Some(component::COMMAND),
+        start_local: None,
+    }),
+    work: Some(WorkSource {
+        list: |ctx| Box::pin(work(ctx)),
+        logs: |ctx, name, args| Box::pin(logs(ctx, name, args)),
+    }),
+    ..PartCode::EMPTY
+};
 
 /// The subcommands of `allot spark`.
 #[derive(Debug, clap::Subcommand)]
