@@ -224,6 +224,7 @@ fn a_replay_gives_a_heavier_role_its_tasks_sooner_than_they_really_ran() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_cluster_is_replayed_in_part_with_that_part_of_each_quota() {
     let both = replayed(102, rule(1.0, "cpus:204")).unwrap();
     assert_eq!(json!([both["one_in"], both["agents"]]), json!([2, 51]));

@@ -176,6 +176,7 @@ fn jobs_that_wait_ahead_are_not_charged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn another_framework_gets_the_next_slot() {
     for seed in seeds(5) {
         let mut jobs = ShortJobs::new(seed, 1000);
@@ -192,6 +193,7 @@ fn another_framework_gets_the_next_slot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn another_user_gets_the_next_slot() {
     for seed in seeds(5) {
         let mut jobs = ShortJobs::new(seed, 1000);

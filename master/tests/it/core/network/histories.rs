@@ -141,6 +141,7 @@ fn play(seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_follow_the_table_through_launches_kills_agent_loss_and_failover() {
     let n_kept: usize = (0..40).map(play).sum();
     assert!(

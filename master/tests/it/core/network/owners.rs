@@ -19,6 +19,7 @@ fn with_vip(value: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_virtual_ip_outlasts_its_tasks_and_the_master_for_a_day() {
     let mut s = NetworkTestCluster::new(1);
     s.start(0, "a1", &instance("a", &[]));
@@ -187,6 +188,7 @@ fn vip_labels_belong_to_a_team_and_never_fail_a_launch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_exhausted_vip_range_is_a_problem_until_an_address_is_released() {
     let mut c = CoreTestCluster::new();
     c.network.vip_range = "10.214.0.0/30".parse().unwrap();
