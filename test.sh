@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # Runs the checks and tests. docs/testing.md describes them.
 #
-#   bash test.sh             Needs Rust and a C compiler, and installs nothing. Skips the tests that
-#                            are slow or need more, and lists them by reason.
-#   bash test.sh --full      Needs root on Debian or Ubuntu. Installs its tools, and runs every test.
+#   bash test.sh             Tests every crate, and the core build as a whole. Needs Rust and a C
+#                            compiler, and installs nothing.
+#   bash test.sh --ci        Adds the lints and all tests of our own processes, and the slow groups
+#                            that are due. Needs root on Debian or Ubuntu, and installs its tools.
+#   bash test.sh --full      Runs all slow groups.
 #   bash test.sh --release   Adds the packages under systemd, all simulator seeds, and the soaks.
 #
 # ALLOT_TEST_STEPS=REGEX runs only the steps whose names match.
@@ -11,21 +13,23 @@ set -uo pipefail
 cd "$(dirname "$0")" || exit
 
 case $#:${1:-} in
-    0:) full=false release=false;;
-    1:--full) full=true release=false;;
-    1:--release) full=true release=true;;
-    1:-h | 1:--help) sed -n '2,9s/^# \?//p' test.sh; exit;;
-    *) echo "test.sh: unknown arguments \"$*\"; pass nothing, --full or --release" >&2; exit 2;;
+    0:) tier=quick;;
+    1:--ci | 1:--full | 1:--release) tier=${1#--};;
+    1:-h | 1:--help) sed -n '2,11s/^# \?//p' test.sh; exit;;
+    *) echo "test.sh: unknown arguments \"$*\"; pass nothing, --ci, --full or --release" >&2; exit 2;;
 esac
-if $full && [ "$(id -u)" != 0 ]; then
+if [ $tier != quick ] && [ "$(id -u)" != 0 ]; then
     echo "test.sh: $1 needs root, but you are $(id -un); run it as root, or run \`bash test.sh\`" >&2
     exit 1
 fi
-if $full && [ -z "${CARGO_TARGET_DIR:-}" ]; then
+if [ $tier != quick ] && [ -z "${CARGO_TARGET_DIR:-}" ]; then
     exec bash .ci/with-build-cache.sh bash test.sh "$1"
 fi
-export PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin:${XDG_CACHE_HOME:-${HOME:-/var/tmp}/.cache}/allotment/cargo-deny/bin
-target=${CARGO_TARGET_DIR:-target}
+tools=${XDG_CACHE_HOME:-${HOME:-/var/tmp}/.cache}/allotment
+export PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin:$tools/cargo-deny/bin:$tools/cargo-nextest/bin
+export PYTHONDONTWRITEBYTECODE=1
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+times=$target/test-times.tsv
 work=$(mktemp -d) || exit
 job=''
 trap '[ -z "$job" ] || kill -- "-$job" 2> /dev/null; rm -rf "$work"' EXIT
@@ -47,13 +51,9 @@ step() {
 
 skip() { record skipped '' "$1: $2"; }
 
-full_step() { if $full; then step "$@"; else skip "$1" 'needs --full'; fi; }
-release_step() { if $release; then step "$@"; else skip "$1" 'needs --release'; fi; }
-
-# `cargo_step NAME SUBCOMMAND ARGUMENT...`: only the quick run may lack the subcommand.
-cargo_step() {
-    if $full || cargo "$2" --version &> /dev/null; then step "$1" cargo "${@:2}"; else skip "$1" "needs cargo-$2"; fi
-}
+# A step that is a group of .ci/groups.toml.
+group_step() { grep -qsF -- "$1:" "$work/deferred" || step "$@"; }
+release_step() { if [ $tier = release ]; then step "$@"; else skip "$1" 'needs --release'; fi; }
 
 # Starts a function in its own process group. `collect` waits for it and prints its output.
 in_background() {
@@ -72,8 +72,15 @@ collect() {
 }
 
 finish() {
+    if [ -s "$work/times" ]; then
+        sort -rn "$work/times" > "$times"
+        printf '\n== slowest tests\n%8s %8s\n' seconds CPU
+        awk -F '\t' 'NR <= 15 { printf "%8.1f %8.1f  %s %s\n", $1, $2, $3, $4 }' "$times"
+        echo "$times has the time of every test"
+    fi
     printf '\n== summary\n'
     cat "$work/steps"
+    [ ! -s "$work/deferred" ] || sed 's/^/deferred          /' "$work/deferred"
     if [ -s "$work/skipped" ]; then
         printf '\n%d tests were skipped; `bash test.sh --full` runs them:\n' "$(wc -l < "$work/skipped")"
         sort "$work/skipped" | uniq -c | sort -rn
@@ -82,6 +89,7 @@ finish() {
         printf '\nFAILED after %s\n' "$(clock $SECONDS)"
         exit 1
     fi
+    if [ -e "$work/record" ] && [ -z "${ALLOT_TEST_STEPS:-}" ]; then mv "$work/record" "$target/last-passed"; fi
     printf '\npassed in %s\n' "$(clock $SECONDS)"
     exit 0
 }
@@ -94,33 +102,51 @@ has_nextest() { cargo nextest --version &> /dev/null; }
 build() {
     local list=$work/$1
     shift
-    cargo test "$@" --locked --tests --no-run --message-format=json-render-diagnostics |
+    cargo test "$@" --locked --no-run --message-format=json-render-diagnostics |
         sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"profile":{[^}]*"test":true}.*"executable":"\([^"]*\)".*|\1\t\2|p' \
             > "$list" && [ -s "$list" ] || return
     if has_nextest; then
-        cargo nextest list "$@" --tests --cargo-quiet --list-type binaries-only --message-format json > "$list.json"
+        cargo nextest list "$@" --cargo-quiet --list-type binaries-only --message-format json > "$list.json"
     fi
 }
 
-# `run_tests SUITE THREADS SECONDS`. The suite's profile in .config/nextest.toml has the same time limit.
-run_tests() {
-    local all=''
-    if $full; then all=yes; fi
+# `nextest SUITE PROFILE THREADS ARGUMENT...`. The profiles are in .config/nextest.toml.
+nextest() {
+    local host
+    host=$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)
+    env ALLOT_TEST_TIMES="$work/times" "CARGO_TARGET_${host}_RUNNER=.ci/timed.sh" \
+        cargo nextest run --binaries-metadata "$work/$1.json" --profile "$2" --test-threads "$3" "${@:4}"
+}
+
+quick_tests() {
     if has_nextest; then
-        cargo nextest run --binaries-metadata "$work/$1.json" --profile "$1" --test-threads "$2" ${all:+--run-ignored=all}
+        nextest "$1" quick $threads
     else
-        bash .ci/without-nextest.sh "$work/$1" "$2" "$3" ${all:+--include-ignored}
+        ALLOT_TEST_TIMES=$work/times bash .ci/without-nextest.sh "$work/$1" $threads 300
     fi
 }
 
 # Prints each ignored test's reason. A test binary shows it only when asked to run the test.
 reasons_for_skipping() {
     local binary names
-    while IFS=$'\t' read -r _ binary; do
+    cat "$@" | while IFS=$'\t' read -r _ binary; do
         mapfile -t names < <("$binary" --list --ignored --format terse | sed -n 's/: test$//p')
         [ ${#names[@]} = 0 ] || "$binary" --exact "${names[@]}" --color never |
             sed -n 's/^test .* \.\.\. ignored, //p; s/^test .* \.\.\. ignored$/no reason given/p'
-    done < "$work/quick"
+    done
+}
+
+# The README's first command builds the same program. The next build replaces it, so this keeps a link.
+build_core() {
+    cargo build --locked --no-default-features && mkdir -p "$target/core" &&
+        ln -f "$target/debug/allot" "$target/core/allot"
+}
+
+test_core() { bash cli/tests/core-build.sh "$target/core/allot"; }
+
+choose_groups() {
+    cargo nextest list --binaries-metadata "$work/all.json" --run-ignored=all --message-format json |
+        python3 .ci/groups.py $tier "$target/last-passed" "$work"
 }
 
 # --- Lints ---------------------------------------------------------------------------------
@@ -131,54 +157,47 @@ lint_python() {
     [ -x "$tools/bin/mypy" ] ||
         { python3 -m venv "$tools" && "$tools/bin/pip" install --quiet ruff==0.13.0 mypy==1.18.1; } || return
     "$tools/bin/ruff" check --quiet --no-cache . || return
-    for directory in benches/src cli/tests/docker cli/tests/htcondor cli/tests/mesos examples/python \
+    set -- "$tools/bin/mypy" --strict --cache-dir="$target/mypy"
+    "$@" .ci/*.py || return
+    for directory in .ci/api benches/src cli/tests/docker cli/tests/htcondor cli/tests/mesos examples/python \
         frameworks/batch/python/src frameworks/functions/src/worker; do
-        "$tools/bin/mypy" --strict --cache-dir=/dev/null "$directory" || return
+        "$@" "$directory" || return
     done
-    "$tools/bin/mypy" --strict --cache-dir=/dev/null --ignore-missing-imports examples/functions examples/stacks
+    "$@" --ignore-missing-imports examples/functions examples/stacks
 }
 
-# The files that a cargo command builds or reuses. Their names depend on the features.
-artifacts() { cargo "$@" --quiet --message-format=json | grep -o '"filenames":[^]]*' | sort -u; }
-
-# Fails if `cargo run` or a framework's tests need anything that the workspace's tests do not build.
-lint_shared_build() {
-    local framework
-    artifacts test --tests --no-run --workspace "${simulated[@]/#/--exclude=}" > "$work/shared" &&
-        artifacts build > "$work/alone" || return
-    for framework in batch functions kubernetes pools services spark stacks; do
-        artifacts test --tests --no-run --package "allotment-$framework" >> "$work/alone" || return
-    done
-    sort -u "$work/alone" | comm -23 - "$work/shared" | grep . || return 0
-    echo 'these crates are compiled twice; add the features that differ to .config/workspace-hack/Cargo.toml' >&2
-    return 1
+lint_rust() {
+    cargo clippy --workspace --all-targets --features allotment-agent/benchmarks --quiet -- -D warnings
 }
 
-check_rust() {
-    step 'commands share one build' lint_shared_build
-    step 'documentation examples' timeout --verbose 3600 cargo test --workspace --doc --quiet
-    cargo_step clippy clippy --workspace --all-targets --features allotment-agent/benchmarks --quiet -- -D warnings
-    full_step rustdoc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --bins --examples --no-deps --quiet
-    full_step 'public Rust API' bash .ci/semver.sh
-    full_step 'licences, bans and sources' cargo deny --log-level error check licenses bans sources
-}
+check_api() { bash .ci/install.sh && bash .ci/semver.sh; }
 
 # --- Background work -----------------------------------------------------------------------
 beside_the_build() {
-    full_step 'install tools' bash .ci/install.sh || return
-    full_step 'download Spark' bash frameworks/spark/tests/wheel.sh
-    full_step 'web UI lints and types' lint_page
-    full_step 'Python lints and types' lint_python
+    step 'install tools' bash .ci/install.sh --without-api-check || return
+    step 'download Spark' bash frameworks/spark/tests/wheel.sh
+    step 'web UI lints and types' lint_page
+    step 'Python lints and types' lint_python
+    step 'scripts of CI' python3 -m unittest discover --start-directory .ci/tests
+    step 'Rust version and shared features' python3 .ci/manifests.py
+    step 'licences, bans and sources' cargo deny --log-level error check licenses bans sources
     return 0
+}
+
+long_simulations() {
+    build optimised --config .config/simulation.toml --tests "${simulated[@]/#/--package=}" &&
+        nextest optimised simulation "$(nproc)" --run-ignored=only
 }
 
 # None of this depends on real time, so it can use the CPU time that the tests leave.
 beside_the_tests() {
-    local built=true
-    step 'build the simulations' build simulation --config .config/simulation.toml "${simulated[@]/#/--package=}" ||
-        built=false
-    check_rust
-    if $built; then step simulations run_tests simulation "$(nproc)" 3600; fi
+    step clippy lint_rust
+    step 'documentation examples' timeout --verbose 3600 cargo test --workspace --doc --quiet
+    step rustdoc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --examples --no-deps --quiet
+    step 'released Rust paths' bash .ci/semver.sh --paths
+    step 'short simulations' nextest all simulation "$(nproc)" --filterset "$in_simulated"
+    group_step 'public Rust API' check_api
+    group_step 'long simulations' long_simulations
 }
 
 # --- Release checks ------------------------------------------------------------------------
@@ -189,7 +208,8 @@ all_seeds() { "$packaged" sim run --seeds 0..1000 && "$packaged" sim run --seeds
 soak() { cargo run --quiet --package allotment-benches -- --allot "$packaged" "$@"; }
 
 check_release() {
-    release_step 'build the packages' bash packaging/build.sh || return
+    release_step 'build the packages' \
+        env ALLOT_BUILD_COMMIT="$(git rev-parse --short=12 HEAD 2> /dev/null)" bash packaging/build.sh || return
     release_step 'static binary on a bare kernel' bash packaging/check.sh
     release_step 'package under systemd' bash packaging/systemd.sh
     release_step 'Ansible role and Heat template' bash packaging/systemd.sh --ansible
@@ -200,32 +220,43 @@ check_release() {
 
 # --- The run -------------------------------------------------------------------------------
 simulated=(allotment-allocator allotment-sim)
+in_simulated='package(allotment-allocator) | package(allotment-sim)'
+# Unit tests compile a crate a second time. These crates are large and have integration tests.
+large=(allotment-{agent,batch,framework-sdk,master,services,sim,stacks})
 # Many tests mostly wait.
 threads=$(($(nproc) + 1))
 
-if $full; then
-    { cargo fmt --version && cargo clippy --version; } &> /dev/null ||
-        step 'install rustfmt and clippy' rustup component add rustfmt clippy || finish
-    in_background beside_the_build
-    cargo_step formatting fmt --all --check
-    step 'build the tests' build default --workspace "${simulated[@]/#/--exclude=}"
-    built=$?
-    collect && [ $built = 0 ] || finish
-
-    in_background beside_the_tests
-    renice -n 19 -g "$job" &> /dev/null
-    step tests run_tests default $threads 900
-    renice -n 0 -g "$job" &> /dev/null
-    collect
-else
-    cargo_step formatting fmt --all --check
-    step 'build the tests' build quick --workspace || finish
-    step tests run_tests quick $threads 300
-    [ ! -e "$work/quick" ] || reasons_for_skipping > "$work/skipped"
-    check_rust
-    beside_the_build
+if [ $tier = quick ]; then
+    step 'build the core' build_core || finish
+    step 'stories of the core build' test_core
+    step 'build the tests of small crates' \
+        build small --tests --workspace --exclude=allotment-cli "${large[@]/#/--exclude=}" || finish
+    step 'tests of small crates' quick_tests small
+    step 'build the tests of large crates' build large --test it "${large[@]/#/--package=}" || finish
+    step 'tests of large crates' quick_tests large
+    reasons_for_skipping "$work/small" "$work/large" > "$work/skipped" 2> /dev/null
+    skip "lints, large crates' unit tests, other end-to-end tests" 'need --ci'
+    finish
 fi
-full_step 'cgroup v2 in a virtual machine' bash agent/tests/cgroup2/run.sh
+
+{ cargo fmt --version && cargo clippy --version; } &> /dev/null ||
+    step 'install rustfmt and clippy' rustup component add rustfmt clippy || finish
+has_nextest || step 'install nextest' bash .ci/install.sh --without-api-check || finish
+in_background beside_the_build
+step formatting cargo fmt --all --check
+step 'build the core' build_core && step 'build the tests' build all --tests --workspace
+built=$?
+collect && [ $built = 0 ] || finish
+step 'choose the slow groups' choose_groups || finish
+
+in_background beside_the_tests
+renice -n 19 -g "$job" &> /dev/null
+step 'stories of the core build' test_core
+step tests nextest all default $threads --run-ignored=all \
+    --filterset "not ($in_simulated | $(cat "$work/deferred-tests" 2> /dev/null || echo 'none()'))"
+renice -n 0 -g "$job" &> /dev/null
+collect
+group_step 'cgroup v2 in a virtual machine' bash agent/tests/cgroup2/run.sh
 check_release
 skip 'security advisories' 'needs the internet; run `cargo deny check advisories`'
 skip 'rolling upgrade' 'builds the last release; run `bash packaging/upgrade.sh`'

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Installs the programs that `test.sh --full` needs and this machine lacks.
+# `--without-api-check` leaves out cargo-semver-checks, which takes minutes to compile.
 set -euo pipefail
 export PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 
@@ -194,15 +195,17 @@ fill_rotel() {
     "$cache/aws/bin/pip" install --quiet --no-compile --no-deps --target "$1" "rotel==$2"
 }
 
-# Debian 12 has no cargo-deny.
-fill_cargo-deny() {
+# Debian 12 has neither cargo-deny nor nextest.
+cargo_subcommand() {
     if command -v micromamba >/dev/null; then
-        rmdir "$1"
-        micromamba create --quiet --yes --prefix "$1" --channel conda-forge "cargo-deny=$2" >/dev/null
+        rmdir "$2"
+        micromamba create --quiet --yes --prefix "$2" --channel conda-forge "$1=$3" >/dev/null
     else
-        env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --root "$1" "cargo-deny@$2"
+        env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --root "$2" "$1@$3"
     fi
 }
+fill_cargo-deny() { cargo_subcommand cargo-deny "$@"; }
+fill_cargo-nextest() { cargo_subcommand cargo-nextest "$@"; }
 
 # Debian 12 has no cargo-semver-checks. Its own profile would optimise every dependency.
 fill_cargo-semver-checks() {
@@ -212,7 +215,8 @@ fill_cargo-semver-checks() {
 }
 
 cached cargo-deny 0.19.0
-cached cargo-semver-checks 0.51.0
+cargo nextest --version &>/dev/null || cached cargo-nextest 0.9.132
+[ "${1:-}" = --without-api-check ] || cached cargo-semver-checks 0.51.0
 cached htcondor trixie
 cached templates 'tosca-parser==2.15.0 aws-sam-translator==1.115.0'
 cached aws 'awscli==1.45.11 boto3==1.43.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'

@@ -3,6 +3,7 @@
 # CONTRIBUTING.md has the rules. Needs cargo-semver-checks, Python 3 and the releases' commits.
 #
 #   bash .ci/semver.sh                    Checks the checkout.
+#   bash .ci/semver.sh --paths            Checks only that the released names exist, which is quick.
 #   bash .ci/semver.sh --record COMMIT    Writes a release's public paths to .ci/api/COMMIT.txt.
 set -euo pipefail
 
@@ -70,18 +71,16 @@ check_libraries() {
 }
 
 case $#:${1:-} in
-    0:) ;;
+    0: | 1:--paths) ;;
     2:--record)
         describe_release "$2" "$work/release"
         check_libraries
         python3 .ci/api/paths.py "$work/libraries" --record "$work/release" > "$work/list"
         mv "$work/list" ".ci/api/$2.txt"
         exit;;
-    *) fail "unknown arguments \"$*\"; pass nothing, or --record COMMIT";;
+    *) fail "unknown arguments \"$*\"; pass nothing, --paths or --record COMMIT";;
 esac
 
-tool=$(cargo semver-checks --version 2> /dev/null) ||
-    fail 'cargo-semver-checks is not installed; run `bash .ci/install.sh`'
 status=0
 
 # --- Every crate keeps its released names --------------------------------------------------
@@ -89,8 +88,11 @@ check_libraries
 lists=()
 for release in "${!frozen[@]}"; do lists+=(".ci/api/$release.txt"); done
 python3 .ci/api/paths.py "$work/libraries" --check "${lists[@]}" || status=1
+[ "${1:-}" != --paths ] || exit $status
 
 # --- The frozen crates stay compatible -----------------------------------------------------
+tool=$(cargo semver-checks --version 2> /dev/null) ||
+    fail 'cargo-semver-checks is not installed; run `bash .ci/install.sh`'
 # The format of the JSON depends on the toolchain, and its contents on these scripts.
 known=$cache/semver/$({ rustdoc --version; echo "$tool"; cat "$self" .ci/api/{manifest,prune}.py; } | sha256sum | cut -c-16)
 mkdir -p "$known/passed"

@@ -1,18 +1,30 @@
 #!/usr/bin/env bash
-# Runs a command with a target directory that all checkouts on this machine share, one at a time.
-# It is not in root's home, because the tests run its binaries as other users.
+# Runs a command in a copy of this checkout, with a target directory that outlives the checkout.
+#
+# Cargo compares paths and modification times, and a new clone has other ones. So all checkouts on
+# this machine are copied to one directory, one at a time. A file is written only if its checksum
+# differs, and then gets the current time, so Cargo rebuilds exactly what differs.
 set -euo pipefail
-export CARGO_TARGET_DIR=/var/cache/allotment/target
-install -d -m 755 "${CARGO_TARGET_DIR%/*}" "$CARGO_TARGET_DIR"
-exec 9> "$CARGO_TARGET_DIR.lock"
-flock --nonblock 9 || { echo "waiting for another run that uses $CARGO_TARGET_DIR" >&2; flock 9; }
+checkout=$(realpath "$(dirname "$0")/..")
+# It is not in root's home, because the tests run its binaries as other users.
+cache=${ALLOT_TEST_BUILD_CACHE:-/var/cache/allotment/build}
+export CARGO_TARGET_DIR=$cache/target
+umask 022
+mkdir -p "$cache/source" "$CARGO_TARGET_DIR"
+exec 9> "$cache/lock"
+flock --nonblock 9 || { echo "waiting for another run that uses $cache" >&2; flock 9; }
 
-# Cargo compares modification times, so it would take another checkout's crates for this one's.
-checkout=$(stat --format '%n %i %W' "$PWD")
-if [ "$(cat "$CARGO_TARGET_DIR/checkout" 2> /dev/null)" != "$checkout" ]; then
-    find "$CARGO_TARGET_DIR" -regextype posix-extended \
-        -regex '.*/((\.fingerprint|build|deps)/(lib)?allotment[-_][^/]*|debug/incremental)' -prune -exec rm -rf {} +
-    echo "$checkout" > "$CARGO_TARGET_DIR/checkout"
+command -v rsync > /dev/null || { apt-get update -qq && apt-get install -y -qq rsync > /dev/null; }
+rsync --recursive --links --perms --chmod=u+w,a+rX --checksum --delete --force \
+    --exclude=/.git --exclude=/target --exclude=node_modules/ "$checkout/" "$cache/source/"
+# The API check and the rotation read the checkout's history.
+rm -rf "$cache/source/.git"
+if repository=$(git -C "$checkout" rev-parse --resolve-git-dir "$checkout/.git" 2> /dev/null); then
+    echo "gitdir: $repository" > "$cache/source/.git"
 fi
+# With the commit in the version, a change to the manual would rebuild the CLI and its tests.
+export ALLOT_BUILD_COMMIT=${ALLOT_BUILD_COMMIT-}
+
+cd "$cache/source"
 # A process that outlives its test must not keep the lock.
 "$@" 9>&-

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Runs each test in its own process with a time limit, which `cargo test` cannot do.
 #
-#   without-nextest.sh BINARIES THREADS SECONDS [--include-ignored]
+#   without-nextest.sh BINARIES THREADS SECONDS
 #
 # BINARIES has one line per test binary: its crate's directory, a tab, and its path.
 set -euo pipefail
 binaries=$1 threads=$2
-export limit=$3 ignored=${4:-}
+export limit=$3 timed=$PWD/.ci/timed.sh
 results=$(mktemp)
 export results
 trap 'rm -f "$results"' EXIT
@@ -14,10 +14,10 @@ trap 'rm -f "$results"' EXIT
 names() { "$@" --list --format terse | sed -n 's/: test$//p' | LC_ALL=C sort; }
 
 list_tests() {
-    local crate binary all skipped='' name
+    local crate binary all skipped name
     while IFS=$'\t' read -r crate binary; do
         all=$(names "$binary")
-        [ -n "$ignored" ] || skipped=$(names "$binary" --ignored)
+        skipped=$(names "$binary" --ignored)
         for name in $(LC_ALL=C comm -23 <(echo "$all") <(echo "$skipped")); do
             printf '%s\0' "$crate" "$binary" "$name"
         done
@@ -29,7 +29,7 @@ run_one() {
     log=$(mktemp)
     cd "$crate" || return
     CARGO_MANIFEST_DIR=$crate timeout --kill-after 10 "$limit" \
-        "$binary" --exact "$name" --nocapture ${ignored:+"$ignored"} < /dev/null > "$log" 2>&1 &
+        "$timed" "$binary" --exact "$name" --nocapture < /dev/null > "$log" 2>&1 &
     # `timeout` has its own process group, which Ctrl-C does not reach.
     trap 'kill $!' INT TERM
     wait $! || if [ $SECONDS -ge "$limit" ]; then result=TIMEOUT; else result=FAIL; fi
