@@ -170,6 +170,13 @@ lint_rust() {
     cargo clippy --workspace --all-targets --features allotment-agent/benchmarks --quiet -- -D warnings
 }
 
+# Nearly all of the CLI's library is private.
+lint_docs() {
+    set -- env RUSTDOCFLAGS='-D warnings' cargo doc --no-deps --quiet
+    "$@" --workspace --exclude allotment-cli --lib --bins --examples &&
+        "$@" --package allotment-cli --lib --document-private-items
+}
+
 check_api() { bash .ci/install.sh && bash .ci/semver.sh; }
 
 # --- Background work -----------------------------------------------------------------------
@@ -193,7 +200,7 @@ long_simulations() {
 beside_the_tests() {
     step clippy lint_rust
     step 'documentation examples' timeout --verbose 3600 cargo test --workspace --doc --quiet
-    step rustdoc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --examples --no-deps --quiet
+    step rustdoc lint_docs
     step 'released Rust paths' bash .ci/semver.sh --paths
     step 'short simulations' nextest all simulation "$(nproc)" --filterset "$in_simulated"
     group_step 'public Rust API' check_api

@@ -8,7 +8,8 @@ TIMEFORMAT='%R %U %S'
 exec 3>&1 4>&2
 measured=$({ time "$@" >&3 2>&4 3>&- 4>&-; } 2>&1)
 status=$?
-# Each value has three decimals after the locale's separator.
+# The shell reports a fatal signal before the times, which have three decimals.
+measured=${measured##*$'\n'}
 read -r real user system <<< "${measured//[.,]/}"
 cpu=$((10#$user + 10#$system))
 printf '%d.%03d\t%d.%03d\t%s\t%s\n' $((10#$real / 1000)) $((10#$real % 1000)) $((cpu / 1000)) $((cpu % 1000)) \
