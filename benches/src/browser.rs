@@ -171,7 +171,7 @@ impl Browser {
                     self.errors
                 );
             }
-            std::thread::sleep(Duration::from_millis(50));
+            crate::back_off(started_at);
         }
     }
 }

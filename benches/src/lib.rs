@@ -21,10 +21,17 @@ pub mod port;
 pub mod site_test;
 pub mod sites;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The only clock that the benchmarks read.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 pub fn clock() -> Instant {
     Instant::now()
+}
+
+/// Sleeps between two attempts of a wait that began at `start`. The pause grows, because most
+/// attempts start a process, which takes CPU time from the cluster that the test waits for.
+pub fn back_off(start: Instant) {
+    let (shortest, longest) = (Duration::from_millis(20), Duration::from_millis(300));
+    std::thread::sleep((start.elapsed() / 5).clamp(shortest, longest));
 }

@@ -48,6 +48,9 @@ pub(crate) struct CliWith<C: Subcommand> {
 pub(crate) type AllotCli = CliWith<AllotCommand>;
 
 #[derive(Debug, Subcommand)]
+enum NoCommand {}
+
+#[derive(Debug, Subcommand)]
 enum RunCommand {
     Run(run::RunArgs),
 }
@@ -265,7 +268,7 @@ pub(crate) fn ingress_directory(args: impl Iterator<Item = OsString>) -> Option<
 /// Parses the command line. On a usage error, prints it and exits with 2.
 pub(crate) fn parse() -> AllotCli {
     let words: Vec<OsString> = std::env::args_os().collect();
-    if let Some(cli) = parse_frequent(&words) {
+    if let Some(cli) = parse_frequent(&words).or_else(|| parse_named(&words)) {
         return cli;
     }
     let mut command = help::grouped(command());
@@ -291,6 +294,18 @@ fn parse_frequent(words: &[OsString]) -> Option<AllotCli> {
         "job" => parse_only(words, |JobCommand::Job(args)| AllotCommand::Job(args)),
         _ => None,
     }
+}
+
+/// Parses with only the first command that the words name. Preparing the others and the root's help
+/// would take most of a short command's time. `None` for help and errors, which need them.
+fn parse_named(words: &[OsString]) -> Option<AllotCli> {
+    let mut all = AllotCli::command();
+    let mut names = words.iter().skip(1);
+    let named = names.find_map(|word| all.find_subcommand_mut(word).map(std::mem::take))?;
+    let command = apply_common_settings(CliWith::<NoCommand>::command().subcommand(named));
+    let mut matches = command.try_get_matches_from(words).ok()?;
+    context::keep_to_one_cluster(&mut matches);
+    AllotCli::from_arg_matches_mut(&mut matches).ok()
 }
 
 fn parse_only<C: Subcommand>(words: &[OsString], widen: fn(C) -> AllotCommand) -> Option<AllotCli> {
@@ -439,6 +454,34 @@ mod tests {
             "allot run --cpus",
             "allot job",
             "allot node list",
+        ] {
+            assert_eq!(alone(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_named_command_parses_alone_as_in_the_whole_tree() {
+        let alone = |line: &str| {
+            let words: Vec<_> = line.split(' ').map(Into::into).collect();
+            parse_named(&words).map(|cli| format!("{cli:?}"))
+        };
+        for line in [
+            "allot node ls --watch 3 --wide",
+            "allot -o json --master http://127.0.0.1:1 app delete node",
+            "allot --log-level debug run --cpu 2 -- app --help",
+            "allot batch --port 1",
+            "allot status",
+        ] {
+            let whole = AllotCli::from_arg_matches(&command().get_matches_from(line.split(' ')));
+            assert_eq!(alone(line), Some(format!("{:?}", whole.unwrap())));
+        }
+        for line in [
+            "allot",
+            "allot --master node app list",
+            "allot --master status",
+            "allot help node",
+            "allot node --help",
+            "allot nod status",
         ] {
             assert_eq!(alone(line), None, "{line}");
         }

@@ -23,6 +23,8 @@ use crate::{http, output};
 const REQUESTS_AT_ONCE: usize = 64;
 const FRAMEWORK_TIMEOUT: Duration = Duration::from_secs(5);
 const AGENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node that is drained or removed often hangs, and the command waits for its warning.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct VolumeInventory {
@@ -40,10 +42,14 @@ async fn claims_of(framework: FrameworkEndpoint) -> Option<(FrameworkEndpoint, V
     Some((framework, claims))
 }
 
-async fn volumes_of(agent: &AgentView, measure: bool) -> anyhow::Result<Vec<VolumeStatus>> {
+async fn volumes_of(
+    agent: &AgentView,
+    measure: bool,
+    limit: Duration,
+) -> anyhow::Result<Vec<VolumeStatus>> {
     anyhow::ensure!(agent.state == "registered", "it is {}", agent.state);
     let listed = async { AgentVolumeClient::connect(agent).await?.list(measure).await };
-    Ok(timeout(AGENT_TIMEOUT, listed)
+    Ok(timeout(limit, listed)
         .await
         .context("it does not respond")??
         .volumes)
@@ -56,10 +62,19 @@ impl VolumeInventory {
         only: Option<&str>,
         measure: bool,
     ) -> anyhow::Result<Self> {
+        Self::gather_within(ctx, only, measure, AGENT_TIMEOUT).await
+    }
+
+    async fn gather_within(
+        ctx: &CliContext,
+        only: Option<&str>,
+        measure: bool,
+        limit: Duration,
+    ) -> anyhow::Result<Self> {
         let is_wanted = |agent: &str| only.is_none_or(|only| only == agent);
         let mut agents = allotment_operator::node::agents(ctx).await?;
         agents.retain(|agent| is_wanted(&agent.id));
-        let listings = stream::iter(&agents).map(|agent| volumes_of(agent, measure));
+        let listings = stream::iter(&agents).map(|agent| volumes_of(agent, measure, limit));
         let listings: Vec<_> = listings.buffered(REQUESTS_AT_ONCE).collect().await;
         let connected = explanations::list(ctx)
             .await?
@@ -175,7 +190,8 @@ pub(crate) async fn is_missing(ctx: &CliContext, owner: &str) -> anyhow::Result<
 
 /// Warns that a node which is drained or removed has data.
 pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
-    let Ok(mut all) = VolumeInventory::gather(ctx, Some(&agent.id), false).await else {
+    let gathered = VolumeInventory::gather_within(ctx, Some(&agent.id), false, WARNING_TIMEOUT);
+    let Ok(mut all) = gathered.await else {
         return;
     };
     all.volumes

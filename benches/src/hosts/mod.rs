@@ -346,7 +346,7 @@ pub fn until<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Resul
             Err(error) if start.elapsed() > DEADLINE => {
                 return Err(error.context(format!("still failing after {DEADLINE:?}")));
             }
-            Err(_) => std::thread::sleep(Duration::from_millis(100)),
+            Err(_) => crate::back_off(start),
         }
     }
 }

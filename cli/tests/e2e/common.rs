@@ -241,13 +241,13 @@ impl Drop for ComponentProcess {
 /// Polls until the closure returns a value, and returns it.
 #[track_caller]
 pub(crate) fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
+    let start = Instant::now();
     loop {
         if let Some(found) = probe() {
             return found;
         }
-        assert!(Instant::now() < deadline, "never came true: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        assert!(start.elapsed() < DEADLINE, "never came true: {what}");
+        allotment_benches::back_off(start);
     }
 }
 

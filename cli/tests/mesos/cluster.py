@@ -22,11 +22,13 @@ T = TypeVar("T")
 
 def eventually(what: str, look: Callable[[], T | None]) -> T:
     """Waits until `look` returns a true value, and returns it."""
-    deadline = time.monotonic() + DEADLINE
+    start = time.monotonic()
     while not (found := look()):
-        if time.monotonic() > deadline:
+        waited = time.monotonic() - start
+        if waited > DEADLINE:
             raise AssertionError(f"timed out waiting until {what}")
-        time.sleep(0.02)
+        # Most attempts start a process, which takes CPU time from the cluster.
+        time.sleep(min(max(waited / 5, 0.02), 0.3))
     return found
 
 

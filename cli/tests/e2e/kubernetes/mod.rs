@@ -27,7 +27,7 @@ use self::site::{KubernetesTestCluster, UserShell};
 type KubernetesCase = fn(&KubernetesTestCluster, &UserShell<'_>) -> anyhow::Result<()>;
 
 /// They mostly wait, so several run at a time. The longest come first.
-const CONCURRENT: [(&str, KubernetesCase); 23] = [
+const CONCURRENT: [(&str, KubernetesCase); 22] = [
     ("helm", chart::install_upgrade_and_roll_back),
     ("traefik", packages::traefik),
     ("metrics", commands::top_and_autoscaler),
@@ -37,7 +37,6 @@ const CONCURRENT: [(&str, KubernetesCase); 23] = [
     ("volumes", workloads::volumes_and_token),
     ("ingress", ingress::with_tls),
     ("dns", network::dns),
-    ("endpoints", network::node_ports_and_endpoints),
     ("logs", commands::logs),
     ("exec", commands::exec),
     ("run", commands::run),
@@ -97,13 +96,12 @@ fn a_team_runs_manifests_and_a_chart_through_crashes_and_a_restore() {
     };
     let waiting = Mutex::new(CONCURRENT.into_iter());
     let next = || waiting.lock().unwrap().next();
-    let mut results: Vec<_> = std::thread::scope(|scope| {
+    // It asks for two node ports by number, which the API server may give to any other Service.
+    let mut results = Vec::from_iter(run(("endpoints", network::node_ports_and_endpoints)));
+    std::thread::scope(|scope| {
         let work = || Vec::from_iter(std::iter::from_fn(next).filter_map(run));
         let threads = [(); N_THREADS].map(|()| scope.spawn(work));
-        threads
-            .into_iter()
-            .flat_map(|it| it.join().unwrap())
-            .collect()
+        results.extend(threads.into_iter().flat_map(|it| it.join().unwrap()));
     });
     results.extend(EXCLUSIVE.into_iter().filter_map(run));
     results.extend(run_case("reboot", || recovery::reboot(&mut site)));

@@ -40,6 +40,8 @@ pub(crate) struct CoreTestCluster {
     pub(crate) checked: bool,
     /// Whether agents respond to the ping that accompanies a launch after a silence.
     pub(crate) agents_answer_pings: bool,
+    /// The shortest time between two ticks of `pass`. A test that passes hours raises it.
+    pub(crate) tick_min: Duration,
     run: u32,
     next: u64,
     framework_inbox: BTreeMap<ConnId, VecDeque<Event>>,
@@ -219,6 +221,7 @@ impl CoreTestCluster {
             registry: MasterRegistry::default(),
             checked: true,
             agents_answer_pings: true,
+            tick_min: Duration::ZERO,
             run: 1,
             next: 0,
             framework_inbox: BTreeMap::new(),
@@ -303,7 +306,7 @@ impl CoreTestCluster {
     pub(crate) fn pass(&mut self, time: Duration, alive: &[&TestAgentHandle]) {
         let end = self.now + time;
         while let Some(at) = self.core.next_deadline().filter(|at| *at <= end) {
-            self.now = self.now.max(at);
+            self.now = (self.now + self.tick_min).clamp(at, end);
             self.step(MasterInput::Tick);
             for ag in alive {
                 self.answer_pings(ag);

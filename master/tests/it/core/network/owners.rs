@@ -19,7 +19,6 @@ fn with_vip(value: &str) -> Value {
 }
 
 #[test]
-#[ignore = "slow"]
 fn a_virtual_ip_outlasts_its_tasks_and_the_master_for_a_day() {
     let mut s = NetworkTestCluster::new(1);
     s.start(0, "a1", &instance("a", &[]));
@@ -31,6 +30,7 @@ fn a_virtual_ip_outlasts_its_tasks_and_the_master_for_a_day() {
     assert_eq!(s.problems("backends"), "");
     let asked = s.view(Some("web.services.allot")).problems;
     assert!(asked[0].message.contains("it has no tasks"));
+    s.c.tick_min = 30 * SECOND;
     s.pass(3600 * SECOND);
     s.start(0, "w2", &instance("web", &[]));
     assert_eq!(s.rows().services["web.services.allot"].vip, vip);
@@ -188,7 +188,6 @@ fn vip_labels_belong_to_a_team_and_never_fail_a_launch() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn an_exhausted_vip_range_is_a_problem_until_an_address_is_released() {
     let mut c = CoreTestCluster::new();
     c.network.vip_range = "10.214.0.0/30".parse().unwrap();
@@ -199,6 +198,7 @@ fn an_exhausted_vip_range_is_a_problem_until_an_address_is_released() {
     }
     assert!(s.problems("vip").contains("larger --network-vip-range"));
     s.end("a");
+    s.c.tick_min = 30 * SECOND;
     s.pass(24 * 3600 * SECOND);
     assert_eq!(s.problems("vip"), "");
     assert_eq!(
