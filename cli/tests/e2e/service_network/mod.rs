@@ -5,6 +5,7 @@
 mod cleanup;
 mod closed_groups;
 mod compose;
+mod database;
 mod early_names;
 mod errors;
 mod guide;

@@ -38,6 +38,14 @@ impl ComposeService {
         }
     }
 
+    /// Whether the file asks for updates in which old and new instances run at once.
+    pub(super) fn asks_for_overlap(&self) -> bool {
+        self.label(&format!("{}ORDER", options::UPDATE_PREFIX)) == Some("start-first")
+            || [options::CANARY, options::CANARY_TRAFFIC]
+                .into_iter()
+                .any(|it| self.label(it).is_some())
+    }
+
     pub(super) fn is_global(&self) -> bool {
         self.label(options::GLOBAL) == Some("true")
     }

@@ -9,6 +9,7 @@ use super::error::{ComposeError, ComposeSourceError};
 use super::fields::{ComposeMapping, ComposeWarnings};
 use super::service::ComposeService;
 use super::{Project, label};
+use crate::core::data;
 
 /// The largest secret that the master stores, in bytes.
 const VALUE_MAX: usize = 64 * 1024;
@@ -52,6 +53,7 @@ pub(super) struct NamedMount {
     volume: String,
     /// `TARGET[:OPTIONS]`.
     target: String,
+    is_read_only: bool,
 }
 
 /// Whether a volume, secret or config is managed outside the file, and its name.
@@ -124,7 +126,12 @@ impl ComposeStorage {
             let is_on_agent =
                 volume.is_external || users.len() > 1 || users.iter().any(|user| user.is_global());
             let hosts: BTreeSet<_> = users.iter().map(|user| &user.host).collect();
-            if is_on_agent && (hosts.len() > 1 || hosts.contains(&None)) {
+            // The framework keeps services together unless something else places them.
+            let is_placed = |user: &&mut ComposeService| {
+                user.is_global() || user.asks_for_overlap() || user.app["constraints"].is_array()
+            };
+            let may_be_apart = volume.is_external || users.iter().any(is_placed);
+            if is_on_agent && may_be_apart && (hosts.len() > 1 || hosts.contains(&None)) {
                 notes.add(format!(
                     "volumes.{key} is a separate directory on each agent; to share and keep its \
                      data, give its services the same `node.hostname == NAME` in \
@@ -154,6 +161,7 @@ impl ComposeStorage {
                     &directory
                 };
                 for mount in mounts {
+                    user.writes_local_data |= is_on_agent && !mount.is_read_only;
                     user.parameter("volume", &format!("{name}:{}", mount.target));
                 }
             }
@@ -288,6 +296,7 @@ fn mount(
     match (mapping.required("type")?.as_str(), mapping.text("source")?) {
         ("bind", Some(source)) => {
             let path = host_path(&source, project)?;
+            service.writes_local_data |= !is_read_only && data::may_hold_data(&path);
             let mode = if is_read_only { "RO" } else { "RW" };
             let volume = json!({ "containerPath": target, "hostPath": path.to_string_lossy(), "mode": mode });
             service.volumes.push(volume);
@@ -302,6 +311,7 @@ fn mount(
             service.named_mounts.push(NamedMount {
                 volume,
                 target: destination,
+                is_read_only,
             });
         }
         ("volume", Some(other)) => {

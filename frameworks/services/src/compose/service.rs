@@ -8,7 +8,8 @@ use super::error::ComposeError;
 use super::fields::ComposeMapping;
 use super::mounts::NamedMount;
 use super::{Project, command, dotenv, health, label, mounts, names, network, options, resources};
-use crate::core::options::{ALIASES, EXPOSE, ON_SECRET_CHANGE, PUBLISH, SCHEDULE, STEP};
+use crate::core::data;
+use crate::core::options::{ALIASES, DATA, EXPOSE, ON_SECRET_CHANGE, PUBLISH, SCHEDULE, STEP};
 
 /// The note for keys that combine several definitions.
 pub(super) const RESOLVE_FIRST: &str =
@@ -25,6 +26,8 @@ pub(super) struct ComposeService {
     pub(super) volumes: Vec<Value>,
     /// These become volumes once it is known which other services use them.
     pub(super) named_mounts: Vec<NamedMount>,
+    /// It writes to a host path, or to a named volume on the agent.
+    pub(super) writes_local_data: bool,
     /// The values of its secrets, by path.
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
     /// The agent that a constraint ties it to.
@@ -50,6 +53,9 @@ impl ComposeService {
         // `docker compose up` and `docker stack deploy` also replace such containers.
         if !self.secrets.is_empty() && self.label(STEP).or_else(|| self.label(SCHEDULE)).is_none() {
             self.default_label(ON_SECRET_CHANGE, "restart");
+        }
+        if self.writes_local_data && !self.is_global() && !self.asks_for_overlap() {
+            self.default_label(DATA, data::EXCLUSIVE);
         }
         let aliases = Vec::from_iter(self.aliases);
         for (label, mut items) in [

@@ -35,6 +35,7 @@ use allotment_types::{AgentId, Effects, FrameworkId, Random, Role, TaskId, Times
 
 use api::{authorize, task_stats, view};
 pub use api::{events, request, response, why};
+pub(crate) use definitions::data;
 pub use definitions::{
     amounts, app, constraint, container, group, history, id, json, label, names, options, parse,
     pod, secret,
@@ -43,7 +44,7 @@ pub use deployments::{backoff, dependencies, deployment, instance, resident, rol
 use deployments::{change, rebalance, rollback};
 pub use health::check;
 use health::probes;
-use placement::{concentration, disks, launch, offers, task_labels, waiting};
+use placement::{concentration, disks, launch, locations, offers, task_labels, waiting};
 pub use placement::{container_info, funnel, place, ports, spread};
 pub use policies::status::STATUS_FIELD;
 pub use policies::{autoscale, stale};
@@ -375,6 +376,8 @@ pub struct ServicesCore {
     instances: BTreeMap<AppId, BTreeMap<InstanceId, AppInstance>>,
     /// Instances that are scaled away but still have persistent data.
     parked: BTreeMap<AppId, BTreeMap<InstanceId, ParkedInstance>>,
+    /// The locations of local data, also of some deleted apps.
+    data_records: BTreeMap<AppId, locations::AppDataRecord>,
     /// Instances whose volumes must be destroyed, with their location.
     volumes_to_destroy: BTreeMap<InstanceId, resident::AbandonedVolumeLocation>,
     /// More volumes must be destroyed than when offers were last requested for that.
@@ -444,6 +447,7 @@ impl ServicesCore {
             history: BTreeMap::new(),
             instances: BTreeMap::new(),
             parked: BTreeMap::new(),
+            data_records: BTreeMap::new(),
             volumes_to_destroy: BTreeMap::new(),
             has_new_volumes_to_destroy: false,
             cleanup_offers_until: None,

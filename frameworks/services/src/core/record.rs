@@ -7,6 +7,7 @@
 //! | `version/<path>@<ms>` | one definition |
 //! | `instance/<id>` | one instance that was launched, or has volumes |
 //! | `parked/<path>@<id>` | one instance that is scaled away but has volumes |
+//! | `data/<path>`, `data/<path>#<i>` | the agents with an app's named volumes and host paths |
 //! | `left/<id>` | the agent on which an instance has volumes that must be destroyed |
 //! | `group<path>` | the state of a group other than its apps |
 //! | `deployment/<n>` | one deployment in progress |
@@ -35,6 +36,7 @@ use super::group::AppGroup;
 use super::health::CheckState;
 use super::id::{AppId, AppVersion, GroupId, InstanceId};
 use super::instance::{AppInstance, InstanceGoal, InstanceTask};
+use super::locations::AppDataRecord;
 use super::pod::PodContainerTask;
 use super::policies::ended::EndedInstance;
 use super::resident::{InstanceVolumeLocation, ParkedInstance};
@@ -68,7 +70,7 @@ const PIECE_LEN_MAX: usize = 1_000_000;
 pub(super) fn instance_len(app: &AppDefinition) -> usize {
     let constraints = 50 * app.constraints.len();
     let addresses = if app.has_own_network() { 80 } else { 0 };
-    let constraints = constraints + if app.is_resident() { 100 } else { 0 };
+    let constraints = constraints + if app.has_volumes() { 100 } else { 0 };
     let checks = app.health_checks.len() + app.readiness_checks.len();
     let parts = app.containers().len() * (250 + app.id.as_str().len());
     let secrets: usize = app.secrets.values().map(|it| it.source.len() + 24).sum();
@@ -431,6 +433,16 @@ impl ServicesCore {
         }
     }
 
+    /// Sets or deletes the record of an app's local data.
+    pub(super) fn save_data_record(&mut self, app: &AppId, record: Option<AppDataRecord>) {
+        let bytes = record.as_ref().and_then(|it| serde_json::to_vec(it).ok());
+        self.put_pieces(&format!("data{app}"), &bytes.unwrap_or_default());
+        match record {
+            Some(record) => self.data_records.insert(app.clone(), record),
+            None => self.data_records.remove(app),
+        };
+    }
+
     pub(super) fn save_volume_cleanup(&mut self, id: &InstanceId) {
         let key = format!("left/{id}");
         match self.volumes_to_destroy.get(id).cloned() {
@@ -518,6 +530,7 @@ impl ServicesCore {
             core.stored_len += key.len() + value.len();
         }
         core.load_versions(&entries)?;
+        core.load_data_records(&entries)?;
         for (key, value) in &entries {
             if key == "framework" {
                 let id: String = read(key, value)?;
@@ -614,6 +627,25 @@ impl ServicesCore {
                 let versions = self.history.entry(app.id.clone()).or_default();
                 versions.insert(app.version, Arc::new(app));
             }
+        }
+        Ok(())
+    }
+
+    /// Also migrates the definitions that have none yet, so it precedes their other uses.
+    fn load_data_records(
+        &mut self,
+        entries: &BTreeMap<String, Vec<u8>>,
+    ) -> Result<(), ServicesLoadError> {
+        for key in entries.keys().filter(|key| !key.contains('#')) {
+            if let Some(path) = key.strip_prefix("data/") {
+                let id = AppId::parse(path).map_err(|e| load_error(key, &e))?;
+                let pieces = piece_keys(key).map_while(|key| entries.get(&key));
+                let value = Vec::from_iter(pieces.flatten().copied());
+                self.data_records.insert(id, read(key, &value)?);
+            }
+        }
+        for app in self.protect_earlier_imports() {
+            self.put(version_key(&app.id, app.version), &*app);
         }
         Ok(())
     }

@@ -78,6 +78,32 @@ fn at_its_limit_an_app_moves_only_within_its_minimum_capacity() {
     }
 }
 
+fn named_volume() -> Value {
+    let parameters = json!([{ "key": "volume", "value": "pg:/data" }]);
+    json!({ "type": "DOCKER", "docker": { "image": "postgres", "parameters": parameters } })
+}
+
+#[test]
+fn an_app_is_updated_beside_its_data_on_a_cluster_that_stays_full() {
+    let mut site = ContentionSite::new(1, 3, 4);
+    let fields = json!({ "container": named_volume(), "labels": { "ALLOT_DATA": "exclusive" } });
+    site.app("web", 2, 1, &fields);
+    site.expect_running("web", 2, 5);
+    let hosts = site.hosts("web");
+    assert_eq!(hosts.len(), 1);
+    site.jobs("filler", 1000, 1, 20, false);
+    site.run_for(5);
+    site.rest(
+        "PUT",
+        &format!("/v2/apps/{TEAM}/web"),
+        &json!({ "env": { "A": "b" } }),
+    );
+    site.run_checking(90, |it| {
+        assert!(it.running("web").len() <= 2 && it.hosts("web").is_subset(&hosts));
+    });
+    assert_eq!((site.running("web").len(), n_launches(&mut site)), (2, 4));
+}
+
 #[test]
 fn apps_with_volumes_or_without_rebalancing_only_get_the_warning() {
     let volume = json!({ "containerPath": "data", "hostPath": "/srv", "mode": "RW" });
@@ -92,6 +118,7 @@ fn apps_with_volumes_or_without_rebalancing_only_get_the_warning() {
             true,
             "volumes",
         ),
+        (json!({ "container": named_volume() }), true, "volumes"),
         (Value::Null, false, "--no-rebalance"),
     ] {
         let mut site = concentrated(&fields);

@@ -11,6 +11,7 @@
 mod attention;
 mod balance;
 mod brief;
+mod data;
 mod disks;
 mod drain;
 
@@ -246,7 +247,7 @@ impl ServicesCore {
                     })
                 {
                     lines.push(
-                        "it has persistent volumes, so it avoids ephemeral agents, which delete \
+                        "it has volumes, so it avoids ephemeral agents, which delete \
                          them when they exit; to accept that, add the constraint allot.ephemeral \
                          UNLIKE false"
                             .to_owned(),
@@ -293,6 +294,7 @@ impl ServicesCore {
             ));
         }
         self.explain_volume_agents(id, &mut lines);
+        lines.extend(self.explain_data(app));
         if self.explain_starts(id, &mut lines) && verdict == "running" {
             verdict = "starting";
         }
@@ -341,6 +343,7 @@ impl ServicesCore {
             "waiting": waiting,
             "asked": describe_request(app),
             "nearest": nearest,
+            "dataHosts": self.data_hosts(app),
             "network": self.network_view(app),
             "canary": self.canary_view(id),
             "lastRollback": state.rollback,
@@ -385,10 +388,19 @@ impl ServicesCore {
                     .is_ok_and(|id: allotment_types::AgentId| all.contains(&id))
             })
         };
+        let placement = self.data_placement(app);
         let active: Vec<&AgentCapacity> = capacities
             .iter()
             .filter(|capacity| capacity.active && is_vacant(&capacity.id))
+            .filter(|capacity| {
+                app.is_resident() || placement.allows(&capacity.id, &capacity.attributes)
+            })
             .collect();
+        if let Some((cause, next)) = placement.explain_wait().filter(|_| active.is_empty()) {
+            let brief = BriefExplanation::new(&cause, &next);
+            lines.extend([cause, next]);
+            return ("fits-not-now", Value::Null, Some(brief));
+        }
         if active.is_empty() {
             lines.push(match capacities.len() {
                 0 if self.pool_advice(app).is_some() => {
@@ -539,8 +551,17 @@ impl ServicesCore {
                     shortfall.text()
                 ));
                 let next = self.wait_advice(app, &shortfall);
-                let brief = BriefExplanation::no_room(&shortfall, &next);
-                lines.push(next);
+                let brief = match placement
+                    .explain_no_room(app)
+                    .filter(|_| shortfall.constraint.is_none())
+                {
+                    Some(brief) => brief,
+                    None => BriefExplanation::no_room(&shortfall, &next),
+                };
+                lines.push(match placement.is_restricted() {
+                    true => brief.next.clone(),
+                    false => next,
+                });
                 ("fits-not-now", shortfall.json(capacity), Some(brief))
             }
             Some((shortfall, capacity)) => {

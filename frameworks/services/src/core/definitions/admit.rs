@@ -10,8 +10,9 @@ use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
 use crate::core::container::PersistentVolumeSpec;
 use crate::core::id::AppId;
+use crate::core::options::{DATA, DATA_ABANDON};
 use crate::core::response::{ServicesResponse, Warning};
-use crate::core::{ServicesCore, group};
+use crate::core::{ServicesCore, data, group};
 
 impl ServicesCore {
     /// Rejects an app that could not run here, and otherwise determines its role.
@@ -37,7 +38,30 @@ impl ServicesCore {
                 format!("{PRIORITY} is \"{text:.100}\"; use an integer"),
             ));
         }
+        // The client of release 0.2.0 imports without the label.
+        if current.is_some_and(AppDefinition::is_labelled_exclusive)
+            && app.resembles_unlabelled_import()
+        {
+            app.labels
+                .insert(DATA.to_owned(), data::EXCLUSIVE.to_owned());
+        }
+        self.check_data_hosts(app)?;
         self.check_persistent_volumes(app, current)
+    }
+
+    /// Rejects constraints that would keep an app from its data, before its instances are stopped.
+    fn check_data_hosts(&self, app: &AppDefinition) -> Result<(), ServicesResponse> {
+        let mut hosts = self.data_hosts(app).into_iter();
+        match hosts.find(|host| app.excludes_host(host) && !app.abandons_host(host)) {
+            None => Ok(()),
+            Some(host) => Err(ServicesResponse::invalid(
+                "/constraints",
+                format!(
+                    "exclude {host}, which has the app's data; to move it, scale it to 0, copy \
+                     the data, and add the label {DATA_ABANDON}={host}"
+                ),
+            )),
+        }
     }
 
     /// Warnings about accepted settings that may keep these apps from running.
@@ -52,7 +76,10 @@ impl ServicesCore {
             .clone()
             .filter_map(|id| self.closed_warning(&self.apps.get(id)?.spec));
         let stale = (apps.clone()).filter_map(|id| self.stale_warning(&self.apps.get(id)?.spec));
+        let overlapping =
+            (apps.clone()).filter_map(|id| self.overlap_warning(&self.apps.get(id)?.spec));
         too_large
+            .chain(overlapping)
             .chain(unprotected)
             .chain(stale)
             .chain(self.unknown_dependencies(apps))

@@ -3,6 +3,7 @@
 //! - [`id`], [`app`], [`container`], [`secret`], [`constraint`], [`amounts`]: the parts of an app.
 //! - [`pod`]: several containers as one instance. [`group`]: groups of apps.
 //! - [`parse`], [`json`], [`label`]: parsing and validation.
+//! - `data`: which data an instance has, and how that restricts its replacement.
 //! - `admit`: rules that need more than the definition. [`history`]: earlier versions.
 //! - [`options`]: settings in labels. [`names`]: DNS names. `exposure`: published ports, closed
 //!   groups. `routes`: ingress routes in labels. `canary`: canaries in labels.
@@ -13,6 +14,7 @@ pub mod app;
 pub(super) mod canary;
 pub mod constraint;
 pub mod container;
+pub(crate) mod data;
 pub(super) mod exposure;
 pub mod group;
 pub mod history;

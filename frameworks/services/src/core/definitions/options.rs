@@ -65,6 +65,11 @@ pub const ENDPOINT_MODE: &str = "ALLOT_ENDPOINT_MODE";
 /// `keep`, or `restart` to replace the instances when one of their secrets changes.
 pub const ON_SECRET_CHANGE: &str = "ALLOT_ON_SECRET_CHANGE";
 
+/// `exclusive`, `concurrent` or `disposable`: how its host paths and named volumes are protected.
+pub const DATA: &str = "ALLOT_DATA";
+/// The hosts to whose data the app no longer returns.
+pub const DATA_ABANDON: &str = "ALLOT_DATA_ABANDON";
+
 /// The times at which the app runs as a step.
 pub const SCHEDULE: &str = "ALLOT_SCHEDULE";
 /// The time zone of those times.
@@ -212,7 +217,7 @@ pub(in crate::core) fn is_policy(label: &str) -> bool {
         SCHEDULE,
         ON_SECRET_CHANGE,
     ];
-    prefixes.iter().any(|prefix| label.starts_with(prefix))
+    prefixes.iter().any(|prefix| label.starts_with(prefix)) || [DATA, DATA_ABANDON].contains(&label)
 }
 
 /// Whether a label starts like a policy, but is none.
@@ -232,11 +237,13 @@ pub(in crate::core) fn is_misspelled(label: &str) -> bool {
         RESTART,
         RESTART_ATTEMPTS,
         RESTART_WINDOW,
+        DATA,
+        DATA_ABANDON,
     ];
     let suffix = label
         .strip_prefix(UPDATE_PREFIX)
         .or_else(|| label.strip_prefix(ROLLBACK_PREFIX));
-    (is_policy(label) || label.starts_with(RESTART))
+    (is_policy(label) || label.starts_with(RESTART) || label.starts_with("ALLOT_DATA_"))
         && !known.contains(&label)
         && !suffix.is_some_and(|suffix| PACING_SUFFIXES.contains(&suffix))
 }

@@ -63,7 +63,7 @@ impl ServicesCore {
             self.apps.get(&spec.id)?.promoted == Some(spec.version_info.last_config_change_at);
         spec.canary_plan()
             .ok()?
-            .filter(|_| !is_promoted && !spec.has_exclusive_data())
+            .filter(|_| !is_promoted && !spec.must_stop_first())
     }
 
     pub(in crate::core) fn trial(&self, app: &AppId) -> Option<(&RollbackWatch, &CanaryTrial)> {

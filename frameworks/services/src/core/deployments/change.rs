@@ -386,6 +386,7 @@ impl ServicesCore {
             self.app_index.remove(from);
         }
         let AppTarget::Defined { mut app, restart } = target else {
+            self.retire_locations(self.now, &id);
             self.delete_app(&id);
             self.apps.remove(&id);
             self.forget_parked(&id);

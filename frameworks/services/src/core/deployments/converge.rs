@@ -30,7 +30,9 @@ impl ServicesCore {
                 self.watch_update(now, &app);
                 self.apply_policies(now, &app);
                 self.converge(now, &app);
+                self.record_locations(&app);
                 self.app_demands.remove(&app);
+                self.reconsider_followers(&app);
                 self.update_budget(&app);
                 self.apps_to_publish.insert(app);
             }
@@ -78,7 +80,7 @@ impl ServicesCore {
     }
 
     fn converge_plainly(&mut self, now: Timestamp, spec: &Arc<AppDefinition>) {
-        if spec.has_exclusive_data() {
+        if spec.must_stop_first() {
             self.converge_resident(now, spec);
         } else if self.is_restarting(&spec.id) || self.has_vacating_instances(&spec.id) {
             self.converge_rolling(now, spec);
@@ -104,11 +106,13 @@ impl ServicesCore {
     }
 
     /// Whether an instance must leave an agent that is being vacated. A step finishes there, and a
-    /// global app stays to the end.
+    /// global app or an instance with local data stays to the end.
     fn is_on_vacating_agent(&self, instance: &AppInstance) -> bool {
         let task = instance.task.as_ref();
-        task.is_some_and(|task| self.scheduler.vacating(&task.agent).is_some())
-            && !instance.app.is_step()
+        task.is_some_and(|task| {
+            self.scheduler.vacating(&task.agent).is_some()
+                && !instance.app.is_tied_to(&task.agent_fields)
+        }) && !instance.app.is_step()
             && !instance.app.is_global()
     }
 
@@ -223,6 +227,9 @@ impl ServicesCore {
     /// Adds instances that wait for offers. Parked instances return before new ones are created.
     pub(in crate::core) fn add_instances(&mut self, spec: &Arc<AppDefinition>, count: usize) {
         for _ in 0..count {
+            if self.recall_stopping_resident(spec) {
+                continue;
+            }
             let (id, parked) = match self.unpark(&spec.id) {
                 Some((id, parked)) => (id, Some(parked)),
                 None => {
@@ -270,8 +277,10 @@ impl ServicesCore {
     /// Stops an instance permanently, by killing its task.
     ///
     /// An instance without a task, or with an unreachable one, is removed immediately. Should that
-    /// task return, it is unknown and gets killed.
+    /// task return, it is unknown and gets killed. The only writer of some data stays until its end
+    /// is confirmed.
     pub(in crate::core) fn stop_instance(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
+        let app_exists = self.apps.contains_key(app);
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
@@ -283,6 +292,10 @@ impl ServicesCore {
                     self.dirty.insert(app.clone());
                     self.save_instance(app, id);
                 }
+            }
+            Some(_) if app_exists && instance.app.has_one_writer() => {
+                instance.goal = InstanceGoal::Stop;
+                self.save_instance(app, id);
             }
             _ => self.remove_instance(app, id),
         }

@@ -179,7 +179,12 @@ impl ServicesCore {
                 wait.due = Some(now);
             }
         }
-        if previous != (task.state, true, None) {
+        let (has_changed, is_dying) = (previous != (task.state, true, None), task.is_dying());
+        // It was stopped while it was unreachable.
+        if instance.goal == InstanceGoal::Stop && !is_dying {
+            self.kill_task(now, app, id);
+        }
+        if has_changed {
             self.save_instance(app, id);
             self.dirty.insert(app.clone());
         }
@@ -217,12 +222,14 @@ impl ServicesCore {
         }
     }
 
-    /// Marks a task as unreachable. An instance that should stop is removed at once.
+    /// Marks a task as unreachable. An instance that should stop is removed at once, unless it is
+    /// the only writer of some data.
     fn on_unreachable(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
+        let app_exists = self.apps.contains_key(app);
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
-        if instance.goal == InstanceGoal::Stop {
+        if instance.goal == InstanceGoal::Stop && !(app_exists && instance.app.has_one_writer()) {
             self.remove_instance(app, id);
             return;
         }
@@ -242,6 +249,11 @@ impl ServicesCore {
     /// stop. A failure extends the app's launch delay.
     fn on_ended(&mut self, now: Timestamp, app: &AppId, id: &InstanceId, update: &Update) {
         use TaskState as S;
+        // The task may have started in this very step, which has not been converged yet.
+        let task = self.instance_mut(app, id).and_then(|it| it.task.as_ref());
+        if task.is_some_and(|task| task.started_at == Some(now)) {
+            self.record_locations(app);
+        }
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };

@@ -186,12 +186,21 @@ impl AppInstance {
         Some(task.unreachable_since? + Duration::from_secs(self.unreachable_seconds()?.1))
     }
 
+    /// Whether its local data rules out a replacement while its agent is unreachable.
+    pub(in crate::core) fn awaits_its_agent(&self) -> bool {
+        let task = self.task.as_ref();
+        task.is_some_and(|task| {
+            self.app.is_tied_to(&task.agent_fields) || self.app.has_one_writer()
+        })
+    }
+
     /// The seconds until it is inactive, and until it is overdue.
     fn unreachable_seconds(&self) -> Option<(u64, u64)> {
         match self.app.unreachable_strategy {
             UnreachableStrategy::Disabled => None,
             // A step must not run twice at once, and a global app has no other agent to go to.
             _ if self.app.is_step() || self.app.is_global() => None,
+            _ if self.awaits_its_agent() => None,
             // It would be expunged and added again at once, to wait for the same agent.
             UnreachableStrategy::After { inactive, expunge }
                 if inactive == expunge && self.volume_location.is_some() =>

@@ -13,7 +13,6 @@ use allotment_types::{AgentId, Timestamp};
 
 use crate::core::app::AppDefinition;
 use crate::core::concentration::Concentration;
-use crate::core::container::AppVolume;
 use crate::core::id::{AppId, InstanceId};
 use crate::core::instance::InstanceGoal;
 use crate::core::{MasterConnectionState, ServicesCore};
@@ -103,17 +102,6 @@ impl AppBalance {
         let delay = MOVE_AFTER * (1 << self.n_postponed.min(5));
         self.move_at = now + delay.min(MOVE_AFTER_MAX);
         self.n_postponed = self.n_postponed.saturating_add(1);
-    }
-}
-
-impl AppDefinition {
-    /// Whether an instance may have data that another agent lacks.
-    fn has_volumes(&self) -> bool {
-        let mut of_app = self.container.iter().flat_map(|it| &it.volumes);
-        let mut of_pod = self.pod.iter().flat_map(|it| &it.volumes);
-        self.has_exclusive_data()
-            || of_app.any(|volume| !matches!(volume, AppVolume::Secret { .. }))
-            || of_pod.any(|volume| volume.secret.is_none())
     }
 }
 

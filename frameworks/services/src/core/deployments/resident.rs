@@ -378,7 +378,8 @@ impl ServicesCore {
             return self.mark_for_destruction(&instance.id, location);
         }
         let parked = ParkedInstance {
-            incarnation: instance.incarnation,
+            // An unreachable task has used its number without ending.
+            incarnation: instance.incarnation + u32::from(instance.task.is_some()),
             volume_location: location,
         };
         let app_parked = self.parked.entry(app.clone()).or_default();
@@ -392,6 +393,27 @@ impl ServicesCore {
             self.save_parked(app, &id);
             self.mark_for_destruction(&id, parked.volume_location);
         }
+    }
+
+    /// Lets an instance that is being scaled away restart with its volumes instead. It is not
+    /// parked yet, so a new one would start on empty volumes. Returns whether there was one.
+    pub(super) fn recall_stopping_resident(&mut self, spec: &AppDefinition) -> bool {
+        if !spec.is_resident() {
+            return false;
+        }
+        let stopping = self.instances_of(&spec.id).find(|it| {
+            it.goal == InstanceGoal::Stop
+                && it.volume_location.is_some()
+                && it.app.persistent_volumes().eq(spec.persistent_volumes())
+        });
+        let id = stopping.map(|it| it.id.clone());
+        let Some(instance) = id.and_then(|id| self.instance_mut(&spec.id, &id)) else {
+            return false;
+        };
+        instance.goal = InstanceGoal::Run;
+        let id = instance.id.clone();
+        self.save_instance(&spec.id, &id);
+        true
     }
 
     /// Takes the parked instance that returns first.

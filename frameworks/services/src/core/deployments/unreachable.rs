@@ -41,7 +41,7 @@ impl ServicesCore {
             return;
         }
         // A replacement that has taken over a volume rules out a return, ready or not.
-        let is_exclusive = app.has_exclusive_data();
+        let is_exclusive = app.has_claimed_volumes();
         let is_replacement = |it: &&AppInstance| {
             it.is_ready()
                 || is_exclusive && it.goal == InstanceGoal::Run && it.is_launched_and_reachable()

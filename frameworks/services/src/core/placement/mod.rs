@@ -6,6 +6,7 @@
 //! - `task_labels`: its names and published ports, for the master.
 //! - `concentration`: whether one agent runs too many of an app's instances.
 //! - `disks`: PATH and MOUNT disks for new persistent volumes.
+//! - `locations`: the agents that have an app's named volumes and host paths.
 //! - `workload`: the connection to the SDK's scheduler, with maintenance and drains.
 //!
 //! An offer is *earmarked* if the master made it for one entry of the reported demand. Only the app
@@ -17,6 +18,7 @@ pub mod container_info;
 pub(super) mod disks;
 pub mod funnel;
 pub(super) mod launch;
+pub(super) mod locations;
 pub(super) mod offers;
 pub mod place;
 pub mod ports;

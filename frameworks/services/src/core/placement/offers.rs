@@ -11,9 +11,11 @@ use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
 use crate::core::authorize::HostAccountPolicy;
 use crate::core::constraint::{ConstraintFields, PeerInstances};
+use crate::core::data;
 use crate::core::health::CheckState;
 use crate::core::id::{AppId, InstanceId};
 use crate::core::instance::{InstanceGoal, InstanceTask};
+use crate::core::locations::DataPlacement;
 use crate::core::place::{self, CandidateOffer, OfferDeclineReason};
 use crate::core::pod::PodContainerTask;
 use crate::core::record::LAUNCH_STORED_MAX;
@@ -172,16 +174,24 @@ impl ServicesCore {
                 && candidate.earmark().is_none()
                 && per_agent.contains_key(&candidate.offer.agent)
         };
+        // Persistent volumes already decide the agent.
+        let instance = self.instances.get(app).and_then(|all| all.get(id));
+        let placement = match instance.and_then(|it| it.volume_location.as_ref()) {
+            Some(_) => DataPlacement::Anywhere,
+            None => self.data_placement(&spec),
+        };
         // If offers can be evaluated independently, most need not be evaluated at all.
         if spec.constraints.is_empty() && !spec.is_resident() {
             let (role, peers) = (self.role_of(&spec), PeerInstances::default());
             chosen = best_offer(&spec, candidates, per_agent, |_, candidate| {
-                !is_crowding(candidate) && self.fits(&spec, &role, candidate, &peers).is_ok()
+                !is_crowding(candidate)
+                    && self
+                        .fits(&spec, &role, candidate, (&peers, &placement))
+                        .is_ok()
             });
         }
         if chosen.is_none() {
-            (verdicts, waits_for_others) =
-                self.evaluate_offers(now, &spec, self.peers(&spec), candidates);
+            (verdicts, waits_for_others) = self.evaluate_offers(now, &spec, &placement, candidates);
             for (candidate, verdict) in candidates.iter().zip(&mut verdicts) {
                 if verdict.is_ok() && is_crowding(candidate) {
                     *verdict = Err(OfferDeclineReason::UnfulfilledConstraint);
@@ -252,7 +262,7 @@ impl ServicesCore {
         spec: &AppDefinition,
         role: &Role,
         candidate: &CandidateOffer,
-        peers: &PeerInstances<'_>,
+        (peers, placement): (&PeerInstances<'_>, &DataPlacement),
     ) -> Result<(), OfferDeclineReason> {
         if candidate.offer.role != *role
             || (candidate.earmark().is_some() && !candidate.is_for(spec) && !spec.is_global())
@@ -264,6 +274,7 @@ impl ServicesCore {
             .or_else(|| self.move_targets(&spec.id));
         if self.is_in_remote_region(spec, &candidate.agent_fields)
             || targets.is_some_and(|targets| !targets.contains(&candidate.offer.agent))
+            || !placement.allows(candidate.offer.agent.as_str(), &candidate.agent_fields)
         {
             return Err(OfferDeclineReason::UnfulfilledConstraint);
         }
@@ -283,11 +294,12 @@ impl ServicesCore {
         &self,
         now: Timestamp,
         spec: &AppDefinition,
-        mut peers: PeerInstances<'_>,
+        placement: &DataPlacement,
         candidates: &[CandidateOffer],
     ) -> (Vec<Result<(), OfferDeclineReason>>, bool) {
-        let role = self.role_of(spec);
-        let fits = |candidate: &CandidateOffer| self.fits(spec, &role, candidate, &peers);
+        let (role, mut peers) = (self.role_of(spec), self.peers(spec));
+        let fits =
+            |candidate: &CandidateOffer| self.fits(spec, &role, candidate, (&peers, placement));
         let mut verdicts: Vec<Result<(), OfferDeclineReason>> =
             candidates.iter().map(fits).collect();
         restrict_to_highest_capacity(spec, &peers, candidates, &mut verdicts);
@@ -295,7 +307,11 @@ impl ServicesCore {
         let mut competing_agents: Vec<&ConstraintFields> = fitting
             .map(|(candidate, _)| &candidate.agent_fields)
             .collect();
-        if competing_agents.is_empty() || !spec.constraints.iter().any(|c| c.is_spread()) {
+        // The locations of the data were spread when they were chosen.
+        if competing_agents.is_empty()
+            || placement.is_restricted()
+            || !spec.constraints.iter().any(|c| c.is_spread())
+        {
             return (verdicts, false);
         }
         // With an earmark, the master has already compared all agents.
@@ -504,8 +520,9 @@ fn restrict_to_highest_capacity(
 
 /// Keeps only the fields that this app's constraints use, plus region and zone.
 fn constrained_fields(spec: &AppDefinition, agent_fields: &ConstraintFields) -> ConstraintFields {
+    let constrained = spec.constraints.iter().map(|c| c.field.as_str());
     agent_fields
-        .only(spec.constraints.iter().map(|c| c.field.as_str()))
+        .only(constrained.chain(spec.has_volumes().then_some(data::SHARED_PATHS)))
         .and_domain_of(agent_fields)
 }
 

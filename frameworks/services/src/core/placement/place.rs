@@ -181,7 +181,9 @@ pub fn satisfies_constraints(
     constraints.all(|c| c.evaluate(agent_fields, peers).is_ok())
         && !blocks_inbound_connections(app, agent_fields)
         && accepts_user(app, agent_fields)
-        && (agent_fields.get(EPHEMERAL).is_none() || !avoids_ephemeral(app))
+        && (agent_fields.get(EPHEMERAL).is_none()
+            || !avoids_ephemeral(app)
+            || !(app.is_resident() || app.is_tied_to(agent_fields)))
 }
 
 /// Whether a single-user agent accepts the app's user. If the host user depends on the framework's
@@ -195,9 +197,10 @@ pub(in crate::core) fn accepts_user(app: &AppDefinition, agent_fields: &Constrai
         })
 }
 
-/// Whether the app has volumes that an ephemeral agent would delete, and no constraint accepts that.
+/// Whether the app has data that an ephemeral agent would lose, and no constraint accepts that.
 pub fn avoids_ephemeral(app: &AppDefinition) -> bool {
-    app.is_resident() && app.constraints.iter().all(|c| c.field != EPHEMERAL)
+    (app.is_resident() || !app.local_data().is_empty())
+        && app.constraints.iter().all(|c| c.field != EPHEMERAL)
 }
 
 /// Whether the agent accepts no connections, the app needs them, and no constraint allows that.

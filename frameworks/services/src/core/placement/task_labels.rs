@@ -39,7 +39,7 @@ pub(in crate::core) fn set_network_labels(
         labels
             .entry(DRAIN.to_owned())
             .or_insert_with(|| DRAIN_LAST.to_owned());
-    } else if app.is_immovable() && !app.is_step() {
+    } else if app.is_immovable(launched) && !app.is_step() {
         labels
             .entry(DRAIN.to_owned())
             .or_insert_with(|| "kill".to_owned());
@@ -101,17 +101,8 @@ pub(in crate::core) fn set_network_labels(
 }
 
 impl AppDefinition {
-    /// Whether an old and a new instance cannot run at once, because they need the same volume.
-    pub(in crate::core) fn has_exclusive_data(&self) -> bool {
-        self.is_resident()
-            || self
-                .container
-                .iter()
-                .any(|c| c.exclusive_volumes().next().is_some())
-    }
-
-    /// Whether no replacement can start on another agent while an instance runs.
-    pub(in crate::core) fn is_immovable(&self) -> bool {
+    /// Whether no replacement can start on another agent while this task runs.
+    pub(in crate::core) fn is_immovable(&self, task: &InstanceTask) -> bool {
         let mut hosts = self
             .constraints
             .iter()
@@ -121,7 +112,8 @@ impl AppDefinition {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
         };
-        self.has_exclusive_data()
+        self.must_stop_first()
+            || self.is_tied_to(&task.agent_fields)
             || hosts.any(|c| match (c.operator, &c.value) {
                 (ConstraintOperator::Is | ConstraintOperator::Cluster, Some(host)) => {
                     !host.is_empty()

@@ -122,7 +122,10 @@ impl ServicesCore {
         entry.priority = priority(app);
         entry.run_time = RunTime::Unlimited;
         entry.protected = app.upgrade_strategy.healthy_min(app.instances) > 0;
+        let beside_data =
+            self.restrict_demand(&self.data_placement(app), entry.tasks[0].eligible.clone());
         if !app.is_resident() {
+            entry.tasks[0].eligible = beside_data;
             entry.startable = is_sequential(app).then_some(1);
             entry.spread = self.is_spread_by_master(app);
             if let Some(targets) = self.move_targets(&app.id) {
@@ -157,6 +160,9 @@ impl ServicesCore {
                 (entry.key, entry.count, entry.volumes) =
                     (demand_key(instance), 1, instance.volume_location.is_some());
                 let shape = &mut entry.tasks[0];
+                if instance.volume_location.is_none() {
+                    shape.eligible.clone_from(&beside_data);
+                }
                 match &instance.volume_location {
                     Some(volume_location) => {
                         let suits = shape.eligible.as_ref().is_none_or(|groups| {
@@ -186,6 +192,7 @@ impl ServicesCore {
             && !app.is_resident()
             && !is_sequential(app)
             && self.move_targets(&app.id).is_none()
+            && !self.data_placement(app).is_restricted()
     }
 
     /// The agents that may take another instance, grouped by the first of the `coupled` constraints.
@@ -198,7 +205,7 @@ impl ServicesCore {
         let is_unsuited = |agent: &Offer| {
             agent.is_single_user()
                 || has_attribute(agent, pools::EPHEMERAL)
-                    && (app.is_resident() || has_attribute(agent, pools::RELAY))
+                    && (place::avoids_ephemeral(app) || has_attribute(agent, pools::RELAY))
         };
         if app.constraints.is_empty()
             && self.region.is_none()

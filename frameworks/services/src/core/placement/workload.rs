@@ -67,6 +67,7 @@ impl Workload for ServicesCore {
                 self.find_restricted_agents();
                 self.recheck_balances();
                 self.reconsider_global_apps();
+                self.record_all_locations();
             }
             SchedulingEvent::AgentLost(agent) => self.forget_agent(&agent),
             SchedulingEvent::VacatingChanged(agent) => self.on_vacating_change(&agent),

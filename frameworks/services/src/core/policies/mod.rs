@@ -122,7 +122,7 @@ impl ServicesCore {
     ) -> bool {
         if spec.is_global() && spec.instances > 0 {
             self.converge_global(now, spec);
-        } else if spec.has_exclusive_data() {
+        } else if spec.has_claimed_volumes() {
             return false;
         } else if spec.is_step() {
             if self.clear_way_for_step(now, spec) {

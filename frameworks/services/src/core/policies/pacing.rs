@@ -79,9 +79,12 @@ impl ServicesCore {
             pacing = (both.find_map(|it| read(it, ROLLBACK_PREFIX)))
                 .or_else(|| is_paced.then(UpdatePacing::default));
         }
+        if let Some(pacing) = &mut pacing {
+            pacing.starts_first &= !spec.must_stop_first();
+        }
         pacing.filter(|_| {
             !spec.is_step()
-                && !spec.has_exclusive_data()
+                && !spec.has_claimed_volumes()
                 && self.is_restarting(&spec.id)
                 && self.trial(&spec.id).is_none()
         })

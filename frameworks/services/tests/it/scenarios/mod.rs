@@ -4,6 +4,7 @@ mod attention;
 mod auto_rollback;
 mod away;
 mod canaries;
+mod data;
 mod deployments;
 mod drain;
 mod exposed_ports;

@@ -33,7 +33,7 @@ impl ServicesCore {
             "a global app leaves after all other tasks".to_owned()
         } else if app.is_step() {
             "a step may finish first".to_owned()
-        } else if app.is_immovable() {
+        } else if self.draining_tasks(app).any(|task| app.is_immovable(task)) {
             format!("a volume or a hostname constraint keeps {them} from moving")
         } else {
             format!(

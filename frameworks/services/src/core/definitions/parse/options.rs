@@ -98,9 +98,13 @@ fn check_canary(app: &AppDefinition, p: &mut ValidationProblems) {
     let has = |label: &str| app.labels.contains_key(label);
     match app.canary_plan() {
         Err(error) => p.rule_error(label_path(&error.label), error.to_string()),
-        Ok(Some(_)) if app.has_exclusive_data() => p.rule_error(
+        Ok(Some(_)) if app.has_claimed_volumes() => p.rule_error(
             label_path(CANARY),
             "cannot be used with persistent or exclusive volumes, which allow one version at a time; remove it",
+        ),
+        Ok(Some(_)) if app.must_stop_first() && !app.is_labelled_exclusive() => p.ignored(
+            label_path(CANARY),
+            "is ignored, because a canary would need the fixed ports on the host with the app's data",
         ),
         Ok(Some(_)) if app.routed_port().is_none() => {
             for label in [CANARY_TRAFFIC, CANARY_MAX_ERRORS].into_iter().filter(|label| has(label)) {

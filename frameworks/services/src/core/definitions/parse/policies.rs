@@ -9,7 +9,7 @@ use crate::core::response::ValidationProblems;
 use crate::core::waiting::coupled_constraints;
 
 pub(super) fn check(app: &AppDefinition, p: &mut ValidationProblems) {
-    let errors: [Option<LabelValueError>; 7] = [
+    let errors: [Option<LabelValueError>; 8] = [
         app.restart_policy().err(),
         app.pacing(options::UPDATE_PREFIX).err(),
         app.pacing(options::ROLLBACK_PREFIX).err(),
@@ -17,6 +17,7 @@ pub(super) fn check(app: &AppDefinition, p: &mut ValidationProblems) {
         app.schedule(Timestamp::ZERO).err(),
         one_of(app, options::ON_SECRET_CHANGE, "restart or keep"),
         one_of(app, options::ENDPOINT_MODE, "vip or dnsrr"),
+        one_of(app, options::DATA, crate::core::data::DATA_VALUES),
     ];
     for error in errors.into_iter().flatten() {
         p.rule_error(label_path(&error.label), error.to_string());
@@ -49,7 +50,7 @@ fn check_conflicts(app: &AppDefinition, p: &mut ValidationProblems) {
     };
     let (is_global, is_step) = (app.is_global(), app.is_step());
     reject(
-        is_global && app.has_exclusive_data(),
+        is_global && app.has_claimed_volumes(),
         options::GLOBAL,
         "cannot be used with persistent or exclusive volumes; use a host path, which each agent has",
     );
@@ -74,6 +75,13 @@ fn check_conflicts(app: &AppDefinition, p: &mut ValidationProblems) {
             options::RESTART
         },
         "cannot be used for a pod; use an app",
+    );
+    let starts_first =
+        matches!(app.pacing(options::UPDATE_PREFIX), Ok(Some(it)) if it.starts_first);
+    reject(
+        app.is_labelled_exclusive() && (starts_first || matches!(app.canary_plan(), Ok(Some(_)))),
+        options::DATA,
+        "is exclusive, which rules out canaries and the order start-first; remove those, or use concurrent",
     );
     let Ok(Some(policy)) = app.autoscale_policy() else {
         return;
@@ -138,7 +146,14 @@ fn check_needless(app: &AppDefinition, p: &mut ValidationProblems) {
             );
         }
     }
-    let reason = match (app.is_step(), app.has_exclusive_data()) {
+    let order = format!("{}ORDER", options::ROLLBACK_PREFIX);
+    if app.is_labelled_exclusive() && app.labels.get(&order).is_some_and(|it| it == "start-first") {
+        p.ignored(
+            label_path(&order),
+            "is ignored, because the app's data allows one writer",
+        );
+    }
+    let reason = match (app.is_step(), app.has_claimed_volumes()) {
         (true, _) => "a step stops its earlier version and then runs",
         (_, true) => {
             "instances with persistent or exclusive volumes are replaced by upgradeStrategy"

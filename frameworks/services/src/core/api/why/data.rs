@@ -1,0 +1,128 @@
+//! Explanations and warnings about local data.
+
+use std::collections::BTreeSet;
+
+use super::{BriefExplanation, NAMES_MAX};
+use crate::core::app::AppDefinition;
+use crate::core::data::{LocalSource, SHARED_PATHS};
+use crate::core::locations::{DataLocation, DataPlacement};
+use crate::core::options::{DATA, DATA_ABANDON};
+use crate::core::response::Warning;
+use crate::core::{ServicesCore, instance::InstanceTask};
+
+fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    let names = BTreeSet::from_iter(items.into_iter().map(|it| it.to_string()));
+    let mut shown = Vec::from_iter(names.iter().take(NAMES_MAX).cloned());
+    shown.extend((names.len() > NAMES_MAX).then(|| "…".to_owned()));
+    shown.join(", ")
+}
+
+fn hosts(locations: &[DataLocation]) -> String {
+    list(locations.iter().map(|it| &it.host))
+}
+
+impl DataPlacement {
+    /// The explanation for a waiting instance that no available agent is allowed to take.
+    pub(super) fn explain_wait(&self) -> Option<(String, String)> {
+        match self {
+            Self::Anywhere => None,
+            Self::After(other) => Some((
+                format!(
+                    "waits until an earlier task of {other} has ended, because its data allows one writer"
+                ),
+                "wait; if that task's node is lost, remove it with `allot node rm`".to_owned(),
+            )),
+            Self::Only { sources, locations } => Some((
+                format!(
+                    "its data is on {}, where no agent is available",
+                    hosts(locations)
+                ),
+                format!(
+                    "bring that agent back; or restore {} on another host, pin the app there, and \
+                     add the label {DATA_ABANDON}={}",
+                    list(sources),
+                    hosts(locations).replace(", ", ",")
+                ),
+            )),
+        }
+    }
+
+    /// The explanation for a waiting instance that lacks room beside its data.
+    pub(super) fn explain_no_room(&self, app: &AppDefinition) -> Option<BriefExplanation> {
+        let Self::Only { locations, .. } = self else {
+            return None;
+        };
+        let next = match app.may_overlap() {
+            true => format!(
+                "free room there, or stop old instances first with the label {DATA}=exclusive"
+            ),
+            false => "free room there, or request less".to_owned(),
+        };
+        let cause = format!(
+            "its data is on {}, which has no room for it",
+            hosts(locations)
+        );
+        Some(BriefExplanation::new(cause, next))
+    }
+}
+
+impl ServicesCore {
+    /// The hosts to which an app's local data ties it.
+    pub(in crate::core) fn data_hosts(&self, app: &AppDefinition) -> BTreeSet<&str> {
+        let record = self.data_records.get(&app.id);
+        let record = record.filter(|_| !app.local_data().is_empty());
+        let tied = record.into_iter().flat_map(|it| &it.locations);
+        tied.filter(|it| !it.is_shared)
+            .map(|it| it.host.as_str())
+            .collect()
+    }
+
+    pub(super) fn explain_data(&self, app: &AppDefinition) -> Vec<String> {
+        let (mut lines, hosts, sources) = (Vec::new(), self.data_hosts(app), app.local_data());
+        if !hosts.is_empty() {
+            let can_be_shared = sources
+                .iter()
+                .all(|it| matches!(it, LocalSource::HostPath(_)));
+            lines.push(format!(
+                "it stays on {} with its data in {}{}",
+                list(hosts),
+                list(&sources),
+                match can_be_shared {
+                    true => format!(
+                        "; declare a shared file system with the agent attribute {SHARED_PATHS}"
+                    ),
+                    false => String::new(),
+                }
+            ));
+        }
+        let awaited = self
+            .instances_of(&app.id)
+            .filter(|it| it.awaits_its_agent());
+        let is_unreachable = |task: &&InstanceTask| task.unreachable_since.is_some();
+        let lost =
+            list(awaited.filter_map(|it| Some(&it.task.as_ref().filter(is_unreachable)?.host)));
+        if !lost.is_empty() {
+            lines.push(format!(
+                "its instances on {lost} are unreachable and may still write, so they are not \
+                 replaced; if that node is lost, remove it with `allot node rm`"
+            ));
+        }
+        lines
+    }
+
+    /// A warning if an update would run two writers on the same data, and the app does not say that
+    /// this is intended.
+    pub(in crate::core) fn overlap_warning(&self, app: &AppDefinition) -> Option<Warning> {
+        let written = app.written_sources();
+        let is_unintended = !written.is_empty() && !app.labels.contains_key(DATA);
+        (is_unintended && app.instances > 0 && app.may_overlap()).then(|| Warning {
+            path: app.id.to_string(),
+            message: format!(
+                "an update starts the new instance while the old one still writes to {}, which \
+                 destroys a database; add the label {DATA}=exclusive, or {DATA}=concurrent if the \
+                 data allows two writers",
+                list(written)
+            ),
+        })
+    }
+}
