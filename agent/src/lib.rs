@@ -9,6 +9,7 @@
 //! - [`edge`]: sockets, disk and clock around the core; [`start`] and [`RunningAgent`].
 
 mod allocation;
+mod compat;
 pub mod config;
 pub mod containerizer;
 pub mod core;

@@ -105,3 +105,10 @@ pub struct OutOfMemory {
     /// Its peak usage, if known.
     pub peak_bytes: Option<NonZeroU64>,
 }
+
+#[doc(hidden)]
+#[expect(non_upper_case_globals, reason = "it was a variant")]
+impl ContainerOutcome {
+    /// Release 0.1.0 has this name.
+    pub const NeverBegun: Self = Self::NeverStarted;
+}
