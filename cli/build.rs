@@ -42,8 +42,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         commit.unwrap_or_default(),
         profile.unwrap_or("unknown")
     );
-    // Relocating the unoptimised program takes a third of a short command's time, and the tests run
-    // thousands of them. Optimised builds keep their randomised address.
+    // Relocating the unoptimised program takes a fifth of a short command's instructions, and the
+    // tests run many. Optimised builds keep their randomised address.
     if profile == Some("debug") && std::env::var("TARGET")?.ends_with("-linux-gnu") {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
