@@ -81,6 +81,7 @@ impl AgentConfig {
             Self::ISOLATION_ATTRIBUTE,
             Self::ENDS_AT_ATTRIBUTE,
             Self::EPHEMERAL_ATTRIBUTE,
+            allotment_images::host_access::ATTRIBUTE,
         ] {
             if self.attributes.has(name) {
                 let name = name.to_owned();

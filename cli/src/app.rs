@@ -7,7 +7,7 @@
 //! - [`view`]: lists and details of apps.
 //! - [`diff`]: previews of a change.
 //! - `run`: an app from flags. `network`: names, published ports and closed groups.
-//! - `import`, `pods`, `policies`, `versions`, `logs`: the features of the same names.
+//! - `import`, `pods`, `policies`, `versions`, `logs`, `wait`: the features of the same names.
 
 mod api;
 mod diff;
@@ -20,6 +20,7 @@ mod run;
 mod traffic;
 mod versions;
 mod view;
+mod wait;
 
 use std::io::Read as _;
 use std::process::ExitCode;
@@ -240,6 +241,8 @@ enum AppCommand {
     },
     /// Print the merged output of an app's instances, also of those that have ended
     ///
+    /// Their stdout goes to stdout, and their stderr to stderr.
+    ///
     /// Example: `allot app logs /web --follow`
     Logs {
         /// App id
@@ -258,7 +261,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
         ..
     } = &args.command
     {
-        import::print(ctx, &import::read(file, name.as_deref())?)?;
+        import::print(ctx, &import::read(None, file, name.as_deref()).await?)?;
         return Ok(ExitCode::SUCCESS);
     }
     let api = ServicesApiClient::find_in(ctx).await?;
@@ -275,7 +278,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitC
         AppCommand::Import {
             file, name, change, ..
         } => {
-            let imported = import::read(&file, name.as_deref())?;
+            let imported = import::read(Some(&api), &file, name.as_deref()).await?;
             import::apply(ctx, &api, &file, imported, change).await?;
         }
         AppCommand::List { watch } => {
@@ -526,7 +529,7 @@ async fn report_deployment(
     };
     note_warnings(&answer);
     let id = reply.deployment.clone().unwrap_or_default();
-    if wait && let Some(app) = api.wait_with(&id, async || Ok(())).await? {
+    if wait && let Some(app) = api.wait_with(ctx, &id, async || Ok(())).await? {
         output::note(&format!(
             "continue with `allot app promote {app}`, or undo it with `allot app rollback {app}`"
         ));

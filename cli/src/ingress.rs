@@ -232,6 +232,7 @@ async fn logs(ctx: &CliContext, request: AccessLogRequest) -> anyhow::Result<()>
         let text = |key: &str| line[key].as_str().unwrap_or("-").to_owned();
         let target = match line["host"].as_str() {
             Some(host) => format!("{}://{host}{}", text("scheme"), text("path")),
+            None if line["error"].is_string() => format!("({})", text("error")),
             None => text("route"),
         };
         let millis = line["duration_us"].as_f64().unwrap_or_default() / 1000.0;

@@ -14,6 +14,7 @@
 //! - [`tags`]: resolves a tag to its current digest.
 //! - [`process`]: an image's process configuration.
 //! - [`run_options`]: the options of `docker run`. [`capabilities`]: their names.
+//!   [`host_access`]: those that an agent allows.
 //! - [`remove`]: deletes directories regardless of their permissions.
 //!
 //! HTTP goes through a function that the agent provides ([`web::DownloadClient`]), so all of its
@@ -25,6 +26,7 @@ mod clock;
 mod compat;
 pub mod compression;
 pub mod errors;
+pub mod host_access;
 pub mod import;
 pub mod layer;
 pub mod local_image;

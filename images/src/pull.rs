@@ -116,6 +116,79 @@ pub struct ImagePuller {
     credentials: String,
 }
 
+impl RegistryClient {
+    /// The manifest for this machine's platform, and the digest that the name resolves to.
+    pub(crate) async fn platform_manifest(
+        &self,
+        name: &ImageReference,
+        report: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<(String, ImageManifest), PullError> {
+        let damaged = |reason: String| PullError::Corrupt {
+            image: name.to_string(),
+            reason,
+        };
+        let mut version = name.version().to_owned();
+        let mut first = None;
+        for _ in 0..=INDEXES_MAX {
+            let text = self.manifest(name, &version, report).await?;
+            let digest = digest_of(&text);
+            if version.starts_with("sha256:") && version != digest {
+                return Err(damaged(format!(
+                    "its manifest has the digest {digest} instead of {version}"
+                )));
+            }
+            let digest = first.get_or_insert(digest);
+            let value: serde_json::Value = serde_json::from_slice(&text)
+                .map_err(|error| damaged(format!("its manifest is not valid JSON: {error}")))?;
+            if value.get("manifests").is_none() {
+                let manifest = ImageManifest::from_reader(&text[..]);
+                let manifest = manifest.map_err(|error| {
+                    damaged(format!("its manifest is not an image manifest: {error}"))
+                })?;
+                return Ok((digest.clone(), manifest));
+            }
+            let index = ImageIndex::from_reader(&text[..])
+                .map_err(|error| damaged(format!("its platform index is invalid: {error}")))?;
+            version = choose(name, &index)?;
+        }
+        Err(damaged(
+            "its platform indexes do not resolve to a manifest".to_owned(),
+        ))
+    }
+
+    pub(crate) async fn small_blob(
+        &self,
+        name: &ImageReference,
+        blob: &Descriptor,
+        report: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<Bytes, PullError> {
+        let (digest, len) = (blob.digest().to_string(), blob.size());
+        if len > DOCUMENT_LEN_MAX as u64 {
+            let reason = format!("its configuration is too large: {len} bytes");
+            return Err(PullError::Corrupt {
+                image: name.to_string(),
+                reason,
+            });
+        }
+        let answer = self.blob(name, &digest, 0, report).await?;
+        let collected = http_body_util::Limited::new(answer.into_body(), DOCUMENT_LEN_MAX)
+            .collect()
+            .await;
+        let text = collected
+            .map_err(|error| self.unreachable(name, error.to_string()))?
+            .to_bytes();
+        let found = digest_of(&text);
+        if found != digest {
+            let reason = format!("its configuration has the digest {found} instead of {digest}");
+            return Err(PullError::Corrupt {
+                image: name.to_string(),
+                reason,
+            });
+        }
+        Ok(text)
+    }
+}
+
 impl ImagePuller {
     /// Pulls over `web` into `store`.
     pub fn new(
@@ -236,7 +309,14 @@ impl ImagePuller {
         // Reset, because the bytes that a cancelled caller downloaded are counted again.
         progress.send_replace(PullProgress::default());
         report(format!("requesting the manifest from {}", name.registry()));
-        let (digest, manifest) = self.manifest(name, &report).await?;
+        if let Some(cached) = self.store.find(&name.to_string())
+            && self.may_use(&cached)
+            && self.client.current_digest(name, &report).await?.as_ref() == Some(&cached.digest)
+            && let Some((_, pin)) = self.store.pin(&cached.id)
+        {
+            return Ok(PinnedImage::new(cached, pin));
+        }
+        let (digest, manifest) = self.client.platform_manifest(name, &report).await?;
         let name = &name.clone();
         let damaged = |reason: String| PullError::Corrupt {
             image: name.to_string(),
@@ -254,7 +334,7 @@ impl ImagePuller {
         let _pulling = self.store.pulling();
         let total = manifest.layers().iter().map(Descriptor::size).sum();
         progress.send_modify(|progress| progress.total = total);
-        let text = self.small_blob(name, config, &report).await?;
+        let text = self.client.small_blob(name, config, &report).await?;
         let read = ImageConfiguration::from_reader(&text[..]);
         let read =
             read.map_err(|error| damaged(format!("its image configuration is invalid: {error}")))?;
@@ -292,77 +372,6 @@ impl ImagePuller {
         let stored = self.store.commit_image(image, &name.to_string());
         let stored = stored.map_err(|error| local(name, &error.to_string()))?;
         Ok(PinnedImage::new(stored, pin))
-    }
-
-    /// The manifest for this machine's platform, and the digest that the name resolves to.
-    async fn manifest(
-        &self,
-        name: &ImageReference,
-        report: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<(String, ImageManifest), PullError> {
-        let damaged = |reason: String| PullError::Corrupt {
-            image: name.to_string(),
-            reason,
-        };
-        let mut version = name.version().to_owned();
-        let mut first = None;
-        for _ in 0..=INDEXES_MAX {
-            let text = self.client.manifest(name, &version, report).await?;
-            let digest = digest_of(&text);
-            if version.starts_with("sha256:") && version != digest {
-                return Err(damaged(format!(
-                    "its manifest has the digest {digest} instead of {version}"
-                )));
-            }
-            let digest = first.get_or_insert(digest);
-            let value: serde_json::Value = serde_json::from_slice(&text)
-                .map_err(|error| damaged(format!("its manifest is not valid JSON: {error}")))?;
-            if value.get("manifests").is_none() {
-                let manifest = ImageManifest::from_reader(&text[..]);
-                let manifest = manifest.map_err(|error| {
-                    damaged(format!("its manifest is not an image manifest: {error}"))
-                })?;
-                return Ok((digest.clone(), manifest));
-            }
-            let index = ImageIndex::from_reader(&text[..])
-                .map_err(|error| damaged(format!("its platform index is invalid: {error}")))?;
-            version = choose(name, &index)?;
-        }
-        Err(damaged(
-            "its platform indexes do not resolve to a manifest".to_owned(),
-        ))
-    }
-
-    async fn small_blob(
-        &self,
-        name: &ImageReference,
-        blob: &Descriptor,
-        report: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<Bytes, PullError> {
-        let (digest, len) = (blob.digest().to_string(), blob.size());
-        if len > DOCUMENT_LEN_MAX as u64 {
-            let reason = format!("its configuration is too large: {len} bytes");
-            return Err(PullError::Corrupt {
-                image: name.to_string(),
-                reason,
-            });
-        }
-        let answer = self.client.blob(name, &digest, 0, report).await?;
-        let collected = http_body_util::Limited::new(answer.into_body(), DOCUMENT_LEN_MAX)
-            .collect()
-            .await;
-        let text = collected
-            .map_err(|error| self.client.unreachable(name, error.to_string()))?
-            .to_bytes();
-        let found = digest_of(&text);
-        if found != digest {
-            let reason = format!("its configuration has the digest {found} instead of {digest}");
-            return Err(PullError::Corrupt {
-                image: name.to_string(),
-                reason,
-            });
-        }
-        Ok(text)
     }
 
     /// All layers from the lowest up, with their sizes. Cached layers are reused. The others are

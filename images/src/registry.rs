@@ -12,7 +12,7 @@ use allotment_types::ExponentialBackoff;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 
 use crate::clock;
@@ -69,6 +69,7 @@ struct RegistryEndpoint {
 /// One request to a registry or its mirrors.
 #[derive(Clone, Copy)]
 struct RegistryRequest<'a> {
+    method: &'a Method,
     name: &'a ImageReference,
     /// Below the repository, such as `manifests/1.27`.
     path: &'a str,
@@ -197,7 +198,10 @@ impl RegistryClient {
         let path = format!("manifests/{version}");
         let mut headers = HeaderMap::new();
         headers.insert(header::ACCEPT, HeaderValue::from_static(MANIFESTS));
-        let answer = match self.request(name, &path, &headers, listener).await {
+        let answer = match self
+            .request(name, (&Method::GET, &path), &headers, listener)
+            .await
+        {
             Err(PullError::Unknown {
                 image, registry, ..
             }) => Err(PullError::Unknown {
@@ -210,6 +214,30 @@ impl RegistryClient {
         document(answer)
             .await
             .map_err(|error| self.unreachable(name, error))
+    }
+
+    /// The digest that a name has now, by a HEAD request, which Docker Hub does not count as a pull.
+    /// `None` if the registry does not say, or does not know the name; [`Self::manifest`] then does.
+    pub(crate) async fn current_digest(
+        &self,
+        name: &ImageReference,
+        listener: PullProgressCallback<'_>,
+    ) -> Result<Option<String>, PullError> {
+        let headers = HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static(MANIFESTS))]);
+        let path = format!("manifests/{}", name.version());
+        let answer = match self
+            .request(name, (&Method::HEAD, &path), &headers, listener)
+            .await
+        {
+            Err(PullError::Unknown { .. }) => return Ok(None),
+            answer => answer?,
+        };
+        let digest = answer.headers().get("docker-content-digest");
+        let digest = digest.and_then(|it| it.to_str().ok()).filter(|digest| {
+            let digits = digest.strip_prefix("sha256:").unwrap_or_default();
+            digits.len() == 64 && digits.bytes().all(|it| it.is_ascii_hexdigit())
+        });
+        Ok(digest.map(str::to_owned))
     }
 
     /// Requests a blob from byte `from`. The response starts there or, with status 200, at the
@@ -227,8 +255,13 @@ impl RegistryClient {
         {
             headers.insert(header::RANGE, range);
         }
-        self.request(name, &format!("blobs/{digest}"), &headers, listener)
-            .await
+        self.request(
+            name,
+            (&Method::GET, &format!("blobs/{digest}")),
+            &headers,
+            listener,
+        )
+        .await
     }
 
     /// Tries each endpoint once per round, and pauses only between rounds. The registry's own
@@ -236,7 +269,7 @@ impl RegistryClient {
     async fn request(
         &self,
         name: &ImageReference,
-        path: &str,
+        (method, path): (&Method, &str),
         headers: &HeaderMap,
         listener: PullProgressCallback<'_>,
     ) -> Result<Response<HttpResponseBody>, PullError> {
@@ -247,6 +280,7 @@ impl RegistryClient {
                 let is_mirror = endpoint.mirrors.is_some();
                 let is_probe = is_mirror && n_rounds == 0 && path.starts_with("manifests/");
                 let query = RegistryRequest {
+                    method,
                     name,
                     path,
                     headers,
@@ -321,9 +355,18 @@ impl RegistryClient {
             if let Some(token) = self.token(endpoint, name) {
                 headers.insert(header::AUTHORIZATION, token);
             }
-            let answer = self.web.get(&url, &headers, query.timeout).await;
+            let answer = self
+                .web
+                .read(query.method, &url, &headers, query.timeout)
+                .await;
             let answer =
                 answer.map_err(|error| RegistryAttemptError::no_response(error.to_string()))?;
+            // Such an answer has no digest, so a GET follows.
+            let lacks_method = [StatusCode::METHOD_NOT_ALLOWED, StatusCode::NOT_IMPLEMENTED]
+                .contains(&answer.status());
+            if lacks_method && query.method == Method::HEAD {
+                return Ok(answer);
+            }
             if let Some(outage) = RegistryAttemptError::outage("it", &answer) {
                 return Err(outage);
             }
@@ -484,6 +527,7 @@ impl RegistryClient {
             return Vec::new();
         };
         let query = RegistryRequest {
+            method: &Method::GET,
             name,
             path: "tags/list",
             headers: &HeaderMap::new(),

@@ -25,6 +25,10 @@ pub const UNLIMITED: u64 = u64::MAX;
 /// The maximum number of volumes of one container.
 pub const VOLUMES_MAX: usize = 64;
 
+/// The option `ROLE/ID` of a `local` Docker volume of Mesos. Such a volume mounts nothing. Instead,
+/// the task's named volume of that name takes over the data of this persistent volume.
+pub const ADOPT_OPTION: &str = "adopt";
+
 /// The address of `add-host` that stands for the agent's machine.
 pub const HOST_GATEWAY: &str = "host-gateway";
 

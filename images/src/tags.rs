@@ -1,8 +1,13 @@
 //! Resolves tags to digests, for callers that start many containers which must all run the same
 //! image.
 
+use std::collections::BTreeSet;
+
+use oci_spec::image::ImageConfiguration;
+
 use crate::errors::PullError;
 use crate::name::ImageReference;
+use crate::process::ImageProcess;
 use crate::pull::digest_of;
 use crate::registry::{RegistryClient, RegistrySettings};
 use crate::web::DownloadClient;
@@ -26,8 +31,30 @@ impl TagResolver {
         if let Some(digest) = name.digest() {
             return Ok(digest.to_owned());
         }
+        if let Some(digest) = self.0.current_digest(name, &|_| {}).await? {
+            return Ok(digest);
+        }
         let manifest = self.0.manifest(name, name.version(), &|_| {}).await?;
         Ok(digest_of(&manifest))
+    }
+
+    /// The TCP ports that the image for this machine's platform exposes, in ascending order.
+    ///
+    /// # Errors
+    /// [`PullError`].
+    pub async fn exposed_ports(&self, name: &ImageReference) -> Result<Vec<u16>, PullError> {
+        let (_, manifest) = self.0.platform_manifest(name, &|_| {}).await?;
+        let text = self.0.small_blob(name, manifest.config(), &|_| {}).await?;
+        let config = ImageConfiguration::from_reader(&text[..]);
+        let config = config.map_err(|error| PullError::Corrupt {
+            image: name.to_string(),
+            reason: format!("its image configuration is invalid: {error}"),
+        })?;
+        let all = ImageProcess::of(&config).ports;
+        let tcp = all
+            .iter()
+            .filter_map(|it| it.trim_end_matches("/tcp").parse().ok());
+        Ok(Vec::from_iter(BTreeSet::from_iter(tcp)))
     }
 }
 

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use http_body_util::combinators::BoxBody;
 use percent_encoding::{CONTROLS, percent_decode_str, percent_encode};
@@ -132,10 +132,22 @@ impl DownloadClient {
         headers: &HeaderMap,
         timeout: Duration,
     ) -> Result<Response<HttpResponseBody>, WebRequestError> {
+        self.read(&Method::GET, url, headers, timeout).await
+    }
+
+    /// As [`Self::get`], with the method GET or HEAD.
+    pub(crate) async fn read(
+        &self,
+        method: &Method,
+        url: &str,
+        headers: &HeaderMap,
+        timeout: Duration,
+    ) -> Result<Response<HttpResponseBody>, WebRequestError> {
         let first = Url::parse(url).map_err(WebRequestError::InvalidUrl)?;
         let mut url = first.clone();
         for _ in 0..=REDIRECTS_MAX {
             let mut request = request_to(&url, headers)?;
+            request.method_mut().clone_from(method);
             if (url.host(), url.port()) != (first.host(), first.port()) {
                 request.headers_mut().remove(header::AUTHORIZATION);
             }
@@ -171,7 +183,7 @@ impl DownloadClient {
         timeout: Duration,
     ) -> Result<Response<HttpResponseBody>, WebRequestError> {
         let mut request = request_to(url, headers)?;
-        (*request.method_mut(), *request.body_mut()) = (http::Method::POST, Full::new(body));
+        (*request.method_mut(), *request.body_mut()) = (Method::POST, Full::new(body));
         let login = login_in(url).map(|login| (header::AUTHORIZATION, login));
         request.headers_mut().extend(login);
         self.send(request, timeout).await

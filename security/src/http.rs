@@ -15,7 +15,7 @@ use axum::serve::Listener as _;
 use axum::{BoxError, Router};
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming as ResponseBody;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Builder, Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -26,6 +26,7 @@ use tonic::transport::server::Connected as _;
 
 use crate::dial::Dial;
 use crate::incoming::{Incoming, Peer, PeerSocket};
+use crate::proxy::{Proxies, ProxyConnector};
 
 pub use axum::body::Body;
 
@@ -177,10 +178,16 @@ impl Pool {
 
     /// A client for `http` and `https` addresses outside of the cluster, in HTTP/1.1.
     pub fn of_web(tls: rustls::ClientConfig) -> Self {
+        Self::through(Proxies::default(), tls)
+    }
+
+    /// As [`Self::of_web`], but it reaches `https` addresses through their proxy.
+    pub fn through(proxies: Proxies, tls: rustls::ClientConfig) -> Self {
         let web = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls);
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
+        let tcp = ProxyConnector::new(Arc::new(Proxies {
+            http: None,
+            ..proxies
+        }));
         let web = web.https_or_http().enable_http1().wrap_connector(tcp);
         let connector = BoxedConnector(Arc::new(move |uri| {
             let connecting = web.clone().call(uri);

@@ -13,6 +13,7 @@
 //!   for one address.
 //! - [`site`]: an operator's own certificate. `tickets`: TLS session resumption. [`sealed`]:
 //!   secrets at rest.
+//! - [`proxy`]: the HTTP proxies for servers outside of the cluster.
 //! - [`accounts`]: Unix accounts and groups of this host.
 //! - [`sigv4`]: AWS Signature Version 4.
 //!
@@ -31,6 +32,7 @@ pub mod incoming;
 pub mod invitation;
 pub mod origin;
 pub mod private;
+pub mod proxy;
 pub mod rights;
 pub mod sealed;
 pub mod sigv4;

@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::body::RequestBody;
 use crate::routing::SharedState;
+use crate::streams::UploadStream;
 use crate::{clock, lock, read};
 
 /// Allows for one retransmission of the SYN.
@@ -246,7 +247,7 @@ async fn handshake<S>(stream: S, kind: ConnectionKind) -> hyper::Result<RequestS
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let stream = TokioIo::new(stream);
+    let stream = TokioIo::new(UploadStream(stream));
     if kind == ConnectionKind::Http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         let (sender, connection) = builder.adaptive_window(false).handshake(stream).await?;
@@ -255,6 +256,10 @@ where
     }
     // Some servers and their scripts know only the usual spelling of a header's name.
     let mut builder = http1::Builder::new();
+    // RFC 9112 asks a proxy to repair these two.
+    builder
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true);
     let (sender, connection) = builder.title_case_headers(true).handshake(stream).await?;
     tokio::spawn(connection.with_upgrades());
     Ok(RequestSender::Http1(sender))

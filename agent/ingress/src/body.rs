@@ -5,14 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
+use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 use crate::backend::BackendLease;
 use crate::exchange::Exchange;
 
 type BodyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// How long the rest of an upload is discarded after its response. nginx waits as long.
+const DISCARD_MAX: Duration = Duration::from_secs(30);
 
 /// The bytes of a body.
 #[derive(Debug)]
@@ -60,6 +65,9 @@ pub(crate) struct RequestBody {
     content: BodyContent,
     n_bytes_left: u64,
     pub(crate) progress: Option<Arc<UploadProgress>>,
+    /// Dropping it discards its rest. hyper would otherwise reset a stream of HTTP/2, and curl would
+    /// report that instead of an early response.
+    discards_rest: bool,
 }
 
 impl RequestBody {
@@ -68,21 +76,47 @@ impl RequestBody {
             content: BodyContent::Whole(bytes),
             n_bytes_left: u64::MAX,
             progress: None,
+            discards_rest: false,
         }
     }
 
-    pub(crate) fn streamed(body: Incoming, n_bytes_max: u64) -> Self {
+    /// A body as it arrives, before it is [read](Self::read_whole) or [streamed](Self::streamed).
+    pub(crate) const fn unread(body: Incoming, discards_rest: bool) -> Self {
         Self {
             content: BodyContent::Streamed(body),
-            n_bytes_left: n_bytes_max,
-            progress: Some(Arc::default()),
+            n_bytes_left: u64::MAX,
+            progress: None,
+            discards_rest,
         }
+    }
+
+    pub(crate) fn streamed(mut self, n_bytes_max: u64) -> Self {
+        (self.n_bytes_left, self.progress) = (n_bytes_max, Some(Arc::default()));
+        self
+    }
+
+    pub(crate) async fn read_whole(self) -> Result<Self, BodyError> {
+        Ok(Self::whole(self.collect().await?.to_bytes()))
     }
 
     pub(crate) fn try_clone(&self) -> Option<Self> {
         match &self.content {
             BodyContent::Whole(bytes) => Some(Self::whole(bytes.clone())),
             BodyContent::Streamed(_) => None,
+        }
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        if self.discards_rest
+            && !self.is_end_stream()
+            && let BodyContent::Streamed(mut body) =
+                std::mem::replace(&mut self.content, BodyContent::Whole(Bytes::new()))
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let discarding = async move { while let Some(Ok(_)) = body.frame().await {} };
+            runtime.spawn(async { tokio::time::timeout(DISCARD_MAX, discarding).await });
         }
     }
 }

@@ -22,6 +22,7 @@ use crate::exchange::Exchange;
 use crate::headers::ClientOrigin;
 use crate::refusal::Refusal;
 use crate::routing::{ActiveRoute, SharedState};
+use crate::streams::ClientStream;
 use crate::{forward, read};
 
 /// The time for the TLS handshake, and again for the first request's head.
@@ -30,7 +31,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an idle connection gets to close by itself, once it is asked to.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-const HEAD_LEN_MAX: u32 = 64 * 1024;
+pub(crate) const HEAD_LEN_MAX: u32 = 64 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct ClientConnection {
@@ -79,10 +80,15 @@ where
         .preserve_header_case(true)
         .title_case_headers(true);
     builder.http2().max_header_list_size(HEAD_LEN_MAX);
-    let mut connection =
-        pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let stream = TokioIo::new(ClientStream::new(stream));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let (mut n_seen, mut idle_for, mut is_closing) = (0, Duration::ZERO, false);
-    while timeout(CHECK_INTERVAL, &mut connection).await.is_err() {
+    loop {
+        match timeout(CHECK_INTERVAL, &mut connection).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => return record_rejection(client, error.downcast_ref()),
+            Err(_) => {}
+        }
         let n_started = client.n_started.load(Relaxed);
         let is_idle = client.n_active.load(Relaxed) == 0 && n_started == n_seen;
         (n_seen, idle_for) = (
@@ -106,6 +112,19 @@ where
             (idle_for, is_closing) = (Duration::ZERO, true);
         }
     }
+}
+
+/// Counts and logs a request that hyper has answered itself, because it cannot read the head.
+fn record_rejection(client: Arc<ClientConnection>, error: Option<&hyper::Error>) {
+    let Some(error) = error.filter(|error| error.is_parse()) else {
+        return;
+    };
+    let has_access_log = read(&client.shared.routing).policy.has_access_log;
+    let mut exchange = Exchange::begin(client);
+    if has_access_log {
+        exchange.log_unreadable(error.to_string());
+    }
+    exchange.on_status(if error.is_parse_too_large() { 431 } else { 400 });
 }
 
 async fn serve_tcp(mut stream: TcpStream, client: Arc<ClientConnection>, route: Arc<ActiveRoute>) {

@@ -36,6 +36,9 @@ pub(crate) struct Exchange {
 #[derive(Debug)]
 enum LoggedRequest {
     Tcp,
+    Unreadable {
+        cause: String,
+    },
     Http {
         method: Method,
         uri: Uri,
@@ -75,6 +78,10 @@ impl Exchange {
         self.logged = Some(LoggedRequest::Tcp);
     }
 
+    pub(crate) fn log_unreadable(&mut self, cause: String) {
+        self.logged = Some(LoggedRequest::Unreadable { cause });
+    }
+
     pub(crate) fn origin(&self) -> &ClientOrigin {
         self.behind_proxy.as_deref().unwrap_or(&self.client.origin)
     }
@@ -101,6 +108,11 @@ impl Exchange {
         text(line, ",\"client\":", self.origin().address.as_bytes())?;
         match request {
             LoggedRequest::Tcp => text(line, ",\"scheme\":", b"tcp")?,
+            LoggedRequest::Unreadable { cause } => {
+                let scheme = scheme(self.origin().is_https);
+                text(line, ",\"scheme\":", scheme.as_bytes())?;
+                text(line, ",\"error\":", cause.as_bytes())?;
+            }
             LoggedRequest::Http {
                 method,
                 uri,

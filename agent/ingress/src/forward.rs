@@ -6,6 +6,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use allotment_routes::path;
 use allotment_routes::wire::Route;
@@ -79,6 +80,9 @@ async fn respond(
     mut head: Parts,
     body: Incoming,
 ) -> Result<Response<ResponseBody>, Refusal> {
+    let is_http2 = head.version == Version::HTTP_2;
+    let is_grpc = is_http2 && headers::is_grpc(&head.headers);
+    let body = RequestBody::unread(body, is_http2 && !is_grpc);
     let host = headers::authority(&head);
     let (policy, destination) = find_destination(exchange, &head, host.as_ref())?;
     let host = host.ok_or(Refusal::Malformed)?;
@@ -100,7 +104,6 @@ async fn respond(
         return redirect(spec.redirect_status, &host, port, &head.uri).ok_or(Refusal::Malformed);
     }
     let upgrade = headers::requested_upgrade(&head.headers);
-    let is_grpc = head.version == Version::HTTP_2 && headers::is_grpc(&head.headers);
     let body = read_body(body, &policy, is_grpc).await?;
     let kind = match (&upgrade, &body.progress) {
         (None, _) if is_grpc || spec.is_h2c => ConnectionKind::Http2,
@@ -123,7 +126,7 @@ async fn respond(
     rewrite_target(&mut head, spec, kind).ok_or(Refusal::Malformed)?;
     let forwarding = Forwarding {
         route: &route,
-        policy: &policy,
+        timeout: route.response_timeout.unwrap_or(policy.response_timeout),
         head: &head,
         kind,
     };
@@ -196,23 +199,23 @@ fn redirect(
 }
 
 async fn read_body(
-    body: Incoming,
+    body: RequestBody,
     policy: &RequestPolicy,
     is_grpc: bool,
 ) -> Result<RequestBody, Refusal> {
     match body.size_hint().exact() {
         // A gRPC stream can last for days, and its server limits each message.
-        _ if is_grpc => Ok(RequestBody::streamed(body, u64::MAX)),
+        _ if is_grpc => Ok(body.streamed(u64::MAX)),
         Some(0) => Ok(RequestBody::whole(Bytes::new())),
         Some(len) if len > policy.body_bytes_max => Err(Refusal::TooLarge),
         Some(len) if len <= WHOLE_BODY_MAX => {
-            match timeout(policy.response_timeout, body.collect()).await {
-                Ok(Ok(whole)) => Ok(RequestBody::whole(whole.to_bytes())),
+            match timeout(policy.response_timeout, body.read_whole()).await {
+                Ok(Ok(whole)) => Ok(whole),
                 Ok(Err(_)) => Err(Refusal::Malformed),
                 Err(_) => Err(Refusal::SlowClient),
             }
         }
-        Some(_) | None => Ok(RequestBody::streamed(body, policy.body_bytes_max)),
+        Some(_) | None => Ok(body.streamed(policy.body_bytes_max)),
     }
 }
 
@@ -251,7 +254,8 @@ fn rewrite_target(head: &mut Parts, route: &Route, kind: ConnectionKind) -> Opti
 /// A request that is ready for a backend.
 struct Forwarding<'a> {
     route: &'a ActiveRoute,
-    policy: &'a RequestPolicy,
+    /// How long a backend may take to start its response.
+    timeout: Duration,
     head: &'a Parts,
     kind: ConnectionKind,
 }
@@ -408,12 +412,12 @@ impl Forwarding<'_> {
                 .is_some_and(|it| it.has_moved.swap(false, Relaxed))
         };
         let (error, unsent) = loop {
-            match timeout(self.policy.response_timeout, &mut receiving).await {
+            match timeout(self.timeout, &mut receiving).await {
                 Ok(Ok(response)) => return self.check_switch(backend, response),
                 Ok(Err(failure)) => break failure,
                 Err(_) if has_moved() => {}
                 Err(_) => {
-                    let seconds = self.policy.response_timeout.as_secs();
+                    let seconds = self.timeout.as_secs();
                     return Err(FailedAttempt {
                         refusal: Refusal::Timeout {
                             backend: backend.label.clone(),

@@ -22,6 +22,8 @@ pub(crate) struct ClientOrigin {
     pub(crate) is_https: bool,
     port: HeaderValue,
     forwarded: HeaderValue,
+    /// A trusted proxy has named this client, and may say more about it.
+    is_behind_proxy: bool,
 }
 
 impl ClientOrigin {
@@ -43,6 +45,7 @@ impl ClientOrigin {
             is_https,
             port: port.into(),
             forwarded: value(forwarded),
+            is_behind_proxy: false,
         }
     }
 
@@ -66,11 +69,11 @@ impl ClientOrigin {
         let is_https =
             last(&proto_name).map_or(self.is_https, |it| it.eq_ignore_ascii_case("https"));
         let port = last(&port_name).and_then(|port| port.parse().ok());
-        Some(Self::new(
-            ip,
-            is_https,
-            port.unwrap_or(if is_https { 443 } else { 80 }),
-        ))
+        let port = port.unwrap_or(if is_https { 443 } else { 80 });
+        Some(Self {
+            is_behind_proxy: true,
+            ..Self::new(ip, is_https, port)
+        })
     }
 }
 
@@ -179,9 +182,12 @@ pub(crate) fn prepare_request(headers: &mut HeaderMap, origin: &ClientOrigin, ho
         headers.remove(header::CONTENT_LENGTH);
     }
     remove_for_hop(headers, |name| {
+        // A proxy that sets `X-Forwarded-User` does not remove a client's `X-Forwarded_User`.
+        let is_believed =
+            || origin.is_behind_proxy && name.starts_with("x-forwarded-") && !name.contains('_');
         // CGI programs would take `Proxy` for the variable HTTP_PROXY.
         is_hop_by_hop(name)
-            || is_forwarding(name)
+            || (is_forwarding(name) && !is_believed())
             || matches!(name, "te" | "expect" | "proxy" | "proxy-authorization")
     });
     // HTTP/2 sends each cookie by itself.
@@ -198,7 +204,7 @@ pub(crate) fn prepare_request(headers: &mut HeaderMap, origin: &ClientOrigin, ho
     }
     headers.insert(header::HOST, host.clone());
     headers.insert(X_FORWARDED_FOR, origin.address.clone());
-    headers.insert(X_FORWARDED_HOST, host.clone());
+    (headers.entry(X_FORWARDED_HOST)).or_insert_with(|| host.clone());
     headers.insert(X_FORWARDED_PORT, origin.port.clone());
     headers.insert(
         X_FORWARDED_PROTO,
@@ -213,7 +219,10 @@ pub(crate) fn prepare_response(headers: &mut HeaderMap) {
     if headers.contains_key(header::TRANSFER_ENCODING) {
         headers.remove(header::CONTENT_LENGTH);
     }
-    remove_for_hop(headers, is_hop_by_hop);
+    // A client could not answer this challenge, because its answer is not forwarded.
+    remove_for_hop(headers, |name| {
+        is_hop_by_hop(name) || name == "proxy-authenticate"
+    });
 }
 
 #[cfg(test)]

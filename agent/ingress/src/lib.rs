@@ -11,6 +11,7 @@
 //!
 //! In the proxy, for requests, which stay on one worker thread:
 //! - `connection`: a client's connection. `forward`: one request, with its retries.
+//! - `streams`: the bytes below hyper. `escape`: targets that hyper would reject.
 //! - `headers`: what backends and clients are told. `body`: bodies, with their limits.
 //! - `balance`: the choice of a backend. `backend`: its connections and health.
 //! - `exchange`: a request's record, for `counters` and the `access_log`.
@@ -23,6 +24,7 @@ mod clock;
 mod connection;
 mod control;
 mod counters;
+mod escape;
 mod exchange;
 mod forward;
 mod headers;
@@ -32,6 +34,7 @@ mod process;
 mod proxy;
 mod refusal;
 mod routing;
+mod streams;
 mod tls;
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};

@@ -65,6 +65,7 @@ impl RequestPolicy {
 #[derive(Debug)]
 pub(crate) struct ActiveRoute {
     pub(crate) spec: Route,
+    pub(crate) response_timeout: Option<Duration>,
     pub(crate) balancer: Balancer,
     pub(crate) counters: Arc<RouteCounters>,
     /// Its members of an access log's line.
@@ -81,6 +82,7 @@ impl ActiveRoute {
             text(&spec.name())
         );
         Self {
+            response_timeout: spec.response_timeout(),
             spec,
             balancer: Balancer::new(owner.canary.as_ref().and_then(|canary| canary.percent)),
             counters,

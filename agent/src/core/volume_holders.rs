@@ -15,7 +15,7 @@ use super::confinement::MountSource;
 use super::executors::TaskLaunchContext;
 use super::launch::{self, ContainerLaunch, LaunchRejection};
 use super::task::AgentTask;
-use super::volumes::volume_directory;
+use super::volumes::{split_adoption, volume_directory};
 use super::{AgentCore, AgentTaskKey};
 
 /// A volume as tasks refer to it.
@@ -52,7 +52,7 @@ fn named_and_external_volume_keys(
 ) -> impl Iterator<Item = VolumeKey> {
     let volumes = launch.into_iter().flat_map(|it| it.confinement.volumes);
     volumes.filter_map(|volume| match volume.source? {
-        MountSource::Named(name) => Some(VolumeKey::Named(name)),
+        MountSource::Named(name) => Some(VolumeKey::Named(split_adoption(&name).0.to_owned())),
         MountSource::External(it) => {
             Some(VolumeKey::External(format!("{}/{}", it.driver, it.name)))
         }

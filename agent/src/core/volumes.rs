@@ -7,7 +7,7 @@
 
 pub use allotment_containerizer::spec::volumes::{PersistentMount, PersistentMountError};
 pub(crate) use allotment_containerizer::spec::volumes::{
-    add_executor_volumes, persistent_mounts, resolve_persistent, volume_directory,
+    add_executor_volumes, persistent_mounts, resolve_persistent, split_adoption, volume_directory,
 };
 use allotment_proto::allot;
 use allotment_proto::convert::resources_from_wire;

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use allotment_containerizer::supervisor::handle::Containerizer;
+use allotment_images::host_access::{self, HostAccess};
 use allotment_ingress::IngressNodeSettings;
 use allotment_network::ClusterSettings;
 use allotment_types::Resources;
@@ -27,6 +28,21 @@ pub(super) fn advertised_host(config: &AgentConfig, address: SocketAddr) -> Stri
     }
 }
 
+fn access(config: &AgentConfig, containerizer: &Containerizer) -> HostAccess {
+    let (allowed, mut access) = (&config.isolators, HostAccess::default());
+    (access.paths).extend(allowed.host_path_volumes.iter().map(Into::into));
+    access.has_devices = !allowed.allowed_devices.is_empty();
+    access.has_host_pid = allowed.allow_host_pid;
+    access.capabilities = match containerizer
+        .isolation
+        .contains(&Isolator::LinuxCapabilities)
+    {
+        true => allowed.bounding_capabilities.bits(),
+        false => u64::MAX,
+    };
+    access
+}
+
 pub(super) fn settings(
     config: &AgentConfig,
     address: SocketAddr,
@@ -38,6 +54,10 @@ pub(super) fn settings(
     let isolation = Isolator::summary(&containerizer.isolation.iter().copied().collect());
     let mut attributes = config.attributes.clone();
     attributes.push_text(AgentConfig::ISOLATION_ATTRIBUTE, &isolation);
+    attributes.push_text(
+        host_access::ATTRIBUTE,
+        &access(config, containerizer).to_string(),
+    );
     let uid = nix::unistd::geteuid();
     if config.credentials.are_there() && config.switch_user && !uid.is_root() {
         let name = allotment_security::accounts::current_user();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use allotment_containerizer::supervisor::named_volumes;
 use allotment_containerizer::supervisor::sandbox::destroy_volume;
+use allotment_containerizer::supervisor::volume_adoption::adopter;
 use allotment_containerizer::supervisor::volume_seal::{self, LockedVolume, SealError};
 use allotment_containerizer::supervisor::volume_transfer::{ImportError, used_bytes};
 use allotment_proto::allot::volumes_server::Volumes;
@@ -50,6 +51,10 @@ fn locate(work_dir: &Path, volume: &VolumeRef) -> Option<(VolumeKey, PathBuf)> {
     if let Some((lot, persistent)) = volume.resources().volumes().next() {
         let relative = volume_directory(lot, persistent);
         let directory = work_dir.join(&relative);
+        if let Some(named) = adopter(work_dir, &directory) {
+            let name = named.file_name()?.to_string_lossy().into_owned();
+            return Some((VolumeKey::Named(name), named));
+        }
         return Some((VolumeKey::Persistent(relative), directory));
     }
     let (directory, name) = named_volumes::locate(work_dir, volume.named())?;
@@ -220,6 +225,13 @@ impl Volumes for VolumeService {
     ) -> Result<Response<VolumeChanged>, Status> {
         let (volume, seal) = (&request.get_ref().volume, request.get_ref().seal());
         auth_context(&request)?.about(format!("volume {}", volume.id()));
+        if let (Some(_), Some((VolumeKey::Named(name), _))) =
+            (&volume.persistent, locate(&self.work_dir, volume))
+        {
+            return Err(Status::failed_precondition(format!(
+                "this volume has become the named volume {name}; move or remove that one"
+            )));
+        }
         let (locked, exists) = self.lock(volume).await?;
         blocking(move || {
             match seal {

@@ -46,6 +46,7 @@ http {
 }
 END
     config='"Cmd": ["nginx", "-g", "daemon off;"], "StopSignal": "SIGQUIT", "ExposedPorts": {"80/tcp": {}}'
+    [[ $1 != *:alternate ]] || config=${config/80/8080}
 }
 
 image_redis() {

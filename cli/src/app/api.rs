@@ -1,31 +1,22 @@
 //! A client for the parts of the services framework's REST API that `allot app` needs.
 
-use std::time::Duration;
-
 use allotment_operator::apps::AppsRequest;
 use allotment_operator::message::existing_group;
-use allotment_services::core::STATUS_FIELD;
 use allotment_types::shell;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::view::{AppDetails, readiness_waits, rollback_text};
+use super::view::AppDetails;
 use crate::exit::CliError;
 use crate::http::{self, RestResponse};
-use crate::output;
 use crate::rpc::PeerComponent;
 
 /// A client of the services framework's REST API.
 pub(super) struct ServicesApiClient {
     pub(super) url: String,
 }
-
-/// How often a waiting command asks whether the deployment has paused for its canaries.
-const CANARY_INTERVAL: Duration = Duration::from_secs(1);
-/// The poll interval while waiting for a deployment.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl ServicesApiClient {
     pub(super) async fn find_in(ctx: &allotment_operator::ClusterClient) -> anyhow::Result<Self> {
@@ -96,87 +87,6 @@ impl ServicesApiClient {
             .await?
             .unwrap_or_default())
     }
-
-    /// Fails if the framework has rolled this deployment back.
-    async fn check_rollback(&self, deployment: &str) -> anyhow::Result<()> {
-        let list = self.find("/v2/why").await?.unwrap_or_default();
-        let mut apps = list["attention"].as_array().into_iter().flatten();
-        let Some(app) = apps.find(|app| app["lastRollback"]["deploymentId"] == deployment) else {
-            return Ok(());
-        };
-        let id = app["id"].as_str().unwrap_or_default();
-        anyhow::bail!(
-            "app {id} was rolled back {}",
-            rollback_text(&app["lastRollback"])
-        )
-    }
-
-    /// An app of this deployment whose canaries wait for a command.
-    async fn paused_app(&self, deployment: &str) -> anyhow::Result<Option<String>> {
-        let list = self.find("/v2/why").await?.unwrap_or_default();
-        let mut apps = list["attention"].as_array().into_iter().flatten();
-        let is_paused = |it: &Value| {
-            it["deploymentId"] == deployment && it["paused"] == true && it["automatic"] == false
-        };
-        Ok(apps
-            .find(|app| is_paused(&app["canary"]))
-            .and_then(|app| app["id"].as_str())
-            .map(str::to_owned))
-    }
-
-    /// Waits until this deployment has finished, printing what its tasks are waiting for. Fails if
-    /// it is stopped, rolled back or replaced, or if `check` fails. Returns early with an app whose canaries wait for a command.
-    pub(super) async fn wait_with(
-        &self,
-        deployment: &str,
-        mut check: impl AsyncFnMut() -> anyhow::Result<()>,
-    ) -> anyhow::Result<Option<String>> {
-        let (mut last_note, mut apps) = (None, Vec::new());
-        let mut canaries_at = tokio::time::Instant::now() + CANARY_INTERVAL;
-        loop {
-            let running: Vec<Value> = self.get("/v2/deployments").await?;
-            let id = |d: &&Value| d.get("id").and_then(Value::as_str) == Some(deployment);
-            let Some(current) = running.iter().find(id) else {
-                self.check_rollback(deployment).await?;
-                let overlaps = |d: &&Value| affected(d).iter().any(|app| apps.contains(app));
-                return match running.iter().find(overlaps).and_then(|d| d["id"].as_str()) {
-                    Some(other) => Err(anyhow::anyhow!(
-                        "deployment {deployment} was replaced by deployment {other}; check the \
-                         apps with `allot app list`"
-                    )),
-                    None => Ok(None),
-                };
-            };
-            if let Some(cause) = current[STATUS_FIELD]["stopped"].as_str() {
-                anyhow::bail!("deployment {deployment} has stopped. {cause}");
-            }
-            check().await?;
-            if canaries_at <= tokio::time::Instant::now() {
-                canaries_at = tokio::time::Instant::now() + CANARY_INTERVAL;
-                if let Some(app) = self.paused_app(deployment).await? {
-                    return Ok(Some(app));
-                }
-            }
-            apps = affected(current);
-            let actions = current.get("currentActions").and_then(Value::as_array);
-            let results = actions.into_iter().flatten();
-            let results = results.filter_map(|action| action.get("readinessCheckResults"));
-            let waits = results.flat_map(readiness_waits).next();
-            if waits != last_note
-                && let Some(text) = &waits
-            {
-                output::note(text);
-            }
-            last_note = waits;
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-}
-
-/// The apps and pods that a deployment changes.
-fn affected(deployment: &Value) -> Vec<Value> {
-    let lists = ["affectedApps", "affectedPods"].map(|key| deployment[key].as_array());
-    lists.into_iter().flatten().flatten().cloned().collect()
 }
 
 /// Rewrites Marathon's errors for a terminal: a lock gets the command that overrides it, and

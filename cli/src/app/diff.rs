@@ -1,8 +1,10 @@
 //! Human-readable previews of a change: `--dry-run`.
 
 use allotment_operator::apps::AppsRequest;
+use allotment_operator::ingress;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::api::{ServicesApiClient, checked_id};
 use super::is_group;
@@ -40,7 +42,30 @@ pub(super) async fn preview(
 ) -> anyhow::Result<()> {
     let separator = if target.contains('?') { '&' } else { '?' };
     let target = format!("{target}{separator}dryRun=true&embed=changes");
-    print_changes(ctx, &api.request(method, &target, body).await?.json()?)
+    let mut answer: Value = api.request(method, &target, body).await?.json()?;
+    let mut warnings = answer["warnings"].as_array().cloned().unwrap_or_default();
+    for change in answer
+        .get_mut("changes")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        let encoded = change
+            .as_object_mut()
+            .and_then(|it| it.remove("serviceDefinition"));
+        if let Some(encoded) = encoded.as_ref().and_then(Value::as_str) {
+            let problems = ingress::preview(ctx, &BASE64_STANDARD.decode(encoded)?).await?;
+            warnings.extend(
+                problems
+                    .iter()
+                    .map(|it| json!({ "path": change["app"], "message": it })),
+            );
+        }
+    }
+    if !warnings.is_empty() {
+        answer["warnings"] = warnings.into();
+    }
+    print_changes(ctx, &answer)
 }
 
 fn print_changes(ctx: &CliContext, answer: &Value) -> anyhow::Result<()> {

@@ -8,14 +8,18 @@ use anyhow::Context as _;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::api::{ServicesApiClient, group_path};
+use super::api::{ServicesApiClient, checked_id, group_path};
 use super::{AppChangeFlags, bytes_of};
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, OutputFormat};
 
-/// Converts a file and prints the notes.
-pub(super) fn read(file: &str, name: Option<&str>) -> anyhow::Result<Imported> {
+/// Converts a file and prints the notes. With a cluster, its group's data decides the volumes.
+pub(super) async fn read(
+    api: Option<&ServicesApiClient>,
+    file: &str,
+    name: Option<&str>,
+) -> anyhow::Result<Imported> {
     let bytes = bytes_of(file)?;
     let here = std::env::current_dir().context("cannot read the current directory")?;
     let path = here.join(if file == "-" { "stdin" } else { file });
@@ -26,7 +30,19 @@ pub(super) fn read(file: &str, name: Option<&str>) -> anyhow::Result<Imported> {
         variables: variables.collect(),
         name,
     };
-    let imported = compose::import(&bytes, &around).map_err(|reason| rejected(file, &reason))?;
+    let mut imported =
+        compose::import(&bytes, &around).map_err(|reason| rejected(file, &reason))?;
+    let group = imported.group["id"].as_str().unwrap_or_default();
+    // A framework of release 0.2.0 does not have this route.
+    if let Some(api) = api
+        && let Some(present) = api
+            .find(&format!("/v1/storage/{}", checked_id(group)?))
+            .await?
+    {
+        let present = serde_json::from_value(present).context("cannot read the group's storage")?;
+        imported = compose::import_into(&bytes, &around, &present)
+            .map_err(|reason| rejected(file, &reason))?;
+    }
     for note in &imported.notes {
         output::note(note);
     }

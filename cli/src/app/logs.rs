@@ -93,7 +93,10 @@ pub(super) async fn merged(
             .take(n_older)
             .for_each(drop);
     }
-    let (mut merger, is_empty) = (LogMerger::new(args, ctx.output), tasks.is_empty());
+    let (mut merger, is_empty) = (
+        LogMerger::new(args, ctx.output).with_both_streams(),
+        tasks.is_empty(),
+    );
     merger.add(tasks).await?;
     let (mut is_expecting, mut last_seen) = (args.follow, None);
     while is_expecting {

@@ -234,7 +234,7 @@ pub(super) async fn run(
     if args.wait.waits() {
         let mut failed = BTreeSet::new();
         let check = async || check_failures(&id, &api.get(lookup.target()).await?, &mut failed);
-        api.wait_with(&deployment, check).await?;
+        api.wait_with(ctx, &deployment, check).await?;
     }
     report(
         ctx,
@@ -269,7 +269,6 @@ fn check_failures(id: &str, app_json: &Value, failed: &mut BTreeSet<String>) -> 
     }
     let (state, message) = (text("state"), text("message"));
     if state != "TASK_ERROR" && failed.len() < FAILURES_MAX {
-        output::note(&format!("{}: {state}: {message}", text("taskId")));
         return Ok(());
     }
     Err(does_not_start(id, message))

@@ -32,6 +32,9 @@ pub(super) struct TrafficArgs {
     /// Redirect plain requests to HTTPS
     #[arg(long)]
     https_only: bool,
+    /// Answer 504 if an instance starts no response in this time [default: the ingress' setting]
+    #[arg(long, value_parser = duration, value_name = "DURATION")]
+    response_timeout: Option<Duration>,
     /// Pause updates after this many new instances; 0 turns canaries off
     #[arg(long, value_name = "N")]
     canary: Option<u32>,
@@ -48,7 +51,7 @@ pub(super) struct TrafficArgs {
 
 impl TrafficArgs {
     /// Each label, with its value if a flag sets it.
-    pub(super) fn labels(&self) -> [(&'static str, Option<String>); 8] {
+    pub(super) fn labels(&self) -> [(&'static str, Option<String>); 9] {
         let percent = |text: &String| format!("{}%", text.trim_end_matches('%'));
         [
             (
@@ -63,6 +66,11 @@ impl TrafficArgs {
             (
                 options::INGRESS_REDIRECT,
                 self.https_only.then(|| "true".to_owned()),
+            ),
+            (
+                options::INGRESS_TIMEOUT,
+                self.response_timeout
+                    .map(|time| format!("{}s", time.as_secs_f64())),
             ),
             (options::CANARY, self.canary.map(|count| count.to_string())),
             (

@@ -7,6 +7,7 @@ use serde_json::json;
 use super::AppChangeFlags;
 use super::api::{ServicesApiClient, checked_id, path};
 use super::pods::pod_path;
+use super::view::rollback_text;
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::output::{self, TableCell, TableRow};
@@ -73,9 +74,24 @@ pub(super) async fn rollback(
         Some(version) => version,
         None => {
             let all = list_versions(api, app).await?;
-            all.into_iter().nth(1).ok_or_else(|| {
+            let previous = all.into_iter().nth(1).ok_or_else(|| {
                 CliError::Usage(format!("app {} has no earlier version", path(app)))
-            })?
+            })?;
+            let rollback = &explanation["lastRollback"];
+            // Versions are times in one format, so they compare as text.
+            if rollback["failedVersion"]
+                .as_str()
+                .is_some_and(|failed| *previous <= *failed)
+            {
+                return Err(CliError::Usage(format!(
+                    "app {0} was already rolled back {1}\n\
+                     to go back further, name a version from `allot app versions {0}`",
+                    path(app),
+                    rollback_text(rollback)
+                ))
+                .into());
+            }
+            previous
         }
     };
     if api.pod(app).await?.is_some() {

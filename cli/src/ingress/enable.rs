@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use allotment_operator::ingress::configure;
+use allotment_operator::secret;
+use allotment_routes::ACME_BINDING_SECRET;
 use allotment_routes::route::DEFAULT_GROUP;
 use allotment_routes::wire::{AcmeSettings, IngressGroup, IngressSettings, IngressView};
 use allotment_types::Fixed;
@@ -50,10 +52,16 @@ pub(super) struct EnableArgs {
     /// Trust the CA in this PEM file for the ACME server
     #[arg(long, requires = "acme_directory", value_name = "FILE")]
     acme_ca: Option<PathBuf>,
+    /// Bind the ACME account to the one with this key id at the CA
+    #[arg(long, requires_all = ["acme_email", "acme_eab_key"], value_name = "ID")]
+    acme_eab_kid: Option<String>,
+    /// Read that account's HMAC key from this file, in base64url
+    #[arg(long, requires = "acme_eab_kid", value_name = "FILE")]
+    acme_eab_key: Option<PathBuf>,
     /// Use the certificate and key in this secret for the hosts that it names (repeatable), or `none`
     #[arg(long, value_name = "SECRET")]
     certificate: Vec<String>,
-    /// Believe the X-Forwarded-For of load balancers in this network (repeatable), or `none`
+    /// Believe the X-Forwarded-* headers of proxies in this network (repeatable), or `none`
     #[arg(long, value_name = "CIDR")]
     trusted_proxy: Vec<String>,
     /// Serve each HTTP API of the functions as API.DOMAIN, or `none`
@@ -93,6 +101,10 @@ impl EnableArgs {
                 ))
                 .into());
             }
+        }
+        if let Some((id, file)) = self.acme_eab_kid.as_ref().zip(self.acme_eab_key.as_ref()) {
+            let binding = format!("{id}:{}", files::read_text("--acme-eab-key", file)?.trim());
+            secret::set(ctx, ACME_BINDING_SECRET.to_owned(), binding.into_bytes()).await?;
         }
         configure(ctx, Vec::new(), |settings| {
             self.change(settings, ca.unwrap_or_default())

@@ -1,5 +1,6 @@
 //! Prints the output of tasks, merged by the time at which it was written.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
@@ -246,12 +247,17 @@ impl ResumePoint {
     }
 }
 
+/// A task's index, and whether the log is its additional stderr.
+type LogSource = (usize, bool);
+
 /// Prints the logs of several tasks.
 pub(crate) struct LogMerger {
     args: LogArgs,
     format: OutputFormat,
+    /// Whether stderr is printed too, on this program's stderr.
+    has_both_streams: bool,
     tasks: Vec<TaskView>,
-    following: SelectAll<BoxStream<'static, (usize, ReaderEvent)>>,
+    following: SelectAll<BoxStream<'static, (LogSource, ReaderEvent)>>,
     n_failed: usize,
 }
 
@@ -264,18 +270,37 @@ impl LogMerger {
         Self {
             args,
             format,
+            has_both_streams: false,
             tasks: Vec::new(),
             following: SelectAll::new(),
             n_failed: 0,
         }
     }
 
+    /// As `docker logs`, unless the arguments ask for stderr alone.
+    pub(crate) fn with_both_streams(mut self) -> Self {
+        self.has_both_streams = !self.args.stderr;
+        self
+    }
+
+    fn args_of(&self, (_, is_additional): LogSource) -> LogArgs {
+        LogArgs {
+            stderr: self.args.stderr || is_additional,
+            ..self.args
+        }
+    }
+
     /// Prints what these tasks have written so far, oldest first. [`Self::follow`] prints the rest.
     pub(crate) async fn add(&mut self, tasks: Vec<TaskView>) -> anyhow::Result<()> {
         let first = self.tasks.len();
-        let spawn = |task: &TaskView| LogReader::spawn(task.clone(), self.args, true);
-        let mut readers = Vec::from_iter(tasks.iter().map(spawn));
         self.tasks.extend(tasks);
+        let sources = (first..self.tasks.len()).flat_map(|index| [(index, false), (index, true)]);
+        let sources = Vec::from_iter(
+            sources.filter(|(_, is_additional)| self.has_both_streams || !is_additional),
+        );
+        let spawn =
+            |it: &LogSource| LogReader::spawn(self.tasks[it.0].clone(), self.args_of(*it), true);
+        let mut readers = Vec::from_iter(sources.iter().map(spawn));
         // All output of later tasks is new.
         self.args.tail = None;
         if self.tasks.len() > 1 && self.format == OutputFormat::Table {
@@ -292,17 +317,17 @@ impl LogMerger {
                     Some(ReaderEvent::Lines((time, bytes))) => {
                         next.push(Reverse((time, at, bytes)))
                     }
-                    Some(ReaderEvent::Failed(error)) => self.report(first + at, &error),
+                    Some(ReaderEvent::Failed(error)) => self.report(sources[at], &error),
                     Some(ReaderEvent::CaughtUp) | None => {}
                 }
             }
             let Some(Reverse((time, at, bytes))) = next.pop() else {
                 break;
             };
-            self.print(first + at, time, &bytes)?;
+            self.print(sources[at], time, &bytes)?;
             unread.push(at);
         }
-        for (index, mut reader) in (first..).zip(readers) {
+        for (index, mut reader) in sources.into_iter().zip(readers) {
             let events = futures_util::stream::poll_fn(move |cx| reader.poll_recv(cx));
             self.following
                 .push(events.map(move |event| (index, event)).boxed());
@@ -327,7 +352,11 @@ impl LogMerger {
         self.n_failed < self.tasks.len()
     }
 
-    fn report(&mut self, index: usize, error: &anyhow::Error) {
+    fn report(&mut self, (index, is_additional): LogSource, error: &anyhow::Error) {
+        // The same cause has been reported for stdout.
+        if is_additional {
+            return;
+        }
         self.n_failed += 1;
         output::note(&format!(
             "the output of {} is missing: {error:#}",
@@ -335,25 +364,67 @@ impl LogMerger {
         ));
     }
 
-    fn print(&self, index: usize, time: Option<Timestamp>, bytes: &[u8]) -> anyhow::Result<()> {
+    fn print(
+        &self,
+        source: LogSource,
+        time: Option<Timestamp>,
+        bytes: &[u8],
+    ) -> anyhow::Result<()> {
+        let (index, is_additional) = source;
         let prefix = (self.tasks.len() > 1).then(|| format!("{index}| "));
-        print_lines(
+        let lines = format_lines(
             &self.tasks[index],
-            (self.args, self.format),
+            (self.args_of(source), self.format),
             prefix,
             (time, bytes),
-        )
+        )?;
+        if is_additional {
+            output::error_bytes(&lines);
+            return Ok(());
+        }
+        output::bytes(&lines)
     }
 }
 
-fn print_lines(
+/// The last `count` lines of a task's two streams together. Those that cannot be read are left out.
+pub(crate) async fn last_lines(task: TaskView, count: u64) -> Vec<String> {
+    let readers = [false, true].map(|stderr| {
+        let args = LogArgs {
+            tail: Some(count),
+            ..LogArgs::new(false, stderr)
+        };
+        LogReader::spawn(task.clone(), args, true)
+    });
+    let mut pieces = Vec::new();
+    for mut reader in readers {
+        while let Some(event) = reader.recv().await {
+            if let ReaderEvent::Lines((time, bytes)) = event {
+                pieces.push((time, String::from_utf8_lossy(&bytes).into_owned()));
+            }
+        }
+    }
+    pieces.sort_by_key(|(time, _)| *time);
+    let mut lines = Vec::from_iter(
+        pieces
+            .iter()
+            .flat_map(|(_, text)| text.lines())
+            .map(str::to_owned),
+    );
+    lines.split_off(
+        lines
+            .len()
+            .saturating_sub(usize::try_from(count).unwrap_or(usize::MAX)),
+    )
+}
+
+fn format_lines<'a>(
     task: &TaskView,
     (args, format): (LogArgs, OutputFormat),
     prefix: Option<String>,
-    (time, bytes): (Option<Timestamp>, &[u8]),
-) -> anyhow::Result<()> {
+    (time, bytes): (Option<Timestamp>, &'a [u8]),
+) -> anyhow::Result<Cow<'a, [u8]>> {
     if format == OutputFormat::Table && prefix.is_none() && !args.timestamps {
-        return output::bytes(bytes);
+        return Ok(bytes.into());
     }
     let time = time.and_then(|time| jiff::Timestamp::from_nanosecond(time.as_nanos().into()).ok());
     let time = time.map(|time| format!("{time:.3}"));
@@ -373,7 +444,7 @@ fn print_lines(
         }
         printed.push(b'\n');
     }
-    output::bytes(&printed)
+    Ok(printed.into())
 }
 
 /// Appends one line of a log for programs, without the line break.
@@ -419,7 +490,7 @@ pub(crate) async fn print_task_log(
     while let Some(event) = reader.recv().await {
         match event {
             ReaderEvent::Lines((time, bytes)) => {
-                print_lines(task, (args, format), None, (time, &bytes))?
+                output::bytes(&format_lines(task, (args, format), None, (time, &bytes))?)?
             }
             ReaderEvent::Failed(error) => return Err(error),
             ReaderEvent::CaughtUp => {}

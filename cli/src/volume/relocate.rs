@@ -11,6 +11,7 @@ use crate::context::CliContext;
 use crate::exit::usage;
 use crate::inventory::node::AgentVolumeClient;
 use crate::inventory::{ListedVolume, ListedVolumeKind, ListedVolumeState, VolumeInventory};
+use crate::output;
 
 fn ids<'a>(volumes: &[&'a ListedVolume]) -> Vec<&'a str> {
     volumes.iter().map(|it| it.id.as_str()).collect()
@@ -74,6 +75,11 @@ pub(super) async fn move_to(
         .reassign(Some(&target.agent), false)
         .await
         .with_context(unfinished)?;
+    if volume.kind == ListedVolumeKind::Named {
+        notify_apps(ctx, &all, volume, &target.agent.id)
+            .await
+            .with_context(unfinished)?;
+    }
     for original in originals {
         source
             .destroy(ctx, original)
@@ -81,6 +87,30 @@ pub(super) async fn move_to(
             .with_context(unfinished)?;
     }
     report(ctx, "moved", &ids(&volumes), host)
+}
+
+/// Lets the apps that mount a named volume follow it. Their framework knows it only by its name.
+async fn notify_apps(
+    ctx: &CliContext,
+    all: &VolumeInventory,
+    volume: &ListedVolume,
+    to: &str,
+) -> anyhow::Result<()> {
+    let name = |it: &ListedVolume| it.id.rsplit('/').next().unwrap_or_default().to_owned();
+    let is_namesake = |it: &ListedVolume| {
+        (it.kind, &it.agent_id, name(it)) == (volume.kind, &volume.agent_id, name(volume))
+            && it.id != volume.id
+    };
+    let cause = match ctx.services_url().await {
+        _ if all.volumes.iter().any(is_namesake) => "another host user has a volume of that name",
+        Err(_) => "the services framework is not running",
+        Ok(url) => return volume.reassign_named(&url, &name(volume), to).await,
+    };
+    output::note(&format!(
+        "no app follows the volume, because {cause}; give an app that mounts it the label ALLOT_DATA_ABANDON={}, and pin it to the new node",
+        volume.node
+    ));
+    Ok(())
 }
 
 /// Fails if the owning framework is down, because it would keep looking for the volume on the old

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::Timestamp;
 use allotment_proto::allot::NetworkServiceView;
+use allotment_routes::PREVIEW_METADATA;
 use allotment_routes::explain::{self, RequestTarget, RoutingOutcome};
 use allotment_routes::wire::ingress_client::IngressClient;
 use allotment_routes::wire::{
@@ -12,6 +13,7 @@ use allotment_routes::wire::{
 };
 use serde::Serialize;
 use tonic::Code;
+use tonic::metadata::MetadataValue;
 
 use crate::ClusterClient;
 use crate::failure::CliError;
@@ -22,6 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A node that fails may only be waiting for a port that is being closed.
 const FAILURE_POLLS: u32 = 30;
 const LISTED_MAX: usize = 5;
+/// No definition has this key.
+const NO_KEY: &str = "\0";
 
 /// The ingress, with the routes of one host or one workload if either is not empty. `None` if the
 /// master is older than the ingress.
@@ -40,6 +44,20 @@ pub async fn fetch(
         Ok(view) => Ok(Some(view.into_inner())),
         Err(status) if status.code() == Code::Unimplemented => Ok(None),
         Err(status) => Err(ctx.refused(&status)),
+    }
+}
+
+/// Why the master would not publish routes of this encoded `ServiceDefinition`.
+pub async fn preview(ctx: &ClusterClient, definition: &[u8]) -> anyhow::Result<Vec<String>> {
+    let (host, key) = (String::new(), NO_KEY.to_owned());
+    let mut request = tonic::Request::new(GetIngressRequest { host, key });
+    (request.metadata_mut()).insert_bin(PREVIEW_METADATA, MetadataValue::from_bytes(definition));
+    match IngressClient::new(ctx.leader().await?).get(request).await {
+        Ok(view) => Ok(view.into_inner().warnings),
+        Err(status) => Ok(vec![format!(
+            "its routes cannot be checked: {}",
+            status.message()
+        )]),
     }
 }
 
@@ -83,8 +101,7 @@ pub fn problems(view: &IngressView) -> Vec<String> {
 
 /// The settings and the nodes, without routes.
 async fn nodes(ctx: &ClusterClient) -> anyhow::Result<IngressView> {
-    // No definition has this key.
-    require(ctx, "", "\0").await
+    require(ctx, "", NO_KEY).await
 }
 
 /// Changes the settings, and waits until every node serves or has failed.

@@ -124,6 +124,22 @@ impl ListedVolume {
         }
         Ok(())
     }
+
+    /// Notifies the services framework at `url` that this named volume is now on the agent `to`.
+    pub async fn reassign_named(&self, url: &str, name: &str, to: &str) -> anyhow::Result<()> {
+        let request = VolumeRequest::new(
+            format!("named:{name}@{}", self.agent_id),
+            Some(to.to_owned()),
+            false,
+        );
+        let (url, body) = (format!("{url}{PATH}"), serde_json::to_vec(&request)?.into());
+        let reply = http::request(PeerComponent::Services, Method::POST, &url, Some(body)).await?;
+        // A framework of release 0.2.0 ties no app to a named volume.
+        if reply.status != hyper::StatusCode::NOT_FOUND {
+            reply.ok()?;
+        }
+        Ok(())
+    }
 }
 
 /// Joins each agent's listing with the claims, each after its framework's name and URL. Returns

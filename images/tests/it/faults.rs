@@ -93,9 +93,12 @@ impl ScriptedImage {
     /// The response of a healthy registry.
     fn answer(&self, url: &str, range: Option<&str>) -> Response<HttpResponseBody> {
         let from: usize = range.map_or(0, |range| range[6..range.len() - 1].parse().unwrap());
-        let text = if url.contains("/manifests/") {
-            self.manifest.clone().into_bytes()
-        } else if url.contains(&hash(self.config.as_bytes())) {
+        if url.contains("/manifests/") {
+            let digest = hash(self.manifest.as_bytes());
+            let response = Response::builder().header("docker-content-digest", digest);
+            return response.body(full(self.manifest.clone())).unwrap();
+        }
+        let text = if url.contains(&hash(self.config.as_bytes())) {
             self.config.clone().into_bytes()
         } else if url.contains(&hash(&self.layer)) {
             self.layer[from..].to_vec()
@@ -429,7 +432,9 @@ async fn a_dead_mirror_is_tried_once() {
             log.lock().unwrap().push(host.clone());
             async move {
                 match fault {
-                    _ if host == "reg.example" => Ok(status(200, &[])),
+                    _ if host == "reg.example" => {
+                        Ok(ScriptedImage::new().answer("/manifests/1", None))
+                    }
                     "refuses" => Err(WebTransportError::new("connection refused")),
                     "503" => Ok(status(503, &[("retry-after", "30")])),
                     _ => std::future::pending().await,

@@ -164,8 +164,13 @@ impl LocalDockerRegistry {
 }
 
 fn web() -> DownloadClient {
+    observed_web(|_| {})
+}
+
+fn observed_web(observe: impl Fn(&http::Method) + Send + Sync + 'static) -> DownloadClient {
     let client = Client::builder(TokioExecutor::new()).build_http();
     DownloadClient::new(move |request| {
+        observe(request.method());
         let asked = client.request(request);
         let answered = asked.map(|answer| {
             let answer = answer.map_err(WebTransportError::new)?;
@@ -244,6 +249,38 @@ async fn a_pulled_image_has_the_expected_contents() {
         .await
         .unwrap();
     assert_eq!(again.id, image.id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, docker-registry, skopeo and umoci"]
+async fn a_forced_pull_gets_a_manifest_only_if_its_tag_has_moved() {
+    require_root();
+    let (registry, directory) = (LocalDockerRegistry::start(""), tempfile::tempdir().unwrap());
+    registry.make();
+    registry.push("app", "app:1", &[]);
+    let methods = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let log = Arc::clone(&methods);
+    let web = observed_web(move |method| log.lock().unwrap().push(method.to_string()));
+    let store = Arc::new(ImageStore::open(directory.path()).unwrap());
+    let images = ImagePuller::new(web, RegistrySettings::default(), store, Default::default());
+    let pull = async || {
+        let digest = images
+            .pull(&registry.name("app:1"), true)
+            .await
+            .unwrap()
+            .digest
+            .clone();
+        (digest, std::mem::take(&mut *methods.lock().unwrap()))
+    };
+    let (first, _) = pull().await;
+    assert_eq!(pull().await, (first.clone(), vec!["HEAD".to_owned()]));
+    run(
+        "umoci",
+        &["config", "--image", "L:app", "--config.env", "NEW=1"],
+        registry.path(),
+    );
+    registry.push("app", "app:1", &[]);
+    assert_ne!(pull().await.0, first);
 }
 
 /// Pushes a two-platform image and a zstd-compressed image to the registry `$0`.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use allotment_allocator::Allocator;
 use allotment_proto::{MESSAGE_LEN_MAX, allot, scheduler};
+use allotment_routes::wire::ServiceDefinition;
 use allotment_types::{Effects, Timestamp};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -73,6 +74,11 @@ pub(super) enum CoreLoopEvent {
     },
     /// A request for the metrics that the loop keeps.
     Statistics(oneshot::Sender<Statistics>),
+    /// A request for the routes of a definition that would not be published, each with the cause.
+    PreviewRoutes(
+        Box<ServiceDefinition>,
+        oneshot::Sender<Vec<(String, String)>>,
+    ),
     /// A shutdown request, acknowledged after every stream is closed.
     Stop(oneshot::Sender<()>),
 }
@@ -460,6 +466,9 @@ impl CoreLoop {
                     proposals_queued: self.proposals.n_uncommitted() as u64,
                 });
             }
+            CoreLoopEvent::PreviewRoutes(definition, answer) => {
+                let _client_gone = answer.send(leadership.core.preview_routes(&definition));
+            }
             CoreLoopEvent::Stop(_) => {}
         }
     }
@@ -632,6 +641,16 @@ fn send_past_events(outbox: &PeerOutbox<Arc<allot::ClusterEvent>>, reply: CoreRe
     }
 }
 
+/// Sends a query to a loop. Returns `None` if the loop drops it.
+pub(super) async fn query_loop<E, T>(
+    queue: &mpsc::Sender<E>,
+    query: impl FnOnce(oneshot::Sender<T>) -> E,
+) -> Option<T> {
+    let (answer, answered) = oneshot::channel();
+    queue.send(query(answer)).await.ok()?;
+    answered.await.ok()
+}
+
 /// Rejects an event that was queued just before this master lost leadership.
 fn reject_not_leader(event: CoreLoopEvent) {
     match event {
@@ -644,6 +663,7 @@ fn reject_not_leader(event: CoreLoopEvent) {
         | CoreLoopEvent::Observe { .. }
         | CoreLoopEvent::Input(_)
         | CoreLoopEvent::Statistics(_)
+        | CoreLoopEvent::PreviewRoutes(..)
         | CoreLoopEvent::Stop(_) => {}
     }
 }

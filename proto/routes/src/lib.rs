@@ -35,6 +35,12 @@ pub const MASTER_AGENT_ID: &str = "master";
 /// The executor id of such a MESSAGE with definitions or their status.
 pub const ROUTES_EXECUTOR_ID: &str = "routes";
 
+/// The binary metadata of `Ingress/Get` with a `ServiceDefinition`. The answer's only warnings are
+/// then the reasons why the master would not publish its routes.
+pub const PREVIEW_METADATA: &str = "allot-preview-bin";
+/// The secret with `KEY_ID:HMAC_KEY`, which binds a new ACME account to one that the CA has issued.
+pub const ACME_BINDING_SECRET: &str = "/allot.ingress/acme-binding";
+
 /// The upper bounds of the latency buckets, in microseconds. One more bucket has no bound.
 pub const LATENCY_BOUNDS: [u64; 9] = [
     1_000, 5_000, 25_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000, 60_000_000,

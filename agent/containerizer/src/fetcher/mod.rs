@@ -2,7 +2,7 @@
 //!
 //! - [`destination`]: destination paths. [`local`]: local files.
 //! - [`download`]: `http(s)`, over the connections of [`client`], which image pulls use too.
-//!   [`proxy`] chooses a proxy, and [`trust`] verifies servers.
+//!   [`trust`] verifies servers.
 //! - [`cache`]: one download for many tasks. [`extract`]: archives.
 //!
 //! A failed fetch fails the launch with the URI and the reason, and leaves no partial file.
@@ -14,7 +14,6 @@ mod download;
 mod error;
 mod extract;
 mod local;
-mod proxy;
 mod trust;
 
 use std::fs::File;
@@ -30,13 +29,13 @@ use allotment_images::DownloadClient;
 use super::outcomes::OutcomeCounters;
 use crate::spec::FetchUri;
 use crate::sys::{act_as, with_fs_user};
+pub use allotment_security::proxy::Proxies;
 use cache::FetchCache;
 pub(crate) use client::web;
 use destination::{PartialFetchFile, base_name, output_name};
 use error::FetchFileError;
 pub(crate) use error::FetchUrisError;
 use extract::{ArchiveFormat, ExtractionLimits};
-pub use proxy::Proxies;
 
 /// The uid, gid and supplementary groups to fetch as.
 pub(crate) type FetchUser = (u32, u32, Vec<u32>);

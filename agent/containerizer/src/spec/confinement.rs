@@ -355,6 +355,14 @@ impl Confinement {
             }
         }
         for volume in &container.volumes {
+            if let Some((name, both)) = super::volumes::requested_adoption(volume) {
+                let (plain, mut mounts) =
+                    (MountSource::Named(name.to_owned()), self.volumes.iter_mut());
+                if let Some(mount) = mounts.find(|it| it.source.as_ref() == Some(&plain)) {
+                    mount.source = Some(MountSource::Named(both));
+                    continue;
+                }
+            }
             let source = mount_source(volume, membership, driver)?;
             let is_docker_volume =
                 matches!(source, MountSource::Named(_) | MountSource::External(_));

@@ -5,8 +5,10 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use allotment_images::run_options::ADOPT_OPTION;
+use allotment_proto::mesos;
 use allotment_types::resources::{DiskSource, PersistentVolume};
-use allotment_types::{Lot, Resources};
+use allotment_types::{Lot, Resources, Role};
 
 use super::confinement::{ConfinementError, ContainerVolume, MountSource};
 use super::launch::ContainerLaunch;
@@ -52,14 +54,44 @@ pub(crate) fn is_mount_root(directory: &Path) -> bool {
 
 /// A volume's directory, as in [`PersistentMount::directory`]. The layout is Mesos'.
 pub fn volume_directory(lot: &Lot, volume: &PersistentVolume) -> String {
-    // Role names contain no spaces, so `eng/web` and `eng web` cannot be confused.
     let role = lot.reserved_for().map_or("*", |role| role.as_str());
-    let relative = format!("volumes/roles/{}/{}", role.replace('/', " "), volume.id);
+    let relative = relative_directory(role, &volume.id);
     match lot.disk_source() {
         None => relative,
         Some(DiskSource::Path { root }) => format!("{}/{relative}", root.trim_end_matches('/')),
         Some(DiskSource::Mount { root }) => format!("{}/", root.trim_end_matches('/')),
     }
+}
+
+fn relative_directory(role: &str, id: &str) -> String {
+    // Role names contain no spaces, so `eng/web` and `eng web` cannot be confused.
+    format!("volumes/roles/{}/{id}", role.replace('/', " "))
+}
+
+/// The name of the volume that is to adopt a persistent volume, and the source that stands for both:
+/// `NAME/DIRECTORY`. `None` unless this is a local volume with a valid [`ADOPT_OPTION`] alone.
+pub(super) fn requested_adoption(volume: &mesos::Volume) -> Option<(&str, String)> {
+    let named = volume.source.as_ref()?.docker_volume.as_ref()?;
+    let [option] = &named.driver_options.as_ref()?.parameter[..] else {
+        return None;
+    };
+    let (role, id) = option.value.rsplit_once('/')?;
+    let is_valid = named.driver() == "local"
+        && option.key == ADOPT_OPTION
+        && Role::parse(role).is_ok()
+        && !["", ".", ".."].contains(&id);
+    is_valid.then(|| {
+        (
+            &*named.name,
+            format!("{}/{}", named.name, relative_directory(role, id)),
+        )
+    })
+}
+
+/// The name in a named volume's source, and the directory of the persistent volume that it adopts.
+pub fn split_adoption(source: &str) -> (&str, Option<&str>) {
+    let parts = source.split_once('/');
+    parts.map_or((source, None), |(name, adopted)| (name, Some(adopted)))
 }
 
 /// The persistent volumes that a task uses.

@@ -217,13 +217,14 @@ impl LauncherSupervisor {
                         check_host_pid(&launch, isolators.allow_host_pid)?;
                         let devices =
                             devices::grant_devices(&mut launch, &isolators, hides_devices)?;
-                        named_volumes::resolve(&mut launch, &work_dir, &user);
+                        named_volumes::resolve(&mut launch, &work_dir, &user)?;
                         if can_mount && user.switch_to.is_some() && !launch.volumes.is_empty() {
                             // A symlink would need permission to traverse the directory of all
                             // volumes.
                             let mounted = launch.mount_volumes(&work_dir.to_string_lossy());
                             mounted.map_err(|cause| LaunchError::PersistentVolumes { cause })?;
                         }
+                        super::volume_adoption::follow(&mut launch, &work_dir);
                         let (sandbox, sandbox_fd) = if launch.nested.is_some() {
                             let (sandbox, sandbox_fd) =
                                 nested::create_sandbox(&work_dir, &launch, &user)?;

@@ -259,6 +259,12 @@ pub(crate) enum VolumeProvisionError {
         path.display()
     )]
     ChangeOwner { path: PathBuf, error: io::Error },
+    #[error("the persistent volume {} cannot become the named volume {name}: {error}", from.display())]
+    Adopt {
+        from: PathBuf,
+        name: String,
+        error: super::volume_adoption::AdoptionError,
+    },
     #[error(transparent)]
     InvalidExternal(#[from] ExternalVolumeError),
     #[error("the external volume {name:?} of {driver} is unavailable: {error:#}")]

@@ -19,7 +19,7 @@
 //!   and `resolv.conf`; `sandbox_login`: registry credentials among its fetched files.
 //!   `path_image`: SIF files and unpacked directories.
 //! - `devices`: GPUs and device files, with `cdi` specifications. `named_volumes`: Docker's named
-//!   volumes.
+//!   volumes; `volume_adoption`: one that takes over a persistent volume.
 //! - `user`: host accounts; `id_ranges`: host ids for the other users of their images.
 //! - `permissions`: access to the work directory; `volume_owner`: the owner of a persistent volume.
 //! - `volume_transfer`: export and import, as a `volume_archive` and under a `volume_seal`.
@@ -69,6 +69,7 @@ pub mod shared_networks;
 mod staging;
 mod terminal;
 mod user;
+pub mod volume_adoption;
 mod volume_archive;
 mod volume_owner;
 mod volume_plugins;

@@ -4,25 +4,39 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::geteuid;
 
+use super::error::VolumeProvisionError;
 use super::permissions::directories_in;
 use super::user::ContainerUser;
+use super::volume_adoption;
 use crate::spec::ContainerLaunch;
 use crate::spec::confinement::MountSource;
+use crate::spec::volumes::split_adoption;
 
 /// In the work directory: `UID/NAME` for each volume.
 pub(super) const NAMED_VOLUMES: &str = "named-volumes";
 
 /// Replaces each name with the volume's directory, which is then treated like that of a persistent
 /// volume.
-pub(super) fn resolve(launch: &mut ContainerLaunch, work_dir: &Path, host_user: &ContainerUser) {
+pub(super) fn resolve(
+    launch: &mut ContainerLaunch,
+    work_dir: &Path,
+    host_user: &ContainerUser,
+) -> Result<(), VolumeProvisionError> {
     let uid = host_user.host_credentials().map(|(uid, ..)| uid);
     let uid = uid.unwrap_or_else(|| geteuid().as_raw());
     for volume in &mut launch.confinement.volumes {
-        if let Some(MountSource::Named(name)) = &volume.source {
+        if let Some(MountSource::Named(source)) = &volume.source {
+            let (name, adopted) = split_adoption(source);
             let path = format!("{}/{NAMED_VOLUMES}/{uid}/{name}", work_dir.display());
+            if let Some(adopted) = adopted {
+                let (from, name) = (work_dir.join(adopted), name.to_owned());
+                let adopted = volume_adoption::adopt(work_dir, &from, (path.as_ref(), uid));
+                adopted.map_err(|error| VolumeProvisionError::Adopt { from, name, error })?;
+            }
             volume.source = Some(MountSource::Persistent(path));
         }
     }
+    Ok(())
 }
 
 /// The directory and the name of the volume `UID/NAME`, if that is a valid id.

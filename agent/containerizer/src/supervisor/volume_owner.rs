@@ -107,6 +107,23 @@ struct VolumeOwnerRecord {
     writer: Option<String>,
 }
 
+/// The host user of a volume's last task, if it was recorded.
+pub(super) fn last_host_user(work_dir: &Path, volume: &Path) -> Option<u32> {
+    read_record::<VolumeOwnerRecord>(&record_path(work_dir, volume)).map(|it| it.uids.host)
+}
+
+/// Gives the volume `to` the record of `from`, before it gets its files.
+pub(super) fn copy_record(work_dir: &Path, from: &Path, to: &Path) -> io::Result<()> {
+    delete_record(work_dir, to)?;
+    let (from, to) = (record_path(work_dir, from), record_path(work_dir, to));
+    let directory = to.parent().ok_or(ErrorKind::InvalidInput)?;
+    fs::create_dir_all(directory)?;
+    match fs::hard_link(from, &to) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => other.and_then(|()| fs::File::open(directory)?.sync_all()),
+    }
+}
+
 /// Changes the owners of an agent's persistent volumes.
 #[derive(Debug, Clone)]
 pub(super) struct VolumeOwners {

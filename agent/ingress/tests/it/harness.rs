@@ -26,8 +26,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 pub(crate) const HOST: &str = "shop.example";
-const HTTP_PORT: u16 = 18080;
-const HTTPS_PORT: u16 = 18443;
+pub(crate) const HTTP_PORT: u16 = 18080;
+pub(crate) const HTTPS_PORT: u16 = 18443;
 const SERVICE: &str = "web.services.allot";
 
 pub(crate) struct TestProxy {

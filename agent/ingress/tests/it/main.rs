@@ -4,6 +4,9 @@
 
 mod backends;
 mod changes;
+mod clients;
 mod harness;
 mod protocols;
 mod requests;
+mod traefik;
+mod wire;

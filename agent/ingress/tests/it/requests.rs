@@ -1,5 +1,7 @@
 //! What a backend is told about a request, and the requests that are refused.
 
+use std::time::Duration;
+
 use allotment_routes::wire::{AccessLogRequest, LogQuery, PathMatch};
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -158,4 +160,41 @@ async fn the_log_has_a_clients_text_as_text_and_no_query() {
     ]);
     assert_eq!(logged, json!(["/cart", 200, agent, "127.0.0.1"]));
     assert_eq!(test.proxy.report().traffic[0].responses, [0, 1, 0, 0, 0]);
+}
+
+#[tokio::test]
+async fn a_routes_own_timeout_replaces_that_of_the_ingress() {
+    let silent = Router::new().fallback(std::future::pending::<()>);
+    let mut test = TestProxy::before(silent).await;
+    test.configure(|it| it.response_timeout_seconds = 1).await;
+    test.route(|route| route.set_response_timeout(Duration::from_millis(1500)))
+        .await;
+    assert_eq!(test.get("/").await.0, 504);
+    let report = test.proxy.report();
+    assert!(
+        report.traffic[0].last_error.contains("within 2 s"),
+        "{report:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_request_that_cannot_be_read_is_logged() {
+    let test = TestProxy::before(mirror()).await;
+    let answer = test.exchange("GET /a b HTTP/1.1\r\n\r\n").await;
+    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+    let request = Some(AccessLogRequest {
+        host: String::new(),
+        lines: 10,
+    });
+    let line = loop {
+        let query = LogQuery {
+            request: request.clone(),
+            ..LogQuery::default()
+        };
+        if let Some(line) = test.proxy.log_reader(query)().lines.pop() {
+            break serde_json::from_str::<Value>(&line).unwrap();
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    };
+    assert!(line["status"] == 400 && line["error"].is_string(), "{line}");
 }

@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use allotment_images::web::{DownloadClient, WebRequestError};
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use allotment_images::web::{DownloadClient, HttpResponseBody, WebRequestError};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
@@ -17,6 +17,10 @@ use crate::config::LogDestination;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_LEN_MAX: usize = 64 * 1024;
+/// The only statuses after which OTLP allows another attempt.
+const RETRYABLE: [u16; 4] = [429, 502, 503, 504];
+/// The statuses that usually concern the address or the login, and not a batch.
+const MISCONFIGURED: [u16; 5] = [401, 403, 404, 405, 407];
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeliveryError {
@@ -68,18 +72,34 @@ impl CollectorConnection {
         sent.unwrap_or(Err(DeliveryError::TimedOut))
     }
 
-    async fn post(&self, url: &Url, batch: &[LogLines]) -> Result<u64, DeliveryError> {
+    async fn request(
+        &self,
+        url: &Url,
+        batch: &[LogLines],
+    ) -> Result<Response<HttpResponseBody>, WebRequestError> {
         let json = HeaderValue::from_static("application/json");
         let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, json)]);
         let body = encode::otlp(&self.hostname, batch).into();
-        let response = self.web.post(url, &headers, body, TIMEOUT).await?;
+        self.web.post(url, &headers, body, TIMEOUT).await
+    }
+
+    async fn post(&self, url: &Url, batch: &[LogLines]) -> Result<u64, DeliveryError> {
+        let mut response = self.request(url, batch).await?;
+        let status = response.status();
+        // An operator can repair a wrong address or password, and the lines wait for that. A firewall
+        // gives the same answers to some lines, but it accepts a request without any.
+        if status.is_redirection() || MISCONFIGURED.contains(&status.as_u16()) {
+            if !self.request(url, &[]).await?.status().is_success() {
+                return Err(DeliveryError::Unavailable(status));
+            }
+            response = self.request(url, batch).await?;
+        }
         match response.status() {
             status if status.is_success() => {}
-            status @ (StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE) => {
-                return Err(DeliveryError::Rejected(status));
+            status if RETRYABLE.contains(&status.as_u16()) => {
+                return Err(DeliveryError::Unavailable(status));
             }
-            // An operator can repair a wrong path or password, and the lines wait for that.
-            status => return Err(DeliveryError::Unavailable(status)),
+            status => return Err(DeliveryError::Rejected(status)),
         }
         let body = Limited::new(response.into_body(), RESPONSE_LEN_MAX).collect();
         let body = body.await.map(|body| body.to_bytes()).unwrap_or_default();
@@ -127,5 +147,39 @@ impl CollectorConnection {
             }
         }
         socket.take_error()?.map_or(Ok(()), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use http_body_util::Empty;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_batch_is_repeated_only_if_otlp_says_so_or_the_address_is_wrong() {
+        for (statuses, is_repeated) in [
+            (&[429, 502, 503, 504, 401, 404, 405][..], true),
+            (&[400, 413, 415, 422, 500, 501, 507], false),
+        ] {
+            for &status in statuses {
+                let web = DownloadClient::new(move |_| {
+                    let body = Empty::new().map_err(|never| match never {}).boxed();
+                    std::future::ready(Ok(Response::builder().status(status).body(body).unwrap()))
+                        .boxed()
+                });
+                let destination = LogDestination::Otlp("http://127.0.0.1:4318".parse().unwrap());
+                let error = CollectorConnection::new(destination, web, String::new())
+                    .send(&[])
+                    .await
+                    .unwrap_err();
+                assert_eq!(
+                    !matches!(error, DeliveryError::Rejected(_)),
+                    is_repeated,
+                    "{status}"
+                );
+            }
+        }
     }
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{ALPHA, BETA, IngressSite};
 
 /// A command that writes `NAME.crt` and `NAME.key` for a host.
-fn self_signed(name: &str, host: &str) -> String {
+pub(super) fn self_signed(name: &str, host: &str) -> String {
     format!(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN={name} \
          -addext subjectAltName=DNS:{host} -addext basicConstraints=CA:FALSE -out {name}.crt -keyout {name}.key"

@@ -1,5 +1,6 @@
 //! The ingress on a secured cluster with three hosts, with real clients and a real ACME server.
 
+mod acme_service;
 mod certificates;
 mod failures;
 mod labels;
@@ -35,6 +36,7 @@ fn a_team_serves_a_host_through_renewals_updates_and_failures() {
     run(&[
         ("bad input", routes::bad_input),
         ("a first app", routes::first_app),
+        ("the example of the manual", routes::example_of_the_manual),
         ("another team", routes::another_team),
         ("explanations", routes::explanations),
         ("a certificate from a secret", certificates::from_a_secret),

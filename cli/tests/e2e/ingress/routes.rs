@@ -55,6 +55,26 @@ pub(super) fn first_app(site: &mut IngressSite) -> anyhow::Result<()> {
     )
 }
 
+pub(super) fn example_of_the_manual(site: &mut IngressSite) -> anyhow::Result<()> {
+    let page = include_str!("../../../../docs/ingress.md");
+    let example = page
+        .split("```json")
+        .nth(1)
+        .and_then(|it| it.split("```").next());
+    let mut app: Value = serde_json::from_str(example.unwrap_or_default())?;
+    app["labels"]["ALLOT_INGRESS_HOSTS"] = "manual.example".into();
+    app["constraints"] = serde_json::json!([["hostname", "IS", "three"]]);
+    // A task does not have the test's PATH.
+    app["env"]["PATH"] = format!("{}:/bin", site.cluster.path("bin").display()).into();
+    site.write("manual.json", app)?;
+    site.ok("allot app add manual.json --wait")?;
+    site.awaits(
+        &get("manual.example", "/?filter={\"a\":1}").replace("curl", "curl -g"),
+        "hello",
+    )?;
+    site.ok("allot app rm /web").map(drop)
+}
+
 pub(super) fn another_team(site: &mut IngressSite) -> anyhow::Result<()> {
     let run = "app run --name beta/web --replicas 0 --host shop.example/login nginx:1.28";
     site.fails(&format!("{BETA} {run}"), "belongs to team alpha")?;

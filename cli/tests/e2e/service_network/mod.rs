@@ -8,6 +8,7 @@ mod compose;
 mod database;
 mod early_names;
 mod errors;
+mod feedback;
 mod guide;
 mod names;
 mod page;

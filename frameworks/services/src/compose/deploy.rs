@@ -46,6 +46,10 @@ impl ComposeService {
                 .any(|it| self.label(it).is_some())
     }
 
+    pub(super) fn is_step(&self) -> bool {
+        self.label(options::STEP) == Some("true") || self.label(options::SCHEDULE).is_some()
+    }
+
     pub(super) fn is_global(&self) -> bool {
         self.label(options::GLOBAL) == Some("true")
     }

@@ -81,6 +81,16 @@ pub enum ComposeError {
          profile"
     )]
     UnknownDependency { key: String, name: String },
+    #[error(
+        "services.{service} would write to the data of {app}, which is not in the file but still \
+         runs; if you renamed it, run `allot app scale {app} 0 --wait` first"
+    )]
+    SecondWriter { service: String, app: String },
+    #[error(
+        "no agent allows the bind mounts {outer} and {inner}, and volumes cannot replace them, \
+         because one is inside the other; allow them with `allot agent --host-path-volumes`"
+    )]
+    NestedBinds { outer: PathBuf, inner: PathBuf },
 }
 
 /// Why the source of a mount, secret or config is unusable.

@@ -1,4 +1,4 @@
-//! Converts a Compose file into a group of apps, without contacting the cluster.
+//! Converts a Compose file into a group of apps. What it knows of the cluster is an argument.
 //!
 //! Every key is converted or named in a note. `ComposeMapping` enforces this: it reports the keys
 //! that nothing has read.
@@ -9,9 +9,12 @@
 //! - `service`: one service as an app.
 //! - `command`, `deploy`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a
 //!   service.
+//! - `volumes`: the kind of each volume. `binds`: relative bind mounts that no agent allows.
+//! - `templates`: Swarm's templates.
 //!
 //! A *note* is a warning for the user about a difference from Docker Compose.
 
+mod binds;
 mod command;
 mod deploy;
 mod dotenv;
@@ -24,9 +27,11 @@ mod network;
 mod options;
 mod resources;
 mod service;
+mod templates;
 #[cfg(test)]
 mod tests;
 mod variables;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -39,6 +44,7 @@ use crate::core::json::BODY_LEN_MAX;
 use fields::{ComposeMapping, ComposeWarnings};
 use variables::ComposeVariables;
 
+pub use crate::core::storage::GroupStorage;
 pub use error::{
     ComposeError, ComposeSourceError, EnvEntryError, EnvFileError, InterpolationError,
 };
@@ -73,6 +79,11 @@ struct Project<'a> {
     /// The networks that the file declares, and whether each is internal.
     networks: BTreeMap<String, bool>,
     storage: mounts::ComposeStorage,
+    /// Its name as Compose writes it, and the id of its group.
+    name: String,
+    group: String,
+    /// The data that the group already has.
+    present: &'a GroupStorage,
 }
 
 /// Converts a Compose file.
@@ -80,6 +91,18 @@ struct Project<'a> {
 /// # Errors
 /// The file is invalid or cannot be converted. The error names the key, if there is one.
 pub fn import(bytes: &[u8], context: &ComposeContext<'_>) -> Result<Imported, ComposeError> {
+    import_into(bytes, context, &GroupStorage::default())
+}
+
+/// Converts a Compose file for a cluster, so that the data of its group stays in use.
+///
+/// # Errors
+/// As [`import`], and if the result would endanger that data.
+pub fn import_into(
+    bytes: &[u8],
+    context: &ComposeContext<'_>,
+    present: &GroupStorage,
+) -> Result<Imported, ComposeError> {
     let notes = ComposeWarnings::default();
     let mut file = parse(bytes)?;
     let mut variables = dotenv::project_variables(context.directory, &context.variables, &notes)?;
@@ -103,6 +126,9 @@ pub fn import(bytes: &[u8], context: &ComposeContext<'_>) -> Result<Imported, Co
         networks: network::declared(&mut top, &name)?,
         storage: mounts::ComposeStorage::declared(&mut top, &group, &name)?,
         variables,
+        name,
+        group,
+        present,
     };
     drop(top);
     let mut apps: BTreeMap<String, service::ComposeService> = BTreeMap::new();
@@ -122,14 +148,19 @@ pub fn import(bytes: &[u8], context: &ComposeContext<'_>) -> Result<Imported, Co
     }
     names::link(&mut apps, &notes);
     let mut apps: Vec<service::ComposeService> = apps.into_values().collect();
-    project.storage.attach_volumes(&mut apps, &notes);
+    binds::attach(&mut apps, &project, &notes)?;
+    volumes::attach(&mut apps, &project, &notes);
+    volumes::check_renamed(&apps, &project)?;
+    for app in &mut apps {
+        templates::expand(app, &project, &notes);
+    }
     let secrets = apps.iter().flat_map(|app| app.secrets.clone()).collect();
     let apps: Vec<Value> = apps
         .into_iter()
         .map(service::ComposeService::into_app)
         .collect();
     Ok(Imported {
-        group: json!({ "id": group, "apps": apps }),
+        group: json!({ "id": project.group, "apps": apps }),
         secrets,
         notes: notes.take(),
     })

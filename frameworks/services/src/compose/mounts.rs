@@ -1,36 +1,32 @@
 //! Volumes, secrets and configs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Component, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::Project;
 use super::error::{ComposeError, ComposeSourceError};
-use super::fields::{ComposeMapping, ComposeWarnings};
+use super::fields::ComposeMapping;
 use super::service::ComposeService;
-use super::{Project, label};
-use crate::core::data;
 
 /// The largest secret that the master stores, in bytes.
-const VALUE_MAX: usize = 64 * 1024;
-
-/// The size of a persistent volume, for which Compose has no key.
-const VOLUME_MIB: u64 = 1024;
+pub(super) const VALUE_MAX: usize = 64 * 1024;
 
 /// The keys that declare files, each with the directory in which a container finds them.
 const FILE_KINDS: [(&str, &str); 2] = [("secrets", "/run/secrets"), ("configs", "")];
 
 /// The top-level `volumes`, `secrets` and `configs`.
 pub(super) struct ComposeStorage {
-    volumes: BTreeMap<String, ComposeVolume>,
+    pub(super) volumes: BTreeMap<String, ComposeVolume>,
     /// Secrets and configs, by kind and name.
     files: BTreeMap<(&'static str, String), ComposeSecretFile>,
 }
 
-struct ComposeVolume {
+pub(super) struct ComposeVolume {
     /// Its name on an agent.
-    name: String,
-    is_external: bool,
+    pub(super) name: String,
+    pub(super) is_external: bool,
 }
 
 /// A secret or a config.
@@ -47,13 +43,22 @@ enum ComposeSecretSource {
     External,
 }
 
-/// A service's use of a named volume.
+/// A service's use of a volume.
 #[derive(Debug)]
-pub(super) struct NamedMount {
-    volume: String,
-    /// `TARGET[:OPTIONS]`.
-    target: String,
-    is_read_only: bool,
+pub(super) struct VolumeMount {
+    /// The key in the top-level `volumes`; `None` for an anonymous volume.
+    pub(super) volume: Option<String>,
+    pub(super) target: String,
+    pub(super) is_read_only: bool,
+    pub(super) no_copy: bool,
+}
+
+/// A bind mount whose source is relative to the file.
+#[derive(Debug)]
+pub(super) struct RelativeBind {
+    pub(super) path: PathBuf,
+    pub(super) target: String,
+    pub(super) is_read_only: bool,
 }
 
 /// Whether a volume, secret or config is managed outside the file, and its name.
@@ -112,61 +117,6 @@ impl ComposeStorage {
         }
         Ok(Self { volumes, files })
     }
-
-    /// Gives the services their named volumes.
-    ///
-    /// A volume of one service is a persistent volume, which brings an instance back to its data.
-    /// Apps cannot share those, so any other is a Docker named volume on the agent.
-    pub(super) fn attach_volumes(&self, services: &mut [ComposeService], notes: &ComposeWarnings) {
-        for (key, volume) in &self.volumes {
-            let uses = |service: &&mut ComposeService| {
-                service.named_mounts.iter().any(|m| m.volume == *key)
-            };
-            let users: Vec<&mut ComposeService> = services.iter_mut().filter(uses).collect();
-            let is_on_agent =
-                volume.is_external || users.len() > 1 || users.iter().any(|user| user.is_global());
-            let hosts: BTreeSet<_> = users.iter().map(|user| &user.host).collect();
-            // The framework keeps services together unless something else places them.
-            let is_placed = |user: &&mut ComposeService| {
-                user.is_global() || user.asks_for_overlap() || user.app["constraints"].is_array()
-            };
-            let may_be_apart = volume.is_external || users.iter().any(is_placed);
-            if is_on_agent && may_be_apart && (hosts.len() > 1 || hosts.contains(&None)) {
-                notes.add(format!(
-                    "volumes.{key} is a separate directory on each agent; to share and keep its \
-                     data, give its services the same `node.hostname == NAME` in \
-                     deploy.placement.constraints"
-                ));
-            } else if !is_on_agent && !users.is_empty() {
-                notes.add(format!(
-                    "volumes.{key} becomes a persistent volume of {VOLUME_MIB} MiB for each instance"
-                ));
-            }
-            for user in users {
-                let mounts: Vec<_> = user
-                    .named_mounts
-                    .extract_if(.., |m| m.volume == *key)
-                    .collect();
-                let directory = label(key);
-                if !is_on_agent {
-                    let persistent = json!({ "size": VOLUME_MIB });
-                    user.volumes.push(
-                        json!({ "containerPath": directory, "mode": "RW", "persistent": persistent }),
-                    );
-                }
-                // The parameter mounts the persistent volume of that name, filled from the image.
-                let name = if is_on_agent {
-                    &volume.name
-                } else {
-                    &directory
-                };
-                for mount in mounts {
-                    user.writes_local_data |= is_on_agent && !mount.is_read_only;
-                    user.parameter("volume", &format!("{name}:{}", mount.target));
-                }
-            }
-        }
-    }
 }
 
 pub(super) fn read(
@@ -215,11 +165,7 @@ pub(super) fn read(
             service
                 .secrets
                 .extend(value.map(|value| (file.path.clone(), value)));
-            let secret = format!("{kind}.{name}");
-            service
-                .volumes
-                .push(json!({ "containerPath": target, "secret": secret }));
-            service.app["secrets"][secret] = json!({ "source": file.path });
+            service.mount_secret(format!("{kind}.{name}"), &file.path, &target);
         }
     }
     Ok(())
@@ -296,22 +242,30 @@ fn mount(
     match (mapping.required("type")?.as_str(), mapping.text("source")?) {
         ("bind", Some(source)) => {
             let path = host_path(&source, project)?;
-            service.writes_local_data |= !is_read_only && data::may_hold_data(&path);
             let mode = if is_read_only { "RO" } else { "RW" };
             let volume = json!({ "containerPath": target, "hostPath": path.to_string_lossy(), "mode": mode });
             service.volumes.push(volume);
+            if !source.starts_with(['/', '~']) {
+                service.relative_binds.push(RelativeBind {
+                    path,
+                    target,
+                    is_read_only,
+                });
+            }
         }
-        ("volume", Some(volume)) if project.storage.volumes.contains_key(&volume) => {
-            let destination = match (is_read_only, no_copy) {
-                (false, false) => target,
-                (true, false) => format!("{target}:ro"),
-                (false, true) => format!("{target}:nocopy"),
-                (true, true) => format!("{target}:ro,nocopy"),
-            };
-            service.named_mounts.push(NamedMount {
+        ("volume", volume)
+            if volume
+                .iter()
+                .all(|it| project.storage.volumes.contains_key(it)) =>
+        {
+            if volume.is_none() {
+                service.parameter("mount", &anonymous_mount(&target, is_read_only, no_copy));
+            }
+            service.volume_mounts.push(VolumeMount {
                 volume,
-                target: destination,
+                target,
                 is_read_only,
+                no_copy,
             });
         }
         ("volume", Some(other)) => {
@@ -320,10 +274,6 @@ fn mount(
                 &other.into(),
                 "a path or a name from the top-level `volumes`",
             ));
-        }
-        ("volume", None) => {
-            let mount = format!("dst={target},readonly={is_read_only},volume-nocopy={no_copy}");
-            service.parameter("mount", &mount);
         }
         ("tmpfs", None) => {
             let size = mapping
@@ -348,8 +298,16 @@ fn mount(
     Ok(())
 }
 
+/// The value of the parameter `mount` for an anonymous volume.
+pub(super) fn anonymous_mount(target: &str, is_read_only: bool, no_copy: bool) -> String {
+    format!("dst={target},readonly={is_read_only},volume-nocopy={no_copy}")
+}
+
 /// An absolute path without `~`, `.` and `..`.
-fn host_path(source: &str, project: &Project<'_>) -> Result<PathBuf, ComposeSourceError> {
+pub(super) fn host_path(
+    source: &str,
+    project: &Project<'_>,
+) -> Result<PathBuf, ComposeSourceError> {
     let path = match source.strip_prefix('~') {
         Some(rest) => {
             let home = project.variables.get("HOME");

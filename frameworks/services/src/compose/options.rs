@@ -39,7 +39,7 @@ pub(super) fn read(
     for (key, name) in OPTIONS {
         for value in mapping.texts(key)?.iter().filter(|value| !value.is_empty()) {
             service.parameter(name, value);
-            if key == "hostname" {
+            if key == "hostname" && !value.contains("{{") {
                 service.alias(mapping, key, value);
             }
         }

@@ -1,15 +1,18 @@
 //! One service of a Compose file as an app.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
 use super::error::ComposeError;
 use super::fields::ComposeMapping;
-use super::mounts::NamedMount;
+use super::mounts::{RelativeBind, VolumeMount};
 use super::{Project, command, dotenv, health, label, mounts, names, network, options, resources};
-use crate::core::data;
-use crate::core::options::{ALIASES, DATA, EXPOSE, ON_SECRET_CHANGE, PUBLISH, SCHEDULE, STEP};
+use crate::core::data::{self, LocalSource};
+use crate::core::options::{
+    ALIASES, DATA, DATA_ADOPT, EXPOSE, ON_SECRET_CHANGE, PUBLISH, SCHEDULE, STEP,
+};
 
 /// The note for keys that combine several definitions.
 pub(super) const RESOLVE_FIRST: &str =
@@ -22,12 +25,16 @@ pub(super) struct ComposeService {
     pub(super) name: String,
     pub(super) app: Value,
     /// Options of `docker run`.
-    parameters: Vec<Value>,
+    pub(super) parameters: Vec<Value>,
     pub(super) volumes: Vec<Value>,
     /// These become volumes once it is known which other services use them.
-    pub(super) named_mounts: Vec<NamedMount>,
-    /// It writes to a host path, or to a named volume on the agent.
-    pub(super) writes_local_data: bool,
+    pub(super) volume_mounts: Vec<VolumeMount>,
+    /// These are among `volumes`, unless no agent allows them.
+    pub(super) relative_binds: Vec<RelativeBind>,
+    /// The named volumes on the agent to which it writes.
+    pub(super) written_volumes: BTreeSet<String>,
+    /// The items of the label [`DATA_ADOPT`].
+    pub(super) adoptions: Vec<String>,
     /// The values of its secrets, by path.
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
     /// The agent that a constraint ties it to.
@@ -49,12 +56,35 @@ impl ComposeService {
         self.parameters.push(json!({ "key": key, "value": value }));
     }
 
+    /// The host paths and named volumes to which it writes.
+    pub(super) fn written_sources(&self) -> impl Iterator<Item = LocalSource> {
+        let paths = self.volumes.iter().filter(|it| it["mode"] == "RW");
+        let paths = paths.filter_map(|it| Some(PathBuf::from(it["hostPath"].as_str()?)));
+        let named = self
+            .written_volumes
+            .iter()
+            .cloned()
+            .map(LocalSource::NamedVolume);
+        (paths
+            .filter(|it| data::may_hold_data(it))
+            .map(LocalSource::HostPath))
+        .chain(named)
+    }
+
+    /// Mounts a value of the cluster's secret store as a file.
+    pub(super) fn mount_secret(&mut self, name: String, source: &str, target: &str) {
+        self.volumes
+            .push(json!({ "containerPath": target, "secret": name }));
+        self.app["secrets"][name] = json!({ "source": source });
+    }
+
     pub(super) fn into_app(mut self) -> Value {
         // `docker compose up` and `docker stack deploy` also replace such containers.
         if !self.secrets.is_empty() && self.label(STEP).or_else(|| self.label(SCHEDULE)).is_none() {
             self.default_label(ON_SECRET_CHANGE, "restart");
         }
-        if self.writes_local_data && !self.is_global() && !self.asks_for_overlap() {
+        if self.written_sources().next().is_some() && !self.is_global() && !self.asks_for_overlap()
+        {
             self.default_label(DATA, data::EXCLUSIVE);
         }
         let aliases = Vec::from_iter(self.aliases);
@@ -62,6 +92,7 @@ impl ComposeService {
             (ALIASES, aliases),
             (PUBLISH, self.published),
             (EXPOSE, self.exposed),
+            (DATA_ADOPT, self.adoptions),
         ] {
             if !items.is_empty() {
                 items.extend(self.app["labels"][label].as_str().map(str::to_owned));

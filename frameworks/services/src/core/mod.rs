@@ -22,7 +22,7 @@ pub mod record;
 #[cfg(test)]
 pub(crate) mod testing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,12 +34,13 @@ use allotment_routes::publisher::RoutePublisher;
 use allotment_types::{AgentId, Effects, FrameworkId, Random, Role, TaskId, Timestamp};
 
 use api::{authorize, task_stats, view};
+pub(crate) use api::{authorize::denied_response, storage};
 pub use api::{events, request, response, why};
-pub(crate) use definitions::data;
 pub use definitions::{
     amounts, app, constraint, container, group, history, id, json, label, names, options, parse,
     pod, secret,
 };
+pub(crate) use definitions::{data, templates};
 pub use deployments::{backoff, dependencies, deployment, instance, resident, rolling, traffic};
 use deployments::{change, rebalance, rollback};
 pub use health::check;
@@ -256,6 +257,8 @@ struct AppState {
     offer_stats: OfferFunnel,
     last_failure: Option<record::LastTaskFailure>,
     crashes: Option<why::CrashStreak>,
+    /// The latest crashes, of any version.
+    exits: VecDeque<deployments::progress::InstanceExit>,
     /// For a pod, the most recently terminated instances, as its status shows them.
     terminations: Vec<serde_json::Value>,
     /// For a waiting app, when it was last checked against all agents, and the reason why it did
@@ -282,6 +285,7 @@ impl AppState {
             offer_stats: OfferFunnel::default(),
             last_failure: None,
             crashes: None,
+            exits: VecDeque::new(),
             terminations: Vec::new(),
             fit_explanation: None,
             resolving_tag: None,
@@ -376,6 +380,8 @@ pub struct ServicesCore {
     instances: BTreeMap<AppId, BTreeMap<InstanceId, AppInstance>>,
     /// Instances that are scaled away but still have persistent data.
     parked: BTreeMap<AppId, BTreeMap<InstanceId, ParkedInstance>>,
+    /// What instances keep from task to task, also while they are parked.
+    holdings: BTreeMap<InstanceId, deployments::holdings::InstanceHoldings>,
     /// The locations of local data, also of some deleted apps.
     data_records: BTreeMap<AppId, locations::AppDataRecord>,
     /// Instances whose volumes must be destroyed, with their location.
@@ -447,6 +453,7 @@ impl ServicesCore {
             history: BTreeMap::new(),
             instances: BTreeMap::new(),
             parked: BTreeMap::new(),
+            holdings: BTreeMap::new(),
             data_records: BTreeMap::new(),
             volumes_to_destroy: BTreeMap::new(),
             has_new_volumes_to_destroy: false,
@@ -588,7 +595,7 @@ impl ServicesCore {
         stats.concentrated = self.apps.values().filter(concentrated).count() as u64;
         let deployments = self.deployments.values();
         stats.stopped = deployments
-            .filter_map(|it| self.deployment_status(it))
+            .filter(|it| self.stop_message(it).is_some())
             .count() as u64;
         for instance in self.instances.values().flat_map(BTreeMap::values) {
             stats.stale += u64::from(self.stale_secrets(instance).next().is_some());

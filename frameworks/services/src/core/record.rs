@@ -32,6 +32,7 @@ use super::app::AppDefinition;
 use super::check::MarathonCheckResult;
 use super::constraint::ConstraintFields;
 use super::deployment::{Deployment, DeploymentAction, DeploymentActionKind, DeploymentAppChange};
+use super::deployments::holdings::InstanceHoldings;
 use super::group::AppGroup;
 use super::health::CheckState;
 use super::id::{AppId, AppVersion, GroupId, InstanceId};
@@ -74,7 +75,18 @@ pub(super) fn instance_len(app: &AppDefinition) -> usize {
     let checks = app.health_checks.len() + app.readiness_checks.len();
     let parts = app.containers().len() * (250 + app.id.as_str().len());
     let secrets: usize = app.secrets.values().map(|it| it.source.len() + 24).sum();
-    parts + secrets + 460 + 4 * app.id.as_str().len() + constraints + addresses + 250 * checks
+    let volumes: usize = app
+        .persistent_volumes()
+        .map(|(path, _)| path.len() + 48)
+        .sum();
+    parts
+        + secrets
+        + volumes
+        + 460
+        + 4 * app.id.as_str().len()
+        + constraints
+        + addresses
+        + 250 * checks
 }
 
 /// Why the stored state cannot be used.
@@ -159,6 +171,8 @@ struct StoredInstance {
     home: Option<StoredVolumeLocation>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restarts: Vec<AppVersion>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    holdings: Option<InstanceHoldings>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -188,6 +202,8 @@ struct StoredCleanupInRole {
 struct StoredParked {
     incarnation: u32,
     home: StoredVolumeLocation,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    holdings: Option<InstanceHoldings>,
 }
 
 impl StoredVolumeLocation {
@@ -390,6 +406,7 @@ impl ServicesCore {
             version: instance.app.version,
             incarnation: instance.incarnation,
             restarts: instance.restarts.clone(),
+            holdings: self.holdings.get(id).cloned(),
             stop: instance.goal == InstanceGoal::Stop,
             home: instance
                 .volume_location
@@ -425,6 +442,7 @@ impl ServicesCore {
         let parked = self.parked.get(app).and_then(|parked| parked.get(id));
         let stored = parked.map(|parked| StoredParked {
             incarnation: parked.incarnation,
+            holdings: self.holdings.get(id).cloned(),
             home: StoredVolumeLocation::from_location(&parked.volume_location),
         });
         match stored {
@@ -603,6 +621,7 @@ impl ServicesCore {
                 }
             }
         }
+        core.record_earlier_volumes();
         core.update_held_apps();
         // The previous leader may not have received the result of resolving a tag.
         let changes = core.deployments.values().flat_map(|d| &d.changes);
@@ -687,6 +706,8 @@ impl ServicesCore {
             self.delete(key.to_owned());
             return Ok(());
         }
+        self.holdings
+            .extend(stored.holdings.map(|it| (id.clone(), it)));
         let instance = AppInstance {
             id: id.clone(),
             app,
@@ -737,6 +758,8 @@ impl ServicesCore {
         let (app, id) = key_suffix.split_once('@').unwrap_or_default();
         let app = AppId::parse(app).map_err(|e| load_error(key, &e))?;
         let id = InstanceId::parse(id).ok_or_else(|| load_error(key, &"invalid instance id"))?;
+        self.holdings
+            .extend(stored.holdings.map(|it| (id.clone(), it)));
         let parked = ParkedInstance {
             incarnation: stored.incarnation,
             volume_location: stored.home.load(key)?,

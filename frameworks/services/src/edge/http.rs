@@ -65,6 +65,11 @@ pub(super) fn routes(routes: Routes<ServicesEdge>) -> Routes<ServicesEdge> {
             Access::Cluster(Right::Administer),
             post(volumes::change),
         )
+        .route(
+            "/v1/storage/{*group}",
+            Access::PerObject,
+            get(volumes::of_group),
+        )
         .fallback(Access::PerObject, any(marathon))
 }
 

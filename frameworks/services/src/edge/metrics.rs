@@ -5,7 +5,11 @@ use serde_json::{Map, Value, json};
 
 use crate::core::ServicesStats;
 
-pub(super) fn from_stats(stats: &ServicesStats, probes: u64) -> Vec<Metric> {
+pub(super) fn from_stats(
+    stats: &ServicesStats,
+    n_waiting_for_data: u64,
+    probes: u64,
+) -> Vec<Metric> {
     vec![
         Metric::gauge("apps", "Apps", stats.apps),
         Metric::gauge("deployments", "Deployments in progress", stats.deployments),
@@ -13,6 +17,11 @@ pub(super) fn from_stats(stats: &ServicesStats, probes: u64) -> Vec<Metric> {
             "instances_waiting",
             "Instances waiting for an offer",
             stats.waiting,
+        ),
+        Metric::gauge(
+            "instances_waiting_for_data",
+            "Waiting instances that may start only beside their data",
+            n_waiting_for_data,
         ),
         Metric::gauge(
             "tasks_staged",

@@ -23,8 +23,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use allotment_framework_sdk::runtime::{
-    self, Access, Context, Descriptor, Explanation, Failure, InputOf, Leader, Metric, Process,
-    Query, Replicated, Routes, Running, Service, StartError, Term,
+    self, Access, Context, Descriptor, Explanation, Failure, Handle, InputOf, Leader, Metric,
+    Process, Query, Replicated, Routes, Running, Service, StartError, Term,
 };
 use allotment_framework_sdk::security::SecretReader;
 use allotment_framework_sdk::{Call, Capability, Event, Extras, Scheduler, Task};
@@ -133,7 +133,7 @@ struct ServicesEdge {
 impl Service for ServicesEdge {
     type Framework = ServicesCore;
     type Storage = Replicated<ServicesRecord>;
-    type Edge = ();
+    type Edge = Handle<ServicesCore>;
     type State = ();
 
     const NAME: &'static str = "services";
@@ -148,19 +148,27 @@ impl Service for ServicesEdge {
         http::routes(routes)
     }
 
-    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(ServicesSettings, (), ())> {
+    async fn lead(
+        &self,
+        term: Term<'_, Self>,
+    ) -> anyhow::Result<(ServicesSettings, Self::Edge, ())> {
         let (secrets, credentials) = (self.secrets.clone(), self.credentials.clone());
-        let handle = term.handle;
+        let handle = term.handle.clone();
         term.tasks.spawn(async move {
             tokio::select! {
                 never = usage::poll(&handle, &credentials) => match never {},
                 never = secrets.watch(&handle) => match never {},
             }
         });
-        Ok((self.settings.clone(), (), ()))
+        Ok((self.settings.clone(), term.handle, ()))
     }
 
-    async fn perform(&self, (): &mut (), effect: ServicesEffect, context: &mut Context<Self>) {
+    async fn perform(
+        &self,
+        handle: &mut Self::Edge,
+        effect: ServicesEffect,
+        context: &mut Context<Self>,
+    ) {
         match effect {
             ServicesEffect::Call(call) => self.call(call, Extras::default(), context).await,
             ServicesEffect::CallWith(call, extras) => self.call(call, extras, context).await,
@@ -175,13 +183,28 @@ impl Service for ServicesEdge {
                 version,
                 image,
             } => {
-                let registries = self.registries.clone();
+                let (registries, handle) = (self.registries.clone(), handle.clone());
+                let needs_ports = context.core().needs_image_ports(&app);
                 context.spawn(async move {
                     let digest = registries.digest(&image).await.inspect_err(|error| {
                         let reason = error.to_string();
                         warn!(%app, image, reason, "cannot resolve the digest; using the tag");
                     });
                     let digest = digest.ok();
+                    if needs_ports && digest.is_some() {
+                        match registries.exposed_ports(&image).await {
+                            Ok(ports) => {
+                                let app = app.clone();
+                                let apply = move |core: &mut ServicesCore| {
+                                    core.on_image_ports(&app, version, &ports)
+                                };
+                                handle.update(apply).await.ok()?;
+                            }
+                            Err(error) => {
+                                warn!(%app, image, %error, "cannot read the image's ports")
+                            }
+                        }
+                    }
                     Some(ServicesInput::Tag {
                         app,
                         version,
@@ -229,6 +252,7 @@ impl Service for ServicesEdge {
     fn metrics(&self, core: Option<&ServicesCore>) -> Vec<Metric> {
         metrics::from_stats(
             &core.map(ServicesCore::stats).unwrap_or_default(),
+            core.map_or(0, ServicesCore::n_waiting_for_data),
             self.probes.get(),
         )
     }

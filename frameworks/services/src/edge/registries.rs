@@ -49,16 +49,35 @@ impl RegistryLookups {
 
     /// The current digest of an image, or the reason why it cannot be resolved.
     pub(super) async fn digest(&self, image: &str) -> Result<String, DigestLookupError> {
+        let (tags, name) = self.resolver_for(image)?;
+        self.limited(tags.digest(&name)).await
+    }
+
+    /// The TCP ports that an image exposes.
+    pub(super) async fn exposed_ports(&self, image: &str) -> Result<Vec<u16>, DigestLookupError> {
+        let (tags, name) = self.resolver_for(image)?;
+        self.limited(tags.exposed_ports(&name)).await
+    }
+
+    fn resolver_for(
+        &self,
+        image: &str,
+    ) -> Result<(&TagResolver, ImageReference), DigestLookupError> {
         let tags = self.tags.as_ref().ok_or(DigestLookupError::Unavailable)?;
-        let name: ImageReference = image.parse()?;
+        Ok((tags, image.parse()?))
+    }
+
+    async fn limited<T>(
+        &self,
+        lookup: impl Future<Output = Result<T, PullError>>,
+    ) -> Result<T, DigestLookupError> {
         let lookup = tokio::time::timeout(TIMEOUT, async {
             let _permit = self.permits.acquire().await;
-            tags.digest(&name).await
-        })
-        .await;
-        let digest = lookup.map_err(|_| DigestLookupError::Timeout {
-            seconds: TIMEOUT.as_secs(),
-        })?;
-        Ok(digest?)
+            lookup.await
+        });
+        let seconds = TIMEOUT.as_secs();
+        Ok(lookup
+            .await
+            .map_err(|_| DigestLookupError::Timeout { seconds })??)
     }
 }

@@ -1,12 +1,16 @@
-//! `/v1/volumes`, for `allot volume`.
+//! `/v1/volumes`, for `allot volume`, and `/v1/storage`, for `allot app import`.
 
 use allotment_framework_sdk::runtime::volumes::{VolumeClaims, VolumeRequest};
 use allotment_framework_sdk::runtime::{Failure, Leader};
-use allotment_framework_sdk::security::{AuthContext, Caller};
+use allotment_framework_sdk::security::{AuthContext, Caller, Object, Right};
+use axum::extract::Path;
 use axum::{Extension, Json};
 
 use super::ServicesEdge;
-use crate::core::ServicesCore;
+use crate::core::id::GroupId;
+use crate::core::response::ServicesResponse;
+use crate::core::storage::GroupStorage;
+use crate::core::{ServicesCore, denied_response};
 
 pub(super) async fn list(
     leader: Leader<ServicesEdge>,
@@ -26,4 +30,21 @@ pub(super) async fn change(
         .handle
         .update(move |core| core.change_volumes(&request));
     Ok(changed.await??)
+}
+
+pub(super) async fn of_group(
+    leader: Leader<ServicesEdge>,
+    Extension(caller): Extension<Caller>,
+    Path(group): Path<String>,
+) -> Result<Json<GroupStorage>, ServicesResponse> {
+    let group = GroupId::parse(&group)
+        .map_err(|error| ServicesResponse::invalid("/id", error.to_string()))?;
+    let permission = caller.may(Right::View, Object::App(group.as_str()));
+    permission.map_err(|error| denied_response(&caller, &error))?;
+    Ok(Json(
+        leader
+            .handle
+            .inspect(move |core| core.group_storage(&group))
+            .await?,
+    ))
 }

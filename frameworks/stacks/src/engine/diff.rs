@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use allotment_services::core::STATUS_FIELD;
+use allotment_services::core::options::IMAGE_PORT;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -52,6 +54,13 @@ pub(super) fn aligned(resource: &Resource, live: &Value) -> Value {
         && parse_app(&spec).is_ok_and(|(app, _)| app.has_managed_count());
     if has_managed_count && spec["instances"] != 0 && live["instances"] != 0 {
         spec["instances"] = live["instances"].clone();
+    }
+    // The framework adds these.
+    if let Some(port) = live["labels"].get(IMAGE_PORT) {
+        spec["labels"][IMAGE_PORT] = port.clone();
+    }
+    if let Some(status) = live.get(STATUS_FIELD) {
+        spec[STATUS_FIELD] = status.clone();
     }
     for (list, key) in [
         ("/portDefinitions", "port"),
@@ -144,14 +153,24 @@ fn compare(
     }
 }
 
-/// The paths and sizes of an app's persistent volumes, which are destroyed with it.
-pub(super) fn volumes(app: &Value) -> Vec<(&Value, &Value)> {
+/// The paths and sizes of an app's persistent volumes.
+fn volumes(app: &Value) -> impl Iterator<Item = (&Value, &Value)> {
     let all = app["container"]["volumes"].as_array().into_iter().flatten();
-    let mut persistent: Vec<_> = all
-        .filter_map(|it| Some((&it["containerPath"], it.get("persistent")?)))
-        .collect();
-    persistent.sort_by_key(|(path, _)| path.as_str());
-    persistent
+    all.filter_map(|it| Some((&it["containerPath"], it.get("persistent")?)))
+}
+
+/// Whether deleting an app would destroy volumes, also ones that it no longer mounts.
+pub(super) fn has_volumes(live: &Value) -> bool {
+    volumes(live).next().is_some() || live[STATUS_FIELD]["keptVolumes"].is_array()
+}
+
+/// Whether only a new app can have the `wanted` volumes. One that is left out is kept, unless the user
+/// has asked for its deletion.
+pub(super) fn needs_new_volumes(live: &Value, wanted: &Value, deletes_dropped: bool) -> bool {
+    volumes(live).any(|(path, size)| {
+        let same = volumes(wanted).find(|(other, _)| *other == path);
+        same.map_or(deletes_dropped, |(_, other)| other != size)
+    })
 }
 
 /// The claims and external volumes that a resource must release before another can use them.

@@ -96,8 +96,12 @@ impl Observed {
                 StackResourceHealth::Waiting(format!("{n_ready} of {wanted} instances are {word}"))
             }
         };
+        let mut spec = normal(StackResourceKind::App, app);
+        if let Some(kept) = status.get("keptVolumes") {
+            spec[STATUS_FIELD] = json!({ "keptVolumes": kept });
+        }
         Self {
-            spec: normal(StackResourceKind::App, app),
+            spec,
             owner: app["labels"][OWNER_LABEL].as_str().map(str::to_owned),
             health,
             failure: failure

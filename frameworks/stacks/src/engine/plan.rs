@@ -433,25 +433,19 @@ impl StackPlanner<'_> {
         } else if live.has_machines && is_moved {
             self.block(resource, format!("the pool {name} has machines, so its provider and options cannot change; give it another name"));
         } else if *kind == StackResourceKind::App
-            && diff::volumes(&wanted) != diff::volumes(&live.spec)
+            && diff::needs_new_volumes(&live.spec, &wanted, self.options.delete_volumes)
         {
-            let loses_data = !diff::volumes(&live.spec).is_empty();
-            if loses_data && !self.options.delete_volumes {
-                self.block(resource, format!("the persistent volumes of {name} cannot change; give the app another name, or destroy their data with --delete-volumes"));
+            if !self.options.delete_volumes {
+                self.block(resource, format!("the size and disk of a persistent volume of {name} cannot change; give the volume another name, or destroy the app's data with --delete-volumes"));
             }
             self.clear(&next, resource);
             self.build(
                 StackPlanWork::Write(ResourceWriteMode::Create),
                 StackRecord::new(resource.clone(), StackResourcePhase::Creating),
             );
-            let detail = if loses_data {
-                "its persistent volumes are destroyed"
-            } else {
-                "it gets persistent volumes"
-            };
             return StackPlanStep {
                 action: StackPlanAction::Replace,
-                detail: detail.to_owned(),
+                detail: "its persistent volumes are destroyed".to_owned(),
                 ..step
             };
         }
@@ -484,7 +478,7 @@ impl StackPlanner<'_> {
         let (resource, all) = (&record.resource, self.live);
         let live = all.resources.get(&resource.key());
         let has_volumes = live.is_some_and(|it| {
-            resource.kind == StackResourceKind::App && !diff::volumes(&it.spec).is_empty()
+            resource.kind == StackResourceKind::App && diff::has_volumes(&it.spec)
         });
         let is_kept = record.phase == StackResourcePhase::Kept;
         let outside = guard::outside(&self.state.name, resource);

@@ -243,6 +243,14 @@ fn volumes_are_deleted_only_on_request() {
 }
 
 #[test]
+fn an_app_gets_another_volume_without_being_replaced() {
+    let second = "}}, {containerPath: log, mode: RW, persistent: {size: 1}}]";
+    let mut cluster = after(&[Apply(DATABASE)]);
+    run(&mut cluster, Apply(&DATABASE.replace("}}]", second))).unwrap();
+    assert!(!cluster.requests.contains(&"Delete app /site/db".to_owned()));
+}
+
+#[test]
 fn five_revisions_are_kept() {
     let texts: Vec<_> = (1..=7)
         .map(|n| DATABASE.replace("cmd: db", &format!("cmd: db {n}")))

@@ -1,5 +1,7 @@
 //! Calls the network, and carries out its actions and store commits.
 
+use allotment_routes::wire::ServiceDefinition;
+
 use crate::core::network::{MasterNetworkState, NetworkAction, PROBLEM_EVENT};
 use crate::core::output::EventSubject;
 use crate::core::tables::ClusterTables;
@@ -17,6 +19,12 @@ impl MasterCore {
             self.perform_network_action(action);
         }
         result
+    }
+
+    /// The routes of a definition that would not be published, each with the cause.
+    pub(crate) fn preview_routes(&self, definition: &ServiceDefinition) -> Vec<(String, String)> {
+        let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
+        self.network.preview_routes(cluster, definition)
     }
 
     fn perform_network_action(&mut self, action: NetworkAction) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use allotment_client::channel::innermost;
 use allotment_proto::allot::{IssuerOptions, IssuerRecord};
 use allotment_security::http::{Body, Pool};
+use allotment_security::proxy::Proxies;
 use futures_util::future::BoxFuture;
 use oauth2::{AsyncHttpClient, HttpRequest, HttpResponse};
 use serde::Deserialize;
@@ -70,7 +71,7 @@ impl ProviderHttpClient {
         let config = config.with_safe_default_protocol_versions();
         let config = config?;
         let config = config.with_root_certificates(roots).with_no_client_auth();
-        Ok(Self(Pool::of_web(config)))
+        Ok(Self(Pool::through(Proxies::from_environment(), config)))
     }
 
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, ProviderRequestError> {

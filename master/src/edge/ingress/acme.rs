@@ -1,23 +1,28 @@
 //! Orders certificates by ACME (RFC 8555), with the HTTP-01 challenge, which every node answers.
 //! The account and the certificates are stored encrypted, so a new leader orders nothing again.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use allotment_client::channel::innermost;
 use allotment_proto::allot::{StoreCommitRequest, StoreListRequest, StoreOperation};
+use allotment_routes::ACME_BINDING_SECRET;
 use allotment_routes::wire::node_entry::Value;
 use allotment_routes::wire::{AcmeChallenge, AcmeSettings};
 use allotment_security::authority::hex;
 use allotment_security::http::Pool;
+use allotment_security::proxy::Proxies;
 use allotment_security::sealed;
 use allotment_types::Timestamp;
 use axum::body::Body;
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType,
+    ExternalAccountKey, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus,
+    RetryPolicy,
 };
 use prost::Message;
 use rustls::pki_types::CertificateDer;
@@ -29,6 +34,7 @@ use super::super::clock::now;
 use super::super::grpc::reply_mismatch;
 use super::certificates::OrderedCertificate;
 use super::pem::{CertificateError, HeldCertificate};
+use super::renewal::{self, RenewalAdvice};
 use super::{SharedHub, hub};
 use crate::core::network::NAMESPACE;
 use crate::core::{MasterReply, MasterRequest};
@@ -60,6 +66,11 @@ pub(super) enum AcmeError {
     InvalidCa,
     #[error("{:.300}", innermost(.0))]
     Protocol(#[from] instant_acme::Error),
+    #[error(
+        "the secret {ACME_BINDING_SECRET} is not KEY_ID:HMAC_KEY with a key in base64; see \
+         `allot ingress enable --acme-eab-kid`"
+    )]
+    InvalidBinding,
     #[error("the server offers no HTTP-01 challenge")]
     NoChallenge,
     #[error("the server rejected the order: {0:.300}")]
@@ -78,7 +89,39 @@ impl From<Status> for AcmeError {
     }
 }
 
-pub(super) struct AcmeHttpClient(Pool);
+/// A failed order, with the wait that the server has asked for.
+#[derive(Debug)]
+pub(super) struct OrderFailure {
+    pub(super) error: AcmeError,
+    pub(super) retry_after: Option<Duration>,
+}
+
+/// The client of one order or question.
+#[derive(Clone)]
+pub(super) struct AcmeHttpClient {
+    pool: Pool,
+    /// The `Retry-After` of its latest response, if that was an error. instant-acme drops it.
+    retry_after: Arc<Mutex<Option<Duration>>>,
+}
+
+impl AcmeHttpClient {
+    fn retry_after(&self) -> MutexGuard<'_, Option<Duration>> {
+        self.retry_after
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Reads the value of [`ACME_BINDING_SECRET`].
+fn account_binding(secret: &[u8]) -> Option<ExternalAccountKey> {
+    let (id, key) = str::from_utf8(secret).ok()?.trim().rsplit_once(':')?;
+    let key = key
+        .trim_end_matches('=')
+        .replace('+', "-")
+        .replace('/', "_");
+    let key = BASE64_URL_SAFE_NO_PAD.decode(key).ok()?;
+    Some(ExternalAccountKey::new(id.to_owned(), &key))
+}
 
 pub(super) fn http_client(settings: &AcmeSettings) -> Result<AcmeHttpClient, AcmeError> {
     let mut roots = rustls::RootCertStore::empty();
@@ -96,9 +139,11 @@ pub(super) fn http_client(settings: &AcmeSettings) -> Result<AcmeHttpClient, Acm
     let config =
         rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.map_err(|_| AcmeError::InvalidCa)?;
-    Ok(AcmeHttpClient(Pool::of_web(
-        config.with_root_certificates(roots).with_no_client_auth(),
-    )))
+    let config = config.with_root_certificates(roots).with_no_client_auth();
+    Ok(AcmeHttpClient {
+        pool: Pool::through(Proxies::from_environment(), config),
+        retry_after: Arc::default(),
+    })
 }
 
 impl HttpClient for AcmeHttpClient {
@@ -111,12 +156,16 @@ impl HttpClient for AcmeHttpClient {
             http::header::USER_AGENT,
             http::HeaderValue::from_static("allotment"),
         );
-        let response = self.0.request(request);
+        let (response, client) = (self.pool.request(request), self.clone());
         Box::pin(async move {
             let response = response
                 .await
                 .map_err(|error| instant_acme::Error::Other(error.into()))?;
             let (parts, body) = response.into_parts();
+            let wait = (parts.headers.get(http::header::RETRY_AFTER))
+                .filter(|_| !parts.status.is_success())
+                .and_then(|value| renewal::retry_after(now(), value.to_str().ok()?));
+            *client.retry_after() = wait;
             let body = axum::body::to_bytes(Body::new(body), RESPONSE_LEN_MAX).await;
             let body = body.map_err(|error| instant_acme::Error::Other(error.into()))?;
             Ok(BytesResponse {
@@ -156,6 +205,7 @@ impl AcmeClient {
                     held,
                     issued_at,
                     directory_url: stored.directory_url,
+                    advice: None,
                 };
                 self.hub
                     .lock()
@@ -172,31 +222,98 @@ impl AcmeClient {
         self,
         settings: AcmeSettings,
         host: String,
-    ) -> (String, Result<OrderedCertificate, AcmeError>) {
-        let result = tokio::time::timeout(ORDER_TIMEOUT, self.obtain(&settings, &host)).await;
-        let mut hub = self.hub.lock();
-        hub.feed.set(&challenge_key(&host), None);
-        drop(hub);
-        (host, result.unwrap_or(Err(AcmeError::Timeout)))
+    ) -> (String, Result<OrderedCertificate, OrderFailure>) {
+        let mut retry_after = None;
+        let ordering = async {
+            let http = http_client(&settings)?;
+            let result = self.obtain((&settings, &http), &host).await;
+            retry_after = *http.retry_after();
+            result
+        };
+        let result = tokio::time::timeout(ORDER_TIMEOUT, ordering).await;
+        self.hub.lock().feed.set(&challenge_key(&host), None);
+        let result = result.unwrap_or(Err(AcmeError::Timeout));
+        (
+            host,
+            result.map_err(|error| OrderFailure { error, retry_after }),
+        )
+    }
+
+    /// The host's current certificate from this server, as the server names it.
+    fn identifier(
+        &self,
+        settings: &AcmeSettings,
+        host: &str,
+    ) -> Option<CertificateIdentifier<'static>> {
+        let hub = self.hub.lock();
+        let current = hub.certificates.ordered.get(host);
+        let current = current.filter(|it| it.directory_url == settings.directory_url)?;
+        Some(
+            CertificateIdentifier::try_from(&current.held.leaf)
+                .ok()?
+                .into_owned(),
+        )
+    }
+
+    /// Asks when a host's certificate should be renewed. Returns the host with the answer.
+    pub(super) async fn ask_about_renewal(
+        self,
+        settings: AcmeSettings,
+        host: String,
+    ) -> (String, RenewalAdvice) {
+        let asking = async {
+            let (id, http) = (
+                self.identifier(&settings, &host)?,
+                http_client(&settings).ok()?,
+            );
+            let account = self.account((&settings, &http), None).await.ok()?;
+            let (info, wait) = account.renewal_info(&id).await.ok()?;
+            Some((info.suggested_window, wait))
+        };
+        let answer = tokio::time::timeout(ORDER_TIMEOUT, asking)
+            .await
+            .ok()
+            .flatten();
+        let answer = answer.as_ref().map(|(window, wait)| (window, *wait));
+        let advice = RenewalAdvice::new(now(), answer, sealed::hash(&host)[0]);
+        (host, advice)
+    }
+
+    /// Starts an order. One that names the certificate that it replaces is exempt from rate limits,
+    /// but a server may lack that feature, or count the certificate as replaced already.
+    async fn start_order(
+        &self,
+        (settings, http): (&AcmeSettings, &AcmeHttpClient),
+        host: &str,
+    ) -> Result<Order, AcmeError> {
+        let identifiers = [Identifier::Dns(host.to_owned())];
+        let account = self.account((settings, http), None).await?;
+        if let Some(replaced) = self.identifier(settings, host) {
+            let order = account
+                .new_order(&NewOrder::new(&identifiers).replaces(replaced))
+                .await;
+            if order.is_ok() || http.retry_after().is_some() {
+                return Ok(order?);
+            }
+        }
+        let new_order = NewOrder::new(&identifiers);
+        Ok(match account.new_order(&new_order).await {
+            Err(instant_acme::Error::Api(problem))
+                if problem.r#type.as_deref() == Some(NO_ACCOUNT) =>
+            {
+                let account = self.account((settings, http), Some(account.id())).await?;
+                account.new_order(&new_order).await?
+            }
+            order => order?,
+        })
     }
 
     async fn obtain(
         &self,
-        settings: &AcmeSettings,
+        (settings, http): (&AcmeSettings, &AcmeHttpClient),
         host: &str,
     ) -> Result<OrderedCertificate, AcmeError> {
-        let identifiers = [Identifier::Dns(host.to_owned())];
-        let new_order = NewOrder::new(&identifiers);
-        let account = self.account(settings, None).await?;
-        let mut order = match account.new_order(&new_order).await {
-            Err(instant_acme::Error::Api(problem))
-                if problem.r#type.as_deref() == Some(NO_ACCOUNT) =>
-            {
-                let account = self.account(settings, Some(account.id())).await?;
-                account.new_order(&new_order).await?
-            }
-            order => order?,
-        };
+        let mut order = self.start_order((settings, http), host).await?;
         self.answer_challenges(&mut order, host).await?;
         if order.poll_ready(&POLLING).await? != OrderStatus::Ready {
             return Err(rejection(&mut order).await);
@@ -217,6 +334,7 @@ impl AcmeClient {
             held,
             issued_at,
             directory_url: stored.directory_url,
+            advice: None,
         })
     }
 
@@ -267,7 +385,7 @@ impl AcmeClient {
     /// The stored account, or a new one if there is none or its id is `lost`.
     async fn account(
         &self,
-        settings: &AcmeSettings,
+        (settings, http): (&AcmeSettings, &AcmeHttpClient),
         lost: Option<&str>,
     ) -> Result<Account, AcmeError> {
         let _only_one = self.account_lock.lock().await;
@@ -276,9 +394,9 @@ impl AcmeClient {
         let stored = self.list(&key).await?.pop();
         let stored =
             stored.and_then(|(_, sealed)| self.access.keys.seal().ok()?.open(&key, &sealed));
-        let builder = || http_client(settings).map(|it| Account::builder_with_http(Box::new(it)));
+        let builder = || Account::builder_with_http(Box::new(http.clone()));
         if let Some(credentials) = stored.and_then(|text| serde_json::from_slice(&text).ok()) {
-            let account = builder()?.from_credentials(credentials).await?;
+            let account = builder().from_credentials(credentials).await?;
             if Some(account.id()) != lost {
                 return Ok(account);
             }
@@ -289,8 +407,13 @@ impl AcmeClient {
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
-        let (account, credentials) = builder()?
-            .create(&new, settings.directory_url.clone(), None)
+        let binding = match self.access.reveal(ACME_BINDING_SECRET).await {
+            Ok(secret) => Some(account_binding(&secret).ok_or(AcmeError::InvalidBinding)?),
+            Err(status) if status.code() == tonic::Code::NotFound => None,
+            Err(status) => return Err(status.into()),
+        };
+        let (account, credentials) = builder()
+            .create(&new, settings.directory_url.clone(), binding.as_ref())
             .await?;
         let text = serde_json::to_vec(&credentials)
             .map_err(|error| AcmeError::Store(error.to_string()))?;

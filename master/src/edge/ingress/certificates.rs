@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use super::feed::NodeFeed;
 use super::pem::{CertificateError, HeldCertificate};
+use super::renewal::RenewalAdvice;
 
 /// Let's Encrypt allows five failed validations of a name in an hour.
 const ORDER_BACKOFF: ExponentialBackoff =
@@ -79,6 +80,19 @@ pub(super) struct OrderedCertificate {
     pub(super) held: HeldCertificate,
     pub(super) issued_at: Timestamp,
     pub(super) directory_url: String,
+    /// Present once this leader has asked the server.
+    pub(super) advice: Option<RenewalAdvice>,
+}
+
+impl OrderedCertificate {
+    fn renew_at(&self) -> Timestamp {
+        let Some(advised) = self.advice.and_then(|it| it.renew_at) else {
+            return self.held.renew_at(self.issued_at);
+        };
+        // A faulty server must cause neither a loop of orders nor an expiry.
+        let life = self.held.expires_at.since(self.issued_at);
+        advised.clamp(self.issued_at + life / 1000, self.issued_at + life * 9 / 10)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +107,7 @@ struct HostState {
     n_failed_orders: u32,
     /// Why the last order failed, and when the next may start.
     order_failure: Option<(String, Timestamp)>,
+    /// An order or a question about renewal is in progress.
     is_ordering: bool,
 }
 
@@ -105,6 +120,8 @@ pub(super) struct CertificateChooser {
     pub(super) ordered: BTreeMap<String, OrderedCertificate>,
     /// The hosts for which an order should start.
     due_orders: BTreeSet<String>,
+    /// The hosts whose time of renewal should be asked for.
+    due_questions: BTreeSet<String>,
     /// The number of hosts that use each entry.
     n_users: BTreeMap<String, usize>,
     issuer: Option<HostIssuer>,
@@ -213,11 +230,28 @@ impl CertificateChooser {
         Some(host)
     }
 
+    /// The next host whose time of renewal is to be asked for.
+    pub(super) fn start_question(&mut self) -> Option<String> {
+        let host = self.due_questions.pop_first()?;
+        self.hosts.get_mut(&host)?.is_ordering = true;
+        Some(host)
+    }
+
+    pub(super) fn on_advice(&mut self, host: &str, advice: RenewalAdvice) {
+        self.hosts.entry(host.to_owned()).or_default().is_ordering = false;
+        if let Some(ordered) = self.ordered.get_mut(host) {
+            let renew_at = advice.renew_at.or_else(|| ordered.advice?.renew_at);
+            ordered.advice = Some(RenewalAdvice { renew_at, ..advice });
+        }
+        self.dirty.insert(host.to_owned());
+    }
+
+    /// A failure has its cause, and the wait that the server has asked for.
     pub(super) fn on_ordered(
         &mut self,
         now: Timestamp,
         host: &str,
-        result: Result<OrderedCertificate, String>,
+        result: Result<OrderedCertificate, (String, Option<Duration>)>,
     ) {
         let state = self.hosts.entry(host.to_owned()).or_default();
         state.is_ordering = false;
@@ -226,9 +260,9 @@ impl CertificateChooser {
                 (state.n_failed_orders, state.order_failure) = (0, None);
                 self.ordered.insert(host.to_owned(), ordered);
             }
-            Err(cause) => {
-                state.order_failure =
-                    Some((cause, now + ORDER_BACKOFF.delay(state.n_failed_orders)));
+            Err((cause, wait)) => {
+                let wait = wait.unwrap_or_else(|| ORDER_BACKOFF.delay(state.n_failed_orders));
+                state.order_failure = Some((cause, now + wait));
                 state.n_failed_orders += 1;
             }
         }
@@ -249,6 +283,7 @@ impl CertificateChooser {
                 continue;
             };
             self.due_orders.remove(&host);
+            self.due_questions.remove(&host);
             if let Some(at) = state.review_at.take() {
                 self.reviews.remove(&(at, host.clone()));
             }
@@ -392,7 +427,7 @@ impl CertificateChooser {
         let acme = settings.acme.as_ref()?;
         let ordered = self.ordered.get(host).filter(|it| it.held.expires_at > now);
         let current = ordered.filter(|it| it.directory_url == acme.directory_url);
-        let renew_at = current.map_or(now, |it| it.held.renew_at(it.issued_at));
+        let renew_at = current.map_or(now, OrderedCertificate::renew_at);
         let order_at = state
             .order_failure
             .as_ref()
@@ -413,6 +448,11 @@ impl CertificateChooser {
         };
         if order_at > now {
             state.review_by(Some(order_at));
+            match current.map(|it| it.advice.map_or(now, |advice| advice.ask_again_at)) {
+                Some(at) if at > now => state.review_by(Some(at)),
+                Some(_) if !state.is_ordering => drop(self.due_questions.insert(host.to_owned())),
+                Some(_) | None => {}
+            }
         } else if !state.is_ordering && !is_full {
             self.due_orders.insert(host.to_owned());
         }
@@ -524,7 +564,7 @@ mod tests {
             (chooser.start_order().as_deref(), chooser.start_order()),
             (Some(HOST), None)
         );
-        chooser.on_ordered(START, HOST, Err("no route".to_owned()));
+        chooser.on_ordered(START, HOST, Err(("no route".to_owned(), None)));
         assert!(
             view_at(&mut chooser, &settings, START)
                 .problem
@@ -538,6 +578,7 @@ mod tests {
             held: held(HOST, later),
             issued_at: later,
             directory_url: String::new(),
+            advice: None,
         };
         chooser.on_ordered(later, HOST, Ok(ordered));
         let view = view_at(&mut chooser, &settings, later + DAY * 59);
@@ -554,6 +595,44 @@ mod tests {
             "acme"
         );
         assert!(chooser.start_order().is_some());
+    }
+
+    #[test]
+    fn the_servers_times_replace_the_backoff_and_two_thirds_of_the_life() {
+        let (mut chooser, mut settings) = chooser(CertificateWish::Automatic);
+        settings.acme = Some(AcmeSettings::default());
+        let orders_at = |chooser: &mut CertificateChooser, now| {
+            view_at(chooser, &settings, now);
+            chooser.start_order().is_some()
+        };
+        assert!(orders_at(&mut chooser, START));
+        chooser.on_ordered(START, HOST, Err(("rate limit".to_owned(), Some(DAY * 2))));
+        let issued_at = START + DAY * 2;
+        assert!(!orders_at(&mut chooser, START + DAY) && orders_at(&mut chooser, issued_at));
+        let ordered = OrderedCertificate {
+            held: held(HOST, issued_at),
+            issued_at,
+            directory_url: String::new(),
+            advice: None,
+        };
+        chooser.on_ordered(issued_at, HOST, Ok(ordered));
+        // A question that fails keeps the earlier answer.
+        for (day, renew_at) in [(0, Some(issued_at + DAY * 2)), (1, None)] {
+            assert!(!orders_at(&mut chooser, issued_at + DAY * day));
+            assert_eq!(
+                [chooser.start_question(), chooser.start_question()],
+                [Some(HOST.into()), None]
+            );
+            let ask_again_at = issued_at + DAY * (day + 1);
+            chooser.on_advice(
+                HOST,
+                RenewalAdvice {
+                    renew_at,
+                    ask_again_at,
+                },
+            );
+        }
+        assert!(orders_at(&mut chooser, issued_at + DAY * 2));
     }
 
     #[test]

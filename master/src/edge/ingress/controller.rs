@@ -80,7 +80,7 @@ impl IngressService {
         on_secrets(secrets.next().await)?;
         on_stored(stored.next().await)?;
         acme.load().await?;
-        let (mut chains, mut orders) = (None, JoinSet::new());
+        let (mut chains, mut orders, mut questions) = (None, JoinSet::new(), JoinSet::new());
         let mut node_changes = hub.lock().changed.subscribe();
         loop {
             let published = Arc::clone(&table.borrow_and_update());
@@ -97,6 +97,12 @@ impl IngressService {
                 {
                     orders.spawn(acme.clone().order(settings, host));
                 }
+                while questions.len() < ORDERS_MAX
+                    && let Some(settings) = state.settings.acme.clone()
+                    && let Some(host) = state.certificates.start_question()
+                {
+                    questions.spawn(acme.clone().ask_about_renewal(settings, host));
+                }
                 node_changes.mark_unchanged();
                 state.certificates.next_review()
             };
@@ -112,9 +118,13 @@ impl IngressService {
                 Some(Ok((host, result))) = orders.join_next() => {
                     match &result {
                         Ok(_) => info!(host, "got a certificate from ACME"),
-                        Err(error) => warn!(host, %error, "cannot get a certificate from ACME"),
+                        Err(failure) => warn!(host, error = %failure.error, "cannot get a certificate from ACME"),
                     }
-                    hub.lock().certificates.on_ordered(now(), &host, result.map_err(|error| error.to_string()));
+                    let result = result.map_err(|it| (it.error.to_string(), it.retry_after));
+                    hub.lock().certificates.on_ordered(now(), &host, result);
+                }
+                Some(Ok((host, advice))) = questions.join_next() => {
+                    hub.lock().certificates.on_advice(&host, advice);
                 }
             }
             // One decision can take several commits.

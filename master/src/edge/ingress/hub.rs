@@ -104,7 +104,9 @@ impl IngressHub {
         {
             self.supply_secret(path, seal);
         }
-        if self.settings.certificates.iter().any(|known| known == path) {
+        if path == allotment_routes::ACME_BINDING_SECRET
+            || self.settings.certificates.iter().any(|known| known == path)
+        {
             self.certificates.review_all();
         }
     }

@@ -4,6 +4,7 @@
 //! - `controller`: the task that follows the store while this master leads.
 //! - `hub`: its state, which the RPCs share. `feed`: the nodes' streams. `traffic`: their counts.
 //! - `certificates`: which one each host gets. `pem`: reading and issuing them. `acme`: ordering them.
+//! - `renewal`: the times that an ACME server asks for.
 //! - `view`: what users see.
 
 mod acme;
@@ -13,26 +14,31 @@ mod controller;
 mod feed;
 mod hub;
 mod pem;
+mod renewal;
 mod traffic;
 mod view;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use allotment_routes::PREVIEW_METADATA;
+use allotment_routes::route::ROUTES_MAX;
 use allotment_routes::wire::ingress_server::{Ingress, IngressServer};
 use allotment_routes::wire::{
     AccessLog, AccessLogRequest, ConfigureIngressRequest, GetIngressRequest, IngressSettings,
-    IngressView, NodeReport, NodeUpdate,
+    IngressView, NodeReport, NodeUpdate, ServiceDefinition,
 };
 use allotment_security::{Caller, Object, PrincipalKind, Right};
 use futures_util::future::join_all;
 use prometheus_client::registry::Registry;
+use prost::Message as _;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::AccessService;
 use super::access::gate::AuthenticatedCall;
 use super::clock::now;
+use super::driver::{CoreLoopEvent, query_loop};
 use super::grpc::reply_mismatch;
 use super::masters::not_leading;
 use super::outbox::{OutboxLimits, OutboxStream, outbox};
@@ -171,7 +177,30 @@ impl Ingress for IngressService {
     ) -> Result<Response<IngressView>, Status> {
         let call = AuthenticatedCall::from_request(&request);
         let hub = self.hub().await?;
-        let view = view::ingress_view(&hub.lock(), request.get_ref(), &call.caller);
+        let mut view = view::ingress_view(&hub.lock(), request.get_ref(), &call.caller);
+        if let Some(encoded) = request.metadata().get_bin(PREVIEW_METADATA) {
+            let definition = encoded
+                .to_bytes()
+                .ok()
+                .and_then(|it| ServiceDefinition::decode(it).ok());
+            let definition = definition
+                .filter(|it| it.routes.len() <= ROUTES_MAX && view::can_view(&call.caller, it))
+                .ok_or_else(|| {
+                    Status::invalid_argument(
+                        "the definition is invalid, or not one that you may view",
+                    )
+                })?;
+            let is_visible = call.caller.can(Right::View, Object::Role(&definition.role));
+            let preview = |answer| CoreLoopEvent::PreviewRoutes(Box::new(definition), answer);
+            let problems = query_loop(&self.access.core.events, preview).await;
+            let problems = problems.ok_or_else(|| not_leading(None))?;
+            // A cause can name other workloads of the role's team.
+            let shown = |(route, cause): (String, String)| match is_visible {
+                true => format!("the route {route} would not be published: {cause}"),
+                false => format!("the route {route} would not be published, because it is taken"),
+            };
+            view.warnings = problems.into_iter().map(shown).collect();
+        }
         Ok(Response::new(view))
     }
 

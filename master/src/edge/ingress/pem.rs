@@ -37,7 +37,7 @@ pub(super) enum CertificateError {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct HeldCertificate {
     pub(super) pem: Bytes,
-    leaf: CertificateDer<'static>,
+    pub(super) leaf: CertificateDer<'static>,
     pub(super) expires_at: Timestamp,
 }
 

@@ -6,10 +6,9 @@ use allotment_client::mesos::Failure;
 use allotment_client::mesos::process::{self, Metrics};
 use allotment_proto::allot::RoleView;
 use allotment_proto::scheduler::call::Type;
-use tokio::sync::{mpsc, oneshot};
 
 use super::super::access::gate::AuthenticatedCall;
-use super::super::driver::CoreLoopEvent;
+use super::super::driver::{CoreLoopEvent, query_loop};
 use super::super::grpc::reply_mismatch;
 use super::super::http::number;
 use super::super::masters::not_leading;
@@ -76,16 +75,6 @@ pub(super) async fn read(api: &MesosApi, caller: &AuthenticatedCall) -> Result<M
     add_registrar_metrics(api, &statistics, &mut metrics).await;
     metrics.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(metrics)
-}
-
-/// Sends a query to a loop. Returns `None` if the loop drops it.
-async fn query_loop<E, T>(
-    queue: &mpsc::Sender<E>,
-    query: impl FnOnce(oneshot::Sender<T>) -> E,
-) -> Option<T> {
-    let (answer, answered) = oneshot::channel();
-    queue.send(query(answer)).await.ok()?;
-    answered.await.ok()
 }
 
 /// The Raft log is reported as Mesos' registrar.

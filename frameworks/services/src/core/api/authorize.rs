@@ -6,10 +6,11 @@
 use allotment_framework_sdk::security::{Caller, Denied, Object, Right, teams};
 
 use crate::core::app::AppDefinition;
+use crate::core::options::DATA_ADOPT;
 use crate::core::response::ServicesResponse;
 use crate::core::{ServicesCore, names, secret};
 
-fn denied_response(caller: &Caller, reason: &Denied) -> ServicesResponse {
+pub(crate) fn denied_response(caller: &Caller, reason: &Denied) -> ServicesResponse {
     let status = if caller.name().is_some() { 403 } else { 401 };
     ServicesResponse::error(status, reason.to_string())
 }
@@ -61,6 +62,14 @@ fn check_aliases(caller: &Caller, app: &AppDefinition) -> Result<(), Denied> {
     })
 }
 
+/// Adopting an app's volume requires the permission to change that app. A host name for each slot
+/// requires that for any name in the group.
+fn check_neighbours(caller: &Caller, app: &AppDefinition) -> Result<(), Denied> {
+    let group = app.slot_hostname().map(|_| app.id.group().to_string());
+    let mut paths = app.adoptions().map(|it| it.app.to_string()).chain(group);
+    paths.try_for_each(|path| caller.may(Right::Run, Object::App(&path)))
+}
+
 impl ServicesCore {
     /// Whether the caller must run this app in the role of its top-level group. This holds a team
     /// to its quota even if the group is deleted or does not enforce its role.
@@ -86,9 +95,12 @@ impl ServicesCore {
             return Ok(());
         };
         // Scaling keeps a definition that was already authorized.
-        if current.is_some_and(|current| app.same_config(current)) {
+        let adopts_as =
+            |it: &AppDefinition| it.labels.get(DATA_ADOPT) == app.labels.get(DATA_ADOPT);
+        if current.is_some_and(|current| app.same_config(current) && adopts_as(current)) {
             return Ok(());
         }
+        check_neighbours(caller, app).map_err(|error| denied_response(caller, &error))?;
         check_secrets(caller, app).map_err(|error| denied_response(caller, &error))?;
         check_aliases(caller, app).map_err(|error| denied_response(caller, &error))?;
         let keeps_users = current.is_some_and(|current| users(current) == users(app));

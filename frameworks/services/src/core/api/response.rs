@@ -67,6 +67,29 @@ impl ServicesResponse {
         self
     }
 
+    /// Adds warnings to the result of a dry run, which a deployment returns as its error.
+    #[must_use]
+    pub(in crate::core) fn and_dry_run_warnings(mut self, warnings: &[Warning]) -> Self {
+        if let Some(body) = self
+            .body
+            .as_mut()
+            .filter(|_| self.status == 200 && !warnings.is_empty())
+        {
+            let later = body["warnings"].as_array().into_iter().flatten().cloned();
+            body["warnings"] = warnings.iter().map(|it| json!(it)).chain(later).collect();
+        }
+        self
+    }
+
+    /// The first cause in an error.
+    pub(in crate::core) fn message(&self) -> &str {
+        let cause = (self.body.as_ref()).and_then(|it| {
+            it.pointer("/details/0/errors/0")
+                .or_else(|| it.get("message"))
+        });
+        cause.and_then(Value::as_str).unwrap_or_default()
+    }
+
     /// Adds the validation errors of one item in a list to `problems`, with paths below `item`. Any
     /// other response is returned as the error.
     pub(in crate::core) fn collect_problems(

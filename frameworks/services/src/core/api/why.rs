@@ -440,6 +440,12 @@ impl ServicesCore {
             place::satisfies_constraints(app, &capacity.attributes, &no_peers)
         };
         let suited: Vec<&AgentCapacity> = active.iter().copied().filter(suits).collect();
+        if let Some(message) = app.refusal_by_all(active.iter().map(|it| &it.attributes)) {
+            let (cause, next) = message.split_once("; ").unwrap_or((&message, ""));
+            let brief = BriefExplanation::new(cause, next);
+            lines.push(message);
+            return ("fits-no-agent", Value::Null, Some(brief));
+        }
         let is_only_cut_off = |capacity: &&AgentCapacity| {
             let mut constraints = app.constraints.iter();
             place::blocks_inbound_connections(app, &capacity.attributes)

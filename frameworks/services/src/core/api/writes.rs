@@ -112,7 +112,9 @@ impl ServicesCore {
         }
         self.check_path(&id)?;
         self.admit(&mut app, self.enforces_role(&id))?;
-        let started = self.deploy(now, vec![(id.clone(), AppTarget::defined(app))], force)?;
+        let started = self
+            .deploy(now, vec![(id.clone(), AppTarget::defined(app))], force)
+            .map_err(|it| it.and_dry_run_warnings(&warnings))?;
         let mut answer = ServicesResponse::json(201, self.created_view(&id, &started.id));
         answer.deployment = Some(started.id);
         answer.location = Some(format!("/v2/apps{id}"));
@@ -176,7 +178,9 @@ impl ServicesCore {
             return Err(problems.into_response());
         }
         let apps: Vec<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
-        let started = self.deploy(now, targets, force)?;
+        let started = self
+            .deploy(now, targets, force)
+            .map_err(|it| it.and_dry_run_warnings(&warnings))?;
         warnings.extend(self.warnings_about(apps.iter()));
         Ok(started.response(200).with_warnings(&warnings))
     }
@@ -205,7 +209,9 @@ impl ServicesCore {
                 self.app_target(&id, &empty, partial, must_exist)?
             }
         };
-        let started = self.deploy(now, vec![(id.clone(), target)], force)?;
+        let started = self
+            .deploy(now, vec![(id.clone(), target)], force)
+            .map_err(|it| it.and_dry_run_warnings(&warnings))?;
         let mut answer = started.response(if existed { 200 } else { 201 });
         if !existed {
             answer.location = Some(format!("/v2/apps{id}"));

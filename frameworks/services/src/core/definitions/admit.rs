@@ -8,7 +8,6 @@ use allotment_types::Role;
 
 use crate::core::app::AppDefinition;
 use crate::core::change::AppTarget;
-use crate::core::container::PersistentVolumeSpec;
 use crate::core::id::AppId;
 use crate::core::options::{DATA, DATA_ABANDON};
 use crate::core::response::{ServicesResponse, Warning};
@@ -46,6 +45,7 @@ impl ServicesCore {
                 .insert(DATA.to_owned(), data::EXCLUSIVE.to_owned());
         }
         self.check_data_hosts(app)?;
+        self.check_volume_kinds(app)?;
         self.check_persistent_volumes(app, current)
     }
 
@@ -69,21 +69,24 @@ impl ServicesCore {
         &self,
         apps: impl Iterator<Item = &'a AppId> + Clone,
     ) -> Vec<Warning> {
-        let too_large = apps
-            .clone()
-            .filter_map(|id| self.size_warning(&self.apps.get(id)?.spec));
-        let unprotected = apps
-            .clone()
-            .filter_map(|id| self.closed_warning(&self.apps.get(id)?.spec));
-        let stale = (apps.clone()).filter_map(|id| self.stale_warning(&self.apps.get(id)?.spec));
-        let overlapping =
-            (apps.clone()).filter_map(|id| self.overlap_warning(&self.apps.get(id)?.spec));
-        too_large
-            .chain(overlapping)
-            .chain(unprotected)
-            .chain(stale)
-            .chain(self.unknown_dependencies(apps))
-            .collect()
+        let definitions = apps.filter_map(|id| Some(&*self.apps.get(id)?.spec));
+        let own = definitions.clone().flat_map(|app| self.warnings_for(app));
+        own.chain(self.unknown_dependencies(definitions)).collect()
+    }
+
+    pub(in crate::core) fn warnings_for(
+        &self,
+        app: &AppDefinition,
+    ) -> impl Iterator<Item = Warning> + use<> {
+        let all = [
+            self.size_warning(app),
+            self.overlap_warning(app),
+            self.dropped_volume_warning(app),
+            self.separation_warning(app),
+            self.closed_warning(app),
+            self.stale_warning(app),
+        ];
+        all.into_iter().flatten()
     }
 
     /// Rejects turning an app into a pod or a pod into an app.
@@ -103,25 +106,24 @@ impl ServicesCore {
         }
     }
 
-    /// Rejects persistent volumes if there is no role to reserve them for, and any change of an
-    /// app's existing ones.
+    /// Rejects persistent volumes if there is no role to reserve them for, and a change of the size or
+    /// the disk of an existing one.
     fn check_persistent_volumes(
         &self,
         app: &AppDefinition,
         current: Option<&AppDefinition>,
     ) -> Result<(), ServicesResponse> {
-        fn persistent_volumes(app: &AppDefinition) -> BTreeMap<&str, &PersistentVolumeSpec> {
-            app.persistent_volumes().collect()
-        }
+        let changed = current.and_then(|it| app.changed_volume(it));
         let message = if app.is_resident() && self.role_of(app) == Role::star() {
             "persistent volumes are reserved for a role, and this framework has none; start \
              allot services with --role NAME (allot local --services-role NAME), or set role to \
              the name of the top-level group"
-        } else if current
-            .is_some_and(|current| persistent_volumes(current) != persistent_volumes(app))
-        {
-            "persistent volumes cannot be changed; remove the app, which deletes its data, and \
-             add it again"
+                .to_owned()
+        } else if let Some(path) = changed.filter(|_| !self.volume_holders(&app.id).is_empty()) {
+            format!(
+                "the size and disk of the persistent volume {path} cannot be changed; add a volume \
+                 with another name, copy the data to it, and then drop this one"
+            )
         } else {
             return Ok(());
         };

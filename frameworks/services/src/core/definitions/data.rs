@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::app::{AppDefinition, CheckProtocol};
 use crate::core::constraint::{ConstraintFields, PeerInstances};
-use crate::core::container::{AppContainerType, AppVolume, AppVolumeMode};
+use crate::core::container::{AppContainerType, AppVolume, AppVolumeMode, Parameter};
 use crate::core::options::{CANARY, DATA, DATA_ABANDON, UPDATE_PREFIX};
 use crate::core::ports;
 
@@ -25,6 +25,8 @@ pub(crate) const EXCLUSIVE: &str = "exclusive";
 /// The value of [`DATA`] for host paths and named volumes whose contents need not be kept.
 const DISPOSABLE: &str = "disposable";
 pub(in crate::core) const DATA_VALUES: &str = "exclusive or concurrent or disposable";
+
+pub(in crate::core) const MOUNT_PARAMETERS: [&str; 4] = ["volume", "v", "mount", "volume-driver"];
 
 /// These hold a host's sockets, devices and logs. Every host has its own, and an app that mounts
 /// Docker's socket must not wait for a lost host.
@@ -51,14 +53,14 @@ pub(crate) fn may_hold_data(path: &Path) -> bool {
 /// A directory of an agent that outlives tasks, and that the master does not manage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(in crate::core) enum LocalSource {
+pub(crate) enum LocalSource {
     HostPath(PathBuf),
     NamedVolume(String),
 }
 
 impl LocalSource {
     /// Whether the two have files in common on one agent.
-    pub(in crate::core) fn overlaps(&self, other: &Self) -> bool {
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::HostPath(one), Self::HostPath(other)) => {
                 one.starts_with(other) || other.starts_with(one)
@@ -105,7 +107,10 @@ impl AppDefinition {
         let of_app = volumes.filter_map(|volume| match volume {
             AppVolume::Host {
                 host_path, mode, ..
-            } => Some(Storage::host_path(host_path, *mode == AppVolumeMode::Rw)),
+            } => Some(Storage::host_path(
+                &self.typical(host_path),
+                *mode == AppVolumeMode::Rw,
+            )),
             AppVolume::Persistent { .. } | AppVolume::External { .. } => Some(Storage::Other),
             AppVolume::Secret { .. } => None,
         });
@@ -120,15 +125,26 @@ impl AppDefinition {
         of_app.chain(of_pod).chain(of_parameters).collect()
     }
 
-    fn storage_of_parameters(&self) -> Vec<Storage> {
+    pub(in crate::core) fn parameters(&self) -> impl Iterator<Item = &Parameter> {
         let docker = self.container.iter().flat_map(|it| &it.docker);
+        docker.flat_map(|it| &it.parameters)
+    }
+
+    /// The options of the parameters with these keys.
+    pub(in crate::core) fn run_options(&self, keys: &[&str]) -> RunOptions {
         let mut options = RunOptions::default();
-        for parameter in docker.flat_map(|it| &it.parameters) {
-            if ["volume", "v", "mount", "volume-driver"].contains(&parameter.key.as_str()) {
-                // Validation has passed, so only a plugin's own names can fail here.
-                let _ = options.read(&parameter.key, &parameter.value);
-            }
+        for parameter in self
+            .parameters()
+            .filter(|it| keys.contains(&it.key.as_str()))
+        {
+            // Validation has passed, so only a plugin's own names can fail here.
+            let _ = options.read(&parameter.key, &self.typical(&parameter.value));
         }
+        options
+    }
+
+    fn storage_of_parameters(&self) -> Vec<Storage> {
+        let options = self.run_options(&MOUNT_PARAMETERS);
         let has_plugin = options.volume_driver.is_some_and(|it| it != "local");
         let is_persistent = |name: &str| self.persistent_volumes().any(|(path, _)| path == name);
         let volumes = options.volumes.into_iter();
@@ -159,6 +175,19 @@ impl AppDefinition {
             Storage::Other => None,
         });
         all.collect()
+    }
+
+    /// Its named volumes and host paths, whether or not they tie it to an agent.
+    pub(in crate::core) fn all_sources(&self) -> impl Iterator<Item = LocalSource> {
+        self.storage().into_iter().filter_map(|it| match it {
+            Storage::Local { source, .. } => Some(source),
+            Storage::Other => None,
+        })
+    }
+
+    pub(in crate::core) fn mounts_named(&self, name: &str) -> bool {
+        self.all_sources()
+            .any(|it| matches!(it, LocalSource::NamedVolume(other) if other == name))
     }
 
     fn data_label(&self) -> Option<&str> {

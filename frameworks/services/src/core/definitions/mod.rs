@@ -4,6 +4,7 @@
 //! - [`pod`]: several containers as one instance. [`group`]: groups of apps.
 //! - [`parse`], [`json`], [`label`]: parsing and validation.
 //! - `data`: which data an instance has, and how that restricts its replacement.
+//! - `host_access`: what it needs of a host. `templates`: Swarm's templates.
 //! - `admit`: rules that need more than the definition. [`history`]: earlier versions.
 //! - [`options`]: settings in labels. [`names`]: DNS names. `exposure`: published ports, closed
 //!   groups. `routes`: ingress routes in labels. `canary`: canaries in labels.
@@ -18,6 +19,7 @@ pub(crate) mod data;
 pub(super) mod exposure;
 pub mod group;
 pub mod history;
+mod host_access;
 pub mod id;
 pub mod json;
 pub mod label;
@@ -28,3 +30,4 @@ pub mod pod;
 pub(super) mod policies;
 pub(super) mod routes;
 pub mod secret;
+pub(crate) mod templates;

@@ -28,6 +28,11 @@ pub const REBALANCE: &str = "ALLOT_REBALANCE";
 /// Container ports on which it listens without publishing them. An update waits for the first.
 pub const EXPOSE: &str = "ALLOT_EXPOSE";
 
+/// The port of its image to which a route without a port leads. The framework sets it.
+pub const IMAGE_PORT: &str = "ALLOT_IMAGE_PORT";
+/// Whether Swarm's templates are expanded in its variables, host name and mounts.
+pub const TEMPLATES: &str = "ALLOT_TEMPLATES";
+
 /// The start of the labels for the ingress.
 pub const INGRESS_PREFIX: &str = "ALLOT_INGRESS_";
 /// Its addresses in the ingress: a list of `HOST[/PATH]`.
@@ -40,6 +45,8 @@ pub const INGRESS_CERTIFICATE: &str = "ALLOT_INGRESS_CERTIFICATE";
 pub const INGRESS_REDIRECT: &str = "ALLOT_INGRESS_REDIRECT";
 /// The group of ingress nodes that serves it.
 pub const INGRESS_GROUP: &str = "ALLOT_INGRESS_GROUP";
+/// How long an instance may take to start a response.
+pub const INGRESS_TIMEOUT: &str = "ALLOT_INGRESS_TIMEOUT";
 
 /// The number of new instances after which an update pauses.
 pub const CANARY: &str = "ALLOT_CANARY";
@@ -69,6 +76,8 @@ pub const ON_SECRET_CHANGE: &str = "ALLOT_ON_SECRET_CHANGE";
 pub const DATA: &str = "ALLOT_DATA";
 /// The hosts to whose data the app no longer returns.
 pub const DATA_ABANDON: &str = "ALLOT_DATA_ABANDON";
+/// Named volumes that take over the data of persistent ones: a list of `NAME=APP:VOLUME`.
+pub const DATA_ADOPT: &str = "ALLOT_DATA_ADOPT";
 
 /// The times at which the app runs as a step.
 pub const SCHEDULE: &str = "ALLOT_SCHEDULE";
@@ -217,7 +226,8 @@ pub(in crate::core) fn is_policy(label: &str) -> bool {
         SCHEDULE,
         ON_SECRET_CHANGE,
     ];
-    prefixes.iter().any(|prefix| label.starts_with(prefix)) || [DATA, DATA_ABANDON].contains(&label)
+    prefixes.iter().any(|prefix| label.starts_with(prefix))
+        || [DATA, DATA_ABANDON, DATA_ADOPT, IMAGE_PORT].contains(&label)
 }
 
 /// Whether a label starts like a policy, but is none.
@@ -239,6 +249,8 @@ pub(in crate::core) fn is_misspelled(label: &str) -> bool {
         RESTART_WINDOW,
         DATA,
         DATA_ABANDON,
+        DATA_ADOPT,
+        IMAGE_PORT,
     ];
     let suffix = label
         .strip_prefix(UPDATE_PREFIX)

@@ -177,6 +177,22 @@ pub fn patched(current: &AppDefinition, patch: &Map<String, Value>) -> Value {
             merged.insert(key.clone(), value.clone());
         }
     }
+    // The defaults of these fields differ for an app with persistent volumes.
+    let volumes = merged
+        .get("container")
+        .and_then(|it| it["volumes"].as_array());
+    let is_resident = volumes
+        .into_iter()
+        .flatten()
+        .any(|it| it["persistent"].is_object());
+    if is_resident != current.is_resident() {
+        for key in ["upgradeStrategy", "unreachableStrategy", "residency"]
+            .into_iter()
+            .filter(|it| !is_set(it))
+        {
+            merged.remove(key);
+        }
+    }
     // Port definitions of the host network do not carry over to or from a container network.
     let has_own_network = current.has_own_network() || networks::requests_own_network(&merged);
     if has_own_network && !is_set("ports") && !is_set("portDefinitions") {

@@ -107,6 +107,7 @@ impl ServicesCore {
                 AppTarget::Defined { mut app, restart } => {
                     let restart = restart || self.needs_secret_restart(&app);
                     self.keep_managed_count(&mut app);
+                    super::tags::reuse_image_port(&mut app, current.map(Arc::as_ref));
                     self.assign_ports(&mut app, &mut ports)?;
                     let same = current.is_some_and(|current| app.same_as(current));
                     if same && !restart {
@@ -189,26 +190,29 @@ impl ServicesCore {
     /// Warnings about dependencies that do not exist, and are therefore not waited for.
     pub(in crate::core) fn unknown_dependencies<'a>(
         &self,
-        apps: impl Iterator<Item = &'a AppId>,
+        apps: impl Iterator<Item = &'a AppDefinition> + Clone,
     ) -> Vec<Warning> {
-        let states = apps.filter_map(|app| self.apps.get(app));
-        let edges = states.flat_map(|state| {
-            state
-                .spec
-                .dependencies
-                .iter()
-                .map(move |dependency| (state, dependency))
+        // In a dry run, the apps of the same change do not exist yet.
+        let paths = apps.clone().flat_map(|it| {
+            it.id
+                .group()
+                .ancestors()
+                .map(|group| group.to_string())
+                .chain([it.id.to_string()])
         });
+        let listed = BTreeSet::from_iter(paths);
+        let edges = apps.flat_map(|app| app.dependencies.iter().map(move |it| (app, it)));
         let unknown = edges.filter(|(_, dependency)| {
             let group = GroupId::parse(dependency);
-            !self.apps.contains_key(dependency.as_str())
+            !listed.contains(*dependency)
+                && !self.apps.contains_key(dependency.as_str())
                 && !group.is_ok_and(|id| self.has_group(&id))
         });
-        let warnings = unknown.map(|(state, dependency)| Warning {
+        let warnings = unknown.map(|(app, dependency)| Warning {
             path: "/dependencies".to_owned(),
             message: format!(
                 "app or group {dependency} does not exist, so {} does not wait for it",
-                state.spec.id
+                app.id
             ),
         });
         warnings.collect()
@@ -244,7 +248,18 @@ impl ServicesCore {
             separate,
         } = self.inherited_work(&named, &effective, &layers, force);
         if let Some(detail) = self.dry_run {
-            return Err(self.dry_run_response(now, effective, joined, &layers, detail));
+            let refusal = self
+                .check_conflicts(&conflicts, force)
+                .and_then(|()| self.check_space(&effective));
+            let refusal = refusal
+                .err()
+                .filter(|_| !effective.is_empty())
+                .map(|it| Warning {
+                    path: "/".to_owned(),
+                    message: format!("would be refused now: {}", it.message()),
+                });
+            let answer = self.dry_run_response(now, effective, joined, &layers, detail);
+            return Err(answer.and_dry_run_warnings(refusal.as_slice()));
         }
         let mut started = self.new_deployment(now);
         if effective.is_empty() && joined.is_empty() {

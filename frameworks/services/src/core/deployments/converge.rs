@@ -15,9 +15,10 @@ use crate::core::app::AppDefinition;
 use crate::core::deployment::{Deployment, DeploymentActionKind};
 use crate::core::id::{self, AppId, AppVersion, InstanceId};
 use crate::core::instance::{AppInstance, InstanceGoal};
+use crate::core::options::DATA_ABANDON;
 use crate::core::rolling::{self, RestartCounts};
 use crate::core::spread;
-use crate::core::{HeldApp, MasterConnectionState, ServicesCore};
+use crate::core::{AppState, HeldApp, MasterConnectionState, ServicesCore};
 
 impl ServicesCore {
     /// Converges all changed apps, and tells the master whether offers are needed.
@@ -59,10 +60,13 @@ impl ServicesCore {
         };
         let spec = self.without_ended(spec);
         self.expunge_replaced(&spec);
+        self.expunge_abandoned(&spec);
         self.advance_move(now, &spec);
         if let Some(state) = self.apps.get(app).filter(|_| self.trial(app).is_some()) {
             self.converge_canary(now, &Arc::clone(&state.spec));
         } else {
+            self.stop_surplus_slots(now, app);
+            self.match_waiting_to_volumes(&spec);
             if !self.converge_by_policy(now, &spec) {
                 self.converge_plainly(now, &spec);
             }
@@ -230,7 +234,8 @@ impl ServicesCore {
             if self.recall_stopping_resident(spec) {
                 continue;
             }
-            let (id, parked) = match self.unpark(&spec.id) {
+            let returning = spec.is_resident().then(|| self.unpark(&spec.id));
+            let (id, parked) = match returning.flatten() {
                 Some((id, parked)) => (id, Some(parked)),
                 None => {
                     let uuid = id::uuid(&mut self.random);
@@ -280,7 +285,7 @@ impl ServicesCore {
     /// task return, it is unknown and gets killed. The only writer of some data stays until its end
     /// is confirmed.
     pub(in crate::core) fn stop_instance(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
-        let app_exists = self.apps.contains_key(app);
+        let is_awaited = self.is_end_awaited(app, id);
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
@@ -293,12 +298,33 @@ impl ServicesCore {
                     self.save_instance(app, id);
                 }
             }
-            Some(_) if app_exists && instance.app.has_one_writer() => {
+            Some(_) if is_awaited => {
                 instance.goal = InstanceGoal::Stop;
                 self.save_instance(app, id);
             }
             _ => self.remove_instance(app, id),
         }
+    }
+
+    /// Whether an unreachable instance that should stop is kept, because it is the only writer of some
+    /// data. After its app is deleted, that holds while the app's locations are known.
+    pub(super) fn is_end_awaited(&self, app: &AppId, id: &InstanceId) -> bool {
+        let instance = self.instances.get(app).and_then(|all| all.get(id));
+        instance.is_some_and(|instance| {
+            let is_abandoned = |state: &AppState| {
+                (instance.task.iter()).any(|task| {
+                    state
+                        .spec
+                        .label_items(DATA_ABANDON)
+                        .any(|it| it == task.host)
+                })
+            };
+            let is_wanted = (self.apps.get(app)).map_or_else(
+                || self.data_records.contains_key(app),
+                |it| !is_abandoned(it),
+            );
+            is_wanted && instance.app.has_one_writer()
+        })
     }
 
     /// Removes an instance from the state and the store. One with volumes is parked if its app
@@ -415,11 +441,15 @@ impl ServicesCore {
         if kind == DeploymentActionKind::Start {
             return true;
         }
-        if kind == DeploymentActionKind::Stop {
-            return self.instances_of(app).next().is_none();
-        }
-        let Some(state) = self.apps.get(app) else {
-            return self.instances_of(app).next().is_none();
+        let Some(state) = self
+            .apps
+            .get(app)
+            .filter(|_| kind != DeploymentActionKind::Stop)
+        else {
+            let is_unreachable =
+                |it: &AppInstance| it.task.is_some() && !it.is_launched_and_reachable();
+            return (self.instances_of(app))
+                .all(|it| it.goal == InstanceGoal::Stop && is_unreachable(it));
         };
         if self.trial(app).is_some() {
             return false;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use allotment_types::Timestamp;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use prost::Message as _;
 use serde_json::{Map, Value, json};
 
 use crate::core::app::AppDefinition;
@@ -57,10 +59,10 @@ impl ServicesCore {
                 .map(|change| self.change_view(change, last.get(&change.app).copied()));
             body["changes"] = Value::Array(views.collect());
         }
-        let warnings: Vec<_> = effective
-            .iter()
-            .filter_map(|change| self.size_warning(change.to.as_ref()?))
-            .collect();
+        let apps = effective.iter().filter_map(|change| change.to.as_deref());
+        let mut warnings = Vec::from_iter(apps.clone().flat_map(|app| self.warnings_for(app)));
+        warnings.extend(self.unknown_dependencies(apps.clone()));
+        warnings.extend(self.route_warnings(apps));
         ServicesResponse::ok(body).with_warnings(&warnings)
     }
 
@@ -85,13 +87,19 @@ impl ServicesCore {
             (_, None) => "removed",
             _ => "changed",
         };
-        json!({
+        let mut view = json!({
             "app": change.app,
             "is": action,
             "fields": changed_fields(change.from.as_deref(), change.to.as_deref()),
             "instances": instances,
             "starts": wanted.saturating_sub(n_staying),
-        })
+        });
+        // Only the master knows the routes of other frameworks and teams, so a client asks it with this.
+        let definition = change.to.as_ref().map(|app| self.service_definition(app));
+        if let Some(definition) = definition.filter(|it| !it.routes.is_empty()) {
+            view["serviceDefinition"] = BASE64_STANDARD.encode(definition.encode_to_vec()).into();
+        }
+        view
     }
 
     /// The instances that this change would stop.

@@ -225,11 +225,11 @@ impl ServicesCore {
     /// Marks a task as unreachable. An instance that should stop is removed at once, unless it is
     /// the only writer of some data.
     fn on_unreachable(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
-        let app_exists = self.apps.contains_key(app);
+        let is_awaited = self.is_end_awaited(app, id);
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
-        if instance.goal == InstanceGoal::Stop && !(app_exists && instance.app.has_one_writer()) {
+        if instance.goal == InstanceGoal::Stop && !is_awaited {
             self.remove_instance(app, id);
             return;
         }
@@ -312,6 +312,7 @@ impl ServicesCore {
             && spec.version_info.last_config_change_at == config
         {
             state.on_crash(now, &task, update);
+            state.note_exit(now, &task, update);
             self.on_new_instance_failed(app, &task, update);
             self.on_paced_failure(now, app, id, update);
         }

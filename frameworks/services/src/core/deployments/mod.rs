@@ -7,7 +7,9 @@
 //! - [`traffic`]: readiness and withdrawal. `rollback`: automatic rollback.
 //! - `canary`: updates on trial. `routes`: the names and routes that the master gets.
 //! - [`resident`]: instances with persistent data. `volume_claims`: an operator moves or abandons
-//!   that data.
+//!   that data. `holdings`: volumes that a definition adds or drops. `adoption`: one that becomes a
+//!   named volume.
+//! - `progress`: the exits during a deployment, and whether it can still succeed.
 //! - `unreachable`: instances on unreachable agents. `rebalance`: moves that spread an app.
 //! - `tags`: image digests. `events`: handles the master's events.
 //!
@@ -20,6 +22,7 @@
 //!   earlier definition, if it has one.
 //! - An agent is *vacated* by moving the instances off it, for a drain or a maintenance window.
 
+pub(super) mod adoption;
 pub(super) mod app_index;
 pub mod backoff;
 pub(super) mod canary;
@@ -29,7 +32,9 @@ pub mod dependencies;
 pub mod deployment;
 pub(super) mod dry_run;
 pub(super) mod events;
+pub(super) mod holdings;
 pub mod instance;
+pub(super) mod progress;
 pub(super) mod rebalance;
 pub mod resident;
 pub(super) mod rollback;

@@ -16,7 +16,7 @@ use allotment_types::{AgentId, Fixed, Lot, ResourceName, Resources, Role, Timest
 use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
 use crate::core::container::{AppVolume, DiskKind, PersistentVolumeSpec};
-use crate::core::id::{AppId, InstanceId};
+use crate::core::id::{AppId, AppVersion, InstanceId};
 use crate::core::instance::{AppInstance, InstanceGoal};
 use crate::core::place::{CandidateOffer, OfferDeclineReason};
 use crate::core::{disks, spread};
@@ -32,7 +32,7 @@ const CLEANUP_PERIOD: Duration = Duration::from_secs(60);
 pub struct InstanceVolumeLocation {
     /// The agent.
     pub agent: AgentId,
-    /// When their creation was requested.
+    /// When their creation was requested, or when their instance was last parked.
     pub since: Timestamp,
     /// Whether they have been offered since.
     pub exists: bool,
@@ -90,6 +90,15 @@ fn reserved_for(volumes: &Resources) -> Option<Resources> {
         last.is_some_and(|last| last.kind == ReservationKind::Dynamic)
     });
     (!reserved.is_empty()).then_some(reserved)
+}
+
+fn request_creation(candidate: &mut CandidateOffer, volumes: Resources) {
+    if let Some(disk) = reserved_for(&volumes) {
+        candidate.offer.operate(Operation::Reserve(disk));
+    }
+    candidate.offer.operate(Operation::Create(volumes));
+    // The remaining resources are offered again with the volumes.
+    candidate.remaining = Resources::EMPTY;
 }
 
 impl ServicesCore {
@@ -172,7 +181,7 @@ impl ServicesCore {
             return;
         };
         let (mut is_offered, mut is_missing) = (false, false);
-        for (candidate, verdict) in candidates.iter().zip(&mut *verdicts) {
+        for (candidate, verdict) in candidates.iter_mut().zip(&mut *verdicts) {
             // A volume with the same id on another agent is a copy, and may be stale.
             if candidate.offer.agent == location.agent
                 && self.volumes_in(candidate, spec, id).is_some()
@@ -183,6 +192,9 @@ impl ServicesCore {
             is_missing |= candidate.offer.agent == location.agent
                 && candidate.offer.role == self.role_of(spec);
             if verdict.is_ok() {
+                if candidate.offer.agent == location.agent && location.exists {
+                    self.create_added_volumes(now, spec, id, candidate);
+                }
                 *verdict = Err(OfferDeclineReason::UnfulfilledConstraint);
             }
         }
@@ -193,6 +205,39 @@ impl ServicesCore {
             self.abandon_volumes(&spec.id, id);
             self.save_instance(&spec.id, id);
             self.scheduler.wake();
+        }
+    }
+
+    /// Creates the volumes that the definition has added since the instance last ran. One that it has
+    /// used is never created again, because an empty directory would then hide a loss.
+    fn create_added_volumes(
+        &mut self,
+        now: Timestamp,
+        spec: &AppDefinition,
+        id: &InstanceId,
+        candidate: &mut CandidateOffer,
+    ) {
+        if let Some(holdings) = self.holdings.get_mut(id) {
+            let is_old = |at: &mut AppVersion| now > Timestamp::from_millis(at.0) + CREATE_TIMEOUT;
+            holdings.requested_at.take_if(is_old);
+        }
+        let is_offered = |path: &str| {
+            let one = spec.with_only_volumes(|other| other == path);
+            self.volumes_in(candidate, &one, id).is_some()
+        };
+        let has_used_ones = (spec.persistent_volumes())
+            .all(|(path, _)| !self.has_used_volume(id, path) || is_offered(path));
+        let added = self.added_volumes(spec, id).filter(|_| has_used_ones);
+        let added = added.map(|it| it.with_only_volumes(|path| !is_offered(path)));
+        let Some(volumes) = added.and_then(|it| self.new_volumes(candidate, &it, id)) else {
+            return;
+        };
+        self.scheduler.wake();
+        if !candidate.offer.is_used() {
+            request_creation(candidate, volumes);
+            self.holdings.entry(id.clone()).or_default().requested_at =
+                Some(AppVersion(now.as_millis()));
+            self.save_instance(&spec.id, id);
         }
     }
 
@@ -243,12 +288,7 @@ impl ServicesCore {
         let Some((volumes, candidate)) = found else {
             return;
         };
-        if let Some(disk) = reserved_for(&volumes) {
-            candidate.offer.operate(Operation::Reserve(disk));
-        }
-        candidate.offer.operate(Operation::Create(volumes));
-        // The remaining resources are offered again with the volumes.
-        candidate.remaining = Resources::EMPTY;
+        request_creation(candidate, volumes);
         let agent = candidate.offer.agent.clone();
         let role = self.own_role(spec);
         if self
@@ -282,6 +322,7 @@ impl ServicesCore {
         }
         let volumes = self.volumes_in(candidate, spec, id).unwrap_or_default();
         candidate.volumes.subtract(&volumes);
+        self.hold_volumes(spec, id);
         if let Some(instance) = self.instance_mut(&spec.id, id)
             && let Some(location) = &mut instance.volume_location
         {
@@ -343,6 +384,7 @@ impl ServicesCore {
         id: &InstanceId,
         location: InstanceVolumeLocation,
     ) {
+        self.holdings.remove(id);
         if let Some(role) = &location.role {
             self.subscribe_to_role(role.clone());
         }
@@ -371,9 +413,13 @@ impl ServicesCore {
 
     /// Keeps the volumes of a removed instance for as long as its app exists.
     pub(in crate::core) fn park(&mut self, app: &AppId, instance: AppInstance) {
-        let Some(location) = instance.volume_location else {
+        let Some(mut location) = instance.volume_location else {
+            self.holdings.remove(&instance.id);
             return;
         };
+        if location.exists {
+            location.since = self.now;
+        }
         if !self.apps.contains_key(app) {
             return self.mark_for_destruction(&instance.id, location);
         }
@@ -395,18 +441,27 @@ impl ServicesCore {
         }
     }
 
+    /// The stopping instances whose volumes suit this definition. Those of a deleted app with the same
+    /// id may not.
+    pub(super) fn recallable<'a>(
+        &'a self,
+        spec: &'a AppDefinition,
+    ) -> impl Iterator<Item = &'a AppInstance> {
+        self.instances_of(&spec.id).filter(|it| {
+            it.goal == InstanceGoal::Stop
+                && it.volume_location.is_some()
+                && self.role_of(&it.app) == self.role_of(spec)
+                && spec.changed_volume(&it.app).is_none()
+        })
+    }
+
     /// Lets an instance that is being scaled away restart with its volumes instead. It is not
     /// parked yet, so a new one would start on empty volumes. Returns whether there was one.
     pub(super) fn recall_stopping_resident(&mut self, spec: &AppDefinition) -> bool {
         if !spec.is_resident() {
             return false;
         }
-        let stopping = self.instances_of(&spec.id).find(|it| {
-            it.goal == InstanceGoal::Stop
-                && it.volume_location.is_some()
-                && it.app.persistent_volumes().eq(spec.persistent_volumes())
-        });
-        let id = stopping.map(|it| it.id.clone());
+        let id = self.recallable(spec).next().map(|it| it.id.clone());
         let Some(instance) = id.and_then(|id| self.instance_mut(&spec.id, &id)) else {
             return false;
         };
@@ -418,8 +473,12 @@ impl ServicesCore {
 
     /// Takes the parked instance that returns first.
     pub(in crate::core) fn unpark(&mut self, app: &AppId) -> Option<(InstanceId, ParkedInstance)> {
-        let app_parked = self.parked.get_mut(app)?;
-        let (id, parked) = app_parked.pop_first()?;
+        let all = self.parked.get(app)?.iter();
+        let id = all
+            .min_by_key(|(id, it)| self.return_order(id, &it.volume_location))?
+            .0
+            .clone();
+        let parked = self.parked.get_mut(app)?.remove(&id)?;
         self.save_parked(app, &id);
         Some((id, parked))
     }

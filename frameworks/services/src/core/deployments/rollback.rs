@@ -293,13 +293,11 @@ impl ServicesCore {
             .chain([restored])
             .map(|app| (app.id.clone(), AppTarget::defined(app)));
         let (targets, deployment_id) = (targets.collect(), deployment.id.clone());
-        let started = self.deploy(now, targets, true).map_err(|answer| {
-            let body = answer.body.unwrap_or_default();
-            let message = body
-                .pointer("/details/0/errors/0")
-                .unwrap_or_else(|| &body["message"]);
-            message.as_str().unwrap_or_default().to_owned()
-        })?;
+        let held = Vec::from_iter(deployment.held().into_iter().filter_map(|it| {
+            let (from, to) = it.from.as_ref().zip(it.to.as_ref())?;
+            (!from.same_config(to)).then(|| (it.app.clone(), to.version, from.version))
+        }));
+        let started = (self.deploy(now, targets, true)).map_err(|it| it.message().to_owned())?;
         for effect in &mut self.out.then {
             if let ServicesEffect::Publish(event) = effect
                 && event.kind == "deployment_failed"
@@ -315,8 +313,24 @@ impl ServicesCore {
             timestamp: started.version,
             reason,
         };
+        for (app, failed_version, restored_version) in held {
+            let reason = format!("its dependency {} failed: {}", spec.id, rollback.reason);
+            let rollback = Rollback {
+                failed_version,
+                restored_version,
+                reason,
+                ..rollback.clone()
+            };
+            self.save_rollback(&app, Some(rollback));
+        }
         self.save_rollback(&spec.id, Some(rollback));
         Ok(())
+    }
+
+    /// Whether a failure of the app's update would be rolled back.
+    pub(super) fn will_roll_back(&self, app: &AppDefinition) -> bool {
+        let watch = self.rollback_watches.get(&app.id);
+        watch.is_some_and(|it| it.rejection.is_none()) && app.progress_deadline().is_some()
     }
 
     /// The line in `allot why` about an app's rollback.

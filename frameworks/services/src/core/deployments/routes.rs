@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::core::app::AppDefinition;
 use crate::core::definitions::routes::AppRoute;
 use crate::core::id::AppId;
+use crate::core::response::Warning;
 use crate::core::{ServicesCore, names};
 
 impl ServicesCore {
@@ -40,7 +41,7 @@ impl ServicesCore {
         }
     }
 
-    fn service_definition(&self, app: &AppDefinition) -> ServiceDefinition {
+    pub(super) fn service_definition(&self, app: &AppDefinition) -> ServiceDefinition {
         let mut all_names = app.names(&names::domain(&self.settings.name)).into_iter();
         let mut definition = ServiceDefinition {
             key: app.id.to_string(),
@@ -131,6 +132,56 @@ impl ServicesCore {
         ))
     }
 
+    fn unserved_group(&self, group: &str) -> Option<String> {
+        let is_unserved = self.publisher.addresses()?.of_group(group).next().is_none();
+        is_unserved.then(|| {
+            format!("no agent serves the ingress group {group}; see `allot ingress enable --help`")
+        })
+    }
+
+    /// For a dry run: the routes that no agent would serve, and those that two of these apps have.
+    pub(super) fn route_warnings<'a>(
+        &self,
+        apps: impl Iterator<Item = &'a AppDefinition>,
+    ) -> Vec<Warning> {
+        let (mut warnings, mut holders) = (Vec::new(), BTreeMap::new());
+        for app in apps {
+            for route in app
+                .routes()
+                .routes
+                .into_iter()
+                .map(|it| it.route)
+                .filter(|it| it.blocked.is_empty())
+            {
+                let schemes = [("http", route.serves_http), ("https", route.serves_https)]
+                    .into_iter()
+                    .filter(|it| it.1);
+                let keys = schemes.map(|(scheme, _)| {
+                    (scheme, route.group.clone(), route.name(), route.path_match)
+                });
+                let other = keys
+                    .map(|key| *holders.entry(key).or_insert(&app.id))
+                    .filter(|it| **it != app.id)
+                    .last();
+                let duplicate = other.map(|it| {
+                    format!(
+                        "{it} also has the route {}, so only one is published",
+                        route.name()
+                    )
+                });
+                let messages = duplicate
+                    .into_iter()
+                    .chain(self.unserved_group(&route.group));
+                warnings.extend(messages.map(|message| Warning {
+                    path: app.id.to_string(),
+                    message,
+                }));
+            }
+        }
+        warnings.dedup();
+        warnings
+    }
+
     /// The lines in `allot why` about routes that get no requests.
     pub(in crate::core) fn explain_routes(&self, app: &AppId) -> Vec<String> {
         let mut lines = self.publisher.problems(app.as_str()).to_vec();
@@ -141,14 +192,8 @@ impl ServicesCore {
                     "the route {name} is not published: {}",
                     route.blocked
                 ));
-            } else if self
-                .publisher
-                .addresses()
-                .is_some_and(|it| it.of_group(group).next().is_none())
-            {
-                lines.push(format!(
-                    "no agent serves the ingress group {group}; see `allot ingress enable --help`"
-                ));
+            } else {
+                lines.extend(self.unserved_group(group));
             }
         }
         lines.dedup();

@@ -12,6 +12,7 @@ use crate::core::ServicesCore;
 use crate::core::app::AppDefinition;
 use crate::core::id::AppId;
 use crate::core::instance::{AppInstance, InstanceGoal};
+use crate::core::options::DATA_ABANDON;
 
 /// How many hosts a message names.
 const HOSTS_MAX: usize = 3;
@@ -53,6 +54,23 @@ impl ServicesCore {
         overdue.truncate((overdue.len()).saturating_sub(if is_complete { 0 } else { wanted }));
         for (_, id) in overdue {
             self.remove_instance(&app.id, &id);
+        }
+    }
+
+    /// Forgets the unreachable instances on hosts whose data the app's author has given up.
+    pub(in crate::core) fn expunge_abandoned(&mut self, app: &AppDefinition) {
+        for host in app.label_items(DATA_ABANDON) {
+            let is_lost = |it: &&AppInstance| {
+                let task = it.task.as_ref().filter(|_| it.goal == InstanceGoal::Stop);
+                task.is_some_and(|task| task.host == host && task.unreachable_since.is_some())
+            };
+            for id in Vec::from_iter(
+                self.instances_of(&app.id)
+                    .filter(is_lost)
+                    .map(|it| it.id.clone()),
+            ) {
+                self.remove_instance(&app.id, &id);
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! The persistent volumes of all instances, for `allot volume`.
 
+use std::collections::BTreeMap;
+
 use allotment_framework_sdk::runtime::volumes::{
     VolumeClaim, VolumeClaims, VolumeError, VolumeRequest,
 };
@@ -10,6 +12,9 @@ use crate::core::constraint::{ConstraintFields, PeerInstances};
 use crate::core::id::{AppId, InstanceId};
 use crate::core::resident::{InstanceVolumeLocation, volume_id};
 use crate::core::{ServicesCore, place};
+
+/// A request for `named:NAME@AGENT` reports that a named volume has left that agent.
+const NAMED_PREFIX: &str = "named:";
 
 impl ServicesCore {
     /// Running, waiting and parked instances that have volumes.
@@ -35,7 +40,21 @@ impl ServicesCore {
     pub fn volume_claims(&self) -> VolumeClaims {
         let mut claims = Vec::new();
         for (app, instance, location) in self.volume_locations() {
-            for (path, volume) in app.persistent_volumes() {
+            let held = self
+                .holdings
+                .get(instance)
+                .into_iter()
+                .flat_map(|it| &it.volumes);
+            let defined = app.persistent_volumes().map(|(path, it)| (path, it.size));
+            // An added volume of a parked instance does not exist until that returns.
+            let is_new = self
+                .holdings
+                .get(instance)
+                .is_none_or(|it| it.volumes.is_empty() || it.requested_at.is_some());
+            let all = defined
+                .filter(|_| is_new)
+                .chain(held.map(|(path, size)| (path.as_str(), *size)));
+            for (path, size) in BTreeMap::from_iter(all) {
                 let mut claim = VolumeClaim::default();
                 claim.id = volume_id(&self.settings.name, instance, path);
                 claim.agent = location.agent.to_string();
@@ -47,7 +66,7 @@ impl ServicesCore {
                 claim.owner = app.id.to_string();
                 claim.instance = instance.to_string();
                 claim.container_path = path.to_owned();
-                claim.size_mib = Fixed::units(volume.size).as_f64();
+                claim.size_mib = Fixed::units(size).as_f64();
                 claims.push(claim);
             }
         }
@@ -59,6 +78,18 @@ impl ServicesCore {
     /// # Errors
     /// The instance is unknown, has a task, or cannot run on the new agent.
     pub fn change_volumes(&mut self, request: &VolumeRequest) -> Result<(), VolumeError> {
+        if let Some((name, from)) =
+            (request.instance.strip_prefix(NAMED_PREFIX)).and_then(|it| it.split_once('@'))
+        {
+            let to = request
+                .agent
+                .as_deref()
+                .and_then(|it| AgentId::parse(it).ok());
+            if let Some(to) = to.filter(|_| !request.dry_run) {
+                self.follow_named_volume(name, from, &to);
+            }
+            return Ok(());
+        }
         let found = self
             .volume_locations()
             .find(|(_, id, _)| id.as_str() == request.instance);
@@ -105,10 +136,17 @@ impl ServicesCore {
             agent_fields: peer_fields.iter().collect(),
             ..PeerInstances::default()
         };
-        place::satisfies_constraints(app, &fields_of_agent(&agent)?, &peers).then_some(agent)
+        let (fields, hosts) = (fields_of_agent(&agent)?, self.data_hosts(app));
+        let has_local_data =
+            hosts.is_empty() || fields.get("hostname").is_some_and(|it| hosts.contains(it));
+        (has_local_data && place::satisfies_constraints(app, &fields, &peers)).then_some(agent)
     }
 
     fn move_volumes(&mut self, app: &AppId, id: &InstanceId, agent: AgentId) {
+        let is_new = self.holdings.get(id).is_none_or(|it| it.volumes.is_empty());
+        if let Some(spec) = self.current_definition(app).filter(|_| is_new) {
+            self.hold_volumes(&spec, id);
+        }
         // Cancel the cleanup of an earlier attempt to create the volumes on that agent.
         if self
             .volumes_to_destroy

@@ -15,8 +15,8 @@ use crate::core::instance::AppInstance;
 use crate::core::place::{self, CandidateOffer};
 use crate::core::pod;
 use crate::core::ports::{self, InstancePort};
-use crate::core::task_labels;
 use crate::core::waiting::policy;
+use crate::core::{task_labels, templates};
 
 /// The check with which an agent reports that a container listens.
 fn listening_check(port: u16) -> mesos::CheckInfo {
@@ -42,20 +42,33 @@ pub(in crate::core) fn custom_executor_id(
     format!("marathon-{task}").parse().ok()
 }
 
+/// What distinguishes an instance's task from those of the app's other instances.
+pub(in crate::core) struct InstanceParts {
+    /// Its persistent volumes.
+    pub(in crate::core) volumes: Resources,
+    /// The requests to turn persistent volumes of this agent into named ones.
+    pub(in crate::core) adoptions: Vec<mesos::Volume>,
+    pub(in crate::core) slot: Option<u32>,
+}
+
 impl CandidateOffer<'_> {
-    /// Launches an instance on this offer, with its persistent `volumes`. Its DNS names are in
-    /// `domain`.
+    /// Launches an instance on this offer. Its DNS names are in `domain`.
     pub(in crate::core) fn launch(
         &mut self,
         instance: &AppInstance,
-        volumes: &Resources,
+        own: &InstanceParts,
         enforces_role: bool,
         accounts: authorize::HostAccountPolicy,
         domain: &str,
     ) {
-        let (app, Some(launched)) = (&*instance.app, &instance.task) else {
+        let Some(launched) = &instance.task else {
             return;
         };
+        let (expanded, volumes) = (
+            templates::expand_for(instance, (launched, &self.agent_fields), own.slot),
+            &own.volumes,
+        );
+        let app = expanded.as_ref().unwrap_or(&instance.app);
         let enforced = if enforces_role { "TRUE" } else { "FALSE" };
         let host_users = authorize::host_users(app, accounts);
         let complete_task = |candidate: &mut Self, task: &mut Task, index: usize| {
@@ -87,6 +100,9 @@ impl CandidateOffer<'_> {
             &launched.host,
             &launched.ports,
         );
+        if let Command::InContainer { container, .. } = &mut task.command {
+            container.volumes.extend_from_slice(&own.adoptions);
+        }
         let ports = ports::instance_ports(app, &launched.ports);
         add_extras(
             self.offer.extras(),

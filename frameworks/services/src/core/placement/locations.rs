@@ -5,12 +5,14 @@
 //! scaled up. An instance that needs a new location joins the apps of its group with which it shares
 //! data, as in Compose, where all services have one host.
 
+mod recording;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use allotment_framework_sdk::demand::AgentGroup;
-use allotment_types::{AgentId, Timestamp};
+use allotment_types::AgentId;
 use serde::{Deserialize, Serialize};
 
 use crate::core::app::AppDefinition;
@@ -18,11 +20,7 @@ use crate::core::constraint::ConstraintFields;
 use crate::core::data::{self, LocalSource};
 use crate::core::id::{AppId, AppVersion};
 use crate::core::instance::{AppInstance, InstanceGoal, InstanceTask};
-use crate::core::options::DATA;
 use crate::core::{ServicesCore, ports};
-
-/// The locations of this many deleted apps are kept, so that they find their data if they return.
-const DELETED_MAX: usize = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::core) struct DataLocation {
@@ -34,6 +32,9 @@ pub(in crate::core) struct DataLocation {
     /// The app had already abandoned its earlier data on this host when it started there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_new_start: bool,
+    /// The named volumes that were moved ahead of the app's other data, each with its new agent.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(in crate::core) moved: BTreeMap<String, String>,
 }
 
 /// The stored state of an app that mounts named volumes or host paths.
@@ -45,6 +46,11 @@ pub(in crate::core) struct AppDataRecord {
     is_exclusive: bool,
     pub(in crate::core) locations: Vec<DataLocation>,
     deleted_at: Option<AppVersion>,
+    /// All local data that a task has had, also of earlier definitions.
+    pub(in crate::core) used: BTreeSet<LocalSource>,
+    /// Where each slot has started.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    slots: BTreeMap<u32, DataLocation>,
 }
 
 /// Where an app's next instance may start.
@@ -64,8 +70,14 @@ fn belongs_to_agent(sources: &BTreeSet<LocalSource>) -> bool {
     (sources.iter()).any(|it| matches!(it, LocalSource::NamedVolume(_)))
 }
 
-fn have_overlap(one: &BTreeSet<LocalSource>, other: &BTreeSet<LocalSource>) -> bool {
-    one.iter().any(|it| other.iter().any(|o| it.overlaps(o)))
+impl AppDataRecord {
+    /// Whether the app has, or once had, files of this source.
+    fn has(&self, source: &LocalSource) -> bool {
+        self.sources
+            .iter()
+            .chain(&self.used)
+            .any(|it| it.overlaps(source))
+    }
 }
 
 impl DataLocation {
@@ -75,6 +87,20 @@ impl DataLocation {
             host: task.host.clone(),
             is_shared: data::is_shared_by(sources, &task.agent_fields),
             is_new_start: app.abandons_host(&task.host),
+            moved: BTreeMap::new(),
+        }
+    }
+
+    /// Follows a named volume to another agent, once the app's other `sources` are there too.
+    fn follow(&mut self, sources: &BTreeSet<LocalSource>, name: &str, from: &str, to: &Self) {
+        if self.moved.get(name).unwrap_or(&self.agent) != from {
+            return;
+        }
+        self.moved.insert(name.to_owned(), to.agent.clone());
+        self.moved.retain(|_, agent| *agent != self.agent);
+        let has_arrived = |it: &LocalSource| matches!(it, LocalSource::NamedVolume(name) if self.moved.get(name) == Some(&to.agent));
+        if sources.iter().all(has_arrived) {
+            self.clone_from(to);
         }
     }
 
@@ -101,7 +127,7 @@ impl DataPlacement {
                     .get("hostname")
                     .filter(|_| !belongs_to_agent(sources));
                 let is_shared = data::is_shared_by(sources, fields);
-                locations.iter().any(|it| {
+                locations.iter().filter(|it| it.moved.is_empty()).any(|it| {
                     it.agent == agent || host == Some(&it.host) || (is_shared && it.is_shared)
                 })
             }
@@ -149,78 +175,107 @@ impl ServicesCore {
                 .as_ref()
                 .filter(|it| is_wanted(instance, it))?;
             let sources = (by_version.entry(instance.app.version))
-                .or_insert_with(|| instance.app.local_data());
+                .or_insert_with(|| self.local_or_adopted_data(&instance.app));
             (!sources.is_empty()).then(|| DataLocation::of(&instance.app, sources, task))
         });
         used.collect()
     }
 
+    /// The local data of a definition, with the named volumes that its persistent ones are becoming.
+    fn local_or_adopted_data(&self, app: &AppDefinition) -> BTreeSet<LocalSource> {
+        let mut sources = app.local_data();
+        let adoptions = self
+            .apps
+            .get(&app.id)
+            .into_iter()
+            .flat_map(|it| it.spec.adoptions());
+        let own = adoptions.filter(|it| {
+            it.app == app.id && app.persistent_volumes().any(|(path, _)| path == it.volume)
+        });
+        sources.extend(own.map(|it| LocalSource::NamedVolume(it.name.to_owned())));
+        sources
+    }
+
     /// Whether an instance stays, so that no replacement takes its location.
-    fn is_staying(&self, instance: &AppInstance, restart_config: Option<AppVersion>) -> bool {
+    pub(super) fn is_staying(
+        &self,
+        instance: &AppInstance,
+        restart_config: Option<AppVersion>,
+    ) -> bool {
         instance.goal == InstanceGoal::Run
             && !instance.is_inactive()
             && !self.is_outgoing(instance, restart_config)
     }
 
-    /// Records the locations of the app's tasks that have started. An agent may refuse a path, so a
-    /// launch alone ties the app to nothing.
-    pub(in crate::core) fn record_locations(&mut self, id: &AppId) {
-        let Some(app) = self.apps.get(id).map(|it| Arc::clone(&it.spec)) else {
-            return;
-        };
-        let sources = app.local_data();
-        // The record stays, because a rollback may bring the mounts back.
-        if sources.is_empty() {
-            return;
-        }
-        let mut record = self.data_records.get(id).cloned().unwrap_or_default();
-        if record.deleted_at.take().is_some() && !have_overlap(&record.sources, &sources) {
-            record.locations.clear();
-        }
-        let (is_by_agent, restart_config) = (belongs_to_agent(&sources), self.restart_config(&app));
-        let known = &mut record.locations;
-        known.retain(|it| !it.is_abandoned_by(&app));
-        let started = |stays: bool| {
-            let mut used = self.used_locations(id, |instance, task| {
-                task.started_at.is_some() && self.is_staying(instance, restart_config) == stays
-            });
-            used.retain(|it| !it.is_abandoned_by(&app));
-            used
-        };
-        let (is_occupied, new) = assign(known, started(true), is_by_agent);
-        // After scaling down, the locations of the remaining instances are those in use.
-        let mut ordered = Vec::from_iter(is_occupied.into_iter().zip(known.drain(..)));
-        ordered.sort_by_key(|(is_occupied, _)| !is_occupied);
-        known.extend(ordered.into_iter().map(|(_, it)| it));
-        let mut keys = BTreeSet::from_iter(known.iter().map(|it| it.key(is_by_agent).to_owned()));
-        let others = started(false).into_iter().filter(|it| !it.is_shared);
-        for (stays, location) in
-            (new.into_iter().map(|it| (true, it))).chain(others.map(|it| (false, it)))
-        {
-            let is_unknown = keys.insert(location.key(is_by_agent).to_owned());
-            if is_unknown || (stays && known.len() < app.instances as usize) {
-                known.push(location);
-            }
-        }
-        for location in known {
-            location.is_new_start &= app.abandons_host(&location.host);
-            let agent = location.agent.parse::<AgentId>().ok();
-            if let Some(agent) = agent.and_then(|it| self.scheduler.plan().agents.get(&it)) {
-                location.is_shared = data::is_shared_by(&sources, &ConstraintFields::of(agent));
-            }
-        }
-        (record.sources, record.is_exclusive) = (sources, app.is_labelled_exclusive());
-        if self.data_records.get(id) != Some(&record) {
-            self.save_data_record(id, Some(record));
-            self.app_demands.remove(id);
+    fn location_on(&self, agent: &AgentId) -> DataLocation {
+        let planned = self
+            .scheduler
+            .plan()
+            .agents
+            .get(agent)
+            .map(|it| it.hostname.as_str());
+        let host = planned.or_else(|| self.agents.get(agent)?.fields.get("hostname"));
+        DataLocation {
+            agent: agent.to_string(),
+            host: host.unwrap_or(agent.as_str()).to_owned(),
+            is_shared: false,
+            is_new_start: false,
+            moved: BTreeMap::new(),
         }
     }
 
-    /// Notices agents that have started or stopped declaring a path as shared.
-    pub(in crate::core) fn record_all_locations(&mut self) {
-        for app in Vec::from_iter(self.data_records.keys().cloned()) {
-            self.record_locations(&app);
-        }
+    /// Whether a task of the app has had this named volume.
+    pub(in crate::core) fn has_used_named(&self, app: &AppId, name: &str) -> bool {
+        let source = LocalSource::NamedVolume(name.to_owned());
+        self.data_records
+            .get(app)
+            .is_some_and(|it| it.used.contains(&source))
+    }
+
+    /// Whether a slot's local data is on this agent. `None` if it has none.
+    pub(super) fn slot_has_data_on(
+        &self,
+        app: &AppDefinition,
+        slot: u32,
+        (agent, fields): (&AgentId, &ConstraintFields),
+    ) -> Option<bool> {
+        let record = self.data_records.get(&app.id)?;
+        let (sources, locations) = (
+            record.sources.clone(),
+            vec![record.slots.get(&slot)?.clone()],
+        );
+        Some(DataPlacement::Only { sources, locations }.allows(agent.as_str(), fields))
+    }
+
+    /// The hosts of the other apps with which this one shares data, if it has none of them.
+    pub(in crate::core) fn hosts_of_separated(
+        &self,
+        app: &AppDefinition,
+    ) -> Option<(AppId, Vec<DataLocation>)> {
+        let mut own = BTreeSet::from_iter(
+            self.volume_holders(&app.id)
+                .into_iter()
+                .map(|(_, it)| it.agent.as_str()),
+        );
+        own.extend(
+            self.data_records
+                .get(&app.id)
+                .iter()
+                .flat_map(|it| &it.locations)
+                .map(|it| it.agent.as_str()),
+        );
+        let mounted = app.mounted_sources();
+        let is_separate = |it: &DataLocation| {
+            !it.is_shared
+                && !own.contains(it.agent.as_str())
+                && (!own.is_empty() || app.excludes_host(&it.host))
+        };
+        let mut others = self
+            .related_records(&app.id, &mounted)
+            .filter(|(id, it)| **id != app.id && it.is_exclusive && it.deleted_at.is_none());
+        let (id, record) = others
+            .find(|(_, it)| !it.locations.is_empty() && it.locations.iter().all(is_separate))?;
+        Some((id.clone(), record.locations.clone()))
     }
 
     /// Lets the other apps of the group state their demand again, because it may follow this app.
@@ -232,28 +287,6 @@ impl ServicesCore {
         {
             let group = app.group();
             self.app_demands.retain(|other, _| other.group() != group);
-        }
-    }
-
-    /// Keeps the locations of a deleted app if it is exclusive. Marathon's users delete an app to
-    /// start afresh, whereas `docker compose down` keeps the data.
-    pub(in crate::core) fn retire_locations(&mut self, now: Timestamp, app: &AppId) {
-        let mut record = self
-            .data_records
-            .get(app)
-            .cloned()
-            .filter(|it| it.is_exclusive);
-        if let Some(record) = &mut record {
-            record.deleted_at = Some(AppVersion(now.as_millis()));
-        }
-        let is_kept = record.is_some();
-        self.save_data_record(app, record);
-        let deleted = (self.data_records.iter()).filter_map(|(id, it)| Some((it.deleted_at?, id)));
-        if is_kept
-            && deleted.clone().count() > DELETED_MAX
-            && let Some(oldest) = deleted.min().map(|(_, id)| id.clone())
-        {
-            self.save_data_record(&oldest, None);
         }
     }
 
@@ -271,14 +304,16 @@ impl ServicesCore {
             .take_while(move |(other, _)| other.as_str().starts_with(&prefix))
             .filter(move |(other, record)| {
                 (*other == app || group == Some(other.group()))
-                    && have_overlap(&record.sources, sources)
+                    && sources.iter().any(|it| record.has(it))
             })
     }
 
     pub(in crate::core) fn data_placement(&self, app: &AppDefinition) -> DataPlacement {
         let mounted = app.mounted_sources();
         if mounted.is_empty() {
-            return DataPlacement::Anywhere;
+            return self
+                .beside_dropped_data(app)
+                .unwrap_or(DataPlacement::Anywhere);
         }
         let (sources, written) = (app.local_data(), app.written_sources());
         // A service that was renamed is a new app, and the old one may still be stopping.
@@ -293,6 +328,16 @@ impl ServicesCore {
             .get(&app.id)
             .filter(|_| !sources.is_empty());
         let mut known = record.map(|it| it.locations.clone()).unwrap_or_default();
+        // An app that only reads has no data of its own, so it follows the writers.
+        if written.is_empty()
+            && let DataPlacement::Only { sources, locations } =
+                self.new_location(app, mounted.clone())
+            && !known
+                .iter()
+                .any(|own| locations.iter().any(|it| it.agent == own.agent))
+        {
+            return DataPlacement::Only { sources, locations };
+        }
         let (may_overlap, restart_config) = (app.may_overlap(), self.restart_config(app));
         let used = self.used_locations(&app.id, |instance, _| {
             !may_overlap || self.is_staying(instance, restart_config)
@@ -300,6 +345,14 @@ impl ServicesCore {
         let (n_used, n_wanted) = (used.len(), app.instances as usize);
         if !may_overlap && n_used >= n_wanted {
             return DataPlacement::After(app.id.clone());
+        }
+        if let Some(record) = record.filter(|_| app.has_slots()) {
+            let slots = self.free_slots(app).into_iter();
+            let locations: Option<Vec<_>> =
+                slots.map(|it| record.slots.get(&it).cloned()).collect();
+            if let Some(locations) = locations.filter(|it| !it.is_empty()) {
+                return DataPlacement::Only { sources, locations };
+            }
         }
         let (is_occupied, _) = assign(&mut known, used, belongs_to_agent(&sources));
         let vacant = known.iter().zip(is_occupied).take(n_wanted);
@@ -315,6 +368,27 @@ impl ServicesCore {
         }
     }
 
+    /// New persistent volumes go to the local data that the app has dropped, so that a later
+    /// definition can have both.
+    fn beside_dropped_data(&self, app: &AppDefinition) -> Option<DataPlacement> {
+        let record = self.data_records.get(&app.id);
+        let record = record.filter(|it| {
+            app.is_resident() && app.constraints.is_empty() && it.deleted_at.is_none()
+        })?;
+        let holders = BTreeSet::from_iter(
+            self.volume_holders(&app.id)
+                .into_iter()
+                .map(|(_, it)| it.agent.as_str()),
+        );
+        let mut locations = record.locations.clone();
+        locations.retain(|it| {
+            !it.is_shared && !it.is_abandoned_by(app) && !holders.contains(it.agent.as_str())
+        });
+        let sources = record.sources.clone();
+        (!locations.is_empty() && holders.len() < record.locations.len())
+            .then_some(DataPlacement::Only { sources, locations })
+    }
+
     /// Where an instance may start that has no location yet.
     fn new_location(&self, app: &AppDefinition, mounted: BTreeSet<LocalSource>) -> DataPlacement {
         // Constraints and fixed ports may demand different hosts.
@@ -327,21 +401,15 @@ impl ServicesCore {
             if !record.is_exclusive && !app.is_labelled_exclusive() {
                 continue;
             }
-            let is_common = |it: &&LocalSource| record.sources.iter().any(|o| it.overlaps(o));
-            sources.extend(mounted.iter().filter(is_common).cloned());
+            sources.extend(mounted.iter().filter(|it| record.has(it)).cloned());
             locations.extend(record.locations.iter().cloned());
             locations.extend(self.used_locations(other, |_, task| task.started_at.is_none()));
             // A resident instance has chosen its agent one offer before its launch.
             let waiting = self.instances_of(other).filter(|it| it.task.is_none());
-            locations.extend(waiting.filter_map(|it| {
-                let agent = it.volume_location.as_ref()?.agent.to_string();
-                Some(DataLocation {
-                    host: agent.clone(),
-                    agent,
-                    is_shared: false,
-                    is_new_start: false,
-                })
-            }));
+            locations.extend(
+                waiting
+                    .filter_map(|it| Some(self.location_on(&it.volume_location.as_ref()?.agent))),
+            );
         }
         locations.retain(|it| !it.is_abandoned_by(app));
         match locations.is_empty() {
@@ -371,21 +439,5 @@ impl ServicesCore {
             !group.agents.is_empty()
         });
         Some(Arc::new(groups))
-    }
-
-    /// Labels the apps that release 0.2.0 imported from Compose. Later versions store a record for
-    /// each app with local data, so an app without one is older.
-    pub(in crate::core) fn protect_earlier_imports(&mut self) -> Vec<Arc<AppDefinition>> {
-        let earlier =
-            (self.history.iter_mut()).filter(|(id, _)| !self.data_records.contains_key(*id));
-        let versions = earlier.flat_map(|(_, versions)| versions.values_mut());
-        let imports = versions.filter(|it| it.resembles_unlabelled_import());
-        imports
-            .map(|app| {
-                let labels = &mut Arc::make_mut(app).labels;
-                labels.insert(DATA.to_owned(), data::EXCLUSIVE.to_owned());
-                Arc::clone(app)
-            })
-            .collect()
     }
 }

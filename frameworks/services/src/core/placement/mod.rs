@@ -7,6 +7,7 @@
 //! - `concentration`: whether one agent runs too many of an app's instances.
 //! - `disks`: PATH and MOUNT disks for new persistent volumes.
 //! - `locations`: the agents that have an app's named volumes and host paths.
+//! - `slots`: the numbers of instances, for templates.
 //! - `workload`: the connection to the SDK's scheduler, with maintenance and drains.
 //!
 //! An offer is *earmarked* if the master made it for one entry of the reported demand. Only the app
@@ -23,6 +24,7 @@ pub(super) mod offers;
 pub mod place;
 pub mod ports;
 pub(super) mod roles;
+mod slots;
 pub mod spread;
 pub(super) mod task_labels;
 pub(super) mod waiting;

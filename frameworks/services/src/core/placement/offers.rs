@@ -15,6 +15,7 @@ use crate::core::data;
 use crate::core::health::CheckState;
 use crate::core::id::{AppId, InstanceId};
 use crate::core::instance::{InstanceGoal, InstanceTask};
+use crate::core::launch::InstanceParts;
 use crate::core::locations::DataPlacement;
 use crate::core::place::{self, CandidateOffer, OfferDeclineReason};
 use crate::core::pod::PodContainerTask;
@@ -176,9 +177,12 @@ impl ServicesCore {
         };
         // Persistent volumes already decide the agent.
         let instance = self.instances.get(app).and_then(|all| all.get(id));
-        let placement = match instance.and_then(|it| it.volume_location.as_ref()) {
-            Some(_) => DataPlacement::Anywhere,
-            None => self.data_placement(&spec),
+        let location = instance.and_then(|it| it.volume_location.as_ref());
+        let placement = match self.data_placement(&spec) {
+            DataPlacement::Only { .. } if location.is_some() && spec.is_resident() => {
+                DataPlacement::Anywhere
+            }
+            placement => placement,
         };
         // If offers can be evaluated independently, most need not be evaluated at all.
         if spec.constraints.is_empty() && !spec.is_resident() {
@@ -367,6 +371,8 @@ impl ServicesCore {
         candidate: &mut CandidateOffer,
     ) {
         let volumes = self.take_volumes(spec, id, candidate);
+        let slot = self.take_slot(spec, id, (&candidate.offer.agent, &candidate.agent_fields));
+        let adoptions = self.adoptions_on(spec, &candidate.offer.agent);
         let enforces_role = self.enforces_role(&spec.id);
         let accounts = match self.settings.is_secured {
             true if enforces_role => HostAccountPolicy::Team,
@@ -426,7 +432,12 @@ impl ServicesCore {
             traffic,
             secret_versions: BTreeMap::new(),
         });
-        candidate.launch(instance, &volumes, enforces_role, accounts, &domain);
+        let own = InstanceParts {
+            volumes,
+            adoptions,
+            slot,
+        };
+        candidate.launch(instance, &own, enforces_role, accounts, &domain);
         self.counters.launched += 1;
         self.fill_vacancy(&spec.id, &candidate.offer.agent);
         self.save_instance(&spec.id, id);

@@ -181,6 +181,7 @@ pub fn satisfies_constraints(
     constraints.all(|c| c.evaluate(agent_fields, peers).is_ok())
         && !blocks_inbound_connections(app, agent_fields)
         && accepts_user(app, agent_fields)
+        && app.host_refusals(agent_fields).is_empty()
         && (agent_fields.get(EPHEMERAL).is_none()
             || !avoids_ephemeral(app)
             || !(app.is_resident() || app.is_tied_to(agent_fields)))

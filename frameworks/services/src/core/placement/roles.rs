@@ -62,7 +62,7 @@ impl ServicesCore {
         }
         let role = self.role_of(app);
         if let Some(before) = current
-            .filter(|app| app.is_resident())
+            .filter(|app| app.is_resident() || !self.volume_holders(&app.id).is_empty())
             .map(|app| self.role_of(app))
             && before != role
         {

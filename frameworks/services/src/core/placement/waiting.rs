@@ -1,5 +1,6 @@
 //! Waiting instances as demand for the master, and the disruption budgets of running ones.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,7 +164,7 @@ impl ServicesCore {
                 if instance.volume_location.is_none() {
                     shape.eligible.clone_from(&beside_data);
                 }
-                match &instance.volume_location {
+                let new_volumes = match &instance.volume_location {
                     Some(volume_location) => {
                         let suits = shape.eligible.as_ref().is_none_or(|groups| {
                             groups
@@ -173,12 +174,17 @@ impl ServicesCore {
                         shape.eligible = Some(AgentGroup::only(
                             suits.then(|| volume_location.agent.clone()),
                         ));
+                        self.added_volumes(app, &instance.id).map(Cow::Owned)
                     }
+                    None => Some(Cow::Borrowed(app)),
+                };
+                match new_volumes {
                     // A demand cannot name a dedicated disk. An empty shape asks for all offers.
-                    None if app.dedicated_volumes().next().is_some() => {
+                    Some(it) if it.dedicated_volumes().next().is_some() => {
                         shape.resources = Resources::EMPTY;
                     }
-                    None => shape.resources.add(&volume_disk(app)),
+                    Some(it) => shape.resources.add(&volume_disk(&it)),
+                    None => {}
                 }
                 entry
             })
@@ -208,6 +214,7 @@ impl ServicesCore {
                     && (place::avoids_ephemeral(app) || has_attribute(agent, pools::RELAY))
         };
         if app.constraints.is_empty()
+            && app.host_requests().is_none()
             && self.region.is_none()
             && !self
                 .agents_that_may_refuse()
@@ -318,6 +325,10 @@ impl ServicesCore {
 
     /// A warning when no agent could run an instance even if it were empty.
     pub(in crate::core) fn size_warning(&self, app: &AppDefinition) -> Option<Warning> {
+        if let Some(message) = self.host_refusal(app) {
+            let path = app.id.to_string();
+            return Some(Warning { path, message });
+        }
         let role = self.role_of(app);
         let has_volumes = self
             .instances_of(&app.id)

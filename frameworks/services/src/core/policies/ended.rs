@@ -26,6 +26,8 @@ pub(in crate::core) struct EndedInstance {
     pub(super) at: AppVersion,
     /// How it failed.
     pub(super) failure: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slot: Option<u32>,
 }
 
 impl ServicesCore {
@@ -37,7 +39,7 @@ impl ServicesCore {
         task: &InstanceTask,
         update: &Update,
     ) {
-        let run = self.current_run(app);
+        let (run, slot) = (self.current_run(app), self.slot_of(id));
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
@@ -64,6 +66,7 @@ impl ServicesCore {
         let ended = EndedInstance {
             config: instance.config(),
             run,
+            slot,
             agent: task.agent.to_string(),
             host: task.host.clone(),
             at: AppVersion(now.as_millis()),
@@ -90,6 +93,11 @@ impl ServicesCore {
             .into_iter()
             .flat_map(|it| it.ended.values());
         all.filter(|ended| self.counts_for(spec, ended))
+    }
+
+    /// The slots whose instances do not start again.
+    pub(in crate::core) fn finished_slots(&self, spec: &AppDefinition) -> Vec<u32> {
+        self.ended_of(spec).filter_map(|it| it.slot).collect()
     }
 
     /// Deletes the records for which `is_needless` holds.

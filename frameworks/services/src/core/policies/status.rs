@@ -21,7 +21,7 @@ impl ServicesCore {
             return Some(BriefExplanation::new(
                 format!("the step {id} {failure}"),
                 format!(
-                    "see `allot app logs {id} --stderr`, then deploy a correction or run `allot app restart {id}`"
+                    "see `allot app logs {id}`, then deploy a correction or run `allot app restart {id}`"
                 ),
             ));
         }
@@ -55,9 +55,9 @@ impl ServicesCore {
             && deployments.all(|it| self.stopping_apps(it).any(|(app, _)| named.contains(app)))
     }
 
-    pub(in crate::core) fn deployment_status(&self, deployment: &Deployment) -> Option<Value> {
+    pub(in crate::core) fn stop_message(&self, deployment: &Deployment) -> Option<String> {
         let (_, cause) = self.stopping_apps(deployment).next()?;
-        Some(json!({ "stopped": format!("{} {}", cause.headline, cause.next) }))
+        Some(format!("{} {}", cause.headline, cause.next))
     }
 
     /// An app's problem with its state, if its policies have left it in one.
@@ -80,7 +80,7 @@ impl ServicesCore {
             }),
         };
         let next = format!(
-            "see `allot app logs {0} --stderr`, then run `allot app restart {0}`",
+            "see `allot app logs {0}`, then run `allot app restart {0}`",
             spec.id
         );
         Some(("failed", BriefExplanation::new(headline?, next)))
@@ -152,6 +152,8 @@ impl ServicesCore {
             status.insert("nextRun".to_owned(), json!(schedule.due));
             status.insert("runs".to_owned(), json!(schedule.history));
         }
+        let dropped = self.dropped_volumes(spec);
+        status.extend((!dropped.is_empty()).then(|| ("keptVolumes".to_owned(), json!(dropped))));
         (!status.is_empty()).then(|| status.into())
     }
 

@@ -172,6 +172,7 @@ fn invalid_disk_requirements_are_rejected_by_field() {
         assert_eq!(details[0]["path"], path, "{details}");
     }
     w.post(&app(1, &[json!({"size": 9})]));
+    w.settle();
     let moved = app(1, &[json!({"size": 9, "type": "path"})]);
     assert_eq!(w.ask("PUT", "/v2/apps/db?force=true", &moved).status, 422);
 }

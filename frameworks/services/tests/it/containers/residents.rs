@@ -174,6 +174,7 @@ fn unsupported_persistent_volumes_are_rejected() {
     assert!(answer.body.unwrap().to_string().contains("--role"));
     let mut w = world();
     w.post(DB);
+    w.settle();
     let larger = DB.replace("512", "1024");
     let answer = w.ask("PUT", "/v2/apps/db?force=true", &larger);
     assert_eq!(answer.status, 422);

@@ -9,10 +9,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::runtime::volumes::VolumeRequest;
 use allotment_services::ServicesConfig;
-use allotment_services::compose::{self, ComposeContext};
+use allotment_services::compose::{self, ComposeContext, ComposeError, GroupStorage, Imported};
 use allotment_services::core::ServicesInput;
 use allotment_services::core::health::HealthProbeOutcome;
+use allotment_services::core::id::GroupId;
 use allotment_types::{AgentId, Random, TaskId};
 use serde_json::{Value, json};
 
@@ -26,6 +28,8 @@ enum Form {
     Compose(&'static str, &'static str),
     /// The same as release 0.2.0 imported it.
     EarlierImport(&'static str, &'static str),
+    /// The keys of `db`, which need an import that knows the cluster.
+    InCluster(&'static str),
     App(Value),
     Pod(Value),
 }
@@ -64,6 +68,13 @@ fn forms() -> Vec<(Form, bool)> {
     ] {
         forms.push((Form::Compose(service, rest), true));
         forms.push((Form::EarlierImport(service, rest), true));
+    }
+    for service in [
+        "volumes: [/data]",
+        "volumes: ['/srv/pg{{.Task.Slot}}:/data']",
+        "volumes: ['/srv/{{.Node.Hostname}}:/data']",
+    ] {
+        forms.push((Form::InCluster(service), true));
     }
     let stop_first = json!({ "minimumHealthCapacity": 0, "maximumOverCapacity": 0 });
     let none = json!([]);
@@ -104,19 +115,41 @@ fn forms() -> Vec<(Form, bool)> {
 }
 
 fn import(file: &str) -> Value {
+    apps_of(convert(file, Path::new("/srv/shop"), &GroupStorage::default()).unwrap())
+}
+
+pub(super) fn convert(
+    file: &str,
+    directory: &Path,
+    present: &GroupStorage,
+) -> Result<Imported, ComposeError> {
     let context = ComposeContext {
-        directory: Path::new("/srv/shop"),
+        directory,
         variables: BTreeMap::new(),
-        name: None,
+        name: Some("shop"),
     };
-    let mut apps = compose::import(file.as_bytes(), &context).unwrap().group["apps"].take();
+    compose::import_into(file.as_bytes(), &context, present)
+}
+
+pub(super) fn storage(w: &ServicesScenario) -> GroupStorage {
+    w.core.group_storage(&GroupId::parse("/shop").unwrap())
+}
+
+/// Imports a file as the command does.
+pub(super) fn deploy(w: &mut ServicesScenario, file: &str) -> Value {
+    let imported = convert(file, Path::new("/srv/shop"), &storage(w));
+    put(w, &apps_of(imported.unwrap()))
+}
+
+pub(super) fn apps_of(mut imported: Imported) -> Value {
+    let mut apps = imported.group["apps"].take();
     for app in apps.as_array_mut().unwrap() {
         app["id"] = json!(format!("/shop/{}", app["id"].as_str().unwrap()));
     }
     apps
 }
 
-fn cluster(attributes: &[&str]) -> ServicesScenario {
+pub(super) fn cluster(attributes: &[&str]) -> ServicesScenario {
     let mut w = ServicesScenario::with(ServicesConfig {
         role: "db".parse().unwrap(),
         ..ServicesConfig::default()
@@ -127,20 +160,20 @@ fn cluster(attributes: &[&str]) -> ServicesScenario {
     w
 }
 
-fn put(w: &mut ServicesScenario, apps: &Value) -> Value {
+pub(super) fn put(w: &mut ServicesScenario, apps: &Value) -> Value {
     let target = "/v2/apps?force=true&partialUpdate=false";
     let answer = w.ask("PUT", target, &apps.to_string());
     assert_eq!(answer.status, 200, "{answer:?}");
     answer.body.unwrap()
 }
 
-fn tasks_of(w: &ServicesScenario, app: &str) -> Vec<TaskId> {
+pub(super) fn tasks_of(w: &ServicesScenario, app: &str) -> Vec<TaskId> {
     let prefix = format!("shop_{app}.");
     let ids = w.tasks.keys().filter(|id| id.as_str().starts_with(&prefix));
     ids.cloned().collect()
 }
 
-fn hosts_of(w: &ServicesScenario, app: &str) -> BTreeMap<AgentId, usize> {
+pub(super) fn hosts_of(w: &ServicesScenario, app: &str) -> BTreeMap<AgentId, usize> {
     let mut hosts = BTreeMap::new();
     for task in tasks_of(w, app) {
         *hosts.entry(w.tasks[&task].agent.clone()).or_default() += 1;
@@ -261,6 +294,12 @@ impl Trial {
                     }
                 }
                 put(&mut self.w, &apps);
+            }
+            Form::InCluster(service) => {
+                let file = format!(
+                    "services: {{db: {{image: x, scale: {n}, environment: {env}, {service}}}}}"
+                );
+                deploy(&mut self.w, &file);
             }
             Form::App(mut app) => {
                 (app["id"], app["instances"], app["env"]) = (json!(DB), json!(n), env);
@@ -575,5 +614,40 @@ fn invalid_data_labels_are_rejected() {
         let answer = cluster(&[]).post(&app.to_string());
         assert_eq!(answer.status, 422);
         assert!(answer.body.unwrap().to_string().contains(cause), "{labels}");
+    }
+}
+
+#[test]
+fn an_app_that_was_deleted_in_a_partition_is_not_joined_by_a_second_writer() {
+    let mut trial = compose(BIND, "");
+    trial.suffer(("delete and add in a partition", |t| {
+        t.partition(|t| {
+            t.w.ask("DELETE", &format!("/v2/apps{DB}"), "");
+            assert_eq!(t.w.deployments(), 0);
+            t.update();
+        });
+    }));
+}
+
+#[test]
+fn an_app_follows_its_named_volumes_once_all_have_moved() {
+    let volumes = "volumes: {pg: {external: true}, wal: {external: true}}";
+    let mut trial = compose("volumes: ['pg:/data', 'wal:/wal']", volumes);
+    trial.deploy(0);
+    trial.run();
+    let (from, w) = (trial.first_host(), &mut trial.w);
+    w.ask("PUT", &format!("/v2/apps{DB}"), r#"{"instances": 1}"#);
+    for (name, expected) in [("pg", vec![]), ("wal", vec!["a4"])] {
+        let request =
+            VolumeRequest::new(format!("named:{name}@{from}"), Some("a4".to_owned()), false);
+        w.core.change_volumes(&request).unwrap();
+        w.run_for(2);
+        w.restart();
+        let hosts = hosts_of(w, "db");
+        assert_eq!(Vec::from_iter(hosts.keys().map(AgentId::as_str)), expected);
+        assert_eq!(
+            w.why(DB).to_string().contains("only a part of its data"),
+            expected.is_empty()
+        );
     }
 }

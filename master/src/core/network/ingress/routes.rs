@@ -176,20 +176,11 @@ impl MasterNetworkState {
                 id: id.to_owned(),
                 team: team.to_owned(),
             };
-            let mut earlier = previous.unwrap_or(&stored).routes();
-            let has_port = earlier
-                .any(|(old, problem)| old.listen_port == route.listen_port && problem.is_none());
+            let before = previous.or(Some(&stored));
             let checked = route.validate(definition).map_err(RouteRejection::from);
             let checked = checked
                 .and_then(|()| self.check_service(&framework, route))
-                .and_then(|()| self.check_claim(route, &claimant))
-                .and_then(|()| {
-                    if has_port {
-                        Ok(())
-                    } else {
-                        self.check_port(cluster, route.listen_port)
-                    }
-                });
+                .and_then(|()| self.check_claims(cluster, (route, &claimant), before));
             match checked {
                 Ok(()) if route.listen_port == 0 => {
                     self.ingress
@@ -227,6 +218,45 @@ impl MasterNetworkState {
         }
         if messages != before {
             self.ingress.report_problems(&framework, key, messages);
+        }
+    }
+
+    /// The names of the routes that other routes or ports would keep from being published, each with
+    /// the cause. The definition counts as a new version of the one with its kind and key.
+    pub(in crate::core) fn preview_routes(
+        &self,
+        cluster: ClusterTables<'_>,
+        definition: &ServiceDefinition,
+    ) -> Vec<(String, String)> {
+        let current = self.ingress.routes.iter().find(|(_, it)| {
+            (&it.definition.kind, &it.definition.key) == (&definition.kind, &definition.key)
+        });
+        let claimant = Claimant {
+            declared_at: u64::MAX,
+            id: current.map(|(id, _)| id.clone()).unwrap_or_default(),
+            team: team_of(&definition.role).to_owned(),
+        };
+        let rejected = definition.routes.iter().filter_map(|route| {
+            let checked = self.check_claims(cluster, (route, &claimant), current.map(|it| it.1));
+            Some((truncated(&route.name()), checked.err()?.to_string()))
+        });
+        rejected.collect()
+    }
+
+    /// Checks a route's host, path and port. A port that it had `before` stays its own.
+    fn check_claims(
+        &self,
+        cluster: ClusterTables<'_>,
+        (route, claimant): (&Route, &Claimant),
+        before: Option<&StoredRoutes>,
+    ) -> Result<(), RouteRejection> {
+        self.check_claim(route, claimant)?;
+        let mut earlier = before.into_iter().flat_map(StoredRoutes::routes);
+        match earlier
+            .any(|(old, problem)| old.listen_port == route.listen_port && problem.is_none())
+        {
+            true => Ok(()),
+            false => self.check_port(cluster, route.listen_port),
         }
     }
 

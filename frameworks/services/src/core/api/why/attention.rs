@@ -28,7 +28,7 @@ const COMPARISONS_MAX: usize = 10_000;
 #[derive(Debug, Clone)]
 pub(in crate::core) struct CrashStreak {
     count: u32,
-    since: Timestamp,
+    pub(in crate::core) since: Timestamp,
     /// The app counts as failing until this time.
     until: Timestamp,
     task: TaskId,
@@ -133,6 +133,11 @@ impl ServicesCore {
             });
             if let Some(rollback) = &state.rollback {
                 entry["lastRollback"] = json!(rollback);
+                let since = Timestamp::from_millis(rollback.failed_version.0);
+                entry["exits"] = state
+                    .exits_since(since)
+                    .map(|it| it.view(&state.spec.id))
+                    .collect();
             }
             if let Some(canary) = self.canary_view(&state.spec.id) {
                 entry["canary"] = canary;

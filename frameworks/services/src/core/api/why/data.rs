@@ -32,6 +32,22 @@ impl DataPlacement {
                 ),
                 "wait; if that task's node is lost, remove it with `allot node rm`".to_owned(),
             )),
+            Self::Only { sources, locations }
+                if locations.iter().all(|it| !it.moved.is_empty()) =>
+            {
+                Some((
+                    format!(
+                        "only a part of its data was moved from {}",
+                        hosts(locations)
+                    ),
+                    format!(
+                        "move all of {} to one node; after copying a host path, pin the app there and \
+                     add the label {DATA_ABANDON}={}",
+                        list(sources),
+                        hosts(locations).replace(", ", ",")
+                    ),
+                ))
+            }
             Self::Only { sources, locations } => Some((
                 format!(
                     "its data is on {}, where no agent is available",
@@ -108,6 +124,37 @@ impl ServicesCore {
             ));
         }
         lines
+    }
+
+    /// A warning if the app's own data or constraints keep it from data that it shares.
+    pub(in crate::core) fn separation_warning(&self, app: &AppDefinition) -> Option<Warning> {
+        let (other, locations) = self.hosts_of_separated(app)?;
+        Some(Warning {
+            path: app.id.to_string(),
+            message: format!(
+                "mounts data of {other}, which is on {}, but runs on another host and gets a \
+                 separate directory there; move one of them",
+                hosts(&locations)
+            ),
+        })
+    }
+
+    /// The number of waiting instances that may start only beside their data.
+    pub(crate) fn n_waiting_for_data(&self) -> u64 {
+        let waiting = self
+            .apps
+            .values()
+            .filter(|it| it.offer_stats.since.is_some());
+        let counts = waiting.map(|state| {
+            let is_tied = self.data_placement(&state.spec).is_restricted();
+            let instances = self
+                .instances_of(&state.spec.id)
+                .filter(|it| it.task.is_none());
+            instances
+                .filter(|it| is_tied || it.volume_location.is_some())
+                .count() as u64
+        });
+        counts.sum()
     }
 
     /// A warning if an update would run two writers on the same data, and the app does not say that

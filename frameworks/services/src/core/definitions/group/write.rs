@@ -165,7 +165,9 @@ impl ServicesCore {
                 message,
             })
         }));
-        let started = self.deploy_with_groups(now, plan.targets, plan.groups, force)?;
+        let started = self
+            .deploy_with_groups(now, plan.targets, plan.groups, force)
+            .map_err(|it| it.and_dry_run_warnings(&warnings))?;
         warnings.extend(self.warnings_about(targets.iter()));
         warnings.extend(
             others

@@ -9,8 +9,8 @@ use crate::core::id::APP_ID_LEN_MAX;
 use crate::core::options::{
     ALIASES, AUTO_ROLLBACK, AppPublishedPort, CANARY, CANARY_DURATION, CANARY_MAX_ERRORS,
     CANARY_TRAFFIC, EXPOSE, GLOBAL, INGRESS_HOSTS, PROGRESS_DEADLINE, PROGRESS_DEADLINE_MAX,
-    PUBLISH, PUBLISHED_MAX, REBALANCE, SHUTDOWN_DELAY, SHUTDOWN_DELAY_MAX, STEP, WAIT_FOR_PORT,
-    duration,
+    PUBLISH, PUBLISHED_MAX, REBALANCE, SHUTDOWN_DELAY, SHUTDOWN_DELAY_MAX, STEP, TEMPLATES,
+    WAIT_FOR_PORT, duration,
 };
 use crate::core::response::ValidationProblems;
 use crate::core::{names, ports, task_labels};
@@ -35,6 +35,7 @@ pub(super) fn read(app: &mut AppDefinition, p: &mut ValidationProblems) {
     check_canary(app, p);
     check_values(app, p);
     super::policies::check(app, p);
+    super::parameters::check_templates(app, p);
     let containers = app.containers().iter().map(|container| &container.labels);
     for labels in containers.chain([&app.labels]) {
         for key in task_labels::RESERVED
@@ -258,7 +259,14 @@ fn map_published_port(app: &mut AppDefinition, port: AppPublishedPort, p: &mut V
 }
 
 fn check_values(app: &AppDefinition, p: &mut ValidationProblems) {
-    for label in [WAIT_FOR_PORT, AUTO_ROLLBACK, REBALANCE, GLOBAL, STEP] {
+    for label in [
+        WAIT_FOR_PORT,
+        AUTO_ROLLBACK,
+        REBALANCE,
+        GLOBAL,
+        STEP,
+        TEMPLATES,
+    ] {
         if let Some(text) = app
             .labels
             .get(label)

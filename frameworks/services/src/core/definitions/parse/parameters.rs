@@ -3,10 +3,13 @@
 
 use allotment_images::run_options::{Ignored, RunOptions, VOLUMES_MAX};
 
+use crate::core::app::AppDefinition;
 use crate::core::container::{AppContainer, AppNetwork, AppPortMapping, NetworkMode, Parameter};
 use crate::core::json::JsonFieldReader;
 use crate::core::names::{self, ALIAS_PARAMETERS};
+use crate::core::options::TEMPLATES;
 use crate::core::response::ValidationProblems;
+use crate::core::templates;
 
 const AT: &str = "/container/docker/parameters";
 
@@ -62,8 +65,10 @@ pub(super) fn read(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> V
         // The plugin decides which names are valid.
         let is_external = key == "volume-driver"
             || has_driver && matches!(key.as_str(), "volume" | "v") && !value.starts_with('/');
+        let is_template = templates::is_expanded_parameter(&key) && templates::is_template(&value);
         if !is_external
             && !is_alias
+            && !is_template
             && let Err(error) = RunOptions::default().read(&key, &value)
         {
             let truncate = |text: &str| text.chars().take(100).collect::<String>();
@@ -113,6 +118,34 @@ pub(super) fn check(container: &AppContainer, network: &AppNetwork, p: &mut Vali
         p.rule_error(
             "/container/volumes",
             format!("has {n_volumes} volumes; the limit is {VOLUMES_MAX}"),
+        );
+    }
+}
+
+/// Checks the templates, whose meaning depends on a label.
+pub(super) fn check_templates(app: &AppDefinition, p: &mut ValidationProblems) {
+    let expandable = app
+        .parameters()
+        .filter(|it| templates::is_expanded_parameter(&it.key));
+    for Parameter { key, value } in expandable.filter(|it| templates::is_template(&it.value)) {
+        if let Err(error) = RunOptions::default().read(key, &app.typical(value)) {
+            p.rule_error(
+                AT,
+                format!("the Docker option \"{key}={value:.100}\": {error}"),
+            );
+        }
+    }
+    let at = super::options::label_path(TEMPLATES);
+    if app.pod.is_some() {
+        if app.expands_templates() {
+            p.rule_error(at, "cannot be used for a pod; use an app");
+        }
+    } else if !app.labels.contains_key(TEMPLATES)
+        && let Some(text) = app.expandable_texts().find(|it| templates::is_template(it))
+    {
+        p.ignored(
+            at,
+            format!("is not set, so \"{text:.100}\" stays text; set it to true or false"),
         );
     }
 }

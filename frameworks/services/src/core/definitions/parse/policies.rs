@@ -9,7 +9,8 @@ use crate::core::response::ValidationProblems;
 use crate::core::waiting::coupled_constraints;
 
 pub(super) fn check(app: &AppDefinition, p: &mut ValidationProblems) {
-    let errors: [Option<LabelValueError>; 8] = [
+    let errors: [Option<LabelValueError>; 9] = [
+        app.check_adoptions().err(),
         app.restart_policy().err(),
         app.pacing(options::UPDATE_PREFIX).err(),
         app.pacing(options::ROLLBACK_PREFIX).err(),

@@ -15,11 +15,11 @@ use allotment_routes::route::ROUTES_MAX;
 use allotment_routes::wire::Route;
 
 use crate::core::app::AppDefinition;
-use crate::core::options::{EXPOSE, INGRESS_PREFIX};
+use crate::core::options::{EXPOSE, IMAGE_PORT, INGRESS_PREFIX};
 use crate::core::ports::{self, InstancePort};
 
-/// The port of a container that declares none.
-const HTTP_PORT: u16 = 80;
+/// The port of a container that declares none, unless its image exposes only others.
+pub(in crate::core) const HTTP_PORT: u16 = 80;
 const NOTES_MAX: usize = 64;
 
 /// The port of an app that a route leads to.
@@ -74,6 +74,21 @@ impl AppRoutes {
     }
 }
 
+/// The first TCP port. The default mapping of a container has no number on which an image would
+/// listen, so it does not count.
+fn first_declared<'a, 'b>(
+    app: &AppDefinition,
+    all: &'a [InstancePort<'b>],
+) -> Option<&'a InstancePort<'b>> {
+    let is_declared = |port: &InstancePort<'_>| {
+        !app.has_own_network()
+            || port.declared != 0
+            || port.name != Some("default")
+            || app.cmd.is_some()
+    };
+    (all.iter()).find(|port| port.protocols().any(|it| it == "tcp") && is_declared(port))
+}
+
 impl RouteTarget {
     /// A number, or else a name.
     fn parse(text: &str) -> Self {
@@ -93,24 +108,14 @@ impl RouteTarget {
                 .iter()
                 .filter(is_tcp)
                 .find(|port| port.name == Some(name))?,
-            Self::First => {
-                // The default mapping of a container has no number on which an image would listen.
-                let is_declared = |port: &&InstancePort<'_>| {
-                    !app.has_own_network()
-                        || port.declared != 0
-                        || port.name != Some("default")
-                        || app.cmd.is_some()
-                };
-                match all.iter().filter(is_tcp).find(is_declared) {
-                    Some(port) => port,
-                    None => {
-                        return app
-                            .exposed_ports()
-                            .next()
-                            .or_else(|| app.has_own_network().then_some(HTTP_PORT));
-                    }
+            Self::First => match first_declared(app, &all) {
+                Some(port) => port,
+                None => {
+                    let of_image = app.labels.get(IMAGE_PORT).and_then(|it| it.parse().ok());
+                    let guess = app.has_own_network().then(|| of_image.unwrap_or(HTTP_PORT));
+                    return app.exposed_ports().next().or(guess);
                 }
-            }
+            },
         };
         Some(if port.declared == 0 {
             port.inside
@@ -144,6 +149,7 @@ impl AppDefinition {
         own::read(self, &mut routes);
         marathon_lb::read(self, &mut routes);
         traefik::read(self, &mut routes);
+        own::apply_timeout(self, &mut routes);
         let problem = if routes.routes.len() > ROUTES_MAX {
             format!(
                 "ask for more than {ROUTES_MAX} routes, so none is published; use fewer hosts and paths"
@@ -156,6 +162,18 @@ impl AppDefinition {
         routes.routes.clear();
         routes.warn("labels", problem);
         routes
+    }
+
+    /// Whether only its image can tell the port of one of its routes.
+    pub(in crate::core) fn routes_to_image_port(&self) -> bool {
+        self.routes()
+            .routes
+            .iter()
+            .any(|it| it.target == RouteTarget::First)
+            && self.has_own_network()
+            && self.exposed_ports().next().is_none()
+            && first_declared(self, &ports::instance_ports(self, &vec![0; self.n_ports()]))
+                .is_none()
     }
 
     /// The TCP ports of the label [`EXPOSE`].

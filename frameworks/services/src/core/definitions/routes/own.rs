@@ -1,20 +1,21 @@
 //! The labels `ALLOT_INGRESS_…`.
 
-use allotment_routes::route::{DEFAULT_GROUP, check_group};
+use allotment_routes::route::{DEFAULT_GROUP, TIMEOUT_MAX, check_group};
 use allotment_routes::wire::{CertificateSource, Route};
 
 use super::{AppRoutes, RouteTarget};
 use crate::core::app::AppDefinition;
 use crate::core::options::{
     INGRESS_CERTIFICATE, INGRESS_GROUP, INGRESS_HOSTS, INGRESS_PORT, INGRESS_PREFIX,
-    INGRESS_REDIRECT,
+    INGRESS_REDIRECT, INGRESS_TIMEOUT, duration,
 };
 
-const OPTIONS: [&str; 4] = [
+const OPTIONS: [&str; 5] = [
     INGRESS_PORT,
     INGRESS_CERTIFICATE,
     INGRESS_REDIRECT,
     INGRESS_GROUP,
+    INGRESS_TIMEOUT,
 ];
 
 pub(super) fn read(app: &AppDefinition, routes: &mut AppRoutes) {
@@ -30,7 +31,7 @@ pub(super) fn read(app: &AppDefinition, routes: &mut AppRoutes) {
                 key,
                 format!("is unknown; use {INGRESS_HOSTS}, {}", OPTIONS.join(", ")),
             );
-        } else if !has_hosts {
+        } else if !has_hosts && key != INGRESS_TIMEOUT {
             routes.warn(key, format!("is ignored without {INGRESS_HOSTS}"));
         }
     }
@@ -83,6 +84,27 @@ pub(super) fn read(app: &AppDefinition, routes: &mut AppRoutes) {
         };
         if !routes.push(route, &target) {
             return routes.reject(INGRESS_HOSTS, "has too many hosts; use a wildcard");
+        }
+    }
+}
+
+/// Gives the routes of all dialects the app's timeout.
+pub(super) fn apply_timeout(app: &AppDefinition, routes: &mut AppRoutes) {
+    let expected = format!(
+        "a duration from 1s to {}h, such as 5m",
+        TIMEOUT_MAX.as_secs() / 3600
+    );
+    let parse = |text: &str| duration(text).filter(|it| it.as_secs() > 0 && *it <= TIMEOUT_MAX);
+    match app.label_value(INGRESS_TIMEOUT, &expected, parse) {
+        Ok(None) => {}
+        Err(error) => routes.reject(INGRESS_TIMEOUT, error.to_string()),
+        Ok(Some(_)) if routes.routes.is_empty() => {
+            routes.warn(INGRESS_TIMEOUT, "is ignored, because the app has no route");
+        }
+        Ok(Some(timeout)) => {
+            for it in &mut routes.routes {
+                it.route.set_response_timeout(timeout);
+            }
         }
     }
 }

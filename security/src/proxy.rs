@@ -1,13 +1,19 @@
-//! HTTP proxies, configured by the agent's environment as for curl.
+//! HTTP proxies, configured by the environment as for curl.
+
+mod connector;
 
 use std::fmt;
 use std::net::IpAddr;
 
-use allotment_images::web::login_in;
-use http::{HeaderValue, Uri};
-use url::Url;
+use axum::http::uri::{InvalidUri, Scheme};
+use axum::http::{HeaderValue, Request, Uri, header};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use percent_encoding::percent_decode_str;
 
-/// The proxies for downloads. Requests to localhost always bypass them.
+pub use connector::{ProxyAwareStream, ProxyConnectError, ProxyConnector, error_chain};
+
+/// The proxies for servers outside of the cluster. Requests to localhost always bypass them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Proxies {
     /// For `http://`; `host:port`, with or without `http://` and `user:password@`.
@@ -21,7 +27,7 @@ pub struct Proxies {
 
 impl Proxies {
     /// Reads `http_proxy`, `https_proxy`, `all_proxy` and `no_proxy`, in lower or upper case.
-    pub(super) fn from_environment() -> Self {
+    pub fn from_environment() -> Self {
         let get = |name: &str| {
             let names = [name.to_owned(), name.to_ascii_uppercase()];
             let values = names
@@ -39,11 +45,22 @@ impl Proxies {
         }
     }
 
-    /// The proxy for `uri`, or `None` for a direct connection.
+    /// Adds the proxy's login to a request that needs it.
     ///
     /// # Errors
     /// The proxy's address is invalid.
-    pub(super) fn for_uri(&self, uri: &Uri) -> Result<Option<Proxy>, ProxyAddressError> {
+    pub fn authorize<B>(&self, request: &mut Request<B>) -> Result<(), ProxyAddressError> {
+        // Inside a tunnel the header would reach the server instead of the proxy.
+        if let Some(login) = self.for_uri(request.uri())?.and_then(|proxy| proxy.login)
+            && !is_tls(request.uri())
+        {
+            (request.headers_mut()).insert(header::PROXY_AUTHORIZATION, login);
+        }
+        Ok(())
+    }
+
+    /// The proxy for `uri`, or `None` for a direct connection.
+    fn for_uri(&self, uri: &Uri) -> Result<Option<Proxy>, ProxyAddressError> {
         self.proxy_address(uri).map(Proxy::parse).transpose()
     }
 
@@ -83,6 +100,10 @@ impl Proxies {
     }
 }
 
+fn is_tls(uri: &Uri) -> bool {
+    uri.scheme() == Some(&Scheme::HTTPS)
+}
+
 /// Whether an address belongs to a network such as `10.0.0.0/8`.
 fn is_in_network(ip: IpAddr, network: &str) -> bool {
     let Some((base, length)) = network.split_once('/') else {
@@ -103,7 +124,8 @@ fn is_in_network(ip: IpAddr, network: &str) -> bool {
 /// The address of a proxy is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("the proxy {address} cannot be used: {cause}; write http://HOST:PORT")]
-pub(super) struct ProxyAddressError {
+#[non_exhaustive]
+pub struct ProxyAddressError {
     /// Without the user and password.
     address: String,
     cause: ProxyAddressCause,
@@ -114,19 +136,19 @@ pub(super) struct ProxyAddressError {
 enum ProxyAddressCause {
     #[error("{scheme}:// is not supported")]
     Scheme { scheme: String },
+    #[error("its port is invalid")]
+    Port,
     #[error(transparent)]
-    Url(#[from] url::ParseError),
-    #[error(transparent)]
-    Uri(#[from] http::uri::InvalidUri),
+    Uri(#[from] InvalidUri),
 }
 
 /// An HTTP proxy.
 #[derive(Debug)]
-pub(super) struct Proxy {
+struct Proxy {
     /// `http://host:port`.
-    pub(super) address: Uri,
+    address: Uri,
     /// The value of `Proxy-Authorization`.
-    pub(super) login: Option<HeaderValue>,
+    login: Option<HeaderValue>,
 }
 
 impl Proxy {
@@ -143,17 +165,34 @@ impl Proxy {
             let scheme = scheme.to_owned();
             return Err(invalid(ProxyAddressCause::Scheme { scheme }));
         }
-        // With the scheme `http`, an explicit port 80 would be indistinguishable from no port.
-        let url = Url::parse(&format!("proxy://{rest}")).map_err(|error| invalid(error.into()))?;
-        let host = url.host_str().unwrap_or_default();
-        let address = format!("http://{host}:{}", url.port().unwrap_or(DEFAULT_PORT));
+        let (login, server) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let parse = |text: String| text.parse::<Uri>().map_err(|error| invalid(error.into()));
+        let uri = parse(format!("http://{server}"))?;
+        let host = uri.host().unwrap_or_default();
+        let has_port = uri
+            .authority()
+            .is_some_and(|it| it.as_str().trim_end_matches(':') != host);
+        let port = uri
+            .port_u16()
+            .or_else(|| (!has_port).then_some(DEFAULT_PORT));
+        let port = port.ok_or_else(|| invalid(ProxyAddressCause::Port))?;
         Ok(Self {
-            address: address
-                .parse::<Uri>()
-                .map_err(|error| invalid(error.into()))?,
-            login: login_in(&url),
+            address: parse(format!("http://{host}:{port}"))?,
+            login: basic_login(login),
         })
     }
+}
+
+/// `USER[:PASSWORD]` from a URL as a header's value.
+fn basic_login(login: &str) -> Option<HeaderValue> {
+    let mut decoded = Vec::from_iter(percent_decode_str(login));
+    decoded.extend((!login.contains(':')).then_some(b':'));
+    let value = format!("Basic {}", BASE64_STANDARD.encode(decoded));
+    let mut value = HeaderValue::try_from(value)
+        .ok()
+        .filter(|_| !login.is_empty())?;
+    value.set_sensitive(true);
+    Some(value)
 }
 
 impl fmt::Display for Proxy {
@@ -221,6 +260,7 @@ mod tests {
             assert_eq!(proxy.to_string(), shown);
             assert_eq!(proxy.login, login.map(HeaderValue::from_static));
         }
+        assert!(Proxy::parse("one:99999").is_err());
         let error = Proxy::parse("socks5://u:secret@one")
             .unwrap_err()
             .to_string();

@@ -1,0 +1,245 @@
+//! Relative bind mounts that no agent allows. Small files become configs, and a new directory becomes
+//! a named volume.
+//!
+//! A path that an agent allows, or that a task has used, stays a bind mount. So does one with data
+//! that cannot be sent, because an empty volume would hide that data.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use super::error::ComposeError;
+use super::fields::ComposeWarnings;
+use super::mounts::{self, RelativeBind, VALUE_MAX, VolumeMount};
+use super::service::ComposeService;
+use super::{Project, label};
+use crate::core::data::LocalSource;
+
+/// A container has at most 64 mounts.
+const FILES_MAX: usize = 32;
+/// The files with which a repository keeps an empty directory.
+const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".gitignore", ".keep"];
+
+/// What is at a bind mount's source on this machine.
+enum Contents {
+    Nothing,
+    /// The source itself, or the files below it.
+    Files(Vec<(PathBuf, Vec<u8>)>),
+}
+
+/// Why a source cannot be sent.
+#[derive(Debug, thiserror::Error)]
+enum UnsentSource {
+    #[error("it cannot be read: {0}")]
+    Unreadable(#[from] io::Error),
+    #[error("{} is not a file of 1 to {VALUE_MAX} bytes", .0.display())]
+    Size(PathBuf),
+    #[error("it has more than {FILES_MAX} entries")]
+    TooMany,
+    #[error("it has files and is writable; if they are only read, add `:ro`")]
+    Writable,
+}
+
+fn read_file(path: &Path) -> Result<(PathBuf, Vec<u8>), UnsentSource> {
+    let found = fs::metadata(path)?;
+    match found.is_file() && (1..=VALUE_MAX as u64).contains(&found.len()) {
+        true => Ok((path.to_owned(), fs::read(path)?)),
+        false => Err(UnsentSource::Size(path.to_owned())),
+    }
+}
+
+fn inspect(bind: &RelativeBind) -> Result<Contents, UnsentSource> {
+    // A link without a target may lead to a disk that is not mounted.
+    match fs::symlink_metadata(&bind.path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Contents::Nothing),
+        _ if !bind.path.is_dir() => return Ok(Contents::Files(vec![read_file(&bind.path)?])),
+        _ => {}
+    }
+    let (mut files, mut directories, mut n_entries) = (Vec::new(), vec![bind.path.clone()], 0);
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory)? {
+            let path = entry?.path();
+            n_entries += 1;
+            if PLACEHOLDERS.iter().any(|it| path.ends_with(it)) {
+                continue;
+            } else if !bind.is_read_only {
+                return Err(UnsentSource::Writable);
+            } else if n_entries > FILES_MAX {
+                return Err(UnsentSource::TooMany);
+            }
+            match path.is_dir() {
+                true => directories.push(path),
+                false => files.push(read_file(&path)?),
+            }
+        }
+    }
+    files.sort();
+    Ok(if files.is_empty() {
+        Contents::Nothing
+    } else {
+        Contents::Files(files)
+    })
+}
+
+/// A path as one word. It is relative to the project, so that it survives a move of the directory.
+fn word(path: &Path, project: &Project<'_>) -> String {
+    let base = mounts::host_path(".", project).unwrap_or_default();
+    let (n_up, rest) = (base.ancestors().enumerate())
+        .find_map(|(n_up, ancestor)| Some((n_up, path.strip_prefix(ancestor).ok()?)))
+        .unwrap_or((0, path));
+    let escaped = rest
+        .as_os_str()
+        .as_encoded_bytes()
+        .iter()
+        .map(|byte| match char::from(*byte) {
+            '/' => "__".to_owned(),
+            c if c.is_ascii_alphanumeric() || "-.".contains(c) => c.to_string(),
+            _ => format!("_{byte:02x}"),
+        });
+    format!("{}{}", "_up".repeat(n_up), String::from_iter(escaped))
+}
+
+pub(super) fn attach(
+    services: &mut [ComposeService],
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) -> Result<(), ComposeError> {
+    let (present, mut replaced) = (project.present, BTreeSet::new());
+    for service in services {
+        for bind in std::mem::take(&mut service.relative_binds) {
+            let name = format!("{}_dir.{}", project.name, word(&bind.path, project));
+            let subject = format!(
+                "services.{}.volumes: no agent allows {}",
+                service.name,
+                bind.path.display()
+            );
+            let was_volume = present
+                .used
+                .contains(&LocalSource::NamedVolume(name.clone()));
+            let mut files = present
+                .apps
+                .get(&label(&service.name))
+                .into_iter()
+                .flat_map(|it| &it.secrets);
+            let own = format!("files.{}", word(&bind.path, project));
+            let was_sent = files.any(|it| {
+                it.strip_prefix(&own)
+                    .is_some_and(|rest| rest.is_empty() || rest.starts_with("__"))
+            });
+            let source = LocalSource::HostPath(bind.path.clone());
+            let is_refused = present
+                .allowed_paths
+                .as_ref()
+                .is_some_and(|all| !all.iter().any(|it| bind.path.starts_with(it)));
+            let is_unusable = is_refused && !present.used.iter().any(|it| it.overlaps(&source));
+            if !was_volume && !is_unusable && !was_sent {
+                continue;
+            }
+            let contents = match if was_volume {
+                Ok(Contents::Nothing)
+            } else {
+                inspect(&bind)
+            } {
+                Ok(contents) => contents,
+                Err(cause) => {
+                    notes.add(format!("{subject}, and it is not sent, because {cause}"));
+                    continue;
+                }
+            };
+            service
+                .volumes
+                .retain(|it| it["containerPath"] != bind.target || !it["hostPath"].is_string());
+            match contents {
+                Contents::Files(files) => notes.add(format!(
+                    "{subject}, so it is sent as {}",
+                    send(service, &bind, files, project)
+                )),
+                Contents::Nothing => {
+                    notes.add(match was_volume {
+                        true => format!(
+                            "services.{}.volumes: the data of {} stays in the named volume {name}",
+                            service.name,
+                            bind.path.display()
+                        ),
+                        false => format!(
+                            "{subject}, and it has no data, so it becomes the named volume {name}"
+                        ),
+                    });
+                    let RelativeBind {
+                        path,
+                        target,
+                        is_read_only,
+                    } = bind;
+                    service
+                        .written_volumes
+                        .extend((!is_read_only).then(|| name.clone()));
+                    service.mount_volume(
+                        &name,
+                        &VolumeMount {
+                            volume: None,
+                            target,
+                            is_read_only,
+                            no_copy: true,
+                        },
+                    );
+                    replaced.insert(path);
+                }
+            }
+        }
+    }
+    // A directory sorts directly before those below it.
+    let mut pairs = replaced.iter().zip(replaced.iter().skip(1));
+    match pairs.find(|(outer, inner)| inner.starts_with(outer)) {
+        Some((outer, inner)) => Err(ComposeError::NestedBinds {
+            outer: outer.clone(),
+            inner: inner.clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Mounts the files as configs, and returns the end of the note about that.
+fn send(
+    service: &mut ComposeService,
+    bind: &RelativeBind,
+    files: Vec<(PathBuf, Vec<u8>)>,
+    project: &Project<'_>,
+) -> String {
+    let is_executable =
+        |path: &Path| fs::metadata(path).is_ok_and(|it| it.permissions().mode() & 0o111 != 0);
+    let caveat = match files.iter().any(|(path, _)| is_executable(path)) {
+        true => "; a config is not executable, so start a script with its interpreter",
+        false => "",
+    };
+    let is_directory = bind.path.is_dir();
+    if is_directory {
+        // This hides the image's files, as the bind mount would.
+        service.parameter("mount", &mounts::anonymous_mount(&bind.target, false, true));
+    }
+    for (path, value) in files {
+        let (word, below) = (
+            word(&path, project),
+            path.strip_prefix(&bind.path).unwrap_or(&path),
+        );
+        let (source, target) = (
+            format!("{}/files/{word}", project.group),
+            format!("{}/{}", bind.target, below.display()),
+        );
+        service.mount_secret(
+            format!("files.{word}"),
+            &source,
+            target.trim_end_matches('/'),
+        );
+        service.secrets.insert(source, value);
+    }
+    format!(
+        "{}{caveat}",
+        if is_directory {
+            "read-only configs"
+        } else {
+            "a read-only config"
+        }
+    )
+}

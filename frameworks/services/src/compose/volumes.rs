@@ -1,0 +1,233 @@
+//! Chooses the kind of each volume, so that existing data stays in use.
+//!
+//! A volume of one service is a persistent volume, which reserves disk for each instance. Apps cannot
+//! share those, so any other is a named volume on the agent. A persistent volume can become a named
+//! one, which it then stays.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::error::ComposeError;
+use super::fields::ComposeWarnings;
+use super::mounts::{self, ComposeVolume, VolumeMount};
+use super::service::ComposeService;
+use super::{Project, label};
+use crate::core::data::LocalSource;
+use crate::core::options::{DATA, UPDATE_PREFIX};
+
+/// The size of a persistent volume, for which Compose has no key.
+const VOLUME_MIB: u64 = 1024;
+
+impl ComposeService {
+    fn add_persistent(&mut self, directory: &str) {
+        let persistent = json!({ "size": VOLUME_MIB });
+        self.volumes
+            .push(json!({ "containerPath": directory, "mode": "RW", "persistent": persistent }));
+    }
+
+    /// The parameter mounts the persistent volume of that name, if there is one.
+    pub(super) fn mount_volume(&mut self, name: &str, mount: &VolumeMount) {
+        let options = match (mount.is_read_only, mount.no_copy) {
+            (false, false) => "",
+            (true, false) => ":ro",
+            (false, true) => ":nocopy",
+            (true, true) => ":ro,nocopy",
+        };
+        self.parameter("volume", &format!("{name}:{}{options}", mount.target));
+    }
+
+    fn uses(&self, key: &str) -> bool {
+        self.volume_mounts
+            .iter()
+            .any(|it| it.volume.as_deref() == Some(key))
+    }
+
+    fn take_mounts(&mut self, key: Option<&str>) -> Vec<VolumeMount> {
+        self.volume_mounts
+            .extract_if(.., |it| it.volume.as_deref() == key)
+            .collect()
+    }
+}
+
+/// Gives the services their volumes.
+pub(super) fn attach(
+    services: &mut [ComposeService],
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) {
+    for (key, volume) in &project.storage.volumes {
+        let users = Vec::from_iter(services.iter_mut().filter(|it| it.uses(key)));
+        if !users.is_empty() {
+            attach_named((key, volume), users, project, notes);
+        }
+    }
+    for service in services {
+        for mount in service
+            .take_mounts(None)
+            .iter()
+            .filter(|it| !it.is_read_only)
+        {
+            keep_anonymous(service, mount, project, notes);
+        }
+    }
+}
+
+fn attach_named(
+    (key, volume): (&str, &ComposeVolume),
+    users: Vec<&mut ComposeService>,
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) {
+    let (directory, present) = (label(key), project.present);
+    // An external volume has its own data, unless it is the one that Compose would have made.
+    let is_own = !volume.is_external || volume.name == format!("{}_{key}", project.name);
+    let holders = present
+        .apps
+        .iter()
+        .filter(|(_, it)| is_own && it.persistent.contains(&directory));
+    let is_user = |app: &str| users.iter().any(|it| label(&it.name) == app);
+    let holder = holders.map(|(app, _)| app).min_by_key(|app| !is_user(app));
+    let was_named = present
+        .used
+        .contains(&LocalSource::NamedVolume(volume.name.clone()));
+    let is_on_agent = volume.is_external
+        || was_named
+        || users.len() > 1
+        || users.iter().any(|it| it.is_global())
+        || holder.is_some_and(|app| !is_user(app));
+    let hosts = BTreeSet::from_iter(users.iter().map(|it| &it.host));
+    // The framework keeps services together unless something else places them.
+    let is_placed = |it: &&mut ComposeService| {
+        it.is_global() || it.asks_for_overlap() || it.app["constraints"].is_array()
+    };
+    let may_be_apart = volume.is_external || users.iter().any(is_placed);
+    if !is_on_agent {
+        notes.add(format!(
+            "volumes.{key} becomes a persistent volume of {VOLUME_MIB} MiB for each instance"
+        ));
+    } else if may_be_apart && (hosts.len() > 1 || hosts.contains(&None)) {
+        notes.add(format!(
+            "volumes.{key} is a separate directory on each agent; to share and keep its data, give \
+             its services the same `node.hostname == NAME` in deploy.placement.constraints"
+        ));
+    }
+    let adopted = holder
+        .filter(|_| is_on_agent)
+        .map(|app| format!("{}/{app}", project.group));
+    if let Some(app) = adopted.as_ref().filter(|_| !was_named) {
+        notes.add(format!(
+            "volumes.{key} becomes the named volume {}, with the data that {app} has in it",
+            volume.name
+        ));
+    }
+    for user in users {
+        user.adoptions.extend(
+            adopted
+                .iter()
+                .map(|app| format!("{}={app}:{directory}", volume.name)),
+        );
+        if !is_on_agent {
+            user.add_persistent(&directory);
+        }
+        for mount in user.take_mounts(Some(key)) {
+            user.written_volumes
+                .extend((is_on_agent && !mount.is_read_only).then(|| volume.name.clone()));
+            user.mount_volume(
+                if is_on_agent {
+                    &volume.name
+                } else {
+                    &directory
+                },
+                &mount,
+            );
+        }
+    }
+}
+
+/// Makes an anonymous volume persistent, because Compose gives its data to the next container.
+fn keep_anonymous(
+    service: &mut ComposeService,
+    mount: &VolumeMount,
+    project: &Project<'_>,
+    notes: &ComposeWarnings,
+) {
+    if service.label(DATA) == Some("disposable") {
+        return;
+    }
+    let subject = format!(
+        "services.{}.volumes: the anonymous volume at {}",
+        service.name, mount.target
+    );
+    let directory = format!("anonymous-{}", label(&mount.target));
+    let present = project.present.apps.get(&label(&service.name));
+    let mut labels = service.app["labels"]
+        .as_object()
+        .into_iter()
+        .flat_map(|it| it.keys());
+    // Swarm, whose settings these are, starts each task with an empty one.
+    let is_for_swarm = service.is_global()
+        || service.asks_for_overlap()
+        || service.is_step()
+        || labels.any(|it| it.starts_with(UPDATE_PREFIX));
+    // A running app would be restarted, and lose the data that it has now.
+    let is_in_use = present.is_some_and(|it| it.anonymous.contains(&mount.target));
+    let is_kept =
+        present.is_some_and(|it| it.persistent.contains(&directory)) && !service.is_global();
+    let is_unique = service
+        .volumes
+        .iter()
+        .all(|it| it["containerPath"] != directory);
+    if !is_unique || (!is_kept && (is_for_swarm || is_in_use || !project.present.has_role)) {
+        return notes.add(format!(
+            "{subject} is empty after each restart; give it a name to keep its data"
+        ));
+    }
+    notes.add(format!(
+        "{subject} becomes a persistent volume of {VOLUME_MIB} MiB; for a cache, add the label {DATA}=disposable"
+    ));
+    let anonymous = mounts::anonymous_mount(&mount.target, false, mount.no_copy);
+    service.parameters.retain(|it| it["value"] != anonymous);
+    service.add_persistent(&directory);
+    service.mount_volume(&directory, mount);
+}
+
+/// Rejects a new service while the app of its earlier name still writes the same data.
+pub(super) fn check_renamed(
+    services: &[ComposeService],
+    project: &Project<'_>,
+) -> Result<(), ComposeError> {
+    let repository = |image: &str| {
+        let name = image.rsplit('/').next().unwrap_or_default();
+        name.split([':', '@']).next().unwrap_or_default().to_owned()
+    };
+    let names = BTreeSet::from_iter(services.iter().map(|it| label(&it.name)));
+    let orphans =
+        (project.present.apps.iter()).filter(|(name, it)| it.has_tasks && !names.contains(*name));
+    for (name, orphan) in orphans {
+        let app = format!("{}/{name}", project.group);
+        let is_successor = |it: &&ComposeService| {
+            let image = it.app["container"]["docker"]["image"]
+                .as_str()
+                .unwrap_or_default();
+            let adopts = !it.written_volumes.is_empty()
+                && it
+                    .adoptions
+                    .iter()
+                    .any(|it| it.contains(&format!("={app}:")));
+            !project.present.apps.contains_key(&label(&it.name))
+                && repository(image) == repository(&orphan.image)
+                && (adopts
+                    || it
+                        .written_sources()
+                        .any(|it| orphan.written.iter().any(|other| it.overlaps(other))))
+        };
+        if let Some(service) = services.iter().find(is_successor) {
+            return Err(ComposeError::SecondWriter {
+                service: service.name.clone(),
+                app,
+            });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! Keeps the records of local data current: as tasks start, volumes move and apps are deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use allotment_types::{AgentId, Timestamp};
+
+use super::{AppDataRecord, DataLocation, assign, belongs_to_agent};
+use crate::core::ServicesCore;
+use crate::core::app::AppDefinition;
+use crate::core::constraint::ConstraintFields;
+use crate::core::data::{self, LocalSource};
+use crate::core::id::{AppId, AppVersion};
+use crate::core::options::DATA;
+
+/// The locations of this many deleted apps are kept, so that they find their data if they return.
+const DELETED_MAX: usize = 1000;
+
+impl ServicesCore {
+    /// Records the locations of the app's tasks that have started. An agent may refuse a path, so a
+    /// launch alone ties the app to nothing.
+    pub(in crate::core) fn record_locations(&mut self, id: &AppId) {
+        let Some(app) = self.apps.get(id).map(|it| Arc::clone(&it.spec)) else {
+            return;
+        };
+        let sources = app.local_data();
+        // The record stays, because a rollback may bring the mounts back.
+        if sources.is_empty() {
+            return;
+        }
+        let mut record = self.data_records.get(id).cloned().unwrap_or_default();
+        if record.deleted_at.take().is_some() && !sources.iter().any(|it| record.has(it)) {
+            (record.locations, record.slots) = Default::default();
+        }
+        if self
+            .used_locations(id, |_, task| task.started_at.is_some())
+            .is_empty()
+        {
+            self.add_volume_locations(&app, &mut record);
+        }
+        self.record_started(&app, &mut record);
+        let (is_by_agent, restart_config) = (belongs_to_agent(&sources), self.restart_config(&app));
+        let known = &mut record.locations;
+        known.retain(|it| !it.is_abandoned_by(&app));
+        let started = |stays: bool| {
+            let mut used = self.used_locations(id, |instance, task| {
+                task.started_at.is_some() && self.is_staying(instance, restart_config) == stays
+            });
+            used.retain(|it| !it.is_abandoned_by(&app));
+            used
+        };
+        let (is_occupied, new) = assign(known, started(true), is_by_agent);
+        // After scaling down, the locations of the remaining instances are those in use.
+        let mut ordered = Vec::from_iter(is_occupied.into_iter().zip(known.drain(..)));
+        ordered.sort_by_key(|(is_occupied, _)| !is_occupied);
+        known.extend(ordered.into_iter().map(|(_, it)| it));
+        let mut keys = BTreeSet::from_iter(known.iter().map(|it| it.key(is_by_agent).to_owned()));
+        let others = started(false).into_iter().filter(|it| !it.is_shared);
+        for (stays, location) in
+            (new.into_iter().map(|it| (true, it))).chain(others.map(|it| (false, it)))
+        {
+            let is_unknown = keys.insert(location.key(is_by_agent).to_owned());
+            if is_unknown || (stays && known.len() < app.instances as usize) {
+                known.push(location);
+            }
+        }
+        for location in known.iter_mut().chain(record.slots.values_mut()) {
+            location.is_new_start &= app.abandons_host(&location.host);
+            let agent = location.agent.parse::<AgentId>().ok();
+            if let Some(agent) = agent.and_then(|it| self.scheduler.plan().agents.get(&it)) {
+                location.host.clone_from(&agent.hostname);
+                location.is_shared = data::is_shared_by(&sources, &ConstraintFields::of(agent));
+            }
+        }
+        (record.sources, record.is_exclusive) = (sources, app.is_labelled_exclusive());
+        if self.data_records.get(id) != Some(&record) {
+            self.save_data_record(id, Some(record));
+            self.app_demands.remove(id);
+        }
+    }
+
+    /// Records the sources and the slots of the tasks that have started.
+    fn record_started(&self, app: &AppDefinition, record: &mut AppDataRecord) {
+        let mut by_version = BTreeMap::new();
+        for instance in self.instances_of(&app.id) {
+            let Some(task) = &instance.task else {
+                continue;
+            };
+            let sources = (by_version.entry(instance.app.version))
+                .or_insert_with(|| instance.app.local_data());
+            // No agent refuses a named volume, and a task may write before its start is reported.
+            let is_used = |it: &&LocalSource| {
+                task.started_at.is_some() || matches!(it, LocalSource::NamedVolume(_))
+            };
+            record.used.extend(sources.iter().filter(is_used).cloned());
+            if task.started_at.is_some()
+                && let Some(slot) = self.slot_of(&instance.id).filter(|_| !sources.is_empty())
+            {
+                record
+                    .slots
+                    .entry(slot)
+                    .or_insert_with(|| DataLocation::of(&instance.app, sources, task));
+            }
+        }
+        record.slots.retain(|_, it| !it.is_abandoned_by(app));
+    }
+
+    /// Ties an app to its persistent volumes, also to dropped ones, or else to those that it adopts.
+    fn add_volume_locations(&self, app: &AppDefinition, record: &mut AppDataRecord) {
+        if record.locations.is_empty() {
+            let holders = self.volume_holders(&app.id).into_iter();
+            record
+                .locations
+                .extend(holders.map(|(_, it)| self.location_on(&it.agent)));
+        }
+        for adoption in app.adoptions() {
+            let is_done = record
+                .used
+                .contains(&LocalSource::NamedVolume(adoption.name.to_owned()));
+            if is_done || (adoption.app != app.id && !record.locations.is_empty()) {
+                continue;
+            }
+            for (_, source) in self.adoption_sources(&adoption) {
+                if record
+                    .locations
+                    .iter()
+                    .all(|it| it.agent != source.agent.as_str())
+                {
+                    record.locations.push(self.location_on(&source.agent));
+                }
+            }
+        }
+    }
+
+    /// Lets the apps that have a named volume on one agent follow it to another.
+    pub(in crate::core) fn follow_named_volume(&mut self, name: &str, from: &str, to: &AgentId) {
+        let (to, source) = (
+            self.location_on(to),
+            LocalSource::NamedVolume(name.to_owned()),
+        );
+        let users = self
+            .data_records
+            .iter()
+            .filter(|(_, it)| it.sources.contains(&source));
+        for (app, mut record) in Vec::from_iter(users.map(|(app, it)| (app.clone(), it.clone()))) {
+            for location in record.locations.iter_mut().chain(record.slots.values_mut()) {
+                location.follow(&record.sources, name, from, &to);
+            }
+            self.save_data_record(&app, Some(record));
+            self.dirty.insert(app);
+            self.scheduler.wake();
+        }
+    }
+
+    /// Notices agents that have started or stopped declaring a path as shared.
+    pub(in crate::core) fn record_all_locations(&mut self) {
+        for app in Vec::from_iter(self.data_records.keys().cloned()) {
+            self.record_locations(&app);
+        }
+    }
+
+    /// Keeps the locations of a deleted app if it is exclusive. Marathon's users delete an app to
+    /// start afresh, whereas `docker compose down` keeps the data.
+    pub(in crate::core) fn retire_locations(&mut self, now: Timestamp, app: &AppId) {
+        let mut record = self
+            .data_records
+            .get(app)
+            .cloned()
+            .filter(|it| it.is_exclusive);
+        if let Some(record) = &mut record {
+            record.deleted_at = Some(AppVersion(now.as_millis()));
+        }
+        let is_kept = record.is_some();
+        self.save_data_record(app, record);
+        let deleted = (self.data_records.iter()).filter_map(|(id, it)| Some((it.deleted_at?, id)));
+        if is_kept
+            && deleted.clone().count() > DELETED_MAX
+            && let Some(oldest) = deleted.min().map(|(_, id)| id.clone())
+        {
+            self.save_data_record(&oldest, None);
+        }
+    }
+
+    /// Labels the apps that release 0.2.0 imported from Compose. Later versions store a record for
+    /// each app with local data, so an app without one is older.
+    pub(in crate::core) fn protect_earlier_imports(&mut self) -> Vec<Arc<AppDefinition>> {
+        let earlier =
+            (self.history.iter_mut()).filter(|(id, _)| !self.data_records.contains_key(*id));
+        let versions = earlier.flat_map(|(_, versions)| versions.values_mut());
+        let imports = versions.filter(|it| it.resembles_unlabelled_import());
+        imports
+            .map(|app| {
+                let labels = &mut Arc::make_mut(app).labels;
+                labels.insert(DATA.to_owned(), data::EXCLUSIVE.to_owned());
+                Arc::clone(app)
+            })
+            .collect()
+    }
+}
