@@ -76,8 +76,13 @@ pub(super) fn adopt(
         return Ok(());
     }
     let owner = volume_owner::last_host_user(work_dir, persistent);
-    if has_data && owner.unwrap_or_else(|| geteuid().as_raw()) != uid {
-        return Err(AdoptionError::OtherUser);
+    // Another user's empty volume is left alone too, because that user may still write to it.
+    if owner.unwrap_or_else(|| geteuid().as_raw()) != uid {
+        return if has_data {
+            Err(AdoptionError::OtherUser)
+        } else {
+            Ok(())
+        };
     }
     if is_occupied {
         return Err(AdoptionError::Occupied);
@@ -116,6 +121,8 @@ mod tests {
         let [persistent, named, other] =
             [VOLUME, "named-volumes/1/pg", "named-volumes/1/other"].map(|it| work_dir.join(it));
         make_volume(work_dir, VOLUME).unwrap();
+        adopt(work_dir, &persistent, (&named, uid + 1)).unwrap();
+        assert_eq!(adopter(work_dir, &persistent), None);
         fs::write(persistent.join("rows"), "kept").unwrap();
         fs::create_dir_all(other.join("earlier")).unwrap();
         let to = |named, uid| adopt(work_dir, &persistent, (named, uid));
