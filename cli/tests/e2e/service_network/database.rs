@@ -47,7 +47,7 @@ impl Ledger {
              done"
         );
         std::fs::write(ledger.cluster.path("writer.sh"), writer).unwrap();
-        ledger.run("allot login $(allot team add shop daemon | cut -d ' ' -f 2) --credentials shop.pem; touch acknowledged");
+        ledger.run("allot login $(allot team add shop daemon | cut -d ' ' -f 2) --credentials shop.pem; touch acknowledged; mkdir -pm 777 shared/pg");
         ledger.import("", mounts);
         let outside = &ledger.cluster.outside;
         outside
@@ -165,4 +165,16 @@ fn postgresql_keeps_its_commits_on_a_relative_bind_mount_that_no_agent_allows() 
         "{notes}"
     );
     ledger.assert_complete("an update");
+}
+
+#[test]
+#[ignore = "needs root, docker-registry, skopeo and PostgreSQL"]
+fn postgresql_keeps_its_commits_on_a_host_path() {
+    let mounts = "./shared/pg:/var/lib/postgresql/data";
+    let mut ledger = Ledger::start(mounts);
+    ledger.run("[ -s shared/pg/pgdata/PG_VERSION ]");
+    ledger.import("EDITION=2", mounts);
+    ledger.assert_complete("an update");
+    ledger.cluster.reboot().unwrap();
+    ledger.assert_complete("a reboot");
 }
