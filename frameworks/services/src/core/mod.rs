@@ -31,7 +31,7 @@ use allotment_framework_sdk::api::Update;
 use allotment_framework_sdk::scheduling::{OfferScheduler, Workload as _};
 use allotment_framework_sdk::{Call, Event, Extras, Offer, Plan};
 use allotment_routes::publisher::RoutePublisher;
-use allotment_types::{AgentId, Effects, FrameworkId, Random, Role, TaskId, Timestamp};
+use allotment_types::{AgentId, Effects, FrameworkId, OfferId, Random, Role, TaskId, Timestamp};
 
 use api::{authorize, task_stats, view};
 pub(crate) use api::{authorize::denied_response, storage};
@@ -399,6 +399,8 @@ pub struct ServicesCore {
     caller: Option<allotment_framework_sdk::security::Caller>,
     /// Apps that wait for their dependencies to be deployed.
     held_apps: BTreeMap<AppId, HeldApp>,
+    /// The offers of the current round that only global apps may use.
+    left_to_global_apps: BTreeSet<OfferId>,
     /// The updates that are rolled back if they fail.
     rollback_watches: BTreeMap<AppId, rollback::RollbackWatch>,
     next_deployment: u64,
@@ -463,6 +465,7 @@ impl ServicesCore {
             dry_run: None,
             caller: None,
             held_apps: BTreeMap::new(),
+            left_to_global_apps: BTreeSet::new(),
             rollback_watches: BTreeMap::new(),
             next_deployment: 0,
             last_version: AppVersion::default(),

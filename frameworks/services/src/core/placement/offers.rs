@@ -19,6 +19,7 @@ use crate::core::launch::InstanceParts;
 use crate::core::locations::DataPlacement;
 use crate::core::place::{self, CandidateOffer, OfferDeclineReason};
 use crate::core::pod::PodContainerTask;
+use crate::core::policies::HEAD_START_REFUSAL;
 use crate::core::record::LAUNCH_STORED_MAX;
 use crate::core::spread::Spread;
 
@@ -72,6 +73,16 @@ impl ServicesCore {
         turns
             .make_contiguous()
             .sort_by_key(|(app, _)| !is_global(self, app));
+        self.left_to_global_apps.clear();
+        let global_apps = turns.iter().take_while(|(app, _)| is_global(self, app));
+        for (app, _) in Vec::from_iter(global_apps) {
+            for candidate in &mut candidates {
+                if self.has_head_start(app, candidate.offer) {
+                    candidate.offer.refuse_for(HEAD_START_REFUSAL);
+                    self.left_to_global_apps.insert(candidate.offer.id.clone());
+                }
+            }
+        }
         let (mut launches, mut len) = (0, 0);
         let mut starved = Vec::new();
         let mut counts: BTreeMap<AppId, PerAgent> = BTreeMap::new();
@@ -268,9 +279,9 @@ impl ServicesCore {
         candidate: &CandidateOffer,
         (peers, placement): (&PeerInstances<'_>, &DataPlacement),
     ) -> Result<(), OfferDeclineReason> {
-        if candidate.offer.role != *role
-            || (candidate.earmark().is_some() && !candidate.is_for(spec) && !spec.is_global())
-        {
+        let is_for_others = (candidate.earmark().is_some() && !candidate.is_for(spec))
+            || self.left_to_global_apps.contains(&candidate.offer.id);
+        if candidate.offer.role != *role || (is_for_others && !spec.is_global()) {
             return Err(OfferDeclineReason::UnfulfilledRole);
         }
         let targets = self

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::api::{Offer, TaskState};
 use allotment_framework_sdk::demand::AgentGroup;
 use allotment_proto::pools;
 use allotment_types::{AgentId, Timestamp};
@@ -24,11 +24,18 @@ const UNREACHABLE_MAX: Duration = Duration::from_secs(900);
 /// The record of an ended instance is kept for this long after its end if its agent is gone.
 const ENDED_KEPT_FOR: Duration = Duration::from_secs(7 * 86_400);
 
+/// How long the apps of other roles leave a new vacancy to a global app. The master learns of its
+/// demand only after it has offered the agent to them.
+const HEAD_START: Duration = Duration::from_secs(3);
+/// Their refusal lasts this long, so that they get the rest of the agent soon.
+pub(in crate::core) const HEAD_START_REFUSAL: Duration = Duration::from_millis(200);
+
 #[derive(Debug, Default)]
 pub(super) struct GlobalPlacement {
     /// The agents of the plan as this version of the app sees them.
     agents: Option<(AppVersion, Arc<BTreeMap<AgentId, AgentFit>>)>,
     vacant: BTreeSet<AgentId>,
+    head_start_until: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,7 +101,17 @@ impl ServicesCore {
         state.map(|it| &it.global.vacant)
     }
 
-    /// Those agents, as demand that gives each one instance.
+    /// Whether a global app of another role is about to ask for this offer's agent.
+    pub(in crate::core) fn has_head_start(&self, app: &AppId, offer: &Offer) -> bool {
+        self.apps.get(app).is_some_and(|state| {
+            let global = &state.policy.global;
+            self.now < global.head_start_until
+                && global.vacant.contains(&offer.agent)
+                && self.role_of(&state.spec) != offer.role
+        })
+    }
+
+    /// The vacant agents, as demand that gives each one instance.
     pub(in crate::core) fn vacancies_as_demand(
         &self,
         spec: &AppDefinition,
@@ -223,8 +240,9 @@ impl ServicesCore {
         if let Some(state) = self.policy_state_mut(app) {
             let is_new = !vacant.is_subset(&state.global.vacant);
             let agents = Some((spec.version, agents));
-            state.global = GlobalPlacement { agents, vacant };
+            (state.global.agents, state.global.vacant) = (agents, vacant);
             if is_new {
+                state.global.head_start_until = now + HEAD_START;
                 self.scheduler.wake();
             }
         }

@@ -16,6 +16,8 @@ mod recurring;
 pub mod stale;
 pub(super) mod status;
 
+pub(super) use global::HEAD_START_REFUSAL;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

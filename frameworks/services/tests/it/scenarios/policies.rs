@@ -167,6 +167,24 @@ fn a_global_app_follows_the_agents_that_suit_it() {
 }
 
 #[test]
+fn waiting_apps_leave_a_new_agent_to_a_global_app_of_another_role() {
+    let mut w = ServicesScenario::new().agent("a1", "cpus:4; mem:1000; ports:[31000-31099]");
+    send_plan(&mut w);
+    let mut global = app("/alpha/shipper", 1, &json!({"ALLOT_GLOBAL": "true"}));
+    global["role"] = json!("alpha");
+    put(&mut w, "/v2/apps/alpha/shipper", &global);
+    let mut filler = app("/filler", 9, &json!({}));
+    filler["mem"] = json!(500);
+    put(&mut w, "/v2/apps/filler", &filler);
+    w.add_agent("a2", "cpus:4; mem:1000; ports:[31000-31099]", &[]);
+    send_plan(&mut w);
+    w.run_for(5);
+    let why = w.why("/alpha/shipper").to_string();
+    assert!(!why.contains("no instance yet"), "{why}");
+    assert_eq!(w.tasks_per_agent(), BTreeMap::from([("a1", 2), ("a2", 2)]));
+}
+
+#[test]
 fn a_paused_update_stays_paused_in_a_failover_until_it_is_promoted() {
     let mut w = cluster();
     put(
