@@ -6,7 +6,7 @@
 //! - [`members`]: the masters of each cluster. [`updates`]: follows changes of masters and CAs.
 //! - [`channel`]: common connection settings, and the cause of a failed connection.
 //! - [`enroll`]: obtains certificates, with a token or with an older certificate.
-//! - [`host`]: the machine's disk and MTU.
+//! - [`host`]: the machine's disk and MTU. [`disk`]: the faults of a component's disk.
 //! - [`guard`]: authenticates and authorizes the callers of a serving component.
 //! - [`mesos`]: code that the Mesos HTTP APIs of masters and agents share.
 //!
@@ -16,6 +16,7 @@
 pub mod apps;
 pub mod audit;
 pub mod channel;
+pub mod disk;
 pub mod enroll;
 pub mod guard;
 pub mod host;

@@ -14,6 +14,11 @@ pub const HEIR: &str = "allot-heir";
 pub const SPREAD: &str = "allot-spread";
 /// Metadata of every rejection by a master that is not the leader: the leader's `http://host:port`.
 pub const LEADER: &str = "allot-leader";
+/// The metadata key with which a request to remove the leading master makes it step down first.
+pub const HAND_OVER: &str = "allot-hand-over";
+/// The namespace whose keys are the ids of retired masters, in hexadecimal. Once such a master is
+/// removed, it cannot join again with its data directory.
+pub const RETIRED_MASTERS_NAMESPACE: &str = "allotment/retired-masters";
 
 /// The message prefix of the FAILED_PRECONDITION from a master that is not the leader. The call had
 /// no effect.
