@@ -38,6 +38,12 @@ const STEP_DOWN_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for deleting the key. After it, the key is left to expire with its lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often an [`ElectionVeto`] is asked.
+const VETO_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the reason why this process must not lead now. It must not block.
+pub(crate) type ElectionVeto = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
 /// How long a call waits for a master at least, however short the lease is.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
@@ -150,6 +156,15 @@ pub struct Election {
 impl Election {
     /// Starts competing for a key of `store`.
     pub fn start(store: Store, config: ElectionConfig) -> Self {
+        Self::start_with_veto(store, config, None)
+    }
+
+    /// While `veto` gives a reason, this process gives up its lease and only follows.
+    pub(crate) fn start_with_veto(
+        store: Store,
+        config: ElectionConfig,
+        veto: Option<ElectionVeto>,
+    ) -> Self {
         let unknown = LeaderState::Unknown("the masters have not been contacted yet".to_owned());
         let (publish, state) = watch::channel(unknown);
         let (commands, received) = mpsc::channel(1);
@@ -163,6 +178,7 @@ impl Election {
             clock: SdkClock::start(),
             state: publish,
             is_stuck: Arc::default(),
+            veto,
         };
         Self {
             leader_state: state,
@@ -278,6 +294,8 @@ enum ElectionAttempt {
     Failed(StoreError),
     /// The key's value is not a candidate record.
     InvalidRecord,
+    /// The key is free, but this process must not take it, for this reason.
+    Vetoed(String),
 }
 
 /// The reason why this process is no longer the leader.
@@ -295,6 +313,7 @@ struct ElectionTask {
     clock: SdkClock,
     state: watch::Sender<LeaderState>,
     is_stuck: Arc<AtomicBool>,
+    veto: Option<ElectionVeto>,
 }
 
 type ElectionCommands = mpsc::Receiver<ElectionCommand>;
@@ -348,12 +367,18 @@ impl ElectionTask {
                 ElectionAttempt::InvalidRecord => true,
                 ElectionAttempt::Won(_)
                 | ElectionAttempt::HeldByOther(_)
-                | ElectionAttempt::Retry => false,
+                | ElectionAttempt::Retry
+                | ElectionAttempt::Vetoed(_) => false,
             };
             self.is_stuck.store(is_stuck, Ordering::Relaxed);
             match attempt {
                 ElectionAttempt::Won(held_lease) => return Ok(held_lease),
                 ElectionAttempt::Retry => {}
+                ElectionAttempt::Vetoed(reason) => {
+                    self.publish(LeaderState::Unknown(reason));
+                    self.release_key().await;
+                    pause(VETO_INTERVAL, commands).await?;
+                }
                 ElectionAttempt::HeldByOther(leader) => {
                     retry = RETRY.first;
                     self.follow(&leader);
@@ -431,6 +456,9 @@ impl ElectionTask {
                 None => return ElectionAttempt::InvalidRecord,
             },
         };
+        if let Some(reason) = self.veto.as_ref().and_then(|veto| veto()) {
+            return ElectionAttempt::Vetoed(reason);
+        }
         match self.write_lease(expected).await {
             Ok(held_lease) => ElectionAttempt::Won(held_lease),
             Err(StoreError::Conflict { .. }) => ElectionAttempt::Retry,
@@ -505,9 +533,11 @@ impl ElectionTask {
         if self.clock.now() < held_lease.until {
             self.state.send_replace(LeaderState::Leads);
         }
+        let mut vetoed = std::pin::pin!(self.wait_for_veto());
         loop {
             let renewed = tokio::select! {
                 biased;
+                reason = &mut vetoed => return LeadershipEnd::Lost(reason),
                 () = tokio::time::sleep_until(self.clock.instant(held_lease.until)) => {
                     return LeadershipEnd::Lost(format!("the lease could not be renewed in time: {problem}"));
                 }
@@ -538,6 +568,16 @@ impl ElectionTask {
                 }
             }
         }
+    }
+
+    async fn wait_for_veto(&self) -> String {
+        while let Some(veto) = &self.veto {
+            tokio::time::sleep(VETO_INTERVAL).await;
+            if let Some(reason) = veto() {
+                return reason;
+            }
+        }
+        std::future::pending().await
     }
 
     async fn renew(&self, held_lease: &HeldLease) -> Result<HeldLease, StoreError> {

@@ -11,7 +11,6 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::explanation::{Query, Report};
-use super::metrics::Metrics;
 use super::process::{Leader, Process, Status};
 use super::replication::{self, ReplicatedDirectory};
 use super::routes::{Access, Audit, Routes, RuntimeRouteKind, Scope};
@@ -47,8 +46,9 @@ async fn health<S: Service>(State(process): State<Arc<Process<S>>>) -> Response 
     let status = process.status().borrow().clone();
     let directory = process.service.directory();
     let stall = directory.and_then(ReplicatedDirectory::stall);
+    let sickness = directory.and_then(ReplicatedDirectory::sickness);
     let mut code = StatusCode::OK;
-    let mut body = match (status, process.obstacle().or(stall)) {
+    let mut body = match (status, sickness.or_else(|| process.obstacle()).or(stall)) {
         (Status::Leading, None) => json!({ "healthy": true }),
         (Status::Standby(leader), None) => json!({ "healthy": true, "leader": leader }),
         (Status::Waiting(reason), None) => json!({ "healthy": true, "waiting": reason }),
@@ -60,6 +60,9 @@ async fn health<S: Service>(State(process): State<Arc<Process<S>>>) -> Response 
     body["version"] = env!("CARGO_PKG_VERSION").into();
     if let Some(directory) = directory {
         body["replica"] = directory.replica_id().into();
+        if let Some(disk) = directory.disk_health() {
+            body["disk"] = json!(disk);
+        }
         if let Some(group) = directory.group() {
             body["replicas"] = json!(group);
         }
@@ -67,8 +70,15 @@ async fn health<S: Service>(State(process): State<Arc<Process<S>>>) -> Response 
     (code, Json(body)).into_response()
 }
 
-async fn metrics<S: Service>(State(process): State<Arc<Process<S>>>) -> Metrics {
-    process.metrics().await
+async fn metrics<S: Service>(State(process): State<Arc<Process<S>>>) -> Response {
+    let disks = process
+        .service
+        .directory()
+        .map(ReplicatedDirectory::disk_healths);
+    process
+        .metrics()
+        .await
+        .with_disks(&disks.unwrap_or_default())
 }
 
 #[derive(Deserialize)]

@@ -5,6 +5,7 @@
 
 use tokio::runtime::{Builder, Runtime};
 
+use crate::election::ElectionVeto;
 use crate::{Election, ElectionConfig, Store};
 
 /// The election stops when this is dropped.
@@ -15,6 +16,7 @@ impl ElectionThread {
     pub(super) fn start(
         store: &Store,
         config: ElectionConfig,
+        veto: Option<ElectionVeto>,
     ) -> std::io::Result<(Self, Election)> {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder
@@ -23,7 +25,7 @@ impl ElectionThread {
             .enable_all()
             .build()?;
         let entered = runtime.enter();
-        let election = Election::start(store.with_own_connection(), config);
+        let election = Election::start_with_veto(store.with_own_connection(), config, veto);
         drop(entered);
         Ok((Self(Some(runtime)), election))
     }

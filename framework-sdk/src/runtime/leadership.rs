@@ -22,6 +22,7 @@ use super::running::stop_requested;
 use super::service::{Service, Term};
 use super::storage::{Storage, StorageContext, StorageError, exceeded_limit};
 use crate::clock::wall_clock;
+use crate::election::ElectionVeto;
 use crate::{Election, ElectionConfig, LeaderState, default_role};
 
 /// How long a process with a locked storage waits for the election before the lock alone decides.
@@ -65,15 +66,17 @@ pub(super) async fn run<S: Service>(
         url: process.url.clone(),
         alone: config.alone,
     };
+    let directory = process.service.directory().cloned();
+    let veto = directory.map(|it| Arc::new(move || it.abandon_if_sick()) as ElectionVeto);
     // Only a replicated directory holds enough state for one step to outlast the lease.
     let (_thread, mut election) = if process.service.directory().is_some() && !config.alone {
-        let started = ElectionThread::start(&process.store, election_config);
+        let started = ElectionThread::start(&process.store, election_config, veto);
         let (thread, election) = started.context("cannot start the election's thread")?;
         (Some(thread), election)
     } else {
         (
             None,
-            Election::start(process.store.clone(), election_config),
+            Election::start_with_veto(process.store.clone(), election_config, veto),
         )
     };
     let result = tokio::select! {
@@ -130,6 +133,15 @@ async fn participate<S: Service>(
                 }
                 let end = lead(process, location, election, stop).await;
                 yielded = None;
+                // Another replica takes over after an error that a sick disk explains.
+                let sickness = (process.service.directory()).and_then(|it| it.abandon_if_sick());
+                let end = match (end, sickness) {
+                    (Err(error) | Ok(LeaderTermEnd::Failed(error)), Some(reason)) => {
+                        warn!(error = format!("{error:#}"), "the term has ended");
+                        Ok(LeaderTermEnd::Yielded(reason))
+                    }
+                    (end, _) => end,
+                };
                 let end = end.or_else(|error| {
                     exceeded_limit(&error)
                         .map(LeaderTermEnd::Unwritable)
@@ -299,18 +311,21 @@ async fn take_over<S: Service>(
     if !S::Storage::IS_LOCKED || matches!(*process.status().borrow(), Status::Standby(_)) {
         process.set_status(Status::Waiting("this process is taking over".to_owned()));
     }
-    let loaded = load(process, location).await.map_err(|error| match error {
-        StorageError::Taken(reason) if S::Storage::IS_LOCKED => LeaderTermEnd::Locked(reason),
-        StorageError::Taken(reason) => LeaderTermEnd::Lost(reason),
-        StorageError::Fatal(error)
-            if S::Storage::IS_LOCKED
-                && term.as_ref().is_some_and(|it| it.report_damage(&error)) =>
-        {
-            LeaderTermEnd::Yielded(format!("{error:#}"))
+    let (parts, channel, tasks) = match load(process, location).await {
+        Ok(loaded) => loaded,
+        Err(StorageError::Taken(reason)) if S::Storage::IS_LOCKED => {
+            return Err(LeaderTermEnd::Locked(reason));
         }
-        StorageError::Fatal(error) => LeaderTermEnd::Failed(error),
-    });
-    let (parts, channel, tasks) = loaded?;
+        Err(StorageError::Taken(reason)) => return Err(LeaderTermEnd::Lost(reason)),
+        Err(StorageError::Fatal(error)) => {
+            return Err(match term.as_ref().filter(|_| S::Storage::IS_LOCKED) {
+                Some(term) if term.report_damage(&error).await => {
+                    LeaderTermEnd::Yielded(format!("{error:#}"))
+                }
+                _ => LeaderTermEnd::Failed(error),
+            });
+        }
+    };
     if let Some(term) = term {
         term.activate(&|reason| process.set_blocked(reason)).await?;
     }

@@ -1,10 +1,12 @@
 //! The contents of `/metrics`.
 
+use allotment_client::disk::DiskHealth;
 use axum::response::{IntoResponse, Response};
 use http::header;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -53,7 +55,23 @@ pub struct Metrics {
 
 impl IntoResponse for Metrics {
     fn into_response(self) -> Response {
+        self.with_disks(&[])
+    }
+}
+
+impl Metrics {
+    /// The response, with a series for each fault.
+    pub(super) fn with_disks(self, disks: &[DiskHealth]) -> Response {
         let mut registry = Registry::with_prefix(self.prefix);
+        if !disks.is_empty() {
+            let faults = Family::<Vec<(&str, String)>, Gauge>::default();
+            for disk in disks {
+                faults
+                    .get_or_create(&disk.labels())
+                    .set(disk.is_active.into());
+            }
+            registry.register(DiskHealth::METRIC, DiskHealth::METRIC_HELP, faults);
+        }
         for Metric {
             name,
             help,

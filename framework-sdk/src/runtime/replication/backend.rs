@@ -9,15 +9,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use allotment_proto::allot::ReplicaWrite;
-use allotment_proto::allot::replication_change::Change;
-use bytes::Bytes;
 use redb::backends::FileBackend;
-use redb::{BackendError, StorageBackend};
+use redb::{BackendError, ReadableDatabase as _, StorageBackend, TableDefinition};
 
 use super::error::ReplicationError;
 use super::log::ChangeLog;
-use super::tree::BLOCK_LEN;
+use super::position::Position;
+
+/// The term and sequence of the last commit. It is part of that commit, so it also tells when redb
+/// has gone back to the one before.
+const POSITION: TableDefinition<'_, (), (u64, u64)> = TableDefinition::new("allot-position");
 
 /// Commits the transactions of a database. The default one has no replicas.
 #[derive(Debug, Clone, Default)]
@@ -33,10 +34,26 @@ impl DatabaseCommitter {
     /// # Errors
     /// The local disk failed, or the term has ended.
     pub fn commit(&self, transaction: redb::WriteTransaction) -> Result<(), redb::CommitError> {
+        let next = self
+            .log
+            .as_ref()
+            .and_then(|log| Some((log, log.next_position()?)));
+        if let Some((log, position)) = next {
+            let stored: Result<(), redb::Error> = (|| {
+                (transaction.open_table(POSITION)?)
+                    .insert((), (position.term, position.sequence))?;
+                Ok(log.write_hint(position)?)
+            })();
+            stored.map_err(|error| redb::StorageError::Io(io::Error::other(error)))?;
+        }
         self.is_committing.store(true, Ordering::Relaxed);
         let result = transaction.commit();
         self.is_committing.store(false, Ordering::Relaxed);
-        result
+        result?;
+        if let Some((log, position)) = next {
+            log.position.send_replace(position);
+        }
+        Ok(())
     }
 
     /// Like [`ReplicatedDirectory::mirror`](super::ReplicatedDirectory::mirror), but it blocks.
@@ -55,61 +72,80 @@ impl DatabaseCommitter {
             Ok(())
         } else {
             log.mirror(&paths)
+                .inspect_err(|error| log.tree.report(error))
         }
     }
 }
 
+/// Opens or creates the term's database, and verifies all of it.
+pub(super) fn open(
+    log: &Arc<ChangeLog>,
+    cache_len: usize,
+) -> Result<(redb::Database, DatabaseCommitter), redb::DatabaseError> {
+    let file = super::checked_file::open_private(&log.tree.main_file());
+    let file = file.inspect_err(|error| log.tree.disk.report_io(error))?;
+    super::local::sync_directory(&log.tree.root)?;
+    let committer = DatabaseCommitter {
+        log: Some(Arc::clone(log)),
+        is_committing: Arc::default(),
+    };
+    let backend = ReplicatingBackend {
+        file: FileBackend::new(file)?,
+        log: Arc::clone(log),
+        is_committing: Arc::clone(&committer.is_committing),
+    };
+    let mut builder = redb::Builder::new();
+    builder.set_cache_size(cache_len);
+    builder.set_check_integrity_on_open(true);
+    let database = builder
+        .create_with_backend(backend)
+        .map_err(|error| match error {
+            redb::DatabaseError::Storage(redb::StorageError::Corrupted(reason)) => {
+                let reason =
+                    format!("{reason}; unless another replica has a copy, restore a backup");
+                redb::StorageError::Corrupted(reason).into()
+            }
+            other => other,
+        })?;
+    let position = stored_position(&database).map_err(io::Error::other)?;
+    if log.file()?.hint() != position {
+        log.write_hint(position)?;
+    }
+    log.position.send_replace(position);
+    Ok((database, committer))
+}
+
+fn stored_position(database: &redb::Database) -> Result<Position, redb::Error> {
+    let table = match database.begin_read()?.open_table(POSITION) {
+        Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Position::default()),
+        table => table?,
+    };
+    let (term, sequence) = table.get(())?.map(|it| it.value()).unwrap_or_default();
+    Ok(Position { term, sequence })
+}
+
 #[derive(Debug)]
-pub(super) struct ReplicatingBackend {
+struct ReplicatingBackend {
+    /// It only holds the lock. The log's checked file is opened at the first read or write, when
+    /// no other process can change the file.
     file: FileBackend,
     log: Arc<ChangeLog>,
     is_committing: Arc<AtomicBool>,
 }
 
-impl ReplicatingBackend {
-    pub(super) fn new(file: FileBackend, log: Arc<ChangeLog>) -> (Self, DatabaseCommitter) {
-        let committer = DatabaseCommitter {
-            log: Some(Arc::clone(&log)),
-            is_committing: Arc::default(),
-        };
-        let is_committing = Arc::clone(&committer.is_committing);
-        (
-            Self {
-                file,
-                log,
-                is_committing,
-            },
-            committer,
-        )
-    }
-}
-
 impl StorageBackend for ReplicatingBackend {
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.log
-            .write_database(|| self.file.set_len(len), || Change::Resize(len))
+        self.log.resize_database(len)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        for (offset, part) in (offset..).step_by(BLOCK_LEN).zip(data.chunks(BLOCK_LEN)) {
-            let change = || {
-                let (data, upload) = (Bytes::copy_from_slice(part), None);
-                Change::Write(ReplicaWrite {
-                    offset,
-                    data,
-                    upload,
-                })
-            };
-            self.log
-                .write_database(|| self.file.write(offset, part), change)?;
-        }
-        Ok(())
+        self.log.write_database(offset, data)
     }
 
     /// The replicas sync while this machine does.
     fn sync_data(&self) -> io::Result<()> {
         let barrier = self.log.lock().push_barrier();
-        self.file.sync_data()?;
+        self.log.writable_file()?.sync()?;
         if self.is_committing.load(Ordering::Relaxed) {
             self.log.wait_for(barrier).map_err(io::Error::other)?;
         }
@@ -121,10 +157,11 @@ impl StorageBackend for ReplicatingBackend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read(offset, out)
+        self.log.file()?.read(offset, out)
     }
 
     fn close(&self) -> io::Result<()> {
+        self.log.opened_file().inspect(|it| it.close());
         self.file.close()
     }
 

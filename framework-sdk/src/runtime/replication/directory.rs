@@ -1,21 +1,23 @@
 //! The handle to a replicated data directory, and how its process enters the group.
 
-use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use redb::backends::FileBackend;
+use allotment_client::disk::DiskFaultKind;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::backend::{DatabaseCommitter, ReplicatingBackend};
+use super::backend::{self, DatabaseCommitter};
+use super::checked_file::CheckedFile;
 use super::error::{ReplicationError, blocking};
 use super::group::{Admission, GroupMember, LocalReplica, ReplicaGroup, StartPolicy};
 use super::local::{FORCE_START_FILE, sync_directory, unless_missing};
 use super::lock;
 use super::log::ChangeLog;
+use super::position::Position;
 use super::registry::{GroupRecord, GroupRegistry, RETRY_PAUSE};
 use super::tree::DataTree;
 use crate::runtime::{Config, Metric};
@@ -29,14 +31,27 @@ use crate::{Store, StoreError};
 pub struct DirectoryLayout {
     database: Option<&'static str>,
     includes: fn(&Path) -> bool,
+    is_write_once: fn(&Path) -> bool,
 }
 
 impl DirectoryLayout {
     /// `includes` selects regular files and directories by their relative paths. A follower
     /// deletes those that the leader lacks, so it must not select credentials.
     pub const fn files(includes: fn(&Path) -> bool) -> Self {
-        let database = None;
-        Self { database, includes }
+        Self {
+            database: None,
+            includes,
+            is_write_once: |_| false,
+        }
+    }
+
+    /// Selects the files that the framework only replaces, appends to, or deletes with
+    /// [`ReplicatedDirectory::remove`]. Any other change of them counts as damage. The other files
+    /// count as damaged only if their contents change while their size and time do not.
+    #[must_use]
+    pub const fn with_write_once(mut self, is_write_once: fn(&Path) -> bool) -> Self {
+        self.is_write_once = is_write_once;
+        self
     }
 
     /// Adds a redb database with this file name.
@@ -63,8 +78,10 @@ pub(super) struct SharedDirectory {
     pub(super) term: watch::Sender<Option<Arc<ChangeLog>>>,
     /// Held by the follower or by the term, whichever may write to the directory.
     pub(super) write_permit: Arc<tokio::sync::Mutex<()>>,
-    /// Why the storage could not be opened. A leader's copy repairs it.
-    pub(super) damage: Mutex<Option<String>>,
+    /// The database of the current term or stream.
+    pub(super) scrubbed: Mutex<Weak<CheckedFile>>,
+    /// The last position that this process has acknowledged, as the leader or to one.
+    pub(super) acknowledged: Mutex<Option<Position>>,
     /// Why commits are waiting.
     pub(super) stall: Mutex<Option<String>>,
 }
@@ -92,14 +109,16 @@ impl ReplicatedDirectory {
     ) -> Result<Self, ReplicationError> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
         let root = created.and_then(|()| fs::canonicalize(path));
-        let tree = DataTree {
-            root: root.map_err(ReplicationError::io("create the data directory", path))?,
-            database: layout.database.map(str::to_owned),
-            includes: layout.includes,
-        };
+        let root = root.map_err(ReplicationError::io("create the data directory", path))?;
+        let mut tree = DataTree::new(root, layout.database.map(str::to_owned), layout.includes);
+        tree.is_write_once = layout.is_write_once;
+        let local = tree.initialize()?;
+        if local.has_peers {
+            tree.discard_damaged_settings();
+        }
         let has_database = layout.database.is_some();
         Ok(Self(Arc::new(SharedDirectory {
-            local: watch::Sender::new(tree.initialize()?),
+            local: watch::Sender::new(local),
             tree,
             policy: StartPolicy {
                 joins,
@@ -109,7 +128,8 @@ impl ReplicatedDirectory {
             record: watch::Sender::default(),
             term: watch::Sender::default(),
             write_permit: Arc::default(),
-            damage: Mutex::default(),
+            scrubbed: Mutex::default(),
+            acknowledged: Mutex::default(),
             stall: Mutex::default(),
         })))
     }
@@ -129,7 +149,8 @@ impl ReplicatedDirectory {
         self.0.record.borrow().group.clone()
     }
 
-    /// Opens or creates the database. Call it from [`Storage::open`](crate::runtime::Storage::open).
+    /// Opens or creates the database, and verifies all of it. Call it from
+    /// [`Storage::open`](crate::runtime::Storage::open).
     ///
     /// # Errors
     /// It is locked or corrupt, the layout has none, or this process is not taking over.
@@ -138,20 +159,14 @@ impl ReplicatedDirectory {
         cache_len: usize,
     ) -> Result<(redb::Database, DatabaseCommitter), redb::DatabaseError> {
         let invalid = |reason: &str| std::io::Error::other(reason.to_owned());
-        let path = self.0.tree.database_path();
-        let path = path.ok_or_else(|| invalid("the directory's layout has no database"))?;
-        let log = self
-            .log()
-            .ok_or_else(|| invalid("this process is not the leader"))?;
-        let mut options = File::options();
-        options.read(true).write(true).create(true).truncate(false);
-        let file = FileBackend::new(options.mode(0o600).open(path)?)?;
-        sync_directory(self.root())?;
-        let (backend, committer) = ReplicatingBackend::new(file, log);
-        let database = redb::Builder::new()
-            .set_cache_size(cache_len)
-            .create_with_backend(backend)?;
-        Ok((database, committer))
+        if self.0.tree.database.is_none() {
+            return Err(invalid("the directory's layout has no database").into());
+        }
+        let log = self.log();
+        backend::open(
+            &log.ok_or_else(|| invalid("this process is not the leader"))?,
+            cache_len,
+        )
     }
 
     /// Makes the replicas' copies of a file or tree below [`Self::root`] equal to the local one,
@@ -165,7 +180,53 @@ impl ReplicatedDirectory {
             return Ok(());
         };
         let log = self.log().ok_or(ReplicationError::NotLeader)?;
-        blocking(move || log.mirror(&[path])).await
+        self.0.tree.run(move |_| log.mirror(&[path])).await
+    }
+
+    /// Reads a file or tree below [`Self::root`], and compares it with what was written. Call it
+    /// before you use the contents. Paths that are not replicated pass. Blocks.
+    ///
+    /// # Errors
+    /// [`ReplicationError::DamagedFile`], after which another replica takes over if there is one.
+    pub fn verify(&self, path: &Path) -> Result<(), ReplicationError> {
+        let tree = &self.0.tree;
+        let files = tree.relative(path).map(|start| tree.files_below(&start));
+        let mut files = files.transpose()?.into_iter().flatten();
+        let checked = files.try_for_each(|file| tree.check_file(&file, None).map(drop));
+        // The consequences of the error must not be committed.
+        checked.inspect_err(|_| drop(self.abandon_if_sick()))
+    }
+
+    /// Tests the disk now. Call it after a write below [`Self::root`] has failed: if the disk is
+    /// sick and another replica can take over, the term ends before the failure can be committed.
+    pub async fn test_disk(&self) {
+        let disk = self.0.tree.disk.clone();
+        blocking(move || disk.probe()).await;
+        self.abandon_if_sick();
+    }
+
+    /// Removes a file or tree below [`Self::root`], if it exists. [Mirror](Self::mirror) the path
+    /// afterwards. Blocks.
+    ///
+    /// # Errors
+    /// It cannot be removed.
+    pub fn remove(&self, path: &Path) -> std::io::Result<()> {
+        match self.0.tree.relative(path) {
+            Some(relative) => self.0.tree.remove(&relative)?,
+            None => super::local::remove_any(path)?,
+        }
+        self.forget_deleted_damage();
+        Ok(())
+    }
+
+    /// A single copy is healthy again once its damaged files are gone. Blocks.
+    pub(super) fn forget_deleted_damage(&self) {
+        let tree = &self.0.tree;
+        let is_damaged =
+            (tree.disk.content_fault()).is_some_and(|it| it.kind == DiskFaultKind::Damaged);
+        if is_damaged && !self.has_peers() && !tree.has_damaged_files() {
+            tree.disk.on_repaired();
+        }
     }
 
     /// As [`GroupRegistry::hand_over`].
@@ -179,6 +240,10 @@ impl ReplicatedDirectory {
 
     pub(super) fn log(&self) -> Option<Arc<ChangeLog>> {
         self.0.term.borrow().clone()
+    }
+
+    pub(super) fn local(&self) -> LocalReplica {
+        self.0.local.borrow().clone()
     }
 
     /// Whether another replica may exist, in which case only the election may decide who leads.
@@ -229,8 +294,7 @@ impl ReplicatedDirectory {
     }
 
     pub(super) async fn load(&self) -> Result<LocalReplica, ReplicationError> {
-        let tree = self.0.tree.clone();
-        let local = blocking(move || tree.load()).await?;
+        let local = self.0.tree.run(DataTree::load).await?;
         self.0.local.send_replace(local.clone());
         Ok(local)
     }
@@ -242,7 +306,7 @@ impl ReplicatedDirectory {
         term: u64,
         has_peers: bool,
     ) -> Result<(), ReplicationError> {
-        let (tree, before) = (self.0.tree.clone(), self.0.local.borrow().clone());
+        let before = self.local();
         let group = Some(group.to_owned());
         let local = LocalReplica {
             group,
@@ -251,7 +315,8 @@ impl ReplicatedDirectory {
             ..before.clone()
         };
         if local != before {
-            let saved = blocking(move || tree.save(&local).map(|()| local)).await?;
+            let save = move |tree: &DataTree| tree.save(&local).map(|()| local);
+            let saved = self.0.tree.run(save).await?;
             self.0.local.send_replace(saved);
         }
         Ok(())
@@ -324,10 +389,15 @@ impl ReplicatedDirectory {
             std::future::pending().await
         });
         tasks.spawn(self.clone().follow_leaders());
+        tasks.spawn(self.clone().scrub());
+        let reporting = self.clone().report_disk();
+        tasks.spawn(async { match reporting.await {} });
+        let probing = self.0.tree.disk.start_probing();
+        probing.map_err(ReplicationError::io("start a thread to check", self.root()))?;
         Ok((key, tasks))
     }
 
-    /// Founds or joins a group if the directory is empty or forced. Any other directory needs no
+    /// Founds or joins a group if the directory is empty or forced. A single copy needs no
     /// master to start. Returns false if it must wait.
     async fn enter_group(
         &self,
@@ -336,7 +406,8 @@ impl ReplicatedDirectory {
     ) -> Result<bool, ReplicationError> {
         let (policy, force_file) = (self.0.policy, self.root().join(FORCE_START_FILE));
         let (mut local, is_forced) = (self.load().await?, force_file.exists());
-        if !is_forced && (local.has_data || !(policy.has_database || policy.joins)) {
+        let is_established = local.has_data || !(policy.has_database || policy.joins);
+        if !is_forced && is_established && !local.has_peers {
             return Ok(true);
         }
         let GroupRecord { group, version, .. } = membership.registry.record().await?;
@@ -347,12 +418,15 @@ impl ReplicatedDirectory {
             let tree = self.0.tree.clone();
             // A new id makes it a new group, so the other replicas keep their data.
             blocking(move || tree.complete_journal().and_then(|_| tree.reset())).await?;
+            self.0.tree.disk.on_repaired();
             local = self.load().await?;
         } else if let Some(group) = group {
             if local.admission(Some(&group), policy) == Admission::Refuse {
                 return Err(self.refusal(&membership.framework, &local, Some(&group)));
             }
             membership.election_key = group.election_key;
+            return Ok(true);
+        } else if is_established {
             return Ok(true);
         } else if policy.joins && !store.list(LEADER).await?.is_empty() {
             return Ok(false);

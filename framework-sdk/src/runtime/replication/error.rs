@@ -85,6 +85,30 @@ pub enum ReplicationError {
     /// The replica lacks acknowledged writes.
     #[error("replica {0} is not in sync; start it and wait until it has caught up")]
     NotInSync(String),
+    /// A replicated file is not what was written.
+    #[error(
+        "{} is missing or damaged; another replica takes over and repairs it, and without one, \
+         delete the file or restore a backup",
+        .0.display()
+    )]
+    DamagedFile(PathBuf),
+    /// A database does not pass its checks.
+    #[error("the database is damaged ({0})")]
+    DamagedDatabase(String),
+    /// The only copy cannot be trusted.
+    #[error("{fault}, and there is no other copy; {advice}")]
+    NoIntactCopy {
+        /// What was found.
+        fault: allotment_client::disk::DiskFault,
+        /// The ways to continue.
+        advice: String,
+    },
+    /// An operator has retired this replica's machine.
+    #[error(
+        "this replica was retired with its machine; stop it, or move {} away to join as a new one",
+        .0.display()
+    )]
+    Retired(PathBuf),
 }
 
 impl ReplicationError {

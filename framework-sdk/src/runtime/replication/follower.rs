@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use allotment_client::channel::innermost;
+use allotment_client::disk::DiskFaultKind;
 use allotment_proto::allot::follower_message::Message;
 use allotment_proto::allot::replication_client::ReplicationClient;
 use allotment_proto::allot::{
@@ -21,8 +22,11 @@ use tracing::{info, warn};
 use super::directory::{ProcessMembership, ReplicatedDirectory};
 use super::error::{ReplicationError, blocking};
 use super::group::{Admission, LocalReplica, ReplicaGroup};
+use super::health::{FAULT_POLL_INTERVAL, LACKS_CHANGES};
 use super::lock;
-use super::server::DATABASE_HEADER;
+use super::position::FollowerCopy;
+use super::registry::GroupRecord;
+use super::server::{COPY_HEADER, DATABASE_HEADER};
 use super::tree::DataTree;
 use super::writer::ReplicaWriter;
 use crate::channel;
@@ -54,15 +58,21 @@ fn leader_error(url: &str, reason: impl ToString) -> ReplicationError {
 }
 
 impl LeaderConnection {
-    async fn open(url: &str, credentials: &Credentials) -> Result<Self, ReplicationError> {
+    async fn open(
+        url: &str,
+        credentials: &Credentials,
+        copy: FollowerCopy,
+    ) -> Result<Self, ReplicationError> {
         let endpoint = channel::endpoint(url).map_err(|error| leader_error(url, error))?;
         let connected = credentials.connect(&endpoint, PrincipalKind::Program).await;
         let connected = connected.map_err(|error| leader_error(url, innermost(&error)))?;
         // The follower waits while the leader does not read its acknowledgements.
         let (requests, outgoing) = mpsc::channel(16);
-        let response = ReplicationClient::new(connected)
-            .follow(ReceiverStream::new(outgoing))
-            .await;
+        let mut request = tonic::Request::new(ReceiverStream::new(outgoing));
+        if let Ok(copy) = serde_json::json!(copy).to_string().parse() {
+            request.metadata_mut().insert(COPY_HEADER, copy);
+        }
+        let response = ReplicationClient::new(connected).follow(request).await;
         let response =
             response.map_err(|status| leader_error(url, channel::status_text(&status)))?;
         let database = response.metadata().get(DATABASE_HEADER);
@@ -153,12 +163,9 @@ pub fn download<'a>(
     destination: &'a Path,
 ) -> BoxFuture<'a, Result<(), ReplicationError>> {
     Box::pin(async move {
-        let mut connection = LeaderConnection::open(leader_url, credentials).await?;
-        let mut tree = DataTree {
-            root: destination.to_owned(),
-            database: None,
-            includes: |_| true,
-        };
+        let no_copy = FollowerCopy::default();
+        let mut connection = LeaderConnection::open(leader_url, credentials, no_copy).await?;
+        let mut tree = DataTree::new(destination.to_owned(), None, |_| true);
         let database = connection.database.take();
         if database
             .as_ref()
@@ -202,6 +209,9 @@ impl ReplicatedDirectory {
         let mut changes = self.0.record.subscribe();
         let (mut pause, mut last_problem) = (RETRY.first, String::new());
         loop {
+            while self.0.tree.disk.device_fault().is_some() {
+                tokio::time::sleep(FAULT_POLL_INTERVAL).await;
+            }
             changes.mark_unchanged();
             // A record from the watch could be outdated, and name a leader that was replaced.
             let Ok(record) = membership.registry.record().await else {
@@ -209,10 +219,16 @@ impl ReplicatedDirectory {
                 pause = RETRY.after(pause);
                 continue;
             };
-            let local = self.load().await?;
+            let local = match self.load().await {
+                Err(_) if self.0.tree.disk.device_fault().is_some() => continue,
+                loaded => loaded?,
+            };
+            if record.retired.contains(&local.id) {
+                return Err(ReplicationError::Retired(self.root().to_owned()));
+            }
             let group = match (
                 local.admission(record.group.as_ref(), self.0.policy),
-                record.group,
+                record.group.clone(),
             ) {
                 (Admission::Refuse, group) => {
                     return Err(self.refusal(&membership.framework, &local, group.as_ref()));
@@ -230,9 +246,11 @@ impl ReplicatedDirectory {
             if group.election_key != membership.election_key {
                 return Err(ReplicationError::GroupReplaced);
             }
-            let is_replaced = |latest: &super::registry::GroupRecord| {
+            let is_replaced = |latest: &GroupRecord| {
                 let is_same = |it: &ReplicaGroup| (&it.id, it.term) == (&group.id, group.term);
-                latest.version > record.version && !latest.group.as_ref().is_some_and(is_same)
+                let is_over = !latest.group.as_ref().is_some_and(is_same)
+                    || latest.retired.contains(&local.id);
+                latest.version > record.version && is_over
             };
             // The watch takes up to ten seconds to notice a master that was lost with the leader,
             // so a silent leader also prompts reads of the record.
@@ -249,8 +267,14 @@ impl ReplicatedDirectory {
             };
             let follow_and_pause = async {
                 let Err(error) = self
-                    .follow(membership, &local, &group, (&mut pause, &is_heard))
+                    .follow(
+                        membership,
+                        &local,
+                        (&record, &group),
+                        (&mut pause, &is_heard),
+                    )
                     .await;
+                self.0.tree.report(&error);
                 if error.to_string() != last_problem {
                     last_problem = error.to_string();
                     warn!(%error, "not following the leader");
@@ -276,7 +300,7 @@ impl ReplicatedDirectory {
         &self,
         membership: &ProcessMembership,
         local: &LocalReplica,
-        group: &ReplicaGroup,
+        (record, group): (&GroupRecord, &ReplicaGroup),
         (pause, is_heard): (&mut Duration, &AtomicBool),
     ) -> Result<std::convert::Infallible, ReplicationError> {
         let leader = group.members.get(&group.leader);
@@ -291,7 +315,21 @@ impl ReplicatedDirectory {
         if !is_member {
             self.save(&group.id, 0, true).await?;
         }
-        let mut connection = LeaderConnection::open(url, &membership.credentials).await?;
+        let (tree, disk) = (&self.0.tree, &self.0.tree.disk);
+        let read_position =
+            |tree: &DataTree| tree.complete_journal().map(|_| (tree.hint(), permit));
+        let (position, permit) = tree.run(read_position).await?;
+        let is_behind =
+            (record.acknowledged.as_ref()).is_some_and(|it| it.is_beyond(group, position));
+        if is_behind && group.is_in_sync(&local.id) && disk.content_fault().is_none() {
+            disk.report(DiskFaultKind::Reverted, LACKS_CHANGES);
+        }
+        let (n_faults, is_damaged) = (disk.n_faults(), disk.content_fault().is_some());
+        let copy = FollowerCopy {
+            position,
+            is_damaged,
+        };
+        let mut connection = LeaderConnection::open(url, &membership.credentials, copy).await?;
         let hello = FollowerHello {
             replica: Some(ReplicaIdentity {
                 id: local.id.clone(),
@@ -305,17 +343,33 @@ impl ReplicatedDirectory {
             .catch_up(self.0.tree.clone(), Some(permit), hello)
             .await?;
         self.save(&group.id, group.term, true).await?;
-        *lock(&self.0.damage) = None;
+        let has_damaged_files = tree.run(|tree| Ok(tree.has_damaged_files())).await?;
+        if disk.n_faults() == n_faults && !has_damaged_files {
+            disk.on_repaired();
+        }
+        *lock(&self.0.scrubbed) = writer
+            .0
+            .checked_file()
+            .map(Arc::downgrade)
+            .unwrap_or_default();
         *pause = RETRY.first;
         info!(
             leader = url,
             term = group.term,
             "this replica has caught up"
         );
-        loop {
-            connection.send(Message::Acknowledged(barrier)).await;
-            (writer, barrier) = connection.receive(writer).await?;
-            is_heard.store(true, Ordering::Relaxed);
+        let stream = async {
+            loop {
+                *lock(&self.0.acknowledged) = Some(writer.0.position());
+                connection.send(Message::Acknowledged(barrier)).await;
+                (writer, barrier) = connection.receive(writer).await?;
+                is_heard.store(true, Ordering::Relaxed);
+            }
+        };
+        // Connecting again compares the copies, and so repairs this one.
+        tokio::select! {
+            ended = stream => ended,
+            fault = self.wait_for_fault() => Err(leader_error(url, fault)),
         }
     }
 }

@@ -78,7 +78,9 @@ impl LocalReplica {
         let Some(group) = group else {
             return Admission::Found;
         };
-        if self.group.as_ref() == Some(&group.id) || self.id == group.id {
+        let is_listed =
+            self.group.is_none() && self.has_peers && group.members.contains_key(&self.id);
+        if self.group.as_ref() == Some(&group.id) || self.id == group.id || is_listed {
             // A copy of the directory from before the others joined.
             let is_outdated = !self.has_peers && group.n_in_sync() > 1;
             return match group.is_in_sync(&self.id) && !is_outdated {

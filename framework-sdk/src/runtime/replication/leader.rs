@@ -3,19 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_client::disk::DiskFaultKind;
 use allotment_types::Timestamp;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinSet;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::directory::{ProcessMembership, ReplicatedDirectory};
-use super::error::{ReplicationError, blocking};
+use super::error::ReplicationError;
 use super::group::{Admission, GroupMember, LocalReplica, ReplicaGroup};
+use super::health::LACKS_CHANGES;
 use super::local::FORCE_START_FILE;
 use super::lock;
 use super::log::ChangeLog;
+use super::position::{AcknowledgedPosition, FollowerVerdict, Position, TermStart};
 use super::registry::{GroupRecord, RETRY_PAUSE};
 use super::tracker::SyncTracker;
+use super::tree::DataTree;
 use crate::StoreError;
 use crate::clock::SdkClock;
 
@@ -24,6 +28,11 @@ use crate::clock::SdkClock;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// After a commit has waited this long, requests are rejected with the reason instead of waiting.
 const STALL_AFTER: Duration = Duration::from_secs(5);
+/// How long a leader that has restarted waits for an in-sync replica to confirm its copy. After
+/// that, the position that the masters store is the only check.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
+/// The shortest time between two writes of the acknowledged position to the masters.
+const POSITION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a process must not lead, or no longer.
 #[derive(Debug)]
@@ -45,6 +54,8 @@ pub(in crate::runtime) struct ReplicationTerm {
     directory: ReplicatedDirectory,
     log: Arc<ChangeLog>,
     supervisor: JoinSet<TermRefusal>,
+    /// The record at the start of the term, if the masters were available.
+    record: Option<GroupRecord>,
     _write_permit: Option<OwnedMutexGuard<()>>,
 }
 
@@ -55,16 +66,19 @@ impl ReplicatedDirectory {
         is_elected: bool,
     ) -> Result<ReplicationTerm, TermRefusal> {
         let membership = self.0.membership.get().ok_or(ReplicationError::NotLeader)?;
-        if let Some(damage) = lock(&self.0.damage).clone() {
-            return Err(TermRefusal::Yield(damage));
+        if let Some(reason) = self.abandon_if_sick() {
+            return Err(TermRefusal::Yield(reason));
         }
         let local = self.load().await?;
         // A replica that has always been alone leads under its lock, even without the masters.
         let needs_record =
             local.has_peers || (!local.has_data && self.0.policy.joins && local.group.is_none());
+        let mut known_record = None;
         if is_elected {
             match membership.registry.record().await {
-                Ok(record) => self.admit(membership, &local, &record).map(drop)?,
+                Ok(record) => self
+                    .admit(membership, &local, known_record.insert(record))
+                    .map(drop)?,
                 Err(error) if needs_record => return Err(TermRefusal::Yield(error.to_string())),
                 Err(_) => {}
             }
@@ -79,16 +93,56 @@ impl ReplicatedDirectory {
             directory: self.clone(),
             log,
             supervisor: JoinSet::new(),
+            record: known_record,
             _write_permit: None,
         };
         term._write_permit = Some(Arc::clone(&self.0.write_permit).lock_owned().await);
-        let tree = self.0.tree.clone();
-        if !blocking(move || tree.complete_journal()).await? {
+        let log = Arc::clone(&term.log);
+        let prepare = move |tree: &DataTree| {
+            tree.reload_checksums();
+            let is_complete = tree.complete_journal()?;
+            // A database replaces it with the position of the commit that it has verified.
+            log.position.send_replace(tree.hint());
+            Ok(is_complete)
+        };
+        if !self.0.tree.run(prepare).await? {
             return Err(TermRefusal::Yield(
                 "another process writes to the data directory".to_owned(),
             ));
         }
         Ok(term)
+    }
+
+    /// Fails if the masters know of an acknowledged change that this copy lacks.
+    fn check_position(&self, record: &GroupRecord, position: Position) -> Result<(), TermRefusal> {
+        let is_own = |it: &&ReplicaGroup| {
+            self.local().admission(Some(it), self.0.policy) == Admission::Candidate
+        };
+        let known = record
+            .group
+            .as_ref()
+            .filter(is_own)
+            .zip(record.acknowledged.as_ref());
+        match known.is_some_and(|(group, it)| it.is_beyond(group, position)) {
+            true => Err(self.on_reverted()),
+            false => Ok(()),
+        }
+    }
+
+    fn on_reverted(&self) -> TermRefusal {
+        let disk = &self.0.tree.disk;
+        disk.report(DiskFaultKind::Reverted, LACKS_CHANGES);
+        match (self.abandon_if_sick(), disk.content_fault()) {
+            (None, Some(fault)) => {
+                let advice = format!(
+                    "mount the current disk, restore a backup, or run `touch {}` to continue \
+                     without those changes",
+                    self.root().join(FORCE_START_FILE).display()
+                );
+                ReplicationError::NoIntactCopy { fault, advice }.into()
+            }
+            (reason, _) => TermRefusal::Yield(reason.unwrap_or_default()),
+        }
     }
 
     /// The group that this replica would lead.
@@ -128,16 +182,26 @@ impl ReplicatedDirectory {
 
 impl ReplicationTerm {
     /// The storage cannot be opened. Returns true if another replica can lead instead.
-    pub(in crate::runtime) fn report_damage(&self, error: &anyhow::Error) -> bool {
-        let has_substitute = self
-            .directory
-            .group()
-            .is_some_and(|group| group.n_in_sync() > 1);
-        if has_substitute {
-            let reason = format!("this replica waits for a new copy from another one: {error:#}");
-            *lock(&self.directory.0.damage) = Some(reason);
+    pub(in crate::runtime) async fn report_damage(&self, error: &anyhow::Error) -> bool {
+        if !self.directory.has_substitute() {
+            return false;
         }
-        has_substitute
+        warn!(
+            error = format!("{error:#}"),
+            "cannot load this replica's copy"
+        );
+        // A disk that cannot be written explains the error, and its data needs no repair.
+        let explain = |tree: &DataTree| {
+            if tree.disk.fault().is_none() {
+                tree.disk.probe();
+            }
+            if tree.disk.fault().is_none() {
+                let detail = "its copy cannot be loaded; the log has the reason";
+                tree.disk.report(DiskFaultKind::Damaged, detail);
+            }
+            Ok(true)
+        };
+        self.log.tree.run(explain).await.unwrap_or(true)
     }
 
     /// Claims the term once the state is loaded, and waits until the in-sync replicas have exactly
@@ -146,7 +210,20 @@ impl ReplicationTerm {
         &mut self,
         on_wait: &(dyn Fn(&str) + Sync),
     ) -> Result<(), TermRefusal> {
-        self.log.lock().is_loaded = true;
+        let position = *self.log.position.borrow();
+        (self.record.take()).map_or(Ok(()), |it| self.directory.check_position(&it, position))?;
+        let log = Arc::clone(&self.log);
+        let open = move |tree: &DataTree| {
+            let file = log
+                .file()
+                .map_err(ReplicationError::io("open", &tree.main_file()))?;
+            Ok(Arc::downgrade(file))
+        };
+        let file = self.log.tree.run(open).await?;
+        *lock(&self.directory.0.scrubbed) = file;
+        let start = TermStart::new(position, *lock(&self.directory.0.acknowledged));
+        self.log
+            .update(|state| (state.is_loaded, state.start) = (true, start));
         let (claimed, is_claimed) = tokio::sync::oneshot::channel();
         let (directory, log) = (self.directory.clone(), Arc::clone(&self.log));
         let has_peers = directory.has_peers();
@@ -154,12 +231,17 @@ impl ReplicationTerm {
             let supervise = async {
                 let mut supervisor = TermSupervisor::claim(&directory, &log).await?;
                 let _gone = claimed.send(());
-                supervisor.run().await
+                let (membership, group) = (supervisor.membership, supervisor.group.id.clone());
+                tokio::select! {
+                    ended = supervisor.run() => ended,
+                    never = record_positions(membership, &log, group) => Ok(never),
+                }
             };
             let Err(refusal) = supervise.await;
             refusal
         });
         if !has_peers {
+            self.log.lock().is_serving = true;
             return Ok(());
         }
         let (directory, log) = (self.directory.clone(), Arc::clone(&self.log));
@@ -167,7 +249,9 @@ impl ReplicationTerm {
             if is_claimed.await.is_err() {
                 return std::future::pending().await;
             }
-            blocking(move || log.mirror(&[])).await
+            let tree = log.tree.clone();
+            tree.run(move |_| log.mirror(&[]).map(|()| log.lock().is_serving = true))
+                .await
         };
         let explain = async {
             loop {
@@ -176,8 +260,9 @@ impl ReplicationTerm {
             }
         };
         tokio::select! {
-            result = replicated => Ok(result?),
+            biased;
             refusal = self.ended() => Err(refusal),
+            result = replicated => Ok(result?),
             never = explain => never,
         }
     }
@@ -194,9 +279,49 @@ impl ReplicationTerm {
 
 impl Drop for ReplicationTerm {
     fn drop(&mut self) {
+        if self.log.lock().is_serving {
+            *lock(&self.directory.0.acknowledged) = Some(*self.log.position.borrow());
+        }
+        if self.log.tree.database.is_none() {
+            self.log.opened_file().inspect(|it| it.close());
+        }
         self.log.close();
         *lock(&self.directory.0.stall) = None;
         self.directory.0.term.send_replace(None);
+    }
+}
+
+/// Tells the masters how far the acknowledged changes go, so that even a copy without a living peer
+/// can be recognized as an older one.
+async fn record_positions(
+    membership: &ProcessMembership,
+    log: &ChangeLog,
+    group: String,
+) -> std::convert::Infallible {
+    let mut positions = log.position.subscribe();
+    // The loaded position may include a change that was never acknowledged.
+    let loaded = log.lock().start.position;
+    let mut recorded = AcknowledgedPosition {
+        group,
+        position: loaded,
+    };
+    loop {
+        let Ok(position) = positions
+            .wait_for(|it| *it > recorded.position)
+            .await
+            .map(|it| *it)
+        else {
+            return std::future::pending().await;
+        };
+        let next = AcknowledgedPosition {
+            position,
+            ..recorded.clone()
+        };
+        match membership.registry.put_position(&next).await {
+            Ok(_) => recorded = next,
+            Err(error) => debug!(%error, "cannot record the acknowledged position"),
+        }
+        tokio::time::sleep(POSITION_INTERVAL).await;
     }
 }
 
@@ -208,6 +333,7 @@ struct TermSupervisor<'a> {
     group: ReplicaGroup,
     version: u64,
     clock: SdkClock,
+    claimed_at: Timestamp,
     /// The oldest barrier that a commit waits for, and since when.
     oldest_wait: Option<(u64, Timestamp)>,
 }
@@ -228,6 +354,9 @@ impl<'a> TermSupervisor<'a> {
             if let Ok(record) = membership.registry.record().await {
                 let local = directory.load().await?;
                 let group = directory.admit(membership, &local, &record)?;
+                let loaded = log.lock().start.position;
+                directory.check_position(&record, loaded)?;
+                log.lock().set_retired(record.retired);
                 let group = group.claimed_by(&local, membership.member.clone());
                 match membership.registry.replace(record.version, &group).await {
                     Ok(version) => break (group, version),
@@ -238,13 +367,15 @@ impl<'a> TermSupervisor<'a> {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(Duration::from_secs(2));
         };
+        let clock = SdkClock::start();
         let supervisor = Self {
             directory,
             membership,
             log,
             group: group.clone(),
             version,
-            clock: SdkClock::start(),
+            clock,
+            claimed_at: clock.now(),
             oldest_wait: None,
         };
         // Without peers nothing depends on the saved term, and a full disk must not stop reads.
@@ -254,7 +385,11 @@ impl<'a> TermSupervisor<'a> {
             }
             warn!(%error, "cannot save this leader's term");
         }
-        log.update(|state| state.tracker = Some(SyncTracker::new(group)));
+        log.update(|state| {
+            // A single copy serves before its claim, so followers are compared with all of that.
+            state.start.position = *log.position.borrow();
+            state.tracker = Some(SyncTracker::new(group));
+        });
         Ok(supervisor)
     }
 
@@ -284,9 +419,18 @@ impl<'a> TermSupervisor<'a> {
                 _ = checks.tick(), if !is_alone => self.check_followers(),
                 _ = record.changed() => is_record_new = true,
             }
-            let GroupRecord {
-                version, successor, ..
-            } = record.borrow().clone();
+            let overtaken_by = self.log.lock().overtaken_by.clone();
+            if let Some((id, verdict)) = overtaken_by {
+                let _another_wins = self.membership.registry.hand_over(&id).await;
+                return Err(match verdict {
+                    FollowerVerdict::LeaderIsReverted => self.directory.on_reverted(),
+                    _ => TermRefusal::Yield(format!("replica {id} has one more change")),
+                });
+            }
+            let (version, successor) = {
+                let record = record.borrow();
+                (record.version, record.successor.clone())
+            };
             // It is lower, or missing, if the registry was restored.
             if is_record_new && version != Some(self.version) {
                 self.reread().await?;
@@ -312,6 +456,7 @@ impl<'a> TermSupervisor<'a> {
                 warn!(replica, "a replica holds up commits; disconnecting it");
                 state.disconnect(&replica);
             }
+            state.start.is_confirmed |= now.since(self.claimed_at) >= CONFIRMATION_WAIT;
             state.push_barrier();
             let oldest = state.awaited.iter().min().copied();
             let awaited = state
@@ -373,6 +518,7 @@ impl<'a> TermSupervisor<'a> {
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
+        self.log.update(|state| state.set_retired(record.retired));
         let is_own = |group: &ReplicaGroup| {
             (&group.id, group.term, &group.leader)
                 == (&self.group.id, self.group.term, &self.group.leader)

@@ -5,7 +5,11 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use allotment_client::disk::DiskFaultKind;
+use serde_json::Value;
+
 use super::error::ReplicationError;
+use super::file_check::CHECKSUMS_FILE;
 use super::group::LocalReplica;
 use super::tree::DataTree;
 
@@ -16,6 +20,39 @@ pub const FORCE_START_FILE: &str = "force-start";
 pub(super) const PRIVATE_DIR: &str = "replica";
 const ID_FILE: &str = "id";
 const STATE_FILE: &str = "state.json";
+
+/// The fields that [`STATE_FILE`] has besides those of [`LocalReplica`]. Earlier versions drop them.
+const ID_FIELD: &str = "id";
+const CHECKSUM_FIELD: &str = "checksum";
+
+/// The contents of [`STATE_FILE`].
+enum StoredState {
+    Missing,
+    /// An earlier version wrote it.
+    Unchecked(LocalReplica),
+    /// It includes a copy of the id.
+    Checked(LocalReplica),
+    Damaged,
+}
+
+fn checksum_of(local: &LocalReplica) -> u32 {
+    let fields = serde_json::json!([local.id, local.group, local.term, local.has_peers]);
+    crc32fast::hash(fields.to_string().as_bytes())
+}
+
+fn parse_state(bytes: &[u8]) -> Option<StoredState> {
+    let fields: Value = serde_json::from_slice(bytes).ok()?;
+    let mut local: LocalReplica = serde_json::from_value(fields.clone()).ok()?;
+    if fields[ID_FIELD].is_null() && fields[CHECKSUM_FIELD].is_null() {
+        return Some(StoredState::Unchecked(local));
+    }
+    fields[ID_FIELD].as_str()?.clone_into(&mut local.id);
+    (fields[CHECKSUM_FIELD] == checksum_of(&local)).then_some(StoredState::Checked(local))
+}
+
+fn is_valid_id(id: &str) -> bool {
+    !id.is_empty() && id.bytes().all(|it| it.is_ascii_graphic())
+}
 
 /// Processes that share a data directory are one replica, so nothing here is cached.
 impl DataTree {
@@ -44,32 +81,94 @@ impl DataTree {
             let done = done.and_then(|()| sync_directory(&self.root));
             done.map_err(ReplicationError::io("write", &path))?;
         }
-        let local = self.load()?;
+        let local = self.repair_identity()?;
         if local.term > 0 && !local.has_data {
-            return self.reset();
+            let (group, has_peers) = (local.group, local.has_peers);
+            let mut local = self.reset()?;
+            if has_peers {
+                // It still belongs to its group, as a new member.
+                (local.group, local.has_peers) = (group, has_peers);
+                self.disk
+                    .report(DiskFaultKind::Damaged, "the database is missing or empty");
+                self.save(&local)?;
+            }
+            return Ok(local);
         }
         Ok(local)
     }
 
+    /// Restores the id from the state's copy of it. If both are damaged, it takes a new one.
+    fn repair_identity(&self) -> Result<LocalReplica, ReplicationError> {
+        let (mut local, path) = (self.load()?, self.private(ID_FILE));
+        if let StoredState::Unchecked(_) = self.stored_state() {
+            // An earlier version has changed the files without their checksums.
+            let _maybe_missing = fs::remove_file(self.private(CHECKSUMS_FILE));
+        }
+        if !is_valid_id(&local.id) {
+            local.id = uuid::Uuid::new_v4().simple().to_string();
+        }
+        if fs::read(&path).ok().as_deref() != Some(local.id.as_bytes()) {
+            let draft = self.write_draft(local.id.as_bytes())?;
+            fs::rename(draft, &path).map_err(ReplicationError::io("write", &path))?;
+        }
+        Ok(local)
+    }
+
+    /// Writes the id and the state again if they are damaged. `known` is what they held before.
+    pub(super) fn scrub_identity(&self, known: &LocalReplica) -> Result<(), ReplicationError> {
+        let id = fs::read(self.private(ID_FILE)).unwrap_or_default();
+        let detail = match self.stored_state() {
+            StoredState::Damaged => {
+                self.save(known)?;
+                "replica/state.json had a wrong checksum"
+            }
+            StoredState::Checked(local) if local.id.as_bytes() != id => "replica/id had changed",
+            _ => return Ok(()),
+        };
+        self.repair_identity()?;
+        if self.disk.content_fault().is_none() {
+            self.disk.report(DiskFaultKind::Damaged, detail);
+            self.disk.on_repaired();
+        }
+        Ok(())
+    }
+
+    fn stored_state(&self) -> StoredState {
+        match unless_missing(fs::read(self.private(STATE_FILE))) {
+            Ok(None) => StoredState::Missing,
+            Ok(Some(bytes)) => parse_state(&bytes).unwrap_or(StoredState::Damaged),
+            Err(_) => StoredState::Damaged,
+        }
+    }
+
     /// Leaves the group, and takes a new identity.
     pub(super) fn reset(&self) -> Result<LocalReplica, ReplicationError> {
-        for name in [ID_FILE, STATE_FILE] {
+        for name in [STATE_FILE, ID_FILE, CHECKSUMS_FILE] {
             let path = self.private(name);
             unless_missing(fs::remove_file(&path))
                 .map_err(ReplicationError::io("remove", &path))?;
         }
+        self.reload_checksums();
         self.initialize()
     }
 
     pub(super) fn load(&self) -> Result<LocalReplica, ReplicationError> {
-        let path = self.private(STATE_FILE);
-        let read = unless_missing(fs::read(&path)).and_then(|bytes| {
-            let parsed = bytes.map(|bytes| serde_json::from_slice::<LocalReplica>(&bytes));
-            Ok(parsed.transpose()?.unwrap_or_default())
-        });
-        let mut local = read.map_err(ReplicationError::io("read", &path))?;
-        let path = self.private(ID_FILE);
-        local.id = fs::read_to_string(&path).map_err(ReplicationError::io("read", &path))?;
+        let with_id = |local| {
+            let path = self.private(ID_FILE);
+            let id = fs::read(&path).map_err(ReplicationError::io("read", &path))?;
+            let id = String::from_utf8_lossy(&id).into_owned();
+            Ok::<_, ReplicationError>(LocalReplica { id, ..local })
+        };
+        let mut local = match self.stored_state() {
+            StoredState::Checked(local) => local,
+            StoredState::Unchecked(local) => with_id(local)?,
+            StoredState::Missing => with_id(LocalReplica::default())?,
+            // The masters' record then decides, by the id.
+            StoredState::Damaged => with_id(LocalReplica {
+                has_peers: true,
+                ..LocalReplica::default()
+            })?,
+        };
         local.has_data = match self.database_path() {
             Some(database) => {
                 let found = unless_missing(fs::metadata(&database));
@@ -83,7 +182,10 @@ impl DataTree {
 
     pub(super) fn save(&self, local: &LocalReplica) -> Result<(), ReplicationError> {
         let path = self.private(STATE_FILE);
-        let draft = self.write_draft(serde_json::json!(local).to_string().as_bytes())?;
+        let mut fields = serde_json::json!(local);
+        fields[ID_FIELD] = local.id.as_str().into();
+        fields[CHECKSUM_FIELD] = checksum_of(local).into();
+        let draft = self.write_draft(fields.to_string().as_bytes())?;
         let saved = fs::rename(draft, &path).and_then(|()| sync_directory(&self.private("")));
         saved.map_err(ReplicationError::io("write", &path))
     }
@@ -118,5 +220,13 @@ pub(super) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> 
             Ok(None)
         }
         Err(error) => Err(error),
+    }
+}
+
+pub(super) fn remove_any(path: &Path) -> io::Result<()> {
+    match unless_missing(fs::symlink_metadata(path))? {
+        Some(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
+        Some(_) => fs::remove_file(path),
+        None => Ok(()),
     }
 }

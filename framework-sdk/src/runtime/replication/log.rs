@@ -1,19 +1,25 @@
 //! The changes that a leader has yet to send, and the threads that wait for their acknowledgement.
 //!
 //! One lock orders the database's writes, the reads of its blocks and the files' installations, so
-//! every follower receives them in an order that ends with the leader's contents.
+//! every follower receives them in an order that ends with the leader's contents. Another guards the
+//! queues. It is never held during I/O, so a stalled disk blocks no async task.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use allotment_proto::allot::replication_change::Change;
-use allotment_proto::allot::{FollowerHello, ReplicationBatch, ReplicationChange};
-use tokio::sync::{Notify, oneshot};
+use allotment_proto::allot::{FollowerHello, ReplicaWrite, ReplicationBatch, ReplicationChange};
+use bytes::Bytes;
+use tokio::sync::{Notify, oneshot, watch};
 use tracing::warn;
 
+use super::checked_file::CheckedFile;
 use super::error::ReplicationError;
 use super::lock;
+use super::position::{FollowerCopy, FollowerVerdict, HINT_OFFSET, Position, TermStart};
 use super::tracker::SyncTracker;
 use super::tree::{BLOCK_LEN, DataTree, TreeListing};
 
@@ -28,6 +34,16 @@ const BACKLOG_MAX: usize = 256 * 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct ChangeLog {
     pub(super) tree: DataTree,
+    /// The database, or its stand-in.
+    file: OnceLock<Arc<CheckedFile>>,
+    /// The position after loading, and then that of the last acknowledged change.
+    pub(super) position: watch::Sender<Position>,
+    /// Only threads that may block take it, and before `state`.
+    pub(super) order: Mutex<()>,
+    /// Held from a change of files getting its position until it is acknowledged.
+    pub(super) file_commit: Mutex<()>,
+    /// The disk is sick, so even closing the database must not write to it.
+    is_abandoned: AtomicBool,
     state: Mutex<ChangeLogState>,
     /// Signals a commit, room in a queue, or the end of a stream or of the term.
     progress: Condvar,
@@ -44,6 +60,14 @@ pub(super) struct ChangeLogState {
     pub(super) awaited: Vec<u64>,
     /// Whether the storage was opened and found valid.
     pub(super) is_loaded: bool,
+    /// Whether changes get positions. Those before the in-sync replicas have this copy must not, or
+    /// an old copy could come to look like a new one.
+    pub(super) is_serving: bool,
+    pub(super) start: TermStart,
+    /// A follower that has changes which this copy lacks.
+    pub(super) overtaken_by: Option<(String, FollowerVerdict)>,
+    /// The replicas that must not join again.
+    retired: BTreeSet<String>,
     is_closed: bool,
     next_stream: u64,
 }
@@ -106,6 +130,11 @@ impl ChangeLogState {
         }
     }
 
+    pub(super) fn set_retired(&mut self, retired: BTreeSet<String>) {
+        retired.iter().for_each(|replica| self.disconnect(replica));
+        self.retired = retired;
+    }
+
     pub(super) fn disconnect(&mut self, replica: &str) {
         let is_replica = |stream: &OutgoingStream| stream.replica.as_deref() == Some(replica);
         if let Some((&id, _)) = self.streams.iter().find(|(_, stream)| is_replica(stream)) {
@@ -118,6 +147,11 @@ impl ChangeLog {
     pub(super) fn new(tree: DataTree) -> Self {
         Self {
             tree,
+            file: OnceLock::new(),
+            position: watch::Sender::default(),
+            order: Mutex::default(),
+            file_commit: Mutex::default(),
+            is_abandoned: AtomicBool::new(false),
             state: Mutex::default(),
             progress: Condvar::new(),
             membership_changed: Notify::new(),
@@ -143,14 +177,72 @@ impl ChangeLog {
         });
     }
 
+    /// Ends the term, and makes all further writes fail at once.
+    pub(super) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
+        self.close();
+    }
+
+    pub(super) fn opened_file(&self) -> Option<&Arc<CheckedFile>> {
+        self.file.get()
+    }
+
+    /// Reads the whole file at the first call.
+    pub(super) fn file(&self) -> io::Result<&Arc<CheckedFile>> {
+        if let Some(file) = self.file.get() {
+            return Ok(file);
+        }
+        let opened = CheckedFile::open(&self.tree.main_file(), &self.tree.disk, &mut |_| {});
+        let opened = opened.inspect_err(|error| self.tree.disk.report_io(error))?;
+        Ok(self.file.get_or_init(|| Arc::new(opened)))
+    }
+
+    pub(super) fn writable_file(&self) -> io::Result<&Arc<CheckedFile>> {
+        if self.is_abandoned.load(Ordering::Relaxed) {
+            return Err(io::Error::other(ReplicationError::NotLeader));
+        }
+        self.file()
+    }
+
+    /// The position of a change that is about to be made, if it gets one.
+    pub(super) fn next_position(&self) -> Option<Position> {
+        let state = self.lock();
+        let term = state.tracker.as_ref().map_or(0, |it| it.group().term);
+        state.is_serving.then(|| self.position.borrow().next(term))
+    }
+
+    pub(super) fn write_hint(&self, position: Position) -> io::Result<()> {
+        self.write_database(HINT_OFFSET, &position.to_hint())
+    }
+
+    pub(super) fn write_database(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        for (offset, part) in (offset..).step_by(BLOCK_LEN).zip(data.chunks(BLOCK_LEN)) {
+            let change = || {
+                let (data, upload) = (Bytes::copy_from_slice(part), None);
+                Change::Write(ReplicaWrite {
+                    offset,
+                    data,
+                    upload,
+                })
+            };
+            self.change_database(|file| file.write(offset, part), change)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn resize_database(&self, len: u64) -> io::Result<()> {
+        self.change_database(|file| file.set_len(len), || Change::Resize(len))
+    }
+
     /// Applies a change to the local database and queues it, as one step.
-    pub(super) fn write_database(
+    fn change_database(
         &self,
-        apply: impl FnOnce() -> std::io::Result<()>,
+        apply: impl FnOnce(&CheckedFile) -> io::Result<()>,
         change: impl FnOnce() -> Change,
-    ) -> std::io::Result<()> {
+    ) -> io::Result<()> {
+        let (file, _order) = (self.writable_file()?, lock(&self.order));
+        apply(file)?;
         let mut state = self.lock();
-        apply()?;
         if state.streams.is_empty() {
             return Ok(());
         }
@@ -193,18 +285,14 @@ impl ChangeLog {
             .ok_or(ReplicationError::NotLeader)
     }
 
-    /// Blocks until a stream has room for a part of a file, and returns the lock. A stream that
-    /// makes no progress for `patience` is ended. `None` if the stream has ended.
-    pub(super) fn wait_for_room(
-        &self,
-        id: u64,
-        patience: Duration,
-    ) -> Option<MutexGuard<'_, ChangeLogState>> {
+    /// Blocks until a stream has room for a part of a file. A stream that makes no progress for
+    /// `patience` is ended. `None` if the stream has ended.
+    pub(super) fn wait_for_room(&self, id: u64, patience: Duration) -> Option<()> {
         let mut state = self.lock();
         loop {
             let stream = state.streams.get(&id)?;
             if stream.queued_len < FILE_WINDOW {
-                return Some(state);
+                return Some(());
             }
             let before = stream.dequeued_len;
             let is_stalled = |state: &mut ChangeLogState| {
@@ -228,10 +316,11 @@ impl ChangeLog {
     }
 
     /// Starts a stream to a receiver that has `listing`. The second value resolves when the stream
-    /// has ended. `None` unless this is the term that the receiver expects.
+    /// has ended. `None` unless this is the term that the receiver expects, and its copy may be
+    /// overwritten.
     pub(super) fn start_stream(
         self: &Arc<Self>,
-        hello: FollowerHello,
+        (hello, copy): (FollowerHello, FollowerCopy),
         listing: TreeListing,
     ) -> Option<(StreamHandle, oneshot::Receiver<()>)> {
         let started = self.update(|state| {
@@ -241,8 +330,17 @@ impl ChangeLog {
             if let Some(replica) = hello.replica.clone() {
                 let group = state.tracker.as_ref()?.group();
                 let is_expected = hello.group() == group.id && hello.term() == group.term;
-                if !is_expected || replica.id == group.leader {
+                if !is_expected || replica.id == group.leader || state.retired.contains(&replica.id)
+                {
                     return None;
+                }
+                match state.start.judge(group, (&replica.id, &replica.url), copy) {
+                    FollowerVerdict::Admit if state.overtaken_by.is_none() => {}
+                    FollowerVerdict::Admit | FollowerVerdict::Wait => return None,
+                    verdict => {
+                        state.overtaken_by = Some((replica.id, verdict));
+                        return None;
+                    }
                 }
                 state.disconnect(&replica.id);
                 (state.tracker.as_mut()?).on_connected(replica.id, replica.url, replica.host);

@@ -7,23 +7,32 @@
 //! Create a [`ReplicatedDirectory`], return it from
 //! [`Service::directory`](super::Service::directory), and use [`ReplicatedDatabase`] as the storage.
 //!
-//! - `group`, `tracker`: pure. Who may lead or follow, and when a write is committed.
+//! - `group`, `tracker`, `position`: pure. Who may lead or follow, when a write is committed, and
+//!   which copy is ahead.
 //! - `directory`: the handle. `registry`: the group's record. `local`: this replica's identity.
 //! - `leader`: one term. `log`: its outgoing changes. `sender`: the differences for one follower.
 //!   `server`: the gRPC service.
 //! - `follower`: receives changes, also for a backup. `writer`: applies them. `tree`: lists files.
 //! - `backend`: captures a database's writes. `database`: a key-value storage on top of it.
+//! - `checked_file`, `file_check`, `checksum_log`: find damage, and `scrub` looks for it. `health`:
+//!   what a replica does and says about its disk.
 
 mod backend;
+mod checked_file;
+mod checksum_log;
 mod database;
 mod directory;
 mod error;
+mod file_check;
 mod follower;
 mod group;
+mod health;
 mod leader;
 mod local;
 mod log;
+mod position;
 mod registry;
+mod scrub;
 mod sender;
 mod server;
 #[cfg(test)]
@@ -32,6 +41,7 @@ mod simulation;
 mod tests;
 mod tracker;
 mod tree;
+mod verify;
 mod writer;
 
 pub use redb;
@@ -46,6 +56,7 @@ pub(super) use self::leader::{ReplicationTerm, TermRefusal};
 pub use self::local::FORCE_START_FILE;
 pub use self::registry::{GROUP_KEY, GroupRegistry, namespace};
 pub(super) use self::server::{FOLLOW_PATH, follow};
+pub use self::verify::verify_database;
 
 /// Locks a mutex whose data stays valid after a panic.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -1,11 +1,14 @@
 //! The group's record in the masters' store.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use super::error::ReplicationError;
 use super::group::ReplicaGroup;
+use super::health::DiskReport;
+use super::position::AcknowledgedPosition;
 use crate::ConfigError;
 use crate::store::{Expected, Store, StoreError, StoreOp, WatchEvent};
 
@@ -13,6 +16,12 @@ use crate::store::{Expected, Store, StoreError, StoreOp, WatchEvent};
 pub const GROUP_KEY: &str = "group";
 /// The key of the replica that an operator or the leader wants to lead next.
 const SUCCESSOR_KEY: &str = "successor";
+/// The key of the [`AcknowledgedPosition`].
+const POSITION_KEY: &str = "position";
+/// With a replica's id, the key of its [`DiskReport`].
+const DISK_PREFIX: &str = "disk/";
+/// With a replica's id, the key that keeps it from joining again.
+const RETIRED_PREFIX: &str = "retired/";
 /// How long the others leave the election to the successor.
 const SUCCESSOR_LEASE: Duration = Duration::from_secs(5);
 /// Commits can wait for these calls, so a master on a lost machine is given up soon.
@@ -33,12 +42,21 @@ pub(super) struct GroupRecord {
     /// The version of [`GROUP_KEY`].
     pub(super) version: Option<u64>,
     pub(super) successor: Option<String>,
+    pub(super) acknowledged: Option<AcknowledgedPosition>,
+    /// By replica id.
+    pub(super) disks: BTreeMap<String, DiskReport>,
+    pub(super) retired: BTreeSet<String>,
 }
 
 /// Reads and changes a framework's [`ReplicaGroup`].
 #[derive(Debug, Clone)]
 pub struct GroupRegistry {
     store: Store,
+}
+
+fn replacement(version: Option<u64>, group: &ReplicaGroup) -> StoreOp {
+    let expected = version.map_or(Expected::Absent, Expected::Version);
+    StoreOp::put(GROUP_KEY, serde_json::json!(group).to_string()).expecting(expected)
 }
 
 impl GroupRegistry {
@@ -80,6 +98,23 @@ impl GroupRegistry {
         }
     }
 
+    /// Like [`Self::remove`], but a replica that still runs stops, and does not join again.
+    ///
+    /// # Errors
+    /// As [`Self::remove`].
+    pub async fn retire(&self, replica_id: &str) -> Result<(), ReplicationError> {
+        loop {
+            let GroupRecord { group, version, .. } = self.record().await?;
+            let group = group.ok_or_else(|| ReplicationError::UnknownReplica(replica_id.into()))?;
+            let marker = StoreOp::put(format!("{RETIRED_PREFIX}{replica_id}"), String::new());
+            let writes = [replacement(version, &group.without(replica_id)?), marker];
+            match self.store.commit(&writes).await {
+                Err(StoreError::Conflict { .. }) => {}
+                result => return Ok(result.map(drop)?),
+            }
+        }
+    }
+
     /// Asks the leader to step down in favour of a replica. It returns before that has happened.
     ///
     /// # Errors
@@ -107,6 +142,13 @@ impl GroupRegistry {
                 record.version = Some(entry.version);
             } else if entry.key == SUCCESSOR_KEY {
                 record.successor = String::from_utf8(entry.value.into()).ok();
+            } else if entry.key == POSITION_KEY {
+                record.acknowledged = serde_json::from_slice(&entry.value).ok();
+            } else if let Some(id) = entry.key.strip_prefix(DISK_PREFIX) {
+                let report = serde_json::from_slice(&entry.value).unwrap_or_default();
+                record.disks.insert(id.to_owned(), report);
+            } else if let Some(id) = entry.key.strip_prefix(RETIRED_PREFIX) {
+                record.retired.insert(id.to_owned());
             }
         }
         Ok(record)
@@ -118,9 +160,30 @@ impl GroupRegistry {
         version: Option<u64>,
         group: &ReplicaGroup,
     ) -> Result<u64, StoreError> {
-        let value = serde_json::json!(group).to_string();
-        let expected = version.map_or(Expected::Absent, Expected::Version);
-        let write = StoreOp::put(GROUP_KEY, value).expecting(expected);
+        self.store.commit(&[replacement(version, group)]).await
+    }
+
+    pub(super) async fn put_position(
+        &self,
+        position: &AcknowledgedPosition,
+    ) -> Result<u64, StoreError> {
+        let value = serde_json::json!(position).to_string();
+        self.store
+            .commit(&[StoreOp::put(POSITION_KEY, value)])
+            .await
+    }
+
+    /// `None` deletes the report.
+    pub(super) async fn put_disk(
+        &self,
+        id: &str,
+        report: Option<&DiskReport>,
+    ) -> Result<u64, StoreError> {
+        let key = format!("{DISK_PREFIX}{id}");
+        let write = match report {
+            Some(report) => StoreOp::put(key, serde_json::json!(report).to_string()),
+            None => StoreOp::delete(key),
+        };
         self.store.commit(&[write]).await
     }
 

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Read as _};
-use std::os::unix::fs::FileExt as _;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,8 +13,10 @@ use allotment_proto::allot::replication_change::Change;
 use allotment_proto::allot::{ReplicaInstall, ReplicaWrite};
 use bytes::Bytes;
 
+use super::checksum_log::FileChecksum;
 use super::error::ReplicationError;
 use super::local::sync_directory;
+use super::lock;
 use super::log::{ChangeLog, OutgoingStream};
 use super::tree::{BLOCK_LEN, EntryStamp, block_digest, if_readable, path_to_wire};
 
@@ -71,6 +72,10 @@ impl ChangeLog {
 
     /// Makes the in-sync replicas' copies of these relative paths equal to the local ones.
     pub(super) fn mirror(&self, paths: &[PathBuf]) -> Result<(), ReplicationError> {
+        let mut has_changed = false;
+        for path in paths {
+            has_changed |= self.tree.record_changes(path)?;
+        }
         // A stream that starts later finds the files by itself.
         let streams: Vec<u64> = self.lock().streams.keys().copied().collect();
         for stream in streams {
@@ -81,8 +86,26 @@ impl ChangeLog {
             };
             unless_ended(paths.iter().try_for_each(|path| sender.send_tree(path)))?;
         }
+        if has_changed && self.tree.database.is_none() {
+            return self.commit_files();
+        }
         let barrier = self.lock().push_barrier();
         self.wait_for(barrier)
+    }
+
+    /// Gives the mirrored files a position, where no commit to a database follows that would.
+    fn commit_files(&self) -> Result<(), ReplicationError> {
+        let (path, _one_at_a_time) = (self.tree.main_file(), lock(&self.file_commit));
+        let position = self.next_position();
+        if let Some(position) = position {
+            let written = self.write_hint(position).and_then(|()| self.file()?.sync());
+            written.map_err(ReplicationError::io("write", &path))?;
+        }
+        let barrier = self.lock().push_barrier();
+        self.wait_for(barrier)?;
+        self.position
+            .send_modify(|it| *it = position.unwrap_or(*it));
+        Ok(())
     }
 }
 
@@ -121,22 +144,38 @@ fn listed_below(stream: &OutgoingStream, path: &Path) -> Vec<PathBuf> {
 }
 
 impl DifferenceSender<'_> {
-    /// Runs `work` under the log's lock, once the stream has room.
+    /// Reads from the disk and queues the result as one step, once the stream has room.
+    fn in_order<R, T>(
+        &self,
+        read: impl FnOnce() -> Result<R, ReplicationError>,
+        queue: impl FnOnce(&mut OutgoingStream, R) -> T,
+    ) -> Result<T, SendInterruption> {
+        let has_room = self.log.wait_for_room(self.stream, self.patience);
+        has_room.ok_or(SendInterruption::StreamEnded)?;
+        let _order = lock(&self.log.order);
+        let (found, mut state) = (read()?, self.log.lock());
+        let stream = state.streams.get_mut(&self.stream);
+        Ok(queue(stream.ok_or(SendInterruption::StreamEnded)?, found))
+    }
+
     fn with_stream<T>(
         &self,
-        work: impl FnOnce(&mut OutgoingStream) -> Result<T, ReplicationError>,
+        work: impl FnOnce(&mut OutgoingStream) -> T,
     ) -> Result<T, SendInterruption> {
-        let mut state = self.log.wait_for_room(self.stream, self.patience);
-        let stream = state
-            .as_mut()
-            .and_then(|state| state.streams.get_mut(&self.stream));
-        Ok(work(stream.ok_or(SendInterruption::StreamEnded)?)?)
+        self.in_order(|| Ok(()), |stream, ()| work(stream))
     }
 
     fn send_tree(&self, start: &Path) -> Result<(), SendInterruption> {
         let tree = &self.log.tree;
         let mut paths: Vec<PathBuf> = tree.scan(start)?.into_keys().collect();
-        paths.extend(self.with_stream(|stream| Ok(listed_below(stream, start)))?);
+        let listed = self.with_stream(|stream| listed_below(stream, start))?;
+        // A file that this disk has lost must not be removed from the others.
+        for gone in listed.iter().filter(|it| paths.binary_search(it).is_err()) {
+            if tree.recorded(gone).is_some() {
+                tree.check_file(gone, None)?;
+            }
+        }
+        paths.extend(listed);
         paths.extend(start.ancestors().skip(1).map(Path::to_owned));
         paths.retain(|path| tree.contains(path));
         paths.sort();
@@ -161,11 +200,11 @@ impl DifferenceSender<'_> {
         changed: &mut BTreeSet<PathBuf>,
     ) -> Result<bool, SendInterruption> {
         let tree = &self.log.tree;
-        let needed = self.with_stream(|stream| {
+        let stamp_now = || tree.stamp(path);
+        let needed = self.in_order(stamp_now, |stream, current| {
             let listed = stream.listing.get(path).copied();
-            let current = tree.stamp(path)?;
             if current == listed {
-                return Ok(None);
+                return None;
             }
             changed.extend(path.parent().map(Path::to_owned));
             match current {
@@ -173,10 +212,10 @@ impl DifferenceSender<'_> {
                 Some(stamp) if stamp.len.is_none() => install(stream, path, stamp, None),
                 Some(_) => {
                     stream.next_upload += 1;
-                    return Ok(Some((stream.next_upload, listed)));
+                    return Some((stream.next_upload, listed));
                 }
             }
-            Ok(None)
+            None
         })?;
         let Some((upload, listed)) = needed else {
             return Ok(true);
@@ -185,8 +224,7 @@ impl DifferenceSender<'_> {
             // It is unreadable, or was removed and will be mirrored again.
             return Ok(true);
         };
-        self.with_stream(|stream| {
-            let current = tree.stamp(path)?;
+        self.in_order(stamp_now, |stream, current| {
             // A file that changed meanwhile is installed as it was read, so that one that always
             // grows is not chased. But it must not replace a version that may be newer.
             let is_overtaken = stream.listing.get(path).copied() != listed;
@@ -194,31 +232,35 @@ impl DifferenceSender<'_> {
                 let entry = stamp.to_entry(Path::new(""));
                 let upload = Some(upload);
                 stream.push(Change::Install(ReplicaInstall { entry, upload }));
-                return Ok(false);
+                return false;
             }
             install(stream, path, stamp, Some(upload));
-            Ok(true)
+            true
         })
     }
 
-    /// Queues a file's contents, and returns its stamp from before they were read.
-    fn upload(&self, path: &Path, upload: u64) -> Result<Option<EntryStamp>, SendInterruption> {
-        let path = self.log.tree.root.join(path);
+    /// Queues a file's contents, and returns its stamp from before they were read. Fails if they are
+    /// damaged.
+    fn upload(&self, relative: &Path, upload: u64) -> Result<Option<EntryStamp>, SendInterruption> {
+        let (tree, path) = (&self.log.tree, self.log.tree.root.join(relative));
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?, file)));
         let opened = if_readable(opened).map_err(ReplicationError::io("read", &path))?;
-        let opened = opened.and_then(|(metadata, file)| Some((EntryStamp::of(&metadata)?, file)));
-        let Some((stamp @ EntryStamp { len: Some(len), .. }, file)) = opened else {
+        let Some((metadata, file)) = opened else {
+            return Ok(None);
+        };
+        let Some(stamp @ EntryStamp { len: Some(len), .. }) = EntryStamp::of(&metadata) else {
             return Ok(None);
         };
         // If this copy lost the file in a power failure and led again, the others would lose it too.
         file.sync_all()
             .map_err(ReplicationError::io("sync", &path))?;
-        let mut offset = 0;
+        let (mut offset, mut hasher) = (0, crc32fast::Hasher::new());
         loop {
             let mut data = Vec::new();
             let wanted = (len - offset).min(BLOCK_LEN as u64);
             let read = (&file).take(wanted).read_to_end(&mut data);
             let read = read.map_err(ReplicationError::io("read", &path))? as u64;
+            hasher.update(&data);
             let (data, upload) = (data.into(), Some(upload));
             self.with_stream(|stream| {
                 stream.push(Change::Upload(ReplicaWrite {
@@ -226,10 +268,13 @@ impl DifferenceSender<'_> {
                     data,
                     upload,
                 }));
-                Ok(())
             })?;
             offset += read;
             if offset == len || read < wanted {
+                let sent = FileChecksum::new(&metadata, Some(hasher.finalize()));
+                if tree.recorded(relative) != Some(sent) {
+                    tree.check_file(relative, None)?;
+                }
                 return Ok(Some(EntryStamp {
                     len: Some(offset),
                     ..stamp
@@ -243,19 +288,18 @@ impl DifferenceSender<'_> {
     /// A block may be compared while it is written. That is safe, because the receiver gets every
     /// write since the stream started, and repeating writes in order changes nothing.
     fn send_database(&self, digests: &[Bytes]) -> Result<(), SendInterruption> {
-        let Some(path) = self.log.tree.database_path() else {
-            return Ok(());
-        };
+        let path = self.log.tree.main_file();
         let failed = |error| ReplicationError::io("read", &path)(error);
-        let file = File::open(&path).map_err(failed)?;
-        let len = self.with_stream(|stream| {
-            let len = file.metadata().map_err(failed)?.len();
+        let file = self.log.file().map_err(failed)?;
+        let resize = |stream: &mut OutgoingStream, len| {
             stream.push(Change::Resize(len));
-            Ok(len)
-        })?;
+            len
+        };
+        let len = self.in_order(|| Ok(file.len()), resize)?;
         let zeros = vec![0; BLOCK_LEN];
         for (index, offset) in (0..len).step_by(BLOCK_LEN).enumerate() {
-            let block = read_block(&file, offset).map_err(failed)?;
+            let read_block = || file.read_block(offset).map_err(failed);
+            let block = read_block()?;
             let is_equal = match digests.get(index) {
                 Some(digest) => *digest == block_digest(&block),
                 None => block == zeros[..block.len()],
@@ -263,30 +307,15 @@ impl DifferenceSender<'_> {
             if is_equal {
                 continue;
             }
-            self.with_stream(|stream| {
-                let data = read_block(&file, offset).map_err(failed)?.into();
-                let upload = None;
+            self.in_order(read_block, |stream, block| {
+                let (data, upload) = (block.into(), None);
                 stream.push(Change::Write(ReplicaWrite {
                     offset,
                     data,
                     upload,
                 }));
-                Ok(())
             })?;
         }
         Ok(())
     }
-}
-
-/// The block at `offset`. It is shorter at the end of the file.
-pub(super) fn read_block(file: &File, offset: u64) -> io::Result<Vec<u8>> {
-    let (mut block, mut len) = (vec![0; BLOCK_LEN], 0);
-    while len < BLOCK_LEN {
-        match file.read_at(&mut block[len..], offset + len as u64)? {
-            0 => break,
-            read => len += read,
-        }
-    }
-    block.truncate(len);
-    Ok(block)
 }

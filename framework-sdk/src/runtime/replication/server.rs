@@ -14,8 +14,8 @@ use tonic::codegen::Service as _;
 use tonic::{Status, Streaming};
 
 use super::directory::ReplicatedDirectory;
-use super::error::blocking;
 use super::log::ChangeLog;
+use super::position::FollowerCopy;
 use super::tree::{EntryStamp, TreeListing, path_from_wire};
 use crate::runtime::{Failure, Process, Service};
 use crate::security::{Caller, Object, PrincipalKind, Right};
@@ -23,6 +23,8 @@ use crate::security::{Caller, Object, PrincipalKind, Right};
 pub(in crate::runtime) const FOLLOW_PATH: &str = "/allot.v1.Replication/Follow";
 /// The response header with the name of the database file.
 pub(super) const DATABASE_HEADER: &str = "allot-database";
+/// The request header with a [`FollowerCopy`], as JSON.
+pub(super) const COPY_HEADER: &str = "allot-copy";
 
 type BatchSender = mpsc::Sender<Result<ReplicationBatch, Status>>;
 
@@ -84,8 +86,11 @@ impl Replication for FollowService {
         // When it is full, changes stay in the log's queue, which has the limits.
         let (batches, received) = mpsc::channel(2);
         let log = Arc::clone(&self.0);
+        let copy = request.metadata().get(COPY_HEADER);
+        let copy = copy.and_then(|it| serde_json::from_slice(it.as_bytes()).ok());
         tokio::spawn(async move {
-            if let Err(status) = stream_changes(log, request.into_inner(), &batches).await {
+            let follower = (request.into_inner(), copy.unwrap_or_default());
+            if let Err(status) = stream_changes(log, follower, &batches).await {
                 let _full_or_gone = batches.try_send(Err(status));
             }
         });
@@ -105,7 +110,7 @@ impl Replication for FollowService {
 
 async fn stream_changes(
     log: Arc<ChangeLog>,
-    mut requests: Streaming<FollowerMessage>,
+    (mut requests, copy): (Streaming<FollowerMessage>, FollowerCopy),
     batches: &BatchSender,
 ) -> Result<(), Status> {
     let (mut listing, mut digests) = (TreeListing::new(), Vec::new());
@@ -128,10 +133,13 @@ async fn stream_changes(
             }
         }
     };
-    let (stream, ended) = log.start_stream(hello, listing).ok_or_else(not_leader)?;
+    let (stream, ended) = log
+        .start_stream((hello, copy), listing)
+        .ok_or_else(not_leader)?;
     let id = stream.id;
     let differences = async {
-        match blocking(move || log.send_differences(id, &digests)).await {
+        let tree = log.tree.clone();
+        match tree.run(move |_| log.send_differences(id, &digests)).await {
             Ok(()) => std::future::pending().await,
             Err(error) => Status::internal(error.to_string()),
         }

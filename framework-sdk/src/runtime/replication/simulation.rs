@@ -1,13 +1,14 @@
-//! Runs the real admission rules and [`SyncTracker`] under seeded crashes, partitions, lost disks
-//! and delayed writes to the masters. Any replica may be elected at any time, so safety is checked
-//! without any help from leases.
+//! Runs the real admission rules, [`TermStart`] and [`SyncTracker`] under seeded crashes, partitions,
+//! lost and sick disks, and delayed writes to the masters. Any replica may be elected at any time, so
+//! safety is checked without any help from leases, or from the position that the masters store.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use allotment_types::Timestamp;
 
 use super::group::{Admission, GroupMember, LocalReplica, ReplicaGroup, StartPolicy};
+use super::position::{FollowerCopy, FollowerVerdict, Position, TermStart};
 use super::tracker::SyncTracker;
 
 const POLICY: StartPolicy = StartPolicy {
@@ -21,6 +22,10 @@ enum InjectedBug {
     StaleReplicaLeads,
     ProposalCountsAsRecorded,
     TermIsNotChecked,
+    /// As in release 0.2.0.
+    PositionsAreIgnored,
+    /// A replica that is not in sync may confirm a new leader.
+    AnyFollowerConfirms,
 }
 
 #[derive(Default)]
@@ -37,6 +42,11 @@ enum Activity {
 
 struct Leadership {
     tracker: SyncTracker,
+    start: TermStart,
+    /// Whether the in-sync replicas have its copy, so that it may write.
+    is_serving: bool,
+    /// The writes that were acknowledged before the term.
+    inherited: BTreeSet<u64>,
     version: u64,
     proposal: Option<ReplicaGroup>,
     /// Writes that are answered when their barrier is committed.
@@ -51,6 +61,16 @@ struct Machine {
     synced: usize,
     activity: Activity,
     is_cut_off: bool,
+    /// The last position that its process has acknowledged.
+    remembered: Option<Position>,
+    /// An earlier state of its disk.
+    image: Option<(LocalReplica, Vec<u64>)>,
+    /// Its disk lacks writes that it had synced, until it takes a leader's copy.
+    is_sick: bool,
+    /// It knows that, and does not lead.
+    is_damaged: bool,
+    /// For how many more steps its disk is stalled, full or failing, so that it does nothing.
+    unwritable_for: u32,
 }
 
 enum Shipment {
@@ -80,6 +100,8 @@ struct World {
     machines: Vec<Machine>,
     links: Vec<Link>,
     acknowledged: BTreeSet<u64>,
+    /// The term of each write.
+    terms: BTreeMap<u64, u64>,
     next_number: u64,
     was_replicated: bool,
 }
@@ -111,8 +133,17 @@ impl World {
             machines,
             links: Vec::new(),
             acknowledged: BTreeSet::new(),
+            terms: BTreeMap::new(),
             next_number: 0,
             was_replicated: false,
+        }
+    }
+
+    fn position(&self, at: usize) -> Position {
+        let disk = &self.machines[at].disk;
+        Position {
+            term: disk.last().map_or(0, |write| self.terms[write]),
+            sequence: disk.len() as u64,
         }
     }
 
@@ -171,6 +202,10 @@ impl World {
     fn elect(&mut self, at: usize) {
         let local = self.machines[at].local.clone();
         let is_candidate = local.admission(Some(&self.record), POLICY) == Admission::Candidate;
+        let machine = &self.machines[at];
+        if machine.is_damaged || machine.unwritable_for > 0 {
+            return;
+        }
         if is_candidate || (self.bug == Some(InjectedBug::StaleReplicaLeads) && local.has_data) {
             self.stop(at);
             let group = self.record.clone().claimed_by(&local, member(at));
@@ -208,6 +243,9 @@ impl World {
         self.save(at, &self.record.clone());
         self.machines[at].activity = Activity::Leading(Box::new(Leadership {
             tracker: SyncTracker::new(self.record.clone()),
+            start: TermStart::new(self.position(at), self.machines[at].remembered),
+            is_serving: false,
+            inherited: self.acknowledged.clone(),
             version: self.version,
             proposal: None,
             waiting: Vec::new(),
@@ -229,6 +267,28 @@ impl World {
         };
         let (replica, GroupMember { url, host, .. }) =
             (self.machines[at].local.id.clone(), member(at));
+        let copy = FollowerCopy {
+            position: self.position(at),
+            is_damaged: self.machines[at].is_damaged,
+        };
+        let bug = self.bug;
+        let Leadership { start, tracker, .. } = self.leadership(leader).unwrap();
+        match (start.judge(tracker.group(), (&replica, &url), copy), bug) {
+            (FollowerVerdict::Admit, _)
+            | (
+                _,
+                Some(
+                    InjectedBug::PositionsAreIgnored
+                    | InjectedBug::StaleReplicaLeads
+                    | InjectedBug::TermIsNotChecked,
+                ),
+            )
+            | (FollowerVerdict::Wait, Some(InjectedBug::AnyFollowerConfirms)) => {}
+            (FollowerVerdict::Wait, _) => return,
+            (FollowerVerdict::Ahead | FollowerVerdict::LeaderIsReverted, _) => {
+                return self.stop(leader);
+            }
+        }
         self.disconnect(leader, &replica);
         self.leadership(leader)
             .unwrap()
@@ -276,9 +336,13 @@ impl World {
     }
 
     fn write(&mut self, at: usize) {
-        if self.leadership(at).is_some() {
+        let ready = self
+            .leadership(at)
+            .filter(|it| it.is_serving && it.waiting.is_empty());
+        if let Some(term) = ready.map(|it| it.tracker.group().term) {
             self.next_number += 1;
             let write = self.next_number;
+            self.terms.insert(write, term);
             self.machines[at].disk.push(write);
             self.ship(at, || Shipment::Write(write));
             let barrier = self.barrier(at);
@@ -303,11 +367,13 @@ impl World {
                     Some(Shipment::Copy(disk)) => {
                         self.machines[at].synced = disk.len();
                         self.machines[at].disk = disk;
+                        (self.machines[at].is_sick, self.machines[at].is_damaged) = (false, false);
                         self.save(at, &self.links[index].group.clone());
                     }
                     Some(Shipment::Write(write)) => self.machines[at].disk.push(write),
                     Some(Shipment::Barrier(barrier)) => {
                         self.machines[at].synced = self.machines[at].disk.len();
+                        self.machines[at].remembered = Some(self.position(at));
                         self.links[index].acknowledgements.push_back(barrier);
                     }
                     None => {}
@@ -341,7 +407,7 @@ impl World {
     }
 
     fn inject_fault(&mut self, at: usize) {
-        match self.rng.u8(..10) {
+        match self.rng.u8(..15) {
             0..3 => self.elect(at),
             3..6 => self.machines[at].is_cut_off ^= true,
             6 => self
@@ -353,8 +419,17 @@ impl World {
                 let machine = &mut self.machines[at];
                 machine.synced = self.rng.usize(machine.synced..=machine.disk.len());
                 machine.disk.truncate(machine.synced);
+                machine.remembered = None;
             }
-            _ => {
+            9 => {
+                let machine = &mut self.machines[at];
+                machine.image = Some((machine.local.clone(), machine.disk.clone()));
+            }
+            10 => {
+                self.stop(at);
+                self.machines[at].unwritable_for = self.rng.u32(..300);
+            }
+            kind => {
                 // One machine at a time: no earlier loss may still be in any record.
                 let records = self
                     .requests
@@ -363,19 +438,42 @@ impl World {
                     .map(|it| &it.1);
                 let records: Vec<_> = records.chain([&self.record]).collect();
                 let exists = |id: &String| self.machines.iter().any(|it| it.local.id == *id);
-                if self.was_replicated && records.iter().all(|it| it.members.keys().all(exists)) {
+                let is_whole = records.iter().all(|it| it.members.keys().all(exists));
+                if self.was_replicated && is_whole && !self.machines.iter().any(|it| it.is_sick) {
                     self.stop(at);
-                    self.next_number += 1;
-                    self.machines[at] = Machine::default();
-                    self.machines[at].local.id = format!("n{}", self.next_number);
+                    self.harm_disk(at, kind);
                 }
             }
         }
     }
 
+    fn harm_disk(&mut self, at: usize, kind: u8) {
+        let machine = &mut self.machines[at];
+        match (kind, machine.image.clone()) {
+            (11, _) => {
+                self.next_number += 1;
+                *machine = Machine::default();
+                machine.local.id = format!("n{}", self.next_number);
+                return;
+            }
+            // The scrubber or a read finds the damage.
+            (12, _) => machine.is_damaged = true,
+            (13, Some(image)) => {
+                ((machine.local, machine.disk), machine.remembered) = (image, None)
+            }
+            // Damage to the last commit looks like a torn write, also to a process that still runs.
+            _ => drop(machine.disk.pop()),
+        }
+        (machine.synced, machine.is_sick) = (machine.disk.len(), true);
+    }
+
     fn step(&mut self, has_faults: bool) -> Result<(), String> {
         self.now = self.now + Duration::from_millis(self.rng.u64(..100));
         let at = self.rng.usize(..self.machines.len());
+        for machine in &mut self.machines {
+            machine.unwritable_for = machine.unwritable_for.saturating_sub(1);
+        }
+        let can_work = !self.machines[at].is_cut_off && self.machines[at].unwritable_for == 0;
         match self.rng.u8(..100) {
             0..4 if has_faults => self.inject_fault(at),
             4 if !self
@@ -387,7 +485,7 @@ impl World {
             }
             5..15 => self.write(at),
             15..25 => self.apply_request(),
-            25..50 if !self.machines[at].is_cut_off => self.work(at),
+            25..50 if can_work => self.work(at),
             50.. if !self.links.is_empty() => {
                 let index = self.rng.usize(..self.links.len());
                 self.deliver(index);
@@ -396,13 +494,22 @@ impl World {
         }
         self.links
             .retain(|link| link.leader.is_some() || link.follower.is_some());
-        for machine in &mut self.machines {
-            if let Activity::Leading(it) = &mut machine.activity {
-                let committed = it.tracker.committed();
-                let answered = it
-                    .waiting
-                    .extract_if(.., |(barrier, _)| *barrier <= committed);
-                self.acknowledged.extend(answered.map(|(_, write)| write));
+        for at in 0..self.machines.len() {
+            let (position, machine) = (self.position(at), &mut self.machines[at]);
+            let Activity::Leading(it) = &mut machine.activity else {
+                continue;
+            };
+            let committed = it.tracker.committed();
+            let answered = (it.waiting).extract_if(.., |(barrier, _)| *barrier <= committed);
+            self.acknowledged.extend(answered.map(|(_, write)| write));
+            if !it.is_serving && committed > 0 {
+                if let Some(lost) = it.inherited.iter().find(|it| !machine.disk.contains(it)) {
+                    return Err(format!("leader {} lacks write {lost}", machine.local.id));
+                }
+                (it.is_serving, machine.is_sick) = (true, false);
+            }
+            if it.is_serving && it.waiting.is_empty() {
+                machine.remembered = Some(position);
             }
         }
         self.check()
@@ -416,7 +523,7 @@ impl World {
         for machine in self
             .machines
             .iter()
-            .filter(|it| self.record.is_in_sync(&it.local.id))
+            .filter(|it| self.record.is_in_sync(&it.local.id) && !it.is_sick)
         {
             // Writes have increasing numbers, so one pass finds them all.
             let mut durable = machine.disk[..machine.synced].iter();
@@ -462,11 +569,13 @@ fn no_acknowledged_write_is_lost_and_the_group_recovers() {
 
 #[test]
 fn the_checks_find_injected_bugs() {
-    use InjectedBug::{ProposalCountsAsRecorded, StaleReplicaLeads, TermIsNotChecked};
+    use InjectedBug::*;
     for bug in [
         StaleReplicaLeads,
         ProposalCountsAsRecorded,
         TermIsNotChecked,
+        PositionsAreIgnored,
+        AnyFollowerConfirms,
     ] {
         let loses_write = |seed| {
             World::new(seed, Some(bug))

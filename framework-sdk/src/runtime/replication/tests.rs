@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use allotment_proto::allot::replication_change::Change;
-use allotment_proto::allot::{FollowerHello, ReplicationBatch, ReplicationChange};
+use allotment_proto::allot::{ReplicationBatch, ReplicationChange};
 use redb::{ReadableDatabase as _, ReadableTableMetadata as _};
 
-use super::backend::{DatabaseCommitter, ReplicatingBackend};
+use super::backend::{self, DatabaseCommitter};
 use super::group::{Admission, GroupMember, LocalReplica, ReplicaGroup, StartPolicy};
 use super::log::{ChangeLog, StreamHandle};
 use super::tree::{BLOCK_LEN, DataTree, path_to_wire};
@@ -19,11 +19,10 @@ use super::writer::{JOURNAL, ReplicaWriter};
 const ROWS: redb::TableDefinition<'_, u64, &[u8]> = redb::TableDefinition::new("rows");
 
 fn tree(root: &Path) -> DataTree {
-    let tree = DataTree {
-        root: root.to_owned(),
-        database: Some("db".to_owned()),
-        includes: |path| path.starts_with("files"),
-    };
+    let mut tree = DataTree::new(root.to_owned(), Some("db".to_owned()), |path| {
+        path.starts_with("files")
+    });
+    tree.is_write_once = |path| path.ends_with("once");
     tree.initialize().unwrap();
     tree
 }
@@ -37,17 +36,8 @@ struct TestLeader {
 impl TestLeader {
     fn open(root: &Path) -> Self {
         let log = Arc::new(ChangeLog::new(tree(root)));
-        let mut options = fs::File::options();
-        let file = options
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(root.join("db"));
-        let file = redb::backends::FileBackend::new(file.unwrap()).unwrap();
-        let (backend, committer) = ReplicatingBackend::new(file, Arc::clone(&log));
-        let database = redb::Builder::new().create_with_backend(backend).unwrap();
-        log.lock().is_loaded = true;
+        let (database, committer) = backend::open(&log, 0).unwrap();
+        log.update(|state| (state.is_loaded, state.is_serving) = (true, true));
         Self {
             log,
             database,
@@ -83,12 +73,17 @@ impl TestLeader {
 
     /// Starts a stream, and applies it until `is_done`. Returns the number of bytes sent.
     fn stream_to(&self, root: &Path, is_done: &AtomicBool) -> (ReplicaWriter, StreamHandle, usize) {
-        let mut writer = ReplicaWriter::open(&tree(root)).unwrap().unwrap();
+        self.stream_into(&tree(root), is_done)
+    }
+
+    fn stream_into(
+        &self,
+        tree: &DataTree,
+        is_done: &AtomicBool,
+    ) -> (ReplicaWriter, StreamHandle, usize) {
+        let mut writer = ReplicaWriter::open(tree).unwrap().unwrap();
         let (listing, digests) = writer.inventory().unwrap();
-        let (stream, _) = self
-            .log
-            .start_stream(FollowerHello::default(), listing)
-            .unwrap();
+        let (stream, _) = self.log.start_stream(Default::default(), listing).unwrap();
         let mut len = 0;
         std::thread::scope(|scope| {
             let differences =
@@ -196,7 +191,7 @@ fn a_crash_while_catching_up_leaves_the_old_state_or_the_new_one() {
     let (listing, digests) = writer.inventory().unwrap();
     let (stream, _) = leader
         .log
-        .start_stream(FollowerHello::default(), listing)
+        .start_stream(Default::default(), listing)
         .unwrap();
     leader.log.send_differences(stream.id, &digests).unwrap();
     let mut changes: Vec<_> = std::iter::from_fn(|| stream.take_batch())
@@ -274,6 +269,145 @@ fn a_follower_that_loses_any_unsynced_writes_has_every_acknowledged_commit() {
             .unwrap();
         assert!(rows >= n_acknowledged, "{rows} rows of {n_acknowledged}");
         assert!(writer.apply(batch).unwrap().is_some());
+    }
+}
+
+/// Overwrites a part of a file as a disk would, which leaves its time alone, or as `dd` would.
+fn damage(path: &Path, keeps_time: bool, rng: &mut fastrand::Rng) {
+    let (mut bytes, metadata) = (fs::read(path).unwrap(), fs::metadata(path).unwrap());
+    let at = rng.usize(..bytes.len());
+    let end = bytes.len().min(at + [1, 4096][rng.usize(..2)]);
+    bytes[at..end].iter_mut().for_each(|byte| *byte ^= 0x10);
+    fs::write(path, bytes).unwrap();
+    let time = metadata.modified().unwrap() + std::time::Duration::from_secs((!keeps_time).into());
+    fs::File::open(path).unwrap().set_modified(time).unwrap();
+}
+
+#[test]
+fn damage_to_the_leader_reaches_no_copy_and_the_next_leader_repairs_it() {
+    for seed in 0..12 {
+        let ([sick, healthy, backup], mut rng) = (directories(), fastrand::Rng::with_seed(seed));
+        let leader = TestLeader::open(sick.path());
+        (0..20).for_each(|key| leader.insert(key, 3000));
+        fs::create_dir(sick.path().join("files")).unwrap();
+        for name in ["files/once", "files/other"] {
+            fs::write(sick.path().join(name), vec![rng.u8(..); 9000]).unwrap();
+        }
+        leader.log.mirror(&["files".into()]).unwrap();
+        leader.copy_to(healthy.path());
+        match seed % 4 {
+            0 => damage(&sick.path().join("db"), false, &mut rng),
+            1 => damage(&sick.path().join("files/other"), true, &mut rng),
+            2 => damage(&sick.path().join("files/once"), false, &mut rng),
+            _ => {
+                let local = leader.log.tree.load().unwrap();
+                leader
+                    .log
+                    .tree
+                    .save(&LocalReplica {
+                        has_peers: true,
+                        ..local
+                    })
+                    .unwrap();
+                fs::remove_file(sick.path().join("files/once")).unwrap();
+            }
+        }
+        // A returning follower has the lost file, and a backup has nothing.
+        let receiver = if seed % 4 == 3 { &healthy } else { &backup };
+        let (listing, digests) = ReplicaWriter::open(&tree(receiver.path()))
+            .unwrap()
+            .unwrap()
+            .inventory()
+            .unwrap();
+        let (stream, _) = leader
+            .log
+            .start_stream(Default::default(), listing)
+            .unwrap();
+        assert!(
+            leader.log.send_differences(stream.id, &digests).is_err(),
+            "seed {seed}"
+        );
+        let changes = std::iter::from_fn(|| stream.take_batch()).flat_map(|it| it.changes);
+        assert!(
+            changes
+                .map(|it| it.change)
+                .all(|it| !matches!(it, Some(Change::Barrier(_))))
+        );
+
+        let sick_tree = leader.log.tree.clone();
+        assert!(sick_tree.disk.content_fault().is_some());
+        leader.log.abandon();
+        drop((stream, leader));
+        let successor = TestLeader::open(healthy.path());
+        assert_eq!(successor.log.position.borrow().sequence, 20);
+        successor.stream_into(&sick_tree, &AtomicBool::new(true));
+        assert_eq!(
+            contents(sick.path()),
+            contents(healthy.path()),
+            "seed {seed}"
+        );
+        assert!(!sick_tree.has_damaged_files());
+    }
+}
+
+#[test]
+fn a_database_that_verifies_has_every_row_up_to_its_position() {
+    let [root] = directories();
+    let leader = TestLeader::open(root.path());
+    (0..40).for_each(|key| leader.insert(key, 3000));
+    let (image, mut n_rejected) = (fs::read(root.path().join("db")).unwrap(), 0);
+    let used = image
+        .chunks(4096)
+        .enumerate()
+        .filter(|(_, page)| page.iter().any(|it| *it != 0));
+    for (index, _) in used {
+        let ([copy], mut damaged) = (directories(), image.clone());
+        damaged[index * 4096..][..4096].fill(0);
+        fs::write(copy.path().join("db"), &damaged).unwrap();
+        let verified = super::verify_database(&copy.path().join("db"));
+        assert!(fs::read(copy.path().join("db")).unwrap() == damaged);
+        if verified.is_err() {
+            n_rejected += 1;
+            continue;
+        }
+        let opened = TestLeader::open(copy.path());
+        let table = opened
+            .database
+            .begin_read()
+            .unwrap()
+            .open_table(ROWS)
+            .unwrap();
+        let sequence = opened.log.position.borrow().sequence;
+        assert!(
+            sequence >= 39 && table.len().unwrap() == sequence,
+            "page {index}"
+        );
+        assert!((0..sequence).all(|key| table.get(key).unwrap().unwrap().value() == [7; 3000]));
+    }
+    assert!(n_rejected >= 30, "{n_rejected}");
+}
+
+#[test]
+fn a_replica_keeps_its_identity_when_one_of_its_two_records_is_damaged() {
+    for (seed, name) in (0..40).zip(["id", "state.json"].into_iter().cycle()) {
+        let ([root], mut rng) = (directories(), fastrand::Rng::with_seed(seed));
+        let tree = tree(root.path());
+        fs::write(root.path().join("db"), "rows").unwrap();
+        let (group, term, has_peers) = (Some("g".to_owned()), 3, true);
+        let member = LocalReplica {
+            group,
+            term,
+            has_peers,
+            ..tree.load().unwrap()
+        };
+        tree.save(&member).unwrap();
+        damage(&tree.private(name), true, &mut rng);
+        let found = tree.initialize().unwrap();
+        assert!(found.id == member.id && found.has_peers, "seed {seed}");
+        assert!(
+            found == member || (found.group, found.term) == (None, 0),
+            "seed {seed}"
+        );
     }
 }
 

@@ -7,12 +7,15 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
+use allotment_client::disk::DiskMonitor;
 use allotment_proto::allot::ReplicaEntry;
 use bytes::Bytes;
 
-use super::error::ReplicationError;
+use super::error::{ReplicationError, blocking};
+use super::file_check::FileChecks;
 use super::local::{FORCE_START_FILE, PRIVATE_DIR, unless_missing};
 
 /// The unit in which databases are compared and files are sent.
@@ -25,6 +28,10 @@ pub(super) struct DataTree {
     pub(super) database: Option<String>,
     /// Selects the other entries by their relative paths.
     pub(super) includes: fn(&Path) -> bool,
+    /// Selects the files that are only ever replaced or appended to.
+    pub(super) is_write_once: fn(&Path) -> bool,
+    pub(super) disk: DiskMonitor,
+    pub(super) checks: Arc<Mutex<FileChecks>>,
 }
 
 /// Two files with the same stamp count as equal. A follower sets it only on a complete file.
@@ -100,6 +107,42 @@ pub(super) fn if_readable<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 impl DataTree {
+    pub(super) fn new(
+        root: PathBuf,
+        database: Option<String>,
+        includes: fn(&Path) -> bool,
+    ) -> Self {
+        Self {
+            disk: DiskMonitor::new(&root.join(PRIVATE_DIR)),
+            root,
+            database,
+            includes,
+            is_write_once: |_| false,
+            checks: Arc::default(),
+        }
+    }
+
+    /// Runs blocking work on a separate thread, and reports an error of the disk.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, ReplicationError> + Send + 'static,
+    ) -> Result<T, ReplicationError> {
+        let tree = self.clone();
+        let result = blocking(move || work(&tree)).await;
+        result.inspect_err(|error| self.report(error))
+    }
+
+    pub(super) fn report(&self, error: &ReplicationError) {
+        if let ReplicationError::Io { error, .. } = error {
+            self.disk.report_io(error);
+        }
+    }
+
+    /// The database, or else a stand-in that holds the position and a follower's lock.
+    pub(super) fn main_file(&self) -> PathBuf {
+        self.database_path().unwrap_or_else(|| self.private("lock"))
+    }
+
     pub(super) fn database_path(&self) -> Option<PathBuf> {
         self.database.as_ref().map(|name| self.root.join(name))
     }

@@ -10,56 +10,55 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
-use std::os::unix::fs::{
-    DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _,
-};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use allotment_client::disk::DiskFaultKind;
 use allotment_proto::allot::replication_change::Change;
 use allotment_proto::allot::{ReplicaEntry, ReplicaInstall, ReplicationBatch, ReplicationChange};
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::checked_file::{CheckedFile, open_private, read_hint};
 use super::error::ReplicationError;
-use super::local::{sync_directory, unless_missing};
-use super::sender::read_block;
-use super::tree::{BLOCK_LEN, DataTree, TreeListing, block_digest, path_from_wire};
+use super::local::{remove_any, sync_directory, unless_missing};
+use super::position::Position;
+use super::tree::{DataTree, TreeListing, block_digest, path_from_wire};
 
 const PARTIAL_JOURNAL: &str = "journal.partial";
 pub(super) const JOURNAL: &str = "journal";
 /// The directory of the files that are not installed yet.
 const UPLOADS: &str = "uploads";
+/// Uploads leave this much space, because a master may share the disk.
+const FREE_BYTES_MIN: u64 = 16 << 20;
 
 #[derive(Debug)]
 pub(super) struct ReplicaWriter {
     tree: DataTree,
     /// The database, or a stand-in. Its lock excludes a leader and other writers.
     database: File,
+    /// The same file, once the inventory has read it.
+    checked: Option<Arc<CheckedFile>>,
+    /// The position at the last barrier.
+    position: Position,
     /// Receives the changes until the first barrier.
     journal: Option<BufWriter<File>>,
     is_database_dirty: bool,
     dirty_directories: BTreeSet<PathBuf>,
 }
 
-fn open_private(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).write(true).create(true).truncate(false);
-    options.mode(0o600).open(path)
-}
-
-fn remove_any(path: &Path) -> io::Result<()> {
-    match unless_missing(fs::symlink_metadata(path))? {
-        Some(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
-        Some(_) => fs::remove_file(path),
-        None => Ok(()),
+impl Drop for ReplicaWriter {
+    fn drop(&mut self) {
+        self.checked.iter().for_each(|file| file.close());
     }
 }
 
 impl ReplicaWriter {
     /// Locks the directory and completes an interrupted journal. `None` if it is in use.
     pub(super) fn open(tree: &DataTree) -> Result<Option<Self>, ReplicationError> {
-        let path = tree.database_path().unwrap_or_else(|| tree.private("lock"));
+        let path = tree.main_file();
         let database = open_private(&path).map_err(ReplicationError::io("open", &path))?;
         match database.try_lock() {
             Ok(()) => {}
@@ -71,12 +70,14 @@ impl ReplicaWriter {
         let mut writer = Self {
             tree: tree.clone(),
             database,
+            checked: None,
+            position: Position::default(),
             journal: None,
             is_database_dirty: false,
             dirty_directories: BTreeSet::new(),
         };
         let uploads = tree.private(UPLOADS);
-        let recovered = writer.replay_journal().and_then(|()| {
+        let recovered = writer.recover_journal().and_then(|()| {
             remove_any(&uploads)?;
             fs::create_dir(&uploads)?;
             writer.journal = Some(BufWriter::new(File::create(tree.private(PARTIAL_JOURNAL))?));
@@ -86,25 +87,41 @@ impl ReplicaWriter {
         Ok(Some(writer))
     }
 
+    /// Completes a journal that a crash has interrupted, or discards one that is damaged.
+    fn recover_journal(&mut self) -> io::Result<()> {
+        match self.replay_journal() {
+            Err(error) if DiskFaultKind::of(&error).is_none() => {
+                let detail = "the journal of an interrupted catch-up cannot be applied";
+                self.tree.disk.report(DiskFaultKind::Damaged, detail);
+                remove_any(&self.tree.private(JOURNAL))
+            }
+            result => result,
+        }
+    }
+
+    pub(super) fn checked_file(&self) -> Option<&Arc<CheckedFile>> {
+        self.checked.as_ref()
+    }
+
+    pub(super) const fn position(&self) -> Position {
+        self.position
+    }
+
     /// The files, and the digests of the database's blocks.
     pub(super) fn inventory(&mut self) -> Result<(TreeListing, Vec<Bytes>), ReplicationError> {
-        let listing = self.tree.scan(Path::new(""))?;
+        let listing = self.tree.inventory()?;
         // The leader will not send these again, but an earlier process may have left them unsynced.
         let directories = listing.iter().filter(|(_, stamp)| stamp.len.is_none());
         let directories = directories.map(|(path, _)| self.tree.root.join(path));
         self.dirty_directories = directories.chain([self.tree.root.clone()]).collect();
-        let mut digests = Vec::new();
-        loop {
-            let block = read_block(&self.database, (digests.len() * BLOCK_LEN) as u64);
-            let block = block.map_err(ReplicationError::io(
-                "read the database in",
-                &self.tree.root,
-            ))?;
-            if block.is_empty() {
-                return Ok((listing, digests));
-            }
-            digests.push(block_digest(&block));
-        }
+        let (path, mut digests) = (self.tree.main_file(), Vec::new());
+        let mut visit =
+            |block: Option<&[u8]>| digests.push(block.map(block_digest).unwrap_or_default());
+        let checked = CheckedFile::open(&path, &self.tree.disk, &mut visit);
+        self.checked = Some(Arc::new(
+            checked.map_err(ReplicationError::io("read", &path))?,
+        ));
+        Ok((listing, digests))
     }
 
     /// Applies a batch, and returns its last barrier, which is then durable.
@@ -117,10 +134,19 @@ impl ReplicaWriter {
             if let Some(Change::Barrier(number)) = change.change {
                 barrier = Some(number);
             }
-            let received = self.receive(change);
+            let received = self.receive(change).inspect_err(|_| self.discard_uploads());
             received.map_err(ReplicationError::io("write to", &self.tree.root))?;
         }
         Ok(barrier)
+    }
+
+    /// Frees the space of changes that will never be applied.
+    fn discard_uploads(&mut self) {
+        self.journal = None;
+        let _next_time = remove_any(&self.tree.private(PARTIAL_JOURNAL));
+        if !self.tree.private(JOURNAL).exists() {
+            let _next_time = remove_any(&self.tree.private(UPLOADS));
+        }
     }
 
     fn receive(&mut self, message: ReplicationChange) -> io::Result<()> {
@@ -131,6 +157,13 @@ impl ReplicaWriter {
         };
         match change {
             Change::Upload(part) => {
+                let space = nix::sys::statvfs::statvfs(&self.tree.root)?;
+                let free = space
+                    .blocks_available()
+                    .saturating_mul(space.fragment_size());
+                if space.blocks() > 0 && free < FREE_BYTES_MIN {
+                    return Err(nix::errno::Errno::ENOSPC.into());
+                }
                 let file = open_private(&self.upload_path(part.upload()))?;
                 return file.write_all_at(&part.data, part.offset);
             }
@@ -183,15 +216,21 @@ impl ReplicaWriter {
         match change {
             Change::Write(write) => {
                 self.is_database_dirty = true;
-                self.database.write_all_at(&write.data, write.offset)?;
+                match &self.checked {
+                    Some(file) => file.write(write.offset, &write.data)?,
+                    None => self.database.write_all_at(&write.data, write.offset)?,
+                }
             }
             Change::Resize(len) => {
                 self.is_database_dirty = true;
-                self.database.set_len(*len)?;
+                match &self.checked {
+                    Some(file) => file.set_len(*len)?,
+                    None => self.database.set_len(*len)?,
+                }
             }
-            Change::Remove(path) => {
-                let path = self.destination(path)?;
-                remove_any(&path)?;
+            Change::Remove(relative) => {
+                let path = self.destination(relative)?;
+                self.tree.remove(path_from_wire(relative))?;
                 self.dirty_directories
                     .extend(path.parent().map(Path::to_owned));
             }
@@ -216,7 +255,7 @@ impl ReplicaWriter {
                 let link = self.tree.private(UPLOADS).join("link");
                 remove_any(&link)?;
                 fs::hard_link(&upload, &link)?;
-                fs::rename(&link, &path)?;
+                self.tree.install(&link, path_from_wire(&entry.path))?;
                 self.dirty_directories.insert(parent);
                 return Ok(Some(upload));
             }
@@ -251,7 +290,11 @@ impl ReplicaWriter {
             return self.replay_journal();
         }
         if std::mem::take(&mut self.is_database_dirty) {
-            self.database.sync_data()?;
+            match &self.checked {
+                Some(file) => file.sync()?,
+                None => self.database.sync_data()?,
+            }
+            self.position = read_hint(&self.database);
         }
         for directory in std::mem::take(&mut self.dirty_directories) {
             unless_missing(sync_directory(&directory))?;
@@ -289,5 +332,10 @@ impl DataTree {
     /// Completes a journal that a crash has interrupted. Returns false if the directory is in use.
     pub(super) fn complete_journal(&self) -> Result<bool, ReplicationError> {
         Ok(!self.private(JOURNAL).exists() || ReplicaWriter::open(self)?.is_some())
+    }
+
+    /// The position that this copy claims.
+    pub(super) fn hint(&self) -> Position {
+        File::open(self.main_file()).map_or_else(|_| Position::default(), |file| read_hint(&file))
     }
 }
