@@ -63,6 +63,10 @@ struct BatchArgs {
     /// Reject submissions beyond this many unfinished jobs, at most 10,000,000
     #[arg(long, default_value_t = 1_000_000, value_name = "N")]
     queue_max: u64,
+    /// Let each team keep this much in the spool, such as 20g [default: half of the room that the
+    /// smallest replica has]
+    #[arg(long, value_parser = crate::amount::mib, value_name = "SIZE")]
+    team_spool_limit: Option<allotment_types::Fixed>,
 }
 
 /// Parses a limit such as `licence=10`, in thousandths.
@@ -119,8 +123,9 @@ async fn run(
         ..launch.into()
     };
     config.validate().map_err(usage)?;
+    let team_spool_limit = (args.team_spool_limit).map(|mib| mib.whole().saturating_mul(1 << 20));
     serve(&common, config, async |config| {
-        allotment_batch::start(config)
+        allotment_batch::start_with_spool_limit(config, team_spool_limit)
             .await
             .map(RunningComponent::Framework)
     })

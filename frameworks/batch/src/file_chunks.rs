@@ -99,19 +99,29 @@ impl Iterator for FileChunks {
 /// file is synced to disk.
 ///
 /// # Errors
-/// An I/O error occurs, or an earlier chunk is missing.
+/// An I/O error occurs, an earlier chunk is missing, or this one was written with other contents.
 pub fn write(piece: &FilePiece, path: &Path) -> io::Result<bool> {
     if piece.offset() == 0 {
         // An existing file may be read-only.
         let _ = fs::remove_file(path);
     }
     let file = OpenOptions::new()
+        .read(true)
         .write(true)
         .create_new(piece.offset() == 0)
         .mode(0o600)
         .open(path)?;
-    if file.metadata()?.len() < piece.offset() {
+    let Some(n_stored) = file.metadata()?.len().checked_sub(piece.offset()) else {
         return Err(io::Error::other("an earlier chunk is missing"));
+    };
+    // A chunk may be repeated. A change in place would look like damage to the disk.
+    let n_stored = usize::try_from(n_stored).unwrap_or(usize::MAX);
+    let mut stored = vec![0; n_stored.min(piece.data().len())];
+    file.read_exact_at(&mut stored, piece.offset())?;
+    if !piece.data().starts_with(&stored) {
+        return Err(io::Error::other(
+            "a chunk differs from the one that was sent before",
+        ));
     }
     file.write_all_at(piece.data(), piece.offset())?;
     let is_last = piece.data().len() < CHUNK_BYTES_MAX;

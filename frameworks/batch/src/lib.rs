@@ -36,7 +36,7 @@ pub use allotment_framework_sdk::runtime::{Running, StartError};
 pub use config::{BatchConfig, BatchConfigError};
 pub use edge::chirp::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 pub use edge::permissions::USER_HEADER;
-pub use edge::service::{DESCRIPTOR, start};
+pub use edge::service::{DESCRIPTOR, start, start_with_spool_limit};
 
 // Release 0.1.0 has these names.
 #[doc(hidden)]

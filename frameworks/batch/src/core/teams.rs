@@ -85,6 +85,12 @@ impl QueueCore {
         lines
     }
 
+    /// The role of a job's team, if it has one.
+    pub(crate) fn team_of_job(&self, job: super::job::JobKey) -> Option<String> {
+        let account = self.clusters.get(&job.cluster)?.account(job.proc);
+        self.team_of(account).map(|role| role.to_string())
+    }
+
     /// The role in which jobs of this size run.
     pub(super) fn role_of(&self, size: JobSize) -> Role {
         self.role_of_account(size.account)

@@ -72,11 +72,13 @@ impl QueueServer {
         if !has_changes && evicted.is_empty() {
             return Ok(());
         }
-        let directory = self.dags_directory();
+        let (replicas, directory) = (self.directory.clone(), self.dags_directory());
         let changed = blocking(move || {
             let path_of = |cluster: u32| directory.join(cluster.to_string());
             let mut changed: Vec<PathBuf> = evicted.into_iter().map(path_of).collect();
-            changed.iter().for_each(|path| spool_dir::discard(path));
+            changed
+                .iter()
+                .for_each(|path| spool_dir::discard(&replicas, path));
             if let Some((dag, _)) = cache.0.front() {
                 let (path, draft) = (path_of(dag.cluster), directory.join("report.part"));
                 let stored = fs::create_dir_all(&directory)

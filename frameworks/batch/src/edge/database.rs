@@ -13,6 +13,7 @@ use anyhow::{Context as _, anyhow};
 
 use crate::core::{QueueRecord, StoredQueue};
 use crate::store::{DATABASE_FILE, HistoryReader, QueueStore, QueueStoreError};
+use crate::table::ROWS_SPOOL;
 
 /// The retry interval for event logs that could not be written.
 const LOG_RETRY: Duration = Duration::from_secs(2);
@@ -22,7 +23,19 @@ pub(super) const LAYOUT: DirectoryLayout = DirectoryLayout::files(|path| {
     let entries = ["files", "name", "cluster", "chirp.key", default_role::KEY];
     entries.iter().any(|entry| path.starts_with(entry))
 })
-.with_database(DATABASE_FILE);
+.with_database(DATABASE_FILE)
+.with_write_once(is_write_once);
+
+/// The settings, and the spooled files that jobs read: inputs and checkpoints, but not their drafts.
+fn is_write_once(path: &Path) -> bool {
+    let mut names = path.iter().map(|name| name.to_string_lossy());
+    match (names.next(), names.next(), names.next()) {
+        (_, None, _) => true,
+        (_, Some(directory), Some(part)) if part == "in" => !directory.starts_with(ROWS_SPOOL),
+        (.., Some(part)) if part == "checkpoints" => path.extension().is_none_or(|it| it != "part"),
+        _ => false,
+    }
+}
 
 /// The location of the database.
 #[derive(Debug)]

@@ -91,7 +91,22 @@ pub(super) async fn serve_input(
     Leader { state: server, .. }: Leader<BatchQueueService>,
     UrlPath((token, index)): UrlPath<(String, String)>,
 ) -> axum::response::Response {
-    let (path, user) = match server.spool.find(&token, &index) {
+    let input = server.spool.find(&token, &index);
+    if let Some((ServedInput::File(path) | ServedInput::Archive(path, _), _)) = &input
+        && path.starts_with(&server.spool_dir)
+    {
+        let (replicas, path) = (server.directory.clone(), path.clone());
+        let verify = move || {
+            replicas
+                .verify(&path)
+                .map_err(|error| Status::unavailable(error.to_string()))
+        };
+        if let Err(status) = super::serve::blocking(verify).await {
+            let text = format!("{}\n", status.message());
+            return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
+        }
+    }
+    let (path, user) = match input {
         Some((ServedInput::File(path), user)) => (path, user),
         Some((ServedInput::Archive(path, name), user)) => {
             let (out, pieces) = mpsc::channel(4);

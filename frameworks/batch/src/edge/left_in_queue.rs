@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_proto::allot::{FilePiece, JobSelection, ListHistoryRequest};
@@ -92,12 +93,17 @@ impl QueueServer {
         }
     }
 
-    async fn sweep(&self, finished: BTreeSet<String>) -> Result<(), Status> {
+    pub(super) async fn sweep(&self, finished: BTreeSet<String>) -> Result<(), Status> {
         // In this order a job that ends meanwhile is seen at least once.
         let mut used = self.inspect(QueueCore::spool_dir_names).await?;
         used.extend(spools(&self.left_in_queue(None).await?));
-        let root = self.spool_dir.clone();
-        for path in blocking(move || Ok(spool_dir::sweep(&root, &used, &finished))).await? {
+        let (space, root) = (Arc::clone(&self.space), self.spool_dir.clone());
+        let sweep = move || {
+            let removed = spool_dir::sweep(&space.directory, &root, &used, &finished);
+            space.update_submitted(&used);
+            Ok(removed)
+        };
+        for path in blocking(sweep).await? {
             self.mirror(&path).await?;
         }
         Ok(())
@@ -152,6 +158,7 @@ impl QueueServer {
         caller.check_is_owner(&cluster.owner)?;
         let access = JobFileAccess::for_cluster(&self.spool_dir, key.cluster, &cluster.template);
         Ok(spool_dir::stream_output(
+            self.directory.clone(),
             access,
             key,
             cluster.log(key.proc).map(String::from),

@@ -39,6 +39,7 @@ pub(crate) mod serve;
 pub(crate) mod service;
 pub(crate) mod spool;
 pub(crate) mod spool_dir;
+mod spool_space;
 mod submit_machines;
 mod summaries;
 pub(crate) mod transfer;

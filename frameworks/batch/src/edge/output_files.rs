@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_proto::allot::JobUser;
 use rustix::fs::OFlags;
 
@@ -85,10 +86,11 @@ impl OutputFiles {
     /// Recreates a spool directory, containing only the empty subdirectory `inside`.
     pub(crate) fn recreate_directory(
         &self,
+        replicas: &ReplicatedDirectory,
         directory: &str,
         inside: &str,
     ) -> Result<(), OutputTransferError> {
-        super::spool_dir::discard(directory.as_ref());
+        super::spool_dir::discard(replicas, directory.as_ref());
         super::spool_dir::create_dir_durably(&Path::new(directory).join(inside)).map_err(|error| {
             OutputTransferError::Write {
                 path: directory.to_owned(),

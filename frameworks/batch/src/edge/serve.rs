@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 use super::dag_status::DagStatusCache;
 use super::http::{Streamed, async_stream};
 use super::permissions::{self, QueueAccessRules, QueueCaller};
+use super::spool_space::{SpoolSpace, on_disk};
 use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
 use super::{QueueRequest, output_paths, spool_dir, submit_machines};
@@ -51,6 +52,7 @@ pub(crate) struct QueueServer {
     pub(crate) spool_dir: String,
     /// Replicates the spool.
     pub(crate) directory: ReplicatedDirectory,
+    pub(crate) space: Arc<SpoolSpace>,
     pub(crate) local: Arc<LocalFiles>,
     /// When a submitter last uploaded files. A handover would make it start again.
     pub(crate) uploaded_at: Arc<Mutex<Option<Instant>>>,
@@ -101,6 +103,38 @@ impl QueueServer {
         let mirrored = self.directory.mirror(path).await;
         mirrored
             .map_err(|error| Status::unavailable(format!("cannot replicate the spool: {error}")))
+    }
+
+    /// Stores a part of a submission's input files, if they fit.
+    async fn store_upload(
+        &self,
+        caller: &QueueCaller,
+        request: allot::SpoolFilesRequest,
+    ) -> Result<(), Status> {
+        let (name, team) = (
+            caller.spool_dir_name(&request.spool)?,
+            caller.confined_to().into_iter().next(),
+        );
+        let len = (request.pieces.iter())
+            .map(|it| on_disk(it.data().len() as u64))
+            .sum();
+        let admit = || {
+            let (space, team) = (Arc::clone(&self.space), team.clone());
+            let directory = Path::new(&self.spool_dir).join(&name);
+            blocking(move || Ok(space.admit(&directory, team.as_deref(), len)))
+        };
+        if admit().await?.is_err() {
+            // The files of removed jobs would otherwise stay for a day.
+            let submitted = self.space.submitted().clone();
+            self.sweep(submitted).await?;
+            if let Err(full) = admit().await? {
+                // So would the earlier parts of this upload.
+                self.sweep([name.clone()].into()).await?;
+                return Err(Status::resource_exhausted(full.to_string()));
+            }
+        }
+        let (replicas, root) = (self.directory.clone(), self.spool_dir.clone());
+        blocking(move || spool_dir::store_inputs(&replicas, &root, &name, &request.pieces)).await
     }
 
     /// Reads the database without blocking the runtime.
@@ -190,16 +224,17 @@ impl QueueServer {
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
         let prepared = self.prepare_submission(caller, origin, request);
         let (request, locations) = prepared.await?;
-        for cluster in &request.clusters {
-            if let Some(spool) = &cluster.template.spool {
-                self.mirror(&Path::new(&self.spool_dir).join(spool)).await?;
-            }
+        let spools = (request.clusters.iter()).filter_map(|cluster| cluster.template.spool.clone());
+        let spools = Vec::from_iter(spools);
+        for spool in &spools {
+            self.mirror(&Path::new(&self.spool_dir).join(spool)).await?;
         }
         let is_deferred = locations.iter().any(|location| location.is_remote);
         let (request, failures) = self.resolve_dependencies(request).await?;
         let request = QueueRequest::SubmitFrom(request, locations, failures);
         match self.send_request(request).await? {
             QueueReply::Submitted(clusters) => {
+                self.space.submitted().extend(spools);
                 let submitted = JobSelection {
                     clusters: clusters.iter().map(|new| new.cluster).collect(),
                     ..JobSelection::default()
@@ -589,15 +624,7 @@ impl Batch for QueueServer {
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
         *self.uploaded_at.lock().await = Some(Instant::now());
-        let (request, root) = (request.into_inner(), self.spool_dir.clone());
-        blocking(move || {
-            spool_dir::store_inputs(
-                &root,
-                &caller.spool_dir_name(&request.spool)?,
-                &request.pieces,
-            )
-        })
-        .await?;
+        self.store_upload(&caller, request.into_inner()).await?;
         Ok(Response::new(allot::SpoolFilesResponse {}))
     }
 

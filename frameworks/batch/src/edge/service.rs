@@ -17,6 +17,7 @@ use super::database::{self, QueueDatabase, QueueDatabaseLocation};
 use super::permissions::{QueueAccessRules, QueueCaller};
 use super::serve::QueueServer;
 use super::spool::InputFileServer;
+use super::spool_space::SpoolSpace;
 use super::transfer::{OutputTransfers, SandboxAccess};
 use super::{routes, spool_dir, submit_machines};
 use crate::config::{BatchConfig, FAILOVER_TIMEOUT};
@@ -41,9 +42,27 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
 /// # Errors
 /// The settings are invalid, the data directory cannot be used, or the port is taken.
 pub fn start(config: BatchConfig) -> BoxFuture<'static, Result<Running, StartError>> {
+    start_with_spool_limit(config, None)
+}
+
+/// Like [`start`], with the bytes that each team may keep in the spool. `None` is half of the room
+/// that the smallest replica has for it.
+///
+/// # Errors
+/// As [`start`].
+pub fn start_with_spool_limit(
+    config: BatchConfig,
+    team_spool_limit: Option<u64>,
+) -> BoxFuture<'static, Result<Running, StartError>> {
     Box::pin(async move {
         let valid = config.validate();
         valid.map_err(|error| StartError::Framework(error.into()))?;
+        // An error shows below. Opening the directory would create it with a stricter mode.
+        let _shown_below = std::fs::create_dir_all(&config.data_dir);
+        // This comes first, because it discards damaged settings.
+        let directory =
+            ReplicatedDirectory::open(&config.data_dir, database::LAYOUT, config.is_replica)
+                .map_err(|error| StartError::Framework(error.into()))?;
         let name = QueueStore::name(&config.data_dir).map_err(|error| {
             let directory = config.data_dir.display();
             StartError::Framework(anyhow!(
@@ -76,20 +95,23 @@ pub fn start(config: BatchConfig) -> BoxFuture<'static, Result<Running, StartErr
             response_timeout: None,
             ..runtime::Config::new(subscription, config.listen)
         };
-        let directory =
-            ReplicatedDirectory::open(&config.data_dir, database::LAYOUT, config.is_replica)
-                .map_err(|error| StartError::Framework(error.into()))?;
         let location = QueueDatabaseLocation {
             directory: directory.clone(),
             history_max: config.history_max,
         };
-        runtime::serve(BatchQueueService { config, directory }, location, process).await
+        let service = BatchQueueService {
+            config,
+            team_spool_limit,
+            directory,
+        };
+        runtime::serve(service, location, process).await
     })
 }
 
 #[derive(Debug)]
 pub(crate) struct BatchQueueService {
     config: BatchConfig,
+    team_spool_limit: Option<u64>,
     directory: ReplicatedDirectory,
 }
 
@@ -166,8 +188,10 @@ impl Service for BatchQueueService {
         submit_machines::mark_remote(term.stored, &local);
         let attached = Arc::clone(&local);
         term.storage.write(|store| store.attach(attached)).await?;
+        let space = SpoolSpace::new(self.directory.clone(), &spool_dir, self.team_spool_limit);
         let server = QueueServer {
             local,
+            space: Arc::new(space),
             uploaded_at: Arc::default(),
             handle: term.handle.clone(),
             reader: term.storage.reader.clone(),
@@ -218,7 +242,7 @@ impl Service for BatchQueueService {
         };
         let edge = QueueIo {
             server: server.clone(),
-            transfers: OutputTransfers::new(agents, term.handle, self.directory.clone()),
+            transfers: OutputTransfers::new(agents, term.handle, Arc::clone(&server.space)),
             pending_transfers: Vec::new(),
         };
         Ok((settings, edge, server))
@@ -251,9 +275,9 @@ impl Service for BatchQueueService {
             QueueEffect::Discard(directory) => {
                 let replicas = server.directory.clone();
                 tokio::spawn(async move {
-                    let path = directory.clone();
-                    let _ = tokio::task::spawn_blocking(move || spool_dir::discard(path.as_ref()))
-                        .await;
+                    let (local, path) = (replicas.clone(), directory.clone());
+                    let discard = move || spool_dir::discard(&local, path.as_ref());
+                    let _ = tokio::task::spawn_blocking(discard).await;
                     // A replica that misses this deletes the files when it next catches up.
                     let _ = replicas.mirror(directory.as_ref()).await;
                 });

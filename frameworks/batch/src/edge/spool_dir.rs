@@ -17,15 +17,15 @@ use tonic::Status;
 use super::dag_status::DAGS_DIRECTORY;
 use super::http::Streamed;
 use super::permissions::QueueCaller;
+use super::spool_space::TEAM_FILE;
 use crate::core::job::JobKey;
 use crate::core::spool::{JobFileAccess, rebase_path};
 use crate::file_chunks::{self, FileChunks};
 use crate::protocol::expired;
 use crate::table::{ROWS_FILE, ROWS_MAX, ROWS_SPOOL};
 use allotment_framework_sdk::runtime;
+use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 
-/// The free disk space that spooled files must leave for the queue's database.
-const FREE_BYTES_MIN: u64 = 256 * 1024 * 1024;
 /// How long files that belong to no job are kept, because their submission may be about to arrive.
 const ORPHAN_SECONDS: u64 = 24 * 3600;
 
@@ -56,13 +56,8 @@ fn sync(directory: &Path) {
 }
 
 /// Removes a file or directory if it exists.
-pub(super) fn discard(path: &Path) {
-    let removed = if path.is_dir() {
-        fs::remove_dir_all(path)
-    } else {
-        fs::remove_file(path)
-    };
-    if let Err(error) = removed
+pub(super) fn discard(replicas: &ReplicatedDirectory, path: &Path) {
+    if let Err(error) = replicas.remove(path)
         && error.kind() != io::ErrorKind::NotFound
     {
         tracing::warn!(path = %path.display(), %error, "cannot remove spooled files");
@@ -72,6 +67,7 @@ pub(super) fn discard(path: &Path) {
 /// Removes the entries that belong to no directory in `used`: immediately if the directory is in
 /// `finished`, and otherwise after a day. Returns their paths.
 pub(super) fn sweep(
+    replicas: &ReplicatedDirectory,
     root: &str,
     used: &BTreeSet<String>,
     finished: &BTreeSet<String>,
@@ -88,7 +84,7 @@ pub(super) fn sweep(
         };
         let is_used = used.contains(directory) || directory == DAGS_DIRECTORY;
         if !is_used && (finished.contains(directory) || is_old()) {
-            discard(&entry.path());
+            discard(replicas, &entry.path());
             removed.push(entry.path());
         }
     }
@@ -97,20 +93,11 @@ pub(super) fn sweep(
 
 /// Stores input files in the spool directory of a cluster that is about to be submitted.
 pub(super) fn store_inputs(
+    replicas: &ReplicatedDirectory,
     root: &str,
     directory: &str,
     pieces: &[FilePiece],
 ) -> Result<(), Status> {
-    let disk = nix::sys::statvfs::statvfs(root);
-    if disk.is_ok_and(|disk| {
-        disk.blocks_available().saturating_mul(disk.fragment_size()) < FREE_BYTES_MIN
-    }) {
-        return Err(Status::resource_exhausted(format!(
-            "the queue's disk has less than {} MiB free; remove completed jobs whose output you \
-             have fetched",
-            FREE_BYTES_MIN >> 20
-        )));
-    }
     let inputs = JobFileAccess {
         user: None,
         spool_dir: format!("{root}/{directory}"),
@@ -120,6 +107,9 @@ pub(super) fn store_inputs(
         let path = rebase_path(&inputs, &piece.path);
         let path = Path::new(&path);
         let is_rows = directory.starts_with(ROWS_SPOOL) && piece.path == ROWS_FILE;
+        if piece.offset() == 0 && path.is_file() && !piece.folder() {
+            discard(replicas, path);
+        }
         let stored = match path.parent().filter(|_| !piece.folder()) {
             Some(parent) if is_rows => {
                 fs::create_dir_all(parent).and_then(|()| write_rows(piece, path))
@@ -186,7 +176,10 @@ pub(super) fn take_rows(
         // A directory that contains other files is kept.
         let _ = fs::remove_file(&path)
             .and_then(|()| fs::remove_dir(format!("{directory}/in")))
-            .and_then(|()| fs::remove_dir(&directory));
+            .and_then(|()| {
+                let _not_a_team = fs::remove_file(format!("{directory}/{TEAM_FILE}"));
+                fs::remove_dir(&directory)
+            });
         let rows = read.map_err(|error| {
             let message = format!("cannot read the rows spooled as {name}: {error}; submit again");
             mark_if_missing(Status::failed_precondition(message), &error)
@@ -198,12 +191,18 @@ pub(super) fn take_rows(
 
 /// Streams a job's spooled output, followed by its events for `log`.
 pub(super) fn stream_output(
+    replicas: ReplicatedDirectory,
     access: JobFileAccess,
     job: JobKey,
     log: Option<String>,
 ) -> Streamed<FilePiece> {
     let (out, pieces) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
+        if let Err(error) = replicas.verify(access.outputs(job).as_ref()) {
+            return out
+                .blocking_send(Err(Status::unavailable(error.to_string())))
+                .is_ok();
+        }
         let outputs = Some(access.outputs(job)).filter(|directory| Path::new(directory).is_dir());
         // Skip the first entry, which is the root.
         let files = outputs

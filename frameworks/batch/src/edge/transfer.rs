@@ -17,11 +17,13 @@ use allotment_proto::output_files;
 use allotment_types::ExponentialBackoff;
 use allotment_types::{FrameworkId, TaskId};
 use futures_util::StreamExt as _;
+use nix::errno::Errno;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::kept_output::{self, KeptManifest};
 use super::output_files::{OutputFiles, make_empty};
+use super::spool_space::{SpoolSpace, on_disk};
 use crate::core::checkpoints::FILES;
 use crate::core::output_transfer::{self, OutputSelection, WantedOutput};
 use crate::core::{
@@ -55,6 +57,45 @@ pub(crate) struct SandboxAccess {
     pub(crate) framework: Arc<Mutex<Option<FrameworkId>>>,
 }
 
+/// The spool, and the team that a transfer into it is charged to.
+#[derive(Debug, Clone)]
+struct SpoolAccount {
+    space: Arc<SpoolSpace>,
+    team: Option<String>,
+}
+
+impl SpoolAccount {
+    /// Checks that the files which go into the spool fit, and that those which come from it are
+    /// intact. Blocks.
+    fn check(
+        &self,
+        request: &OutputTransfer,
+        files: &[TransferFile],
+    ) -> Result<(), OutputTransferError> {
+        let spool = &request.access.spool_dir;
+        let failed = |error: String, errno: Errno| OutputTransferError::Write {
+            path: spool.clone(),
+            error,
+            errno: errno as u32,
+            standard: false,
+        };
+        let kept = match &request.route {
+            OutputRoute::Deliver(directory) => Some(directory),
+            _ => None,
+        };
+        for source in kept.into_iter().chain(&request.resumed) {
+            let verified = self.space.directory.verify(source.as_ref());
+            verified.map_err(|error| OutputTransferError::Gone(error.to_string()))?;
+        }
+        let spooled = files.iter().filter(|it| request.access.is_in_spool(&it.to));
+        match spooled.map(|it| on_disk(it.size.unwrap_or_default())).sum() {
+            0 => Ok(()),
+            len => (self.space.admit(spool.as_ref(), self.team.as_deref(), len))
+                .map_err(|full| failed(full.to_string(), Errno::EDQUOT)),
+        }
+    }
+}
+
 /// The output transfers in progress.
 #[derive(Debug)]
 pub(crate) struct OutputTransfers {
@@ -63,7 +104,7 @@ pub(crate) struct OutputTransfers {
     tasks: JoinSet<()>,
     in_flight: BTreeMap<TaskId, AbortHandle>,
     core: Handle<QueueCore>,
-    directory: ReplicatedDirectory,
+    space: Arc<SpoolSpace>,
 }
 
 impl OutputTransfers {
@@ -72,10 +113,10 @@ impl OutputTransfers {
     pub(crate) fn new(
         agents: SandboxAccess,
         core: Handle<QueueCore>,
-        directory: ReplicatedDirectory,
+        space: Arc<SpoolSpace>,
     ) -> Self {
         Self {
-            directory,
+            space,
             agents,
             slots: Arc::new(Semaphore::new(PARALLEL)),
             tasks: JoinSet::new(),
@@ -112,9 +153,21 @@ impl OutputTransfers {
             let created = tokio::task::spawn_blocking(move || {
                 local.into_iter().map(create_empty_files).collect()
             });
-            let (core, directory) = (self.core.clone(), self.directory.clone());
+            let (core, directory) = (self.core.clone(), self.space.directory.clone());
             self.tasks.spawn(async move {
-                let results = created.await.unwrap_or_default();
+                let results: Vec<_> = created.await.unwrap_or_default();
+                let has_failed = |it: &QueueInput| {
+                    matches!(
+                        it,
+                        QueueInput::Transferred {
+                            outcome: Err(_),
+                            ..
+                        }
+                    )
+                };
+                if !spooled.is_empty() && results.iter().any(has_failed) {
+                    directory.test_disk().await;
+                }
                 for path in spooled {
                     replicate(&directory, &path).await;
                 }
@@ -124,10 +177,22 @@ impl OutputTransfers {
         for request in remote {
             let (core, slots) = (self.core.clone(), Arc::clone(&self.slots));
             let (agents, task) = (self.agents.clone(), request.task.clone());
-            let directory = self.directory.clone();
+            let space = Arc::clone(&self.space);
             let in_flight = self.tasks.spawn(async move {
-                let outcome = transfer_with_retries(&request, &agents, &slots).await;
+                let (job, directory) = (request.job, space.directory.clone());
+                let team = match request.route {
+                    OutputRoute::Direct if request.checkpoint.is_none() => None,
+                    _ => core
+                        .peek(move |core| core.team_of_job(job))
+                        .await
+                        .unwrap_or_default(),
+                };
+                let spool = SpoolAccount { space, team };
+                let outcome = transfer_with_retries(&request, (&agents, &spool), &slots).await;
                 if let OutputRoute::Spool(path) | OutputRoute::Keep(path) = &request.route {
+                    if let Err(OutputTransferError::Write { .. }) = outcome {
+                        directory.test_disk().await;
+                    }
                     replicate(&directory, path).await;
                 }
                 let task = request.task;
@@ -184,14 +249,14 @@ impl From<OutputTransferError> for TransferAttemptError {
 /// its slot while it backs off.
 async fn transfer_with_retries(
     request: &OutputTransfer,
-    agents: &SandboxAccess,
+    (agents, spool): (&SandboxAccess, &SpoolAccount),
     slots: &Semaphore,
 ) -> Result<TransferEnd, OutputTransferError> {
     let mut pause = RUN_RETRY.first;
     let mut waited = Duration::ZERO;
     loop {
         let result = match slots.acquire().await {
-            Ok(_slot) => transfer(request, agents).await,
+            Ok(_slot) => transfer(request, agents, spool).await,
             Err(_) => return std::future::pending().await,
         };
         let (name, error) = match result {
@@ -235,10 +300,16 @@ async fn transfer_with_retries(
 async fn transfer(
     request: &OutputTransfer,
     agents: &SandboxAccess,
+    spool: &SpoolAccount,
 ) -> Result<TransferEnd, TransferAttemptError> {
     if let OutputRoute::Deliver(directory) = &request.route {
-        let (request, directory) = (request.clone(), directory.clone());
-        run_blocking(move || kept_output::deliver(&request, &directory)).await?;
+        let (request, directory, spool) = (request.clone(), directory.clone(), spool.clone());
+        let deliver = move || {
+            spool
+                .check(&request, &[])
+                .and_then(|()| kept_output::deliver(&request, &directory))
+        };
+        run_blocking(deliver).await?;
         return Ok(TransferEnd::Written);
     }
     let framework = agents.framework.lock().ok().and_then(|id| id.clone());
@@ -333,12 +404,22 @@ async fn transfer(
         }
         _ => None,
     };
+    if request.resumed.is_some()
+        || manifest
+            .files
+            .iter()
+            .any(|it| request.access.is_in_spool(&it.to))
+    {
+        let (spool, request, files) = (spool.clone(), request.clone(), manifest.files.clone());
+        run_blocking(move || spool.check(&request, &files)).await?;
+    }
     let mut output = OutputFiles::new(request.task.as_str(), request.access.clone());
     let kept_directory = kept.as_ref().map(|(directory, _)| directory);
     if let Some(directory) = request.checkpoint.as_ref().or(kept_directory).cloned() {
+        let replicas = spool.space.directory.clone();
         output = run_blocking(move || {
             output
-                .recreate_directory(&directory, FILES)
+                .recreate_directory(&replicas, &directory, FILES)
                 .map(|()| output)
         })
         .await?;

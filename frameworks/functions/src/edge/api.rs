@@ -240,16 +240,10 @@ async fn download(
 ) -> Result<Response, Failure> {
     const PIECE_LEN: usize = 256 * 1024;
     check_token(&leader, uri.path())?;
-    let missing = |error| {
-        Failure::new(
-            StatusCode::NOT_FOUND,
-            format!("cannot read the archive {hash}: {error}; deploy it again"),
-        )
-    };
-    let file = tokio::fs::File::open(leader.state.archives.path(&role, &hash))
-        .await
-        .map_err(missing)?;
-    let len = file.metadata().await.map_err(missing)?.len();
+    let archives = std::sync::Arc::clone(&leader.state.archives);
+    let opened = tokio::task::spawn_blocking(move || archives.open(&role, &hash)).await;
+    let (len, file) = opened.map_err(|error| Failure::unavailable(error.to_string()))??;
+    let file = tokio::fs::File::from_std(file);
     let pieces = futures_util::stream::try_unfold(file, |mut file| async move {
         let mut piece = BytesMut::with_capacity(PIECE_LEN);
         let n = file.read_buf(&mut piece).await?;

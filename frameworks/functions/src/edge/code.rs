@@ -7,9 +7,11 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::runtime::{Failure, now};
 use http::StatusCode;
 
+use super::data_dir::CODE_DIR;
 use crate::archive;
 
 /// Archives that no function uses stay for rollbacks, up to this size and number for each role.
@@ -17,20 +19,27 @@ const UNUSED_LEN_MAX: u64 = 512 * 1024 * 1024;
 const UNUSED_MAX: usize = 2000;
 
 #[derive(Debug)]
-pub(super) struct CodeArchiveStore(PathBuf);
+pub(super) struct CodeArchiveStore(PathBuf, ReplicatedDirectory);
 
 impl CodeArchiveStore {
-    pub(super) const fn new(directory: PathBuf) -> Self {
-        Self(directory)
+    pub(super) fn new(replicas: &ReplicatedDirectory) -> Self {
+        Self(replicas.root().join(CODE_DIR), replicas.clone())
+    }
+
+    /// Opens the file behind a signed path, unless it is damaged. Blocks.
+    pub(super) fn open(&self, role_hash: &str, hash: &str) -> Result<(u64, File), Failure> {
+        let path = self.0.join(role_hash).join(hash);
+        let verified = self.1.verify(&path);
+        verified.map_err(|error| Failure::unavailable(error.to_string()))?;
+        let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
+        opened.map_err(|error| {
+            let reason = format!("cannot read the archive {hash}: {error}; deploy it again");
+            Failure::new(StatusCode::NOT_FOUND, reason)
+        })
     }
 
     pub(super) fn directory(&self, role: &str) -> PathBuf {
         self.0.join(archive::hash(role.as_bytes()))
-    }
-
-    /// The file behind a signed path.
-    pub(super) fn path(&self, role_hash: &str, hash: &str) -> PathBuf {
-        self.0.join(role_hash).join(hash)
     }
 
     /// Marks an archive as used now, and returns its size.
@@ -48,7 +57,9 @@ impl CodeArchiveStore {
         used: &BTreeSet<String>,
     ) -> Result<String, Failure> {
         let hash = archive::hash(bytes);
-        if self.touch(role, &hash).is_ok() {
+        let directory = self.directory(role);
+        // A damaged archive is replaced.
+        if self.1.verify(&directory.join(&hash)).is_ok() && self.touch(role, &hash).is_ok() {
             return Ok(hash);
         }
         archive::check(bytes).map_err(|error| {
@@ -56,8 +67,9 @@ impl CodeArchiveStore {
                 "Could not unzip uploaded file: {error:#}; check the archive and upload it again"
             ))
         })?;
-        let directory = self.directory(role);
-        let stored = store(&directory, &hash, bytes).and_then(|()| trim(&directory, used));
+        let stored = (self.1.remove(&directory.join(&hash)))
+            .and_then(|()| store(&directory, &hash, bytes))
+            .and_then(|()| trim(&self.1, &directory, used));
         stored.map_err(|error| {
             let reason =
                 format!("cannot store the archive: {error}; check the disk of `allot functions`");
@@ -83,7 +95,11 @@ fn store(directory: &Path, hash: &str, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Deletes the unused archives beyond the limits, the least recently used first.
-fn trim(directory: &Path, used: &BTreeSet<String>) -> io::Result<()> {
+fn trim(
+    replicas: &ReplicatedDirectory,
+    directory: &Path,
+    used: &BTreeSet<String>,
+) -> io::Result<()> {
     let entries = fs::read_dir(directory)?.filter_map(Result::ok);
     let unused = entries.filter(|entry| !used.contains(&*entry.file_name().to_string_lossy()));
     let mut unused: Vec<_> = unused
@@ -97,7 +113,7 @@ fn trim(directory: &Path, used: &BTreeSet<String>) -> io::Result<()> {
     for (n, (_, len, path)) in unused.into_iter().rev().enumerate() {
         total_len += len;
         if total_len > UNUSED_LEN_MAX || n >= UNUSED_MAX {
-            let _concurrently_removed = fs::remove_file(path);
+            let _concurrently_removed = replicas.remove(&path);
         }
     }
     Ok(())

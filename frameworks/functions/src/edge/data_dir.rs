@@ -13,7 +13,12 @@ const CLUSTER_FILE: &str = "cluster";
 
 pub(super) const LAYOUT: DirectoryLayout =
     DirectoryLayout::files(|path| path.starts_with(CODE_DIR) || path == Path::new(CLUSTER_FILE))
-        .with_database("functions.redb");
+        .with_database("functions.redb")
+        // Only the drafts of archives start with a dot.
+        .with_write_once(|path| {
+            path.file_name()
+                .is_some_and(|it| !it.as_encoded_bytes().starts_with(b"."))
+        });
 
 pub(super) fn cluster(directory: &Path) -> Option<String> {
     let text = fs::read_to_string(directory.join(CLUSTER_FILE)).ok()?;

@@ -105,6 +105,10 @@ pub fn start(config: FunctionsConfig) -> BoxFuture<'static, Result<Running, Star
             suppressed: true,
             ..Default::default()
         };
+        // This precedes reading the cluster's id, because it discards a damaged one.
+        let directory =
+            ReplicatedDirectory::open(&launch.data_dir, data_dir::LAYOUT, config.is_replica)
+                .map_err(|error| StartError::Framework(error.into()))?;
         let process = runtime::Config {
             role_if_new: launch.role_if_new,
             advertised_url: launch.advertised_url,
@@ -116,9 +120,6 @@ pub fn start(config: FunctionsConfig) -> BoxFuture<'static, Result<Running, Star
             response_timeout: None,
             ..runtime::Config::new(subscription, launch.listen)
         };
-        let directory =
-            ReplicatedDirectory::open(&launch.data_dir, data_dir::LAYOUT, config.is_replica)
-                .map_err(|error| StartError::Framework(error.into()))?;
         let location = directory.clone();
         let service = Functions {
             config,
@@ -224,7 +225,7 @@ impl Service for Functions {
             settings: settings.clone(),
             links: Arc::clone(&edge.links),
             logs: Arc::clone(&edge.logs),
-            archives: Arc::new(CodeArchiveStore::new(root.join(data_dir::CODE_DIR))),
+            archives: Arc::new(CodeArchiveStore::new(&self.directory)),
             repeats: invoke::Repeats::default(),
         };
         Ok((settings, edge, state))
