@@ -37,8 +37,8 @@ pub use allotment_allocator::modules;
 pub use config::{FailureDetection, MasterConfig, MasterConfigError};
 pub use core::NetworkConfig;
 pub use edge::{
-    HttpVisitor, JoinError, MasterRunError, MasterStartError, RegistryError, RunningMaster,
-    WebUiMount, restore, start, start_with, start_with_page,
+    HttpVisitor, JoinError, MasterDisk, MasterRunError, MasterStartError, RegistryError,
+    RunningMaster, WebUiMount, restore, start, start_with, start_with_page,
 };
 pub use ipnet::{IpNet, Ipv4Net};
 pub use rate_limits::RateLimits;

@@ -9,12 +9,14 @@
 //! - A member that just started grants no vote for one election timeout, because it may have
 //!   promised that to a leader before the restart (see `lease.rs`).
 //! - A member that lost entries it once acknowledged reports an error and stops participating.
+//! - `sick_disk` has the rules for a disk that is stalled, damaged or reverted.
 
 mod apply;
 mod change;
 mod inspect;
 mod io;
 mod persist;
+mod sick_disk;
 
 use std::collections::VecDeque;
 
@@ -35,6 +37,7 @@ use crate::wire;
 pub use inspect::{BackupFrame, MemberStatus, RaftPeerStatus, RaftRole};
 pub use io::{MemberError, RaftEffect, RaftMemberConfig, RaftMemberInput, RaftWrite};
 use persist::OutstandingWrite;
+use sick_disk::DiskWatch;
 
 /// How many ticks pass between two rounds of heartbeats.
 const HEARTBEAT_TICKS: u64 = 2;
@@ -70,6 +73,7 @@ pub struct RaftMember {
     snapshot_offered_at: u64,
     snapshot_bytes: usize,
     snapshot_index: u64,
+    disk: DiskWatch,
     failed: bool,
 }
 
@@ -183,6 +187,7 @@ impl RaftMember {
             snapshot_offered_at: 0,
             snapshot_bytes: 0,
             snapshot_index: base.0,
+            disk: DiskWatch::default(),
             failed: false,
             node,
             config,
@@ -270,6 +275,7 @@ impl RaftMember {
         self.last_tick = now;
         self.ticks += 1;
         self.node.tick();
+        self.resign_if_stalled();
         if self.node.raft.state == StateRole::Follower && self.is_sole_voter() {
             self.campaign();
         }
@@ -312,12 +318,13 @@ impl RaftMember {
         if self.members.removed.contains(&from) {
             return;
         }
+        let defers_vote = self.defers_vote(&message);
         let just_started = self.ticks < u64::from(self.config.election_ticks);
         match message.get_msg_type() {
             // A transfer is exempt: a member that transfers its leadership ends its own lease
             // first.
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if just_started && message.context != raft::CAMPAIGN_TRANSFER =>
+                if (just_started || defers_vote) && message.context != raft::CAMPAIGN_TRANSFER =>
             {
                 return;
             }
@@ -350,9 +357,12 @@ impl RaftMember {
     }
 
     fn on_resign(&mut self) {
-        if self.leading.is_none() {
-            return;
+        if self.leading.is_some() {
+            self.transfer_leadership();
         }
+    }
+
+    fn transfer_leadership(&mut self) {
         let me = self.config.id;
         let peers = self.node.raft.prs().iter();
         let able = peers.filter(|(id, progress)| {

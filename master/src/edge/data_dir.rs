@@ -5,21 +5,25 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use allotment_raft::store::{
-    DiskDirectory, InitialRaftState, RaftStore, RaftStoreError, RecoveredRaftState,
+    DiskDirectory, InitialRaftState, RaftStore, RaftStoreError, RecoveredRaftState, StoreExtent,
 };
+use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::legacy_registry;
 use crate::core::registry::MasterRegistry;
-use crate::replica::entry;
+use crate::replica::{RegistryReplica, ReplicaEffect, entry};
 
-const IDENTITY_FILE: &str = "member.json";
+pub(super) const IDENTITY_FILE: &str = "member.json";
 pub(super) const SECRET_FILE: &str = "secret";
-const LOG_DIRECTORY: &str = "raft";
+pub(super) const LOG_DIRECTORY: &str = "raft";
 /// The log of a cluster that was bootstrapped by mistake.
 const DISCARDED_LOG_DIRECTORY: &str = "raft.misbegun";
+/// The last log that was damaged or had lost entries.
+const DAMAGED_LOG_DIRECTORY: &str = "raft.damaged";
 /// A shorter secret could be guessed.
 const SECRET_LEN_MIN: usize = 16;
 
@@ -247,7 +251,10 @@ impl MasterDataDir {
         if !self.log_directory().exists() {
             return Ok(None);
         }
-        let log = self.open_log()?;
+        let mut log = self.open_log()?;
+        if let Some(extent) = StoreExtent::read(&mut *log) {
+            extent.verify(&mut *log).map_err(self.map_store_error())?;
+        }
         let Some((store, recovered)) = RaftStore::open(log).map_err(self.map_store_error())? else {
             return Ok(None);
         };
@@ -258,7 +265,13 @@ impl MasterDataDir {
         }))
     }
 
-    fn identity(&self) -> Result<MemberIdentity, RegistryError> {
+    pub(super) fn open_extent(&self) -> std::io::Result<File> {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(false).mode(0o600);
+        options.open(self.log_directory().join(StoreExtent::FILE))
+    }
+
+    pub(super) fn identity(&self) -> Result<MemberIdentity, RegistryError> {
         let file = self.path.join(IDENTITY_FILE);
         let damaged = |reason: String| RegistryError::Identity {
             file: file.clone(),
@@ -288,7 +301,7 @@ impl MasterDataDir {
             Some(file) => legacy_registry::read(file)?,
             None => initial_registry,
         };
-        let state = entry::encode_registry(registry, allotment_types::Timestamp::ZERO);
+        let state = entry::encode_registry(registry, Timestamp::ZERO);
         let member_state = self.bootstrap_from(address, state, Vec::new())?;
         if let Some(file) = old {
             legacy_registry::mark_imported(&file)?;
@@ -360,7 +373,19 @@ impl MasterDataDir {
     /// Resets the directory, because its cluster was bootstrapped by mistake and is empty. The most
     /// recent such log is preserved.
     pub(super) fn discard_bootstrap(&self) -> Result<(), RegistryError> {
-        let archive_path = self.path.join(DISCARDED_LOG_DIRECTORY);
+        self.move_log_to(DISCARDED_LOG_DIRECTORY)
+    }
+
+    /// Keeps the log for an operator, in place of the last such log.
+    pub(super) fn set_damaged_log_aside(&self) -> Result<(), RegistryError> {
+        match self.log_directory().exists() {
+            true => self.move_log_to(DAMAGED_LOG_DIRECTORY),
+            false => Ok(()),
+        }
+    }
+
+    fn move_log_to(&self, name: &str) -> Result<(), RegistryError> {
+        let archive_path = self.path.join(name);
         let moved = match std::fs::remove_dir_all(&archive_path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
             _ => std::fs::rename(self.log_directory(), &archive_path),
@@ -437,7 +462,7 @@ pub(super) fn create_secret(directory: &Path) -> Result<String, RegistryError> {
 }
 
 /// Atomically writes a small file that only its owner can read.
-fn write_private(directory: &Path, name: &str, text: &str) -> Result<(), RegistryError> {
+pub(super) fn write_private(directory: &Path, name: &str, text: &str) -> Result<(), RegistryError> {
     let (file, unfinished) = (directory.join(name), directory.join(format!("{name}.new")));
     let written = OpenOptions::new()
         .write(true)
@@ -462,6 +487,60 @@ fn write_private(directory: &Path, name: &str, text: &str) -> Result<(), Registr
 pub(super) fn new_id() -> u64 {
     let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
     (high ^ low).max(1)
+}
+
+/// Makes a backup of the registry in the data directory of a master that is stopped, for when the
+/// others have lost theirs. It includes the entries that may not have been committed. Blocks.
+///
+/// # Errors
+/// [`RegistryError`] if the directory is in use, has no registry, or is damaged.
+pub fn back_up_directory(data_dir: &Path) -> Result<Vec<u8>, RegistryError> {
+    let missing = || RegistryError::Earlier {
+        file: data_dir.to_owned(),
+        what: "it has no registry; name a master's data directory".to_owned(),
+    };
+    if !data_dir.join(LOG_DIRECTORY).is_dir() {
+        return Err(missing());
+    }
+    let mut state = MasterDataDir::lock(data_dir)?.open()?.ok_or_else(missing)?;
+    state.recovered.commit_all();
+    let (now, config) = (
+        super::clock::now(),
+        super::replica::member_config(state.identity.id(), Duration::from_secs(1)),
+    );
+    let loaded = RegistryReplica::new(config, now, state.recovered);
+    let (replica, effects) = loaded.map_err(|source| RegistryError::Member { source })?;
+    for effect in effects {
+        if let ReplicaEffect::Failed(source) = effect {
+            return Err(RegistryError::Member { source });
+        }
+    }
+    let (registry, time) = replica.for_backup(now);
+    let clusters = [vec![state.identity.cluster_id], state.identity.succeeds].concat();
+    let frame = replica.member().backup_frame();
+    Ok(frame.encode(entry::encode_registry(registry, time), clusters))
+}
+
+/// Decodes the whole of a backup of the registry.
+///
+/// # Errors
+/// [`RegistryError::Earlier`].
+pub fn verify_backup(backup: Vec<u8>) -> Result<(), RegistryError> {
+    decode_backup(backup).map(drop)
+}
+
+fn decode_backup(
+    backup: Vec<u8>,
+) -> Result<(MasterRegistry, Timestamp, Vec<String>), RegistryError> {
+    let damaged = |reason| RegistryError::Earlier {
+        file: PathBuf::from("the backup"),
+        what: reason,
+    };
+    let (state, clusters) =
+        InitialRaftState::decode_backup(backup).map_err(|error| damaged(error.to_string()))?;
+    let (registry, time) =
+        entry::decode_registry(state).map_err(|error| damaged(error.to_string()))?;
+    Ok((registry, time, clusters))
 }
 
 /// Restores a registry from a backup into `data_dir`. Blocks.
@@ -494,14 +573,7 @@ pub fn restore_edited(
     if directory.open()?.is_some() || legacy_registry::find(data_dir)?.is_some() {
         return Err(occupied());
     }
-    let damaged = |reason| RegistryError::Earlier {
-        file: PathBuf::from("the backup"),
-        what: reason,
-    };
-    let (state, clusters) =
-        InitialRaftState::decode_backup(backup).map_err(|error| damaged(error.to_string()))?;
-    let (mut registry, time) =
-        entry::decode_registry(state).map_err(|error| damaged(error.to_string()))?;
+    let (mut registry, time, clusters) = decode_backup(backup)?;
     edit(&mut registry);
     directory.bootstrap_from(address, entry::encode_registry(registry, time), clusters)?;
     Ok(())

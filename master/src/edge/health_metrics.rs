@@ -6,10 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_client::disk::{DiskHealth, DiskMonitor};
 use allotment_client::host;
 use allotment_proto::allot::{FrameworkView, StoreListRequest};
 use allotment_security::Credentials;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::{mpsc, oneshot};
@@ -35,6 +37,19 @@ pub(super) struct HealthMetrics {
     pub(super) replica: mpsc::Sender<ToReplica>,
     pub(super) data_dir: Arc<Path>,
     pub(super) certificates: Credentials,
+    pub(super) disk: DiskMonitor,
+}
+
+/// Registers the disk's current or recent fault, if it has one.
+pub(super) fn register_disk_fault(registry: &mut Registry, disk: &DiskMonitor) {
+    if let Some(health) = disk.health() {
+        let faults = Family::<Vec<(&str, String)>, Gauge>::default();
+        faults
+            .get_or_create(&health.labels())
+            .set(health.is_active.into());
+        let name = format!("master_{}", DiskHealth::METRIC);
+        registry.register(name, DiskHealth::METRIC_HELP, faults);
+    }
 }
 
 impl HealthMetrics {
@@ -42,7 +57,9 @@ impl HealthMetrics {
     pub(super) async fn register_process(&self, registry: &mut Registry) {
         let (directory, certificates) = (Arc::clone(&self.data_dir), self.certificates.clone());
         let report = tokio::task::spawn_blocking(move || host::report(&directory, &certificates));
-        let report = report.await.unwrap_or_default();
+        let report = tokio::time::timeout(super::masters::MEASURE_TIMEOUT, report).await;
+        let report = report.ok().and_then(Result::ok).unwrap_or_default();
+        register_disk_fault(registry, &self.disk);
         let ca_expiry = self.certificates.material().and_then(|material| {
             let authorities = material.chain.iter().skip(1).chain(&material.roots);
             authorities.filter_map(expiry_secs).min()

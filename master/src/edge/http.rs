@@ -149,7 +149,7 @@ async fn metrics(State(health): State<HealthMetrics>, visitor: HttpVisitor) -> R
     metrics_response(&registry)
 }
 
-fn metrics_response(registry: &Registry) -> Response {
+pub(super) fn metrics_response(registry: &Registry) -> Response {
     let mut text = String::new();
     match encode(&mut text, registry) {
         Ok(()) => {

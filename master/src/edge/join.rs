@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use allotment_client::disk::DiskHealth;
 use allotment_proto::allot;
 use allotment_proto::session::LEADER;
 use allotment_raft::RaftMembers;
@@ -97,6 +98,54 @@ pub(super) async fn join(
     }
 }
 
+/// Joins as a new member in place of one whose log cannot be trusted. The log is moved aside only
+/// when the others have accepted the new member.
+pub(super) async fn replace_member(
+    directory: &MasterDataDir,
+    masters: &[String],
+    (address, secret): (&str, Option<String>),
+    transport: MasterTransport,
+) -> Result<(), JoinError> {
+    let credentials = MasterCredentials {
+        cluster_id: String::new(),
+        secret: Some(secret.ok_or(JoinError::NoSecret)?),
+        id: new_id(),
+        address: address.to_owned(),
+        predecessor_clusters: Vec::new(),
+        transport,
+    };
+    let response = request_join(&credentials, masters).await?;
+    directory.set_damaged_log_aside()?;
+    directory.init_joined(identity_in(&response))?;
+    Ok(())
+}
+
+/// The master among these whose log is the most recent, if any responds.
+pub(super) async fn most_recent(masters: &[String], transport: &MasterTransport) -> Option<String> {
+    let statuses = statuses(masters, transport).await.into_iter();
+    let statuses = statuses.filter_map(Result::ok);
+    Some(statuses.max_by_key(|it| (it.term, it.last))?.address)
+}
+
+/// The responses of the masters that can be reached.
+async fn statuses(
+    masters: &[String],
+    transport: &MasterTransport,
+) -> Vec<Result<allot::MasterStatus, tonic::Status>> {
+    let probe = masters.iter().map(async |master| {
+        let mut client = connect(master, transport).await.ok()?;
+        let response = client.get_status(allot::GetMasterStatusRequest {}).await;
+        Some(response.map(tonic::Response::into_inner))
+    });
+    let probe = probe.map(|probe| tokio::time::timeout(STATUS_TIMEOUT, probe));
+    join_all(probe)
+        .await
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect()
+}
+
 fn identity_in(response: &allot::JoinResponse) -> MemberIdentity {
     let members = RaftMembers::from_wire(response.members.clone()).members;
     let members = members.into_iter().map(|(id, m)| (id, m.address));
@@ -110,17 +159,9 @@ pub(super) async fn cluster_exists(
     address: &str,
     transport: &MasterTransport,
 ) -> bool {
-    let others = masters.iter().filter(|master| *master != address);
-    let probe = others.map(async |master| {
-        let mut client = connect(master, transport).await.ok()?;
-        let response = client.get_status(allot::GetMasterStatusRequest {}).await;
-        response.ok()
-    });
-    let probe = probe.map(|probe| tokio::time::timeout(STATUS_TIMEOUT, probe));
-    let responses = join_all(probe).await;
-    responses
-        .iter()
-        .any(|response| matches!(response, Ok(Some(_))))
+    let others = Vec::from_iter(masters.iter().filter(|it| *it != address).cloned());
+    let is_sick = |status: &tonic::Status| DiskHealth::from_metadata(status.metadata()).is_some();
+    (statuses(&others, transport).await.iter()).any(|it| it.as_ref().err().is_none_or(is_sick))
 }
 
 async fn request_join(

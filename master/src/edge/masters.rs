@@ -8,8 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_client::disk::DiskMonitor;
 use allotment_proto::allot::masters_server::{Masters, MastersServer};
-use allotment_proto::session::{LEADER, NOT_LEADING};
+use allotment_proto::session::{HAND_OVER, LEADER, NOT_LEADING};
 use allotment_proto::{MESSAGE_LEN_MAX, VERSION, allot};
 use allotment_raft::member::RaftRole;
 use allotment_raft::members::MemberInfo;
@@ -41,6 +42,8 @@ const REVISION_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a membership change may take before the caller gets a timeout. The change may still be
 /// committed later.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a status or a scrape waits for the size of the disk.
+pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of Raft responses queued for one master. Further ones are dropped, as a
 /// network might drop them.
 const RAFT_RESPONSES_MAX: usize = 1024;
@@ -63,6 +66,7 @@ pub(super) struct MastersService {
     claims: MembershipClaimChecker,
     handover: LeaderHandover,
     data_dir: Arc<Path>,
+    disk: DiskMonitor,
 }
 
 /// Waits until this master is the leader, or a leader other than `excluded_leader` is known.
@@ -133,7 +137,7 @@ impl MastersService {
         handle: ReplicaHandle,
         credentials: MasterCredentials,
         handover: LeaderHandover,
-        data_dir: &Path,
+        (data_dir, disk): (&Path, DiskMonitor),
     ) -> Self {
         Self {
             handle,
@@ -141,6 +145,7 @@ impl MastersService {
             claims: MembershipClaimChecker::default(),
             handover,
             data_dir: data_dir.into(),
+            disk,
         }
     }
 
@@ -187,7 +192,9 @@ impl MastersService {
         let data_dir = Arc::clone(&self.data_dir);
         let credentials = self.credentials.transport.certificates.clone();
         let measure = move || allotment_client::host::report(&data_dir, &credentials);
-        tokio::task::spawn_blocking(measure).await.ok()
+        // A stalled disk must not hide the rest of the status.
+        let measured = tokio::time::timeout(MEASURE_TIMEOUT, tokio::task::spawn_blocking(measure));
+        measured.await.ok()?.ok()
     }
 
     /// Admits only masters that present the secret.
@@ -302,8 +309,19 @@ impl MastersService {
                 let text = "the sender of a Raft message does not match its stream";
                 return Err(Status::invalid_argument(text));
             }
+            // The leader may have stopped sending to a member before that learned of its removal.
+            self.check_not_removed(from)?;
             self.send_to_replica(ToReplica::Raft(RaftMemberInput::Message(Box::new(message))))
                 .await?;
+        }
+        Ok(())
+    }
+
+    fn check_not_removed(&self, id: u64) -> Result<(), Status> {
+        if self.handle.view.borrow().removed.contains(&id) {
+            return Err(Status::not_found(
+                "that master was removed from the cluster; start it with --join to rejoin",
+            ));
         }
         Ok(())
     }
@@ -412,7 +430,7 @@ impl Masters for MastersService {
             RaftRole::Candidate => "candidate",
             RaftRole::Learner => "learner",
         };
-        Ok(Response::new(allot::MasterStatus {
+        let mut response = Response::new(allot::MasterStatus {
             cluster_id: self.credentials.cluster_id.clone(),
             id: own_id,
             address: address_of(own_id),
@@ -426,7 +444,9 @@ impl Masters for MastersService {
             joinable: self.credentials.secret.is_some(),
             locked_out: u32::try_from(locked_out).ok(),
             host,
-        }))
+        });
+        (self.disk.health()).inspect(|health| health.add_to(response.metadata_mut()));
+        Ok(response)
     }
 
     async fn join(
@@ -467,6 +487,12 @@ impl Masters for MastersService {
             })?
             .map_err(|_| stopping())?
             .map_err(|error| self.change_error_status(&error))?;
+        if joined.is_retired {
+            return Err(Status::permission_denied(
+                "this master was retired with its machine; stop it, or move its data directory \
+                 away to join as a new one",
+            ));
+        }
         Ok(Response::new(allot::JoinResponse {
             cluster_id: self.credentials.cluster_id.clone(),
             id: joined.id,
@@ -487,10 +513,17 @@ impl Masters for MastersService {
                 return Err(not_leading(view.leader.as_deref()));
             }
         }
+        let hands_over = request.metadata().contains_key(HAND_OVER);
         let message = match request.into_inner().change {
             Some(ChangeMastersRequestKind::Add(add)) => self.add_learner(add).await?,
             Some(ChangeMastersRequestKind::Remove(name)) => {
                 let (id, address) = self.find_member(&name).await?;
+                if id == self.credentials.id && hands_over {
+                    self.send_to_replica(ToReplica::Resign).await?;
+                    return Err(Status::unavailable(format!(
+                        "master {address} is handing over its leadership; try again"
+                    )));
+                }
                 if id == self.credentials.id {
                     return Err(Status::failed_precondition(format!(
                         "master {address} is the leader; stop it so that another master takes \
@@ -533,11 +566,7 @@ impl Masters for MastersService {
                 "the request was meant for a different master; check the addresses",
             ));
         }
-        if self.handle.view.borrow().removed.contains(&from) {
-            return Err(Status::not_found(
-                "that master was removed from the cluster; start it with --join to rejoin",
-            ));
-        }
+        self.check_not_removed(from)?;
         let (response_sender, stream) = mpsc::channel(RAFT_RESPONSES_MAX);
         self.send_to_replica(ToReplica::PeerConnected {
             from,

@@ -10,6 +10,9 @@
 //! HTTP APIs (`mesos`). `relay` carries connections to agents behind NAT, and `ingress`
 //! serves routes and certificates to its nodes. All decisions are made in
 //! [`super::core`] and [`super::replica`].
+//!
+//! `scrub` looks for damage to the files, `spare_copy` protects the small ones, and `recovery` brings
+//! back a master that its disk has stopped.
 
 mod access;
 mod agent_stream;
@@ -32,10 +35,13 @@ mod mount;
 mod operator;
 mod outbox;
 mod proposal_batcher;
+mod recovery;
 mod relay;
 mod replica;
 mod role_metrics;
 mod schedulers;
+mod scrub;
+mod spare_copy;
 mod store;
 mod timings;
 
@@ -45,6 +51,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use allotment_allocator::{Allocator, Drf};
+use allotment_client::disk::DiskMonitor;
 use allotment_client::enroll::EnrollmentRequest;
 use allotment_proto::VERSION;
 use allotment_proto::convert::domain_to_wire;
@@ -68,13 +75,14 @@ use access::{AccessService, Security};
 pub use backup_files::BACKUP_FILE_METADATA;
 use clock::MasterClock;
 use data_dir::{MasterDataDir, MemberDiskState};
-pub use data_dir::{RegistryError, restore, restore_edited};
+pub use data_dir::{RegistryError, back_up_directory, restore, restore_edited, verify_backup};
 use driver::{CoreLoop, CoreLoopEvent};
 use grpc::CoreService;
 use handover::LeaderHandover;
 pub use join::JoinError;
 use masters::MastersService;
 pub use mount::{HttpVisitor, WebUiMount};
+pub use recovery::MasterDisk;
 use replica::{
     MasterCredentials, MasterTransport, RaftThread, ReplicaHandle, ReplicaLoopParts, ToReplica,
 };
@@ -94,6 +102,9 @@ const RESIGN_GRACE: Duration = Duration::from_millis(500);
 const DRAIN_GRACE: Duration = Duration::from_secs(2);
 /// How long a clean shutdown waits for connections to close.
 const STOP_GRACE: Duration = Duration::from_secs(2);
+
+/// How long a follower may take to get the registry from its leader.
+const REGISTRY_WAIT: Duration = Duration::from_secs(5);
 
 /// An error that prevents a master from starting.
 #[derive(Debug, thiserror::Error)]
@@ -186,6 +197,8 @@ pub struct RunningMaster {
     server: JoinHandle<Result<(), tonic::transport::Error>>,
     certificate_renewer: JoinHandle<()>,
     ingress_controller: JoinHandle<()>,
+    scrubber: JoinHandle<()>,
+    has_certificate: bool,
     _raft: RaftThread,
 }
 
@@ -226,8 +239,7 @@ pub async fn start_with_page(
     make_allocator: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
     page: impl FnOnce(WebUiMount) -> Router,
 ) -> Result<RunningMaster, MasterStartError> {
-    let (mount, serve) = prepare_boxed(config, make_allocator).await?;
-    serve(page(mount)).await
+    MasterDisk::new(config).start(make_allocator, page).await
 }
 
 /// Starts the server of a prepared master, given the web UI's routes.
@@ -237,15 +249,17 @@ type StartServerFn =
 /// Neither generic nor `async`, so that the server is compiled here and not in each caller's crate.
 fn prepare_boxed(
     config: MasterConfig,
+    disk: DiskMonitor,
     make_allocator: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
 ) -> BoxFuture<'static, Result<(WebUiMount, StartServerFn), MasterStartError>> {
-    Box::pin(prepare(config, make_allocator))
+    Box::pin(prepare(config, disk, make_allocator))
 }
 
 /// Opens the data directory, joins or bootstraps a cluster, and starts the replica loop and the
 /// core's loop. The returned function starts the server.
 async fn prepare(
     config: MasterConfig,
+    disk: DiskMonitor,
     make_allocator: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
 ) -> Result<(WebUiMount, StartServerFn), MasterStartError> {
     config.validate().map_err(MasterStartError::Config)?;
@@ -255,7 +269,7 @@ async fn prepare(
         member_state,
         mut secret,
         certificates,
-    } = open(&config).await?;
+    } = open(&config, disk.clone()).await?;
     let bind = |source| MasterStartError::Bind {
         listen: config.listen,
         source,
@@ -379,7 +393,7 @@ async fn prepare(
         handle.clone(),
         credentials,
         handover.clone(),
-        &config.data_dir,
+        (&config.data_dir, disk.clone()),
     );
     let gate = from_fn_with_state(security.clone(), gate);
     let schedulers = Schedulers::new(access.clone(), &config.rate_limits);
@@ -398,8 +412,10 @@ async fn prepare(
         replica: handle.inbox.clone(),
         data_dir: config.data_dir.as_path().into(),
         certificates: certificates.clone(),
+        disk: disk.clone(),
     };
     let routes = http::router(schedulers, masters, access, api, health);
+    let routes = routes.layer(from_fn_with_state(disk.clone(), recovery::check_health));
     let routes = routes.route_service(ingress::PATH, ingress.server());
     let gated = routes.route_service(relay::PATH, relay).layer(gate.clone());
     let mount = WebUiMount {
@@ -411,6 +427,8 @@ async fn prepare(
     let serve = move |page: Router| async move {
         let router = gated.merge(page.layer(gate));
         let routes = tonic::service::Routes::from(router);
+        let has_certificate = certificates.are_there();
+        let scrubber = tokio::spawn(scrub::run(config.data_dir, disk, handle.clone()));
         let incoming = Incoming::new(listener, certificates);
         let serving = Server::builder()
             .accept_http1(true)
@@ -436,6 +454,8 @@ async fn prepare(
             server,
             certificate_renewer: tokio::spawn(renewer.run()),
             ingress_controller: tokio::spawn(ingress.run()),
+            scrubber,
+            has_certificate,
             _raft: raft,
         };
         if is_sole_voter && let Err(error) = running.wait_for_leadership().await {
@@ -458,19 +478,14 @@ struct OpenedDataDir {
     certificates: Credentials,
 }
 
-async fn open(config: &MasterConfig) -> Result<OpenedDataDir, MasterStartError> {
-    let (data_dir, configured_secret) = (config.data_dir.clone(), config.secret.clone());
-    let file = config.credentials.clone();
-    let file = file.unwrap_or_else(|| data_dir.join(CERTIFICATE_FILE));
+async fn open(config: &MasterConfig, disk: DiskMonitor) -> Result<OpenedDataDir, MasterStartError> {
+    let config = config.clone();
     let opened = tokio::task::spawn_blocking(move || {
-        let directory = MasterDataDir::lock(&data_dir)?;
-        let secret = directory.secret(configured_secret.as_deref())?;
+        let directory = MasterDataDir::lock(&config.data_dir)?;
+        scrub::repair_small_files(&config.data_dir, &disk);
+        let secret = directory.secret(config.secret.as_deref())?;
         let member_state = directory.open()?;
-        let certificates = match Credentials::read(&file) {
-            Ok(certificates) => certificates,
-            // A new certificate is issued as soon as the registry is loaded.
-            Err(_) => Credentials::kept_in(&file),
-        };
+        let certificates = read_certificates(&config);
         Ok(OpenedDataDir {
             directory,
             member_state,
@@ -482,6 +497,13 @@ async fn open(config: &MasterConfig) -> Result<OpenedDataDir, MasterStartError> 
         .await
         .map_err(|join| MasterStartError::Died(join.to_string()))?
         .map_err(MasterStartError::Registry)
+}
+
+/// Blocks. If the file is unusable, a new certificate is issued as soon as the registry is loaded.
+fn read_certificates(config: &MasterConfig) -> Credentials {
+    let file = config.credentials.clone();
+    let file = file.unwrap_or_else(|| config.data_dir.join(CERTIFICATE_FILE));
+    Credentials::read(&file).unwrap_or_else(|_| Credentials::kept_in(&file))
 }
 
 /// The hostnames and addresses to include in this master's certificate.
@@ -606,6 +628,20 @@ impl RunningMaster {
         self.handle.table.borrow().access.is_secured()
     }
 
+    /// Like [`Self::is_secured`], but a master that has just joined or restarted first waits for
+    /// the registry. `None` if it stops before that.
+    pub fn learn_if_secured(&self) -> BoxFuture<'static, Option<bool>> {
+        let (mut view, mut table) = (self.handle.view.clone(), self.handle.table.clone());
+        let has_certificate = self.has_certificate;
+        Box::pin(async move {
+            let has_leader = view.wait_for(|view| view.leading || view.leader.is_some());
+            let leads = has_leader.await.ok()?.leading;
+            let patience = if leads { Duration::ZERO } else { REGISTRY_WAIT };
+            let secured = table.wait_for(|table| table.access.is_secured());
+            Some(has_certificate || tokio::time::timeout(patience, secured).await.is_ok())
+        })
+    }
+
     /// Waits until this master is the leader.
     async fn wait_for_leadership(&mut self) -> Result<(), MasterStartError> {
         let mut view = self.handle.view.clone();
@@ -717,6 +753,7 @@ impl Drop for RunningMaster {
         self.server.abort();
         self.certificate_renewer.abort();
         self.ingress_controller.abort();
+        self.scrubber.abort();
     }
 }
 

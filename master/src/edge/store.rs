@@ -235,7 +235,12 @@ impl CoreService {
         if namespace == STACKS_NAMESPACE {
             return keys.iter().try_for_each(|key| may_use_stacks(call, key));
         }
-        if namespace == BACKUPS_NAMESPACE {
+        if [
+            BACKUPS_NAMESPACE,
+            allotment_proto::session::RETIRED_MASTERS_NAMESPACE,
+        ]
+        .contains(&namespace)
+        {
             let right = if is_write {
                 Right::Administer
             } else {

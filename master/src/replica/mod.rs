@@ -172,6 +172,13 @@ impl RegistryReplica {
         Ok(out)
     }
 
+    /// As [`RaftMember::rewrite_store`].
+    pub fn rewrite_store(&mut self, now: Timestamp) -> Vec<ReplicaEffect> {
+        let (effects, mut out) = (self.member.rewrite_store(now), Vec::new());
+        self.on_raft_effects(now, effects, &mut out);
+        out
+    }
+
     /// The registry and the time for a backup; see [`RaftMember::backup_frame`].
     pub fn for_backup(&self, now: Timestamp) -> (MasterRegistry, Timestamp) {
         (self.registry.clone(), self.member.group_time(now))

@@ -85,7 +85,7 @@ impl RaftMember {
     /// Requests a snapshot when the log has grown long, or when a member is too far behind to catch
     /// up from it.
     pub(super) fn request_snapshot_if_needed(&mut self, out: &mut Vec<RaftEffect>) {
-        let wanted = self.node.store().take_snapshot_request();
+        let wanted = self.node.store().take_snapshot_request() || self.disk.must_rewrite;
         // Waiting until the log is large relative to the snapshot keeps the cost to a constant
         // factor.
         let long = self.config.compact_bytes.max(self.snapshot_bytes * 2);
@@ -116,7 +116,7 @@ impl RaftMember {
             self.node.mut_store().offer_snapshot(Some(snapshot.clone()));
             self.snapshot_offered_at = self.ticks;
         }
-        if index == self.snapshot_index {
+        if !std::mem::take(&mut self.disk.must_rewrite) && index == self.snapshot_index {
             return;
         }
         let after = self.node.store().after(index);

@@ -110,6 +110,13 @@ pub struct RaftWrite {
     pub(crate) snapshot: Option<(Snapshot, HardState, Vec<Entry>)>,
 }
 
+impl RaftWrite {
+    /// Whether it replaces the log.
+    pub const fn has_snapshot(&self) -> bool {
+        self.snapshot.is_some()
+    }
+}
+
 /// The reason why a member cannot continue.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {

@@ -88,6 +88,77 @@ pub struct RecoveredRaftState {
     pub(crate) entries: Vec<Entry>,
 }
 
+impl RecoveredRaftState {
+    /// Treats every entry as committed, for a member that is the only one left of its group.
+    pub fn commit_all(&mut self) {
+        let last = self.entries.last().map_or(0, |entry| entry.index);
+        self.hard_state.commit = self.hard_state.commit.max(last);
+    }
+}
+
+/// What a store had made durable at one time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoreExtent {
+    log: String,
+    n_blocks: u64,
+}
+
+impl StoreExtent {
+    /// The file that holds it, beside the log. It needs no sync, because an older extent is true too.
+    pub const FILE: &'static str = "extent";
+
+    /// The contents of [`Self::FILE`]. Their length is constant.
+    pub fn encode(&self) -> String {
+        let fields = format!("{} {:016x}", self.log, self.n_blocks);
+        format!("{fields} {:08x}\n", crc32fast::hash(fields.as_bytes()))
+    }
+
+    /// `None` if the file is missing or invalid.
+    pub fn read(directory: &mut dyn StoreDirectory) -> Option<Self> {
+        let text = String::from_utf8(directory.read(Self::FILE).ok()?).ok()?;
+        let mut fields = text.split(' ');
+        let extent = Self {
+            log: fields.next()?.to_owned(),
+            n_blocks: u64::from_str_radix(fields.next()?, 16).ok()?,
+        };
+        (extent.encode() == text).then_some(extent)
+    }
+
+    /// Reads all of it, while the store may append. Without it, damage to the last blocks would pass
+    /// for a torn write. Returns the bytes read, which are none if a later snapshot has replaced it.
+    ///
+    /// # Errors
+    /// It is damaged or unreadable.
+    pub fn verify(&self, directory: &mut dyn StoreDirectory) -> Result<usize, RaftStoreError> {
+        let names = directory.list().map_err(io_error("list", "directory"))?;
+        let newest = names.iter().filter_map(|name| index_of(name, "log-")).max();
+        if newest > index_of(&self.log, "log-") {
+            return Ok(0);
+        }
+        let damaged = |offset, reason| RaftStoreError::Damaged {
+            file: self.log.clone(),
+            offset,
+            reason,
+        };
+        let bytes = directory
+            .read(&self.log)
+            .map_err(io_error("read", &self.log))?;
+        let scanned = block::scan(&bytes.into());
+        let (blocks, end) = scanned.map_err(|it| damaged(it.offset, it.reason))?;
+        if (blocks.len() as u64) < self.n_blocks {
+            return Err(damaged(
+                end,
+                "a block that was synced is missing".to_owned(),
+            ));
+        }
+        let base = index_of(&self.log, "log-").filter(|base| *base > 0);
+        let snapshot = base
+            .map(|base| read_snapshot(directory, base))
+            .transpose()?;
+        Ok(end + snapshot.map_or(0, |it| it.data.len()))
+    }
+}
+
 /// An open store.
 #[derive(Debug)]
 pub struct RaftStore {
@@ -226,6 +297,14 @@ impl RaftStore {
             self.buffer = Vec::new();
         }
         Ok(())
+    }
+
+    /// What is durable now.
+    pub fn extent(&self) -> StoreExtent {
+        StoreExtent {
+            log: self.log.clone(),
+            n_blocks: self.blocks,
+        }
     }
 
     fn start_log(

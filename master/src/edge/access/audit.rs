@@ -1,11 +1,15 @@
 //! The audit log: one line of JSON for each change and denial, in `audit.log` beside the registry.
+//!
+//! A thread writes the file. A call waits for its record only briefly, and not at all while the disk
+//! is stalled, so that the master can still hand over its leadership and say what is wrong.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, mpsc};
+use std::time::Duration;
 
 use allotment_client::audit::shorten;
 use allotment_proto::allot::{AuditRecord, ReadAuditRequest};
@@ -23,16 +27,78 @@ pub(super) const READ_MAX: u32 = 100_000;
 /// so that they cannot fill the registry's disk.
 const ANONYMOUS_PER_MINUTE: u32 = 600;
 
+/// How long a call waits until its record is in the file.
+const WRITE_PATIENCE: Duration = Duration::from_millis(100);
+/// How long a reader waits for the records before it.
+const READ_PATIENCE: Duration = Duration::from_secs(2);
+/// The records that wait for a stalled disk. Further ones go to the process's log.
+const QUEUE_MAX: usize = 20_000;
+
 /// A handle to the audit log. Clones write to the same file.
 #[derive(Debug, Clone)]
 pub(in super::super) struct MasterAuditLog {
     path: Arc<PathBuf>,
     writer: Arc<Mutex<AuditLogWriter>>,
+    progress: Arc<WriteProgress>,
+}
+
+/// How many records the thread has handled.
+#[derive(Debug, Default)]
+struct WriteProgress {
+    n_written: Mutex<u64>,
+    advanced: Condvar,
+}
+
+impl WriteProgress {
+    /// Returns false after a timeout.
+    fn wait_for(&self, n_records: u64, patience: Duration) -> bool {
+        let n_written = self
+            .n_written
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let waited = self
+            .advanced
+            .wait_timeout_while(n_written, patience, |it| *it < n_records);
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+    }
+}
+
+fn open_file(path: &Path) -> io::Result<File> {
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(path)
+}
+
+fn write_lines(
+    path: &Path,
+    mut file: Option<File>,
+    lines: mpsc::Receiver<String>,
+    progress: &WriteProgress,
+) {
+    for line in lines {
+        // After an error, the file may end with a part of a line.
+        let reopened = || open_file(path).and_then(|mut it| it.write_all(b"\n").map(|()| it));
+        let written = (file.take().map_or_else(reopened, Ok))
+            .and_then(|mut it| it.write_all(line.as_bytes()).map(|()| it));
+        file = written
+            .inspect_err(|error| warn!(%error, line, "cannot write an audit record"))
+            .ok();
+        *progress
+            .n_written
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) += 1;
+        progress.advanced.notify_all();
+    }
 }
 
 #[derive(Debug)]
 struct AuditLogWriter {
-    file: Option<File>,
+    lines: mpsc::SyncSender<String>,
+    n_queued: u64,
+    /// A record that was not written in time. No call waits until it is.
+    overdue: u64,
     /// The current minute since the Unix epoch.
     minute: u64,
     /// The unauthenticated denials in that minute.
@@ -42,10 +108,14 @@ struct AuditLogWriter {
 impl AuditLogWriter {
     fn append(&mut self, record: &AuditRecord) {
         let line = format!("{}\n", json!(record));
-        if let Some(file) = &mut self.file
-            && let Err(error) = file.write_all(line.as_bytes())
-        {
-            warn!(%error, line, "cannot write an audit record");
+        match self.lines.try_send(line) {
+            Ok(()) => self.n_queued += 1,
+            Err(mpsc::TrySendError::Full(line) | mpsc::TrySendError::Disconnected(line)) => {
+                warn!(
+                    line,
+                    "cannot write an audit record, because the disk is stalled"
+                );
+            }
         }
     }
 
@@ -74,19 +144,32 @@ impl MasterAuditLog {
     /// are still served.
     pub(in super::super) fn open(directory: &Path) -> Self {
         let path = directory.join(FILE);
-        let mut options = OpenOptions::new();
-        let opened = options.create(true).append(true).mode(0o600).open(&path);
-        let opened = opened.inspect_err(|error| {
+        let opened = open_file(&path).inspect_err(|error| {
             warn!(file = %path.display(), %error, "cannot open the audit log");
         });
+        let ((lines, queued), progress) = (
+            mpsc::sync_channel(QUEUE_MAX),
+            Arc::<WriteProgress>::default(),
+        );
+        let (file, shared) = (path.clone(), Arc::clone(&progress));
+        let write = move || write_lines(&file, opened.ok(), queued, &shared);
+        if let Err(error) = std::thread::Builder::new()
+            .name("audit-log".to_owned())
+            .spawn(write)
+        {
+            warn!(%error, "cannot start the thread that writes the audit log");
+        }
         let writer = AuditLogWriter {
-            file: opened.ok(),
+            lines,
+            n_queued: 0,
+            overdue: 0,
             minute: 0,
             n_anonymous_denials: 0,
         };
         Self {
             path: Arc::new(path),
             writer: Arc::new(Mutex::new(writer)),
+            progress,
         }
     }
 
@@ -118,6 +201,10 @@ impl MasterAuditLog {
             }
         }
         writer.append(&record);
+        let has_caught_up = self.progress.wait_for(writer.overdue, Duration::ZERO);
+        if has_caught_up && !self.progress.wait_for(writer.n_queued, WRITE_PATIENCE) {
+            writer.overdue = writer.n_queued;
+        }
     }
 
     /// The newest records that match, oldest first. Blocks.
@@ -138,6 +225,12 @@ impl MasterAuditLog {
                     .as_ref()
                     .is_none_or(|user| is_by(&record.who, user))
         };
+        let n_queued = self
+            .writer
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .n_queued;
+        self.progress.wait_for(n_queued, READ_PATIENCE);
         let mut newest = VecDeque::new();
         for line in BufReader::new(File::open(&*self.path)?).split(b'\n') {
             newest.extend(parse(&line?).filter(matches));

@@ -71,6 +71,8 @@ pub(super) enum ToReplica {
     },
     /// The log cannot be written.
     DiskFailed(RaftStoreError),
+    /// The stored log is damaged, and is to be written again from memory.
+    Damaged,
     /// Another master reports that this one was removed.
     Removed,
     /// Another cluster counts this master as its member.
@@ -249,6 +251,21 @@ pub(super) struct ReplicaLoop {
     failure: Option<MasterRunError>,
 }
 
+pub(super) fn member_config(
+    id: u64,
+    election_timeout: Duration,
+) -> allotment_raft::RaftMemberConfig {
+    let (low, high) = uuid::Uuid::new_v4().as_u64_pair();
+    allotment_raft::RaftMemberConfig {
+        id,
+        tick: election_timeout / ELECTION_TICKS,
+        election_ticks: ELECTION_TICKS,
+        seed: low ^ high,
+        compact_bytes: COMPACT_BYTES,
+        keep_bytes: KEEP_BYTES,
+    }
+}
+
 /// Creates the loop and performs its initial effects.
 pub(super) fn prepare(
     parts: ReplicaLoopParts,
@@ -273,16 +290,7 @@ pub(super) fn prepare(
     let (events, event_receiver) = mpsc::unbounded_channel();
     let (view, watcher) = watch::channel(LeadershipView::default());
     let (table, table_watcher) = watch::channel(Arc::default());
-    let id = disk_state.identity.id();
-    let (low, high) = uuid::Uuid::new_v4().as_u64_pair();
-    let config = allotment_raft::RaftMemberConfig {
-        id,
-        tick: election_timeout / ELECTION_TICKS,
-        election_ticks: ELECTION_TICKS,
-        seed: low ^ high,
-        compact_bytes: COMPACT_BYTES,
-        keep_bytes: KEEP_BYTES,
-    };
+    let config = member_config(disk_state.identity.id(), election_timeout);
     let seeds = disk_state.identity.others();
     let created = RegistryReplica::new(config, clock.now(), disk_state.recovered);
     let (replica, effects) = created.map_err(|error| RegistryError::Member { source: error })?;
@@ -489,6 +497,10 @@ impl ReplicaLoop {
                 if previous.as_ref() != Some(&address) {
                     self.publish_view();
                 }
+            }
+            ToReplica::Damaged => {
+                let effects = self.replica.rewrite_store(self.clock.now());
+                self.perform(effects);
             }
             ToReplica::Removed => self.failure = Some(MasterRunError::Removed),
             ToReplica::Claimed(claim) => self.on_claimed(claim),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use allotment_proto::session::RETIRED_MASTERS_NAMESPACE;
 use allotment_raft::members::{MemberInfo, RaftMembers};
 use allotment_raft::{ChangeError, MemberStatus, MembershipChange};
 use tokio::sync::oneshot;
@@ -19,6 +20,8 @@ pub(in super::super) struct JoinOutcome {
     pub(in super::super) members: RaftMembers,
     /// The id that it presented belongs to a removed member.
     pub(in super::super) removed: bool,
+    /// That member's machine was retired, so it must not join as a new one.
+    pub(in super::super) is_retired: bool,
 }
 
 /// The status of this Raft member.
@@ -59,10 +62,13 @@ impl ReplicaLoop {
         answer: oneshot::Sender<Result<JoinOutcome, ChangeError>>,
     ) {
         let members = self.replica.member().members().clone();
+        let retired = self.replica.registry().store.get(RETIRED_MASTERS_NAMESPACE);
+        let is_retired = retired.is_some_and(|it| it.contains_key(format!("{id:x}").as_str()));
         let joined = |id, removed| JoinOutcome {
             id,
             members: members.clone(),
             removed,
+            is_retired: removed && is_retired,
         };
         if !self.replica.is_leading() {
             // Here and below, the requester may have disconnected.
@@ -175,6 +181,7 @@ impl ReplicaLoop {
                         id,
                         members: members.clone(),
                         removed: false,
+                        is_retired: false,
                     }));
                 }
                 PendingMembershipRequest::Change(change, answer)

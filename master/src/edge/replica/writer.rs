@@ -1,5 +1,7 @@
 //! The thread that writes the log. All queued writes share one sync.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
@@ -32,7 +34,7 @@ impl RaftLogWriter {
         let thread = std::thread::Builder::new()
             .name("registry-log".to_owned())
             .spawn(move || {
-                write_all(store, &writes, &replica);
+                write_all(store, directory.open_extent().ok(), &writes, &replica);
                 directory
             })?;
         Ok(Self { queue, thread })
@@ -53,6 +55,7 @@ impl RaftLogWriter {
 
 fn write_all(
     mut store: RaftStore,
+    extent: Option<File>,
     writes: &mpsc::Receiver<RaftWrite>,
     replica: &tokio::sync::mpsc::Sender<ToReplica>,
 ) {
@@ -62,8 +65,21 @@ fn write_all(
         group.push(first);
         group.extend(writes.try_iter().take(GROUP_MAX - 1));
         let number = group.last().map_or(0, |write| write.number);
+        if let Some(file) = extent
+            .as_ref()
+            .filter(|_| group.iter().any(RaftWrite::has_snapshot))
+        {
+            // The new log may have the name of the old one, and fewer blocks.
+            let _the_log_fails_too = file.set_len(0).and_then(|()| file.sync_data());
+        }
         let message = match store.write(&group) {
-            Ok(()) => ToReplica::Raft(RaftMemberInput::Persisted(number)),
+            Ok(()) => {
+                let encoded = store.extent().encode();
+                let _only_a_check = extent
+                    .as_ref()
+                    .map(|it| it.write_all_at(encoded.as_bytes(), 0));
+                ToReplica::Raft(RaftMemberInput::Persisted(number))
+            }
             // Never retried: a failed sync may have lost earlier writes.
             Err(error) => ToReplica::DiskFailed(error),
         };

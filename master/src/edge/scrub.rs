@@ -1,0 +1,119 @@
+//! Checks a running master's files at rest, and writes damaged ones again from memory.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use allotment_client::disk::{DiskFaultKind, DiskMonitor, ScrubPace, drop_cache};
+use allotment_raft::store::{DiskDirectory, RaftStoreError, StoreExtent};
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use super::data_dir::LOG_DIRECTORY;
+use super::replica::{ReplicaHandle, ToReplica};
+use super::spare_copy;
+
+/// How long a rewrite gets before the log is checked again.
+const REWRITE_TIME: Duration = Duration::from_secs(2);
+
+/// Restores the small files from their spare copy. Blocks.
+pub(super) fn repair_small_files(directory: &Path, disk: &DiskMonitor) {
+    match spare_copy::repair(directory) {
+        Ok(repaired) if repaired.is_empty() || disk.content_fault().is_some() => {}
+        Ok(repaired) => {
+            let detail = format!("{} differed from the spare copy", repaired.join(" and "));
+            disk.report(DiskFaultKind::Damaged, &detail);
+            disk.on_repaired();
+        }
+        Err(error) => warn!(%error, "cannot restore a damaged file"),
+    }
+}
+
+/// Runs until the replica loop has ended.
+pub(super) async fn run(directory: PathBuf, disk: DiskMonitor, handle: ReplicaHandle) {
+    let (path, monitor, replica) = (directory.clone(), disk.clone(), handle.inbox.downgrade());
+    let builder = std::thread::Builder::new().name("scrub".to_owned());
+    if let Err(error) = builder.spawn(move || scrub(&path, &monitor, &replica)) {
+        warn!(%error, "cannot start the thread that checks the registry's files");
+    }
+    let (mut view, mut stored) = (handle.view, None);
+    loop {
+        // The first of them is this master.
+        let others = view
+            .borrow_and_update()
+            .masters
+            .get(1..)
+            .unwrap_or_default()
+            .to_vec();
+        disk.set_replicated(!others.is_empty());
+        if stored.replace(others.clone()).as_ref() != Some(&others) {
+            let (directory, disk) = (directory.clone(), disk.clone());
+            let update = move || {
+                repair_small_files(&directory, &disk);
+                spare_copy::update(&directory, others)
+            };
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(update).await {
+                warn!(%error, "cannot store the other masters' addresses");
+                stored = None;
+            }
+        }
+        if view.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn scrub(directory: &Path, disk: &DiskMonitor, replica: &mpsc::WeakSender<ToReplica>) {
+    let (mut pace, log) = (ScrubPace::default(), directory.join(LOG_DIRECTORY));
+    let running = || replica.upgrade().filter(|it| !it.is_closed());
+    loop {
+        pace.wait_for_next_pass();
+        while let Some(replica) = running() {
+            // The first failure may come from a snapshot that replaces the files meanwhile.
+            match verify(&log).or_else(|_| verify(&log)) {
+                Ok(len) => {
+                    disk.on_repaired();
+                    repair_small_files(directory, disk);
+                    // A secret may have been created since.
+                    let others = spare_copy::other_masters(directory);
+                    let _next_time = others.map(|others| spare_copy::update(directory, others));
+                    drop(replica);
+                    pace.on_read(len as u64);
+                    break;
+                }
+                Err(error) => {
+                    disk.report(DiskFaultKind::Damaged, &detail_of(&error));
+                    let _stopping = replica.blocking_send(ToReplica::Damaged);
+                    std::thread::sleep(REWRITE_TIME);
+                }
+            }
+        }
+        if running().is_none() {
+            return;
+        }
+    }
+}
+
+/// Reads the log and the snapshot from the disk itself, and returns their size.
+fn verify(log: &Path) -> Result<usize, RaftStoreError> {
+    let Ok(entries) = std::fs::read_dir(log) else {
+        return Ok(0);
+    };
+    let files = entries.filter_map(|entry| std::fs::File::open(entry.ok()?.path()).ok());
+    files.for_each(|file| drop_cache(&file, 0, 0));
+    let Ok(mut directory) = DiskDirectory::open(log) else {
+        return Ok(0);
+    };
+    StoreExtent::read(&mut directory).map_or(Ok(0), |extent| extent.verify(&mut directory))
+}
+
+/// The error without its advice, which does not apply to a master that repairs itself.
+pub(super) fn detail_of(error: &RaftStoreError) -> String {
+    match error {
+        RaftStoreError::Damaged {
+            file,
+            offset,
+            reason,
+        } => format!("{file} at byte {offset}: {reason}"),
+        RaftStoreError::Io { source, .. } => format!("{error}: {source}"),
+    }
+}
