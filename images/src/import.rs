@@ -137,6 +137,7 @@ impl Importer {
         let id = digest_of(chain.as_bytes());
         let pin = self.store.hold(&id);
         if let Some(image) = self.store.find(&id)
+            && self.store.check(&image)
             && self
                 .store
                 .layer(&chain)

@@ -7,7 +7,7 @@
 //! - [`layer`]: applies one layer onto those below it. [`unpacker`]: the process that does so.
 //!   [`compression`]: compressed archives.
 //! - [`store`]: the images on this machine and their retention. `mount_points`: the layer of mount
-//!   points.
+//!   points. `integrity`: finds damaged layers.
 //! - [`import`]: an image file, cached as one layer. `sif`: its format. [`squashfs`]: unpacking it.
 //! - [`apptainer`]: how a program starts in such a file or in an unpacked directory.
 //! - [`local_image`]: builds an image from local files, for trying things out.
@@ -28,6 +28,7 @@ pub mod compression;
 pub mod errors;
 pub mod host_access;
 pub mod import;
+mod integrity;
 pub mod layer;
 pub mod local_image;
 pub mod login;

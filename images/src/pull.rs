@@ -248,6 +248,7 @@ impl ImagePuller {
     fn may_use(&self, image: &StoredImage) -> bool {
         let mut known = image.pulled_with.iter();
         known.any(|known| known == AGENT || *known == self.credentials)
+            && self.store.is_intact(image)
     }
 
     /// Returns the cached image with this name, or pulls it if it is missing or a pull is forced.
@@ -264,6 +265,31 @@ impl ImagePuller {
     ) -> BoxFuture<'_, Result<PinnedImage, PullError>> {
         // The future borrows only one argument, so that this function is an `AsyncFn`.
         let name = name.clone();
+        Box::pin(async move {
+            // A damaged layer is marked by its check, so the second attempt downloads it again.
+            for _ in 0..2 {
+                let image = self.find_or_pull(name.clone(), force).await?;
+                if !self.store.is_check_due(&image) {
+                    return Ok(image);
+                }
+                let store = Arc::clone(&self.store);
+                let check = move || store.check(&image).then_some(image);
+                if let Ok(Some(image)) = tokio::task::spawn_blocking(check).await {
+                    return Ok(image);
+                }
+            }
+            Err(local(
+                &name,
+                "its layers are damaged on disk again; check the agent's disk",
+            ))
+        })
+    }
+
+    fn find_or_pull(
+        &self,
+        name: ImageReference,
+        force: bool,
+    ) -> BoxFuture<'_, Result<PinnedImage, PullError>> {
         Box::pin(async move {
             let text = name.to_string();
             if !force

@@ -24,12 +24,18 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
+use crate::integrity::{LayerCheck, LayerCheckStep};
 use crate::mount_points::{MOUNT_POINTS_LAYER, create_mount_points};
 use crate::process::ImageProcess;
 use crate::remove::remove_all;
 
 /// The extension of the file that marks a layer as possibly not synced to disk.
 const UNSYNCED: &str = "unsynced";
+
+/// The start of the chain id of a damaged layer. No image asks for it, so the next pull replaces it.
+const DAMAGED: &str = "damaged ";
+/// The field of a record with the CRC-32 of the others. Earlier versions ignore and drop it.
+const RECORD_CHECKSUM: &str = "record_checksum";
 
 /// Larger text files, such as a huge `/etc/passwd`, are treated as empty.
 const TEXT_LEN_MAX: u64 = 4 << 20;
@@ -90,6 +96,16 @@ impl ImageRootLayers {
 struct Layer {
     chain: String,
     bytes: u64,
+    /// The checksum of its tree. A layer of an earlier version gets one at its first use.
+    #[serde(default)]
+    checksum: Option<u32>,
+}
+
+/// What is known about a layer's contents. A check holds its lock, so that launches share it.
+#[derive(Debug, Default)]
+struct LayerIntegrity {
+    expected: Option<u32>,
+    last_check: Option<LayerCheck>,
 }
 
 #[derive(Debug, Default)]
@@ -97,6 +113,8 @@ struct ImageStoreIndex {
     images: BTreeMap<String, (StoredImage, SystemTime)>,
     /// The name and size of each layer, by chain id.
     layers: BTreeMap<String, (String, u64)>,
+    /// By layer name. Damaged layers have no entry.
+    integrity: BTreeMap<String, Arc<Mutex<LayerIntegrity>>>,
     /// The number of pins of each image, by id.
     pins: BTreeMap<String, usize>,
     next: u64,
@@ -184,6 +202,13 @@ impl ImageStore {
             index.next = index
                 .next
                 .max(u64::from_str_radix(&name, 36).unwrap_or(0) + 1);
+            if !layer.chain.starts_with(DAMAGED) {
+                let integrity = LayerIntegrity {
+                    expected: layer.checksum,
+                    last_check: None,
+                };
+                (index.integrity).insert(name.clone(), Arc::new(Mutex::new(integrity)));
+            }
             index.layers.insert(layer.chain, (name, layer.bytes));
         }
         let known: BTreeSet<String> = index
@@ -294,6 +319,84 @@ impl ImageStore {
         }
     }
 
+    /// Whether no layer of an image is known to be damaged.
+    pub(crate) fn is_intact(&self, image: &StoredImage) -> bool {
+        let index = self.index();
+        (image.layers.iter()).all(|layer| index.integrity.contains_key(layer))
+    }
+
+    /// Whether [`Self::check`] would do anything.
+    pub(crate) fn is_check_due(&self, image: &StoredImage) -> bool {
+        let index = self.index();
+        let is_checked = |layer: &String| {
+            let integrity = index.integrity.get(layer).and_then(|it| it.try_lock().ok());
+            integrity.is_some_and(|it| it.last_check.is_some_and(|check| !check.is_due()))
+        };
+        !image.layers.iter().all(is_checked)
+    }
+
+    /// Checks the layers of a pinned image as far as that is due, and returns whether they are
+    /// intact. Blocks.
+    pub(crate) fn check(self: &Arc<Self>, image: &StoredImage) -> bool {
+        for name in &image.layers {
+            let Some(shared) = self.index().integrity.get(name).cloned() else {
+                continue;
+            };
+            let (mut integrity, path) = (lock(&shared), self.layers_dir().join(name));
+            match integrity.last_check.as_mut().map(|it| it.next_step(&path)) {
+                Some(LayerCheckStep::Nothing) => {}
+                None | Some(LayerCheckStep::Read) => {
+                    self.on_layer_read(name, &mut integrity, LayerCheck::read(&path));
+                }
+                Some(LayerCheckStep::ReadInBackground) => {
+                    let (pin, name, shared) =
+                        (self.hold(&image.id), name.clone(), Arc::clone(&shared));
+                    let read = move || {
+                        let check = LayerCheck::read(&path);
+                        pin.store.on_layer_read(&name, &mut lock(&shared), check);
+                    };
+                    let thread = std::thread::Builder::new().name("image-check".to_owned());
+                    let _next_time = thread.spawn(read);
+                }
+            }
+        }
+        self.is_intact(image)
+    }
+
+    fn on_layer_read(&self, name: &str, integrity: &mut LayerIntegrity, check: LayerCheck) {
+        integrity.last_check = Some(check);
+        let expected = integrity.expected;
+        if expected == Some(check.sums.contents) {
+            return;
+        }
+        let checksum = Some(*integrity.expected.get_or_insert(check.sums.contents));
+        let mut index = self.index();
+        let mut layers = index.layers.iter();
+        let Some((mut chain, bytes)) = layers
+            .find(|(_, it)| it.0 == name)
+            .map(|(chain, it)| (chain.clone(), it.1))
+        else {
+            return;
+        };
+        if expected.is_some() {
+            let path = self.layers_dir().join(name);
+            tracing::error!(path = %path.display(), "a layer is damaged; its images will be pulled again");
+            index.integrity.remove(name);
+            index.layers.remove(&chain);
+            chain = format!("{DAMAGED}{name}");
+            (index.layers).insert(chain.clone(), (name.to_owned(), bytes));
+        }
+        let record = self.layers_dir().join(format!("{name}.json"));
+        let _checked_again_after_a_restart = write_record(
+            &record,
+            &Layer {
+                chain,
+                bytes,
+                checksum,
+            },
+        );
+    }
+
     fn record_of(&self, id: &str) -> PathBuf {
         let name = id.replace(':', "-");
         self.directory.join("images").join(format!("{name}.json"))
@@ -328,9 +431,15 @@ impl ImageStore {
         for end in [".work", ".all"] {
             remove_all(&self.layers_dir().join(format!("{name}{end}")))?;
         }
+        let check = LayerCheck::read(&self.layers_dir().join(name));
+        let integrity = LayerIntegrity {
+            expected: Some(check.sums.contents),
+            last_check: Some(check),
+        };
         let layer = Layer {
             chain: chain.to_owned(),
             bytes,
+            checksum: integrity.expected,
         };
         let record = self.layers_dir().join(format!("{name}.json"));
         fs::write(record.with_extension(UNSYNCED), boot_id())?;
@@ -340,6 +449,7 @@ impl ImageStore {
         index
             .layers
             .insert(chain.to_owned(), (name.to_owned(), bytes));
+        (index.integrity).insert(name.to_owned(), Arc::new(Mutex::new(integrity)));
         Ok(())
     }
 
@@ -449,10 +559,13 @@ impl ImageStore {
             .layers
             .iter()
             .filter(|(_, (name, _))| !needed.contains(name))
+            // Containers that started before a repair still have the damaged layer mounted.
+            .filter(|(chain, _)| !chain.starts_with(DAMAGED) || index.pins.is_empty())
             .map(|(chain, (name, _))| (chain.clone(), name.clone()))
             .collect();
         for (chain, name) in &unneeded {
             index.layers.remove(chain);
+            index.integrity.remove(name);
             let record = self.layers_dir().join(format!("{name}.json"));
             let _ = fs::remove_file(record.with_extension(UNSYNCED));
             fs::remove_file(record)?;
@@ -488,6 +601,19 @@ impl ImageStore {
             }
         }
     }
+}
+
+fn lock(integrity: &Mutex<LayerIntegrity>) -> MutexGuard<'_, LayerIntegrity> {
+    integrity.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// `None` if it is invalid, or has a wrong checksum.
+fn parse_record<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let mut fields: BTreeMap<String, serde_json::Value> = serde_json::from_slice(bytes).ok()?;
+    let stored = fields.remove(RECORD_CHECKSUM);
+    let text = serde_json::to_vec(&fields).ok()?;
+    let is_intact = stored.is_none_or(|it| it == crc32fast::hash(&text));
+    serde_json::from_slice(&text).ok().filter(|_| is_intact)
 }
 
 /// The kernel's boot id.
@@ -527,7 +653,7 @@ fn records<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<(PathBuf, T)
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.extension().is_some_and(|end| end == "json")
-            && let Ok(record) = serde_json::from_slice(&fs::read(&path)?)
+            && let Some(record) = parse_record(&fs::read(&path)?)
         {
             found.push((path, record));
         }
@@ -539,7 +665,11 @@ fn records<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<(PathBuf, T)
 fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
     let aside = path.with_extension("new");
     let mut file = File::create(&aside)?;
-    file.write_all(&serde_json::to_vec(record)?)?;
+    let mut fields: BTreeMap<String, serde_json::Value> =
+        serde_json::from_value(serde_json::to_value(record)?)?;
+    let checksum = crc32fast::hash(&serde_json::to_vec(&fields)?);
+    fields.insert(RECORD_CHECKSUM.to_owned(), checksum.into());
+    file.write_all(&serde_json::to_vec(&fields)?)?;
     file.sync_all()?;
     fs::rename(&aside, path)?;
     File::open(path.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
@@ -554,6 +684,32 @@ pub use self::{
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_damaged_layer_is_replaced_and_a_damaged_record_is_dropped() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Arc::new(ImageStore::open(directory.path()).unwrap());
+        let store = open();
+        let first = image(&store, "a", &["base", "top"]);
+        let (damaged, _) = store.layer("base").unwrap();
+        fs::write(store.layers_dir().join(&damaged).join("file"), "bAse").unwrap();
+
+        let store = open();
+        let running = store.pin("a");
+        assert!(store.is_check_due(&first) && !store.check(&first));
+        assert!(!open().is_intact(&first));
+        let second = image(&store, "a", &["base", "top"]);
+        assert!(store.check(&second) && !second.layers.contains(&damaged));
+        store.sweep(u64::MAX);
+        assert!(store.layers_dir().join(&damaged).exists());
+        drop(running);
+        store.sweep(u64::MAX);
+        assert!(!store.layers_dir().join(&damaged).exists());
+
+        let record = fs::read_to_string(store.record_of("a")).unwrap();
+        fs::write(store.record_of("a"), record.replace("name-a", "name-b")).unwrap();
+        assert_eq!(open().find("a"), None);
+    }
 
     fn image(store: &ImageStore, id: &str, chains: &[&str]) -> StoredImage {
         let layers = chains.iter().map(|chain| {

@@ -5,6 +5,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use allotment_client::disk::{DiskFaultKind, DiskMonitor};
 use allotment_client::host;
 use allotment_proto::allot::HostReport;
 use allotment_security::Credentials;
@@ -30,6 +31,10 @@ impl HostSampler {
     /// Takes the first sample, and more until the last receiver is dropped. Receivers are woken
     /// when the master should be sent one.
     pub(super) async fn start(self) -> watch::Receiver<HostReport> {
+        let disk = DiskMonitor::new(&self.work_dir.join("meta"));
+        if let Err(error) = disk.start_probing() {
+            tracing::warn!(%error, "cannot start the thread that tests the disk");
+        }
         let first = self.clone().sample(None, false).await;
         let (sender, receiver) = watch::channel(first);
         tokio::spawn(async move {
@@ -41,10 +46,18 @@ impl HostSampler {
                 let previous = sender.borrow().clone();
                 let was_full = previous.disk_full.is_some();
                 let is_due = n == FULL_SAMPLE_EVERY;
-                let report = self
-                    .clone()
-                    .sample((!is_due).then_some(previous), was_full)
-                    .await;
+                // The settings decide when a disk is too full. A stalled one may block a sample.
+                let report = match disk.fault().filter(|it| it.kind != DiskFaultKind::Full) {
+                    Some(fault) => HostReport {
+                        disk_full: Some(fault.to_string()),
+                        ..previous
+                    },
+                    None => {
+                        self.clone()
+                            .sample((!is_due).then_some(previous), was_full)
+                            .await
+                    }
+                };
                 sender.send_if_modified(|latest| {
                     *latest = report;
                     // With a full disk, these reports show that the agent is alive.

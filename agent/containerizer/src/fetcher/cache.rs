@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use tokio::sync::OnceCell;
 
@@ -20,6 +20,8 @@ struct FetchCacheEntry {
     /// The file's size, once it is complete. The first holder fetches the file, and all others wait
     /// on this cell.
     size: Arc<OnceCell<u64>>,
+    /// The CRC-32 of the complete file.
+    checksum: Arc<OnceLock<u32>>,
     n_holders: usize,
     /// The logical time of the last use.
     last_used: u64,
@@ -82,6 +84,8 @@ pub(super) struct FetchCache {
 pub(super) struct PinnedCacheFile {
     cache: Arc<FetchCache>,
     key: FetchCacheKey,
+    number: u64,
+    checksum: Arc<OnceLock<u32>>,
     pub(super) path: PathBuf,
     pub(super) size: Arc<OnceCell<u64>>,
 }
@@ -123,6 +127,7 @@ impl FetchCache {
             .or_insert_with(|| FetchCacheEntry {
                 number: last_used,
                 size: Arc::default(),
+                checksum: Arc::default(),
                 n_holders: 0,
                 last_used,
             });
@@ -131,6 +136,8 @@ impl FetchCache {
         PinnedCacheFile {
             path: self.directory.join(entry.number.to_string()),
             size: Arc::clone(&entry.size),
+            number: entry.number,
+            checksum: Arc::clone(&entry.checksum),
             cache: Arc::clone(self),
             key,
         }
@@ -142,11 +149,47 @@ impl FetchCache {
     }
 }
 
+impl PinnedCacheFile {
+    /// Compares the complete file with what it was at the first call. If it is damaged, its entry
+    /// is dropped, so that the next pin fetches it again.
+    pub(super) async fn is_intact(&self) -> bool {
+        let path = self.path.clone();
+        let read = tokio::task::spawn_blocking(move || checksum_of(&path)).await;
+        let found = read.ok().and_then(Result::ok);
+        if found.is_some_and(|found| found == *self.checksum.get_or_init(|| found)) {
+            return true;
+        }
+        tracing::error!(path = %self.path.display(), "a cached file is damaged; fetching it again");
+        let entries = &mut self.cache.lock().entries;
+        if entries
+            .get(&self.key)
+            .is_some_and(|it| it.number == self.number)
+        {
+            entries.remove(&self.key);
+            let _already_lost = fs::remove_file(&self.path);
+        }
+        false
+    }
+}
+
+fn checksum_of(path: &Path) -> io::Result<u32> {
+    let (mut file, mut buffer) = (fs::File::open(path)?, vec![0; 128 << 10]);
+    let mut hasher = crc32fast::Hasher::new();
+    while let len @ 1.. = file.read(&mut buffer)? {
+        hasher.update(&buffer[..len]);
+    }
+    Ok(hasher.finalize())
+}
+
 impl Drop for PinnedCacheFile {
     fn drop(&mut self) {
         let evicted = {
             let mut index = self.cache.lock();
-            if let Some(entry) = index.entries.get_mut(&self.key) {
+            if let Some(entry) = index
+                .entries
+                .get_mut(&self.key)
+                .filter(|it| it.number == self.number)
+            {
                 entry.n_holders = entry.n_holders.saturating_sub(1);
             }
             index.evict(self.cache.size_max)
@@ -195,6 +238,23 @@ mod tests {
         assert!(cache.pin(key("c")).size.get().is_some());
         drop(held);
         assert!(files(directory.path()) <= 3);
+    }
+
+    #[tokio::test]
+    async fn a_damaged_file_is_fetched_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = Arc::new(FetchCache::new(directory.path(), 10).unwrap());
+        let first = fetch(&cache, "a", 4);
+        assert!(first.is_intact().await && fetch(&cache, "a", 4).is_intact().await);
+        fs::write(&first.path, [0, 1, 0, 0]).unwrap();
+        assert!(!first.is_intact().await);
+        let second = fetch(&cache, "a", 4);
+        drop(first);
+        assert!(second.is_intact().await);
+        assert_eq!(
+            (files(directory.path()), fs::read(&second.path).unwrap()),
+            (1, vec![0; 4])
+        );
     }
 
     #[test]

@@ -168,16 +168,14 @@ impl Fetcher {
             };
         }
         let key = (user.map(|(uid, ..)| *uid), uri.value.clone());
-        let pinned = self.cache.pin(key);
-        // The first task to get here fetches the file. If it is killed meanwhile, the next one
-        // takes over.
-        pinned
-            .size
-            .get_or_try_init(|| async {
-                let partial = PartialFetchFile::create(&pinned.path, None)?;
-                self.fetch_to(uri, partial, false, user).await
-            })
-            .await?;
+        let mut pinned = self.fill_cache(key.clone(), uri, user).await?;
+        if !pinned.is_intact().await {
+            pinned = self.fill_cache(key, uri, user).await?;
+            if !pinned.is_intact().await {
+                let reason = "its cached copy is damaged again; check the agent's disk";
+                return Err(FetchFileError::Read(std::io::Error::other(reason)));
+            }
+        }
         match kind {
             Some(kind) => {
                 self.unpack(File::open(&pinned.path), kind, uri, sandbox, user)
@@ -236,6 +234,23 @@ impl Fetcher {
             extract::extract(archive, kind, &name, &sandbox, limits)
         })
         .await
+    }
+
+    async fn fill_cache(
+        &self,
+        key: cache::FetchCacheKey,
+        uri: &FetchUri,
+        user: Option<&FetchUser>,
+    ) -> Result<cache::PinnedCacheFile, FetchFileError> {
+        let pinned = self.cache.pin(key);
+        // The first task to get here fetches the file. If it is killed meanwhile, the next one
+        // takes over.
+        let fetch = || async {
+            let partial = PartialFetchFile::create(&pinned.path, None)?;
+            self.fetch_to(uri, partial, false, user).await
+        };
+        pinned.size.get_or_try_init(fetch).await?;
+        Ok(pinned)
     }
 
     async fn copy_cached(
