@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{
     DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
 };
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use flate2::Compression;
@@ -20,6 +20,7 @@ use ring::digest::{Context, SHA256};
 use tar::{EntryType, Header};
 
 use crate::cipher::{self, DecryptingReader, EncryptingWriter, Passphrase};
+use crate::contents;
 use crate::error::BackupError;
 use crate::manifest::{BackupManifest, BackupPartKind, FORMAT};
 
@@ -134,16 +135,48 @@ fn write_plain(
     compressing.finish()?.flush()
 }
 
-/// Reads a whole backup and checks all its checksums. Blocks.
+/// Reads a whole backup, checks all its checksums, and opens its databases. They pass through a
+/// private directory in `$TMPDIR` or `/var/tmp`. Blocks.
 ///
 /// # Errors
 /// The file is not a complete, undamaged backup, or the passphrase does not fit it.
 pub fn verify(file: &Path, passphrase: Option<&Passphrase>) -> Result<BackupManifest, BackupError> {
     let mut input = File::open(file).map_err(BackupError::reading(file))?;
+    let scratch = scratch_directory()?;
+    let reader = ArchiveReader {
+        file,
+        extract_to: Some(scratch.path()),
+        selects: contents::is_checked,
+    };
+    let manifest = reader.read(&mut input, passphrase)?;
+    contents::check(file, scratch.path(), &manifest)?;
+    Ok(manifest)
+}
+
+/// Not beside the backup, whose storage must not see an encrypted one's plaintext, and not in /tmp,
+/// which is often memory.
+pub(crate) fn scratch_directory() -> Result<tempfile::TempDir, BackupError> {
+    let parent = std::env::var_os("TMPDIR").filter(|it| !it.is_empty());
+    let parent = parent.map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from);
+    let mut builder = tempfile::Builder::new();
+    builder
+        .prefix(".allot-backup-")
+        .permissions(Permissions::from_mode(0o700));
+    builder
+        .tempdir_in(&parent)
+        .map_err(BackupError::writing(&parent))
+}
+
+/// Checks only the checksums of a backup. Blocks.
+pub(crate) fn verify_checksums(
+    file: &Path,
+    passphrase: Option<&Passphrase>,
+) -> Result<BackupManifest, BackupError> {
+    let mut input = File::open(file).map_err(BackupError::reading(file))?;
     read(file, &mut input, passphrase, None)
 }
 
-/// Like [`verify`] for the contents of `file`. With `extract_to`, it also creates the parts in that
+/// Checks the checksums in the contents of `file`. With `extract_to`, it also creates the parts in that
 /// directory, before their checksums are known. It replaces no file.
 pub(crate) fn read(
     file: &Path,
@@ -151,34 +184,48 @@ pub(crate) fn read(
     passphrase: Option<&Passphrase>,
     extract_to: Option<&Path>,
 ) -> Result<BackupManifest, BackupError> {
-    let reader = ArchiveReader { file, extract_to };
-    let mut start = Vec::new();
-    let sniffed = (&mut *input)
-        .take(cipher::MAGIC.len() as u64)
-        .read_to_end(&mut start);
-    sniffed.map_err(BackupError::reading(file))?;
-    let (is_encrypted, is_plain) = (start == cipher::MAGIC, start.starts_with(GZIP_MAGIC));
-    let mut input = start.as_slice().chain(input);
-    let file = file.to_owned();
-    match passphrase {
-        _ if !is_encrypted && !is_plain => Err(BackupError::NotABackup { file }),
-        None if is_encrypted => Err(BackupError::PassphraseRequired { file }),
-        Some(_) if is_plain => Err(BackupError::NotEncrypted { file }),
-        None => reader.read_plain(&mut input),
-        Some(passphrase) => {
-            let opened = DecryptingReader::new(input, passphrase);
-            let opened = opened.map_err(|error| reader.damaged(error))?;
-            reader.read_plain(&mut opened.ok_or(BackupError::WrongPassphrase { file })?)
-        }
-    }
+    let reader = ArchiveReader {
+        file,
+        extract_to,
+        selects: |_| true,
+    };
+    reader.read(input, passphrase)
 }
 
 struct ArchiveReader<'a> {
     file: &'a Path,
     extract_to: Option<&'a Path>,
+    /// The files to extract.
+    selects: fn(&Path) -> bool,
 }
 
 impl ArchiveReader<'_> {
+    fn read(
+        &self,
+        input: &mut dyn Read,
+        passphrase: Option<&Passphrase>,
+    ) -> Result<BackupManifest, BackupError> {
+        let mut start = Vec::new();
+        let sniffed = (&mut *input)
+            .take(cipher::MAGIC.len() as u64)
+            .read_to_end(&mut start);
+        sniffed.map_err(BackupError::reading(self.file))?;
+        let (is_encrypted, is_plain) = (start == cipher::MAGIC, start.starts_with(GZIP_MAGIC));
+        let mut input = start.as_slice().chain(input);
+        let file = self.file.to_owned();
+        match passphrase {
+            _ if !is_encrypted && !is_plain => Err(BackupError::NotABackup { file }),
+            None if is_encrypted => Err(BackupError::PassphraseRequired { file }),
+            Some(_) if is_plain => Err(BackupError::NotEncrypted { file }),
+            None => self.read_plain(&mut input),
+            Some(passphrase) => {
+                let opened = DecryptingReader::new(input, passphrase);
+                let opened = opened.map_err(|error| self.damaged(error))?;
+                self.read_plain(&mut opened.ok_or(BackupError::WrongPassphrase { file })?)
+            }
+        }
+    }
+
     fn damaged(&self, reason: impl ToString) -> BackupError {
         BackupError::Damaged {
             file: self.file.to_owned(),
@@ -252,7 +299,9 @@ impl ArchiveReader<'_> {
         if !kind.is_file() && !kind.is_dir() {
             return Err(self.damaged(format!("{path:?} is neither a file nor a directory")));
         }
-        let Some(target) = self.extract_to.map(|directory| directory.join(path)) else {
+        let is_part = kind.is_dir() && path.components().count() == 1;
+        let directory = self.extract_to.filter(|_| is_part || (self.selects)(path));
+        let Some(target) = directory.map(|directory| directory.join(path)) else {
             return io::copy(contents, &mut io::sink())
                 .map(drop)
                 .map_err(damaged);

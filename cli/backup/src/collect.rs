@@ -20,7 +20,7 @@ use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::secrets_client::SecretsClient;
 use allotment_proto::allot::store_client::StoreClient;
 use allotment_proto::allot::{
-    BackupChunk, BackupRequest, GetMasterStatusRequest, SecretPath, StoreListRequest,
+    AccessView, BackupChunk, BackupRequest, GetMasterStatusRequest, SecretPath, StoreListRequest,
 };
 use allotment_security::Credentials;
 use anyhow::Context as _;
@@ -29,7 +29,7 @@ use tonic::metadata::MetadataValue;
 
 use crate::error::BackupError;
 use crate::manifest::{
-    BackupManifest, BackupPart, BackupPartKind, MissingPart, STATEFUL_FRAMEWORKS,
+    BackupManifest, BackupPart, BackupPartKind, ExcludedData, MissingPart, STATEFUL_FRAMEWORKS,
 };
 
 /// How long a framework with replicas gets to elect another leader. Its lease is 10 s.
@@ -53,8 +53,14 @@ impl PartCollector<'_> {
     pub(crate) async fn collect(mut self) -> Result<(), BackupError> {
         let ctx = self.ctx;
         // The first call needs the permission `administer`, like those that follow.
-        self.manifest.secured = access::list(ctx).await?.secured;
-        for name in stateful_frameworks(ctx).await? {
+        let table = access::list(ctx).await?;
+        self.manifest.secured = table.secured;
+        let (included, of_members) = stateful_frameworks(ctx, &table).await?;
+        for name in of_members {
+            let description = format!("the data of {name}, which a team's member runs");
+            (self.manifest.not_included).push(ExcludedData::new("framework", description));
+        }
+        for name in included {
             let to = self.staging.join(BackupPartKind::Framework.path(&name));
             let copied = copy_framework(ctx, &name, &to).await;
             self.record(BackupPartKind::Framework, &name, copied)?;
@@ -193,9 +199,39 @@ async fn copy_master_file(
     save_chunks(ctx, response.into_inner(), to).await
 }
 
-async fn stateful_frameworks(ctx: &ClusterClient) -> anyhow::Result<BTreeSet<String>> {
-    let registered = framework::frameworks(ctx).await?.into_iter();
-    let registered = registered.map(|framework| framework.name).collect();
+/// Whether a principal is limited to teams, or is a user who is limited to some roles. One that the
+/// table lacks has signed in through an identity provider, or was removed, and counts as a member
+/// unless it runs a shipped framework.
+fn is_member(table: &AccessView, principal: &str, framework: &str) -> bool {
+    let Some(found) = table.principals.iter().find(|it| it.name == principal) else {
+        return !STATEFUL_FRAMEWORKS.contains(&framework);
+    };
+    let is_unlimited = |right: &String| matches!(right.as_str(), "administer" | "operate" | "run");
+    let is_of_team = |right: &String| {
+        let scope = right
+            .split_once(':')
+            .map(|(_, scope)| scope.trim_start_matches('/'));
+        let top = scope.and_then(|scope| scope.split('/').next());
+        top.is_some_and(|top| table.teams.iter().any(|team| team == top))
+    };
+    !found.rights.iter().any(is_unlimited)
+        && (found.kind == "user" || found.rights.iter().any(is_of_team))
+}
+
+/// The frameworks to copy, and those of members. A member can stop theirs or make it send anything,
+/// which must not fail the cluster's backups.
+async fn stateful_frameworks(
+    ctx: &ClusterClient,
+    table: &AccessView,
+) -> anyhow::Result<(BTreeSet<String>, BTreeSet<String>)> {
+    let (mut registered, mut of_members) = (BTreeSet::new(), BTreeSet::new());
+    for framework in framework::frameworks(ctx).await? {
+        let principal = framework.principal.as_deref().filter(|_| table.secured);
+        match principal.is_some_and(|it| is_member(table, it, &framework.name)) {
+            true => of_members.insert(framework.name),
+            false => registered.insert(framework.name),
+        };
+    }
     // The empty namespace lists the others.
     let request = StoreListRequest::default();
     let listing = StoreClient::new(ctx.leader().await?).list(request).await;
@@ -204,7 +240,10 @@ async fn stateful_frameworks(ctx: &ClusterClient) -> anyhow::Result<BTreeSet<Str
     while let Some(entry) = (listing.message().await).map_err(|status| ctx.refused(&status))? {
         namespaces.insert(entry.key);
     }
-    Ok(select_stateful(&registered, &namespaces))
+    of_members
+        .retain(|it| !registered.contains(it) && namespaces.contains(&replication::namespace(it)));
+    let included = &select_stateful(&registered, &namespaces) - &of_members;
+    Ok((included, of_members))
 }
 
 /// The names of the frameworks with a data directory.
@@ -259,7 +298,8 @@ async fn download(ctx: &ClusterClient, name: &str, to: &Path) -> anyhow::Result<
     // Only a standby names a leader.
     let health: serde_json::Value = health.json().unwrap_or_default();
     let leader = health["leader"].as_str().map_or(url, base_url);
-    Ok(replication::download(&leader, Credentials::of_process()?, to).await?)
+    replication::download(&leader, Credentials::of_process()?, to).await?;
+    Ok(crate::contents::verify_framework(to)?)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::num::NonZeroUsize;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
@@ -19,7 +19,7 @@ use tempfile::{NamedTempFile, TempDir};
 use crate::cipher::Passphrase;
 use crate::collect::PartCollector;
 use crate::error::BackupError;
-use crate::manifest::{BackupManifest, ExcludedData, FORMAT};
+use crate::manifest::{BackupManifest, BackupPartKind, ExcludedData, FORMAT};
 use crate::{archive, retention};
 
 /// The namespace and key of the last complete backup in the masters' store.
@@ -76,13 +76,7 @@ pub async fn create(
     builder.prefix(".allot-backup-");
     let draft = builder.tempfile_in(&directory);
     let draft = draft.map_err(BackupError::writing(&directory))?;
-    // Not beside the file, whose storage must not see an encrypted backup's plaintext, and not in
-    // /tmp, which is often memory.
-    let scratch = std::env::var_os("TMPDIR").filter(|it| !it.is_empty());
-    let scratch = scratch.map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from);
-    builder.permissions(std::fs::Permissions::from_mode(0o700));
-    let staging = builder.tempdir_in(&scratch);
-    let staging = staging.map_err(BackupError::writing(&scratch))?;
+    let staging = archive::scratch_directory()?;
 
     let started_at = Timestamp::now();
     let manifest = BackupManifest {
@@ -128,7 +122,7 @@ pub async fn create(
     let deleted = match options.target {
         BackupTarget::Directory {
             keep: Some(keep), ..
-        } => delete_expired(&directory, &name, keep)?,
+        } => delete_expired(&directory, (&name, keep), options.passphrase.as_ref())?,
         BackupTarget::Directory { keep: None, .. } | BackupTarget::File(_) => Vec::new(),
     };
     if is_complete {
@@ -240,6 +234,9 @@ fn write_draft(
     let path = draft.path().to_owned();
     let unwritable = BackupError::writing(&path);
     let open = || draft.reopen().map(|file| CancellableFile(file, waiter));
+    let registry = staging.join(BackupPartKind::Registry.path(""));
+    let bytes = std::fs::read(&registry).map_err(BackupError::reading(&registry))?;
+    allotment_master::edge::verify_backup(bytes).context("the masters sent an invalid registry")?;
     let mut out = open().map_err(unwritable)?;
     archive::write(&mut out, passphrase, staging, &mut manifest).map_err(unwritable)?;
     out.0.sync_all().map_err(unwritable)?;
@@ -250,13 +247,19 @@ fn write_draft(
 
 fn delete_expired(
     directory: &Path,
-    written: &str,
-    keep: NonZeroUsize,
+    (written, keep): (&str, NonZeroUsize),
+    passphrase: Option<&Passphrase>,
 ) -> Result<Vec<PathBuf>, BackupError> {
     let entries = std::fs::read_dir(directory).map_err(BackupError::reading(directory))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let mut deleted = Vec::new();
-    for name in retention::expired(names.collect(), written, keep) {
+    // An earlier version may have written a backup that cannot be restored.
+    let mut is_intact = |name: &str| match archive::verify(&directory.join(name), passphrase) {
+        Ok(_) => Some(true),
+        Err(BackupError::Damaged { .. } | BackupError::NotABackup { .. }) => Some(false),
+        Err(_) => None,
+    };
+    for name in retention::expired(names.collect(), written, keep, &mut is_intact) {
         let file = directory.join(name);
         match std::fs::remove_file(&file) {
             // Another machine writes to the same directory.

@@ -12,6 +12,7 @@ mod archive;
 mod audit;
 mod cipher;
 mod collect;
+mod contents;
 mod create;
 mod error;
 #[cfg_attr(not(feature = "kubernetes"), path = "without_kubernetes.rs")]

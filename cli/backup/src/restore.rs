@@ -1,6 +1,7 @@
 //! Turns a backup into the data directories of a new cluster's first machine.
 //!
-//! The file is verified before anything is written. The master's directory is filled last, so an
+//! The file's checksums are verified before anything is written.
+//! The master's directory is filled last, so an
 //! interrupted restore has no registry to start from.
 
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use crate::cipher::Passphrase;
 use crate::error::BackupError;
 use crate::manifest::{BackupManifest, BackupPartKind, STATEFUL_FRAMEWORKS};
 use crate::registry::{self, OldAgents};
-use crate::{archive, audit};
+use crate::{archive, audit, contents};
 
 const MASTER_DIRECTORY: &str = "master";
 /// How many cluster numbers a restored queue skips, because the lost queue may have assigned them
@@ -55,7 +56,7 @@ pub struct RestoredCluster {
 /// # Errors
 /// The file is unusable, a data directory is not empty, or a write fails.
 pub fn restore(options: &RestoreOptions) -> Result<RestoredCluster, BackupError> {
-    let manifest = archive::verify(&options.file, options.passphrase.as_ref())?;
+    let manifest = archive::verify_checksums(&options.file, options.passphrase.as_ref())?;
     let parts = manifest.parts.iter().map(|part| part.path.as_str());
     let names = parts.chain(STATEFUL_FRAMEWORKS).chain([MASTER_DIRECTORY]);
     let targets: Vec<PathBuf> = names.map(|name| options.root.join(name)).collect();
@@ -65,7 +66,7 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoredCluster, BackupError>
     let restored = fill(options, &targets);
     if restored.is_err() {
         // The first error is the one to report.
-        let existing = existing.into_iter().filter_map(|it| contents(it).ok());
+        let existing = existing.into_iter().filter_map(|it| entries_of(it).ok());
         for path in existing.flatten().chain(new.into_iter().cloned()) {
             let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
         }
@@ -83,18 +84,20 @@ pub fn extract(
     directory: &Path,
 ) -> Result<BackupManifest, BackupError> {
     check_unused(directory)?;
-    archive::verify(file, passphrase)?;
+    archive::verify_checksums(file, passphrase)?;
     let created = DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(directory);
     created.map_err(BackupError::writing(directory))?;
     let mut input = File::open(file).map_err(BackupError::reading(file))?;
-    archive::read(file, &mut input, passphrase, Some(directory))
+    let manifest = archive::read(file, &mut input, passphrase, Some(directory))?;
+    // The parts stay after an error, because the others may be intact.
+    contents::check(file, directory, &manifest).map(|()| manifest)
 }
 
 fn check_unused(directory: &Path) -> Result<(), BackupError> {
-    if directory.exists() && !contents(directory).is_ok_and(|it| it.is_empty()) {
+    if directory.exists() && !entries_of(directory).is_ok_and(|it| it.is_empty()) {
         let directory = directory.to_owned();
         return Err(BackupError::Occupied { directory });
     }
@@ -102,7 +105,7 @@ fn check_unused(directory: &Path) -> Result<(), BackupError> {
 }
 
 /// The entries of a directory, except the one that a new file system has.
-fn contents(directory: &Path) -> io::Result<Vec<PathBuf>> {
+fn entries_of(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
     let mut paths = entries.collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| !path.ends_with("lost+found"));
@@ -114,6 +117,7 @@ fn fill(options: &RestoreOptions, targets: &[PathBuf]) -> Result<RestoredCluster
     fs::create_dir_all(root).map_err(BackupError::writing(root))?;
     let mut input = File::open(file).map_err(BackupError::reading(file))?;
     let manifest = archive::read(file, &mut input, options.passphrase.as_ref(), Some(root))?;
+    contents::check(file, root, &manifest)?;
     let mut notes = Vec::new();
     for part in (manifest.parts.iter()).filter(|part| part.kind == BackupPartKind::Framework) {
         let (name, directory) = (&part.name, root.join(&part.path));

@@ -27,17 +27,31 @@ fn is_backup(name: &str) -> bool {
 
 /// The backups among a directory's `names` that are not among the newest `keep`.
 ///
-/// `written` counts as the newest, even if the clock went back. The newest complete backup always
-/// stays, so a run of partial ones cannot displace it. Other files are never selected.
-pub(crate) fn expired(mut names: Vec<String>, written: &str, keep: NonZeroUsize) -> Vec<String> {
+/// `written` counts as the newest, even if the clock went back. The newest complete backup that is
+/// intact always stays, so a run of partial or damaged ones cannot displace it. So does one for which
+/// `is_intact` has no answer. Other files are never selected.
+pub(crate) fn expired(
+    mut names: Vec<String>,
+    written: &str,
+    keep: NonZeroUsize,
+    is_intact: &mut dyn FnMut(&str) -> Option<bool>,
+) -> Vec<String> {
     names.retain(|name| is_backup(name));
     names.sort_by(|a, b| (b == written, b).cmp(&(a == written, a)));
-    let newest_complete = names.iter().position(|name| !name.ends_with(PARTIAL));
-    let older = names.into_iter().enumerate().skip(keep.get());
-    older
-        .filter(|(at, _)| Some(*at) != newest_complete)
-        .map(|(_, name)| name)
-        .collect()
+    let mut expired = names.get(keep.get()..).unwrap_or_default().to_vec();
+    let is_complete = |name: &&String| !name.ends_with(PARTIAL);
+    for name in names.iter().filter(is_complete) {
+        // Verifying takes long, so it is done only while a complete backup is at stake.
+        if name == written || !expired.iter().any(|it| is_complete(&it)) {
+            break;
+        }
+        let verdict = is_intact(name);
+        expired.retain(|it| it != name || verdict == Some(false));
+        if verdict == Some(true) {
+            break;
+        }
+    }
+    expired
 }
 
 #[cfg(test)]
@@ -49,7 +63,12 @@ mod tests {
     }
 
     fn expired_of(names: &[String], written: &str, keep: usize) -> Vec<String> {
-        expired(names.to_vec(), written, keep.try_into().unwrap())
+        expired(
+            names.to_vec(),
+            written,
+            keep.try_into().unwrap(),
+            &mut |_| Some(true),
+        )
     }
 
     #[test]
@@ -67,6 +86,14 @@ mod tests {
             expired_of(&all, &all[3], 1),
             [name(3, false), name(1, true)]
         );
+    }
+
+    #[test]
+    fn damaged_backups_never_displace_the_last_intact_one() {
+        let all = [name(1, true), name(2, true), name(3, true), name(4, false)];
+        let mut is_intact = |it: &str| Some(it != all[2]);
+        let expired = expired(all.to_vec(), &all[3], NonZeroUsize::MIN, &mut is_intact);
+        assert_eq!(expired, [name(3, true), name(1, true)]);
     }
 
     #[test]
