@@ -188,26 +188,30 @@ pub(crate) async fn is_missing(ctx: &CliContext, owner: &str) -> anyhow::Result<
     Ok(all.any(|it| it.owner.as_deref() == Some(owner) && it.state == ListedVolumeState::Missing))
 }
 
+/// The owner, or else the id, of each volume whose data is on a node.
+pub(crate) async fn owners_of_data(
+    ctx: &CliContext,
+    agent: &AgentView,
+) -> anyhow::Result<Vec<String>> {
+    let gathered = VolumeInventory::gather_within(ctx, Some(&agent.id), false, WARNING_TIMEOUT);
+    let local =
+        (gathered.await?.volumes.into_iter()).filter(|it| it.kind != ListedVolumeKind::External);
+    Ok(local.map(|it| it.owner.unwrap_or(it.id)).collect())
+}
+
 /// Warns that a node which is drained or removed has data.
 pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
-    let gathered = VolumeInventory::gather_within(ctx, Some(&agent.id), false, WARNING_TIMEOUT);
-    let Ok(mut all) = gathered.await else {
-        return;
-    };
-    all.volumes
-        .retain(|it| it.kind != ListedVolumeKind::External);
-    if all.volumes.is_empty() {
+    let mut names = owners_of_data(ctx, agent).await.unwrap_or_default();
+    let n_volumes = names.len();
+    if n_volumes == 0 {
         return;
     }
-    let names = all.volumes.iter().take(NAMED_MAX);
-    let names: Vec<&str> = names
-        .map(|it| it.owner.as_deref().unwrap_or(&it.id))
-        .collect();
+    names.truncate(NAMED_MAX);
     output::note(&format!(
         "node {} has volumes ({}): {}. Their data stays there, and their owners wait for it. Before you \
          decommission the node, run `allot volume move VOLUME --to NODE`, or abandon the data with `allot volume rm`",
         agent.hostname,
-        all.volumes.len(),
+        n_volumes,
         names.join(", ")
     ));
 }

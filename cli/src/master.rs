@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use allotment_operator::master::{STATUS_TIMEOUT, check, masters, statuses};
+use allotment_operator::master::{STATUS_TIMEOUT, check, disks_of, masters, statuses};
 use allotment_proto::allot::change_masters_request::Change;
 use allotment_proto::allot::{AddMaster, BackupRequest, ChangeMastersRequest, MasterView};
 use allotment_security::private;
@@ -60,6 +60,10 @@ pub(crate) enum MasterCommand {
     Backup {
         /// Write to this file; `-` writes to stdout
         file: PathBuf,
+        /// Read the data directory of a stopped master, when the others have lost theirs [default:
+        /// ask the leader]
+        #[arg(long, value_name = "DIR")]
+        data: Option<PathBuf>,
     },
     /// Restore the registry from a backup, for the first master of a new cluster
     ///
@@ -90,7 +94,7 @@ pub(crate) async fn run(ctx: &CliContext, command: MasterCommand) -> anyhow::Res
         MasterCommand::Remove { master } => change(ctx, Change::Remove(bare(&master))).await?,
         MasterCommand::Promote { master } => change(ctx, Change::Promote(bare(&master))).await?,
         MasterCommand::Check => return check(ctx).await,
-        MasterCommand::Backup { file } => backup(ctx, file).await?,
+        MasterCommand::Backup { file, data } => backup(ctx, file, data).await?,
         MasterCommand::Restore { file, data } => restore(ctx, file, data).await?,
     }
     Ok(ExitCode::SUCCESS)
@@ -119,7 +123,7 @@ async fn change(ctx: &CliContext, change: Change) -> anyhow::Result<()> {
 
 async fn check(ctx: &CliContext) -> anyhow::Result<ExitCode> {
     let (first, answers) = statuses(ctx).await?;
-    let verdict = check::assess_health(&first, &answers);
+    let verdict = check::assess_with_disks(&first, &answers, &disks_of(&answers).await);
     if verdict.has_quorum {
         // Like every command, this learns the masters and renews the user's certificate.
         let _ = tokio::time::timeout(STATUS_TIMEOUT, ctx.leader()).await;
@@ -133,7 +137,7 @@ async fn check(ctx: &CliContext) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn backup(ctx: &CliContext, file: PathBuf) -> anyhow::Result<()> {
+async fn download_registry(ctx: &CliContext) -> anyhow::Result<Vec<u8>> {
     let mut client = ctx.leading_master().await?;
     let answer = client.backup(BackupRequest {}).await;
     let mut chunks = answer.map_err(|status| ctx.refused(&status))?.into_inner();
@@ -145,6 +149,14 @@ async fn backup(ctx: &CliContext, file: PathBuf) -> anyhow::Result<()> {
     {
         bytes.extend_from_slice(&chunk.data);
     }
+    Ok(bytes)
+}
+
+async fn backup(ctx: &CliContext, file: PathBuf, data: Option<PathBuf>) -> anyhow::Result<()> {
+    let bytes = match data {
+        Some(directory) => allotment_master::edge::back_up_directory(&directory)?,
+        None => download_registry(ctx).await?,
+    };
     if file.as_os_str() == "-" {
         private::restrict_stdout();
         return output::bytes(&bytes);

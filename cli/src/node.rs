@@ -1,6 +1,7 @@
 //! `allot node`: lists and manages the agents of the cluster.
 
 mod drain;
+mod retire;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -72,6 +73,12 @@ enum NodeCommand {
         /// Node id, id prefix or host name
         node: String,
     },
+    /// Take a machine out of the cluster permanently: its agent, its master and its replicas
+    ///
+    /// It changes nothing if that would lose data or quorum. The machine may be running or lost.
+    ///
+    /// Example: `allot node retire three`
+    Retire(retire::NodeRetireArgs),
     /// Schedule a maintenance window; frameworks are asked to vacate the node before it starts
     ///
     /// Example: `allot node maintenance node1 --in 2h --for 30m`
@@ -129,6 +136,7 @@ pub(crate) async fn run(ctx: &CliContext, args: NodeArgs) -> anyhow::Result<Exit
         }
         NodeCommand::Activate { node } => set(ctx, &node, Activity::Active).await?,
         NodeCommand::Drain(args) => show(ctx, &drain::run(ctx, args).await?)?,
+        NodeCommand::Retire(args) => retire::run(ctx, args).await?,
         NodeCommand::Remove { node } => {
             let agent = find(ctx, &node).await?;
             crate::inventory::warn_of_data(ctx, &agent).await;

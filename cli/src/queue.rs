@@ -1,5 +1,7 @@
 //! The connection and the terminal that the batch crate's commands are given.
 
+pub(crate) mod schedules;
+
 use std::io::IsTerminal as _;
 
 use allotment_batch::client::{self, BatchConnection, CommandOutput, Connect};

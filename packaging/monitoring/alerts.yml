@@ -250,6 +250,24 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free."
           description: "Delete files on that disk, or enlarge it."
+      # Each replica also reports the faults of the others.
+      - record: allotment:disk_fault
+        expr: |
+          max by (machine, fault) (master_disk_fault or batch_disk_fault or functions_disk_fault or pools_disk_fault)
+      - alert: AllotmentDiskSick
+        expr: allotment:disk_fault == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.machine }} is {{ $labels.fault }}."
+          description: "Run `allot status`, and follow the page Emergencies of the manual."
+      - alert: AllotmentDiskWasSick
+        expr: allotment:disk_fault == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.machine }} was {{ $labels.fault }} within the last hour."
+          description: "Its data is intact again. Run `allot status`, and check the disk."
       - alert: AllotmentInodesLow
         expr: |
           master_data_disk_available_inodes / master_data_disk_inodes < 0.05

@@ -57,7 +57,7 @@ enum UserCommand {
         #[arg(value_name = "PERMISSION", required = true)]
         rights: Vec<Grant>,
     },
-    /// Delete a user and revoke their credentials permanently
+    /// Delete a user, revoke their credentials permanently, and pause their job schedules
     ///
     /// Example: `allot user rm user1`
     Rm {
@@ -140,7 +140,11 @@ pub(crate) async fn run(ctx: &CliContext, args: UserArgs) -> anyhow::Result<Exit
             name,
             rights: texts(&rights),
         }),
-        UserCommand::Rm { name } => Change::Remove(name),
+        UserCommand::Rm { name } => {
+            let code = change_and_print(ctx, Change::Remove(name.clone())).await?;
+            pause_schedules(ctx, &name).await;
+            return Ok(code);
+        }
         UserCommand::Trust(args) => return oidc::trust(ctx, args).await,
         UserCommand::Providers => {
             output::disable_truncation();
@@ -150,6 +154,25 @@ pub(crate) async fn run(ctx: &CliContext, args: UserArgs) -> anyhow::Result<Exit
         UserCommand::Distrust { issuer } => Change::ForgetIssuer(issuer),
     };
     change_and_print(ctx, requested).await
+}
+
+/// The queue checks permissions only when a schedule is created, so these would go on running.
+async fn pause_schedules(ctx: &CliContext, user: &str) {
+    let frameworks = allotment_operator::framework::frameworks(ctx).await;
+    if frameworks.is_ok_and(|all| all.iter().all(|it| it.name != "batch")) {
+        return;
+    }
+    match crate::queue::schedules::pause_all_of(ctx, user).await {
+        Ok(names) if names.is_empty() => {}
+        Ok(names) => output::note(&format!(
+            "the job schedules of {user} are paused: {}; delete them with `allot job schedule rm NAME`",
+            names.join(", ")
+        )),
+        Err(error) => output::note(&format!(
+            "the job schedules of {user} may still run ({error:#}); find them with `allot job \
+             schedule list`, and delete them"
+        )),
+    }
 }
 
 impl TableRow for PrincipalView {

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_master::{FailureDetection, IpNet, MasterConfig, RateLimits};
+use allotment_master::{FailureDetection, IpNet, MasterConfig, MasterDisk, RateLimits};
 use allotment_security::{Credentials, Invitation};
 use allotment_types::FaultDomain;
 
 use crate::context::CliContext;
 use crate::credentials::{token, warn_if_plaintext};
-use crate::{files, output};
+use crate::{files, output, signals};
 
 use super::{
     ComponentFlags, RunningComponent, allocator, duration, serve, set, state_directory, usage,
@@ -142,9 +142,17 @@ pub(crate) async fn run(ctx: &CliContext, args: MasterComponentArgs) -> anyhow::
 pub(crate) async fn start(
     config: MasterConfig,
     allocator: &allocator::AllocatorChoice,
+    hosts: Vec<String>,
+) -> anyhow::Result<allotment_master::RunningMaster> {
+    let hosts = hosts.into_iter().chain(config.hostname.clone()).collect();
+    start_on(&MasterDisk::new(config), allocator, hosts).await
+}
+
+async fn start_on(
+    disk: &MasterDisk,
+    allocator: &allocator::AllocatorChoice,
     mut hosts: Vec<String>,
 ) -> anyhow::Result<allotment_master::RunningMaster> {
-    hosts.extend(config.hostname.clone());
     hosts.extend(sysinfo::System::host_name());
     let settings = allotment_page::WebUiSettings {
         hosts,
@@ -154,7 +162,7 @@ pub(crate) async fn start(
     let make = allocator.make()?;
     let simulator = crate::parts::simulator();
     let page = move |master| allotment_page::router_with_simulator(master, settings, simulator);
-    Ok(allotment_master::start_with_page(config, Box::new(move || make()), page).await?)
+    Ok(disk.start(Box::new(move || make()), page).await?)
 }
 
 /// Parses a network. A single IP address is also accepted.
@@ -235,19 +243,25 @@ async fn serve_master(ctx: &CliContext, args: MasterServeFlags) -> anyhow::Resul
     if args.common.print_config {
         config.secret = config.secret.map(|_| "(not shown)".to_owned());
     }
-    serve(&args.common, config, async |config| {
+    let hosts = Vec::from_iter(args.page_host.into_iter().chain(config.hostname.clone()));
+    let disk = MasterDisk::new(config.clone());
+    let start = async |config: MasterConfig| {
         let (bootstrap, directory) = (config.bootstrap, config.data_dir.clone());
         let (secure, listen) = (config.secure, config.listen);
-        let master = start(config, &allocator, args.page_host).await?;
+        let master = start_on(&disk, &allocator, hosts.clone()).await?;
         if secure {
             output::note(&format!(
                 "the administrator's credentials are in {}: add machines with `allot \
                  --credentials FILE token add agent`, and users with `user add`",
                 directory.join("admin.pem").display()
             ));
-        } else if !master.is_secured() {
-            let none = Credentials::none();
-            warn_if_plaintext("master", listen.ip(), listen.port(), &none);
+        } else {
+            let is_secured = master.learn_if_secured();
+            tokio::spawn(async move {
+                if is_secured.await == Some(false) {
+                    warn_if_plaintext("master", listen.ip(), listen.port(), &Credentials::none());
+                }
+            });
         }
         if bootstrap && !secure {
             output::note(&format!(
@@ -258,6 +272,25 @@ async fn serve_master(ctx: &CliContext, args: MasterServeFlags) -> anyhow::Resul
             ));
         }
         Ok::<_, anyhow::Error>(RunningComponent::Master(master))
-    })
-    .await
+    };
+    // It is created first, so that no signal is lost between two runs.
+    let mut stopped = std::pin::pin!(signals::shutdown_requested()?);
+    loop {
+        let error = match serve(&args.common, config.clone(), &start).await {
+            Ok(code) => return Ok(code),
+            Err(error) => error,
+        };
+        // `serve` adds its context to the error of a running master.
+        let cause = error
+            .chain()
+            .find(|it| it.is::<allotment_master::MasterRunError>());
+        tokio::select! {
+            can_restart = disk.recover(cause.unwrap_or_else(|| error.as_ref())) => {
+                if !can_restart {
+                    return Err(error);
+                }
+            }
+            () = &mut stopped => return Ok(ExitCode::SUCCESS),
+        }
+    }
 }

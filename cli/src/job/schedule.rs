@@ -7,14 +7,12 @@ use allotment_batch::schedule_api::{self, ScheduleDefinition, ScheduleRunView, S
 use allotment_framework_sdk::schedule::Timetable;
 use hyper::Method;
 use ring::digest::{SHA256, digest};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::context::CliContext;
 use crate::exit::CliError;
-use crate::http;
 use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, WatchArgs};
-use crate::rpc::PeerComponent;
+use crate::queue::schedules::{self, list, request};
 use crate::task_io::logs::LogArgs;
 use crate::work::{WorkItem, WorkKind};
 
@@ -91,33 +89,6 @@ enum ScheduleCommand {
         #[arg(long)]
         stderr: bool,
     },
-}
-
-async fn request(
-    ctx: &CliContext,
-    method: Method,
-    name: &str,
-    body: Option<Value>,
-) -> anyhow::Result<ScheduleView> {
-    let target = schedule_api::target(name).map_err(|error| CliError::Usage(error.to_string()))?;
-    let (url, body) = (
-        ctx.batch_url().await? + &target,
-        body.map(|body| body.to_string().into()),
-    );
-    http::request(PeerComponent::Batch, method, &url, body)
-        .await?
-        .ok()?
-        .json()
-}
-
-async fn list(ctx: &CliContext) -> anyhow::Result<Vec<ScheduleView>> {
-    #[derive(Deserialize)]
-    struct ScheduleList {
-        schedules: Vec<ScheduleView>,
-    }
-    let url = format!("{}/v1/schedules", ctx.batch_url().await?);
-    let reply = http::request(PeerComponent::Batch, Method::GET, &url, None).await?;
-    Ok(reply.ok()?.json::<ScheduleList>()?.schedules)
 }
 
 /// The program and a hash, so that repeating a command replaces its schedule and adds no other.
@@ -205,9 +176,8 @@ fn report(ctx: &CliContext, view: &ScheduleView, text: &str) -> anyhow::Result<E
 }
 
 pub(super) async fn run(ctx: &CliContext, args: JobScheduleArgs) -> anyhow::Result<ExitCode> {
-    let set_paused = async |name: &str, paused: bool| {
-        request(ctx, Method::PATCH, name, Some(json!({ "paused": paused }))).await
-    };
+    let set_paused =
+        async |name: &str, is_paused| schedules::set_paused(ctx, name, is_paused).await;
     match args.command {
         ScheduleCommand::List { watch } => {
             output::listing(ctx.output, watch, async || list(ctx).await).await?

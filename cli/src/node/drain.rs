@@ -52,7 +52,7 @@ pub(super) async fn run(ctx: &CliContext, args: NodeDrainArgs) -> anyhow::Result
     }
 }
 
-async fn wait(ctx: &CliContext, mut agent: AgentView) -> anyhow::Result<AgentView> {
+pub(super) async fn wait(ctx: &CliContext, mut agent: AgentView) -> anyhow::Result<AgentView> {
     let mut operator = ctx.operator().await?;
     let mut printed = String::new();
     loop {

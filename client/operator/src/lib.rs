@@ -7,6 +7,7 @@
 //!   [`task`], [`volume`]: the calls that several commands share. [`view`]: helpers for their results.
 //! - [`why`]: explanations of apps and jobs. [`doctor`]: checks of the host and the cluster.
 //! - [`status`]: leaders, replicas and tolerated failures. [`replica`]: changes to replica groups.
+//!   [`retire`]: takes a machine out of all of them.
 //! - [`host`], [`clock`]: the local machine.
 //!
 //! This crate parses no arguments and prints nothing. Its API is internal to the workspace.
@@ -28,6 +29,7 @@ pub mod message;
 pub mod network;
 pub mod node;
 pub mod replica;
+pub mod retire;
 pub mod role;
 pub mod rpc;
 pub mod secret;

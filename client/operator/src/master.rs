@@ -4,8 +4,10 @@
 pub mod check;
 mod same_cluster;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use allotment_client::disk::DiskHealth;
 use allotment_client::members;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::{GetMasterStatusRequest, MasterStatus, MasterView};
@@ -51,6 +53,27 @@ pub async fn status_of(url: &str) -> Result<MasterStatus, MasterStatusError> {
 
 /// Each member of a cluster, with its status or the error from querying it.
 pub type MasterStatusResults = Vec<(MasterView, Result<MasterStatus, MasterStatusError>)>;
+
+/// The current or recent faults of masters' disks, by address.
+pub type MasterDisks = BTreeMap<String, DiskHealth>;
+
+/// Asks the masters that have responded for the faults of their disks.
+pub async fn disks_of(answers: &MasterStatusResults) -> MasterDisks {
+    let responded = (answers.iter())
+        .filter(|(_, it)| matches!(it, Ok(_) | Err(MasterStatusError::Rejected(_))));
+    let requests = responded.map(|(master, _)| async {
+        let channel = rpc::connect(PeerComponent::Master, &base_url(&master.address)).await;
+        let mut client = MastersClient::new(channel.ok()?);
+        let disk = match client.get_status(GetMasterStatusRequest {}).await {
+            Ok(response) => DiskHealth::from_metadata(response.metadata()),
+            Err(status) => DiskHealth::from_metadata(status.metadata()),
+        };
+        Some((master.address.clone(), disk?))
+    });
+    let requests = requests.map(|request| tokio::time::timeout(STATUS_TIMEOUT, request));
+    let answers = futures_util::future::join_all(requests).await;
+    answers.into_iter().flatten().flatten().collect()
+}
 
 /// The status of the first master that responds, and of every master that it lists.
 ///

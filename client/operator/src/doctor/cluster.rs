@@ -10,6 +10,7 @@ use super::facts::{ClusterFacts, ComponentProbe, FactUnavailable, cause};
 use super::{DoctorCheck, DoctorFinding, DoctorStatus, host};
 use crate::base_url;
 use crate::message::{split_detail, without_advice};
+use crate::status::StatusProblem;
 
 const SUBJECT: &str = "cluster";
 /// More clock skew than this many seconds is a warning: it affects leases and times in logs.
@@ -37,7 +38,7 @@ pub(super) fn check(cluster: &ClusterFacts, now: u64) -> Vec<DoctorFinding> {
     findings.extend(check_if_available(
         "frameworks",
         &cluster.frameworks,
-        frameworks,
+        |views| frameworks(views, &cluster.replica_problems),
     ));
     findings.extend(check_if_available("agents", &cluster.agents, agents));
     findings.extend(network(&cluster.network));
@@ -54,7 +55,7 @@ pub(super) fn check(cluster: &ClusterFacts, now: u64) -> Vec<DoctorFinding> {
 fn check_if_available<T>(
     name: &'static str,
     facts: &Result<Vec<T>, FactUnavailable>,
-    check: fn(&[T]) -> Vec<DoctorFinding>,
+    check: impl FnOnce(&[T]) -> Vec<DoctorFinding>,
 ) -> Vec<DoctorFinding> {
     match facts {
         Ok(facts) => check(facts),
@@ -102,6 +103,19 @@ fn quorum(cluster: &ClusterFacts) -> Vec<DoctorFinding> {
         ));
     }
     for (master, status) in &cluster.masters {
+        if let Some(disk) = cluster
+            .master_disks
+            .get(&master.address)
+            .filter(|it| it.is_active)
+        {
+            let check = DoctorCheck("quorum", &format!("master {}", master.address));
+            problems.push(check.finding(
+                DoctorStatus::Error,
+                disk.to_string(),
+                disk.fault.kind.advice(),
+            ));
+            continue;
+        }
         let (Err(reason), address) = (status, &master.address) else {
             continue;
         };
@@ -133,19 +147,26 @@ fn quorum(cluster: &ClusterFacts) -> Vec<DoctorFinding> {
     check.or_ok(problems, format!("{voters} voters agree on the leader"))
 }
 
-fn frameworks(views: &[FrameworkView]) -> Vec<DoctorFinding> {
-    let disconnected = views
-        .iter()
-        .filter(|framework| framework.state != "connected");
+/// A framework with replicas gets their problems, and not the advice that would kill its tasks.
+fn frameworks(views: &[FrameworkView], of_replicas: &[StatusProblem]) -> Vec<DoctorFinding> {
+    let is_explained = |name: &str| of_replicas.iter().any(|it| it.component == name);
+    let disconnected =
+        (views.iter()).filter(|it| it.state != "connected" && !is_explained(&it.name));
+    let of_replicas = of_replicas.iter().map(|it| {
+        let check = DoctorCheck("frameworks", &format!("framework {}", it.component));
+        check.finding(DoctorStatus::Error, it.message.clone(), it.fix.clone())
+    });
     let problems = disconnected.map(|FrameworkView { id, name, .. }| {
         DoctorCheck("frameworks", &format!("framework {name}")).finding(
             DoctorStatus::Error,
             "is not connected to the leader",
-            format!("start it and check its log, or kill its tasks with `allot framework rm {id}`"),
+            format!("start it and check its log; only if you no longer use it, kill its tasks with `allot framework rm {id}`"),
         )
     });
-    DoctorCheck("frameworks", SUBJECT)
-        .or_ok(problems.collect(), format!("{} connected", views.len()))
+    DoctorCheck("frameworks", SUBJECT).or_ok(
+        problems.chain(of_replicas).collect(),
+        format!("{} connected", views.len()),
+    )
 }
 
 fn agents(views: &[AgentView]) -> Vec<DoctorFinding> {

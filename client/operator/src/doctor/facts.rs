@@ -12,10 +12,11 @@ use hyper::Method;
 
 use crate::failure::CliError;
 use crate::http;
-use crate::master::check::{MastersHealth, assess_health};
-use crate::master::{MasterStatusResults, statuses};
+use crate::master::check::{MastersHealth, assess_with_disks};
+use crate::master::{MasterDisks, MasterStatusResults, disks_of, statuses};
 use crate::message::without_advice;
 use crate::rpc::PeerComponent;
+use crate::status::{ComponentStatus, StatusProblem, replicated_frameworks};
 use crate::{ClusterClient, base_url};
 use crate::{access, network, node};
 
@@ -52,6 +53,9 @@ pub(super) struct HostFacts {
 pub(super) struct ClusterFacts {
     pub(super) quorum: MastersHealth,
     pub(super) masters: MasterStatusResults,
+    pub(super) master_disks: MasterDisks,
+    /// The errors that `allot status` reports for frameworks with replicas.
+    pub(super) replica_problems: Vec<StatusProblem>,
     pub(super) agents: Result<Vec<AgentView>, FactUnavailable>,
     pub(super) frameworks: Result<Vec<FrameworkView>, FactUnavailable>,
     pub(super) network: Result<NetworkView, FactUnavailable>,
@@ -117,9 +121,12 @@ fn cgroups() -> Option<(u8, Vec<String>)> {
 /// No master responds, or the masters belong to different clusters.
 pub(super) async fn cluster(ctx: &ClusterClient) -> Result<ClusterFacts, CliError> {
     let (first, masters) = statuses(ctx).await?;
+    let master_disks = disks_of(&masters).await;
     let mut cluster = ClusterFacts {
-        quorum: assess_health(&first, &masters),
+        quorum: assess_with_disks(&first, &masters, &master_disks),
         masters,
+        master_disks,
+        replica_problems: Vec::new(),
         agents: Err(FactUnavailable::NoLeader),
         frameworks: Err(FactUnavailable::NoLeader),
         network: Err(FactUnavailable::NoLeader),
@@ -132,6 +139,11 @@ pub(super) async fn cluster(ctx: &ClusterClient) -> Result<ClusterFacts, CliErro
         let to_unavailable = |error: anyhow::Error| FactUnavailable::Request(error.to_string());
         cluster.agents = node::agents(ctx).await.map_err(to_unavailable);
         cluster.frameworks = frameworks(ctx).await.map_err(to_unavailable);
+        let replicated = replicated_frameworks(ctx, None).await.unwrap_or_default();
+        cluster.replica_problems = replicated
+            .iter()
+            .flat_map(ComponentStatus::errors)
+            .collect();
         cluster.network = network::fetch(ctx, None).await.map_err(to_unavailable);
         let access = access::list(ctx).await.map_err(to_unavailable);
         // Without credentials, only an unsecured cluster responds.

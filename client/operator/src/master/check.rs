@@ -2,7 +2,7 @@
 
 use allotment_proto::allot::{MasterStatus, MasterView};
 
-use super::MasterStatusError;
+use super::{MasterDisks, MasterStatusError};
 use crate::message::without_advice;
 
 /// The lines to print, and whether the masters are healthy.
@@ -58,6 +58,16 @@ pub fn assess_health(
     first: &MasterStatus,
     answers: &[(MasterView, Result<MasterStatus, MasterStatusError>)],
 ) -> MastersHealth {
+    assess_with_disks(first, answers, &MasterDisks::new())
+}
+
+/// Like [`assess_health`], but a master with a sick disk does not count as healthy.
+pub fn assess_with_disks(
+    first: &MasterStatus,
+    answers: &[(MasterView, Result<MasterStatus, MasterStatusError>)],
+    disks: &MasterDisks,
+) -> MastersHealth {
+    let sick_disk = |master: &MasterView| disks.get(&master.address).filter(|it| it.is_active);
     let members = answers.iter().filter_map(|(master, answer)| {
         let status = answer.as_ref().ok()?;
         unexpected_responder(first, master, status)
@@ -75,6 +85,7 @@ pub fn assess_health(
     let is_healthy = |(master, answer): &(MasterView, Result<MasterStatus, MasterStatusError>)| {
         answer.as_ref().is_ok_and(|status| {
             leader.is_some()
+                && (voters.len() == 1 || sick_disk(master).is_none())
                 && leader_of(status).map(|l| l.id) == leader.map(|l| l.id)
                 && unexpected_responder(first, master, status).is_none()
         })
@@ -97,6 +108,7 @@ pub fn assess_health(
     )];
     for (master, answer) in answers {
         let problem = match answer {
+            Err(reason) if sick_disk(master).is_some() => reason.to_string(),
             Ok(status) => unexpected_responder(first, master, status)
                 .unwrap_or_else(|| format!("{}, entry {}", status.role, status.committed)),
             // Omit the advice on starting a master, which is meant for commands that cannot find
@@ -107,7 +119,12 @@ pub fn assess_health(
                 format!("does not respond: {cause}")
             }
         };
-        lines.push(format!("  {} ({}): {problem}", master.address, master.role));
+        let disk = disks.get(&master.address).filter(|_| answer.is_ok());
+        let disk = disk.map(|disk| format!("; {disk}")).unwrap_or_default();
+        lines.push(format!(
+            "  {} ({}): {problem}{disk}",
+            master.address, master.role
+        ));
     }
     let all_healthy = answers.iter().all(is_healthy);
     let leading = answers
@@ -115,6 +132,9 @@ pub fn assess_health(
         .find(|(master, _)| leader.is_some_and(|l| l.id == master.id));
     let leading = leading.and_then(|(_, answer)| answer.as_ref().ok());
     let locked_out = leading.unwrap_or(latest).locked_out();
+    let has_sick_disk = answers
+        .iter()
+        .any(|(master, _)| sick_disk(master).is_some());
     let summary = if leader.is_none() || n_healthy < needed {
         format!(
             "The cluster has lost quorum: it needs {needed} of {} and has {n_healthy}. Restart the \
@@ -130,6 +150,9 @@ pub fn assess_health(
                 n => format!("{n} agents or frameworks are"),
             }
         )
+    } else if has_sick_disk {
+        let n_spare = pluralize(n_healthy - needed, "more master");
+        format!("Degraded: {n_spare} can fail without losing quorum. Fix the disks named above.")
     } else if voters.len() == 1 {
         "Healthy, but not fault tolerant: there is one voter. Add two more to tolerate one \
          failure."
@@ -150,7 +173,7 @@ pub fn assess_health(
     lines.push(summary);
     MastersHealth {
         lines,
-        healthy: all_healthy && n_healthy >= needed && locked_out == 0,
+        healthy: all_healthy && n_healthy >= needed && locked_out == 0 && !has_sick_disk,
         has_quorum: leader.is_some() && n_healthy >= needed,
         all_follow_leader: all_healthy,
         locked_out,

@@ -100,7 +100,10 @@ pub(super) fn assess(facts: &FrameworkFacts, agents: &[AgentView]) -> ComponentS
     let up = replicas
         .iter()
         .filter(|it| it.state != ReplicaState::Unreachable);
-    let outage = if up.clone().count() == 0 {
+    let outage = if up.clone().count() == 0 && facts.is_replicated() {
+        let fix = "start one of its processes; its tasks and its data wait for it".to_owned();
+        Some(("no process responds", fix))
+    } else if up.clone().count() == 0 {
         let fix = format!(
             "start it; if you no longer use it, run `allot framework rm {name}`, which kills its \
              tasks"
@@ -126,6 +129,18 @@ pub(super) fn assess(facts: &FrameworkFacts, agents: &[AgentView]) -> ComponentS
     let outage = outage.map(|(message, fix)| StatusProblem::error(name, message.to_owned(), fix));
     let of_processes = facts.processes.iter().zip(&replicas);
     let of_processes = of_processes.filter_map(|(it, replica)| problem_of(facts, it, replica));
+    // The message of an unhealthy process names its fault.
+    let healths = facts
+        .processes
+        .iter()
+        .filter_map(|it| Some((&it.url, it.health.as_ref()?)));
+    let of_disks = healths.filter_map(|(url, health)| {
+        let disk = health
+            .disk
+            .as_ref()
+            .filter(|it| health.healthy || !it.is_active)?;
+        Some(StatusProblem::of_disk(name, address_of(url), disk))
+    });
     ComponentStatus {
         name: name.clone(),
         leader,
@@ -134,7 +149,11 @@ pub(super) fn assess(facts: &FrameworkFacts, agents: &[AgentView]) -> ComponentS
             true => failures_tolerated(ready.into_iter(), n_needed),
             false => 0,
         },
-        problems: outage.into_iter().chain(of_processes).collect(),
+        problems: outage
+            .into_iter()
+            .chain(of_processes)
+            .chain(of_disks)
+            .collect(),
         replicas,
     }
 }

@@ -9,7 +9,7 @@ use super::report::{failures_tolerated, machine_of};
 use super::{ComponentStatus, ReplicaState, ReplicaStatus, StatusProblem, ask_all};
 use crate::failure::CliError;
 use crate::master::check::assess_health;
-use crate::master::{MasterStatusError, MasterStatusResults, status_of};
+use crate::master::{MasterDisks, MasterStatusError, MasterStatusResults, status_of};
 use crate::rpc::PeerComponent;
 use crate::{ClusterClient, base_url};
 
@@ -105,13 +105,18 @@ fn problem_of(replica: &ReplicaStatus) -> Option<StatusProblem> {
 
 pub(super) fn assess(
     cluster: &str,
-    answers: &MasterStatusResults,
+    (answers, disks): (&MasterStatusResults, &MasterDisks),
     agents: &[AgentView],
 ) -> ComponentStatus {
     let leader = answers.iter().map(|(it, _)| it).find(|it| it.leader);
     let replicas = answers.iter().map(|(master, answer)| {
         let status = answer.as_ref().ok();
-        let state = state_of(cluster, master, status, leader);
+        let is_sick = disks.get(&master.address).is_some_and(|it| it.is_active);
+        let state = match state_of(cluster, master, status, leader) {
+            ReplicaState::Leader => ReplicaState::Leader,
+            _ if is_sick => ReplicaState::Unhealthy,
+            state => state,
+        };
         ReplicaStatus {
             id: Some(format!("{:x}", master.id)),
             address: master.address.clone(),
@@ -130,7 +135,12 @@ pub(super) fn assess(
     let leader = replicas.iter().find(|it| it.state == ReplicaState::Leader);
     let is_available = leader.is_some() && ready.len() >= n_needed;
 
-    let mut problems: Vec<_> = replicas.iter().filter_map(problem_of).collect();
+    let mut problems = Vec::new();
+    for replica in &replicas {
+        let disk = disks.get(&replica.address);
+        problems.extend(disk.map(|it| StatusProblem::of_disk(NAME, &replica.address, it)));
+        problems.extend(problem_of(replica).filter(|_| disk.is_none_or(|it| !it.is_active)));
+    }
     if !is_available {
         let message = format!("no quorum: {n_needed} voters must follow one leader");
         let fix = "start the missing masters, or repair the network between them";
@@ -178,7 +188,7 @@ mod tests {
             let answer = (!view.address.starts_with("dead")).then_some(status);
             (view.clone(), answer.ok_or(MasterStatusError::Timeout))
         });
-        assess("", &answers.collect(), &[])
+        assess("", (&answers.collect(), &MasterDisks::new()), &[])
     }
 
     #[test]

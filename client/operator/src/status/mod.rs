@@ -70,7 +70,8 @@ pub async fn cluster(ctx: &ClusterClient) -> Result<ClusterStatus, CliError> {
     let (answers, registered) = tokio::join!(masters::ask(ctx), registered_components(ctx));
     let (cluster, answers): (String, MasterStatusResults) = answers?;
     let agents = registered.as_ref().map_or(&[][..], |it| &it.agents);
-    let masters = masters::assess(&cluster, &answers, agents);
+    let disks = crate::master::disks_of(&answers).await;
+    let masters = masters::assess(&cluster, (&answers, &disks), agents);
     let (mut components, mut problems) = (vec![masters], Vec::new());
     let (agents, last_backup) = match registered {
         Ok(registered) => {

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use allotment_client::disk::DiskHealth;
 use allotment_framework_sdk::runtime::replication::{GroupRegistry, ReplicaGroup};
 use allotment_proto::allot::FrameworkView;
 use futures_util::future::join_all;
@@ -29,7 +30,7 @@ const SHIPPED: [&str; 6] = [
 /// Those that keep their state in replicas.
 const REPLICATED: [&str; 3] = ["batch", "functions", "pools"];
 
-/// The body of a framework's `/health`. Older versions omit the last three fields.
+/// The body of a framework's `/health`. Older versions omit the last four fields.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(super) struct ProcessHealth {
     pub(super) healthy: bool,
@@ -39,6 +40,7 @@ pub(super) struct ProcessHealth {
     pub(super) version: Option<String>,
     pub(super) replica: Option<String>,
     pub(super) replicas: Option<ReplicaGroup>,
+    pub(super) disk: Option<DiskHealth>,
 }
 
 impl ProcessHealth {

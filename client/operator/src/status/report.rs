@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use allotment_client::disk::DiskHealth;
 use allotment_proto::allot::AgentView;
 use serde::Serialize;
 
@@ -119,6 +120,15 @@ impl StatusProblem {
         }
     }
 
+    /// An error while the fault lasts, and then a warning.
+    pub(super) fn of_disk(component: &str, address: &str, disk: &DiskHealth) -> Self {
+        let (message, fix) = (format!("{address}: {disk}"), disk.fault.kind.advice());
+        match disk.is_active {
+            true => Self::error(component, message, fix),
+            false => Self::warning(component, message, format!("it has recovered; {fix}")),
+        }
+    }
+
     pub(super) fn warning(component: &str, message: String, fix: impl Into<String>) -> Self {
         Self {
             severity: ProblemSeverity::Warning,
@@ -152,6 +162,26 @@ impl ReplicaState {
 }
 
 impl ComponentStatus {
+    #[cfg(test)]
+    pub(crate) fn of_replicas(name: &str, replicas: Vec<ReplicaStatus>) -> Self {
+        Self {
+            name: name.to_owned(),
+            leader: None,
+            is_available: true,
+            machine_failures_tolerated: 0,
+            replicas,
+            problems: Vec::new(),
+        }
+    }
+
+    pub(crate) fn errors(&self) -> Vec<StatusProblem> {
+        let errors = self
+            .problems
+            .iter()
+            .filter(|it| it.severity == ProblemSeverity::Error);
+        errors.cloned().collect()
+    }
+
     /// The distinct releases of its processes, without commit and build profile.
     pub fn versions(&self) -> BTreeSet<&str> {
         let versions = self.replicas.iter().filter_map(|it| it.version.as_deref());
