@@ -16,11 +16,11 @@ pub(super) const WRITERS: [&str; 2] = ["app", "pod"];
 /// The ledgers of what the frameworks accepted, and the arguments of `client.sh`.
 pub(super) const CLIENTS: [&str; 3] = ["jobs", "spooled", "events"];
 
-fn ledger(cluster: &ThreeHostCluster, name: &str) -> anyhow::Result<String> {
+pub(super) fn ledger(cluster: &ThreeHostCluster, name: &str) -> anyhow::Result<String> {
     Ok(fs::read_to_string(cluster.path("shared").join(name))?)
 }
 
-fn ensure_kept(name: &str, acknowledged: &str, stored: &str) -> anyhow::Result<()> {
+pub(super) fn ensure_kept(name: &str, acknowledged: &str, stored: &str) -> anyhow::Result<()> {
     let stored: BTreeSet<&str> = stored.lines().collect();
     let missing: Vec<&str> = acknowledged
         .lines()
@@ -140,9 +140,8 @@ fn ensure_no_leaks(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns how much was checked.
-pub(super) fn all(cluster: &ThreeHostCluster) -> anyhow::Result<String> {
-    converged(cluster)?;
+/// Checks the jobs and events, and returns their numbers.
+pub(super) fn accepted_work(cluster: &ThreeHostCluster) -> anyhow::Result<Vec<String>> {
     let mut counts = Vec::new();
     let numbers = ledger(cluster, "numbers")?;
     ensure_distinct("job numbers were given out twice", &numbers)?;
@@ -155,6 +154,13 @@ pub(super) fn all(cluster: &ThreeHostCluster) -> anyhow::Result<String> {
     // The other jobs may lose their agent, and events run at least once.
     let starts = ledger(cluster, "spooled.started")?;
     ensure_distinct("spooled jobs ran twice on the stable agent", &starts)?;
+    Ok(counts)
+}
+
+/// Returns how much was checked.
+pub(super) fn all(cluster: &ThreeHostCluster) -> anyhow::Result<String> {
+    converged(cluster)?;
+    let mut counts = accepted_work(cluster)?;
     for name in WRITERS {
         let written = ledger(cluster, name)?;
         ensure_one_writer(name, &written)?;

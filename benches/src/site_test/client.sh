@@ -1,5 +1,5 @@
 #!/bin/sh
-# Submits jobs, spooled jobs or events, as its argument says, and records those that were accepted.
+# Submits jobs, spooled jobs, events or secrets, as its argument says, and records those that were accepted.
 # With a second argument, it makes one attempt with that id.
 # Each records its own run. The ledger `numbers` gets the queue's number of every accepted job.
 export ALLOT_CREDENTIALS="$PWD/admin.pem"
@@ -17,6 +17,10 @@ submit_spooled() {
     chmod +x job.sh
     said=$(timeout 10 condor/condor_submit -spool -terse spooled.sub) &&
         rm job.sh && echo "${said%%.*}" >> shared/numbers
+}
+
+submit_secrets() {
+    echo "$n" | timeout 10 allot secret set "/ledger/$n" > /dev/null
 }
 
 submit_events() {

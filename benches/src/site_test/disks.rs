@@ -72,7 +72,17 @@ impl HostDisks {
 
     /// Mounts what the disks held at [`Self::cut_power`] on the host, which has booted again.
     pub(super) fn recover(&mut self, host: &TestHost) -> anyhow::Result<()> {
-        for (sealed, directory) in self.0.iter_mut().zip(DIRECTORIES) {
+        (DIRECTORIES.into_iter()).try_for_each(|directory| self.recover_one(host, directory))
+    }
+
+    /// The same for one directory, which must not be mounted.
+    pub(super) fn recover_one(&mut self, host: &TestHost, directory: &str) -> anyhow::Result<()> {
+        for (sealed, _) in self
+            .0
+            .iter_mut()
+            .zip(DIRECTORIES)
+            .filter(|(_, it)| *it == directory)
+        {
             let image = new_image()?;
             let mut copy = host.command("cp --sparse=always /dev/stdin /dev/stdout");
             copy.stdout(image.try_clone()?);

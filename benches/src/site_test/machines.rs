@@ -23,7 +23,7 @@ const DYING_TIME: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct TestSite {
     pub(super) cluster: ThreeHostCluster,
-    disks: BTreeMap<&'static str, HostDisks>,
+    pub(super) disks: BTreeMap<&'static str, HostDisks>,
 }
 
 impl TestSite {

@@ -2,14 +2,17 @@
 //!
 //! - `actions`: what a seed does. `checks`: what must hold afterwards.
 //! - `machines`: the components on each host, and its loss. `disks`: torn writes.
+//! - `sick_disks`: seeds of another kind, in which one disk is damaged, reverted or unwritable.
 //! - `upgrade`: the rolling upgrade from an older binary.
-//! - `deploy.sh` starts the workloads. `writer.sh` and `client.sh` record each acknowledged write,
+//! - `deploy.sh` and `deploy-volumes.sh` start the workloads.
+//!   `writer.sh` and `client.sh` record each acknowledged write,
 //!   job and event in the directory `shared`.
 
 mod actions;
 mod checks;
 mod disks;
 mod machines;
+mod sick_disks;
 mod upgrade;
 
 use std::fs;
@@ -39,6 +42,10 @@ pub struct SiteTestArgs {
     /// Start the cluster with this older binary, and upgrade it before the first seed
     #[arg(long, value_name = "FILE")]
     pub upgrade_from: Option<PathBuf>,
+    /// Make one disk sick in each seed, without Kubernetes; 24 consecutive seeds cover every fault
+    /// of every component
+    #[arg(long)]
+    pub sick_disks: bool,
 }
 
 impl SiteTestArgs {
@@ -48,6 +55,7 @@ impl SiteTestArgs {
             seed,
             seeds,
             upgrade_from: None,
+            sick_disks: false,
         }
     }
 }
@@ -64,13 +72,25 @@ pub fn run(allot: &Path, args: &SiteTestArgs, report: &dyn Fn(&str)) -> anyhow::
     let mut site = TestSite::start(old.as_deref().unwrap_or(allot))?;
     let mut steps = || {
         let outside = &site.cluster.outside;
-        outside.ok(KUBERNETES_UP)?;
         outside.ok(include_str!("deploy.sh"))?;
+        if !args.sick_disks {
+            outside.ok(KUBERNETES_UP)?;
+            outside.ok(include_str!("deploy-volumes.sh"))?;
+        }
         for client in checks::CLIENTS {
             outside.start_unit(
                 &format!("client-{client}"),
                 &format!("sh client.sh {client}"),
             )?;
+        }
+        if args.sick_disks {
+            let upgrade = old.is_some().then_some(allot);
+            return sick_disks::run(
+                &mut site,
+                upgrade,
+                args.seed..args.seed + args.seeds,
+                &report,
+            );
         }
         if old.is_some() {
             checks::all(&site.cluster)?;
@@ -97,7 +117,7 @@ pub fn run(allot: &Path, args: &SiteTestArgs, report: &dyn Fn(&str)) -> anyhow::
 fn state(cluster: &ThreeHostCluster) -> String {
     let script = "exec 2>&1; set +e
         for view in 'node list' 'app list' 'job list --all' 'volume list' 'pool show spare' 'why /db'; do timeout 9 allot $view | cut -c -200; done
-        kubectl get pods,pvc,pv,events -o wide --request-timeout=5s
+        timeout 9 allot status; kubectl get pods,pvc,pv,events -o wide --request-timeout=5s
         tail -n 12 */*.log | cut -c -400";
     let printed = cluster.outside.ok(script);
     printed.unwrap_or_else(|error| format!("{error:#}"))

@@ -46,6 +46,8 @@ fn the_queue_is_restored_on_another_machine_while_its_jobs_run() {
     }
     std::fs::create_dir(site.path("batch-new")).unwrap();
     tar(&site, &["xpf", "batch.tar", "-C", "batch-new"]);
+    // The copy is older than the masters know.
+    std::fs::write(site.path("batch-new/force-start"), "").unwrap();
     site.add("batch-new");
 
     // A job that finished after the backup runs again, and one submitted after it is killed.
@@ -112,7 +114,7 @@ fn a_master_on_a_full_disk_leaves_the_others_working_and_returns() {
     site.wait_for(2, "task", "TASK_RUNNING");
 
     fill(&data);
-    let mut master = site.take("master-0");
+    let master = site.take("master-0");
     // The log has some preallocated space. Setting a weight is retried at the next leader.
     let role = vec!["r".repeat(60); 4].join("/");
     let mut weight = 1;
@@ -122,11 +124,11 @@ fn a_master_on_a_full_disk_leaves_the_others_working_and_returns() {
             .ok();
         assert!(weight < 2000, "the disk never fills");
     }
-    assert_eq!(master.wait(), 1);
     site.finish_jobs("running", 2);
+    assert_ne!(site.allot(&["master", "check"]).code, 0);
 
+    // The same process resumes.
     free(&data);
-    site.run("master-0", &[]);
     eventually("the masters are healthy", || {
         (site.allot(&["master", "check"]).code == 0).then_some(())
     });

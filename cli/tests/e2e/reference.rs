@@ -92,6 +92,7 @@ Each component serves these metrics at `/metrics`. [Monitoring](../monitoring.md
 - On the master, other scalar resources, such as `gpus`, get `_total`, `_used` and `_percent` gauges like those of `cpus`.
 - A metric with labels appears only while it has a value.
 - On a secured cluster, every component also has the gauge `certificate_expiry_timestamp_seconds` with its prefix, and masters have `master_ca_expiry_timestamp_seconds`, the earliest expiry among the CA certificates. Both are in Unix time.
+- A master or replica whose disk is [sick](../emergencies.md#a-disk-is-sick) has the gauge `disk_fault` with its prefix, and the labels `machine` and `fault`. It is 1, and then 0 for an hour. A replica also reports the others' faults.
 - While the ingress serves HTTPS, the leading master has the gauge `ingress_certificate_expiry_timestamp_seconds` for each `host`, in Unix time.
 ";
 

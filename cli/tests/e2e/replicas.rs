@@ -2,8 +2,11 @@
 //!
 //! - `takeover`: a replica continues with everything that the lost leader acknowledged.
 //! - `guards`: when a group must not serve, start or share its data.
+//! - `sick_disks`: damaged, reverted and small disks. `retire`: taking a machine out.
 
 mod guards;
+mod retire;
+mod sick_disks;
 mod takeover;
 
 use allotment_benches::hosts::ReplicaHealth;

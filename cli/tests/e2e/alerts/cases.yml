@@ -170,6 +170,12 @@ cases:
   - name: the queue's disk is full
     set: { batch-1: { batch_data_disk_available_bytes: 1e6 } }
     firing: { 1: [DiskFull], 5: [DiskFull, DiskLow] }
+  - name: the leader reports a follower's stalled disk
+    set: { batch-1: { 'batch_disk_fault{machine="two",fault="stalled"}': 1 } }
+    firing: { 1: [DiskSick] }
+  - name: a master has repaired its damaged log
+    set: { master-2: { 'master_disk_fault{machine="two",fault="damaged"}': 0 } }
+    firing: { 1: [DiskWasSick] }
   - name: an agent runs out of inodes
     set: { agent-1: { slave_data_disk_available_inodes: 10 } }
     firing: { 5: [InodesLow] }
