@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod accounting;
+mod agent_disk;
 mod agent_failure;
 mod alerts;
 mod apps;

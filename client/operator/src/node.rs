@@ -5,6 +5,10 @@ use allotment_proto::allot::{AgentView, ListAgentsRequest};
 use crate::ClusterClient;
 use crate::view::pick;
 
+/// What to do about an agent that its disk keeps out of offers. Its report has no kind of fault.
+pub(crate) const DISK_ADVICE: &str =
+    "if that disk is full, delete files on it or enlarge it; otherwise check `dmesg` there";
+
 pub async fn agents(ctx: &ClusterClient) -> anyhow::Result<Vec<AgentView>> {
     let answer = ctx
         .operator()

@@ -96,10 +96,10 @@ pub(super) fn mtu(subject: &str, report: &HostReport) -> Option<DoctorFinding> {
 
 pub(super) fn disk(subject: &str, report: &HostReport) -> Option<DoctorFinding> {
     let check = DoctorCheck("disk", subject);
-    let fix = "delete files on that disk, or enlarge it";
     if let Some(reason) = &report.disk_full {
-        return Some(check.finding(DoctorStatus::Error, reason, fix));
+        return Some(check.finding(DoctorStatus::Error, reason, crate::node::DISK_ADVICE));
     }
+    let fix = "delete files on that disk, or enlarge it";
     let low = |free: Option<u64>, total: u64| free.filter(|free| *free < total / 100 * LOW_PERCENT);
     let status = |is_full| {
         if is_full {

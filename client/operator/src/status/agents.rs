@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::StatusProblem;
 
-/// More missing agents are reported as one problem.
+/// More agents with the same kind of problem are reported as one.
 const LISTED_MAX: usize = 5;
 
 #[derive(Debug, Clone, Serialize)]
@@ -37,6 +37,27 @@ impl AgentSummary {
 }
 
 pub(super) fn problems(agents: &[AgentView]) -> Vec<StatusProblem> {
+    [of_missing(agents), of_disks(agents)].concat()
+}
+
+/// They are only warnings, because such an agent keeps its tasks and the others take the new ones.
+fn of_disks(agents: &[AgentView]) -> Vec<StatusProblem> {
+    let responding = agents.iter().filter(|agent| responds(agent));
+    let mut messages = Vec::from_iter(responding.filter_map(|agent| {
+        let reason = agent.host.as_ref()?.disk_full.as_ref()?;
+        Some(format!("{} takes no new tasks: {reason}", agent.hostname))
+    }));
+    if messages.len() > LISTED_MAX {
+        messages = vec![format!(
+            "{} agents take no new tasks because of their disks; `allot node list` names them",
+            messages.len()
+        )];
+    }
+    let warn = |message| StatusProblem::warning("agents", message, crate::node::DISK_ADVICE);
+    messages.into_iter().map(warn).collect()
+}
+
+fn of_missing(agents: &[AgentView]) -> Vec<StatusProblem> {
     let missing: Vec<_> = agents.iter().filter(|agent| !responds(agent)).collect();
     if missing.len() > LISTED_MAX {
         let message = format!("{} agents do not respond", missing.len());
