@@ -113,26 +113,27 @@ impl FaultRun<'_> {
         Ok(())
     }
 
-    /// The leader must exit with an error instead of running without a disk, and report the same
-    /// error when started on the full disk.
+    /// The leader must name its disk and leave the writes to the others. Started again on the full
+    /// disk, it must wait for space or exit with the same error.
     fn leader_disk_full(&mut self, leader: HostId, duration: Duration) -> anyhow::Result<()> {
         let disk = self.components.disks.get(leader).context("a disk")?;
         disk.fill()?;
-        let begun = clock();
-        // Cause writes. Their responses do not matter.
+        // The log has some preallocated space, so the first writes may succeed.
         let mut instances = 2;
-        while self.components.is_running(leader)? && begun.elapsed() < Duration::from_secs(30) {
-            let _ = self
-                .components
-                .allot(&["app", "scale", "/sleep", &instances.to_string()]);
+        let mut scale = || {
             instances = 5 - instances;
-        }
-        let code = self
-            .components
-            .wait_for_exit(leader)
-            .context("with a full disk it must exit")?;
-        ensure!(code == Some(1), "with a full disk it exited with {code:?}");
-        self.names_the_disk(leader)?;
+            (self.components).allot(&["app", "scale", "/sleep", &instances.to_string()])
+        };
+        until("the leader names its full disk", || {
+            let _may_fail = scale();
+            self.names_the_disk(leader)
+        })?;
+        until("writes succeed beside a full disk", scale)?;
+        ensure!(
+            self.components.is_running(leader)?,
+            "a master with peers exited because of its full disk"
+        );
+        self.components.kill(leader)?;
         std::thread::sleep(duration);
         self.components.start(leader)?;
         std::thread::sleep(duration);

@@ -310,7 +310,8 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     let before = cluster(&machines);
 
     // The first machine's disk is replaced, with `--bootstrap` still in its settings.
-    machines.follow(&section(&page, "## Replace a failed master"));
+    let emergencies = std::fs::read_to_string(docs.join("emergencies.md")).unwrap();
+    machines.follow(&section(&emergencies, "## A master does not respond"));
     machines.wait_until_healthy();
     assert_eq!(cluster(&machines), before);
     assert_eq!(machines.list("task", "TASK_RUNNING", "id"), tasks);

@@ -57,7 +57,13 @@ fn dashboards_and_alerts_are_promql_over_metrics_that_exist() {
         let is_recorded = alerts.contains(&format!("record: {name}\n"));
         // Only a secured cluster has these. The test of the alerts finds them on one.
         let is_expiry = name.ends_with("_expiry_timestamp_seconds") && !name.contains(':');
-        served.contains(name) || is_recorded || is_expiry || name == "label_replace"
+        // Only a sick disk has these. The tests of sick disks find them on one.
+        let is_fault = (name.strip_suffix("_disk_fault")).is_some_and(|prefix| {
+            served
+                .iter()
+                .any(|it| it.starts_with(&format!("{prefix}_")))
+        });
+        served.contains(name) || is_recorded || is_expiry || is_fault || name == "label_replace"
     };
 
     let mut rules = Vec::new();

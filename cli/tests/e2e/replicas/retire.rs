@@ -33,6 +33,9 @@ fn retire_machines(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
     cluster
         .outside
         .says("allot node retire one --dry-run", "master, agent")?;
+    let planned = (cluster.outside).ok("allot node retire one --dry-run -o json")?;
+    let planned: serde_json::Value = serde_json::from_str(&planned)?;
+    assert_eq!(planned["members"].as_array().map(Vec::len), Some(4));
 
     // It leads every group, and its processes start again.
     cluster

@@ -1,5 +1,6 @@
 //! Damaged, reverted and small disks. The site test generates these faults, and those that need root.
 
+use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::process::Command;
 use allotment_benches::site_test;
 
 use super::{BATCH, queued, start_group, submit_one, wait_for_leader};
-use crate::common::{FinishedCommand, eventually, finish, require_root, text};
+use crate::common::{FinishedCommand, curl, eventually, finish, require_root, text};
 use crate::site::NamedProcessCluster;
 
 /// Overwrites every place in a file that has these bytes.
@@ -43,6 +44,21 @@ fn wait_for_status(site: &NamedProcessCluster, words: &str) {
     });
 }
 
+#[track_caller]
+fn wait_for_metric(site: &NamedProcessCluster, process: &str, metric: &str) {
+    let scheme = if site.is_secured() { "https" } else { "http" };
+    let url = format!("{scheme}://{}/metrics", site.address(process));
+    let admin = site.path("admin.pem");
+    let mut args = vec![url.as_str()];
+    if site.is_secured() {
+        args.extend(["--cacert", text(&admin), "--cert", text(&admin)]);
+    }
+    let is_it = |line: &str| line.starts_with(metric) && line.contains(r#"fault="damaged"} 0"#);
+    eventually(&format!("{process} serves {metric}"), || {
+        curl(&args).1.lines().any(is_it).then_some(())
+    });
+}
+
 fn find_file(directory: &Path, name: &str) -> std::path::PathBuf {
     let found = finish(Command::new("find").arg(directory).args(["-name", name])).ok();
     found.lines().next().unwrap().into()
@@ -62,7 +78,7 @@ fn run_site(first_seed: u64, n_seeds: u64) {
     let mut seeds = site_test::SiteTestArgs::new(first_seed, n_seeds);
     seeds.sick_disks = true;
     site_test::run(env!("CARGO_BIN_EXE_allot").as_ref(), &seeds, &|line| {
-        eprintln!("{line}")
+        let _shown = writeln!(std::io::stderr(), "{line}");
     })
     .unwrap();
 }
@@ -74,6 +90,7 @@ fn a_site_loses_nothing_to_any_kind_of_sick_disk() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_damaged_leader_infects_neither_a_backup_nor_a_follower() {
     let mut site = NamedProcessCluster::start(false);
     start_group(&mut site, &BATCH);
@@ -82,6 +99,7 @@ fn a_damaged_leader_infects_neither_a_backup_nor_a_follower() {
     site.allot(&["backup", "backup"]).ok();
     site.allot(&["backup", "backup", "--verify"]).ok();
     wait_for_status(&site, "was damaged within the last hour");
+    wait_for_metric(&site, "batch-a", "batch_disk_fault");
     for name in BATCH {
         wait_for_leader(&site, &BATCH);
         site.restart(name);
@@ -186,6 +204,7 @@ fn a_single_copy_that_is_reverted_or_damaged_stops_and_says_what_to_do() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_damaged_master_takes_a_new_copy_and_the_last_intact_one_can_be_restored() {
     let mut site = NamedProcessCluster::start(true);
     site.add_two_masters();
@@ -208,6 +227,7 @@ fn a_damaged_master_takes_a_new_copy_and_the_last_intact_one_can_be_restored() {
         (check.code == 0 && check.stdout.contains("3 voters")).then_some(())
     });
     wait_for_status(&site, "was damaged within the last hour");
+    wait_for_metric(&site, "master-1", "master_disk_fault");
     assert!(site.path("master-1/raft.damaged").is_dir());
     assert!(!site.process("master-1").stderr().contains("full access"));
 
@@ -250,6 +270,9 @@ fn a_member_can_neither_fill_the_spool_nor_fail_backups_nor_outlast_removal() {
         (spool("alpha").code == 0).then_some(())
     });
 
+    // A framework subscribes as the Unix user of its process.
+    let as_self = format!("as:{}", allotment_security::accounts::current_user());
+    site.allot(&["user", "grant", "daemon", &as_self]).ok();
     let mut own = site.command(&[
         "batch",
         "--name=mine",
@@ -286,7 +309,7 @@ fn a_member_can_neither_fill_the_spool_nor_fail_backups_nor_outlast_removal() {
     let removed = site.allot(&[
         "user",
         "rm",
-        &site.rows(&["job", "schedule", "list"])[0]["owner"]
+        site.rows(&["job", "schedule", "list"])[0]["owner"]
             .as_str()
             .unwrap(),
     ]);
