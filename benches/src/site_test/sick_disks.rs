@@ -110,7 +110,12 @@ pub(super) fn run(
             component,
             fault,
         };
-        disk.suffer(site, &mut random, report)?;
+        let suffered = disk.suffer(site, &mut random, report);
+        if suffered.is_err() && fault == DiskFault::Stalled {
+            // A frozen disk would keep its host from switching off.
+            let _already_thawed = disk.end(site);
+        }
+        suffered?;
         report(&format!("seed {seed} passed: {}", check(&site.cluster)?));
     }
     Ok(())
