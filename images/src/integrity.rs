@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::clock;
 
+const BUFFER_LEN: usize = 128 << 10;
 /// The pause after a check, as a multiple of the time that it took.
 const PAUSE_FACTOR: u32 = 100;
 /// A launch waits at most about this long for a layer to be read again.
@@ -32,7 +33,7 @@ pub(crate) struct LayerSums {
 /// Walks a layer in a fixed order. Without `reads_files`, only [`LayerSums::stamps`] has a meaning.
 fn walk(layer: &Path, reads_files: bool) -> LayerSums {
     let (mut contents, mut stamps) = (crc32fast::Hasher::new(), crc32fast::Hasher::new());
-    let (mut pending, mut buffer) = (vec![layer.to_owned()], vec![0; 128 << 10]);
+    let (mut pending, mut buffer) = (vec![layer.to_owned()], vec![0; BUFFER_LEN]);
     while let Some(path) = pending.pop() {
         let name = path
             .strip_prefix(layer)
@@ -81,12 +82,26 @@ fn add_contents(
         options
             .read(true)
             .custom_flags(nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK);
-        let mut file = options.open(path)?;
-        while let len @ 1.. = file.read(buffer)? {
-            sum.update(&buffer[..len]);
-        }
+        add_file(options.open(path)?, sum, buffer)?;
     }
     Ok(())
+}
+
+fn add_file(mut file: File, sum: &mut crc32fast::Hasher, buffer: &mut [u8]) -> io::Result<()> {
+    while let len @ 1.. = file.read(buffer)? {
+        sum.update(&buffer[..len]);
+    }
+    Ok(())
+}
+
+/// The CRC-32 of a file. Blocks.
+///
+/// # Errors
+/// It cannot be read.
+pub fn file_checksum(path: &Path) -> io::Result<u32> {
+    let mut sum = crc32fast::Hasher::new();
+    add_file(File::open(path)?, &mut sum, &mut vec![0; BUFFER_LEN])?;
+    Ok(sum.finalize())
 }
 
 /// The last time that a layer was read whole.

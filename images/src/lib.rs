@@ -28,7 +28,7 @@ pub mod compression;
 pub mod errors;
 pub mod host_access;
 pub mod import;
-mod integrity;
+pub mod integrity;
 pub mod layer;
 pub mod local_image;
 pub mod login;

@@ -13,6 +13,8 @@
 //! after everything that it describes, and its modification time is the image's last use. After a
 //! kill at any point, the next start can therefore distinguish complete images from garbage.
 
+mod layer_checks;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -23,8 +25,9 @@ use std::time::SystemTime;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::layer_checks::{DAMAGED, LayerIntegrity};
 use crate::clock;
-use crate::integrity::{LayerCheck, LayerCheckStep};
+use crate::integrity::LayerCheck;
 use crate::mount_points::{MOUNT_POINTS_LAYER, create_mount_points};
 use crate::process::ImageProcess;
 use crate::remove::remove_all;
@@ -32,8 +35,6 @@ use crate::remove::remove_all;
 /// The extension of the file that marks a layer as possibly not synced to disk.
 const UNSYNCED: &str = "unsynced";
 
-/// The start of the chain id of a damaged layer. No image asks for it, so the next pull replaces it.
-const DAMAGED: &str = "damaged ";
 /// The field of a record with the CRC-32 of the others. Earlier versions ignore and drop it.
 const RECORD_CHECKSUM: &str = "record_checksum";
 
@@ -99,13 +100,6 @@ struct Layer {
     /// The checksum of its tree. A layer of an earlier version gets one at its first use.
     #[serde(default)]
     checksum: Option<u32>,
-}
-
-/// What is known about a layer's contents. A check holds its lock, so that launches share it.
-#[derive(Debug, Default)]
-struct LayerIntegrity {
-    expected: Option<u32>,
-    last_check: Option<LayerCheck>,
 }
 
 #[derive(Debug, Default)]
@@ -319,84 +313,6 @@ impl ImageStore {
         }
     }
 
-    /// Whether no layer of an image is known to be damaged.
-    pub(crate) fn is_intact(&self, image: &StoredImage) -> bool {
-        let index = self.index();
-        (image.layers.iter()).all(|layer| index.integrity.contains_key(layer))
-    }
-
-    /// Whether [`Self::check`] would do anything.
-    pub(crate) fn is_check_due(&self, image: &StoredImage) -> bool {
-        let index = self.index();
-        let is_checked = |layer: &String| {
-            let integrity = index.integrity.get(layer).and_then(|it| it.try_lock().ok());
-            integrity.is_some_and(|it| it.last_check.is_some_and(|check| !check.is_due()))
-        };
-        !image.layers.iter().all(is_checked)
-    }
-
-    /// Checks the layers of a pinned image as far as that is due, and returns whether they are
-    /// intact. Blocks.
-    pub(crate) fn check(self: &Arc<Self>, image: &StoredImage) -> bool {
-        for name in &image.layers {
-            let Some(shared) = self.index().integrity.get(name).cloned() else {
-                continue;
-            };
-            let (mut integrity, path) = (lock(&shared), self.layers_dir().join(name));
-            match integrity.last_check.as_mut().map(|it| it.next_step(&path)) {
-                Some(LayerCheckStep::Nothing) => {}
-                None | Some(LayerCheckStep::Read) => {
-                    self.on_layer_read(name, &mut integrity, LayerCheck::read(&path));
-                }
-                Some(LayerCheckStep::ReadInBackground) => {
-                    let (pin, name, shared) =
-                        (self.hold(&image.id), name.clone(), Arc::clone(&shared));
-                    let read = move || {
-                        let check = LayerCheck::read(&path);
-                        pin.store.on_layer_read(&name, &mut lock(&shared), check);
-                    };
-                    let thread = std::thread::Builder::new().name("image-check".to_owned());
-                    let _next_time = thread.spawn(read);
-                }
-            }
-        }
-        self.is_intact(image)
-    }
-
-    fn on_layer_read(&self, name: &str, integrity: &mut LayerIntegrity, check: LayerCheck) {
-        integrity.last_check = Some(check);
-        let expected = integrity.expected;
-        if expected == Some(check.sums.contents) {
-            return;
-        }
-        let checksum = Some(*integrity.expected.get_or_insert(check.sums.contents));
-        let mut index = self.index();
-        let mut layers = index.layers.iter();
-        let Some((mut chain, bytes)) = layers
-            .find(|(_, it)| it.0 == name)
-            .map(|(chain, it)| (chain.clone(), it.1))
-        else {
-            return;
-        };
-        if expected.is_some() {
-            let path = self.layers_dir().join(name);
-            tracing::error!(path = %path.display(), "a layer is damaged; its images will be pulled again");
-            index.integrity.remove(name);
-            index.layers.remove(&chain);
-            chain = format!("{DAMAGED}{name}");
-            (index.layers).insert(chain.clone(), (name.to_owned(), bytes));
-        }
-        let record = self.layers_dir().join(format!("{name}.json"));
-        let _checked_again_after_a_restart = write_record(
-            &record,
-            &Layer {
-                chain,
-                bytes,
-                checksum,
-            },
-        );
-    }
-
     fn record_of(&self, id: &str) -> PathBuf {
         let name = id.replace(':', "-");
         self.directory.join("images").join(format!("{name}.json"))
@@ -601,10 +517,6 @@ impl ImageStore {
             }
         }
     }
-}
-
-fn lock(integrity: &Mutex<LayerIntegrity>) -> MutexGuard<'_, LayerIntegrity> {
-    integrity.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// `None` if it is invalid, or has a wrong checksum.

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use allotment_images::integrity::file_checksum;
 use tokio::sync::OnceCell;
 
 /// The file's user and URI. Users do not share entries, because their read permissions differ.
@@ -154,7 +155,7 @@ impl PinnedCacheFile {
     /// is dropped, so that the next pin fetches it again.
     pub(super) async fn is_intact(&self) -> bool {
         let path = self.path.clone();
-        let read = tokio::task::spawn_blocking(move || checksum_of(&path)).await;
+        let read = tokio::task::spawn_blocking(move || file_checksum(&path)).await;
         let found = read.ok().and_then(Result::ok);
         if found.is_some_and(|found| found == *self.checksum.get_or_init(|| found)) {
             return true;
@@ -170,15 +171,6 @@ impl PinnedCacheFile {
         }
         false
     }
-}
-
-fn checksum_of(path: &Path) -> io::Result<u32> {
-    let (mut file, mut buffer) = (fs::File::open(path)?, vec![0; 128 << 10]);
-    let mut hasher = crc32fast::Hasher::new();
-    while let len @ 1.. = file.read(&mut buffer)? {
-        hasher.update(&buffer[..len]);
-    }
-    Ok(hasher.finalize())
 }
 
 impl Drop for PinnedCacheFile {
