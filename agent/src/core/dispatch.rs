@@ -102,6 +102,7 @@ impl AgentCore {
         if !self.session.on_message(now, session) {
             return;
         }
+        let follows_registration = std::mem::take(&mut self.has_just_reregistered);
         match message.message {
             Some(message) if names_standalone(&message) => {
                 step.then.push(AgentEffect::Warn(format!(
@@ -115,7 +116,9 @@ impl AgentCore {
             Some(Message::Rejected(rejected)) => self.on_rejected(now, session, &rejected, step),
             Some(Message::Ping(ping)) => on_ping(session, &ping, step),
             Some(Message::Launch(launch)) => self.on_launch(now, launch, step),
-            Some(Message::ApplyResources(apply)) => self.on_apply_resources(&apply, step),
+            Some(Message::ApplyResources(apply)) => {
+                self.on_apply_resources(&apply, follows_registration, step)
+            }
             Some(Message::Kill(kill)) => self.on_kill(now, &kill, step),
             Some(Message::Acknowledge(acknowledge)) => self.on_acknowledge(now, &acknowledge, step),
             Some(Message::ShutdownFramework(shutdown)) => {

@@ -182,6 +182,10 @@ pub struct AgentCore {
     departure_state: departure::DepartureState,
     /// The master's explanation, once an operator has marked this agent as gone.
     removal: Option<String>,
+    /// Whether the master's last message accepted this agent under its earlier id.
+    has_just_reregistered: bool,
+    /// See [`Self::take_restored_volume`].
+    restored_volumes: BTreeSet<String>,
     counts: AgentCounters,
     history: CompletedHistory,
     started: Timestamp,
@@ -248,6 +252,8 @@ impl AgentCore {
             shutdown_phase: ShutdownPhase::Running,
             departure_state: departure::DepartureState::default(),
             removal: None,
+            has_just_reregistered: false,
+            restored_volumes: BTreeSet::new(),
             counts: AgentCounters::default(),
             history: CompletedHistory::default(),
             started: now,

@@ -82,7 +82,8 @@ impl AgentCore {
         };
         self.session
             .on_registered(now, registered.ping_timeout_seconds);
-        if self.agent.as_ref() != Some(&agent) {
+        self.has_just_reregistered = self.agent.as_ref() == Some(&agent);
+        if !self.has_just_reregistered {
             self.agent = Some(agent);
             step.persist.push(self.agent_record());
         }

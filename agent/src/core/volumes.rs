@@ -20,11 +20,19 @@ use super::{AgentCore, AgentEffect, AgentStep};
 pub use self::PersistentMount as Mounted;
 
 impl AgentCore {
+    /// Whether the volume of an [`AgentEffect::MakeVolume`] came with the master's response to a
+    /// registration. Its directory must not be emptied, because a damaged or reverted checkpoint
+    /// also lacks volumes that have data.
+    pub(crate) fn take_restored_volume(&mut self, directory: &str) -> bool {
+        self.restored_volumes.remove(directory)
+    }
+
     /// Adopts the total resources that the master computed after an operation, persists them, and
     /// creates and destroys the directories of volumes.
     pub(super) fn on_apply_resources(
         &mut self,
         apply: &allot::ApplyResources,
+        follows_registration: bool,
         step: &mut AgentStep,
     ) {
         let current = &self.settings.resources;
@@ -64,6 +72,10 @@ impl AgentCore {
         step.persist.push(self.agent_record());
         for directory in removed_directories {
             step.then.push(AgentEffect::DestroyVolume { directory });
+        }
+        if follows_registration {
+            self.restored_volumes
+                .extend(added_directories.iter().cloned());
         }
         for directory in added_directories {
             step.then.push(AgentEffect::MakeVolume { directory });

@@ -23,6 +23,8 @@ use prost::Message;
 use crate::core::{Checkpoint, Record};
 
 const DIRECTORY: &str = "meta/checkpoint";
+/// A second copy of the agent's own record, which has its reservations and volumes.
+const SPARE_RECORD: &str = "meta/agent.spare";
 const SET_ASIDE: &str = "meta/set-aside";
 /// The first bytes of a file: a magic string and the version of the framing. Records are protobuf
 /// and may gain fields and kinds under the same version.
@@ -96,7 +98,26 @@ pub(super) fn read(work_dir: &Path) -> io::Result<RecoveredCheckpoint> {
         }
         break;
     }
+    let has_vanished =
+        recovered.checkpoint.resources().is_none() && work_dir.join(super::store::ID).exists();
+    if has_vanished || !recovered.damage.is_empty() {
+        let (spare, _) = decode(&fs::read(work_dir.join(SPARE_RECORD)).unwrap_or_default());
+        for record in spare {
+            let _as_invalid_as_the_original = recovered.checkpoint.apply(record);
+        }
+    }
     Ok(recovered)
+}
+
+/// Replaces the second copy of the agent's own record. The caller syncs `meta`.
+pub(super) fn write_spare(work_dir: &Path, record: &Record) -> io::Result<()> {
+    let (path, mut bytes) = (work_dir.join(SPARE_RECORD), HEADER.to_vec());
+    encode_record(record, &mut bytes);
+    let draft = path.with_extension("new");
+    let mut file = File::create(&draft)?;
+    file.write_all(&bytes)?;
+    file.sync_all()?;
+    fs::rename(draft, path)
 }
 
 impl CheckpointLog {

@@ -14,14 +14,16 @@ use std::time::Duration;
 use allotment_containerizer::supervisor::handle::{ContainerResize, Containerizer};
 use allotment_containerizer::supervisor::nested::NestedSandbox;
 use allotment_containerizer::supervisor::provision::Provisioner;
-use allotment_containerizer::supervisor::sandbox::{destroy_volume, make_volume, remove_sandbox};
+use allotment_containerizer::supervisor::sandbox::{
+    destroy_volume, make_volume, remove_sandbox, restore_volume,
+};
 use allotment_containerizer::{OutcomeCounters, clock};
 use allotment_proto::allot::HostReport;
 use allotment_types::{AgentId, Effects, FrameworkId, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
-use super::checkpoint::CheckpointLog;
+use super::checkpoint::{self, CheckpointLog};
 use super::executors::ExecutorService;
 use super::master::leader::LeaderFence;
 use super::master::link::MasterLink;
@@ -330,7 +332,10 @@ impl AgentEventLoop {
                 let _ = self.garbage.send(sandbox.directory(&agent));
             }
             AgentEffect::MakeVolume { directory } => {
-                self.on_volume(directory, "created", make_volume).await;
+                match self.core.take_restored_volume(&directory) {
+                    true => self.on_volume(directory, "restored", restore_volume).await,
+                    false => self.on_volume(directory, "created", make_volume).await,
+                }
             }
             AgentEffect::DestroyVolume { directory } => {
                 self.on_volume(directory, "destroyed", destroy_volume).await;
@@ -353,20 +358,26 @@ impl AgentEventLoop {
         Ok(stopped)
     }
 
-    /// Persists a second copy of the agent's id. Without the id, every task here would appear to
-    /// belong to another agent.
+    /// Persists a second copy of the agent's id and resources. Without the id, every task here would
+    /// appear to belong to another agent.
     async fn persist_agent_id(&self, records: &[Record]) -> Result<(), EventLoopError> {
-        let id = records.iter().rev().find_map(|record| match record {
-            Record::Agent(agent) => Some(agent.agent_id.as_ref()),
+        let latest = records.iter().rev().find_map(|record| match record {
+            Record::Agent(agent) => Some((
+                record.clone(),
+                agent.agent_id.as_ref().map(AgentId::try_from).transpose(),
+            )),
             _ => None,
         });
-        let Some(Ok(agent)) = id.map(|id| id.map(AgentId::try_from).transpose()) else {
+        let Some((record, Ok(agent))) = latest else {
             return Ok(());
         };
         let (directory, boot_id) = (self.work_dir.clone(), self.boot_id.clone());
-        let write = move || match agent {
-            Some(agent) => store::write_agent_id(&directory, &agent, &boot_id),
-            None => store::delete_agent_id(&directory),
+        let write = move || {
+            checkpoint::write_spare(&directory, &record)?;
+            match agent {
+                Some(agent) => store::write_agent_id(&directory, &agent, &boot_id),
+                None => store::delete_agent_id(&directory),
+            }
         };
         spawn_blocking(write)
             .await?

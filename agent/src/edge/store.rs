@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::core::{AgentInput, ContainerId, SandboxId, SandboxOwner};
 
 const LOCK: &str = "agent.lock";
-const ID: &str = "meta/agent.json";
+pub(super) const ID: &str = "meta/agent.json";
 
 /// The file that holds the agent's id cannot be used.
 #[derive(Debug, thiserror::Error)]

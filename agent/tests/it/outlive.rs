@@ -352,7 +352,9 @@ async fn no_damage_of_its_files_keeps_an_agent_from_starting() {
     for entry in fs::read_dir(meta.join("checkpoint")).expect("a folder") {
         fs::write(entry.expect("an entry").path(), "").expect("a file");
     }
-    fs::write(meta.join("agent.json"), "{").expect("a file");
+    for copy in ["agent.json", "agent.spare"] {
+        fs::write(meta.join(copy), "{").expect("a file");
+    }
     c.starts();
     assert_eq!(c.master.registration().await.agent.id, None);
     c.master.launch(vec![program("next", &["true"])]).await;

@@ -17,7 +17,7 @@ use super::error::SandboxCreateError;
 use super::permissions;
 use super::user::ContainerUser;
 use crate::spec::{ContainerLaunch, SandboxOwner};
-pub use volumes::{destroy_volume, make_volume};
+pub use volumes::{destroy_volume, make_volume, restore_volume};
 
 /// The most files that a summary lists.
 const FILES_MAX: usize = 100;

@@ -5,7 +5,7 @@ use allotment_allocator::AgentSpec;
 use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, convert, mesos};
-use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
+use allotment_types::{AgentId, FrameworkId, ResourceName, Resources, TaskId, Timestamp};
 
 use super::super::MasterCore;
 use super::super::attempts::StaleAttempt;
@@ -323,8 +323,8 @@ impl MasterCore {
         }
     }
 
-    /// The master's total for a known agent that reports the same amounts but missed the latest
-    /// reservations and volumes because its session broke. They are sent again.
+    /// The master's total for a known agent that lacks the latest reservations and volumes, because
+    /// its session broke or its checkpoint went back. They are sent again.
     ///
     /// `None` if the agent's report wins: its configured resources changed, or its tasks do not fit
     /// into the master's total.
@@ -333,12 +333,23 @@ impl MasterCore {
         id: &AgentId,
         registration: &AgentRegistration,
     ) -> Option<Resources> {
-        let master_total = &self.agents.get(id)?.total;
-        if *master_total == registration.total
-            || master_total.declared() != registration.total.declared()
-        {
+        let (known, reported) = (&self.agents.get(id)?.total, &registration.total);
+        if known == reported {
             return None;
         }
+        let master_total = if known.declared() == reported.declared() {
+            known.clone()
+        } else {
+            // The detected disk space differs after most restarts, which must not cost a volume.
+            let has_more_volumes = |a: &Resources, b: &Resources| {
+                a.volumes()
+                    .any(|(lot, _)| b.get(&ResourceName::DISK, lot).is_none())
+            };
+            if !has_more_volumes(known, reported) || has_more_volumes(reported, known) {
+                return None;
+            }
+            known.reapplied_to(&reported.declared()).ok()?
+        };
         let mut free = master_total.clone();
         for reported in registration.tasks.values() {
             if !convert::is_terminal(reported.state) {
@@ -348,7 +359,7 @@ impl MasterCore {
                 free.subtract(&reported.resources.unshared());
             }
         }
-        Some(master_total.clone())
+        Some(master_total)
     }
 
     fn new_agent_id(&mut self) -> Result<AgentId, String> {

@@ -25,6 +25,21 @@ pub fn make_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
     ensure_volume(work_dir, &work_dir.join(directory))
 }
 
+/// Like [`make_volume`], for a volume that the agent may have had before. It keeps the files, unless
+/// their deletion had begun.
+pub fn restore_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
+    let volume = work_dir.join(directory);
+    let has_data = match is_mount_root(&volume) {
+        true => fs::metadata(in_use_marker(work_dir, &volume)).is_ok_and(|it| it.len() == 0),
+        false => volume.is_dir(),
+    };
+    if has_data {
+        Ok(())
+    } else {
+        make_volume(work_dir, directory)
+    }
+}
+
 /// Ensures that a volume's directory and marker exist, even after a crash.
 pub(in super::super) fn ensure_volume(work_dir: &Path, volume: &Path) -> io::Result<()> {
     if !is_mount_root(volume) {
@@ -50,6 +65,14 @@ fn delete_files(work_dir: &Path, directory: &str) -> io::Result<()> {
     let volume = work_dir.join(directory);
     volume_owner::delete_record(work_dir, &volume)?;
     if is_mount_root(&volume) {
+        // A marker that is not empty says that the deletion has begun. It needs no disk space.
+        if let Ok(marker) = fs::File::options()
+            .write(true)
+            .open(in_use_marker(work_dir, &volume))
+        {
+            marker.set_len(1)?;
+            marker.sync_all()?;
+        }
         reset_mount_root(&volume)?;
         return match fs::remove_file(in_use_marker(work_dir, &volume)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -118,6 +141,27 @@ pub(in super::super) fn remove(entry: &fs::DirEntry) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restored_mount_disk_keeps_its_files_unless_their_deletion_had_begun() {
+        let [work_dir, disk] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (root, file) = (
+            format!("{}/", disk.path().display()),
+            disk.path().join("file"),
+        );
+        make_volume(work_dir.path(), &root).unwrap();
+        fs::write(&file, "kept").unwrap();
+        restore_volume(work_dir.path(), &root).unwrap();
+        assert!(file.exists());
+
+        // The deletion fails, because the disk is away.
+        let away = work_dir.path().join("away");
+        fs::rename(disk.path(), &away).unwrap();
+        destroy_volume(work_dir.path(), &root).unwrap_err();
+        fs::rename(&away, disk.path()).unwrap();
+        restore_volume(work_dir.path(), &root).unwrap();
+        assert!(!file.exists());
+    }
 
     #[test]
     fn a_volume_made_again_under_its_name_is_empty() {
