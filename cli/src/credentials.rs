@@ -9,18 +9,21 @@ mod moved;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use allotment_client::enroll::{EnrollmentRequest, enroll, keep, keep_hourly, try_enroll};
 use allotment_client::{members, updates};
 use allotment_security::credentials::Material;
 use allotment_security::verify::fingerprint;
-use allotment_security::{Credentials, Invitation};
+use allotment_security::{Credentials, Invitation, PrincipalKind};
 
 use crate::context::{CliContext, base_url};
 use crate::exit::CliError;
 use crate::{files, output};
 
 const FILE: &str = "credentials.pem";
+/// How often a component compares its credentials with their spare copy.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(30);
 /// Lists the masters of clusters, for processes whose credentials do not.
 const MASTERS_FILE: &str = "masters";
 /// The administrator's credentials on a master that was set up.
@@ -208,6 +211,7 @@ impl JoinArgs {
             .credentials
             .clone()
             .unwrap_or_else(|| directory.join(FILE));
+        repair(&file);
         if let Some(invitation) = &self.join {
             let enrollment = EnrollmentRequest {
                 name: hosts.first().cloned(),
@@ -230,6 +234,7 @@ impl JoinArgs {
             });
         }
         let credentials = Credentials::read(&file)?;
+        keep_repaired(file);
         credentials.set_hosts(hosts);
         let known = credentials
             .material()
@@ -246,6 +251,34 @@ impl JoinArgs {
             masters,
         })
     }
+}
+
+/// Blocks. A component that runs with a user's credentials makes no copy of that user's key.
+fn repair(file: &Path) {
+    let identity = Material::read(file).ok().and_then(|it| it.identity());
+    if identity.is_some_and(|it| it.kind == PrincipalKind::User) {
+        return;
+    }
+    match allotment_client::disk::repair_credentials(file) {
+        Ok(false) => {}
+        Ok(true) => output::note(&format!(
+            "{} was damaged, and has been restored from its spare copy; check the disk",
+            file.display()
+        )),
+        Err(error) => tracing::debug!(%error, "cannot keep a spare copy of the credentials"),
+    }
+}
+
+/// Repairs a component's credentials from their spare copy, now and for as long as it runs.
+pub(crate) fn keep_repaired(file: PathBuf) {
+    repair(&file);
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(REPAIR_INTERVAL).await;
+            let file = file.clone();
+            let _reported = tokio::task::spawn_blocking(move || repair(&file)).await;
+        }
+    });
 }
 
 /// Replaces credentials that predate the token's CA. The identity must stay the same, because an

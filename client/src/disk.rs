@@ -6,6 +6,8 @@
 mod fault;
 mod probe;
 mod scrub;
+mod space;
+mod spare;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,6 +20,8 @@ use tracing::{error, info};
 pub use self::fault::{DiskFault, DiskFaultKind, DiskHealth};
 pub use self::probe::PROBE_FILE;
 pub use self::scrub::{ScrubPace, drop_cache};
+pub use self::space::DiskSpace;
+pub use self::spare::repair_credentials;
 
 /// A small write that takes longer means a stalled disk.
 const STALL_AFTER: Duration = Duration::from_secs(8);
@@ -147,11 +151,7 @@ impl DiskMonitor {
 
     /// Records a fault. `detail` is public, so it must not name a user's file.
     pub fn report(&self, kind: DiskFaultKind, detail: &str) {
-        let fault = DiskFault {
-            machine: self.0.machine.clone(),
-            kind,
-            detail: detail.to_owned(),
-        };
+        let fault = self.fault_of(kind, detail);
         let mut state = self.lock();
         let earlier = match kind.needs_repair() {
             true => state.content.replace(fault.clone()),
@@ -162,6 +162,21 @@ impl DiskMonitor {
         drop(state);
         if is_new {
             error!(directory = %self.0.directory.display(), "{fault}");
+        }
+    }
+
+    /// Records damage that has been repaired already, so that it is no reason to step down.
+    pub fn report_repaired(&self, detail: &str) {
+        let fault = self.fault_of(DiskFaultKind::Damaged, detail);
+        error!(directory = %self.0.directory.display(), "{fault}; it has been repaired");
+        self.lock().ended = Some((fault, now()));
+    }
+
+    fn fault_of(&self, kind: DiskFaultKind, detail: &str) -> DiskFault {
+        DiskFault {
+            machine: self.0.machine.clone(),
+            kind,
+            detail: detail.to_owned(),
         }
     }
 

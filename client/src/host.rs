@@ -21,13 +21,9 @@ pub fn report(directory: &Path, credentials: &Credentials) -> HostReport {
 
 /// Fills in the free space and inodes of `directory`, if its file system reports them. Blocks.
 pub fn measure_disk(directory: &Path, report: &mut HostReport) {
-    let stat = rustix::fs::statvfs(directory).ok();
-    let blocks = stat.as_ref().filter(|stat| stat.f_blocks > 0);
-    report.disk_free_bytes = blocks.map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize));
-    report.disk_total_bytes = blocks.map(|stat| stat.f_blocks.saturating_mul(stat.f_frsize));
-    let inodes = stat.as_ref().filter(|stat| stat.f_files > 0);
-    report.inodes_free = inodes.map(|stat| stat.f_favail);
-    report.inodes_total = inodes.map(|stat| stat.f_files);
+    let space = crate::disk::DiskSpace::of(directory);
+    (report.disk_free_bytes, report.disk_total_bytes) = (space.free_bytes, space.total_bytes);
+    (report.inodes_free, report.inodes_total) = (space.free_inodes, space.total_inodes);
 }
 
 fn mtu() -> Option<u32> {

@@ -11,7 +11,7 @@ use allotment_security::{Credentials, Invitation};
 use allotment_types::FaultDomain;
 
 use crate::context::CliContext;
-use crate::credentials::{token, warn_if_plaintext};
+use crate::credentials::{keep_repaired, token, warn_if_plaintext};
 use crate::{files, output, signals};
 
 use super::{
@@ -244,6 +244,14 @@ async fn serve_master(ctx: &CliContext, args: MasterServeFlags) -> anyhow::Resul
         config.secret = config.secret.map(|_| "(not shown)".to_owned());
     }
     let hosts = Vec::from_iter(args.page_host.into_iter().chain(config.hostname.clone()));
+    // The master itself repairs those in its data directory.
+    if let Some(file) = config
+        .credentials
+        .clone()
+        .filter(|_| !args.common.print_config)
+    {
+        keep_repaired(file);
+    }
     let disk = MasterDisk::new(config.clone());
     let start = async |config: MasterConfig| {
         let (bootstrap, directory) = (config.bootstrap, config.data_dir.clone());

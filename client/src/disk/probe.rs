@@ -25,10 +25,7 @@ pub(super) fn write(directory: &Path, is_recovering: bool) -> io::Result<()> {
         written?;
     }
     write_synced(&path, 512)?;
-    let space = rustix::fs::statvfs(directory)?;
-    let has_no_blocks =
-        space.f_blocks > 0 && space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN;
-    if has_no_blocks || (space.f_files > 0 && space.f_favail == 0) {
+    if super::DiskSpace::of(directory).lacks(FREE_BYTES_MIN) {
         return Err(Errno::ENOSPC.into());
     }
     Ok(())

@@ -47,8 +47,12 @@ pub(super) async fn serve(
              an administrator's file with --credentials"
         )));
     }
-    let directory = data_dir.to_owned();
-    let _checked = tokio::task::spawn_blocking(move || super::spare_copy::repair(&directory)).await;
+    // A repair may write, and a master with a frozen disk must still send its audit log.
+    if name == super::data_dir::SECRET_FILE {
+        let directory = data_dir.to_owned();
+        let _checked =
+            tokio::task::spawn_blocking(move || super::spare_copy::repair(&directory)).await;
+    }
     let unreadable =
         move |error: std::io::Error| Status::internal(format!("cannot read {name}: {error}"));
     let chunks: BackupChunks = match tokio::fs::File::open(data_dir.join(name)).await {

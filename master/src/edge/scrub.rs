@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use allotment_client::disk::{DiskFaultKind, DiskMonitor, ScrubPace, drop_cache};
 use allotment_raft::store::{DiskDirectory, RaftStoreError, StoreExtent};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
 use super::data_dir::LOG_DIRECTORY;
-use super::replica::{ReplicaHandle, ToReplica};
+use super::replica::{LeadershipView, ReplicaHandle, ToReplica};
 use super::spare_copy;
 
 /// How long a rewrite gets before the log is checked again.
@@ -18,11 +18,12 @@ const REWRITE_TIME: Duration = Duration::from_secs(2);
 /// Restores the small files from their spare copy. Blocks.
 pub(super) fn repair_small_files(directory: &Path, disk: &DiskMonitor) {
     match spare_copy::repair(directory) {
-        Ok(repaired) if repaired.is_empty() || disk.content_fault().is_some() => {}
+        Ok(repaired) if repaired.is_empty() => {}
         Ok(repaired) => {
-            let detail = format!("{} differed from the spare copy", repaired.join(" and "));
-            disk.report(DiskFaultKind::Damaged, &detail);
-            disk.on_repaired();
+            disk.report_repaired(&format!(
+                "{} differed from the spare copy",
+                repaired.join(" and ")
+            ));
         }
         Err(error) => warn!(%error, "cannot restore a damaged file"),
     }
@@ -32,18 +33,13 @@ pub(super) fn repair_small_files(directory: &Path, disk: &DiskMonitor) {
 pub(super) async fn run(directory: PathBuf, disk: DiskMonitor, handle: ReplicaHandle) {
     let (path, monitor, replica) = (directory.clone(), disk.clone(), handle.inbox.downgrade());
     let builder = std::thread::Builder::new().name("scrub".to_owned());
-    if let Err(error) = builder.spawn(move || scrub(&path, &monitor, &replica)) {
+    let view = handle.view.clone();
+    if let Err(error) = builder.spawn(move || scrub(&path, &monitor, &replica, &view)) {
         warn!(%error, "cannot start the thread that checks the registry's files");
     }
     let (mut view, mut stored) = (handle.view, None);
     loop {
-        // The first of them is this master.
-        let others = view
-            .borrow_and_update()
-            .masters
-            .get(1..)
-            .unwrap_or_default()
-            .to_vec();
+        let others = other_masters(&view.borrow_and_update());
         disk.set_replicated(!others.is_empty());
         if stored.replace(others.clone()).as_ref() != Some(&others) {
             let (directory, disk) = (directory.clone(), disk.clone());
@@ -62,7 +58,17 @@ pub(super) async fn run(directory: PathBuf, disk: DiskMonitor, handle: ReplicaHa
     }
 }
 
-fn scrub(directory: &Path, disk: &DiskMonitor, replica: &mpsc::WeakSender<ToReplica>) {
+/// The first master in a view is this one.
+fn other_masters(view: &LeadershipView) -> Vec<String> {
+    view.masters.get(1..).unwrap_or_default().to_vec()
+}
+
+fn scrub(
+    directory: &Path,
+    disk: &DiskMonitor,
+    replica: &mpsc::WeakSender<ToReplica>,
+    view: &watch::Receiver<LeadershipView>,
+) {
     let (mut pace, log) = (ScrubPace::default(), directory.join(LOG_DIRECTORY));
     let running = || replica.upgrade().filter(|it| !it.is_closed());
     loop {
@@ -73,9 +79,9 @@ fn scrub(directory: &Path, disk: &DiskMonitor, replica: &mpsc::WeakSender<ToRepl
                 Ok(len) => {
                     disk.on_repaired();
                     repair_small_files(directory, disk);
-                    // A secret may have been created since.
-                    let others = spare_copy::other_masters(directory);
-                    let _next_time = others.map(|others| spare_copy::update(directory, others));
+                    // The copy may be damaged, or lack a secret that was created since.
+                    let others = other_masters(&view.borrow());
+                    let _next_time = spare_copy::update(directory, others);
                     drop(replica);
                     pace.on_read(len as u64);
                     break;

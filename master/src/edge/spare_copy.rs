@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use allotment_client::disk::repair_credentials;
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{IDENTITY_FILE, RegistryError, SECRET_FILE, write_private};
@@ -53,6 +54,15 @@ pub(super) fn repair(directory: &Path) -> Result<Vec<String>, RegistryError> {
         if needs_repair {
             write_private(directory, &name, &text)?;
             repaired.push(name);
+        }
+    }
+    for name in [
+        super::CERTIFICATE_FILE,
+        super::access::cert_renewal::ADMIN_FILE,
+    ] {
+        match repair_credentials(&directory.join(name)) {
+            Ok(is_repaired) => repaired.extend(is_repaired.then(|| name.to_owned())),
+            Err(error) => tracing::warn!(%error, name, "cannot keep a spare copy of credentials"),
         }
     }
     Ok(repaired)
