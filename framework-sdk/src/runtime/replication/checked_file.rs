@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
@@ -115,6 +115,11 @@ impl CheckedFile {
 
     pub(super) fn hint(&self) -> Position {
         read_hint(&self.file)
+    }
+
+    /// Whether it has lost its name, so that the next start would not find what is written to it.
+    pub(super) fn is_deleted(&self) -> bool {
+        self.file.metadata().is_ok_and(|it| it.nlink() == 0)
     }
 
     pub(super) fn close(&self) {

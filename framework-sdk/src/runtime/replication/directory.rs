@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use allotment_client::disk::DiskFaultKind;
+use allotment_client::disk::{DiskFaultKind, DiskSpace};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -276,25 +276,25 @@ impl ReplicatedDirectory {
             help,
             self.stall().is_some(),
         ));
-        if let Ok(disk) = nix::sys::statvfs::statvfs(self.root()) {
-            let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+        let space = DiskSpace::of(self.root());
+        if let Some((total, free)) = space.total_bytes.zip(space.free_bytes) {
             let help = "Size of the data directory's file system";
-            metrics.push(Metric::gauge("data_disk_bytes", help, bytes(disk.blocks())));
-            let (help, free) = (
-                "Free space on the data directory's file system",
-                disk.blocks_available(),
-            );
-            metrics.push(Metric::gauge(
-                "data_disk_available_bytes",
-                help,
-                bytes(free),
-            ));
+            metrics.push(Metric::gauge("data_disk_bytes", help, total));
+            let help = "Free space on the data directory's file system";
+            metrics.push(Metric::gauge("data_disk_available_bytes", help, free));
         }
         metrics
     }
 
     pub(super) async fn load(&self) -> Result<LocalReplica, ReplicationError> {
-        let local = self.0.tree.run(DataTree::load).await?;
+        let known = self.local();
+        let load = move |tree: &DataTree| {
+            if known.group.is_some() {
+                tree.scrub_identity(&known)?;
+            }
+            tree.load()
+        };
+        let local = self.0.tree.run(load).await?;
         self.0.local.send_replace(local.clone());
         Ok(local)
     }
@@ -421,6 +421,13 @@ impl ReplicatedDirectory {
             self.0.tree.disk.on_repaired();
             local = self.load().await?;
         } else if let Some(group) = group {
+            if let Some(id) = local.lost_identity(&group, &membership.member) {
+                let detail = "replica/id and replica/state.json were both damaged";
+                self.0.tree.disk.report(DiskFaultKind::Damaged, detail);
+                self.0.local.send_modify(|it| id.clone_into(&mut it.id));
+                self.save(&group.id, 0, true).await?;
+                local = self.load().await?;
+            }
             if local.admission(Some(&group), policy) == Admission::Refuse {
                 return Err(self.refusal(&membership.framework, &local, Some(&group)));
             }

@@ -1,7 +1,7 @@
 //! Tells damage to a replicated file from a change that the framework made. It blocks.
 //!
-//! Other contents under the same size and time are damage. So is any change in place of a
-//! *write-once* file, other than appending to it, and its disappearance.
+//! Other contents under the same time are damage. So is any change in place of a *write-once* file,
+//! other than appending to it, and its disappearance. On a follower, every file is write-once.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,9 +15,12 @@ use tracing::{debug, error};
 use super::checksum_log::{ChecksumLog, FileChecksum};
 use super::error::ReplicationError;
 use super::lock;
-use super::tree::{BLOCK_LEN, DataTree, TreeListing, if_readable};
+use super::tree::{BLOCK_LEN, DataTree, EntryStamp, TreeListing, if_readable};
 
 pub(super) const CHECKSUMS_FILE: &str = "checksums";
+/// Its record stands for the files that may have been lost together with their own records.
+const UNKNOWN_FILES: &str = "replica/unknown";
+const CHECKSUMS_DAMAGED: &str = "replica/checksums had lost records";
 /// A write within this time of the last one may leave a file's time unchanged.
 const TIME_RESOLUTION: Duration = Duration::from_millis(12);
 /// A missing file may be about to be mirrored, so it is looked for again after this long.
@@ -29,6 +32,7 @@ pub(super) struct FileChecks {
     /// Read on first use.
     log: Option<ChecksumLog>,
     damaged: BTreeSet<PathBuf>,
+    is_following: bool,
 }
 
 enum FileState {
@@ -38,6 +42,13 @@ enum FileState {
     Damaged,
     /// A write-once file is gone.
     Missing,
+    /// See [`FileChecksum::is_lost`].
+    Lost,
+}
+
+/// The files directly in the root are a framework's settings.
+fn is_setting(path: &Path) -> bool {
+    path.components().count() == 1
 }
 
 /// The CRC-32 of the next `len` bytes. `None` if the file is shorter.
@@ -62,9 +73,63 @@ impl DataTree {
         &self,
         work: impl FnOnce(&mut ChecksumLog, &mut BTreeSet<PathBuf>) -> T,
     ) -> T {
-        let FileChecks { log, damaged } = &mut *lock(&self.checks);
-        let load = || ChecksumLog::load(self.private(CHECKSUMS_FILE));
-        work(log.get_or_insert_with(load), damaged)
+        let FileChecks { log, damaged, .. } = &mut *lock(&self.checks);
+        work(
+            log.get_or_insert_with(|| self.load_checksums(damaged)),
+            damaged,
+        )
+    }
+
+    fn load_checksums(&self, damaged: &mut BTreeSet<PathBuf>) -> ChecksumLog {
+        let mut log = ChecksumLog::load(self.private(CHECKSUMS_FILE), self.has_peers_marker());
+        if log.is_damaged {
+            // Such a disk may have damaged the files too, so their contents prove nothing.
+            for path in self.scan(Path::new("")).unwrap_or_default().into_keys() {
+                let is_recorded = |it| log.get(&path).is_some_and(|known| known.has_stamp_of(&it));
+                if !self.current(&path).is_none_or(is_recorded) {
+                    log.apply(&path, Some(FileChecksum::lost()));
+                }
+            }
+            log.apply(Path::new(UNKNOWN_FILES), Some(FileChecksum::lost()));
+            self.disk.report_repaired(CHECKSUMS_DAMAGED);
+            let _repeated_with_the_next_change = log.sync();
+        }
+        let mut lost = log.below(Path::new(""));
+        lost.retain(|path| log.get(path).is_some_and(|it| it.is_lost));
+        if !lost.is_empty() && self.load().is_ok_and(|it| it.has_peers) {
+            damaged.extend(lost);
+            let detail = "files or their checksums are lost";
+            self.disk.report(DiskFaultKind::Damaged, detail);
+        }
+        log
+    }
+
+    /// Makes the checksums durable. Call it before their files are acknowledged.
+    pub(super) fn sync_checksums(&self) -> io::Result<()> {
+        self.with_checksums(|log, _| log.sync())
+    }
+
+    pub(super) fn rewrite_checksums(&self) -> io::Result<()> {
+        self.with_checksums(|log, _| log.rewrite())
+    }
+
+    pub(super) fn scrub_checksums(&self) {
+        match self.with_checksums(|log, _| log.scrub(self.has_peers_marker())) {
+            Ok(false) => {}
+            Ok(true) => self.disk.report_repaired(CHECKSUMS_DAMAGED),
+            Err(error) => debug!(%error, "cannot store the checksums"),
+        }
+    }
+
+    /// The attributes that a regular file has now.
+    fn current(&self, path: &Path) -> Option<FileChecksum> {
+        let found = fs::symlink_metadata(self.root.join(path)).ok()?;
+        found.is_file().then(|| FileChecksum::new(&found, None))
+    }
+
+    /// Sets whether the files are as a leader sent them, so that no change is the framework's.
+    pub(super) fn set_following(&self, is_following: bool) {
+        lock(&self.checks).is_following = is_following;
     }
 
     /// Another process that shares the directory may have changed them.
@@ -111,10 +176,10 @@ impl DataTree {
             FileState::Intact => Ok(false),
             FileState::Changed => self.record(path, pace).map(|()| true).map_err(failed),
             // Without another copy, deleting a damaged file is the way to get rid of it.
-            FileState::Missing if !self.load()?.has_peers => {
+            FileState::Missing | FileState::Lost if !self.load()?.has_peers => {
                 self.record(path, None).map(|()| true).map_err(failed)
             }
-            FileState::Damaged | FileState::Missing => Err(self.on_damaged(path)),
+            FileState::Damaged | FileState::Missing | FileState::Lost => Err(self.on_damaged(path)),
         }
     }
 
@@ -123,10 +188,7 @@ impl DataTree {
         let mut has_changed = false;
         for path in self.files_below(start)? {
             let absolute = self.root.join(&path);
-            let found = fs::symlink_metadata(&absolute)
-                .ok()
-                .filter(|it| it.is_file());
-            let Some(current) = found.map(|it| FileChecksum::new(&it, None)) else {
+            let Some(current) = self.current(&path) else {
                 (self.record(&path, None)).map_err(ReplicationError::io("read", &absolute))?;
                 has_changed = true;
                 continue;
@@ -142,10 +204,15 @@ impl DataTree {
     }
 
     fn inspect(&self, path: &Path, pace: Option<&mut ScrubPace>) -> io::Result<FileState> {
-        let Some(recorded) = self.recorded(path).filter(|it| it.sum.is_some()) else {
+        let recorded = self.recorded(path);
+        if recorded.is_some_and(|it| it.is_lost) {
+            return Ok(FileState::Lost);
+        }
+        let Some(recorded) = recorded.filter(|it| it.sum.is_some()) else {
             return Ok(FileState::Changed);
         };
-        let (absolute, is_write_once) = (self.root.join(path), (self.is_write_once)(path));
+        let absolute = self.root.join(path);
+        let is_write_once = (self.is_write_once)(path) || lock(&self.checks).is_following;
         let Some(file) = if_readable(File::open(&absolute))? else {
             let is_lost = is_write_once && !absolute.exists() && self.recorded(path).is_some();
             return Ok(if is_lost {
@@ -156,7 +223,8 @@ impl DataTree {
         };
         let current = FileChecksum::new(&file.metadata()?, None);
         let is_untouched = recorded.has_stamp_of(&current);
-        if !(is_untouched || is_write_once && recorded.is_same_file(&current)) {
+        let must_be_equal = is_write_once || current.is_cut_from(&recorded);
+        if !(is_untouched || must_be_equal && recorded.is_same_file(&current)) {
             return Ok(FileState::Changed);
         }
         if pace.is_some() {
@@ -188,15 +256,16 @@ impl DataTree {
             if !(self.is_write_once)(path) {
                 std::thread::sleep(TIME_RESOLUTION.saturating_sub(age));
             }
-            if metadata.is_file() {
+            // After a power failure, an unsynced file would contradict its checksum.
+            if metadata.is_file() && (metadata.len() == 0 || file.sync_data().is_ok()) {
                 let sum = checksum(&file, metadata.len(), pace)?;
                 found = Some(FileChecksum::new(&metadata, sum));
             }
         }
         self.with_checksums(|log, damaged| {
-            let latest = fs::symlink_metadata(&absolute).map(|it| FileChecksum::new(&it, None));
+            let latest = self.current(path);
             let is_current = |found: &FileChecksum| {
-                latest.is_ok_and(|it| it.has_stamp_of(found) && it.is_same_file(found))
+                latest.is_some_and(|it| it.has_stamp_of(found) && it.is_same_file(found))
             };
             let found = found.filter(is_current);
             damaged.remove(path);
@@ -241,10 +310,8 @@ impl DataTree {
                 let paths = log.below(start);
                 let results = Vec::from_iter(paths.iter().map(|path| log.set(path, None)));
                 results.into_iter().collect::<io::Result<()>>()?;
-                match paths.iter().any(|path| (self.is_write_once)(path)) {
-                    true => log.sync(),
-                    false => Ok(()),
-                }
+                // On a follower, the loss of any file would count as damage.
+                if paths.is_empty() { Ok(()) } else { log.sync() }
             })
         };
         // A check may record a file again while a large tree is removed.
@@ -257,13 +324,26 @@ impl DataTree {
     pub(super) fn inventory(&self) -> Result<TreeListing, ReplicationError> {
         self.reload_checksums();
         let mut listing = self.scan(Path::new(""))?;
+        // Damage seldom comes alone, and this copy is about to count as repaired.
+        if self.disk.content_fault().is_some() {
+            let files = listing.keys().filter(|path| self.recorded(path).is_some());
+            files.for_each(|path| drop(self.check_file(path, None)));
+        }
         let recorded = self.with_checksums(|log, damaged| {
+            // A missing file keeps its record until the leader has sent or removed it.
             for path in log.below(Path::new("")) {
-                if !listing.contains_key(&path) {
+                let missing = EntryStamp {
+                    mode: 0,
+                    len: Some(0),
+                    modified: None,
+                };
+                if !self.contains(&path)
+                    || listing.entry(path.clone()).or_insert(missing).len.is_none()
+                {
                     log.set(&path, None)?;
                 }
             }
-            damaged.retain(|path| listing.contains_key(path));
+            damaged.retain(|path| log.get(path).is_some());
             for (path, stamp) in listing.iter_mut().filter(|(_, it)| it.len.is_some()) {
                 if damaged.contains(path) {
                     stamp.modified = None;
@@ -278,13 +358,32 @@ impl DataTree {
         Ok(listing)
     }
 
-    /// Deletes the damaged files directly in the root, which a process reads before it can follow.
-    /// The leader sends them again.
+    /// Checks the files that a new leader would use or send without asking: the settings, and those
+    /// that have changed while it followed. The monitor gets what it finds.
+    pub(super) fn check_before_leading(&self, has_followed: bool) {
+        self.set_following(has_followed);
+        let has_changed = |path: &Path| {
+            let both = self.recorded(path).zip(self.current(path));
+            both.is_none_or(|(recorded, current)| !recorded.has_stamp_of(&current))
+        };
+        let recorded = self.with_checksums(|log, _| log.below(Path::new("")));
+        let mut suspects =
+            (recorded.iter()).filter(|it| is_setting(it) || (has_followed && has_changed(it)));
+        let _reported = suspects.try_for_each(|path| self.check_file(path, None).map(drop));
+        self.set_following(false);
+    }
+
+    /// Deletes the damaged settings, which a process reads before it can follow. The leader sends
+    /// them again.
     pub(super) fn discard_damaged_settings(&self) {
         let recorded = self.with_checksums(|log, _| log.below(Path::new("")));
-        for path in recorded.iter().filter(|it| it.components().count() == 1) {
+        for path in recorded.iter().filter(|it| is_setting(it)) {
             if let Err(ReplicationError::DamagedFile(_)) = self.check_file(path, None) {
-                let _reported_again = self.remove(path);
+                let marked = self.with_checksums(|log, _| {
+                    log.set(path, Some(FileChecksum::lost()))?;
+                    log.sync()
+                });
+                let _reported_again = marked.and_then(|()| fs::remove_file(self.root.join(path)));
             }
         }
     }

@@ -343,7 +343,11 @@ impl ReplicatedDirectory {
             .catch_up(self.0.tree.clone(), Some(permit), hello)
             .await?;
         self.save(&group.id, group.term, true).await?;
-        let has_damaged_files = tree.run(|tree| Ok(tree.has_damaged_files())).await?;
+        let start_following = |tree: &DataTree| {
+            tree.set_following(true);
+            Ok(tree.has_damaged_files())
+        };
+        let has_damaged_files = tree.run(start_following).await?;
         if disk.n_faults() == n_faults && !has_damaged_files {
             disk.on_repaired();
         }

@@ -74,12 +74,27 @@ pub(super) enum Admission {
 }
 
 impl LocalReplica {
+    /// Only damage leaves a replica with peers but without a group.
+    const fn has_lost_group(&self) -> bool {
+        self.group.is_none() && self.has_peers
+    }
+
+    /// The id of the member at this process's address, if damage has destroyed its own.
+    pub(super) fn lost_identity<'a>(
+        &self,
+        group: &'a ReplicaGroup,
+        own: &GroupMember,
+    ) -> Option<&'a str> {
+        let is_lost = self.has_lost_group() && !group.members.contains_key(&self.id);
+        let (id, _) = group.members.iter().find(|(_, it)| it.url == own.url)?;
+        (is_lost && self.has_data && group.n_in_sync() > 1).then_some(id)
+    }
+
     pub(super) fn admission(&self, group: Option<&ReplicaGroup>, policy: StartPolicy) -> Admission {
         let Some(group) = group else {
             return Admission::Found;
         };
-        let is_listed =
-            self.group.is_none() && self.has_peers && group.members.contains_key(&self.id);
+        let is_listed = self.has_lost_group() && group.members.contains_key(&self.id);
         if self.group.as_ref() == Some(&group.id) || self.id == group.id || is_listed {
             // A copy of the directory from before the others joined.
             let is_outdated = !self.has_peers && group.n_in_sync() > 1;
@@ -88,7 +103,7 @@ impl LocalReplica {
                 false => Admission::Follow,
             };
         }
-        if policy.joins && !self.has_data {
+        if (policy.joins || self.has_lost_group()) && !self.has_data {
             Admission::Follow
         } else if !policy.joins && !policy.has_database && group.members.len() == 1 {
             // Such frameworks may have standbys with unrelated directories.

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use allotment_client::disk::{DiskFault, DiskFaultKind, DiskHealth};
+use allotment_client::disk::{DiskFault, DiskFaultKind, DiskHealth, DiskSpace};
 use serde::{Deserialize, Serialize};
 use tracing::debug;
 
@@ -171,9 +171,7 @@ impl ReplicatedDirectory {
             let tree = self.0.tree.clone();
             let measure = move || {
                 // In this order, a file that arrives meanwhile is not counted twice.
-                let (files_len, space) = (tree.files_len(), nix::sys::statvfs::statvfs(&tree.root));
-                let space = space.ok().filter(|it| it.blocks() > 0);
-                let free = space.map(|it| it.blocks_available().saturating_mul(it.fragment_size()));
+                let (files_len, free) = (tree.files_len(), DiskSpace::of(&tree.root).free_bytes);
                 (free.map(|free| free + files_len), tree.hint())
             };
             // A stalled disk must still be reported, and must not take one thread after another.

@@ -71,8 +71,10 @@ impl ReplicatedDirectory {
         }
         let local = self.load().await?;
         // A replica that has always been alone leads under its lock, even without the masters.
-        let needs_record =
-            local.has_peers || (!local.has_data && self.0.policy.joins && local.group.is_none());
+        // An image from before the others joined believes that too, so the record overrules it.
+        let needs_record = local.has_peers
+            || self.has_substitute()
+            || (!local.has_data && self.0.policy.joins && local.group.is_none());
         let mut known_record = None;
         if is_elected {
             match membership.registry.record().await {
@@ -98,9 +100,14 @@ impl ReplicatedDirectory {
         };
         term._write_permit = Some(Arc::clone(&self.0.write_permit).lock_owned().await);
         let log = Arc::clone(&term.log);
+        let group = term.record.as_ref().and_then(|it| it.group.as_ref());
+        let has_followed = group.is_some_and(|it| it.leader != local.id && it.term == local.term);
         let prepare = move |tree: &DataTree| {
             tree.reload_checksums();
             let is_complete = tree.complete_journal()?;
+            if is_complete && local.has_peers {
+                tree.check_before_leading(has_followed);
+            }
             // A database replaces it with the position of the commit that it has verified.
             log.position.send_replace(tree.hint());
             Ok(is_complete)
@@ -110,7 +117,7 @@ impl ReplicatedDirectory {
                 "another process writes to the data directory".to_owned(),
             ));
         }
-        Ok(term)
+        (self.abandon_if_sick()).map_or(Ok(term), |reason| Err(TermRefusal::Yield(reason)))
     }
 
     /// Fails if the masters know of an acknowledged change that this copy lacks.

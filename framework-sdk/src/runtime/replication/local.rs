@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use allotment_client::disk::DiskFaultKind;
 use serde_json::Value;
 
+use super::checksum_log::ChecksumLog;
 use super::error::ReplicationError;
 use super::file_check::CHECKSUMS_FILE;
 use super::group::LocalReplica;
@@ -20,6 +21,9 @@ pub const FORCE_START_FILE: &str = "force-start";
 pub(super) const PRIVATE_DIR: &str = "replica";
 const ID_FILE: &str = "id";
 const STATE_FILE: &str = "state.json";
+/// An empty file in a replica with peers. It says that [`STATE_FILE`] and the checksums exist, so
+/// that their loss is noticed.
+const PEERS_MARKER: &str = "has-peers";
 
 /// The fields that [`STATE_FILE`] has besides those of [`LocalReplica`]. Earlier versions drop them.
 const ID_FIELD: &str = "id";
@@ -84,7 +88,12 @@ impl DataTree {
         let local = self.repair_identity()?;
         if local.term > 0 && !local.has_data {
             let (group, has_peers) = (local.group, local.has_peers);
-            let mut local = self.reset()?;
+            // The files of a member stay, so they need their checksums.
+            let mut local = if has_peers {
+                self.renew_identity()?
+            } else {
+                self.reset()?
+            };
             if has_peers {
                 // It still belongs to its group, as a new member.
                 (local.group, local.has_peers) = (group, has_peers);
@@ -102,7 +111,7 @@ impl DataTree {
         let (mut local, path) = (self.load()?, self.private(ID_FILE));
         if let StoredState::Unchecked(_) = self.stored_state() {
             // An earlier version has changed the files without their checksums.
-            let _maybe_missing = fs::remove_file(self.private(CHECKSUMS_FILE));
+            let _read_only = self.delete_checksums();
         }
         if !is_valid_id(&local.id) {
             local.id = uuid::Uuid::new_v4().simple().to_string();
@@ -120,21 +129,30 @@ impl DataTree {
         let detail = match self.stored_state() {
             StoredState::Damaged => {
                 self.save(known)?;
-                "replica/state.json had a wrong checksum"
+                "replica/state.json was missing or had a wrong checksum"
             }
             StoredState::Checked(local) if local.id.as_bytes() != id => "replica/id had changed",
             _ => return Ok(()),
         };
         self.repair_identity()?;
-        if self.disk.content_fault().is_none() {
-            self.disk.report(DiskFaultKind::Damaged, detail);
-            self.disk.on_repaired();
-        }
+        self.disk.report_repaired(detail);
         Ok(())
+    }
+
+    pub(super) fn has_peers_marker(&self) -> bool {
+        self.private(PEERS_MARKER).exists()
+    }
+
+    fn delete_checksums(&self) -> Result<(), ReplicationError> {
+        let path = self.private(CHECKSUMS_FILE);
+        let unmarked = unless_missing(fs::remove_file(self.private(PEERS_MARKER)));
+        (unmarked.and_then(|_| ChecksumLog::delete(&path)))
+            .map_err(ReplicationError::io("remove", &path))
     }
 
     fn stored_state(&self) -> StoredState {
         match unless_missing(fs::read(self.private(STATE_FILE))) {
+            Ok(None) if self.has_peers_marker() => StoredState::Damaged,
             Ok(None) => StoredState::Missing,
             Ok(Some(bytes)) => parse_state(&bytes).unwrap_or(StoredState::Damaged),
             Err(_) => StoredState::Damaged,
@@ -143,7 +161,12 @@ impl DataTree {
 
     /// Leaves the group, and takes a new identity.
     pub(super) fn reset(&self) -> Result<LocalReplica, ReplicationError> {
-        for name in [STATE_FILE, ID_FILE, CHECKSUMS_FILE] {
+        self.delete_checksums()?;
+        self.renew_identity()
+    }
+
+    fn renew_identity(&self) -> Result<LocalReplica, ReplicationError> {
+        for name in [STATE_FILE, ID_FILE] {
             let path = self.private(name);
             unless_missing(fs::remove_file(&path))
                 .map_err(ReplicationError::io("remove", &path))?;
@@ -186,7 +209,15 @@ impl DataTree {
         fields[ID_FIELD] = local.id.as_str().into();
         fields[CHECKSUM_FIELD] = checksum_of(local).into();
         let draft = self.write_draft(fields.to_string().as_bytes())?;
-        let saved = fs::rename(draft, &path).and_then(|()| sync_directory(&self.private("")));
+        let saved = fs::rename(draft, &path).and_then(|()| {
+            match local.has_peers {
+                true if self.has_peers_marker() => {}
+                true => (self.rewrite_checksums())
+                    .and_then(|()| fs::write(self.private(PEERS_MARKER), ""))?,
+                false => drop(unless_missing(fs::remove_file(self.private(PEERS_MARKER)))?),
+            }
+            sync_directory(&self.private(""))
+        });
         saved.map_err(ReplicationError::io("write", &path))
     }
 

@@ -44,6 +44,7 @@ mod tree;
 mod verify;
 mod writer;
 
+pub use allotment_client::disk::DiskSpace;
 pub use redb;
 
 pub use self::backend::DatabaseCommitter;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
-use allotment_client::disk::ScrubPace;
+use allotment_client::disk::{DiskFaultKind, ScrubPace};
 use tokio::sync::oneshot;
 use tracing::debug;
 
@@ -51,6 +51,11 @@ fn pass(
 ) -> Option<Result<(), ReplicationError>> {
     for offset in (0..).step_by(BLOCK_LEN) {
         let (directory, file) = owned(shared)?;
+        if file.is_deleted() && directory.has_substitute() {
+            let detail = "the database has been deleted or replaced";
+            directory.0.tree.disk.report(DiskFaultKind::Damaged, detail);
+            return None;
+        }
         if offset >= file.len() {
             break;
         }
@@ -73,6 +78,7 @@ fn pass(
         }
     }
     let (directory, _) = owned(shared)?;
+    tree.scrub_checksums();
     tree.scrub_identity(&directory.local()).ok()?;
     directory.forget_deleted_damage();
     Some(Ok(()))

@@ -189,6 +189,8 @@ impl DifferenceSender<'_> {
             let synced = if_readable(sync_directory(&directory));
             synced.map_err(ReplicationError::io("sync", &directory))?;
         }
+        // A full disk must not prevent a backup.
+        let _the_next_commit_fails_too = tree.sync_checksums();
         Ok(())
     }
 

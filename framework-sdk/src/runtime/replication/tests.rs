@@ -351,6 +351,100 @@ fn damage_to_the_leader_reaches_no_copy_and_the_next_leader_repairs_it() {
 }
 
 #[test]
+fn a_follower_with_any_set_of_damaged_files_never_passes_one_as_intact() {
+    let [from] = directories();
+    let leader = TestLeader::open(from.path());
+    let files = [
+        "files/a/once",
+        "files/b/once",
+        "files/a/other",
+        "files/b/other",
+    ];
+    for name in files {
+        let path = from.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, name.repeat(500)).unwrap();
+    }
+    for seed in 0..24 {
+        let ([to], mut rng) = (directories(), fastrand::Rng::with_seed(seed));
+        leader.copy_to(to.path());
+        let (has_peers, local) = (true, tree(to.path()).load().unwrap());
+        tree(to.path())
+            .save(&LocalReplica {
+                has_peers,
+                term: 1,
+                ..local
+            })
+            .unwrap();
+        for name in files
+            .into_iter()
+            .chain(["replica/checksums", "replica/checksums.extent"])
+        {
+            let path = to.path().join(name);
+            match rng.u8(..10) {
+                0 | 1 => damage(&path, rng.bool(), &mut rng),
+                2 => fs::write(&path, "").unwrap(),
+                3 => fs::remove_file(&path).unwrap(),
+                _ => {}
+            }
+        }
+        if seed % 4 == 0 {
+            fs::remove_file(to.path().join("db")).unwrap();
+        }
+        // The first start must not hide the damage from the second.
+        tree(to.path()).check_before_leading(true);
+        let sick = tree(to.path());
+        sick.check_before_leading(true);
+        for name in files {
+            let is_served =
+                sick.disk.fault().is_none() && sick.check_file(name.as_ref(), None).is_ok();
+            let is_intact =
+                fs::read(to.path().join(name)).unwrap_or_default() == name.repeat(500).as_bytes();
+            assert!(is_intact || !is_served, "seed {seed}: {name}");
+        }
+        leader.stream_into(&sick, &AtomicBool::new(true));
+        assert_eq!(contents(to.path()), contents(from.path()), "seed {seed}");
+        let repaired = tree(to.path());
+        repaired.check_before_leading(true);
+        assert_eq!(repaired.disk.health(), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn later_checksums_do_not_hide_the_loss_of_earlier_ones() {
+    let [root] = directories();
+    let first = tree(root.path());
+    fs::create_dir(root.path().join("files")).unwrap();
+    for name in ["files/lost", "files/kept"] {
+        fs::write(root.path().join("replica/checksums"), "").unwrap();
+        fs::write(root.path().join(name), name).unwrap();
+        first.record_changes(name.as_ref()).unwrap();
+        first.sync_checksums().unwrap();
+    }
+    let lost = tree(root.path()).recorded("files/lost".as_ref());
+    assert!(lost.unwrap().is_lost);
+}
+
+#[test]
+fn a_torn_append_to_the_checksums_is_no_damage() {
+    let [root] = directories();
+    let (first, log) = (tree(root.path()), root.path().join("replica/checksums"));
+    fs::create_dir(root.path().join("files")).unwrap();
+    let [synced, written] = ["files/synced", "files/torn"].map(|name| {
+        first.sync_checksums().unwrap();
+        fs::write(root.path().join(name), name).unwrap();
+        first.record_changes(name.as_ref()).unwrap();
+        fs::read(&log).unwrap()
+    });
+    for len in (synced.len() - 1..written.len()).rev() {
+        fs::write(&log, &written[..len]).unwrap();
+        let second = tree(root.path());
+        second.check_before_leading(false);
+        assert_eq!(second.disk.health().is_some(), len < synced.len(), "{len}");
+    }
+}
+
+#[test]
 fn a_database_that_verifies_has_every_row_up_to_its_position() {
     let [root] = directories();
     let leader = TestLeader::open(root.path());

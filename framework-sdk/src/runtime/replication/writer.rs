@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use allotment_client::disk::DiskFaultKind;
+use allotment_client::disk::{DiskFaultKind, DiskSpace};
 use allotment_proto::allot::replication_change::Change;
 use allotment_proto::allot::{ReplicaEntry, ReplicaInstall, ReplicationBatch, ReplicationChange};
 use bytes::Bytes;
@@ -157,11 +157,7 @@ impl ReplicaWriter {
         };
         match change {
             Change::Upload(part) => {
-                let space = nix::sys::statvfs::statvfs(&self.tree.root)?;
-                let free = space
-                    .blocks_available()
-                    .saturating_mul(space.fragment_size());
-                if space.blocks() > 0 && free < FREE_BYTES_MIN {
+                if DiskSpace::of(&self.tree.root).lacks(FREE_BYTES_MIN) {
                     return Err(nix::errno::Errno::ENOSPC.into());
                 }
                 let file = open_private(&self.upload_path(part.upload()))?;
@@ -296,10 +292,13 @@ impl ReplicaWriter {
             }
             self.position = read_hint(&self.database);
         }
+        if self.dirty_directories.is_empty() {
+            return Ok(());
+        }
         for directory in std::mem::take(&mut self.dirty_directories) {
             unless_missing(sync_directory(&directory))?;
         }
-        Ok(())
+        self.tree.sync_checksums()
     }
 
     /// Applies the complete journal, if there is one, and deletes it.

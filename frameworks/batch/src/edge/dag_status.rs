@@ -44,11 +44,12 @@ impl QueueServer {
     /// Loads the stored reports in the background. Requests for DAGs wait until that is done.
     pub(super) async fn load_dag_statuses(&self) {
         let mut cache = Arc::clone(&self.dag_statuses).lock_owned().await;
-        let directory = self.dags_directory();
+        let (replicas, directory) = (self.directory.clone(), self.dags_directory());
         tokio::task::spawn_blocking(move || {
             let files = fs::read_dir(directory).into_iter().flatten().flatten();
             let files = files.filter(|file| file.path().extension().is_none());
             let dags = files.filter_map(|file| {
+                replicas.verify(&file.path()).ok()?;
                 let dag = DagView::decode(fs::read(file.path()).ok()?.as_slice()).ok()?;
                 let bytes = size(&dag);
                 Some((dag, bytes))

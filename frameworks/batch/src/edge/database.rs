@@ -26,13 +26,13 @@ pub(super) const LAYOUT: DirectoryLayout = DirectoryLayout::files(|path| {
 .with_database(DATABASE_FILE)
 .with_write_once(is_write_once);
 
-/// The settings, and the spooled files that jobs read: inputs and checkpoints, but not their drafts.
+/// The settings, and the spooled inputs, outputs, checkpoints and event logs, but not their drafts.
 fn is_write_once(path: &Path) -> bool {
-    let mut names = path.iter().map(|name| name.to_string_lossy());
-    match (names.next(), names.next(), names.next()) {
-        (_, None, _) => true,
-        (_, Some(directory), Some(part)) if part == "in" => !directory.starts_with(ROWS_SPOOL),
-        (.., Some(part)) if part == "checkpoints" => path.extension().is_none_or(|it| it != "part"),
+    let mut names = path.iter().skip(1).map(|name| name.to_string_lossy());
+    match (names.next().as_deref(), names.next().as_deref()) {
+        (_, None) => true,
+        (Some(directory), Some("in")) => !directory.starts_with(ROWS_SPOOL),
+        (_, Some("checkpoints" | "kept" | "out")) => path.extension().is_none_or(|it| it != "part"),
         _ => false,
     }
 }

@@ -196,9 +196,10 @@ impl OutputFiles {
     fn open_for(&mut self, file: &TransferFile) -> io::Result<File> {
         let destination = resolve_symlinks(Path::new(&file.to));
         let existing = fs::metadata(&destination).ok();
-        let replaceable = existing
-            .as_ref()
-            .is_none_or(|existing| existing.is_file() && existing.nlink() == 1);
+        // In the spool, a change in place would count as damage.
+        let must_replace = existing.is_none() || self.access.is_in_spool(&file.to);
+        let replaceable = (existing.as_ref())
+            .is_none_or(|existing| existing.is_file() && (must_replace || existing.nlink() == 1));
         if replaceable {
             let name = format!(".{}-{}.part", self.tag, self.written.len());
             let path = destination.with_file_name(name);
@@ -212,7 +213,7 @@ impl OutputFiles {
                     });
                     return Ok(handle);
                 }
-                Err(error) if existing.is_none() => {
+                Err(error) if must_replace => {
                     let _ = fs::remove_file(&path);
                     return Err(error);
                 }
@@ -272,12 +273,16 @@ fn resolve_symlinks(path: &Path) -> PathBuf {
     path
 }
 
-/// Creates an empty file or truncates the existing one. It needs no temporary file, because no data
-/// can be lost.
+/// Creates an empty file or truncates the existing one. Outside the spool it needs no temporary
+/// file, because no data can be lost.
 pub(crate) fn make_empty(
     file: &TransferFile,
     access: &JobFileAccess,
 ) -> Result<(), OutputTransferError> {
+    if !file.append && access.is_in_spool(&file.to) && Path::new(&file.to).exists() {
+        let mut output = OutputFiles::new("empty", access.clone());
+        return output.start_file(file).and_then(|()| output.commit());
+    }
     let flags = OFlags::WRONLY
         | OFlags::CREATE
         | if file.append {

@@ -198,7 +198,8 @@ pub(super) fn stream_output(
 ) -> Streamed<FilePiece> {
     let (out, pieces) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = replicas.verify(access.outputs(job).as_ref()) {
+        let paths = [access.outputs(job), access.log(job)];
+        if let Err(error) = paths.iter().try_for_each(|it| replicas.verify(it.as_ref())) {
             return out
                 .blocking_send(Err(Status::unavailable(error.to_string())))
                 .is_ok();

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::now;
-use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
+use allotment_framework_sdk::runtime::replication::{DiskSpace, ReplicatedDirectory};
 use allotment_types::Timestamp;
 
 /// The space that the spool leaves on each replica's disk, for the database and for a master.
@@ -172,13 +172,8 @@ impl SpoolSpace {
         len: u64,
     ) -> Result<(), SpoolFull> {
         let charged = team_of(directory);
-        let disk = nix::sys::statvfs::statvfs(&self.root)
-            .ok()
-            .filter(|it| it.blocks() > 0);
         let room = SpoolRoom {
-            free: disk.map_or(u64::MAX, |it| {
-                it.blocks_available().saturating_mul(it.fragment_size())
-            }),
+            free: DiskSpace::of(&self.root).free_bytes.unwrap_or(u64::MAX),
             peer_capacity: self.directory.smallest_peer_capacity(),
             team_limit: self.team_limit,
         };

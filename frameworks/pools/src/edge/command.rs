@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use allotment_framework_sdk::runtime::replication::{DirectoryLayout, ReplicatedDirectory};
+use allotment_framework_sdk::runtime::replication::{
+    DirectoryLayout, ReplicatedDirectory, ReplicationError,
+};
 use allotment_providers::BUILT_IN;
 use allotment_providers::contract::{
     ListedMachine, ProviderMachine, ProviderRequest, ProviderResponse, ProviderVerb, VERSION,
@@ -191,6 +193,16 @@ impl ProviderRunner {
             directory: directory.clone(),
             error,
         })?;
+        // With a damaged record, a provider could stop the wrong machine.
+        let (replicas, path) = (self.data_dir.clone(), directory.clone());
+        let verified = tokio::task::spawn_blocking(move || replicas.verify(&path)).await;
+        if let Ok(Err(error @ ReplicationError::DamagedFile(_))) = verified {
+            return Err(ProviderCallError::CommandFailed {
+                provider: target.provider.clone(),
+                verb,
+                message: error.to_string(),
+            });
+        }
         let token = machine.as_ref().and_then(|machine| machine.token.clone());
         let request = ProviderRequest {
             version: VERSION,
