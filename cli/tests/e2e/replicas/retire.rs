@@ -19,6 +19,14 @@ fn retire_machines(cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
     }
     let fails = |script, cause| cluster.outside.fails(script, cause);
     fails("allot node retire four", "no agent, master or replica")?;
+    fails(
+        "token=$(allot user add helper view operate); export ALLOT_CREDENTIALS=helper.pem
+         allot login $token; allot node retire one",
+        "administer",
+    )?;
+    cluster
+        .outside
+        .ok("allot node list > nodes; ! grep drain nodes")?;
     cluster.outside.ok("allot job run --cpus 99 -- true")?;
 
     cluster
