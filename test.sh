@@ -222,7 +222,7 @@ check_release() {
     release_step 'Ansible role and Heat template' bash packaging/systemd.sh --ansible
     release_step '1,025 simulator seeds' all_seeds
     release_step 'soak with faults' soak faults
-    release_step 'every fault of every disk' soak site --sick-disks --seeds 24
+    release_step 'every fault of every disk' soak site --sick-disks --seeds 30
     release_step 'soak of pools' soak pools soak
 }
 

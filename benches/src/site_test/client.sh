@@ -29,7 +29,7 @@ submit_events() {
 
 n=${2:-1}
 while :; do
-    "submit_$1" && echo "$n" >> "shared/$1"
+    "submit_$1" && echo "$n" >> "shared/$1" && date +%s >> "shared/$1.times"
     [ $# = 1 ] || exit
     n=$((n + 1))
     sleep 1

@@ -20,7 +20,8 @@ use crate::hosts::TestHost;
 /// The directories in a host's home that have a disk each. With one disk for all, the first failed
 /// sync would make it read-only before the other components wrote anything.
 pub(super) const DIRECTORIES: [&str; 4] = ["master", "batch", "functions", "pools"];
-/// An image is sparse, so only its used blocks take memory.
+/// The hosts have one, two and three times this size. An image is sparse, so only its used blocks
+/// take memory.
 const IMAGE_BYTES: u64 = 512 << 20;
 /// The largest write that a disk performs atomically.
 const SECTOR_BYTES: usize = 512;
@@ -54,7 +55,7 @@ impl HostDisks {
         let mut images = Vec::new();
         for directory in DIRECTORIES {
             let image = new_image()?;
-            image.set_len(IMAGE_BYTES)?;
+            image.set_len(IMAGE_BYTES * u64::from(host.address.octets()[3]))?;
             run_with_image(host.command(format), &image)?;
             mount(host, &image, directory)?;
             images.push(image);

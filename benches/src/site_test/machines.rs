@@ -11,7 +11,6 @@ use super::checks;
 use super::disks::{CachedFiles, DIRECTORIES, HostDisks};
 use crate::hosts::{NAMES, ReplicatedFramework, TOOLS, ThreeHostCluster};
 
-const LEASE: &str = "--leader-lease 5s";
 /// No action touches this agent, so a job on it has no reason to run twice. No volume fits its disk.
 const STABLE_AGENT: &str = "allot agent --ip 0.0.0.0 --work-dir $HOME/agent --isolation none \
                             --no-cluster-network --resources 'cpus:4;mem:2048;disk:15;ports:[]'";
@@ -24,21 +23,28 @@ const DYING_TIME: Duration = Duration::from_millis(500);
 pub(super) struct TestSite {
     pub(super) cluster: ThreeHostCluster,
     pub(super) disks: BTreeMap<&'static str, HostDisks>,
+    /// The frameworks' flag for their lease, or nothing for the default.
+    lease: &'static str,
 }
 
 impl TestSite {
     /// Starts three masters, four agents, and one process of each framework on the host `one`.
-    pub(super) fn start(allot: &Path) -> anyhow::Result<Self> {
+    pub(super) fn start(allot: &Path, lease: &'static str) -> anyhow::Result<Self> {
         let cluster = ThreeHostCluster::boot(allot, &[TOOLS])?;
         let mut disks = BTreeMap::new();
         for host in &cluster.hosts {
             disks.insert(host.name, HostDisks::install(host)?);
         }
-        start_components(&cluster).with_context(|| cluster.logs())?;
+        start_components(&cluster, lease).with_context(|| cluster.logs())?;
         cluster.add_kubernetes_programs()?;
         fs::write(cluster.path("shared/writer.sh"), include_str!("writer.sh"))?;
         fs::write(cluster.path("client.sh"), include_str!("client.sh"))?;
-        Ok(Self { cluster, disks })
+        fs::write(cluster.path("at-rest.sh"), include_str!("at-rest.sh"))?;
+        Ok(Self {
+            cluster,
+            disks,
+            lease,
+        })
     }
 
     /// Adds replicas on the other two hosts, while the frameworks serve.
@@ -51,7 +57,7 @@ impl TestSite {
     }
 
     fn add_replicas(&self, host: &str) -> anyhow::Result<()> {
-        let flags = format!("--replica {LEASE}");
+        let flags = format!("--replica {}", self.lease);
         (ReplicatedFramework::ALL.into_iter())
             .try_for_each(|framework| self.cluster.start_framework(host, framework, &flags))
     }
@@ -115,7 +121,7 @@ impl TestSite {
     }
 }
 
-fn start_components(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
+fn start_components(cluster: &ThreeHostCluster, lease: &str) -> anyhow::Result<()> {
     cluster.start_masters(NAMES.len())?;
     for name in NAMES {
         cluster.start_agent(name, "")?;
@@ -123,9 +129,9 @@ fn start_components(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
     cluster.join(&cluster.outside, "allot-agent", STABLE_AGENT, "agent")?;
     cluster.start_services("")?;
     for framework in ReplicatedFramework::ALL {
-        cluster.start_framework("one", framework, LEASE)?;
+        cluster.start_framework("one", framework, lease)?;
     }
     let spark =
-        format!("allot spark --ip 0.0.0.0 --port 7092 --advertise http://marathon:7092 {LEASE}");
+        format!("allot spark --ip 0.0.0.0 --port 7092 --advertise http://marathon:7092 {lease}");
     cluster.join(cluster.host("one"), "allot-spark", &spark, "program spark")
 }

@@ -3,6 +3,7 @@
 //! - `actions`: what a seed does. `checks`: what must hold afterwards.
 //! - `machines`: the components on each host, and its loss. `disks`: torn writes.
 //! - `sick_disks`: seeds of another kind, in which one disk is damaged, reverted or unwritable.
+//!   `damage`: wrong bytes. `at-rest.sh`: data that is read only after the fault.
 //! - `upgrade`: the rolling upgrade from an older binary.
 //! - `deploy.sh` and `deploy-volumes.sh` start the workloads.
 //!   `writer.sh` and `client.sh` record each acknowledged write,
@@ -10,6 +11,7 @@
 
 mod actions;
 mod checks;
+mod damage;
 mod disks;
 mod machines;
 mod sick_disks;
@@ -22,6 +24,7 @@ use anyhow::Context as _;
 
 use crate::clock;
 use crate::hosts::ThreeHostCluster;
+pub use damage::DamageKind;
 use machines::TestSite;
 
 /// The frameworks besides *services* and Kubernetes. The host `one` has a process of each.
@@ -42,8 +45,8 @@ pub struct SiteTestArgs {
     /// Start the cluster with this older binary, and upgrade it before the first seed
     #[arg(long, value_name = "FILE")]
     pub upgrade_from: Option<PathBuf>,
-    /// Make one disk sick in each seed, without Kubernetes; 24 consecutive seeds cover every fault
-    /// of every component
+    /// Make one disk sick in each seed, without Kubernetes; 30 consecutive seeds cover every fault
+    /// of every component, and of a whole machine
     #[arg(long)]
     pub sick_disks: bool,
 }
@@ -69,7 +72,13 @@ pub fn run(allot: &Path, args: &SiteTestArgs, report: &dyn Fn(&str)) -> anyhow::
         .as_ref()
         .map(fs::canonicalize)
         .transpose()?;
-    let mut site = TestSite::start(old.as_deref().unwrap_or(allot))?;
+    // The pauses that sick disks cause are reported, so those seeds have the default lease.
+    let lease = if args.sick_disks {
+        ""
+    } else {
+        "--leader-lease 5s"
+    };
+    let mut site = TestSite::start(old.as_deref().unwrap_or(allot), lease)?;
     let mut steps = || {
         let outside = &site.cluster.outside;
         outside.ok(include_str!("deploy.sh"))?;

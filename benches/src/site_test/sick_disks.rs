@@ -1,19 +1,26 @@
 //! Seeds in which one disk of three is sick, while clients submit jobs, events and writes to the
 //! masters' store. The ledgers of what was acknowledged are the check.
 
-use std::fs::{self, File};
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
 use super::actions::restart;
 use super::checks;
+use super::damage::{DamagedFile, damage_directory};
 use super::disks::DIRECTORIES;
 use super::machines::TestSite;
-use crate::clock;
 use crate::hosts::{NAMES, ReplicatedFramework, ThreeHostCluster, until};
+
+const KILL: &str = "systemctl kill --signal=KILL $unit";
+const START: &str = "systemctl start $unit";
+const FILL: &str = "for size in 64M 4M 256K 4K; do
+    while fallocate -l $size $(mktemp $d/filler.XXXXXX); do :; done
+done 2> /dev/null";
+/// The lease of a killed leader ends within this time.
+const HEAD_START: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DiskFault {
@@ -49,11 +56,13 @@ impl DiskFault {
     }
 }
 
-/// One component's disk on one host.
+/// The disk of one component, or the one that all components of a host share.
 struct SickDisk {
     host: &'static str,
-    component: &'static str,
+    components: &'static [&'static str],
     fault: DiskFault,
+    /// The name of this seed's data at rest.
+    marker: String,
 }
 
 fn framework_named(name: &str) -> Option<ReplicatedFramework> {
@@ -86,39 +95,41 @@ pub(super) fn run(
         .outside
         .start_unit("client-secrets", "sh client.sh secrets")?;
     if let Some(allot) = upgrade {
-        take_backup(&site.cluster)?;
+        site.cluster.outside.ok("sh at-rest.sh store older")?;
+        let numbers = take_backup(&site.cluster)?;
         site.cluster.install(allot)?;
-        site.cluster.outside.ok(include_str!("restore.sh"))?;
+        check_backup(&site.cluster, &numbers)?;
         for component in DIRECTORIES {
-            restart_in_turn(&site.cluster, component)?;
+            restart_in_turn(&site.cluster, &[component])?;
         }
+        site.cluster.outside.ok("sh at-rest.sh check older")?;
         report(&format!("upgraded: {}", check(&site.cluster)?));
     }
     for seed in seeds {
-        let (mut random, index) = (fastrand::Rng::with_seed(seed), usize::try_from(seed % 24)?);
-        let (fault, component) = (
-            DiskFault::ALL[index % 6],
-            DIRECTORIES[(1 + index % 6 + index / 6) % 4],
-        );
-        let host = match random.u8(..4) {
-            0 => NAMES[random.usize(..NAMES.len())],
-            _ => leader_of(&site.cluster, component)?,
-        };
-        report(&format!("seed {seed}: {component} on {host} is {fault:?}"));
-        let disk = SickDisk {
-            host,
-            component,
-            fault,
-        };
+        let mut random = fastrand::Rng::with_seed(seed);
+        let disk = SickDisk::draw(&site.cluster, seed, &mut random)?;
+        let (components, host) = (disk.components.join(", "), disk.host);
+        report(&format!(
+            "seed {seed}: the disk of {components} on {host} is {:?}",
+            disk.fault
+        ));
         let suffered = disk.suffer(site, &mut random, report);
-        if suffered.is_err() && fault == DiskFault::Stalled {
+        if suffered.is_err() && disk.fault == DiskFault::Stalled {
             // A frozen disk would keep its host from switching off.
             let _already_thawed = disk.end(site);
         }
-        suffered?;
-        report(&format!("seed {seed} passed: {}", check(&site.cluster)?));
+        report(&format!("seed {seed} passed: {}", suffered?));
     }
     Ok(())
+}
+
+/// The longest time between two successes of one client, in seconds. A client gives up a request
+/// after 10 s, and waits 1 s before the next.
+fn longest_pause(cluster: &ThreeHostCluster) -> anyhow::Result<String> {
+    let program = "FNR > 1 && $1 - last > max { max = $1 - last } { last = $1 } END { printf max }";
+    cluster
+        .outside
+        .ok(&format!("awk '{program}' shared/*.times"))
 }
 
 fn wait_until_whole(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
@@ -140,9 +151,9 @@ fn check(cluster: &ThreeHostCluster) -> anyhow::Result<String> {
     Ok(counts.join(", "))
 }
 
-fn restart_in_turn(cluster: &ThreeHostCluster, component: &str) -> anyhow::Result<()> {
+fn restart_in_turn(cluster: &ThreeHostCluster, components: &[&str]) -> anyhow::Result<()> {
     for host in NAMES {
-        restart(cluster, host, component, "TERM")?;
+        (components.iter()).try_for_each(|it| restart(cluster, host, it, "TERM"))?;
         wait_until_whole(cluster)?;
     }
     Ok(())
@@ -158,53 +169,145 @@ fn take_backup(cluster: &ThreeHostCluster) -> anyhow::Result<String> {
     Ok(numbers)
 }
 
+fn check_backup(cluster: &ThreeHostCluster, numbers: &str) -> anyhow::Result<()> {
+    let restored = cluster.outside.ok(include_str!("restore.sh"))?;
+    checks::ensure_kept("the restored queue", numbers, &restored)
+}
+
 impl SickDisk {
-    fn on_host(&self, cluster: &ThreeHostCluster, script: &str) -> anyhow::Result<()> {
-        let script = format!("cd $HOME; d={0} unit=allot-{0}; {script}", self.component);
-        cluster.host(self.host).ok(&script).map(drop)
+    /// The disk is usually that of the leader, or of all leaders.
+    fn draw(
+        cluster: &ThreeHostCluster,
+        seed: u64,
+        random: &mut fastrand::Rng,
+    ) -> anyhow::Result<Self> {
+        let index = usize::try_from(seed % 30)?;
+        let target = (1 + index) % 5;
+        let components = DIRECTORIES.get(target..=target).unwrap_or(&DIRECTORIES);
+        let mut host = leader_of(cluster, components[0])?;
+        for framework in &components[1..] {
+            (cluster.outside).until(&format!("allot replica lead {framework} {host}"))?;
+        }
+        if random.u8(..4) == 0 {
+            host = NAMES[random.usize(..NAMES.len())];
+        }
+        Ok(Self {
+            host,
+            components,
+            fault: DiskFault::ALL[index % 6],
+            marker: format!("seed{seed}x"),
+        })
     }
 
+    /// Runs a script for each component, with its directory in `$d` and its unit in `$unit`.
+    fn on(&self, cluster: &ThreeHostCluster, host: &str, script: &str) -> anyhow::Result<()> {
+        let components = self.components.join(" ");
+        let script = format!("cd $HOME; for d in {components}; do unit=allot-$d; {script}; done");
+        cluster.host(host).ok(&script).map(drop)
+    }
+
+    fn on_host(&self, cluster: &ThreeHostCluster, script: &str) -> anyhow::Result<()> {
+        self.on(cluster, self.host, script)
+    }
+
+    fn other_hosts(&self) -> Vec<&'static str> {
+        NAMES.into_iter().filter(|it| *it != self.host).collect()
+    }
+
+    /// Returns how much was checked.
     fn suffer(
         &self,
         site: &mut TestSite,
         random: &mut fastrand::Rng,
         report: &dyn Fn(&str),
-    ) -> anyhow::Result<()> {
-        self.begin(site, random, report)?;
-        let (cluster, began) = (&site.cluster, clock());
-        checks::clients_make_progress(cluster)?;
-        report(&format!(
-            "clients succeed after {} s",
-            began.elapsed().as_secs()
-        ));
-        if let Some(names) = self.fault.names() {
-            let pattern = format!("{}.*the disk of {} is {names}", self.component, self.host);
-            (cluster.outside).until(&format!(
-                "{{ allot status || true; }} | grep -E '{pattern}'"
-            ))?;
+    ) -> anyhow::Result<String> {
+        let (cluster, marker) = (&site.cluster, &self.marker);
+        if self.fault == DiskFault::Reverted {
+            self.on_host(
+                cluster,
+                "rm -rf $d.image; fsfreeze --freeze $d; cp -a $d $d.image; fsfreeze --unfreeze $d",
+            )?;
         }
-        if self.fault == DiskFault::Damaged || random.bool() {
-            let numbers = take_backup(cluster)?;
-            let restored = cluster.outside.ok(include_str!("restore.sh"))?;
-            checks::ensure_kept("the restored queue", &numbers, &restored)?;
-            report(&format!(
-                "a backup restores {} jobs",
-                numbers.lines().count()
-            ));
+        (cluster.outside).ok(&format!(
+            "rm -f shared/*.times; sh at-rest.sh store {marker}"
+        ))?;
+        checks::clients_make_progress(cluster)?;
+        let damaged = self.begin(site, &mut random.fork(), report)?;
+        self.wait_until_named(cluster)?;
+        checks::clients_make_progress(cluster)?;
+        cluster.leader_of(ReplicatedFramework::Pools)?;
+        report(&format!(
+            "clients paused for at most {} s",
+            longest_pause(cluster)?
+        ));
+        self.disturb(cluster, random, report)?;
+        if random.bool() {
+            check_backup(cluster, &take_backup(cluster)?)?;
+            report("a backup restores every job");
         }
         self.end(site)?;
         let cluster = &site.cluster;
         wait_until_whole(cluster)?;
-        if self.fault == DiskFault::Damaged || random.u8(..3) == 0 {
-            restart_in_turn(cluster, self.component)?;
+        if random.bool() {
+            report("rolling restart");
+            restart_in_turn(cluster, self.components)?;
         }
         // The repaired copy must be good enough to lead. Its own checks may still object once.
-        if framework_named(self.component).is_some() {
-            cluster.outside.until(&format!(
-                "allot replica lead {} {}",
-                self.component, self.host
-            ))?;
+        for framework in self.components.iter().filter(|it| **it != "master") {
+            (cluster.outside).until(&format!("allot replica lead {framework} {}", self.host))?;
         }
+        checks::clients_make_progress(cluster)?;
+        cluster
+            .outside
+            .ok(&format!("sh at-rest.sh check {marker}"))?;
+        for (file, host) in damaged
+            .iter()
+            .flat_map(|file| NAMES.map(|host| (file, host)))
+        {
+            until(|| {
+                ensure!(
+                    !file.is_in(&cluster.host(host).home()),
+                    "{host} has the damaged {file}"
+                );
+                Ok(())
+            })?;
+        }
+        check(cluster)
+    }
+
+    fn wait_until_named(&self, cluster: &ThreeHostCluster) -> anyhow::Result<()> {
+        let Some(names) = self.fault.names() else {
+            return Ok(());
+        };
+        self.components.iter().try_for_each(|component| {
+            let pattern = format!("{component}.*the disk of {} is {names}", self.host);
+            let script = format!("{{ allot status || true; }} | grep -E '{pattern}'");
+            cluster.outside.until(&script).map(drop)
+        })
+    }
+
+    /// Does what an operator might try while the fault lasts.
+    fn disturb(
+        &self,
+        cluster: &ThreeHostCluster,
+        random: &mut fastrand::Rng,
+        report: &dyn Fn(&str),
+    ) -> anyhow::Result<()> {
+        let (host, script) = match random.u8(..4) {
+            // A process that waits for a frozen disk cannot be killed.
+            0 if self.fault != DiskFault::Stalled => (self.host, format!("{KILL}; {START}")),
+            0 | 1 => (
+                self.other_hosts()[random.usize(..2)],
+                format!("{KILL}; {START}"),
+            ),
+            2 => (
+                self.host,
+                "timeout 5 allot replica lead $d $(hostname) || true".to_owned(),
+            ),
+            _ => return Ok(()),
+        };
+        report(&format!("{host}$ {script}"));
+        self.on(cluster, host, &script)?;
         checks::clients_make_progress(cluster)
     }
 
@@ -213,23 +316,24 @@ impl SickDisk {
         site: &TestSite,
         random: &mut fastrand::Rng,
         report: &dyn Fn(&str),
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Vec<DamagedFile>> {
         let cluster = &site.cluster;
         match self.fault {
-            DiskFault::Damaged => {
-                let root = cluster.host(self.host).home().join(self.component);
-                for _ in 0..random.usize(1..6) {
-                    report(&until(|| damage(&root, &mut fastrand::Rng::with_seed(random.u64(..))))?);
-                }
-                Ok(())
+            DiskFault::Damaged => return self.damage(cluster, random, report),
+            DiskFault::Reverted => {
+                let revert = "find $d -mindepth 1 -delete; cp -aT $d.image $d; sync -f $d";
+                let stops_all = random.u8(..4) > 0;
+                self.while_stopped(cluster, stops_all, report, || self.on_host(cluster, revert))
             }
-            DiskFault::Reverted => self.revert(cluster, random),
             DiskFault::Stalled => self.on_host(cluster, "fsfreeze --freeze $d"),
-            DiskFault::Full => self.on_host(cluster, "for size in 64M 4M 256K 4K; do while fallocate -l $size $(mktemp $d/filler.XXXXXX); do :; done; done 2> /dev/null"),
+            DiskFault::Full => self.on_host(cluster, FILL),
             // A file system cannot be remounted read-only while it has open files.
             DiskFault::ReadOnly => self.on_host(cluster, "chattr -f -R +i $d || true"),
-            DiskFault::Failing => site.disks[self.host].cut_power(self.component),
-        }
+            DiskFault::Failing => {
+                (self.components.iter()).try_for_each(|it| site.disks[self.host].cut_power(it))
+            }
+        }?;
+        Ok(Vec::new())
     }
 
     fn end(&self, site: &mut TestSite) -> anyhow::Result<()> {
@@ -240,78 +344,60 @@ impl SickDisk {
             DiskFault::Full => self.on_host(cluster, "rm $d/filler.*"),
             DiskFault::ReadOnly => self.on_host(cluster, "chattr -f -R -i $d || true"),
             DiskFault::Failing => {
-                self.on_host(
-                    cluster,
-                    "systemctl kill --signal=KILL $unit; umount --lazy $d",
-                )?;
+                self.on_host(cluster, &format!("{KILL}; umount --lazy $d"))?;
                 let disks = site.disks.get_mut(self.host).context("no disks")?;
-                disks.recover_one(cluster.host(self.host), self.component)?;
-                self.on_host(cluster, "systemctl start $unit")
+                for component in self.components {
+                    disks.recover_one(cluster.host(self.host), component)?;
+                }
+                self.on_host(cluster, START)
             }
         }
     }
 
-    /// The process, or all three, stop at once. The one with the older image starts first.
-    fn revert(&self, cluster: &ThreeHostCluster, random: &mut fastrand::Rng) -> anyhow::Result<()> {
-        self.on_host(
-            cluster,
-            "rm -rf image; fsfreeze --freeze $d; cp -a $d image; fsfreeze --unfreeze $d",
-        )?;
-        checks::clients_make_progress(cluster)?;
-        let others = NAMES.into_iter().filter(|it| *it != self.host);
-        let others = Vec::from_iter(others.take(if random.u8(..4) == 0 { 0 } else { 2 }));
-        let unit = format!("allot-{}", self.component);
+    fn damage(
+        &self,
+        cluster: &ThreeHostCluster,
+        random: &mut fastrand::Rng,
+        report: &dyn Fn(&str),
+    ) -> anyhow::Result<Vec<DamagedFile>> {
+        let (home, moment) = (cluster.host(self.host).home(), random.u8(..4));
+        let mut damage = || {
+            let in_directory = |it: &&str| damage_directory(&home, it, &self.marker, random);
+            let damaged = Vec::from_iter(self.components.iter().flat_map(in_directory));
+            damaged.iter().for_each(|file| report(&file.to_string()));
+            Ok(damaged)
+        };
+        match moment {
+            0 | 1 => self.while_stopped(cluster, moment == 0, report, damage),
+            _ => damage(),
+        }
+    }
+
+    /// Kills the sick host's processes, or those of all hosts. The sick ones start first, and have
+    /// the time to win the election.
+    fn while_stopped<T>(
+        &self,
+        cluster: &ThreeHostCluster,
+        stops_all: bool,
+        report: &dyn Fn(&str),
+        change: impl FnOnce() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let others = if stops_all {
+            self.other_hosts()
+        } else {
+            Vec::new()
+        };
         for host in others.iter().chain([&self.host]) {
-            cluster
-                .host(host)
-                .ok(&format!("systemctl kill --signal=KILL {unit}"))?;
+            self.on(cluster, host, KILL)?;
         }
-        self.on_host(
-            cluster,
-            "find $d -mindepth 1 -delete; cp -aT image $d; sync -f $d; systemctl start $unit; sleep 2",
-        )?;
-        for host in others {
-            cluster.host(host).ok(&format!("systemctl start {unit}"))?;
+        let changed = change()?;
+        self.on_host(cluster, START)?;
+        report(&format!("{} has restarted", self.host));
+        if stops_all {
+            report(&format!("the others stay down for {HEAD_START:?}"));
+            std::thread::sleep(HEAD_START);
         }
-        Ok(())
+        (others.iter()).try_for_each(|host| self.on(cluster, host, START))?;
+        Ok(changed)
     }
-}
-
-/// Zeroes a page or flips a bit where a file has data, and leaves its time as a disk would.
-fn damage(root: &Path, random: &mut fastrand::Rng) -> anyhow::Result<String> {
-    let (mut files, mut pending): (Vec<PathBuf>, _) = (Vec::new(), vec![root.to_owned()]);
-    while let Some(directory) = pending.pop() {
-        for entry in fs::read_dir(directory)? {
-            let path = entry?.path();
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            // Credentials and the audit log belong to one machine, and have no other copy.
-            let weight = match name.rsplit('.').next() {
-                Some("pem" | "log") => 0,
-                Some("redb") => 20,
-                _ if name.starts_with("log-") => 10,
-                _ => 1,
-            };
-            match path.is_dir() {
-                true => pending.push(path),
-                false => files.extend(std::iter::repeat_n(path, weight)),
-            }
-        }
-    }
-    files.sort();
-    let path = random.choice(&files).context("there are no files")?;
-    let (bytes, modified) = (fs::read(path)?, fs::metadata(path)?.modified()?);
-    let used = bytes.iter().enumerate().filter(|(_, byte)| **byte != 0);
-    let used = Vec::from_iter(used.map(|(at, _)| at));
-    ensure!(!used.is_empty(), "{} is empty", path.display());
-    let at = used[random.usize(..used.len())];
-    let page = at / 4096 * 4096;
-    let (at, wrong) = match random.bool() {
-        true => (at, vec![bytes[at] ^ (1 << random.u8(..8))]),
-        false => (page, vec![0; (bytes.len() - page).min(4096)]),
-    };
-    let file = File::options().write(true).open(path)?;
-    file.write_all_at(&wrong, at as u64)?;
-    file.set_modified(modified)?;
-    let name = path.strip_prefix(root)?.display();
-    Ok(format!("{} bytes of {name} are wrong at {at}", wrong.len()))
 }

@@ -1,15 +1,16 @@
 //! An agent with a sick disk takes no work, and never runs damaged content.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use allotment_benches::site_test::DamageKind;
 use allotment_images::local_image::LocalImageBuilder;
 use allotment_images::process::ImageProcess;
 use serde_json::json;
 
 use crate::common::{ComponentProcess, E2eCluster, curl, eventually, finish, require_root, text};
+use crate::site::NamedProcessCluster;
 
 fn start_agent(cluster: &E2eCluster) -> ComponentProcess {
     let work = cluster.directory.path().join("work");
@@ -50,14 +51,63 @@ fn files_in(cluster: &E2eCluster, directory: &str) -> Vec<PathBuf> {
     found.lines().map(PathBuf::from).collect()
 }
 
-/// Flips a bit, and leaves the file's time as a disk would.
 fn flip_a_bit(path: &Path, seed: usize) {
-    let (bytes, metadata) = (fs::read(path).unwrap(), fs::metadata(path).unwrap());
-    let at = (seed * 7919 + 13) % bytes.len();
-    let file = File::options().write(true).open(path).unwrap();
-    let wrong = bytes[at] ^ (1 << (seed % 8));
-    file.write_all_at(&[wrong], at as u64).unwrap();
-    file.set_modified(metadata.modified().unwrap()).unwrap();
+    let mut random = fastrand::Rng::with_seed(seed as u64);
+    let at = random.usize(..fs::read(path).unwrap().len());
+    DamageKind::FlippedBit
+        .apply(path, &[at], &mut random)
+        .unwrap();
+}
+
+#[test]
+fn a_volume_keeps_its_data_whatever_happens_to_the_agents_records() {
+    let mut site = NamedProcessCluster::start(true);
+    site.add("agent");
+    site.add("services");
+    site.wait_for(1, "node", "registered");
+    let root = site.path("");
+    let shell =
+        |script: &str| finish(Command::new("sh").args(["-ec", script]).current_dir(&root)).ok();
+    shell("cp -a agent/meta before-the-volume; install -m 666 /dev/null ledger");
+    let ledger = site.path("ledger");
+    let app = json!({
+        "id": "/db", "cpus": 0.1, "mem": 32, "backoffSeconds": 0,
+        "cmd": format!("echo $MESOS_TASK_ID | tee -a data/rows >> {0}; while [ -e {0} ]; do sleep 1; done", text(&ledger)),
+        "container": {"type": "MESOS", "volumes": [{"containerPath": "data", "mode": "RW", "persistent": {"size": 16}}]},
+    });
+    fs::write(site.path("app.json"), app.to_string()).unwrap();
+    site.allot(&["app", "add", "app.json", "--wait"]).ok();
+    let mut random = fastrand::Rng::with_seed(0);
+    let files = [
+        "meta/checkpoint/*.log",
+        "meta/containers/*.journal meta/agent.json credentials.pem",
+    ];
+    let cases = files
+        .iter()
+        .flat_map(|files| DamageKind::ALL.map(|kind| Some((files, kind))));
+    for case in cases.chain([None]) {
+        site.take("agent").kill_9();
+        if let Some((files, kind)) = case {
+            for file in shell(&format!("cd agent; find {files} -size +0")).lines() {
+                let path = site.path("agent").join(file);
+                let at = random.usize(..fs::read(&path).unwrap().len());
+                // Deleting the credentials is how an operator asks for new ones.
+                if (file, kind) != ("credentials.pem", DamageKind::Deleted) {
+                    kind.apply(&path, &[at], &mut random).unwrap();
+                }
+            }
+        } else {
+            shell("rm -r agent/meta; cp -a before-the-volume agent/meta");
+        }
+        site.run("agent", &[]);
+        let before = fs::read_to_string(&ledger).unwrap();
+        site.allot(&["app", "restart", "/db", "--force"]).ok();
+        eventually(&format!("the volume has every row after {case:?}"), || {
+            let stored = shell("cat agent/volumes/roles/*/*/rows || true");
+            (stored.starts_with(&before) && stored != before).then_some(())
+        });
+        assert_eq!(site.rows(&["node", "list"]).len(), 1, "{case:?}");
+    }
 }
 
 #[test]
