@@ -1,6 +1,7 @@
 //! Short jobs through one queue process, through three replicas, and through an older build.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use allotment_benches::hosts::until;
@@ -24,26 +25,30 @@ pub(crate) struct RateBenchArgs {
     /// Give the agent this isolation. With `none`, the queue has the largest share of a job's cost
     #[arg(long, default_value = "none", value_parser = ["none", "auto"])]
     isolation: String,
-    /// Also measure one process of this older binary, which should have the same build profile
+    /// Also measure this older binary, which should have the same build profile
     #[arg(long, value_name = "FILE")]
     before: Option<PathBuf>,
 }
 
 pub(super) fn measure(allot: &Path, args: &RateBenchArgs) -> anyhow::Result<Vec<BenchFigure>> {
-    let start = |allot: &Path| BenchCluster::start(allot, RESOURCES, &args.isolation);
-    let mut replicated = start(allot)?;
-    replicated.add_batch_replicas(2)?;
-    let leader = replicated.batch_url()?.to_owned();
-    let mut clusters = vec![
-        ("one process", start(allot)?, Vec::new()),
-        ("three replicas", replicated, Vec::new()),
-    ];
+    let mut builds = vec![("", allot.to_owned())];
     if let Some(before) = &args.before {
         println!("binary:   {}", version_of(before)?);
-        let cluster = start(&before.canonicalize()?)?;
-        clusters.push(("one process of the older build", cluster, Vec::new()));
+        builds.push((" of the older build", before.canonicalize()?));
     }
-    until(|| ensure_in_sync(&leader, 3))?;
+    let (mut clusters, mut leaders) = (Vec::new(), Vec::new());
+    for (build, allot) in &builds {
+        let start = || BenchCluster::start(allot, RESOURCES, &args.isolation);
+        clusters.push((format!("one process{build}"), start()?, Vec::new()));
+        if build.is_empty() || has_replicas(allot)? {
+            let mut replicated = start()?;
+            replicated.add_batch_replicas(2)?;
+            leaders.push(replicated.batch_url()?.to_owned());
+            clusters.push((format!("three replicas{build}"), replicated, Vec::new()));
+        }
+    }
+    let ensure_all_in_sync = || leaders.iter().try_for_each(|it| ensure_in_sync(it, 3));
+    until(ensure_all_in_sync)?;
     for (_, cluster, _) in &clusters {
         jobs::time(cluster, args.jobs.div_ceil(10))?;
     }
@@ -55,7 +60,7 @@ pub(super) fn measure(allot: &Path, args: &RateBenchArgs) -> anyhow::Result<Vec<
             note(&format!("round {round}, {name}: {}", ms(took)));
             times.push(took);
             // A replica that fell behind would make the others look fast.
-            ensure_in_sync(&leader, 3)?;
+            ensure_all_in_sync()?;
         }
     }
 
@@ -78,5 +83,15 @@ pub(super) fn measure(allot: &Path, args: &RateBenchArgs) -> anyhow::Result<Vec<
         let what = "one process against the older build";
         figures.push(ratio(what, medians[0], *before, ">= 0.97 x"));
     }
+    if let Some(before) = medians.get(3) {
+        let what = "three replicas against those of the older build";
+        figures.push(ratio(what, medians[1], *before, ">= 0.95 x"));
+    }
     Ok(figures)
+}
+
+/// Release 0.1.0 has none.
+fn has_replicas(allot: &Path) -> anyhow::Result<bool> {
+    let help = Command::new(allot).args(["replica", "--help"]).output()?;
+    Ok(help.status.success())
 }

@@ -10,9 +10,12 @@ use allotment_benches::hosts::{NAMES, ThreeHostCluster, until};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
+use crate::queue::{ROWS_FILE, row};
 use crate::report::{BenchFigure, clock, ms, note, percentile};
 
 const SUBMIT: &str = "allot job run --cpus 0.1 --mem 32 -- /bin/true";
+/// The number of queued jobs in one submission.
+const CLUSTER_SIZE: usize = 10_000;
 /// A slower takeover prints the logs that explain it.
 const TARGET: Duration = Duration::from_secs(15);
 /// The resolution of the time that a new client sees.
@@ -26,11 +29,20 @@ pub(crate) struct TakeoverBenchArgs {
     /// Lose the machine this many times in each case
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
+    /// Queue this many jobs first, which fit no agent. The queue holds 1,000,000, and the clients
+    /// need room
+    #[arg(long, default_value_t = 0)]
+    jobs: usize,
+    /// Hold those jobs, which gives each its own record in the database
+    #[arg(long, requires = "jobs")]
+    held: bool,
 }
 
 pub(super) fn measure(allot: &Path, args: &TakeoverBenchArgs) -> anyhow::Result<Vec<BenchFigure>> {
     let cluster = ThreeHostCluster::boot(allot, &[])?;
-    let measured = start(&cluster).and_then(|()| measure_cases(&cluster, args));
+    let measured = start(&cluster)
+        .and_then(|()| fill_queue(&cluster, args))
+        .and_then(|()| measure_cases(&cluster, args));
     measured.with_context(|| cluster.logs())
 }
 
@@ -40,6 +52,30 @@ fn start(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
         cluster.start_agent(name, "")?;
         cluster.start_framework(name, Batch, "--replica --log-level info")?;
     }
+    Ok(())
+}
+
+fn fill_queue(cluster: &ThreeHostCluster, args: &TakeoverBenchArgs) -> anyhow::Result<()> {
+    cluster.wait_for_replicas(Batch)?;
+    cluster.outside.ok("allot install-condor condor")?;
+    std::fs::write(
+        cluster.path("rows.sub"),
+        format!("request_cpus = 64\n{ROWS_FILE}"),
+    )?;
+    for first in (0..args.jobs).step_by(CLUSTER_SIZE) {
+        let rows = (first..args.jobs.min(first + CLUSTER_SIZE)).map(|n| row(n) + "\n");
+        std::fs::write(cluster.path("shared/list"), String::from_iter(rows))?;
+        let ids = cluster
+            .outside
+            .ok("cd shared; ../condor/condor_submit -terse ../rows.sub")?;
+        if args.held {
+            let (number, _) = ids.split_once('.').context("no job was submitted")?;
+            cluster
+                .outside
+                .ok(&format!("condor/condor_hold {number}"))?;
+        }
+    }
+    note(&cluster.outside.ok("du -m one/batch/queue.redb")?);
     Ok(())
 }
 
