@@ -511,7 +511,7 @@ impl QueueCore {
             accounts,
             clusters,
             mut factories,
-            mut jobs,
+            jobs,
             ended,
             failures,
             remote,
@@ -527,7 +527,7 @@ impl QueueCore {
         for (id, stored) in clusters {
             let factory = factories.remove(&id);
             let n_materialized = factory.as_ref().map_or(stored.total, |f| f.next);
-            self.admit_cluster(id, stored.restore(), n_materialized, &mut jobs, &ended);
+            self.admit_cluster(id, stored.restore(), n_materialized, &jobs, &ended);
             if let Some(factory) = factory {
                 self.add_factory(id, factory);
             }
@@ -545,7 +545,7 @@ impl QueueCore {
         id: u32,
         mut cluster: JobCluster,
         n_materialized: u32,
-        changed: &mut BTreeMap<JobKey, StoredJob>,
+        changed: &BTreeMap<JobKey, StoredJob>,
         ended: &BTreeMap<JobKey, FinishedJobOutcome>,
     ) {
         let key = |proc| JobKey { cluster: id, proc };
@@ -576,8 +576,9 @@ impl QueueCore {
             let submitted = || self.as_submitted((id, &cluster), key.proc);
             let variant = variants.entry(cluster.variant(key.proc));
             let mut job = variant.or_insert_with(submitted).clone();
-            if let Some(stored) = changed.remove(&key) {
-                restore_job_state(&mut job, &stored);
+            // A record has over a kilobyte, and removing it would move its neighbours in the map.
+            if let Some(stored) = changed.get(&key) {
+                restore_job_state(&mut job, stored);
                 self.recompute_size((id, &cluster), key.proc, &mut job);
                 self.register_periodic_policies(id, job.edits.as_deref());
                 has_start_times |= self.register_start_times(id, job.edits.as_deref());

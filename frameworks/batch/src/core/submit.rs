@@ -188,7 +188,7 @@ impl QueueCore {
             id,
             cluster,
             n_materialized,
-            &mut BTreeMap::new(),
+            &BTreeMap::new(),
             &BTreeMap::new(),
         );
         self.autoclusters
