@@ -10,10 +10,13 @@ use allotment_benches::hosts::{NAMES, ThreeHostCluster, until};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use crate::queue::{ROWS_FILE, row};
+use crate::queue::row;
 use crate::report::{BenchFigure, clock, ms, note, percentile};
 
 const SUBMIT: &str = "allot job run --cpus 0.1 --mem 32 -- /bin/true";
+/// These jobs use no file of their submit machine, which would draw the leadership back to it.
+const ROWS_FILE: &str = "executable = /bin/echo\ntransfer_executable = false\nshould_transfer_files = no\n\
+                         request_cpus = 64\narguments = $(name) $(rest)\nqueue name, rest from list\n";
 /// The number of queued jobs in one submission.
 const CLUSTER_SIZE: usize = 10_000;
 /// A slower takeover prints the logs that explain it.
@@ -58,10 +61,7 @@ fn start(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
 fn fill_queue(cluster: &ThreeHostCluster, args: &TakeoverBenchArgs) -> anyhow::Result<()> {
     cluster.wait_for_replicas(Batch)?;
     cluster.outside.ok("allot install-condor condor")?;
-    std::fs::write(
-        cluster.path("rows.sub"),
-        format!("request_cpus = 64\n{ROWS_FILE}"),
-    )?;
+    std::fs::write(cluster.path("rows.sub"), ROWS_FILE)?;
     for first in (0..args.jobs).step_by(CLUSTER_SIZE) {
         let rows = (first..args.jobs.min(first + CLUSTER_SIZE)).map(|n| row(n) + "\n");
         std::fs::write(cluster.path("shared/list"), String::from_iter(rows))?;
