@@ -187,16 +187,16 @@ impl DataTree {
     pub(super) fn record_changes(&self, start: &Path) -> Result<bool, ReplicationError> {
         let mut has_changed = false;
         for path in self.files_below(start)? {
-            let absolute = self.root.join(&path);
-            let Some(current) = self.current(&path) else {
-                (self.record(&path, None)).map_err(ReplicationError::io("read", &absolute))?;
-                has_changed = true;
-                continue;
+            let is_current = |(recorded, current): (FileChecksum, FileChecksum)| {
+                recorded.sum.is_some()
+                    && recorded.has_stamp_of(&current)
+                    && recorded.is_same_file(&current)
             };
-            let is_current = |it: FileChecksum| {
-                it.sum.is_some() && it.has_stamp_of(&current) && it.is_same_file(&current)
-            };
-            if !self.recorded(&path).is_some_and(is_current) {
+            if !self
+                .recorded(&path)
+                .zip(self.current(&path))
+                .is_some_and(is_current)
+            {
                 has_changed |= self.check_file(&path, None)?;
             }
         }

@@ -310,6 +310,7 @@ fn damage_to_the_leader_reaches_no_copy_and_the_next_leader_repairs_it() {
                     })
                     .unwrap();
                 fs::remove_file(sick.path().join("files/once")).unwrap();
+                assert!(leader.log.mirror(&["files".into()]).is_err());
             }
         }
         // A returning follower has the lost file, and a backup has nothing.
