@@ -15,7 +15,7 @@ use crate::report::{BenchFigure, clock, ms, note, percentile};
 
 const SUBMIT: &str = "allot job run --cpus 0.1 --mem 32 -- /bin/true";
 /// These jobs use no file of their submit machine, which would draw the leadership back to it.
-const ROWS_FILE: &str = "executable = /bin/echo\ntransfer_executable = false\nshould_transfer_files = no\n\
+const ROWS_FILE: &str = "executable = /bin/echo\ntransfer_executable = false\nshould_transfer_files = yes\n\
                          request_cpus = 64\narguments = $(name) $(rest)\nqueue name, rest from list\n";
 /// The number of queued jobs in one submission.
 const CLUSTER_SIZE: usize = 10_000;
