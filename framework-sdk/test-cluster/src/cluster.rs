@@ -1,7 +1,9 @@
 //! The cluster's parts, and the loop that moves virtual time from one event to the next.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_allocator::{Allocator, Drf};
 use allotment_types::{AgentId, Timestamp};
 
 use crate::MasterConfig;
@@ -49,11 +51,20 @@ impl TestCluster {
 
     /// The same with your own timeouts. Settings for sockets, disks and security are ignored.
     pub fn with_master(seed: u64, config: MasterConfig) -> Self {
+        Self::with_allocator(seed, config, || Box::new(Drf::default()))
+    }
+
+    /// The same with your own allocator module or share policy. Each leader calls `module` once.
+    pub fn with_allocator(
+        seed: u64,
+        config: MasterConfig,
+        module: impl Fn() -> Box<dyn Allocator> + Send + Sync + 'static,
+    ) -> Self {
         let network = VirtualNetwork::new(seed);
         Self {
             seed,
             started_at: network.now,
-            master: VirtualMaster::new(config, network.now),
+            master: VirtualMaster::new(config, Arc::new(module), network.now),
             network,
             agents: Vec::new(),
             processes: Vec::new(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use allotment_allocator::Drf;
+use allotment_allocator::ModuleConstructor;
 use allotment_master::core::registry::MasterRegistry;
 use allotment_master::core::{
     CoreConfig, CoreRequestId, DetectionConfig, MasterCore, MasterEffect, MasterInput, MasterReply,
@@ -18,9 +18,9 @@ use crate::network::{VirtualConnection, VirtualNetwork, VirtualPacket, VirtualPe
 /// A full check costs as much as many steps, and a broken invariant stays broken.
 const STEPS_PER_CHECK: u32 = 32;
 
-#[derive(Debug)]
 pub(crate) struct VirtualMaster {
     config: MasterConfig,
+    module: ModuleConstructor,
     registry: MasterRegistry,
     /// `None` during a failover.
     core: Option<MasterCore>,
@@ -31,10 +31,18 @@ pub(crate) struct VirtualMaster {
     n_unchecked: u32,
 }
 
+impl std::fmt::Debug for VirtualMaster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut master = f.debug_struct("VirtualMaster");
+        master.field("core", &self.core).finish_non_exhaustive()
+    }
+}
+
 impl VirtualMaster {
-    pub(crate) fn new(config: MasterConfig, now: Timestamp) -> Self {
+    pub(crate) fn new(config: MasterConfig, module: ModuleConstructor, now: Timestamp) -> Self {
         let mut master = Self {
             config,
+            module,
             registry: MasterRegistry::default(),
             core: None,
             starts_at: now,
@@ -78,7 +86,7 @@ impl VirtualMaster {
             preempt_after: settings.preempt_after,
             network: settings.network.clone(),
         };
-        let allocator = Box::new(Drf::default());
+        let allocator = (self.module)();
         self.core = Some(MasterCore::new(
             config,
             now,
