@@ -7,6 +7,7 @@
 //! - [`random`]: random numbers that replay from a seed.
 //! - [`resources`]: the resources of agents and tasks, in exact fixed point.
 //! - [`role`]: the names that allocations are made to.
+//! - [`share`]: dominant shares as exact ratios.
 //! - [`lock`]: the lock on a component's directory.
 //! - [`text`]: decodes text files in the encodings that editors save.
 //! - [`time`]: instants as plain numbers, so that a test can use any time.
@@ -25,6 +26,7 @@ pub mod random;
 pub mod resources;
 pub mod role;
 mod serialization;
+pub mod share;
 pub mod shell;
 pub mod text;
 pub mod time;

@@ -3,11 +3,11 @@
 //! Ghodsi et al., NSDI 2011, made hierarchical and weighted as in Mesos (`sorter/drf`).
 //! `docs/design/allocation.md` says what is decided and in which order.
 
-use crate::AllocatorSettings;
 use crate::engine::{
     AllocationPhase, AllocationPolicy, AllocatorEngine, AllocatorState, ChildFilter, SlabSlot,
     WalkControl,
 };
+use crate::{AllocatorSettings, SharePolicy};
 
 /// The default module.
 pub type Drf = AllocatorEngine<DrfPolicy>;
@@ -24,6 +24,17 @@ impl Drf {
     pub fn new(settings: AllocatorSettings) -> Self {
         Self::with_policy(settings, DrfPolicy)
     }
+
+    /// The same module with another order. Each round then takes time in proportion to the number
+    /// of roles and frameworks, because any of their ranks may have changed.
+    pub fn with_share_policy(
+        settings: AllocatorSettings,
+        policy: impl SharePolicy + 'static,
+    ) -> Self {
+        let mut module = Self::new(settings);
+        module.set_share_policy(Box::new(policy));
+        module
+    }
 }
 
 impl Default for Drf {
@@ -33,6 +44,8 @@ impl Default for Drf {
 }
 
 impl AllocationPolicy for DrfPolicy {
+    const FOLLOWS_SHARES: bool = true;
+
     fn order(
         &mut self,
         state: &AllocatorState,

@@ -7,6 +7,7 @@
 //! framework in one role (a shared volume may be allocated to any number of them). As in Mesos,
 //! *allocated* covers both offered and used resources; the master distinguishes the two.
 //!
+//! - [`SharePolicy`]: the order of roles and frameworks, which is the easiest part to replace.
 //! - [`Around`]: wraps another module and overrides some of its methods.
 //! - [`spec`]: the inputs and outputs of a module.
 //! - [`config`]: the settings of the built-in modules.
@@ -29,6 +30,7 @@ pub mod explain;
 pub mod modules;
 mod planning;
 pub mod random;
+mod share_policy;
 pub mod spec;
 mod wrapper;
 
@@ -56,6 +58,7 @@ pub use explain::{
 pub use modules::{ModuleConstructor, ModuleError, Modules};
 pub use planning::{PlanSettings, Restrictions};
 pub use random::RandomSorter;
+pub use share_policy::{Contender, ContenderId, DominantShare, ServiceRank, SharePolicy};
 pub use spec::*;
 pub use wrapper::Around;
 
@@ -163,6 +166,15 @@ pub trait Allocator: fmt::Debug + Send {
     fn plan_settings(&self) -> Option<PlanSettings> {
         None
     }
+
+    /// The order in which the planner divides contended room, together with [`Self::weight`]. With
+    /// `None` the planner leaves free room to [`Self::allocate`], and reserves by dominant share.
+    fn share_policy(&self) -> Option<&dyn SharePolicy> {
+        None
+    }
+
+    /// Brings the history of the share policy up to `now`. The master calls it before it plans.
+    fn advance_share_policy(&mut self, _now: Timestamp) {}
 
     /// Replaces the restrictions on what later rounds may offer.
     fn restrict(&mut self, _restrictions: &Restrictions) {}

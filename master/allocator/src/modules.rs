@@ -1,10 +1,11 @@
 //! The modules by name, each with its own configuration.
 //!
-//! A program that links a module of its own adds it here, and its name works wherever `drf` does.
+//! A program that links a module of its own calls [`register`] or [`register_policy`], and the name
+//! then works wherever `drf` does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use allotment_types::{FaultDomain, Fixed, ResourceName};
@@ -13,6 +14,7 @@ use serde_json::Value;
 
 use crate::{
     Allocator, AllocatorSettings, Amounts, BestFit, CommonSettings, Drf, Placement, RandomSorter,
+    SharePolicy,
 };
 
 /// Creates an empty module. Called each time a master starts leading.
@@ -26,6 +28,26 @@ pub type Factory = fn(&Value) -> Result<ModuleConstructor, ModuleError>;
 
 /// The name of the default module.
 pub const DEFAULT: &str = "drf";
+
+/// The modules that this program has linked in addition to the built-in ones.
+static REGISTERED: RwLock<BTreeMap<String, Factory>> = RwLock::new(BTreeMap::new());
+
+/// Adds a module to every later [`Modules::default`] of this process, and so to its masters,
+/// scenarios and replays. Call it at the start of `main`.
+pub fn register(name: &str, factory: Factory) {
+    let mut registered = REGISTERED.write().unwrap_or_else(PoisonError::into_inner);
+    registered.insert(name.to_owned(), factory);
+}
+
+/// Registers the default module with another share policy. It takes the settings of `drf`.
+pub fn register_policy<Policy: SharePolicy + Default + 'static>(name: &str) {
+    register(name, |config| {
+        let settings = settings(config)?;
+        Ok(Arc::new(move || {
+            Box::new(Drf::with_share_policy(settings.clone(), Policy::default()))
+        }))
+    });
+}
 
 /// The reason why a module could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +79,7 @@ impl fmt::Debug for Modules {
 }
 
 impl Default for Modules {
-    /// The built-in modules: `drf`, `random`, `best-fit`.
+    /// The built-in modules `drf`, `random` and `best-fit`, and the [registered](register) ones.
     fn default() -> Self {
         let mut modules = Self(BTreeMap::new());
         modules.add(DEFAULT, |config| {
@@ -74,6 +96,8 @@ impl Default for Modules {
             let settings = settings(config)?;
             Ok(Arc::new(move || Box::new(BestFit::new(settings.clone()))))
         });
+        let registered = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
+        modules.0.extend(registered.clone());
         modules
     }
 }

@@ -8,7 +8,7 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 use crate::{
     AccumulationProgress, AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand,
     FrameworkSpec, Grant, Hole, PendingTasks, PlanSettings, Quota, Recovery, Restrictions,
-    RoleReport, Round, RoundProgress, Share, Unavailability, Unoffered,
+    RoleReport, Round, RoundProgress, Share, SharePolicy, Unavailability, Unoffered,
 };
 
 /// Declares [`Around`], whose methods mirror [`Allocator`] and delegate to the inner module, and
@@ -112,6 +112,8 @@ around! {
     tell grant(agent: &AgentId, grant: &Grant) -> bool;
     ask plan_settings() -> Option<PlanSettings>;
     ask may_offer(framework: &FrameworkId, role: &Role, agent: &AgentId) -> bool;
+    ask share_policy() -> Option<&dyn SharePolicy>;
+    tell advance_share_policy(now: Timestamp);
     tell pause();
     tell resume();
     tell allocate(now: Timestamp) -> Round;

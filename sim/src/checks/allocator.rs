@@ -5,9 +5,10 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_allocator::{
-    AccumulationProgress, AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand,
-    FrameworkSpec, Grant, Hole, PendingTasks, PlanSettings, Quota, Recovery, Restrictions,
-    RoleReport, Round, RoundProgress, Share, Unavailability, Unoffered,
+    AccumulationProgress, AgentReport, AgentSpec, Allocator, Amounts, Contender, ConvertError,
+    Demand, DominantShare, FrameworkSpec, Grant, Hole, PendingTasks, PlanSettings, Quota, Recovery,
+    Restrictions, RoleReport, Round, RoundProgress, ServiceRank, Share, SharePolicy,
+    Unavailability, Unoffered,
 };
 use allotment_master::MasterConfig;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
@@ -79,7 +80,24 @@ impl InstrumentedAllocator {
     }
 }
 
+impl SharePolicy for InstrumentedAllocator {
+    fn rank(&self, contender: &Contender<'_>) -> ServiceRank {
+        self.module()
+            .share_policy()
+            .unwrap_or(&DominantShare)
+            .rank(contender)
+    }
+}
+
 impl Allocator for InstrumentedAllocator {
+    fn share_policy(&self) -> Option<&dyn SharePolicy> {
+        self.module().share_policy().is_some().then_some(self)
+    }
+
+    fn advance_share_policy(&mut self, now: Timestamp) {
+        self.module().advance_share_policy(now);
+    }
+
     fn add_framework(&mut self, framework: &FrameworkId, spec: FrameworkSpec) {
         self.module().add_framework(framework, spec);
     }

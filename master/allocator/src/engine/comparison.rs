@@ -3,11 +3,13 @@
 use std::cmp::Ordering;
 
 use super::order::{LEAF, ServiceLevel};
+use super::ranking::ranker;
 use super::roles::WEIGHT_DEFAULT;
 use super::sizes::TaskSizeInfo;
 use super::slab::SlabSlot;
 use super::state::AllocatorState;
 use super::sums::{ScalarSums, Scalars, ShareRatio};
+use crate::{ContenderId, ServiceRank};
 
 /// The entity that competes for a client at the point where two clients' paths diverge.
 #[derive(Debug, Clone, Copy)]
@@ -58,32 +60,40 @@ impl AllocatorState {
         }
     }
 
-    fn share_of(&self, side: CompetingSide) -> ShareRatio {
-        let (held, _, weight) = self.sums_of(side);
-        held.dominant(&self.totals, weight)
+    /// The rank that a side has with this allocation.
+    fn rank_with(&self, side: CompetingSide, held: &ScalarSums) -> ServiceRank {
+        let id = || match side {
+            CompetingSide::Client(client) => self.contender_id(&self.clients[client]),
+            CompetingSide::Own(role) => ContenderId::OwnFrameworks(self.roles.node(role).path()),
+            CompetingSide::Role(role) => ContenderId::Role(self.roles.node(role).path()),
+        };
+        ranker!(self).rank(&id, held, self.sums_of(side).2)
     }
 
-    /// The share that the client's side would have with its accumulations and `more` added.
-    fn share_with_accumulating(
+    fn rank_of(&self, side: CompetingSide) -> ServiceRank {
+        self.rank_with(side, self.sums_of(side).0)
+    }
+
+    /// The rank that the client's side would have with its accumulations and `more` added.
+    fn rank_with_accumulating(
         &self,
         client: SlabSlot,
         side: CompetingSide,
         more: &Scalars,
-    ) -> ShareRatio {
-        let (held, accumulating, weight) = self.sums_of(side);
-        let earlier = self.accumulating_after_reviewed(client).map(|later| {
-            let mut earlier = accumulating.clone();
-            earlier.subtract(later.as_scalars());
-            earlier
-        });
-        let accumulating = earlier.as_ref().unwrap_or(accumulating);
-        let parts = [held.as_scalars(), accumulating.as_scalars(), more];
-        ShareRatio::dominant_of(parts, &self.totals, weight)
+    ) -> ServiceRank {
+        let (held, accumulating, _) = self.sums_of(side);
+        let mut sum = accumulating.clone();
+        if let Some(later) = self.accumulating_after_reviewed(client) {
+            sum.subtract(later.as_scalars());
+        }
+        sum.add(held.as_scalars());
+        sum.add(more);
+        self.rank_with(side, &sum)
     }
 
     pub(crate) fn has_smaller_share(&self, client: SlabSlot, other: SlabSlot) -> bool {
         let (client_side, rival) = self.competing_sides(client, other);
-        self.share_of(client_side) < self.share_of(rival)
+        self.rank_of(client_side) < self.rank_of(rival)
     }
 
     /// Orders two clients as the role tree does.
@@ -102,9 +112,9 @@ impl AllocatorState {
             }
             CompetingSide::Own(role) => {
                 let node = self.roles.node(role);
-                (node.leaf_service_level(&self.totals), LEAF)
+                (node.leaf_service_level(ranker!(self)), LEAF)
             }
-            CompetingSide::Role(role) => self.roles.node(role).sort_key(&self.totals),
+            CompetingSide::Role(role) => self.roles.node(role).sort_key(ranker!(self)),
         }
     }
 
@@ -117,16 +127,16 @@ impl AllocatorState {
         size: &TaskSizeInfo,
     ) -> bool {
         let (client_side, rival) = self.competing_sides(client, other);
-        let rival = self.share_of(rival);
-        let with = |more| self.share_with_accumulating(client, client_side, more);
-        self.share_of(client_side) < rival
-            && (with(&size.scalars) <= rival || with(&[]) == ShareRatio::ZERO)
+        let rival = self.rank_of(rival);
+        let with = |more| self.rank_with_accumulating(client, client_side, more);
+        self.rank_of(client_side) < rival
+            && (with(&size.scalars) <= rival || with(&[]).share == ShareRatio::ZERO)
     }
 
     /// Orders two clients by share, including their accumulations.
     pub(crate) fn compare_with_accumulating(&self, left: SlabSlot, right: SlabSlot) -> Ordering {
         let (l, r) = self.competing_sides(left, right);
-        let share = |client, side| self.share_with_accumulating(client, side, &[]);
+        let share = |client, side| self.rank_with_accumulating(client, side, &[]);
         let order = share(left, l).cmp(&share(right, r));
         order.then_with(|| self.compare_clients(left, right))
     }

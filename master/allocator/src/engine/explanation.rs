@@ -13,6 +13,7 @@ use super::eligibility::{
 };
 use super::order::ChildFilter;
 use super::policy::AllocationPolicy;
+use super::ranking::ranker;
 use super::roles::{ROOT, WalkControl};
 use super::slab::SlabSlot;
 use super::state::AllocatorState;
@@ -222,15 +223,11 @@ impl AllocatorState {
         }
         // Clients in the same role are compared by their own shares, others by their roles' shares.
         let (share, their_share) = if other.role == candidate.client.role {
-            let share =
-                |client: &super::clients::AllocatorClient| client.held.dominant(&self.totals, 1);
-            (share(candidate.client).share(), share(other).share())
+            let share = |client: &super::clients::AllocatorClient| client.held.share(&self.totals);
+            (share(candidate.client), share(other))
         } else {
-            let share = |role: SlabSlot| self.roles.node(role).held.dominant(&self.totals, 1);
-            (
-                share(candidate.client.role).share(),
-                share(other.role).share(),
-            )
+            let share = |role: SlabSlot| self.roles.node(role).held.share(&self.totals);
+            (share(candidate.client.role), share(other.role))
         };
         Unoffered::Behind {
             agent,
@@ -410,7 +407,7 @@ impl AllocatorState {
     pub(crate) fn report_role(&self, role: &Role) -> Option<RoleReport> {
         let slot = self.roles.find(role)?;
         let node = self.roles.node(slot);
-        let sort_key = node.sort_key(&self.totals);
+        let sort_key = node.sort_key(ranker!(self));
         let mut before: Vec<_> = self
             .roles
             .nodes
@@ -421,7 +418,7 @@ impl AllocatorState {
                     && other.parent == node.parent
                     && other.n_active_clients() > 0
             })
-            .map(|(_, other)| (other.sort_key(&self.totals), other))
+            .map(|(_, other)| (other.sort_key(ranker!(self)), other))
             .filter(|(other, _)| *other < sort_key)
             .collect();
         before.sort_by_key(|(sort_key, _)| *sort_key);
@@ -454,7 +451,7 @@ impl AllocatorState {
             rooms: self.limit_usages(slot),
             before: named
                 .filter_map(|(_, other)| {
-                    let share = other.held.dominant(&self.totals, 1).share();
+                    let share = other.held.share(&self.totals);
                     Some((other.role.clone()?, share))
                 })
                 .collect(),
@@ -485,7 +482,7 @@ impl AllocatorState {
         };
         ClientReport {
             framework: framework.id.clone(),
-            share: client.held.dominant(&self.totals, 1).share(),
+            share: client.held.share(&self.totals),
             count: client
                 .subscription
                 .as_ref()

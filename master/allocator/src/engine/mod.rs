@@ -48,6 +48,7 @@ mod placement;
 mod policy;
 mod progress;
 mod quota;
+mod ranking;
 mod ranks;
 mod restrictions;
 mod roles;
@@ -66,7 +67,8 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 use crate::{
     Accumulation, AccumulationProgress, AgentReport, AgentSpec, Allocator, AllocatorSettings,
     Amounts, ConvertError, Demand, FrameworkSpec, Grant, PendingTasks, PlanSettings, Quota,
-    Recovery, Restrictions, RoleReport, Round, RoundProgress, Share, Unavailability, Unoffered,
+    Recovery, Restrictions, RoleReport, Round, RoundProgress, Share, SharePolicy, Unavailability,
+    Unoffered,
 };
 
 pub(crate) use eligibility::AllocationPhase;
@@ -91,6 +93,10 @@ impl<P> AllocatorEngine<P> {
             state: AllocatorState::new(settings),
             policy,
         }
+    }
+
+    pub(crate) fn set_share_policy(&mut self, policy: Box<dyn SharePolicy>) {
+        self.state.custom_policy = Some(ranking::CustomPolicy::new(policy));
     }
 }
 
@@ -195,6 +201,14 @@ impl<P: AllocationPolicy> Allocator for AllocatorEngine<P> {
         })
     }
 
+    fn share_policy(&self) -> Option<&dyn SharePolicy> {
+        P::FOLLOWS_SHARES.then(|| self.state.share_policy())
+    }
+
+    fn advance_share_policy(&mut self, now: Timestamp) {
+        self.state.record_allocations(now);
+    }
+
     fn restrict(&mut self, restrictions: &Restrictions) {
         self.state.restrict(restrictions);
     }
@@ -216,7 +230,10 @@ impl<P: AllocationPolicy> Allocator for AllocatorEngine<P> {
     }
 
     fn allocate(&mut self, now: Timestamp) -> Round {
-        self.state.allocate(now, &mut self.policy)
+        self.state.record_allocations(now);
+        let round = self.state.allocate(now, &mut self.policy);
+        self.state.note_allocations();
+        round
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {

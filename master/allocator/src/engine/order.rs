@@ -7,7 +7,7 @@ use allotment_types::Role;
 
 use super::ranks::NameRank;
 use super::slab::SlabSlot;
-use super::sums::ShareRatio;
+use crate::ServiceRank;
 
 /// The name of the virtual leaf, which represents a role's own clients among its child roles.
 pub(crate) const LEAF: &str = ".";
@@ -21,11 +21,11 @@ pub(crate) fn name(role: &Role) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
 
-/// How much a client or role has received. The lowest share is served first, then the lowest grant
-/// count.
+/// How much a client or role has received. The share policy's lowest rank is served first, then
+/// the lowest grant count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ServiceLevel {
-    pub(crate) share: ShareRatio,
+    pub(crate) rank: ServiceRank,
     pub(crate) count: u64,
 }
 
@@ -280,12 +280,16 @@ impl<'a> Iterator for SiblingIter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::sums::ShareRatio;
 
     fn place(rank: NameRank, share: u128, count: u64) -> ChildPosition {
         let share = ShareRatio::new(share, 10, 1);
         ChildPosition {
             key: SiblingKey {
-                service_level: ServiceLevel { share, count },
+                service_level: ServiceLevel {
+                    rank: ServiceRank { score: 0.0, share },
+                    count,
+                },
                 rank,
                 slot: 0,
             },

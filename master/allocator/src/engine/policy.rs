@@ -14,6 +14,9 @@ use super::state::AllocatorState;
 
 /// Decides the order of clients. The shared eligibility rules decide what each may be granted.
 pub(crate) trait AllocationPolicy: fmt::Debug + Send + Sized {
+    /// Whether the order is that of the share policy.
+    const FOLLOWS_SHARES: bool = false;
+
     /// Visits the active clients in the order in which they may be offered the agent, until `visit`
     /// returns a stop. `visit` receives the client and its role.
     fn order(

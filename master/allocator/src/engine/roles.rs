@@ -14,9 +14,11 @@ use super::order::{
     SortedKeys, name,
 };
 use super::quota::NodeQuota;
+use super::ranking::Ranker;
 use super::ranks::{NameRank, rank_between, spread_ranks};
 use super::slab::{Slab, SlabSlot};
-use super::sums::{ClusterTotals, ResourceKind, ScalarSums, Scalars};
+use super::sums::{ResourceKind, ScalarSums, Scalars};
+use crate::ContenderId;
 
 /// The default weight of a role, in thousandths.
 pub(crate) const WEIGHT_DEFAULT: u64 = 1000;
@@ -78,6 +80,11 @@ pub(crate) struct RoleNode {
 }
 
 impl RoleNode {
+    /// Its role. The root has none, and never competes.
+    pub(super) fn path(&self) -> Role {
+        self.role.clone().unwrap_or_else(Role::star)
+    }
+
     pub(crate) fn weight(&self) -> u64 {
         self.weight.unwrap_or(WEIGHT_DEFAULT)
     }
@@ -101,25 +108,33 @@ impl RoleNode {
     }
 
     /// The subtree's current share and grant count.
-    fn service_level(&self, totals: &ClusterTotals) -> ServiceLevel {
+    fn service_level(&self, ranker: &Ranker<'_>) -> ServiceLevel {
         ServiceLevel {
-            share: self.held.dominant(totals, self.weight()),
+            rank: ranker.rank(
+                &|| ContenderId::Role(self.path()),
+                &self.held,
+                self.weight(),
+            ),
             count: self.n_grants,
         }
     }
 
     /// The current share and grant count of the role's own clients.
-    pub(crate) fn leaf_service_level(&self, totals: &ClusterTotals) -> ServiceLevel {
+    pub(crate) fn leaf_service_level(&self, ranker: &Ranker<'_>) -> ServiceLevel {
         ServiceLevel {
-            share: self.own_held.dominant(totals, WEIGHT_DEFAULT),
+            rank: ranker.rank(
+                &|| ContenderId::OwnFrameworks(self.path()),
+                &self.own_held,
+                WEIGHT_DEFAULT,
+            ),
             count: self.own_grants,
         }
     }
 
     /// The node's current sort key among its siblings.
-    pub(crate) fn sort_key(&self, totals: &ClusterTotals) -> (ServiceLevel, &str) {
+    pub(crate) fn sort_key(&self, ranker: &Ranker<'_>) -> (ServiceLevel, &str) {
         (
-            self.service_level(totals),
+            self.service_level(ranker),
             self.role.as_ref().map_or("", name),
         )
     }
@@ -415,45 +430,45 @@ impl RoleTree {
     }
 
     /// Updates the position of the role and its ancestors.
-    pub(crate) fn reposition_path(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
+    pub(crate) fn reposition_path(&mut self, slot: SlabSlot, ranker: &Ranker<'_>) {
         if slot == ROOT {
             return;
         }
-        self.reposition_leaf(slot, totals);
+        self.reposition_leaf(slot, ranker);
         let mut at = slot;
         while at != ROOT {
-            self.reposition_node(at, totals);
+            self.reposition_node(at, ranker);
             at = self.nodes[at].parent;
         }
     }
 
-    fn reposition_leaf(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
+    fn reposition_leaf(&mut self, slot: SlabSlot, ranker: &Ranker<'_>) {
         let node = &self.nodes[slot];
         let (was_active, is_active) = (node.leaf_position.is_some(), node.n_own_active_clients > 0);
         if was_active == is_active && (!is_active || node.children.only_child().is_some()) {
             return;
         }
         if is_active && !was_active {
-            self.refresh_only_child(slot, totals);
+            self.refresh_only_child(slot, ranker);
         }
-        self.replace_leaf(slot, totals);
+        self.replace_leaf(slot, ranker);
     }
 
-    fn replace_leaf(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
-        let leaf = self.compute_leaf_position(slot, totals);
+    fn replace_leaf(&mut self, slot: SlabSlot, ranker: &Ranker<'_>) {
+        let leaf = self.compute_leaf_position(slot, ranker);
         let node = &mut self.nodes[slot];
         node.children
             .replace(node.leaf_position.as_ref(), leaf.as_ref());
         node.leaf_position = leaf;
     }
 
-    fn reposition_node(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
+    fn reposition_node(&mut self, slot: SlabSlot, ranker: &Ranker<'_>) {
         let node = &self.nodes[slot];
         let parent = node.parent;
         let is_active = node.n_active_clients > 0;
         match &node.position {
             None if !is_active => return,
-            None => self.refresh_only_child(parent, totals),
+            None => self.refresh_only_child(parent, ranker),
             Some(position) => {
                 let alone = self.nodes[parent].children.only_child().is_some();
                 if is_active
@@ -464,11 +479,11 @@ impl RoleTree {
                 }
             }
         }
-        self.replace_node(slot, totals);
+        self.replace_node(slot, ranker);
     }
 
-    fn replace_node(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
-        let new = self.compute_position(slot, totals);
+    fn replace_node(&mut self, slot: SlabSlot, ranker: &Ranker<'_>) {
+        let new = self.compute_position(slot, ranker);
         let old = std::mem::replace(&mut self.nodes[slot].position, new);
         let parent = self.nodes[slot].parent;
         let siblings = &mut self.nodes[parent].children;
@@ -477,11 +492,11 @@ impl RoleTree {
 
     /// Updates an only child's position before it gets a sibling. The position is not maintained
     /// while it is alone.
-    fn refresh_only_child(&mut self, parent: SlabSlot, totals: &ClusterTotals) {
+    fn refresh_only_child(&mut self, parent: SlabSlot, ranker: &Ranker<'_>) {
         let only_child = self.nodes[parent].children.only_child();
         match only_child.map(|key| (key.is_leaf(), key.slot)) {
-            Some((true, _)) => self.replace_leaf(parent, totals),
-            Some((false, slot)) => self.replace_node(slot, totals),
+            Some((true, _)) => self.replace_leaf(parent, ranker),
+            Some((false, slot)) => self.replace_node(slot, ranker),
             None => {}
         }
     }
@@ -491,15 +506,11 @@ impl RoleTree {
         self.nodes[slot].clients.only().map(|key| key.slot)
     }
 
-    fn compute_leaf_position(
-        &self,
-        slot: SlabSlot,
-        totals: &ClusterTotals,
-    ) -> Option<ChildPosition> {
+    fn compute_leaf_position(&self, slot: SlabSlot, ranker: &Ranker<'_>) -> Option<ChildPosition> {
         let node = &self.nodes[slot];
         (node.n_own_active_clients > 0).then(|| ChildPosition {
             key: SiblingKey {
-                service_level: node.leaf_service_level(totals),
+                service_level: node.leaf_service_level(ranker),
                 rank: LEAF_RANK,
                 slot,
             },
@@ -509,7 +520,7 @@ impl RoleTree {
         })
     }
 
-    fn compute_position(&self, slot: SlabSlot, totals: &ClusterTotals) -> Option<ChildPosition> {
+    fn compute_position(&self, slot: SlabSlot, ranker: &Ranker<'_>) -> Option<ChildPosition> {
         let node = &self.nodes[slot];
         if node.n_active_clients == 0 {
             return None;
@@ -517,7 +528,7 @@ impl RoleTree {
         let (has_unmet_guarantee, at_limit) = node.flags();
         Some(ChildPosition {
             key: SiblingKey {
-                service_level: node.service_level(totals),
+                service_level: node.service_level(ranker),
                 rank: node.rank,
                 slot,
             },
@@ -537,7 +548,7 @@ impl RoleTree {
     pub(crate) fn rebuild(
         &mut self,
         mut clients: BTreeMap<SlabSlot, Vec<SiblingKey>>,
-        totals: &ClusterTotals,
+        ranker: &Ranker<'_>,
     ) {
         let mut by_depth: Vec<(u32, SlabSlot)> = self
             .nodes
@@ -551,7 +562,7 @@ impl RoleTree {
             let leaf = if slot == ROOT {
                 None
             } else {
-                self.compute_leaf_position(slot, totals)
+                self.compute_leaf_position(slot, ranker)
             };
             below.extend(leaf);
             let node = &mut self.nodes[slot];
@@ -561,7 +572,7 @@ impl RoleTree {
             if slot == ROOT {
                 continue;
             }
-            let position = self.compute_position(slot, totals);
+            let position = self.compute_position(slot, ranker);
             let node = &mut self.nodes[slot];
             node.position = position;
             if let Some(position) = position {

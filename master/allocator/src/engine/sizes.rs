@@ -10,9 +10,7 @@ use super::bundle::InternedBundle;
 use super::clients::ClientSubscription;
 use super::slab::SlabSlot;
 use super::state::AllocatorState;
-use super::sums::{
-    ClusterTotals, ResourceKind, ResourceKinds, Scalars, ShareRatio, contains_amounts,
-};
+use super::sums::{ClusterTotals, ResourceKind, ResourceKinds, Scalars, contains_amounts};
 use crate::{Amounts, PendingTasks};
 
 /// The maximum number of ended task sizes remembered per client.
@@ -87,8 +85,7 @@ impl InferredSizes {
             let mut declined_bundles = declined_bundles.iter().filter(|(_, until)| now < *until);
             !declined_bundles.any(|(bundle, _)| contains_amounts(bundle.scalars(), &size.scalars))
         };
-        let share =
-            |size: &&SharedTaskSize| ShareRatio::dominant_of([&size.scalars, &[], &[]], totals, 1);
+        let share = |size: &&SharedTaskSize| totals.dominant(&size.scalars, 1);
         self.ended.iter().filter(too_large).min_by_key(share)
     }
 }

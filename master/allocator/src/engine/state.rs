@@ -15,6 +15,7 @@ use super::changes::PendingChanges;
 use super::clients::{AllocatorClient, AllocatorFramework, ClientSubscription, to_minimum_request};
 use super::filters::FilterExpiries;
 use super::order::{ServiceLevel, SiblingKey};
+use super::ranking::{CustomPolicy, ranker};
 use super::ranks::{rank_between, spread_ranks};
 use super::roles::{MinimumRequest, RoleTree, WEIGHT_DEFAULT};
 use super::slab::{Slab, SlabSlot};
@@ -31,8 +32,9 @@ pub(crate) struct AllocatorState {
     pub(crate) totals: ClusterTotals,
     /// Unreserved and free on active agents.
     pub(crate) available: ScalarSums,
-    /// Whether the cluster totals changed, which invalidates every share.
-    shares_stale: bool,
+    pub(crate) custom_policy: Option<CustomPolicy>,
+    /// Whether the cluster totals or a policy's history changed, which invalidates every rank.
+    pub(super) shares_stale: bool,
     /// Whether a framework got no distinct rank because there was no gap between its neighbours.
     needs_reranking: bool,
     pub(crate) frameworks: Slab<AllocatorFramework>,
@@ -87,6 +89,7 @@ impl AllocatorState {
             totals: ClusterTotals::new(excluded),
             bundles,
             available: ScalarSums::default(),
+            custom_policy: None,
             shares_stale: false,
             needs_reranking: false,
             frameworks: Slab::default(),
@@ -237,7 +240,7 @@ impl AllocatorState {
     pub(crate) fn service_level(&self, client: &AllocatorClient) -> ServiceLevel {
         let subscription = client.subscription.as_ref();
         ServiceLevel {
-            share: client.held.dominant(&self.totals, WEIGHT_DEFAULT),
+            rank: ranker!(self).rank(&|| self.contender_id(client), &client.held, WEIGHT_DEFAULT),
             count: subscription.map_or(0, |subscription| subscription.n_grants),
         }
     }
@@ -311,7 +314,7 @@ impl AllocatorState {
     /// Updates the position of a role and its ancestors.
     pub(crate) fn reposition_role(&mut self, role: SlabSlot) {
         if !self.is_stale() {
-            self.roles.reposition_path(role, &self.totals);
+            self.roles.reposition_path(role, ranker!(self));
         }
     }
 
@@ -336,7 +339,7 @@ impl AllocatorState {
             client.sort_key = Some(key);
             by_role.entry(client.role).or_default().push(key);
         }
-        self.roles.rebuild(by_role, &self.totals);
+        self.roles.rebuild(by_role, ranker!(self));
     }
 }
 

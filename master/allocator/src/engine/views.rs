@@ -14,7 +14,7 @@ impl AllocatorState {
             .roles
             .find(role)
             .map(|slot| &self.roles.node(slot).held);
-        held.unwrap_or(&nothing).dominant(&self.totals, 1).share()
+        held.unwrap_or(&nothing).share(&self.totals)
     }
 
     pub(crate) fn framework_share(&self, framework: &FrameworkId) -> Share {
@@ -24,7 +24,7 @@ impl AllocatorState {
                 sum.add(self.clients[client].held.as_scalars());
             }
         }
-        sum.dominant(&self.totals, 1).share()
+        sum.share(&self.totals)
     }
 
     pub(crate) fn weight(&self, role: &Role) -> u64 {
