@@ -36,6 +36,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "allot/v1/replication.proto",
         "allot/v1/provisioning.proto",
         "allot/v1/volumes.proto",
+        "allot/v2/plan.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed=proto/{file}");
@@ -170,6 +171,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // With the leading dot, the path also covers nested types.
         config = config.type_attribute(format!(".allot.v1.{name}"), "#[non_exhaustive]");
     }
+    config = config.type_attribute(".allot.v2", "#[non_exhaustive]");
     // The spec is for programs that request it. Users see the fields derived from it.
     config = config
         .boxed(".allot.v1.JobView.spec")

@@ -28,15 +28,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use allotment_proto::policy::DELAY_PREFIX;
+pub use allotment_proto::plan::UserStanding;
+use allotment_proto::plan::{DemandEntry, DemandShape, RoleDemand, V1_ENTRIES_MAX};
 pub use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_proto::{allot, convert};
 use allotment_types::{AgentId, Ranges, ResourceName, Resources, Role, TaskId, Timestamp};
 
 use crate::{Call, Extras, Pending};
 
-/// The most entries that the master accepts for one role.
-pub const ENTRIES_MAX: usize = 100;
+/// The number of entries that every master accepts for one role. See [`crate::Plan::entries_max`].
+pub const ENTRIES_MAX: usize = V1_ENTRIES_MAX;
 /// The preemption priority of tasks that a person or other tasks wait for, such as `allot run` and
 /// Spark drivers. Batch jobs stay below it.
 pub const PRIORITY_INTERACTIVE: i32 = 1000;
@@ -73,6 +74,14 @@ pub struct Waiting {
     /// The units cannot start before this time, as during a restart backoff. The master keeps the room
     /// of the entry's ended [`RunTime::Unlimited`] tasks, and lends it to tasks that end by then.
     pub not_before: Option<Timestamp>,
+    /// The place of each unit in the framework's order, if the units of several entries alternate.
+    /// Further units have the last one.
+    pub places: Vec<u32>,
+    /// The statement leaves out work, or its order, behind the [`Self::ahead`] units. Once those have
+    /// room, the master waits for the next statement before it divides the rest.
+    pub has_sequel: bool,
+    /// The standing of the entry's user, if the framework shares among users.
+    pub user: Option<UserStanding>,
 }
 
 /// One kind of task in a unit.
@@ -113,25 +122,36 @@ impl Waiting {
         }
     }
 
-    fn to_wire(&self, previous: Option<&Self>) -> allot::WaitingTasks {
+    fn to_wire(
+        &self,
+        now: Timestamp,
+        previous: Option<&Self>,
+        listed: &ListedAgents,
+    ) -> DemandEntry {
         let tasks = self.tasks.iter().enumerate().map(|(index, shape)| {
-            shape.to_wire(previous.and_then(|previous| previous.tasks.get(index)))
+            shape.to_wire(
+                previous.and_then(|previous| previous.tasks.get(index)),
+                listed,
+            )
         });
-        allot::WaitingTasks {
-            key: self.key.clone(),
-            tasks: tasks.collect(),
-            count: self.count,
-            ahead: self.ahead,
-            startable: self.not_before.map(|_| 0).or(self.startable),
-            priority: Some(self.priority),
-            run_time: Some(self.run_time.text()),
-            protected: Some(self.protected),
-            spread: Some(self.spread),
-            volumes: Some(self.volumes),
-            replaces: self.replaces.iter().map(ToString::to_string).collect(),
-        }
+        let millis = |at: Timestamp| u32::try_from(at.since(now).as_millis()).unwrap_or(u32::MAX);
+        let mut wire = DemandEntry::default();
+        wire.key.clone_from(&self.key);
+        wire.tasks = tasks.collect();
+        (wire.count, wire.ahead, wire.startable) = (self.count, self.ahead, self.startable);
+        wire.priority = self.priority;
+        wire.set_expected_run_time(self.run_time);
+        (wire.protected, wire.spread, wire.volumes) = (self.protected, self.spread, self.volumes);
+        wire.replaces = self.replaces.iter().map(ToString::to_string).collect();
+        wire.delay_millis = self.not_before.map(millis);
+        wire.places.clone_from(&self.places);
+        (wire.has_sequel, wire.user) = (self.has_sequel, self.user);
+        wire
     }
 }
+
+/// The lists of agents that a statement has spelled out so far, each with the index of its entry.
+type ListedAgents = BTreeMap<*const Vec<AgentGroup>, u32>;
 
 impl Shape {
     /// One task that runs on any agent.
@@ -145,9 +165,12 @@ impl Shape {
         }
     }
 
-    fn to_wire(&self, previous: Option<&Self>) -> allot::TaskShape {
+    fn to_wire(&self, previous: Option<&Self>, listed: &ListedAgents) -> DemandShape {
         let is_unchanged = previous.is_some_and(|previous| previous.eligible == self.eligible);
-        let eligible = self.eligible.as_ref().map(|groups| {
+        let mut wire = DemandShape::default();
+        let groups = self.eligible.as_ref();
+        wire.eligible_as = groups.and_then(|groups| listed.get(&Arc::as_ptr(groups)).copied());
+        wire.eligible = groups.filter(|_| wire.eligible_as.is_none()).map(|groups| {
             let groups =
                 groups
                     .iter()
@@ -162,13 +185,9 @@ impl Shape {
                 unchanged: Some(is_unchanged),
             }
         });
-        allot::TaskShape {
-            resources: convert::resources_to_wire(&self.resources, None),
-            any_ports: Some(self.any_ports),
-            copies: Some(self.copies),
-            eligible,
-            reserved: self.reserved,
-        }
+        wire.resources = convert::resources_to_wire(&self.resources, None);
+        (wire.any_ports, wire.copies, wire.reserved) = (self.any_ports, self.copies, self.reserved);
+        wire
     }
 }
 
@@ -253,30 +272,20 @@ impl Demands {
         {
             return None;
         }
-        let entries =
-            current.waiting.iter().map(|entry| {
-                entry.to_wire(previous.and_then(|previous| {
-                    previous.waiting.iter().find(|known| known.key == entry.key)
-                }))
-            });
-        let mut statement = allot::DemandStatement {
-            role: role.to_string(),
-            waiting: entries.collect(),
-            keep_offers: Some(self.keep_offers),
-            watch_agents: Some(self.watch_agents),
-            protect_unlabelled: Some(self.protect_unlabelled),
-            ..Default::default()
-        };
+        let mut statement = RoleDemand::default();
+        statement.role = role.to_string();
+        statement.entries = entries_to_wire(
+            now,
+            &current.waiting,
+            previous.map_or(&[], |it| &it.waiting),
+        );
+        statement.keep_offers = self.keep_offers;
+        statement.watch_agents = self.watch_agents;
+        statement.protect_unlabelled = self.protect_unlabelled;
         for name in std::mem::take(&mut self.changed_budgets) {
             match self.budgets.get(&name) {
                 Some(minimum) => drop(statement.budgets.insert(name, *minimum)),
                 None => statement.removed_budgets.push(name),
-            }
-        }
-        for (index, entry) in current.waiting.iter().enumerate() {
-            if let Some(at) = entry.not_before {
-                let millis = u32::try_from(at.since(now).as_millis()).unwrap_or(u32::MAX);
-                (statement.budgets).insert(format!("{DELAY_PREFIX}{index}"), millis);
             }
         }
         let call = Call::Pending {
@@ -286,6 +295,29 @@ impl Demands {
         self.stated.insert(role.clone(), current);
         Some((call, Extras::with_statement(statement)))
     }
+}
+
+/// Lists of agents can be long, so each is sent only when it changes, and once in a statement.
+fn entries_to_wire(now: Timestamp, current: &[Waiting], previous: &[Waiting]) -> Vec<DemandEntry> {
+    let constrained =
+        (previous.iter()).filter(|it| it.tasks.iter().any(|it| it.eligible.is_some()));
+    let previous: BTreeMap<&str, &Waiting> = constrained.map(|it| (it.key.as_str(), it)).collect();
+    let mut listed = ListedAgents::new();
+    let entries = current.iter().zip(0..).map(|(entry, index)| {
+        let wire = entry.to_wire(now, previous.get(entry.key.as_str()).copied(), &listed);
+        if let Some((shape, sent)) = entry.tasks.first().zip(wire.tasks.first())
+            && sent.eligible.as_ref().is_some_and(|it| !it.unchanged())
+        {
+            listed.extend(
+                shape
+                    .eligible
+                    .as_ref()
+                    .map(|groups| (Arc::as_ptr(groups), index)),
+            );
+        }
+        wire
+    });
+    entries.collect()
 }
 
 /// The sizes and counts of the first entries.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use allotment_proto::plan::{PlanVersion, RoleDemand};
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{ExecutorId, ResourceName, TaskId};
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,7 @@ use crate::{Call, Task};
 pub struct Extras {
     tasks: BTreeMap<String, TaskExtras>,
     executors: BTreeMap<String, ExecutorExtras>,
-    statement: Option<Box<allot::DemandStatement>>,
+    statement: Option<Box<RoleDemand>>,
     readiness: Vec<(TaskId, bool)>,
     declaration: Option<Box<allot::ServiceDeclaration>>,
 }
@@ -124,7 +125,7 @@ impl Extras {
         self.declaration.as_deref()
     }
 
-    pub(crate) fn with_statement(statement: allot::DemandStatement) -> Self {
+    pub(crate) fn with_statement(statement: RoleDemand) -> Self {
         Self {
             statement: Some(Box::new(statement)),
             ..Self::default()
@@ -152,8 +153,13 @@ impl Extras {
 
     /// Adds the options to the launches of an outgoing call.
     pub fn add_to(&self, call: &mut scheduler::Call) {
-        if call.request.is_some() {
-            call.statement.clone_from(&self.statement);
+        self.add_in_version(call, PlanVersion::V1);
+    }
+
+    /// The same for a master that understands this version of demand statements.
+    pub(crate) fn add_in_version(&self, call: &mut scheduler::Call, version: PlanVersion) {
+        if let Some(statement) = self.statement.as_ref().filter(|_| call.request.is_some()) {
+            statement.attach(call, version);
         }
         for operation in call.accept.iter_mut().flat_map(|a| &mut a.operations) {
             if let Some(launch) = &mut operation.launch {

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use allotment_proto::allot::PlanUpdate;
 pub use allotment_proto::allot::WaitReason;
 pub use allotment_proto::allot::service_problems::Problem;
-use allotment_proto::policy::YIELD_KIND;
+use allotment_proto::plan::{PlanReport, PlanVersion, V1_ENTRIES_MAX};
+use allotment_proto::scheduler;
 use allotment_types::{AgentId, FrameworkId, OfferId, Role, TaskId};
 
 use crate::{Offer, wire};
@@ -37,9 +37,17 @@ pub struct Plan {
     /// cause. A change makes a new `Arc`.
     pub yield_requests: Arc<BTreeMap<TaskId, WaitReason>>,
     earmarks: Arc<BTreeMap<String, String>>,
+    /// The newest version of the protocol that the master has used.
+    pub(crate) version: PlanVersion,
+    entries_max: u32,
 }
 
 impl Plan {
+    /// The most entries that this master accepts for one role.
+    pub fn entries_max(&self) -> usize {
+        V1_ENTRIES_MAX.max(self.entries_max as usize)
+    }
+
     /// The offer's earmark: the key of the demand entry that the master made the offer for.
     pub fn earmark(&self, offer: &OfferId) -> Option<&str> {
         self.earmarks.get(offer.as_str()).map(String::as_str)
@@ -50,8 +58,26 @@ impl Plan {
         self.reasons.iter().find(|reason| reason.key == key)
     }
 
-    /// Applies an update, and returns an error message for each malformed part.
-    pub(crate) fn apply(&mut self, framework: &FrameworkId, update: PlanUpdate) -> Vec<String> {
+    /// Applies an event's update, and returns an error message for each malformed part.
+    pub(crate) fn apply(
+        &mut self,
+        framework: &FrameworkId,
+        event: &mut scheduler::Event,
+    ) -> Vec<String> {
+        if let Some(all) = event
+            .plan
+            .as_mut()
+            .and_then(|it| it.service_problems.take())
+        {
+            self.service_problems = Arc::new(all.problems);
+        }
+        let (update, version) = match PlanReport::take(event) {
+            Ok(found) => found.unwrap_or_default(),
+            Err(error) => return vec![format!("the master's plan cannot be decoded: {error}")],
+        };
+        if update.entries_max > 0 {
+            (self.version, self.entries_max) = (version, update.entries_max);
+        }
         let mut problems = Vec::new();
         if !update.earmarks.is_empty() {
             Arc::make_mut(&mut self.earmarks).extend(update.earmarks);
@@ -84,19 +110,14 @@ impl Plan {
                     .collect(),
             );
         }
-        if let Some(all) = update.reasons {
-            let (requests, reasons): (Vec<_>, Vec<_>) =
-                (all.reasons.into_iter()).partition(|reason| reason.kind == YIELD_KIND);
-            let requests = (requests.into_iter())
-                .filter_map(|request| Some((TaskId::parse(&request.key).ok()?, request)))
+        if let Some(waits) = update.waits {
+            let requests = (waits.yield_requests.into_iter())
+                .filter_map(|request| Some((TaskId::parse(&request.task_id).ok()?, request.into())))
                 .collect();
             if *self.yield_requests != requests {
                 self.yield_requests = Arc::new(requests);
             }
-            self.reasons = Arc::new(reasons);
-        }
-        if let Some(all) = update.service_problems {
-            self.service_problems = Arc::new(all.problems);
+            self.reasons = Arc::new(waits.reasons);
         }
         problems
     }

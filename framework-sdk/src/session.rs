@@ -254,7 +254,7 @@ impl Session {
         self.on_call(now, call, &mut step.then);
         for effect in &mut step.then {
             if let Effect::Send(call) = effect {
-                extras.add_to(call);
+                extras.add_in_version(call, self.plan.lock().version);
             }
         }
         step

@@ -53,6 +53,9 @@ mod generated {
         pub mod v1 {
             tonic::include_proto!("allot.v1");
         }
+        pub mod v2 {
+            tonic::include_proto!("allot.v2");
+        }
     }
 }
 
@@ -66,6 +69,7 @@ mod host_user;
 pub mod json;
 pub mod network;
 pub mod output_files;
+pub mod plan;
 pub mod policy;
 pub mod pools;
 pub mod recordio;

@@ -1,7 +1,8 @@
 //! The demand statements that report waiting work to the master.
 //!
-//! A statement has room for [`ENTRIES_MAX`] entries. If a role has more, those that the master
-//! reports as blocked make way for the others, and are checked again in turn.
+//! A role's entries are paged: the master gets [`ENTRIES_MAX`] more than twice the number that it has
+//! found unable to start. Beyond the master's limit, the entries that it reports as blocked make way
+//! for the others, and are checked again in turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,6 +39,10 @@ pub(super) struct Statements {
     pub(super) active: BTreeSet<Role>,
     /// For each role with too many entries, its blocked entries by key.
     blocked: BTreeMap<Role, BTreeMap<String, BlockedEntry>>,
+    /// The roles whose workload may have left out entries.
+    paged: BTreeSet<Role>,
+    /// The entries to ask for beyond the first page.
+    n_further: usize,
     recheck_at: Option<Timestamp>,
     /// For each role with delayed entries, when the first of them can start.
     delayed: BTreeMap<Role, Timestamp>,
@@ -53,7 +58,7 @@ pub(super) struct CollectedDemand {
 impl Statements {
     pub(super) fn entries_needed(&self) -> usize {
         let n_blocked = self.blocked.values().map(BTreeMap::len).max();
-        ENTRIES_MAX + 1 + n_blocked.unwrap_or(0)
+        ENTRIES_MAX + 1 + self.n_further + n_blocked.unwrap_or(0)
     }
 
     pub(super) fn remembered_reason(&self, key: &str) -> Option<&WaitReason> {
@@ -62,14 +67,18 @@ impl Statements {
     }
 
     /// Marks the roles whose choice of entries depends on the master's reasons.
-    pub(super) fn on_reasons(&mut self) {
+    pub(super) fn on_reasons(&mut self, plan: &Plan) {
+        let n_further = (2 * plan.reasons.len()).min(plan.entries_max() - ENTRIES_MAX);
+        if std::mem::replace(&mut self.n_further, n_further) < n_further {
+            self.stale.extend(self.paged.iter().cloned());
+        }
         self.stale.extend(self.blocked.keys().cloned());
     }
 
     /// Marks the roles that time has made stale. Returns whether a delay has ended.
     pub(super) fn advance(&mut self, now: Timestamp) -> bool {
         if self.recheck_at.take_if(|at| *at <= now).is_some() {
-            self.on_reasons();
+            self.stale.extend(self.blocked.keys().cloned());
         }
         let due = self.delayed.iter().filter(|(_, at)| **at <= now);
         let due: Vec<Role> = due.map(|(role, _)| role.clone()).collect();
@@ -126,10 +135,17 @@ impl Statements {
         let is_empty = |shape: &crate::demand::Shape| shape.resources.is_empty();
         entries.retain(|entry| !entry.tasks.iter().any(is_empty));
         self.demands.keep_offers = needs_offers || entries.len() < n_entries;
-        if entries.len() > ENTRIES_MAX {
+        if entries.len() > plan.entries_max() {
             self.select_entries(now, plan, role, &mut entries);
         } else {
             self.blocked.remove(role);
+        }
+        if n_entries < self.entries_needed() {
+            self.paged.remove(role);
+        } else if let Some(last) = entries.last_mut() {
+            self.paged.insert(role.clone());
+            last.ahead.get_or_insert(last.count);
+            last.has_sequel = true;
         }
         let parts = self.demands.state_at(now, role, entries)?;
         Some(SchedulingCall::Demand(DemandUpdate(Box::new(parts))))
@@ -170,7 +186,7 @@ impl Statements {
             let entry = blocked.get(&entries[*index].key);
             entry.map(|item| now.since(item.reported) < RECHECK_AFTER)
         });
-        let chosen: BTreeSet<usize> = order.into_iter().take(ENTRIES_MAX).collect();
+        let chosen: BTreeSet<usize> = order.into_iter().take(plan.entries_max()).collect();
         let mut indexes = 0..;
         entries.retain(|entry| {
             let is_chosen = indexes.next().is_some_and(|index| chosen.contains(&index));

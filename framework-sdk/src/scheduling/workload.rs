@@ -172,7 +172,7 @@ fn receive_plan(workload: &mut dyn Workload, plan: Plan) {
         scheduler.all_demand_changed();
     }
     if have_reasons_changed {
-        scheduler.statements.on_reasons();
+        scheduler.statements.on_reasons(&scheduler.plan);
     }
     if is_changed {
         workload.on_event(SchedulingEvent::PlanChanged { previous });

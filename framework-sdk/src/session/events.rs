@@ -20,7 +20,7 @@ impl Session {
         &mut self,
         now: Timestamp,
         connection: u64,
-        event: scheduler::Event,
+        mut event: scheduler::Event,
         out: &mut Vec<Effect>,
     ) {
         use scheduler::event::Type;
@@ -42,17 +42,17 @@ impl Session {
         }
         match kind {
             Type::Subscribed => {
-                self.on_subscribed(now, connection, event.subscribed.map(|s| *s), out);
+                self.on_subscribed(now, connection, event.subscribed.take().map(|s| *s), out);
                 if !subscribed {
                     let mut fresh = crate::Plan::default();
                     fresh.is_supported = event.plan.is_some();
                     *self.plan.lock() = fresh;
                     self.suspects.send_replace(Arc::default());
-                    self.on_plan(event.plan, out);
+                    self.on_plan(&mut event, out);
                 }
             }
             Type::Offers => {
-                let has_plan = self.on_plan(event.plan, out);
+                let has_plan = self.on_plan(&mut event, out);
                 self.on_offers(now, event.offers, has_plan, out);
             }
             Type::Rescind => match event
@@ -217,21 +217,13 @@ impl Session {
     }
 
     /// Applies an update of the master's plan. Returns whether there was one.
-    fn on_plan(
-        &self,
-        update: Option<Box<allotment_proto::allot::PlanUpdate>>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
-        let Some((update, framework)) = update.zip(self.framework.as_ref()) else {
+    fn on_plan(&self, event: &mut scheduler::Event, out: &mut Vec<Effect>) -> bool {
+        let has_plan = event.plan.is_some() || event.message.is_some();
+        let Some(framework) = self.framework.as_ref().filter(|_| has_plan) else {
             return false;
         };
-        out.extend(
-            self.plan
-                .lock()
-                .apply(framework, *update)
-                .into_iter()
-                .map(Effect::Refused),
-        );
+        let problems = self.plan.lock().apply(framework, event);
+        out.extend(problems.into_iter().map(Effect::Refused));
         true
     }
 

@@ -3,6 +3,7 @@
 //! Each comment names the file that handles the arms below it.
 
 use allotment_proto::allot::agent_message::Message as AgentMessageKind;
+use allotment_proto::plan::RoleDemand;
 use allotment_proto::scheduler;
 use allotment_proto::scheduler::call::Type;
 use allotment_routes::publisher::is_for_routes;
@@ -90,7 +91,7 @@ impl MasterCore {
         conn: ConnId,
         id: &FrameworkId,
         kind: Type,
-        call: scheduler::Call,
+        mut call: scheduler::Call,
     ) -> Result<(), SchedulerCallError> {
         let missing = || SchedulerCallError::MissingBody {
             call: kind.as_str_name(),
@@ -122,6 +123,7 @@ impl MasterCore {
             Type::Revive => self.on_revive(id, &call.revive.unwrap_or_default().roles)?,
             Type::Suppress => self.on_suppress(id, &call.suppress.unwrap_or_default().roles)?,
             Type::Request => {
+                let statement = RoleDemand::take(&mut call)?;
                 // network/tasks.rs
                 if let Some(readiness) = &call.readiness {
                     self.update_network(|network, cluster| {
@@ -134,16 +136,16 @@ impl MasterCore {
                         network.on_declaration(cluster, id, *declaration)
                     })?;
                 }
-                if call.statement.is_none() || self.allocator.plan_settings().is_none() {
+                if statement.is_none() || self.allocator.plan_settings().is_none() {
                     self.on_request_call(
                         id,
                         &call.request.unwrap_or_default().requests,
-                        call.statement.is_some(),
+                        statement.is_some(),
                     )?;
                 }
                 // routing/demand.rs
-                if let Some(statement) = call.statement {
-                    self.on_demand_statement(id, *statement)?;
+                if let Some(statement) = statement {
+                    self.on_demand_statement(id, statement)?;
                 }
             }
             Type::Kill => self.on_kill(id, *call.kill.ok_or_else(missing)?)?,

@@ -66,6 +66,7 @@ use agents::gone::GoneAgents;
 use agents::liveness;
 use agents::register::AgentSession;
 use demand::ClusterDemand;
+pub(crate) use demand::KEPT_ROOM_NAMESPACE;
 use frameworks::feedback::OperationFeedbackIndex;
 use frameworks::framework::{FrameworkState, MasterFramework, ValidatedFrameworkInfo};
 use indexed_map::IndexedMap;
@@ -241,6 +242,8 @@ impl MasterCore {
             next_agent: 0,
         };
         core.apply_shares();
+        core.demand
+            .restore_kept_rooms(now, core.store.entries(KEPT_ROOM_NAMESPACE));
 
         let mut removed = Vec::new();
         for (id, record) in registry.frameworks {

@@ -57,7 +57,7 @@ fn older_call(call: &mut Call) -> bool {
 }
 
 fn older_event(event: &mut Event) -> bool {
-    event.plan = None;
+    allotment_proto::plan::PlanReport::strip(event);
     for offer in event.offers.iter_mut().flat_map(|o| &mut o.offers) {
         offer.unavailability = None;
     }

@@ -31,6 +31,9 @@ const RESCIND_AFTER: Duration = Duration::from_secs(1);
 const DECLINE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 const DECLINE_BACKOFF_MAX: Duration = Duration::from_secs(600);
 
+/// How long a hold counts on the end of a task whose replacement has borrowed its room.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// The decisions of one planning pass.
 #[derive(Debug)]
 pub(in crate::core) struct PlanDecisions {
@@ -79,6 +82,15 @@ impl ClusterDemand {
                 };
             self.drop_declined_holds(view);
             self.review_kept_rooms(view);
+            for framework_demand in self.frameworks.values_mut() {
+                framework_demand.replaced.retain(|_, until| *until > now);
+            }
+            let declining = self.entries().filter(|(.., it)| !it.declined.is_empty());
+            self.division.declining = declining
+                .map(|(id, role, _)| (id.clone(), role.clone()))
+                .collect();
+        } else {
+            self.division.awaits_plan |= self.division.is_contended;
         }
         is_due
     }
@@ -92,7 +104,8 @@ impl ClusterDemand {
     /// Runs the planner, and records its holds, restrictions and outcomes.
     pub(in crate::core) fn plan_once(&mut self, view: PlanningView<'_>) -> PlanDecisions {
         let now = view.cluster.now;
-        let holds = std::mem::take(&mut self.holds);
+        let mut holds = std::mem::take(&mut self.holds);
+        holds.retain(|hold| !hold.is_transient);
         let mut summary = std::mem::take(&mut self.summary);
         let plan = self
             .snapshot(view, &mut summary)
@@ -115,6 +128,16 @@ impl ClusterDemand {
             ..std::mem::take(&mut self.restrictions)
         };
         self.holds = plan.holds;
+        self.division.deferred = plan.deferred;
+        (self.division.is_contended, self.division.awaits_plan) =
+            (plan.is_contended, plan.is_partial);
+        for (framework, task) in plan.replaced {
+            if let Some(framework_demand) = self.frameworks.get_mut(&framework) {
+                framework_demand
+                    .replaced
+                    .insert(task, now + REPLACEMENT_TIMEOUT);
+            }
+        }
         self.yield_requests = plan.yield_requests;
         for (id, outcome) in plan.outcomes {
             let Some(entry) = self.entry_mut(&id) else {
@@ -176,7 +199,7 @@ impl ClusterDemand {
         };
         let declined: Vec<DemandHold> = self.holds.extract_if(.., is_declined).collect();
         let mut counted = BTreeSet::new();
-        for hold in declined {
+        for hold in declined.into_iter().filter(|hold| !hold.is_used) {
             let Some(entry) = self.entry_mut(&hold.entry) else {
                 continue;
             };
@@ -230,7 +253,7 @@ impl ClusterDemand {
                 agents.extend(hold.claims.iter().map(|claim| claim.agent.clone()));
                 continue;
             };
-            hold.stage = HoldStage::Offered(Vec::new());
+            (hold.stage, hold.since) = (HoldStage::Offered(Vec::new()), cluster.now);
             for (agent, grant) in grants {
                 let (resources, hold_indexes) =
                     granted.entry((hold.entry.clone(), agent)).or_default();
@@ -268,16 +291,15 @@ impl ClusterDemand {
         outgoing: &mut OfferBatches,
     ) {
         let DemandEntryId { framework, key, .. } = earmark.entry;
-        if self
+        if let Some(demand) = self
             .frameworks
             .get(&framework)
-            .is_some_and(|framework_demand| framework_demand.receives_plans)
+            .filter(|it| it.receives_plans)
         {
             let update = outgoing
                 .entry(framework)
                 .or_default()
-                .plan
-                .get_or_insert_default();
+                .report(demand.version);
             update.earmarks.insert(offers.id(number), key.to_string());
         }
         for at in earmark.holds {

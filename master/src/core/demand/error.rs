@@ -44,8 +44,8 @@ pub(in crate::core) enum DemandEntryError {
     Id(#[from] IdError),
     #[error(transparent)]
     Resources(#[from] ResourceError),
-    #[error("{reason}")]
-    RunTime { reason: String },
+    #[error("eligible_as is {index}; give the index of an earlier entry")]
+    NoEarlierEntry { index: u32 },
     #[error("use a key of 1 to {limit} bytes")]
     KeyLength { limit: usize },
     #[error(

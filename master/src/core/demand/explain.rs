@@ -2,7 +2,7 @@
 
 use allotment_allocator::{Amounts, Quota};
 use allotment_proto::allot::WaitReason;
-use allotment_proto::policy::YIELD_KIND;
+use allotment_proto::plan::YieldRequest;
 use allotment_types::shell::quote_if_needed;
 use allotment_types::{AgentId, Fixed, FrameworkId, ResourceName, Resources, Role};
 
@@ -124,6 +124,12 @@ impl ClusterDemand {
                 "no active agent meets its placement constraints".to_owned(),
                 format!("{add_agent}, or relax the constraints"),
             ),
+            WaitCause::Unoffered => (
+                "no-agent",
+                "the allocator does not offer its framework the agents that are large enough"
+                    .to_owned(),
+                format!("`allot why {framework}` names the rule, such as a missing GPU capability"),
+            ),
             WaitCause::Declined => (
                 "declined",
                 "its framework declined the room that was offered for it".to_owned(),
@@ -168,6 +174,10 @@ impl ClusterDemand {
             }
             _ => cause,
         };
+        let cause = match self.describe_holder(view, entry) {
+            Some(holder) => format!("{holder}; {cause}"),
+            None => cause,
+        };
         let kind = if matches!(entry.outcome.cause, Some(WaitCause::ExceedsQuota(_))) {
             "exceeds-quota"
         } else {
@@ -183,26 +193,47 @@ impl ClusterDemand {
     }
 
     /// The requests to a framework to end movable tasks.
-    pub(super) fn yield_reasons<'a>(
+    pub(super) fn yield_requests<'a>(
         &'a self,
         view: PlanningView<'a>,
         id: &'a FrameworkId,
-    ) -> impl Iterator<Item = WaitReason> {
+    ) -> impl Iterator<Item = YieldRequest> {
         let requests = self
             .yield_requests
             .iter()
             .filter(move |it| it.framework == *id);
-        requests.map(move |request| WaitReason {
-            role: request.role.to_string(),
-            key: request.task.to_string(),
-            kind: YIELD_KIND.to_owned(),
-            cause: format!(
+        requests.map(move |request| {
+            let mut wire = YieldRequest::default();
+            (wire.role, wire.task_id) = (request.role.to_string(), request.task.to_string());
+            wire.cause = format!(
                 "work of {} in role {} waits for its room",
                 view.cluster.framework_name(&request.for_entry.framework),
                 request.for_entry.role
-            ),
-            advice: "give it no new work, and end it when it is idle".to_owned(),
+            );
+            wire.advice = "give it no new work, and end it when it is idle".to_owned();
+            wire
         })
+    }
+
+    /// Names the work for which the room is reserved that an entry could otherwise use.
+    fn describe_holder(&self, view: PlanningView<'_>, entry: &DemandEntry) -> Option<String> {
+        let agent = entry.outcome.held_agent.as_ref()?;
+        let kept = self.kept.iter().filter(|room| room.agent == *agent);
+        let holds = self.holds.iter().filter(|hold| {
+            hold.stage == HoldStage::Waiting
+                && (hold.alternates.contains(agent)
+                    || hold.claims.iter().any(|it| it.agent == *agent))
+        });
+        let holder = holds
+            .map(|it| &it.entry)
+            .chain(kept.map(|it| &it.entry))
+            .next()?;
+        Some(format!(
+            "the free room on agent {} is reserved for work of {} in role {}, which is ahead of it",
+            view.cluster.hostname(agent),
+            view.cluster.framework_name(&holder.framework),
+            holder.role
+        ))
     }
 
     fn explain_limit(

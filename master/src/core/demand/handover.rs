@@ -42,7 +42,7 @@ impl ClusterDemand {
     fn free_room_of(&self, view: PlanningView<'_>, at: usize) -> Option<AgentId> {
         let hold = &self.holds[at];
         let (first, others) = hold.claims.split_first()?;
-        if !matches!(hold.stage, HoldStage::Waiting | HoldStage::Ready) {
+        if hold.is_transient || !matches!(hold.stage, HoldStage::Waiting | HoldStage::Ready) {
             return None;
         }
         let is_free = |agent: &AgentId, claim: &Resources| {

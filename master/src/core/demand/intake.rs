@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_allocator::{Allocator, Amounts, PendingTasks};
-use allotment_proto::allot;
-use allotment_proto::policy::{DELAY_PREFIX, KEY_LEN_MAX};
+use allotment_proto::plan::{PlanVersion, RoleDemand, V1_ENTRIES_MAX};
+use allotment_proto::policy::KEY_LEN_MAX;
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
 use super::DemandStatementError;
@@ -30,7 +30,8 @@ const SPREAD_PATIENCE: Duration = Duration::from_secs(30);
 pub(in crate::core) struct ValidStatement {
     role: Role,
     waiting: Vec<WaitingUnits>,
-    wire: allot::DemandStatement,
+    wire: RoleDemand,
+    version: PlanVersion,
 }
 
 impl ValidStatement {
@@ -66,20 +67,22 @@ impl ClusterDemand {
             role,
             waiting,
             wire: statement,
+            version,
         } = statement;
 
         let framework_demand = self.frameworks.entry(id.clone()).or_default();
         framework_demand.receives_plans = true;
-        framework_demand.protect_unlabelled = statement.protect_unlabelled();
+        framework_demand.version = version;
+        framework_demand.protect_unlabelled = statement.protect_unlabelled;
         if let Some(entry) = waiting.iter().find(|entry| entry.has_gpu_fraction()) {
             (framework_demand.gpu_teams).insert(role.clone(), Arc::clone(&entry.team));
         }
-        if statement.watch_agents() && framework_demand.unreported_agents.is_none() {
+        if statement.watch_agents && framework_demand.unreported_agents.is_none() {
             let mut agents = self.catalog.watch();
             agents.extend(self.pools.models.keys().cloned());
             framework_demand.unreported_agents = Some(agents);
         }
-        if waiting.is_empty() && !statement.keep_offers() {
+        if waiting.is_empty() && !statement.keep_offers {
             framework_demand.idle_roles.insert(role.clone());
             let nothing = allotment_allocator::Demand {
                 bundle: Amounts::new(),
@@ -90,7 +93,7 @@ impl ClusterDemand {
         } else if framework_demand.idle_roles.remove(&role) {
             allocator.set_demand(id, &role, None);
         }
-        let is_screened = cluster.agents.len() > LARGE_CLUSTER && !statement.keep_offers();
+        let is_screened = cluster.agents.len() > LARGE_CLUSTER && !statement.keep_offers;
         let smallest = is_screened.then(|| smallest_task(&waiting)).flatten();
         allocator.set_smallest_task(id, &role, smallest);
         for name in &statement.removed_budgets {
@@ -120,7 +123,7 @@ impl ClusterDemand {
         cluster: ClusterTables<'_>,
         allocator: &dyn Allocator,
         id: &FrameworkId,
-        mut statement: allot::DemandStatement,
+        (statement, version): (RoleDemand, PlanVersion),
     ) -> Result<ValidStatement, DemandStatementError> {
         let role = Role::parse(&statement.role)?;
         if !cluster
@@ -130,11 +133,16 @@ impl ClusterDemand {
         {
             return Err(DemandStatementError::ForeignRole { role });
         }
-        if statement.waiting.len() > ENTRIES_MAX {
+        let limit = if version == PlanVersion::V1 {
+            V1_ENTRIES_MAX
+        } else {
+            ENTRIES_MAX as usize
+        };
+        if statement.entries.len() > limit {
             return Err(DemandStatementError::TooManyEntries {
                 role,
-                count: statement.waiting.len(),
-                limit: ENTRIES_MAX,
+                count: statement.entries.len(),
+                limit,
             });
         }
         let framework_demand = self.frameworks.get(id);
@@ -157,30 +165,23 @@ impl ClusterDemand {
             framework_demand.and_then(|framework_demand| framework_demand.roles.get(&role));
         let preemption_only = allocator.plan_settings().is_none();
         let (mut keys, mut waiting) = (BTreeSet::new(), Vec::new());
-        for (index, wire) in statement.waiting.iter().enumerate() {
+        for wire in &statement.entries {
             if !keys.insert(&wire.key) {
                 return Err(DemandStatementError::DuplicateKey {
                     key: truncated(&wire.key),
                 });
             }
-            let previous = previous
-                .into_iter()
-                .flatten()
-                .map(|entry| &entry.waiting)
-                .find(|entry| *entry.key == wire.key);
-            let delay = (wire.startable == Some(0))
-                .then(|| statement.budgets.remove(&format!("{DELAY_PREFIX}{index}")))
-                .flatten();
+            let previous = previous.and_then(|entries| Some(&entries.get(&wire.key)?.waiting));
             waiting.push(WaitingUnits {
                 preemption_only,
-                not_before: delay.map(|ms| cluster.now + Duration::from_millis(ms.into())),
-                ..WaitingUnits::from_wire(wire, previous)?
+                ..WaitingUnits::from_wire(cluster.now, wire, &waiting, previous)?
             });
         }
         Ok(ValidStatement {
             role,
             waiting,
             wire: statement,
+            version,
         })
     }
 
@@ -231,22 +232,19 @@ impl ClusterDemand {
                 .retain(|role| framework.roles.contains(role));
         }
         let mut previous = framework_demand.roles.remove(&role).unwrap_or_default();
-        let entries = waiting.into_iter().map(|waiting| {
-            match previous
-                .iter()
-                .position(|entry| entry.waiting.key == waiting.key)
-            {
-                Some(at) => DemandEntry {
+        let entries = waiting
+            .into_iter()
+            .map(|waiting| match previous.get_mut(&waiting.key) {
+                Some(entry) => DemandEntry {
                     waiting,
-                    ..previous.swap_remove(at)
+                    ..std::mem::take(entry)
                 },
                 None => DemandEntry {
                     waiting,
                     since: cluster.now,
                     ..DemandEntry::default()
                 },
-            }
-        });
+            });
         framework_demand.roles.insert(role, entries.collect());
     }
 
@@ -287,10 +285,7 @@ impl ClusterDemand {
         else {
             return;
         };
-        if let Some(entry) = entries
-            .iter_mut()
-            .find(|entry| Some(&*entry.waiting.key) == key)
-        {
+        if let Some(entry) = key.and_then(|key| entries.get_mut(key)) {
             let waiting = &mut entry.waiting;
             for n in [
                 &mut waiting.count,
@@ -299,6 +294,9 @@ impl ClusterDemand {
             ] {
                 *n = n.saturating_sub(1);
             }
+            if waiting.places.len() > 1 {
+                waiting.places.pop_front();
+            }
             (entry.since, entry.fits_since, entry.n_declines) = (now, None, 0);
             if entry.has_waited {
                 entry.spreads_until.get_or_insert(now + SPREAD_PATIENCE);
@@ -306,7 +304,8 @@ impl ClusterDemand {
         }
         let is_offered = |hold: &DemandHold| matches!(hold.stage, HoldStage::Offered(_));
         let is_here = |hold: &DemandHold| hold.claims.iter().any(|claim| claim.agent == *agent);
-        let is_unlabelled = entries.iter().any(|entry| entry.waiting.preemption_only);
+        let is_unlabelled =
+            key.is_none() && entries.iter().any(|entry| entry.waiting.preemption_only);
         let holds = self.holds.iter().enumerate().filter(|(_, hold)| {
             let matches_launch = match key {
                 Some(key) => *hold.entry.key == *key && (is_offered(hold) || !hold.preempted),
@@ -327,6 +326,16 @@ impl ClusterDemand {
                 self.release_agents(&hold);
             }
         }
+        for hold in self
+            .holds
+            .iter_mut()
+            .filter(|hold| !hold.is_used && is_here(hold))
+        {
+            hold.is_used = !hold.preempted
+                && is_accepted(hold)
+                && hold.entry.framework == *id
+                && hold.entry.role == *role;
+        }
     }
 
     /// Handles the withdrawal of a `Demand`. Entries reported with `Pending` since then remain.
@@ -336,7 +345,8 @@ impl ClusterDemand {
             .get_mut(id)
             .and_then(|framework_demand| framework_demand.roles.get_mut(role))
         {
-            entries.retain(|entry| !entry.waiting.is_demand);
+            let all = std::mem::take(entries).in_order.into_iter();
+            *entries = all.filter(|entry| !entry.waiting.is_demand).collect();
         }
     }
 

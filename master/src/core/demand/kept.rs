@@ -3,6 +3,8 @@
 //! The room is withheld from the moment of the release, before the framework can state anything. It
 //! becomes a hold once the task's entry can start, and ends with the next launch for that entry.
 
+pub(super) mod stored;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,6 +33,8 @@ const KEPT_MAX: Duration = Duration::from_secs(600);
 enum RoomOwner {
     Task(TaskId),
     Group(AgentId, ExecutorId),
+    /// Either, under an earlier leader. It has the number of its key in the store.
+    Restored(u64),
 }
 
 #[derive(Debug)]
@@ -44,6 +48,8 @@ pub(super) struct KeptRoom {
     expires_at: Timestamp,
     /// Its entry waited for it in the last plan.
     is_awaited: bool,
+    /// The number of its key, if it is in the store.
+    stored_as: Option<u64>,
 }
 
 /// All kept room.
@@ -52,6 +58,7 @@ pub(super) struct KeptRooms {
     rooms: BTreeMap<(FrameworkId, RoomOwner), KeptRoom>,
     /// The owners of each entry's rooms.
     by_entry: BTreeMap<DemandEntryId, BTreeSet<RoomOwner>>,
+    writes: stored::KeptRoomWrites,
 }
 
 /// Kept room as the planner's input.
@@ -90,6 +97,7 @@ impl KeptRooms {
         if let Some(room) = self.rooms.remove(key)
             && let Entry::Occupied(mut owners) = self.by_entry.entry(room.entry)
         {
+            self.writes.delete(room.stored_as);
             owners.get_mut().remove(&key.1);
             if owners.get().is_empty() {
                 owners.remove();
@@ -146,7 +154,10 @@ impl ClusterDemand {
         shares: &RoleWeightsAndQuotas,
         (id, task): (&TaskId, &MasterTask),
     ) {
-        let is_candidate = task.executor.is_some() || kept_key(task).is_some();
+        // The room of a task whose replacement borrowed some goes to the lender.
+        let owes_room = (self.frameworks.get(&task.grant.framework))
+            .is_some_and(|it| it.replaced.contains_key(id));
+        let is_candidate = !owes_room && (task.executor.is_some() || kept_key(task).is_some());
         let Some(agent) = is_candidate
             .then(|| cluster.agents.get(&task.agent))
             .flatten()
@@ -219,6 +230,7 @@ impl ClusterDemand {
                     released_at: now + if is_away { KEPT_MAX } else { NOTICE_TIME },
                     expires_at: now + KEPT_MAX,
                     is_awaited: false,
+                    stored_as: None,
                 })
             }
         };
@@ -315,6 +327,7 @@ impl ClusterDemand {
                 room.released_at = now + NOTICE_TIME;
                 if let Some(at) = entry.waiting.not_before {
                     room.expires_at = room.expires_at.max(at + KEPT_MAX);
+                    kept.writes.put(room);
                 }
             } else if was_awaited && has_stated {
                 room.released_at = now;

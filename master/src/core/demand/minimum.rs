@@ -8,7 +8,7 @@ use allotment_types::{Fixed, ResourceName};
 
 use super::statement::WaitingUnits;
 
-/// A statement with this many entries may leave out further ones. The batch queue states this many.
+/// A statement with this many entries may leave out further ones. Released queues state this many.
 const MAY_BE_CUT: usize = 64;
 
 /// The amounts that every waiting task needs. `None` if nothing waits.

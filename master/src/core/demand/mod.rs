@@ -6,7 +6,8 @@
 //!   kills.
 //! - `summary`, `totals`: the part of the snapshot that is kept between plans.
 //! - `handover`: holds that are offered between plans. `minimum`: offers that fit no entry.
-//! - `kept`: the room of services' ended tasks. `devices`: GPUs as the planner counts them.
+//! - `division`: ordinary offers that would undo the division of contended room.
+//! - `kept`: the room of services' ended tasks, also in the store. `devices`: GPUs as the planner counts them.
 //! - `explain`: causes and advice. `report`: updates for frameworks. `operator`: views and
 //!   settings.
 //! - `pools`: the models of agent pools, and their agents. `shortfall`: the demand that needs more
@@ -30,6 +31,7 @@
 
 mod apply;
 mod devices;
+mod division;
 mod error;
 mod explain;
 mod handover;
@@ -53,18 +55,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_allocator::{Allocator, Restrictions};
-use allotment_proto::allot;
-use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
+use allotment_proto::plan::{PlanVersion, PlanWaits};
+use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
 use super::offers::OfferTracker;
 use super::operator::shares::RoleWeightsAndQuotas;
 use super::tables::ClusterTables;
 pub(super) use error::DemandStatementError;
+pub(crate) use kept::stored::NAMESPACE as KEPT_ROOM_NAMESPACE;
 use plan::EntryOutcome;
 pub(super) use plan::PreemptionVictim;
 pub(super) use pools::{agents_to_deactivate, agents_to_remove};
 use report::AgentCatalog;
-pub(super) use report::first_plan_update;
+pub(super) use report::attach_first_report;
 use statement::WaitingUnits;
 
 /// A cluster with more agents is *large*. There the planner compares samples of agents and keeps
@@ -90,6 +93,7 @@ pub(super) struct ClusterDemand {
     /// Oldest first.
     holds: Vec<DemandHold>,
     kept: kept::KeptRooms,
+    division: division::PendingDivision,
     /// The movable tasks that the last plan asked to end.
     yield_requests: Vec<plan::YieldRequest>,
     /// The restrictions last sent to the allocation module.
@@ -109,7 +113,7 @@ pub(super) struct ClusterDemand {
 /// The demand that one framework stated on its current connection.
 #[derive(Debug, Default)]
 struct FrameworkDemand {
-    roles: BTreeMap<Role, Vec<DemandEntry>>,
+    roles: BTreeMap<Role, StatedEntries>,
     /// Roles that get no offers because nothing waits in them.
     idle_roles: BTreeSet<Role>,
     budgets: BTreeMap<String, u32>,
@@ -118,11 +122,47 @@ struct FrameworkDemand {
     protect_unlabelled: bool,
     /// It sent a statement, so it understands plan updates.
     receives_plans: bool,
+    version: PlanVersion,
+    /// The tasks whose replacements have borrowed reserved room, and until when their end is expected.
+    replaced: BTreeMap<TaskId, Timestamp>,
     /// The agents with changes not yet sent to it. `None` if it does not watch agents.
     unreported_agents: Option<BTreeSet<AgentId>>,
     has_current_roles: bool,
-    reasons: Vec<allot::WaitReason>,
+    waits: PlanWaits,
     next_reasons: Timestamp,
+}
+
+/// The entries of one statement.
+#[derive(Debug, Default)]
+struct StatedEntries {
+    in_order: Vec<DemandEntry>,
+    by_key: BTreeMap<Arc<str>, usize>,
+}
+
+impl StatedEntries {
+    fn iter(&self) -> impl Iterator<Item = &DemandEntry> {
+        self.in_order.iter()
+    }
+
+    fn get(&self, key: &str) -> Option<&DemandEntry> {
+        self.in_order.get(*self.by_key.get(key)?)
+    }
+
+    fn get_mut(&mut self, key: &str) -> Option<&mut DemandEntry> {
+        self.in_order.get_mut(*self.by_key.get(key)?)
+    }
+}
+
+impl FromIterator<DemandEntry> for StatedEntries {
+    fn from_iter<Entries: IntoIterator<Item = DemandEntry>>(entries: Entries) -> Self {
+        let in_order = Vec::from_iter(entries);
+        let by_key = in_order
+            .iter()
+            .map(|it| it.waiting.key.clone())
+            .zip(0..)
+            .collect();
+        Self { in_order, by_key }
+    }
 }
 
 /// An entry of a statement, with its history.
@@ -172,7 +212,12 @@ struct DemandHold {
     is_restart: bool,
     /// Movable tasks were asked to end for it.
     has_asked: bool,
-    /// When it was made or last gained an alternate.
+    /// It lasts for one plan, and so does not keep its place.
+    is_transient: bool,
+    /// Its framework launched other tasks on its offer, which is no decline.
+    is_used: bool,
+    made_at: Timestamp,
+    /// When it was made, last gained an alternate, or was offered.
     since: Timestamp,
     /// The idle resources of its agents, and since when they are unchanged.
     progress: (Resources, Timestamp),
@@ -183,6 +228,17 @@ struct HoldClaim {
     shape: usize,
     agent: AgentId,
     resources: Resources,
+}
+
+impl HoldClaim {
+    /// A claim that only fixes the agent of a search.
+    fn on(agent: &AgentId) -> Self {
+        Self {
+            shape: 0,
+            agent: agent.clone(),
+            resources: Resources::EMPTY,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -208,6 +264,9 @@ impl DemandHold {
             preempted: false,
             is_restart: false,
             has_asked: false,
+            is_transient: false,
+            is_used: false,
+            made_at: now,
             since: now,
             progress: (Resources::EMPTY, now),
         }
@@ -243,7 +302,7 @@ impl ClusterDemand {
 
     fn entry(&self, id: &DemandEntryId) -> Option<&DemandEntry> {
         let entries = self.frameworks.get(&id.framework)?.roles.get(&id.role)?;
-        entries.iter().find(|entry| entry.waiting.key == id.key)
+        entries.get(&id.key)
     }
 
     fn entry_mut(&mut self, id: &DemandEntryId) -> Option<&mut DemandEntry> {
@@ -252,7 +311,7 @@ impl ClusterDemand {
             .get_mut(&id.framework)?
             .roles
             .get_mut(&id.role)?;
-        entries.iter_mut().find(|entry| entry.waiting.key == id.key)
+        entries.get_mut(&id.key)
     }
 }
 

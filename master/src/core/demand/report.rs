@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_allocator::{Allocation, Allocator, Unavailability};
-use allotment_proto::allot::{PlanUpdate, plan_update};
+use allotment_proto::plan::{ConfiguredRoles, PlanReport, PlanVersion, PlanWaits};
+use allotment_proto::scheduler;
 use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
 use prost::Message;
 
+use super::statement::ENTRIES_MAX;
 use super::{ClusterDemand, PlanningView};
 use crate::core::io::ConnId;
 use crate::core::offers::{OfferBatches, offer_to_wire};
@@ -19,6 +21,8 @@ const REASONS_INTERVAL: Duration = Duration::from_millis(200);
 const COMPARE_PAUSE: Duration = Duration::from_micros(100);
 /// One update describes agents up to about this many bytes; the next round continues.
 const AGENTS_LEN_MAX: usize = 512 * 1024;
+/// Further reasons are left out, so that an update stays below the limit on messages.
+const REASONS_LEN_MAX: usize = allotment_proto::MESSAGE_LEN_MAX / 2;
 
 /// An agent's session, resources and maintenance window.
 type CatalogEntry = (Option<ConnId>, Resources, Option<Unavailability>);
@@ -44,6 +48,11 @@ impl ClusterDemand {
             .values_mut()
             .for_each(|framework_demand| framework_demand.has_current_roles = false);
     }
+
+    /// Whether a framework has yet to learn of such a change.
+    pub(in crate::core) fn has_unreported_roles(&self) -> bool {
+        (self.frameworks.values()).any(|it| it.receives_plans && !it.has_current_roles)
+    }
 }
 
 impl ClusterDemand {
@@ -66,16 +75,15 @@ impl ClusterDemand {
             self.compare_catalog(view);
         }
         for id in listeners {
-            let Some((update, is_truncated)) = self.plan_update(view, &id, &teams) else {
+            let Some((mut update, is_truncated)) = self.plan_update(view, &id, &teams) else {
                 continue;
             };
             wants_round |= is_truncated;
-            if update != PlanUpdate::default() {
-                let plan = outgoing.entry(id).or_default().plan.get_or_insert_default();
-                **plan = PlanUpdate {
-                    earmarks: std::mem::take(&mut plan.earmarks),
-                    ..update
-                };
+            if update != PlanReport::default() {
+                let version = self.frameworks[&id].version;
+                let report = outgoing.entry(id).or_default().report(version);
+                update.earmarks = std::mem::take(&mut report.earmarks);
+                *report = update;
             }
         }
         wants_round
@@ -134,34 +142,37 @@ impl ClusterDemand {
         view: PlanningView<'_>,
         id: &FrameworkId,
         teams: impl Fn() -> Vec<String>,
-    ) -> Option<(PlanUpdate, bool)> {
+    ) -> Option<(PlanReport, bool)> {
         let (now, framework) = (view.cluster.now, view.cluster.frameworks.get(id)?);
         let framework_demand = self.frameworks.get(id)?;
-        let mut update = PlanUpdate {
-            configured_roles: (!framework_demand.has_current_roles)
-                .then(|| configured_roles(view.shares, teams())),
-            ..PlanUpdate::default()
-        };
+        let mut update = PlanReport::default();
+        update.configured_roles =
+            (!framework_demand.has_current_roles).then(|| configured_roles(view.shares, teams()));
         let entries = framework_demand
             .roles
             .iter()
             .flat_map(|(role, entries)| entries.iter().map(move |entry| (role, entry)));
-        let reasons: Option<Vec<_>> = (framework_demand.next_reasons <= now).then(|| {
-            entries
-                .filter_map(|(role, entry)| self.wait_reason(view, id, role, entry))
-                .chain(self.yield_reasons(view, id))
-                .collect()
+        let waits = (framework_demand.next_reasons <= now).then(|| {
+            let (mut waits, mut len) = (PlanWaits::default(), 0);
+            let reasons =
+                entries.filter_map(|(role, entry)| self.wait_reason(view, id, role, entry));
+            waits.reasons.extend(reasons.take_while(|reason| {
+                len += reason.encoded_len();
+                len < REASONS_LEN_MAX
+            }));
+            waits.yield_requests.extend(self.yield_requests(view, id));
+            waits
         });
 
         let framework_demand = self.frameworks.get_mut(id)?;
         framework_demand.has_current_roles = true;
-        if let Some(reasons) = reasons {
-            if !reasons.is_empty() {
+        if let Some(waits) = waits {
+            if waits != PlanWaits::default() {
                 framework_demand.next_reasons = now + REASONS_INTERVAL;
             }
-            if reasons != framework_demand.reasons {
-                framework_demand.reasons.clone_from(&reasons);
-                update.reasons = Some(plan_update::Reasons { reasons });
+            if waits != framework_demand.waits {
+                framework_demand.waits.clone_from(&waits);
+                update.waits = Some(waits);
             }
         }
         let mut len = 0;
@@ -197,22 +208,25 @@ impl ClusterDemand {
     }
 }
 
-/// The plan update sent with SUBSCRIBED. `None` if the allocation module does not support planning.
-pub(in crate::core) fn first_plan_update(
+/// Adds the first report to SUBSCRIBED, in both versions, if the allocation module supports planning.
+pub(in crate::core) fn attach_first_report(
+    event: &mut scheduler::Event,
     allocator: &dyn Allocator,
     shares: &RoleWeightsAndQuotas,
     teams: impl Fn() -> Vec<String>,
-) -> Option<Box<PlanUpdate>> {
-    allocator.plan_settings()?;
-    Some(Box::new(PlanUpdate {
-        configured_roles: Some(configured_roles(shares, teams())),
-        ..PlanUpdate::default()
-    }))
+) {
+    if allocator.plan_settings().is_some() {
+        let mut report = PlanReport::default();
+        report.entries_max = ENTRIES_MAX;
+        report.configured_roles = Some(configured_roles(shares, teams()));
+        report.clone().attach(event, PlanVersion::V1);
+        report.attach(event, PlanVersion::V2);
+    }
 }
 
-fn configured_roles(shares: &RoleWeightsAndQuotas, teams: Vec<String>) -> plan_update::Roles {
+fn configured_roles(shares: &RoleWeightsAndQuotas, teams: Vec<String>) -> ConfiguredRoles {
     let roles = shares.weights.keys().chain(shares.quotas.keys());
-    plan_update::Roles {
-        names: roles.map(ToString::to_string).chain(teams).collect(),
-    }
+    let mut configured = ConfiguredRoles::default();
+    configured.names = roles.map(ToString::to_string).chain(teams).collect();
+    configured
 }

@@ -7,7 +7,9 @@ use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_types::{ExecutorId, FrameworkId, Resources, Role};
 
 use super::devices::PlanningDevices;
-use super::plan::{HostOccupant, PlannerShares, PlannerSnapshot, PlanningHost, QuotaLedger};
+use super::plan::{
+    HostOccupant, PlannerShares, PlannerSnapshot, PlanningHost, QuotaLedger, SEQUEL_TIMEOUT,
+};
 use super::summary::ClusterSummary;
 use super::{ClusterDemand, DemandEntry, FrameworkDemand, PlanningView, quota_charge};
 use crate::core::agents::agent::MasterAgent;
@@ -64,8 +66,15 @@ impl ClusterDemand {
         {
             return None;
         }
+        // The next statement follows the launch of such an entry's last unit.
+        let exhausted = self.entries().filter(|(.., entry)| {
+            entry.waiting.count == 0
+                && entry.waiting.has_sequel
+                && view.cluster.now < entry.since + SEQUEL_TIMEOUT
+        });
         let entries: Vec<_> = self
             .active_entries(view)
+            .chain(exhausted)
             .filter(|(.., entry)| preempt_after.is_some() || !entry.waiting.preemption_only)
             .collect();
         if entries.is_empty() && kept.is_empty() {
@@ -93,8 +102,8 @@ impl ClusterDemand {
             .unwrap_or_default()
             .share_excluded;
         let mut shares = PlannerShares::new(
-            totals.capacity().filter(|name, _| !excluded.contains(name)),
-            &view.shares.weights,
+            &totals.capacity().filter(|name, _| !excluded.contains(name)),
+            view.allocator,
         );
         let (mut unstated, mut offer_holders) = (Vec::new(), BTreeSet::new());
         for (id, framework) in view.cluster.frameworks {
@@ -115,6 +124,12 @@ impl ClusterDemand {
                 );
             }
         }
+        unstated.extend(
+            self.division
+                .declining
+                .iter()
+                .map(|(id, role)| (id, role, false)),
+        );
         Some(PlannerSnapshot {
             cluster: view.cluster,
             allocator: view.allocator,
@@ -243,6 +258,8 @@ impl<'a> OccupantSource<'a> {
                 policy,
                 launched_at: task.launched_at,
                 is_movable: task.is_movable,
+                is_replaced: policy.run_time == RunTime::Unlimited
+                    && (self.demands.get(framework)).is_some_and(|it| it.replaced.contains_key(id)),
                 running: task.state == TaskState::TaskRunning,
                 stopping: task.kill.is_some() || task.state == TaskState::TaskKilling,
             });

@@ -1,11 +1,12 @@
 //! Demand statements, read from the wire and validated.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_allocator::Amounts;
+use allotment_proto::plan::{self, UserStanding};
 use allotment_proto::policy::{KEY_LEN_MAX, RunTime};
 use allotment_proto::{allot, convert};
 use allotment_types::gpus::{check_gpus, is_fraction};
@@ -14,11 +15,12 @@ use allotment_types::{AgentId, Ranges, ResourceName, Resources, Role, TaskId, Ti
 
 use super::devices::with_devices;
 use super::error::{DemandEntryError, DemandStatementError};
+use super::summary::MainAmounts;
 use crate::core::agents::gpus::gpus_of;
 use crate::core::text::truncated;
 
-/// The most entries of one statement.
-pub(super) const ENTRIES_MAX: usize = 100;
+/// The most entries of one statement. Every plan visits each of them.
+pub(super) const ENTRIES_MAX: u32 = 10_000;
 /// The most shapes and tasks of one all-or-nothing unit.
 const SHAPES_MAX: usize = 100;
 const TASKS_MAX: u64 = 10_000;
@@ -39,6 +41,9 @@ pub(super) struct WaitingUnits {
     pub(super) spread: bool,
     pub(super) volumes: bool,
     pub(super) replaces: BTreeSet<TaskId>,
+    pub(super) places: VecDeque<u32>,
+    pub(super) has_sequel: bool,
+    pub(super) user: UserStanding,
     /// The end of a stated delay. `startable` is 0 until the framework states it without.
     pub(super) not_before: Option<Timestamp>,
     /// With fractions of GPUs: the team whose devices it may share.
@@ -53,6 +58,7 @@ pub(super) struct WaitingUnits {
 #[derive(Debug, Clone, Default)]
 pub(super) struct WaitingShape {
     pub(super) resources: Resources,
+    pub(super) amounts: MainAmounts,
     pub(super) any_ports: usize,
     pub(super) copies: u32,
     pub(super) eligible: Option<Arc<EligibleAgentGroups>>,
@@ -70,9 +76,11 @@ pub(super) struct EligibleAgentGroups {
 }
 
 impl WaitingUnits {
-    /// Reads an entry; `previous` is the one with the same key in the last statement.
+    /// Reads an entry that follows the `earlier` ones. `previous` has its key in the last statement.
     pub(super) fn from_wire(
-        wire: &allot::WaitingTasks,
+        now: Timestamp,
+        wire: &plan::DemandEntry,
+        earlier: &[Self],
         previous: Option<&Self>,
     ) -> Result<Self, DemandStatementError> {
         let context = |error| DemandStatementError::InvalidEntry {
@@ -82,11 +90,7 @@ impl WaitingUnits {
         if !(1..=KEY_LEN_MAX).contains(&wire.key.len()) {
             return Err(context(DemandEntryError::KeyLength { limit: KEY_LEN_MAX }));
         }
-        let n_tasks: u64 = wire
-            .tasks
-            .iter()
-            .map(|shape| u64::from(shape.copies()))
-            .sum();
+        let n_tasks: u64 = wire.tasks.iter().map(|shape| u64::from(shape.copies)).sum();
         if wire.tasks.len() > SHAPES_MAX || !(1..=TASKS_MAX).contains(&n_tasks) {
             return Err(context(DemandEntryError::UnitSize {
                 tasks: n_tasks,
@@ -96,28 +100,38 @@ impl WaitingUnits {
             }));
         }
         let shapes = wire.tasks.iter().enumerate().map(|(at, shape)| {
-            WaitingShape::from_wire(shape, previous.and_then(|previous| previous.shapes.get(at)))
+            WaitingShape::from_wire(
+                shape,
+                earlier,
+                previous.and_then(|previous| previous.shapes.get(at)),
+            )
         });
         let replaces = wire
             .replaces
             .iter()
             .map(|id| TaskId::parse(id).map_err(DemandEntryError::Id));
-        let run_time = wire.run_time.as_deref().map(RunTime::parse).transpose();
         Ok(Self {
             key: wire.key.as_str().into(),
             shapes: shapes.collect::<Result<_, _>>().map_err(context)?,
             count: wire.count,
             ahead: wire.ahead.unwrap_or(u32::MAX),
-            startable: wire.startable.unwrap_or(u32::MAX),
-            priority: wire.priority(),
-            run_time: run_time
-                .map_err(|reason| context(DemandEntryError::RunTime { reason }))?
-                .unwrap_or_default(),
-            protected: wire.protected(),
-            spread: wire.spread(),
-            volumes: wire.volumes(),
+            startable: wire
+                .delay_millis
+                .map(|_| 0)
+                .or(wire.startable)
+                .unwrap_or(u32::MAX),
+            priority: wire.priority,
+            run_time: wire.expected_run_time(),
+            protected: wire.protected,
+            spread: wire.spread,
+            volumes: wire.volumes,
             replaces: replaces.collect::<Result<_, _>>().map_err(context)?,
-            not_before: None,
+            places: wire.places.clone().into(),
+            has_sequel: wire.has_sequel && wire.ahead > Some(0),
+            user: wire.user.unwrap_or_default(),
+            not_before: wire
+                .delay_millis
+                .map(|ms| now + Duration::from_millis(ms.into())),
             team: Arc::default(),
             preemption_only: false,
             is_demand: false,
@@ -137,6 +151,7 @@ impl WaitingUnits {
                 shape.resources = shape.resources.with_scalar(name.clone(), *amount);
             }
         }
+        shape.amounts = MainAmounts::of(&shape.resources);
         Self {
             key: format!("{}; {} ports", shape.resources, shape.any_ports).into(),
             shapes: vec![shape],
@@ -155,6 +170,10 @@ impl WaitingUnits {
             RunTime::Finite => None,
             RunTime::Unknown | RunTime::Unlimited => Some(MAINTENANCE_MARGIN),
         }
+    }
+
+    pub(super) fn needs_gpus(&self) -> bool {
+        (self.shapes.iter()).any(|shape| !gpus_of(&shape.resources).is_zero())
     }
 
     pub(super) fn has_gpu_fraction(&self) -> bool {
@@ -185,7 +204,8 @@ impl WaitingUnits {
 
 impl WaitingShape {
     fn from_wire(
-        wire: &allot::TaskShape,
+        wire: &plan::DemandShape,
+        earlier: &[WaitingUnits],
         previous: Option<&Self>,
     ) -> Result<Self, DemandEntryError> {
         let resources = convert::resources_from_wire(&wire.resources)?;
@@ -196,7 +216,16 @@ impl WaitingShape {
         }
         check_gpus(gpus_of(&resources))?;
         let eligible = match &wire.eligible {
-            None => None,
+            None => match wire.eligible_as {
+                Some(index) => {
+                    let model = earlier.get(index as usize).and_then(|it| it.shapes.first());
+                    model
+                        .ok_or(DemandEntryError::NoEarlierEntry { index })?
+                        .eligible
+                        .clone()
+                }
+                None => None,
+            },
             Some(eligible) if eligible.unchanged() => {
                 let previous = previous.and_then(|shape| shape.eligible.clone());
                 // A statement made for an earlier connection; a complete one follows it.
@@ -205,9 +234,10 @@ impl WaitingShape {
             Some(eligible) => Some(Arc::new(EligibleAgentGroups::from_wire(eligible)?)),
         };
         Ok(Self {
+            amounts: MainAmounts::of(&resources),
             resources,
-            any_ports: wire.any_ports() as usize,
-            copies: wire.copies(),
+            any_ports: wire.any_ports as usize,
+            copies: wire.copies,
             eligible,
             reserved: wire.reserved,
         })

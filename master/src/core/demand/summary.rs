@@ -20,7 +20,7 @@ use crate::core::agents::gpus::gpus_of;
 const TASKS_PER_WORK: usize = 16;
 
 /// The cores, memory and GPUs of a bundle, over all lots. They rule out most agents at little cost.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct MainAmounts {
     pub(super) cpus: Fixed,
     mem: Fixed,

@@ -1,6 +1,6 @@
 //! Tests of [`ClusterDemand`] with a real allocator and without a `MasterCore`.
 
-use allotment_proto::{convert, mesos};
+use allotment_proto::{allot, convert, mesos};
 
 use super::DemandStatementError;
 use super::*;
@@ -42,6 +42,13 @@ impl DemandFixture {
             waiting: vec![waiting],
             ..Default::default()
         };
+        let mut call = allotment_proto::scheduler::Call {
+            statement: Some(Box::new(statement)),
+            ..Default::default()
+        };
+        let statement = allotment_proto::plan::RoleDemand::take(&mut call)
+            .unwrap()
+            .unwrap();
         let (cluster, id) = (self.cluster.tables(), &self.cluster.framework);
         let statement = self
             .demand

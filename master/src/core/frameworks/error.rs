@@ -64,6 +64,8 @@ pub(in crate::core) enum SchedulerCallError {
     #[error(transparent)]
     Statement(#[from] DemandStatementError),
     #[error(transparent)]
+    UnreadableStatement(#[from] allotment_proto::plan::ReadDemandError),
+    #[error(transparent)]
     Readiness(#[from] ReadinessReportError),
     #[error(transparent)]
     Declaration(#[from] ZoneDeclarationError),

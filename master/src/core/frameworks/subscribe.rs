@@ -136,7 +136,7 @@ impl MasterCore {
         self.allocator.add_framework(&id, framework.spec());
         self.out.persist(framework.record());
         let mut event = empty_event(scheduler::event::Type::Subscribed);
-        event.plan = self.first_plan_update();
+        self.attach_first_report(&mut event);
         event.subscribed = Some(Box::new(scheduler::event::Subscribed {
             framework_id: (&id).into(),
             heartbeat_interval_seconds: Some(self.config.heartbeat_interval.as_secs_f64()),

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use allotment_allocator::{Allocation, Grant, Round};
 use allotment_proto::gpus::free_attribute;
+use allotment_proto::plan::{PlanReport, PlanVersion};
 use allotment_proto::{allot, features, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 use prost::Message;
@@ -50,7 +51,7 @@ pub(super) type OfferBatches = BTreeMap<FrameworkId, FrameworkOfferBatch>;
 #[derive(Debug, Default)]
 pub(super) struct FrameworkOfferBatch {
     offers: Vec<mesos::Offer>,
-    pub(super) plan: Option<Box<allot::PlanUpdate>>,
+    plan: Option<(PlanReport, PlanVersion)>,
 }
 
 /// Resources that a framework may use until `expires_at`.
@@ -319,6 +320,14 @@ impl OfferTracker {
 }
 
 impl FrameworkOfferBatch {
+    /// The plan report that accompanies the offers.
+    pub(super) fn report(&mut self, version: PlanVersion) -> &mut PlanReport {
+        &mut self
+            .plan
+            .get_or_insert_with(|| (PlanReport::default(), version))
+            .0
+    }
+
     pub(super) fn n_offers(&self) -> u64 {
         self.offers.len() as u64
     }
@@ -326,19 +335,22 @@ impl FrameworkOfferBatch {
     /// Splits the offers into OFFERS events of about [`EVENT_BYTES_MAX`] at most. The first event
     /// carries the plan update.
     pub(super) fn into_events(self) -> Vec<scheduler::Event> {
-        let Self { offers, mut plan } = self;
+        let Self { offers, plan } = self;
         let (mut events, mut batch) = (Vec::new(), Vec::new());
-        let mut bytes = plan.as_ref().map_or(0, |plan| plan.encoded_len());
+        let mut bytes = plan.as_ref().map_or(0, |(plan, _)| plan.encoded_len());
         for offer in offers {
             let len = offer.encoded_len();
             if bytes + len > EVENT_BYTES_MAX && bytes > 0 {
-                events.push(offers_event(std::mem::take(&mut batch), plan.take()));
+                events.push(offers_event(std::mem::take(&mut batch), None));
                 bytes = 0;
             }
             bytes += len;
             batch.push(offer);
         }
-        events.push(offers_event(batch, plan));
+        events.push(offers_event(batch, None));
+        if let Some((report, version)) = plan {
+            report.attach(&mut events[0], version);
+        }
         events
     }
 }

@@ -82,7 +82,7 @@ fn a_large_round_is_split_and_the_first_event_carries_the_plan() {
     };
     let news = FrameworkOfferBatch {
         offers: vec![offer; 3],
-        plan: Some(Box::default()),
+        plan: Some(Default::default()),
     };
     let contents: Vec<_> = (news.into_events().into_iter())
         .map(|event| (event.offers.unwrap().offers.len(), event.plan.is_some()))

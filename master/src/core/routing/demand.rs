@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use allotment_allocator::{Grant, PendingTasks};
-use allotment_proto::allot;
+use allotment_allocator::{Allocation, Grant, PendingTasks};
+use allotment_proto::plan::{PlanVersion, RoleDemand};
+use allotment_proto::{allot, scheduler};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Role, TaskId};
 
 use crate::core::demand::DemandStatementError;
@@ -39,7 +40,7 @@ impl MasterCore {
     pub(in crate::core) fn on_demand_statement(
         &mut self,
         id: &FrameworkId,
-        statement: allot::DemandStatement,
+        statement: (RoleDemand, PlanVersion),
     ) -> Result<(), DemandStatementError> {
         let mut statement =
             self.demand
@@ -108,6 +109,8 @@ impl MasterCore {
     /// Plans ahead of an allocation round.
     pub(in crate::core) fn plan_round(&mut self, outgoing: &mut OfferBatches) {
         if self.demand.begin_plan(planning_view!(self)) {
+            self.store_kept_rooms();
+            self.allocator.advance_share_policy(self.out.now);
             if self.plan_once() {
                 self.plan_once();
             }
@@ -119,6 +122,29 @@ impl MasterCore {
             }
         }
         self.demand.restrict(&mut *self.allocator);
+    }
+
+    /// Replaces those allocations of a round that the planner has divided.
+    pub(in crate::core) fn enforce_division(
+        &mut self,
+        allocations: &mut Vec<Allocation>,
+        outgoing: &mut OfferBatches,
+    ) {
+        if let Some(first) =
+            (self.demand).enforce_division(self.out.now, &mut *self.allocator, allocations)
+        {
+            self.offer_ready_holds(outgoing, |at| at >= first);
+        }
+    }
+
+    fn store_kept_rooms(&mut self) {
+        while let Some(commit) = self.demand.take_kept_room_commit() {
+            if let Err(error) = self.on_store_commit(commit) {
+                let message = format!("a failover would lose the kept room of services: {error}");
+                self.out
+                    .publish("kept-room-not-stored", EventSubject::default(), message);
+            }
+        }
     }
 
     /// Returns whether the plan should be repeated.
@@ -188,8 +214,8 @@ impl MasterCore {
         }
     }
 
-    pub(in crate::core) fn first_plan_update(&self) -> Option<Box<allot::PlanUpdate>> {
-        demand::first_plan_update(&*self.allocator, &self.shares, || self.store.teams())
+    pub(in crate::core) fn attach_first_report(&self, event: &mut scheduler::Event) {
+        demand::attach_first_report(event, &*self.allocator, &self.shares, || self.store.teams());
     }
 
     pub(in crate::core) fn report_plan(&mut self, outgoing: &mut OfferBatches) {

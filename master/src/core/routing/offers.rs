@@ -16,10 +16,10 @@ use crate::core::output::{EventSubject, empty_event};
 use crate::core::timers::MasterTimer;
 
 impl MasterCore {
-    /// Rounds run only while there are agents and frameworks.
+    /// Rounds run only while there are frameworks, and agents to offer or roles to report.
     pub(in crate::core) fn can_offer(&self) -> bool {
         let has_supply = !self.agent_conns.is_empty() || self.demand.has_had_pools();
-        has_supply && !self.framework_conns.is_empty()
+        (has_supply || self.demand.has_unreported_roles()) && !self.framework_conns.is_empty()
     }
 
     /// When the next allocation round is due.
@@ -49,7 +49,8 @@ impl MasterCore {
         if !is_planned {
             self.plan_round(&mut outgoing);
         }
-        let round = self.allocator.allocate(now);
+        let mut round = self.allocator.allocate(now);
+        self.enforce_division(&mut round.allocations, &mut outgoing);
         self.offers.end_round(&round);
         self.out.counters.allocation_evaluations += round.looks;
         self.out.counters.allocation_runs_unfinished += u64::from(round.unfinished);

@@ -283,7 +283,7 @@ impl EventRecordWriter {
             }
             return None;
         }
-        event.plan = None;
+        allotment_proto::plan::PlanReport::strip(&mut event);
         event.suspect_agents = None;
         if let Some(info) = event
             .subscribed

@@ -20,10 +20,10 @@ pub(super) struct HoldBudget<'a> {
     n_holds: usize,
     /// The entry of each hold, by framework and role.
     holders: BTreeMap<(&'a FrameworkId, &'a Role), Vec<&'a WaitingUnits>>,
-    /// Entries that got no hold. Units behind them get none on the agents that they could use.
+    /// Entries that got no hold. Their rivals behind them get none on the agents that they could use.
     refused: Vec<&'a WaitingUnits>,
-    /// The units that remain are not next in their frameworks' order.
-    pub(super) is_closed: bool,
+    /// Those of them that could use every agent.
+    refused_everywhere: Vec<&'a WaitingUnits>,
 }
 
 impl<'a> HoldBudget<'a> {
@@ -38,10 +38,6 @@ impl<'a> HoldBudget<'a> {
             .push(&item.entry.waiting);
     }
 
-    pub(super) fn refuse(&mut self, item: &PlanningEntry<'a>) {
-        self.refused.push(&item.entry.waiting);
-    }
-
     fn holds_of(&self, item: &PlanningEntry<'a>) -> &[&'a WaitingUnits] {
         self.holders
             .get(&(item.framework, item.role))
@@ -50,6 +46,27 @@ impl<'a> HoldBudget<'a> {
 }
 
 impl<'a> DemandPlanner<'a> {
+    /// Records that it was the turn of a unit which got no hold.
+    pub(super) fn refuse_later_holds(&mut self, item: &PlanningEntry<'a>) {
+        let waiting = &item.entry.waiting;
+        if item.n_planned >= waiting.ahead || self.is_refused_everywhere(item) {
+            return;
+        }
+        if self.hosts.iter().all(|host| could_use(waiting, host)) {
+            self.budget.refused_everywhere.push(waiting);
+        }
+        self.budget.refused.push(waiting);
+    }
+
+    fn is_refused_everywhere(&self, item: &PlanningEntry<'a>) -> bool {
+        (self.budget.refused_everywhere.iter()).any(|it| is_rival_of(it, &item.entry.waiting))
+    }
+
+    /// A quick test that spares the entries deep in a queue a search of all agents.
+    pub(super) fn may_hold_any(&self, item: &PlanningEntry<'a>) -> bool {
+        item.guarantee.is_some() || (self.allows_another(item) && !self.is_refused_everywhere(item))
+    }
+
     /// Selects the agents on which the unit may get a new hold. Beyond the budget, those are the
     /// agents for which its framework and role have no hold yet.
     pub(super) fn reservable(
@@ -73,7 +90,9 @@ impl<'a> DemandPlanner<'a> {
                     && !item_holds
                         .iter()
                         .chain(&self.budget.refused)
-                        .any(|earlier| could_use(earlier, host)))
+                        .any(|earlier| {
+                            could_use(earlier, host) && is_rival_of(earlier, &item.entry.waiting)
+                        }))
         }
     }
 
@@ -83,18 +102,24 @@ impl<'a> DemandPlanner<'a> {
     }
 
     fn allows_another(&self, item: &PlanningEntry<'a>) -> bool {
-        !self.budget.is_closed
+        item.n_planned < item.entry.waiting.ahead
             && self.settings.reserved_percent > 0
             && self.budget.holds_of(item).len() < self.settings.holds_per_role as usize
     }
 }
 
-fn could_use(waiting: &WaitingUnits, host: &PlanningHost<'_>) -> bool {
+/// A deep queue for GPUs must not keep every wide task without GPUs from its hold.
+fn is_rival_of(earlier: &WaitingUnits, later: &WaitingUnits) -> bool {
+    !earlier.needs_gpus() || later.needs_gpus()
+}
+
+pub(super) fn could_use(waiting: &WaitingUnits, host: &PlanningHost<'_>) -> bool {
     waiting.shapes.iter().any(|shape| {
-        shape
-            .eligible
-            .as_ref()
-            .is_none_or(|eligible| eligible.group_of.contains_key(host.id))
+        host.summary.total_amounts.covers(shape.amounts)
+            && shape
+                .eligible
+                .as_ref()
+                .is_none_or(|eligible| eligible.group_of.contains_key(host.id))
             && shape
                 .resources
                 .scalars()

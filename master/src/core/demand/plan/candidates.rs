@@ -25,6 +25,8 @@ const SKIPS_PER_WORK: usize = 32;
 pub(super) enum SearchScope {
     /// The best agent among those that have room now.
     BestIdle,
+    /// The same, even if the room is held for others.
+    BestIdleOrHeld,
     /// The best agent among those that are large enough.
     Best,
     /// The same, but a sample may miss all suitable agents. The next plan takes another one.
@@ -39,7 +41,10 @@ pub(super) enum SearchScope {
 
 impl SearchScope {
     const fn compares(self) -> bool {
-        matches!(self, Self::BestIdle | Self::Best | Self::BestNearby)
+        matches!(
+            self,
+            Self::BestIdle | Self::BestIdleOrHeld | Self::Best | Self::BestNearby
+        )
     }
 }
 
@@ -82,7 +87,9 @@ impl HostScan<'_> {
             let host = &planner.hosts[*at];
             let is_candidate = match self.scope {
                 SearchScope::BestIdle => host.may_start(self.needs),
-                SearchScope::AnyIdle => host.idle_amounts.covers(self.needs),
+                SearchScope::AnyIdle | SearchScope::BestIdleOrHeld => {
+                    host.idle_amounts.covers(self.needs)
+                }
                 SearchScope::Best | SearchScope::BestNearby | SearchScope::Any => {
                     host.summary.total_amounts.covers(self.needs)
                 }
@@ -109,8 +116,11 @@ impl DemandPlanner<'_> {
 
     /// Starts a search for the tasks of a shape.
     pub(super) fn scan<'s>(&'s self, shape: &'s WaitingShape, scope: SearchScope) -> HostScan<'s> {
-        let needs = MainAmounts::of(&shape.resources);
-        let is_idle = matches!(scope, SearchScope::BestIdle | SearchScope::AnyIdle);
+        let needs = shape.amounts;
+        let is_idle = matches!(
+            scope,
+            SearchScope::BestIdle | SearchScope::BestIdleOrHeld | SearchScope::AnyIdle
+        );
         let with_cores = (is_idle && self.is_large()).then(|| self.hosts_with_idle_cores(needs));
         let n_hosts = with_cores.map_or(self.hosts.len(), <[usize]>::len);
         let mut offset = 0;

@@ -1,29 +1,18 @@
-//! The entries of a plan: their sizes, their running tasks, and the order of their turns.
+//! The entries of a plan: their sizes, their running tasks, and whether they can ever start.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_types::{FrameworkId, Resources, Role, Timestamp};
+use allotment_types::packing::TaskSize;
+use allotment_types::{FrameworkId, Resources, Role};
 
-use super::{DemandPlanner, EntryOutcome, PlanningEntry, UNITS_MAX, WORK_MAX};
+use super::division::has_several_clients;
+use super::search::SearchScope;
+use super::{DemandPlanner, EntryOutcome, PlanningEntry, UNITS_MAX, WaitCause};
 use crate::core::demand::{DemandEntry, quota_charge};
-
-/// The place of a unit in the serving order: not a replacement, not below its guarantee, the
-/// position by shares, and the start of its wait.
-type Turn = (bool, bool, Vec<u128>, Timestamp);
-
-/// The entries of one framework in one role.
-struct EntryQueue {
-    /// Indexes of the entries that may have units left, in the framework's order.
-    entries: VecDeque<usize>,
-    /// The turn of the first one, while it is among the candidates.
-    turn: Option<Turn>,
-    /// The top-level role, below which a planned unit changes shares and guarantees.
-    root: Option<Role>,
-}
 
 impl<'a> DemandPlanner<'a> {
     pub(super) fn planning_entries(
-        &self,
+        &mut self,
         entries: Vec<(&'a FrameworkId, &'a Role, &'a DemandEntry)>,
     ) -> Vec<PlanningEntry<'a>> {
         let mut seen = BTreeSet::new();
@@ -65,6 +54,13 @@ impl<'a> DemandPlanner<'a> {
                 framework,
                 role,
                 entry,
+                leaf: self.shares.leaf(framework, role),
+                is_feasible: true,
+                is_smallest: false,
+                n_started: 0,
+                first_start: None,
+                last_host: None,
+                replaced_on: BTreeMap::new(),
                 size,
                 charge,
                 n_replaced: 0,
@@ -94,6 +90,7 @@ impl<'a> DemandPlanner<'a> {
                     .find_map(|task| replaced.get(&(occupant.framework, occupant.role, *task)))
                 {
                     items[*item].n_replaced += 1;
+                    *items[*item].replaced_on.entry(at).or_default() += 1;
                     items[*item].credit.add(&quota_charge(&occupant.resources));
                 } else if let Some(item) = occupant
                     .policy
@@ -108,71 +105,50 @@ impl<'a> DemandPlanner<'a> {
         items
     }
 
-    /// Serves the units that `is_next` selects: replacements, then roles below their guarantee,
-    /// then by share. Each framework's own order is kept.
-    pub(super) fn serve_in_order(
-        &mut self,
-        items: &mut [PlanningEntry<'a>],
-        is_next: impl Fn(&PlanningEntry<'a>) -> bool,
-    ) {
-        let mut by_client: BTreeMap<(&FrameworkId, &Role), VecDeque<usize>> = BTreeMap::new();
-        for (at, item) in items.iter().enumerate() {
-            let entries = by_client.entry((item.framework, item.role)).or_default();
-            entries.push_back(at);
-        }
-        let queues = by_client
-            .into_iter()
-            .map(|((_, role), entries)| EntryQueue {
-                entries,
-                turn: None,
-                root: role.path().next(),
-            });
-        let mut queues: Vec<EntryQueue> = queues.collect();
-        let mut by_root: BTreeMap<Option<Role>, Vec<usize>> = BTreeMap::new();
-        for (at, queue) in queues.iter().enumerate() {
-            by_root.entry(queue.root.clone()).or_default().push(at);
-        }
-        let mut candidates: BTreeSet<(Turn, usize)> = BTreeSet::new();
-        let mut changed = Vec::from_iter(0..queues.len());
-        while self.work.get() < WORK_MAX {
-            self.spend(changed.len());
-            for at in changed {
-                let queue = &mut queues[at];
-                if let Some(turn) = queue.turn.take() {
-                    candidates.remove(&(turn, at));
-                }
-                while (queue.entries.front().map(|first| &items[*first]))
-                    .is_some_and(|item| item.is_done || !item.has_more() || !is_next(item))
-                {
-                    queue.entries.pop_front();
-                }
-                queue.turn = (queue.entries.front()).map(|first| self.turn_of(&items[*first]));
-                candidates.extend(queue.turn.clone().map(|turn| (turn, at)));
+    /// Sets aside the entries that can never start, so that they influence no other decision. They
+    /// count neither in the order, nor in the mix for packing, nor against the limit on work.
+    pub(super) fn screen(&mut self, items: &mut [PlanningEntry<'a>]) {
+        for item in items.iter_mut().filter(|it| it.has_more() && it.is_rival()) {
+            if !self.would_fit(item, SearchScope::Any, |host| host.total.clone()) {
+                item.outcome.cause = Some(self.diagnose_misfit(item));
+            } else if self
+                .permanent
+                .check_limits(item.role, &item.charge)
+                .is_err()
+            {
+                let block = self.ledger.check_limits(item.role, &item.charge).err();
+                item.outcome.cause = block.map(WaitCause::ExceedsQuota);
             }
-            let Some(&(_, next)) = candidates.first() else {
-                return;
-            };
-            let item = &mut items[queues[next].entries[0]];
-            let before = item.n_planned;
-            self.serve(item, None);
-            if item.n_planned == UNITS_MAX {
-                self.budget.refuse(item);
-            }
-            changed = if item.n_planned == before {
-                item.is_done = true;
-                vec![next]
-            } else {
-                by_root[&queues[next].root].clone()
-            };
+            item.is_feasible = item.outcome.cause.is_none();
         }
-    }
+        self.plan.work += self.work.take();
+        self.division.has_rivals = self.allocator.share_policy().is_some()
+            && has_several_clients(items.iter().filter(|item| item.is_rival()));
 
-    fn turn_of(&self, item: &PlanningEntry<'a>) -> Turn {
-        (
-            !item.is_replacement(),
-            !self.ledger.is_below_guarantee(item.role),
-            self.shares.position(item.framework, item.role),
-            item.entry.since,
-        )
+        let mut feasible: Vec<_> = (items.iter_mut().filter(|item| item.is_feasible))
+            .map(|item| {
+                (
+                    self.shares
+                        .dominant_resource(self.shares.amounts(&item.size)),
+                    item,
+                )
+            })
+            .collect();
+        let mut smallest = BTreeMap::new();
+        for ((resource, share), item) in &feasible {
+            let least = smallest.entry(*resource).or_insert(*share);
+            *least = *share.min(least);
+            let waiting = &item.entry.waiting;
+            self.waiting_sizes
+                .extend(waiting.shapes.iter().map(|shape| {
+                    (
+                        TaskSize::of(&shape.resources),
+                        waiting.count.min(UNITS_MAX) * shape.copies,
+                    )
+                }));
+        }
+        for ((resource, share), item) in &mut feasible {
+            item.is_smallest = smallest.get(resource) == Some(share);
+        }
     }
 }

@@ -7,7 +7,7 @@ use crate::core::agents::gpus::gpus_of;
 use crate::core::demand::devices::free_for_other_teams;
 use crate::core::demand::summary::MainAmounts;
 
-/// On a large cluster a plan examines about this many agents to explain fragmentation. The entries
+/// A plan examines about this many agents to explain fragmentation. The entries
 /// after that get their cause without it.
 const EXAMINED_MAX: usize = 2000;
 
@@ -32,7 +32,7 @@ impl<'a> DemandPlanner<'a> {
         let [shape] = waiting.shapes.as_slice() else {
             return None;
         };
-        if self.is_large() && self.n_examined.get() >= EXAMINED_MAX {
+        if self.n_examined.get() >= EXAMINED_MAX {
             return None;
         }
         let needs = &shape.resources;

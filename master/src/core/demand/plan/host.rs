@@ -6,6 +6,7 @@ use std::time::Duration;
 use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
+use super::backfill::{BackfillLimit, BackfillRule};
 use crate::core::agents::agent::MasterAgent;
 use crate::core::demand::devices::PlanningDevices;
 use crate::core::demand::snapshot::OccupantSource;
@@ -30,13 +31,15 @@ pub(in crate::core::demand) struct HostOccupant<'a> {
     pub(in crate::core::demand) launched_at: Timestamp,
     /// Its framework ends it on request, and it has not been asked in this plan.
     pub(in crate::core::demand) is_movable: bool,
+    /// Its replacement has borrowed reserved room, so it ends soon.
+    pub(in crate::core::demand) is_replaced: bool,
     pub(in crate::core::demand) running: bool,
     pub(in crate::core::demand) stopping: bool,
 }
 
 impl HostOccupant<'_> {
     pub(in crate::core::demand) fn is_permanent(&self) -> bool {
-        self.policy.run_time == RunTime::Unlimited && !self.stopping
+        self.policy.run_time == RunTime::Unlimited && !self.stopping && !self.is_replaced
     }
 }
 
@@ -55,7 +58,7 @@ pub(super) struct RoomForecast {
     pub(super) at: Timestamp,
     pub(super) certainty: ForecastCertainty,
     pub(super) n_awaited: usize,
-    latest_launch: Timestamp,
+    pub(super) latest_launch: Timestamp,
 }
 
 #[derive(Debug)]
@@ -74,8 +77,10 @@ pub(in crate::core::demand) struct PlanningHost<'a> {
     pub(super) claimed: Resources,
     /// The part of `claimed` that is withheld from offers.
     pub(super) withheld: Resources,
-    /// Backfilled tasks must end by then; `None`: a claim has no reliable start time.
-    pub(super) backfill_until: Option<Timestamp>,
+    /// The part of `claimed` that is kept for restarts.
+    pub(super) kept: Resources,
+    /// What each claim leaves to later tasks. `None` if one of them allows no backfill.
+    pub(super) backfill_limits: Option<Vec<BackfillLimit>>,
     /// The part of `claimed` that is kept for delayed restarts, and until when it may be lent.
     pub(super) lendable: Vec<(Resources, Timestamp)>,
     source: OccupantSource<'a>,
@@ -114,7 +119,8 @@ impl<'a> PlanningHost<'a> {
             leaves_at: agent.maintenance.unavailability.map(|window| window.start),
             claimed: Resources::EMPTY,
             withheld: Resources::EMPTY,
-            backfill_until: Some(Timestamp::MAX),
+            kept: Resources::EMPTY,
+            backfill_limits: Some(Vec::new()),
             lendable: Vec::new(),
             source,
             agent,
@@ -133,8 +139,8 @@ impl<'a> PlanningHost<'a> {
                         certainty: ForecastCertainty::Guessed,
                         ..RoomForecast::default()
                     }
-                } else if occupant.is_movable {
-                    // It ends soon after it is the last obstacle.
+                } else if occupant.is_movable || occupant.is_replaced {
+                    // It ends soon after it is the last obstacle, or its replacement is ready.
                     expected_end(now, now, RunTime::Finite)?
                 } else {
                     expected_end(now, occupant.launched_at, occupant.policy.run_time)?
@@ -149,6 +155,11 @@ impl<'a> PlanningHost<'a> {
                 releases,
             }
         })
+    }
+
+    /// The expected releases, earliest first.
+    pub(super) fn releases(&self) -> &[(RoomForecast, Resources)] {
+        &self.tasks().releases
     }
 
     pub(super) fn is_loaded(&self) -> bool {
@@ -167,6 +178,9 @@ impl<'a> PlanningHost<'a> {
     /// Plans a task that starts now.
     pub(super) fn occupy(&mut self, now: Timestamp, resources: &Resources, run_time: RunTime) {
         self.idle.subtract(resources);
+        for limit in self.backfill_limits.iter_mut().flatten() {
+            limit.on_start(now, resources, run_time);
+        }
         self.update_amounts();
         if let Some(end) = expected_end(now, now, run_time) {
             let releases = match self.tasks.get_mut() {
@@ -179,8 +193,12 @@ impl<'a> PlanningHost<'a> {
     }
 
     /// Sets resources aside for a waiting unit.
-    pub(super) fn claim(&mut self, resources: &Resources) {
+    pub(super) fn claim(&mut self, resources: &Resources, backfill: BackfillRule) {
         self.claimed.add(resources);
+        self.backfill_limits = self.backfill_limits.take().and_then(|mut limits| {
+            limits.push(self.backfill_limit(self.source.cluster.now, backfill)?);
+            Some(limits)
+        });
         self.update_amounts();
     }
 
@@ -193,7 +211,7 @@ impl<'a> PlanningHost<'a> {
     pub(super) fn may_start(&self, needs: MainAmounts) -> bool {
         self.unclaimed_amounts.covers(needs)
             || (self.idle_amounts.covers(needs)
-                && (self.backfill_until.is_some() || !self.lendable.is_empty()))
+                && (self.backfill_limits.is_some() || !self.lendable.is_empty()))
     }
 
     /// When `take` first succeeds on what earlier claims leave, and its result.
@@ -216,39 +234,6 @@ impl<'a> PlanningHost<'a> {
                 latest_launch: forecast.latest_launch.max(end.latest_launch),
             };
         }
-    }
-
-    /// The idle resources that a task may use without delaying any claim.
-    pub(super) fn backfill_room(&self, now: Timestamp, run_time: RunTime) -> Option<Resources> {
-        let until = self.backfill_until.filter(|_| !self.claimed.is_empty())?;
-        if matches!(run_time, RunTime::AtMost(time) if now + time <= until) {
-            return Some(self.idle.clone());
-        }
-        let in_time = self
-            .tasks()
-            .releases
-            .iter()
-            .filter(|(end, _)| end.at <= until && end.certainty == ForecastCertainty::Declared);
-        let uncovered = in_time.fold(self.claimed.clone(), |rest, (_, resources)| {
-            rest.minus(resources)
-        });
-        Some(self.idle.minus(&uncovered))
-    }
-
-    /// The idle resources that a task may use if it borrows kept room. Holds do not count on that room.
-    pub(super) fn lent_room(&self, now: Timestamp, run_time: RunTime) -> Option<Resources> {
-        let RunTime::AtMost(time) = run_time else {
-            return None;
-        };
-        let in_time = self
-            .lendable
-            .iter()
-            .filter(|(_, until)| now + time <= *until);
-        let lent = in_time
-            .map(|(room, _)| room.clone())
-            .reduce(|sum, room| sum.plus(&room))?;
-        let allowed = lent.plus(&self.idle.minus(&self.claimed));
-        Some(self.idle.minus(&self.idle.minus(&allowed)))
     }
 
     /// The resources that are idle once all finite tasks have ended.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use allotment_proto::policy::RunTime;
 use allotment_types::{Resources, Role, Timestamp};
 
+use super::backfill::BackfillRule;
 use super::{DemandPlanner, PlanningEntry, WORK_MAX};
 use crate::core::demand::devices::with_devices;
 use crate::core::demand::kept::PlanningKeptRoom;
@@ -130,11 +131,18 @@ impl<'a> DemandPlanner<'a> {
             let unclaimed = host.idle.minus(&host.claimed);
             let claim = with_devices(room.resources.clone(), &unclaimed, "");
             let claim = claim.as_ref().unwrap_or(&room.resources);
-            host.claim(claim);
+            host.claim(
+                claim,
+                lent_until.map_or(BackfillRule::Never, BackfillRule::Until),
+            );
+            host.kept.add(claim);
             host.withheld.add(claim);
             host.lendable
                 .extend(lent_until.map(|until| (claim.clone(), until)));
-            host.backfill_until = host.backfill_until.min(lent_until);
+        } else if kept.is_on_agent {
+            // The agent may register before the next plan.
+            let withheld = self.plan.restrictions.agents.entry(room.agent.clone());
+            withheld.or_default().add(&room.resources);
         }
         let (role, charge) = (&room.entry.role, quota_charge(&room.resources));
         self.ledger.charge(role, &charge);

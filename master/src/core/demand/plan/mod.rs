@@ -3,7 +3,9 @@
 //! It walks the waiting units in order. Each one starts, gets a hold, or is skipped. A new hold is
 //! tentative, and is kept only if a later unit would otherwise overtake it.
 //!
-//! - `entries`: the entries and their turns. `order`: shares. `serve`: the decision for one unit.
+//! - `entries`: the entries. `order`: shares. `hierarchy`: the next role. `turns`: the next unit.
+//! - `serve`: the decision for one unit. `division`: the starts that get offers of their own.
+//! - `backfill`: the use of reserved room.
 //! - `room`, `quota`: a unit that waits for either. `outcome`: its reason. `units`: the result.
 //! - `search`, `candidates`, `host`: placement. `victims`: preemption. `ledger`: quota arithmetic.
 //! - `budget`: limits on reserved room. `fragmentation`: free room that a unit cannot use.
@@ -12,10 +14,13 @@
 //! A *host* is an agent during planning, and an *occupant* is a task or task group that runs on it.
 //! The parent module defines the other terms.
 
+mod backfill;
 mod budget;
 mod candidates;
+mod division;
 mod entries;
 mod fragmentation;
+mod hierarchy;
 mod host;
 mod kept;
 mod ledger;
@@ -26,11 +31,13 @@ mod room;
 mod search;
 mod serve;
 mod spread;
+mod turns;
 mod units;
 mod victims;
 mod yielding;
 
 use std::cell::{Cell, OnceCell};
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -43,6 +50,7 @@ use super::kept::PlanningKeptRoom;
 use super::totals::OccupantTotals;
 use super::{DemandEntry, DemandEntryId, DemandHold, FrameworkDemand, HoldStage};
 use crate::core::tables::ClusterTables;
+pub(super) use division::SEQUEL_TIMEOUT;
 pub(super) use fragmentation::Fragmentation;
 pub(super) use host::{HostOccupant, PlanningHost};
 pub(super) use ledger::{QuotaBlock, QuotaLedger};
@@ -52,7 +60,7 @@ pub(super) use yielding::YieldRequest;
 
 /// After this many evaluations of a task on an agent, a plan considers no further unit.
 const WORK_MAX: usize = 200_000;
-/// The most units of one entry in a plan. Further ones start on ordinary offers.
+/// The most units of one entry in a plan. Further ones start on ordinary offers, or in the next plan.
 const UNITS_MAX: u32 = 256;
 /// Comparing the shares of this many roles costs about as much as one evaluation.
 const RIVALS_PER_WORK: usize = 16;
@@ -84,6 +92,14 @@ pub(super) struct PlannerSnapshot<'a> {
 #[derive(Debug, Default)]
 pub(super) struct DemandPlan {
     pub(super) holds: Vec<DemandHold>,
+    /// Starts that get their room unless the module offers it to a framework without a statement.
+    pub(super) deferred: Vec<DemandHold>,
+    /// Several frameworks or roles wait for room that the planner divides.
+    pub(super) is_contended: bool,
+    /// The next plan divides the rest of the free room.
+    pub(super) is_partial: bool,
+    /// The tasks whose replacements borrow reserved room.
+    pub(super) replaced: Vec<(FrameworkId, TaskId)>,
     pub(super) timed_out: Vec<DemandHold>,
     pub(super) victims: Vec<PreemptionVictim>,
     pub(super) yield_requests: Vec<YieldRequest>,
@@ -110,13 +126,25 @@ struct PlanningEntry<'a> {
     framework: &'a FrameworkId,
     role: &'a Role,
     entry: &'a DemandEntry,
+    /// The node of its framework and role in the shares.
+    leaf: usize,
+    /// A unit fits some empty agent, and its role's limits.
+    is_feasible: bool,
+    /// No other entry with its dominant resource needs less of it.
+    is_smallest: bool,
     /// The amounts of one unit, and the part that counts against quotas.
     size: Resources,
     charge: Resources,
     /// The running tasks that it replaces: their number and their quota charge.
     n_replaced: u32,
     credit: Resources,
+    /// How many of them are on each host, less the units that borrow room there.
+    replaced_on: BTreeMap<usize, u32>,
     n_planned: u32,
+    /// The planned units that have room: their number, when the first got it, and the last host.
+    n_started: u32,
+    first_start: Option<Timestamp>,
+    last_host: Option<usize>,
     /// Planned tasks by shape and agent group; planned and running tasks by agent.
     in_group: BTreeMap<(usize, usize), u32>,
     on_host: BTreeMap<usize, u32>,
@@ -138,14 +166,20 @@ impl PlanningEntry<'_> {
         }
     }
 
+    /// Whether it takes part in the division of free room.
+    const fn is_rival(&self) -> bool {
+        self.is_feasible && !self.entry.waiting.preemption_only
+    }
+
     fn has_more(&self) -> bool {
-        self.n_planned
-            < self
-                .entry
-                .waiting
-                .count
-                .min(self.entry.waiting.startable)
-                .min(UNITS_MAX)
+        self.is_feasible
+            && self.n_planned
+                < self
+                    .entry
+                    .waiting
+                    .count
+                    .min(self.entry.waiting.startable)
+                    .min(UNITS_MAX)
     }
 
     fn is_replacement(&self) -> bool {
@@ -182,10 +216,12 @@ struct DemandPlanner<'a> {
     surviving: QuotaLedger<'a>,
     /// Quota consumption of the tasks that never end.
     permanent: QuotaLedger<'a>,
-    /// The last position in the serving order of a framework without a statement.
-    last_unstated: Option<Vec<u128>>,
-    /// The first position of a framework without a statement that used its last offer.
-    first_eager: Option<Vec<u128>>,
+    /// Among the frameworks without a statement: the first and the last in the module's order, and
+    /// the first that used its last offer.
+    first_unstated: Option<(&'a FrameworkId, &'a Role)>,
+    last_unstated: Option<(&'a FrameworkId, &'a Role)>,
+    first_eager: Option<(&'a FrameworkId, &'a Role)>,
+    division: division::DivisionProgress,
     /// The agents on which the allocation module has an accumulation.
     accumulating: BTreeSet<AgentId>,
     /// The agents that had a waiting hold before this plan.
@@ -204,18 +240,22 @@ struct DemandPlanner<'a> {
     plan: DemandPlan,
 }
 
-/// Plans the waiting units: first those that already have a hold or kept room, then those that are next in their
-/// frameworks' order, then the rest.
+/// Plans the waiting units: first those that already have a hold or kept room, then the rest.
 pub(super) fn plan(mut snapshot: PlannerSnapshot<'_>, holds: Vec<DemandHold>) -> DemandPlan {
     let (entries, kept) = (snapshot.entries.clone(), std::mem::take(&mut snapshot.kept));
-    let shares_before = snapshot.shares.clone();
     let mut planner = DemandPlanner::new(snapshot, &holds);
     let mut items = planner.planning_entries(entries);
+    planner.screen(&mut items);
+    let mut standings = BTreeMap::new();
+    for PlanningEntry {
+        framework, role, ..
+    } in &items
+    {
+        (standings.entry(*role)).or_insert_with(|| planner.shares.standing(framework, role));
+    }
     planner.serve_holds(&mut items, holds, kept);
-    planner.serve_in_order(&mut items, |item| item.n_planned < item.entry.waiting.ahead);
-    planner.budget.is_closed = true;
-    planner.serve_in_order(&mut items, |_| true);
-    planner.into_plan(items, &shares_before)
+    planner.serve_in_order(&mut items);
+    planner.into_plan(items, standings)
 }
 
 impl<'a> DemandPlanner<'a> {
@@ -225,15 +265,14 @@ impl<'a> DemandPlanner<'a> {
             allocator,
             preempt_after,
             hosts,
-            entries,
             unlent,
-            unstated,
+            mut unstated,
             offer_holders,
             demands,
             totals,
             work,
             ledger,
-            shares,
+            mut shares,
             ..
         } = snapshot;
         let (mut surviving, mut permanent) = (ledger.clone(), ledger.clone());
@@ -245,27 +284,24 @@ impl<'a> DemandPlanner<'a> {
                 surviving.release(role, &charge);
             }
         }
-        let positions = unstated
-            .iter()
-            .map(|(framework, role, is_eager)| (shares.position(framework, role), *is_eager));
-
-        let waiting_sizes = entries.iter().flat_map(|(.., entry)| {
-            let count = entry.waiting.count.min(UNITS_MAX);
-            (entry.waiting.shapes.iter())
-                .map(move |shape| (TaskSize::of(&shape.resources), count * shape.copies))
+        let work = work + 2 * (unstated.len() + ledger.quotas.len());
+        unstated.sort_by_cached_key(|(framework, role, _)| {
+            shares.leaf(framework, role);
+            shares.position(framework, role)
         });
+        let client = |(framework, role, _): &(&'a FrameworkId, &'a Role, bool)| (*framework, *role);
         Self {
             movable_owners: totals.movable_owners().collect(),
-            waiting_sizes: waiting_sizes.collect(),
+            waiting_sizes: Vec::new(),
             packer: OnceCell::new(),
             kept_quota: Vec::new(),
-            last_unstated: positions.clone().map(|(position, _)| position).max(),
-            first_eager: positions
-                .filter_map(|(position, is_eager)| is_eager.then_some(position))
-                .min(),
+            first_unstated: unstated.first().map(client),
+            last_unstated: unstated.last().map(client),
+            first_eager: unstated.iter().find(|(.., is_eager)| *is_eager).map(client),
+            division: division::DivisionProgress::default(),
             work: Cell::new(0),
             plan: DemandPlan {
-                work: work + 2 * (unstated.len() + ledger.quotas.len()),
+                work,
                 ..DemandPlan::default()
             },
             settings: allocator.plan_settings().unwrap_or_default(),
@@ -310,22 +346,21 @@ impl<'a> DemandPlanner<'a> {
     fn into_plan(
         mut self,
         items: Vec<PlanningEntry<'a>>,
-        shares_before: &PlannerShares<'a>,
+        mut standings: BTreeMap<&Role, order::RoleStanding>,
     ) -> DemandPlan {
-        self.keep_confirmed();
+        let contended = self.contended_room(&items);
+        self.plan.is_contended = contended.is_some() && !self.is_large();
+        self.keep_confirmed(contended.as_ref());
         let contending = items.iter().filter(|item| item.outcome.is_contending());
         let roles: BTreeSet<&Role> = contending.map(|item| item.role).collect();
-        let standings: BTreeMap<&Role, _> = roles
-            .into_iter()
-            .map(|role| (role, shares_before.standing(role)))
-            .collect();
+        standings.retain(|role, _| roles.contains(role));
         for mut item in items {
             if item.outcome.cause == Some(WaitCause::Queued)
                 && item.outcome.remedy == WaitRemedy::None
                 && self.work.get() < WORK_MAX
             {
                 self.spend(standings.len().div_ceil(RIVALS_PER_WORK));
-                let (own, moved) = (&standings[item.role], shares_before.dominant(&item.size));
+                let (own, moved) = (&standings[item.role], self.shares.dominant(&item.size));
                 let weights = (standings.values()).filter_map(|it| own.weight_to_pass(it, moved));
                 if let Some((role, weight)) = weights.max_by_key(|(_, weight)| *weight) {
                     let role = role.clone();
@@ -344,6 +379,19 @@ impl<'a> DemandPlanner<'a> {
 
     fn host_index(&self, agent: &AgentId) -> Option<usize> {
         self.hosts.binary_search_by(|host| host.id.cmp(agent)).ok()
+    }
+
+    /// Compares an entry with another framework in the allocation module's order.
+    fn compare_with(
+        &self,
+        item: &PlanningEntry<'a>,
+        other: Option<(&'a FrameworkId, &'a Role)>,
+    ) -> Option<Ordering> {
+        let (framework, role) = other?;
+        Some(
+            (self.shares.position(item.framework, item.role))
+                .cmp(&self.shares.position(framework, role)),
+        )
     }
 
     /// Whether the entry has waited long enough to preempt.

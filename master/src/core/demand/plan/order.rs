@@ -1,72 +1,167 @@
-//! Hierarchical weighted dominant shares, with planned units counted as allocated.
+//! The tree of roles and frameworks, with planned units counted as allocated. The allocation module's
+//! share policy ranks its nodes.
 
 use std::collections::BTreeMap;
 
-use allotment_types::{FrameworkId, Resources, Role};
+use allotment_allocator::{
+    Allocator, Contender, ContenderId, DominantShare, ServiceRank, SharePolicy,
+};
+use allotment_types::share::ShareRatio;
+use allotment_types::{FrameworkId, ResourceName, Resources, Role};
 
-/// Shares are integers in this unit, so that they sort.
+/// Shares are integers in this unit where they enter other arithmetic.
 pub(super) const SHARE_SCALE: u128 = 1_000_000_000;
+/// The node above all roles.
+pub(super) const ROOT: usize = 0;
+const WEIGHT_DEFAULT: u64 = 1000;
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
+pub(super) struct ShareNode {
+    id: ContenderId,
+    pub(super) parent: usize,
+    pub(super) weight: u64,
+    /// The allocation of its subtree.
+    pub(super) held: Vec<u128>,
+}
+
+/// All lists of amounts are in thousandths, in the order of `names`.
+#[derive(Debug)]
 pub(in crate::core::demand) struct PlannerShares<'a> {
+    allocator: &'a dyn Allocator,
+    policy: &'a dyn SharePolicy,
     /// The resources that count in shares.
-    total: Resources,
-    weights: &'a BTreeMap<Role, u64>,
-    subtrees: BTreeMap<Role, Resources>,
-    /// The combined allocations of each role's own frameworks.
-    leaves: BTreeMap<&'a Role, Resources>,
-    /// The allocations of each framework in each role.
-    clients: BTreeMap<(&'a FrameworkId, &'a Role), Resources>,
+    names: Vec<ResourceName>,
+    pub(super) total: Vec<u128>,
+    pub(super) nodes: Vec<ShareNode>,
+    inner_nodes: BTreeMap<ContenderId, usize>,
+    leaves: BTreeMap<(&'a FrameworkId, &'a Role), usize>,
 }
 
 impl<'a> PlannerShares<'a> {
-    pub(in crate::core::demand) fn new(total: Resources, weights: &'a BTreeMap<Role, u64>) -> Self {
-        Self {
-            total,
-            weights,
-            subtrees: BTreeMap::new(),
+    pub(in crate::core::demand) fn new(total: &Resources, allocator: &'a dyn Allocator) -> Self {
+        let mut names: Vec<ResourceName> = total.scalars().map(|(name, _)| name.clone()).collect();
+        names.dedup();
+        let mut shares = Self {
+            allocator,
+            policy: allocator.share_policy().unwrap_or(&DominantShare),
+            names,
+            total: Vec::new(),
+            nodes: Vec::new(),
+            inner_nodes: BTreeMap::new(),
             leaves: BTreeMap::new(),
-            clients: BTreeMap::new(),
+        };
+        shares.total = shares.amounts(total).collect();
+        shares.push(ContenderId::Role(Role::star()), ROOT);
+        shares
+    }
+
+    fn push(&mut self, id: ContenderId, parent: usize) -> usize {
+        let weight = match &id {
+            ContenderId::Role(role) => self.allocator.weight(role).max(1),
+            _ => WEIGHT_DEFAULT,
+        };
+        let held = vec![0; self.names.len()];
+        self.nodes.push(ShareNode {
+            id,
+            parent,
+            weight,
+            held,
+        });
+        self.nodes.len() - 1
+    }
+
+    /// Finds or creates the node of a framework in a role.
+    pub(super) fn leaf(&mut self, framework: &'a FrameworkId, role: &'a Role) -> usize {
+        if let Some(leaf) = self.leaves.get(&(framework, role)) {
+            return *leaf;
         }
+        let mut parent = ROOT;
+        for id in
+            (role.path().map(ContenderId::Role)).chain([ContenderId::OwnFrameworks(role.clone())])
+        {
+            parent = match self.inner_nodes.get(&id) {
+                Some(node) => *node,
+                None => {
+                    self.inner_nodes.insert(id.clone(), self.nodes.len());
+                    self.push(id, parent)
+                }
+            };
+        }
+        let leaf = self.push(
+            ContenderId::Framework(role.clone(), framework.clone()),
+            parent,
+        );
+        self.leaves.insert((framework, role), leaf);
+        leaf
     }
 
     pub(in crate::core::demand) fn add(
         &mut self,
         framework: &'a FrameworkId,
         role: &'a Role,
-        amounts: &Resources,
+        resources: &Resources,
     ) {
-        for node in role.path() {
-            self.subtrees.entry(node).or_default().add(amounts);
+        let amounts: Vec<u128> = self.amounts(resources).collect();
+        let mut next = Some(self.leaf(framework, role));
+        while let Some(at) = next {
+            let node = &mut self.nodes[at];
+            (node.held.iter_mut().zip(&amounts)).for_each(|(held, more)| *held += more);
+            next = (at != ROOT).then_some(node.parent);
         }
-        self.leaves.entry(role).or_default().add(amounts);
-        self.clients
-            .entry((framework, role))
-            .or_default()
-            .add(amounts);
     }
 
-    /// The dominant share of these amounts.
-    pub(super) fn dominant(&self, amounts: &Resources) -> u128 {
-        let shares = self.total.scalars().filter_map(|(name, all)| {
-            (u128::from(amounts.scalar(name).thousandths()) * SHARE_SCALE)
-                .checked_div(all.thousandths().into())
-        });
-        shares.max().unwrap_or(0)
+    pub(super) fn amounts(&self, resources: &Resources) -> impl Iterator<Item = u128> {
+        (self.names.iter()).map(|name| resources.scalar(name).thousandths().into())
     }
 
-    fn share(&self, held: Option<&Resources>) -> u128 {
-        held.map_or(0, |held| self.dominant(held))
+    pub(super) fn share_of(&self, amounts: impl Iterator<Item = u128>, weight: u64) -> ShareRatio {
+        ShareRatio::dominant(amounts.zip(self.total.iter().copied()), weight)
     }
 
-    fn weight(&self, role: &Role) -> u128 {
-        self.weights
-            .get(role)
-            .map_or(1000, |weight| (*weight).max(1).into())
+    /// The index of the dominant resource of these amounts, and their share of it.
+    pub(super) fn dominant_resource(
+        &self,
+        amounts: impl Iterator<Item = u128>,
+    ) -> (usize, ShareRatio) {
+        let parts = amounts.zip(self.total.iter().copied());
+        let shares = parts
+            .map(|part| ShareRatio::dominant([part], 1))
+            .enumerate();
+        (shares.min_by_key(|(_, share)| std::cmp::Reverse(*share))).unwrap_or((0, ShareRatio::ZERO))
     }
 
-    /// The position of a framework in a role; lower positions are served first.
-    pub(super) fn position(&self, framework: &'a FrameworkId, role: &'a Role) -> Vec<u128> {
+    /// The dominant share of these resources, in units of [`SHARE_SCALE`].
+    pub(super) fn dominant(&self, resources: &Resources) -> u128 {
+        scaled(self.share_of(self.amounts(resources), 1))
+    }
+
+    /// The rank of a node if it had these amounts and this weighted share.
+    pub(super) fn rank(&self, at: usize, amounts: &[u128], share: ShareRatio) -> ServiceRank {
+        let node = &self.nodes[at];
+        let fraction_of = |name: &ResourceName| {
+            let index = self.names.iter().position(|known| known == name);
+            ShareRatio::dominant(index.map(|at| (amounts[at], self.total[at])), 1).as_f64()
+        };
+        (self.policy).rank(&Contender::new(
+            &|| node.id.clone(),
+            node.weight,
+            share,
+            &fraction_of,
+        ))
+    }
+
+    /// The nodes of a framework in a role, from the top down.
+    fn path(&self, framework: &'a FrameworkId, role: &'a Role) -> Vec<usize> {
+        let leaf = self.leaves.get(&(framework, role)).copied();
+        let upwards = std::iter::successors(leaf, |at| Some(self.nodes[*at].parent));
+        let mut path: Vec<usize> = upwards.take_while(|at| *at != ROOT).collect();
+        path.reverse();
+        path
+    }
+
+    /// The position of a framework in a role in the allocation module's order, which sums the
+    /// allocations below a role. Lower positions come first.
+    pub(super) fn position(&self, framework: &'a FrameworkId, role: &'a Role) -> Vec<ServiceRank> {
         self.position_with(framework, role, &Resources::EMPTY)
     }
 
@@ -76,29 +171,39 @@ impl<'a> PlannerShares<'a> {
         framework: &'a FrameworkId,
         role: &'a Role,
         more: &Resources,
-    ) -> Vec<u128> {
-        let share =
-            |held: Option<&Resources>| self.dominant(&held.unwrap_or(&Resources::EMPTY).plus(more));
-        let nodes = role
-            .path()
-            .map(|node| share(self.subtrees.get(&node)) * 1000 / self.weight(&node));
-        nodes
-            .chain([
-                share(self.leaves.get(role)),
-                share(self.clients.get(&(framework, role))),
-            ])
-            .collect()
+    ) -> Vec<ServiceRank> {
+        let ranks = self.path(framework, role).into_iter().map(|at| {
+            let node = &self.nodes[at];
+            let sums = self
+                .amounts(more)
+                .zip(&node.held)
+                .map(|(more, held)| more + held);
+            let sums: Vec<u128> = sums.collect();
+            self.rank(at, &sums, self.share_of(sums.iter().copied(), node.weight))
+        });
+        ranks.collect()
     }
 
     /// The shares and weights on the path of a role.
-    pub(super) fn standing(&self, role: &Role) -> RoleStanding {
-        let levels = role.path().map(|node| RoleLevel {
-            share: self.share(self.subtrees.get(&node)),
-            weight: self.weight(&node),
-            role: node,
+    pub(super) fn standing(&self, framework: &'a FrameworkId, role: &'a Role) -> RoleStanding {
+        let levels = self.path(framework, role).into_iter().filter_map(|at| {
+            let node = &self.nodes[at];
+            let ContenderId::Role(role) = &node.id else {
+                return None;
+            };
+            Some(RoleLevel {
+                share: scaled(self.share_of(node.held.iter().copied(), 1)),
+                weight: node.weight.into(),
+                role: role.clone(),
+            })
         });
         RoleStanding(levels.collect())
     }
+}
+
+const fn scaled(share: ShareRatio) -> u128 {
+    let (amount, total) = share.unweighted();
+    amount * SHARE_SCALE / total
 }
 
 /// A role's ancestors and the role itself, from the top down.

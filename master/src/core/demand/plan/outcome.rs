@@ -10,6 +10,8 @@ pub(in crate::core::demand) struct EntryOutcome {
     pub(in crate::core::demand) cause: Option<WaitCause>,
     pub(in crate::core::demand) remedy: WaitRemedy,
     pub(in crate::core::demand) fragmentation: Option<Fragmentation>,
+    /// An agent on which the unit would fit if its room were not reserved.
+    pub(in crate::core::demand) held_agent: Option<AgentId>,
     /// Some unit fits now.
     pub(in crate::core::demand) fits: bool,
     /// Some unit within a guarantee cannot start.
@@ -41,6 +43,8 @@ pub(in crate::core::demand) enum WaitCause {
     Occupied,
     TooLarge,
     NoAgent,
+    /// The allocation module does not offer its framework the agents that are large enough.
+    Unoffered,
     Declined,
 }
 

@@ -1,6 +1,6 @@
 //! Whether quotas let a unit start, and the quota that is held for one that must wait.
 
-use super::units::PlannedUnit;
+use super::units::{PlannedUnit, StartOffer};
 use super::{DemandPlanner, PlanningEntry, QuotaBlock, QuotaLedger, WaitCause, WaitRemedy};
 use crate::core::demand::{DemandHold, is_within};
 
@@ -37,7 +37,10 @@ impl<'a> DemandPlanner<'a> {
     ) -> WaitCause {
         item.is_done = true;
         let cause = self.diagnose(item);
-        if matches!(cause, WaitCause::TooLarge | WaitCause::NoAgent) {
+        if matches!(
+            cause,
+            WaitCause::TooLarge | WaitCause::NoAgent | WaitCause::Unoffered
+        ) {
             return cause;
         }
         let is_feasible = self.check_quota(item, &self.permanent).is_ok();
@@ -67,6 +70,10 @@ impl<'a> DemandPlanner<'a> {
                 item.outcome.remedy = WaitRemedy::AwaitYield { n_asked };
             }
             let is_kept = n_asked > 0 || self.may_be_overtaken(item);
+            hold.is_transient = is_new
+                && !is_kept
+                && self.needs_no_seniority(item, &hold)
+                && self.totals.roles_with_unknown_run_times().next().is_none();
             (hold.preempted, hold.alternates) = (false, Vec::new());
             self.record_unit(
                 item,
@@ -74,7 +81,7 @@ impl<'a> DemandPlanner<'a> {
                 PlannedUnit {
                     hold,
                     charge: item.charge.clone(),
-                    is_ordinary: false,
+                    offer: StartOffer::Earmarked,
                     awaits_limit: limited.is_some(),
                 },
             );

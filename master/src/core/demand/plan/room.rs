@@ -1,10 +1,15 @@
 //! A unit that waits for room: preemption, the choice of its hold, and why it gets none.
 
+use std::cmp::Ordering;
+
+use allotment_proto::policy::RunTime;
 use allotment_types::Resources;
 
+use super::backfill::BackfillRule;
+use super::budget::could_use;
 use super::host::{ForecastCertainty, RoomForecast};
 use super::search::{PlannedTask, SearchScope};
-use super::{DemandPlanner, PlanningEntry, WaitCause, WaitRemedy};
+use super::{DemandPlanner, PlanningEntry, PlanningHost, WaitCause, WaitRemedy};
 use crate::core::demand::{DemandHold, HoldClaim};
 
 /// The most alternate agents of one hold.
@@ -38,7 +43,7 @@ impl<'a> DemandPlanner<'a> {
                 hold.preempted |= placements
                     .iter()
                     .any(|placement| !placement.victims.is_empty());
-                self.reserve(item, hold, &placements, None);
+                self.reserve(item, hold, &placements, BackfillRule::Never);
                 return WaitCause::Preempting {
                     agent: self.hosts[placements[0].host].id.clone(),
                 };
@@ -49,7 +54,9 @@ impl<'a> DemandPlanner<'a> {
             return self.wait_for_movable(item, hold, &placements);
         }
         let found = if is_new {
-            self.search_later(item, &[], self.reservable(item))
+            (self.may_hold_any(item))
+                .then(|| self.search_later(item, &[], self.reservable(item)))
+                .flatten()
         } else {
             self.room_later(item, &hold)
         };
@@ -71,9 +78,10 @@ impl<'a> DemandPlanner<'a> {
                 && !item.is_replacement()
                 && item.entry.timed_out.is_empty()
             {
-                self.budget.refuse(item);
+                self.refuse_later_holds(item);
             }
             let displaces_holds = is_new
+                && hold.guaranteed
                 && cause == WaitCause::Queued
                 && self
                     .units
@@ -84,7 +92,7 @@ impl<'a> DemandPlanner<'a> {
             if hold.guaranteed && (displaces_holds || (can_preempt && self.preempt_after.is_some()))
             {
                 self.plan.repeat |= is_new;
-                self.reserve(item, hold, &[], None);
+                self.reserve(item, hold, &[], BackfillRule::Never);
                 self.confirm_tentative_holds();
             }
             return cause;
@@ -123,14 +131,37 @@ impl<'a> DemandPlanner<'a> {
             hold.alternates.clear();
         }
         self.plan.repeat |= is_new && hold.guaranteed;
-        // A backfilled task would only become another victim.
-        let backfill_until = by.filter(|_| !(hold.guaranteed && self.preempt_after.is_some()));
-        self.reserve(item, hold, &placements, backfill_until);
+        let backfill = match by {
+            // A backfilled task would only become another victim.
+            _ if hold.guaranteed && self.preempt_after.is_some() => BackfillRule::Never,
+            Some(at) => BackfillRule::Until(at),
+            None if hold.guaranteed || certainty == ForecastCertainty::MayNeverEnd => {
+                BackfillRule::Never
+            }
+            None => BackfillRule::Guessed {
+                made_at: hold.made_at,
+            },
+        };
+        hold.is_transient = is_new
+            && certainty != ForecastCertainty::MayNeverEnd
+            && matches!(placements.as_slice(), [only] if only.forecast.n_awaited <= 1)
+            && !is_kept
+            && self.needs_no_seniority(item, &hold);
+        self.reserve(item, hold, &placements, backfill);
         if !is_kept {
             return WaitCause::Queued;
         }
         self.confirm_tentative_holds();
         cause
+    }
+
+    /// Whether the unit fits as soon as any rival does. Such a unit needs no hold that keeps its place,
+    /// and with one it would pass a role whose share has fallen since.
+    pub(super) fn needs_no_seniority(&self, item: &PlanningEntry<'a>, hold: &DemandHold) -> bool {
+        item.is_smallest
+            && !self.is_large()
+            && !hold.guaranteed
+            && item.entry.waiting.run_time != RunTime::Unlimited
     }
 
     /// Holds room that only movable tasks still use, and asks them to end.
@@ -152,7 +183,7 @@ impl<'a> DemandPlanner<'a> {
         }
         item.outcome.is_starved |= hold.guaranteed;
         hold.alternates.clear();
-        self.reserve(item, hold, placements, None);
+        self.reserve(item, hold, placements, BackfillRule::Never);
         self.confirm_tentative_holds();
         WaitCause::Yielding {
             agent: self.hosts[placements[0].host].id.clone(),
@@ -217,13 +248,9 @@ impl<'a> DemandPlanner<'a> {
             }
         }
         hold.alternates.retain(|agent| {
-            let pinned = [HoldClaim {
-                shape: 0,
-                agent: agent.clone(),
-                resources: Resources::EMPTY,
-            }];
+            let pinned = [HoldClaim::on(agent)];
             self.search_later(item, &pinned, |_| true)
-                .map(|placements| self.claim(&placements, None))
+                .map(|placements| self.claim(&placements, BackfillRule::Never))
                 .is_some()
         });
     }
@@ -232,15 +259,30 @@ impl<'a> DemandPlanner<'a> {
     pub(super) fn diagnose(&self, item: &PlanningEntry<'a>) -> WaitCause {
         if self.would_fit(item, SearchScope::Any, |host| host.lasting_room()) {
             WaitCause::Queued
-        } else if !item.entry.declined.is_empty() {
-            WaitCause::Declined
-        } else if self.would_fit(item, SearchScope::Any, |host| host.total.clone()) {
+        } else if item.entry.declined.is_empty()
+            && self.would_fit(item, SearchScope::Any, |host| host.total.clone())
+        {
             WaitCause::Occupied
-        } else if self
-            .search(item, &[], SearchScope::AnySize, |_| {
-                Some(((), PlannedTask::default()))
-            })
-            .is_some()
+        } else {
+            self.diagnose_misfit(item)
+        }
+    }
+
+    /// Why the unit fits no agent that it may use, even an empty one.
+    pub(super) fn diagnose_misfit(&self, item: &PlanningEntry<'a>) -> WaitCause {
+        let waiting = &item.entry.waiting;
+        let is_unoffered = |host: &PlanningHost<'a>| {
+            could_use(waiting, host)
+                && !self.allocator.may_offer(item.framework, item.role, host.id)
+        };
+        if !item.entry.declined.is_empty() {
+            WaitCause::Declined
+        } else if waiting.n_tasks() == 1 && self.hosts.iter().any(is_unoffered) {
+            WaitCause::Unoffered
+        } else if (self.search(item, &[], SearchScope::AnySize, |_| {
+            Some(((), PlannedTask::default()))
+        }))
+        .is_some()
         {
             WaitCause::TooLarge
         } else {
@@ -250,9 +292,7 @@ impl<'a> DemandPlanner<'a> {
 
     /// Whether a framework without a statement comes after the unit. It may take anything.
     pub(super) fn may_be_overtaken(&self, item: &PlanningEntry<'a>) -> bool {
-        self.last_unstated
-            .as_ref()
-            .is_some_and(|last| *last > self.shares.position(item.framework, item.role))
+        self.compare_with(item, self.last_unstated) == Some(Ordering::Less)
     }
 
     /// Gives up a hold that has made no progress for the timeout.

@@ -174,7 +174,12 @@ impl<'a> DemandPlanner<'a> {
         item: &PlanningEntry<'a>,
         pinned: &[HoldClaim],
     ) -> Option<Vec<PlannedTask>> {
-        self.search(item, pinned, SearchScope::BestIdle, |candidate| {
+        let scope = if item.is_replacement() {
+            SearchScope::BestIdleOrHeld
+        } else {
+            SearchScope::BestIdle
+        };
+        self.search(item, pinned, scope, |candidate| {
             let host = candidate.host;
             (candidate.take)(&host.idle)?;
             let placement = (candidate.take)(&host.idle.minus(&host.claimed))
@@ -183,7 +188,8 @@ impl<'a> DemandPlanner<'a> {
                     let run_time = item.entry.waiting.run_time;
                     let take = |room: Option<Resources>| (candidate.take)(&room?);
                     let claim = take(host.backfill_room(self.now, run_time))
-                        .or_else(|| take(host.lent_room(self.now, run_time)))?;
+                        .or_else(|| take(host.lent_room(self.now, run_time)))
+                        .or_else(|| Self::borrow_held_room(item, candidate))?;
                     Some(PlannedTask {
                         is_backfill: true,
                         ..PlannedTask::with_claim(claim)

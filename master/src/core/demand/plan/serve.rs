@@ -1,16 +1,22 @@
 //! The decision for one unit: it starts now, or it waits for room or for quota.
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
 use allotment_proto::policy::RunTime;
+use allotment_types::AgentId;
 
 use super::search::{PlannedTask, SearchScope};
-use super::units::PlannedUnit;
+use super::units::{PlannedUnit, StartOffer};
 use super::{DemandPlanner, PlanningEntry};
-use crate::core::demand::{DemandHold, HoldStage};
+use crate::core::agents::gpus::gpus_of;
+use crate::core::demand::{DemandHold, HoldClaim, HoldStage};
 
 /// A unit that fits and is not launched on ordinary offers for this long gets an earmarked one.
 const ORDINARY_OFFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// After this many starts of an entry in one plan, each further unit joins the last one while it fits.
+/// Packing would mostly choose that agent too, after comparing all others.
+const COMPARED_STARTS: u32 = 8;
 
 impl<'a> DemandPlanner<'a> {
     /// Continues a hold from the last plan.
@@ -24,7 +30,8 @@ impl<'a> DemandPlanner<'a> {
                 })
             });
             let placements: Vec<PlannedTask> = placements.collect();
-            return self.plan_start(item, hold, &placements, false);
+            item.first_start.get_or_insert(hold.since);
+            return self.plan_start(item, hold, &placements, StartOffer::Earmarked);
         }
         item.held = hold
             .claims
@@ -53,7 +60,8 @@ impl<'a> DemandPlanner<'a> {
         let mut hold = previous_hold.unwrap_or_else(|| DemandHold::new(item.id(), self.now));
         hold.guaranteed = item.guarantee.is_some();
         let quota_check = self.check_quota(item, &self.ledger);
-        let borrows_quota = quota_check.is_err() && self.may_borrow_kept_quota(item);
+        let borrows_quota = quota_check.is_err()
+            && (self.may_borrow_kept_quota(item) || self.may_borrow_held_quota(item));
         if (quota_check.is_ok() || borrows_quota)
             && let Some(placements) = self.room_now(item, &hold)
             && (hold.is_restart || !self.waits_to_spread(item, &placements))
@@ -67,16 +75,30 @@ impl<'a> DemandPlanner<'a> {
             } else {
                 HoldStage::Ready
             };
-            let is_ordinary = item.entry.waiting.preemption_only
-                || (is_new && !borrows_quota && !self.needs_earmark(item, &placements));
+            let offer = if item.entry.waiting.preemption_only {
+                StartOffer::Ordinary
+            } else if !is_new || borrows_quota || self.needs_earmark(item, &placements) {
+                StartOffer::Earmarked
+            } else if self
+                .compare_with(item, self.first_unstated)
+                .is_some_and(Ordering::is_ge)
+            {
+                StartOffer::AfterUnstated
+            } else {
+                StartOffer::IfContended
+            };
+            if is_backfill && item.is_replacement() {
+                self.record_borrowing(item, &placements);
+            }
             item.outcome.fits = true;
             // The entry's further units start on ordinary offers, or in later plans.
             item.is_done |= self.is_sampling()
+                && !self.may_divide()
                 && is_new
                 && placements.len() == 1
                 && !item.entry.waiting.spread
                 && !item.is_replacement();
-            return self.plan_start(item, hold, &placements, is_ordinary);
+            return self.plan_start(item, hold, &placements, offer);
         }
         if self.has_tentative
             && item.outcome.cause.is_none()
@@ -90,6 +112,7 @@ impl<'a> DemandPlanner<'a> {
         }
         hold.stage = HoldStage::Waiting;
         if item.outcome.cause.is_none() && quota_check.is_ok() {
+            item.outcome.held_agent = self.agent_with_held_room(item);
             item.outcome.fragmentation = self.fragmentation(item);
         }
         let cause = match quota_check {
@@ -111,18 +134,44 @@ impl<'a> DemandPlanner<'a> {
         if in_place.is_some() || hold.preempted || item.has_no_room {
             return in_place;
         }
-        let placements = self.search_now(item, &[]);
+        let placements = self
+            .beside_last_start(item)
+            .or_else(|| self.search_now(item, &[]));
         item.has_no_room = placements.is_none();
         placements
+    }
+
+    fn beside_last_start(&self, item: &PlanningEntry<'a>) -> Option<Vec<PlannedTask>> {
+        let waiting = &item.entry.waiting;
+        let host = &self.hosts[item
+            .last_host
+            .filter(|_| item.n_started >= COMPARED_STARTS)?];
+        if waiting.spread || waiting.n_tasks() > 1 || !gpus_of(&host.idle).is_zero() {
+            return None;
+        }
+        self.search_now(item, &[HoldClaim::on(host.id)])
+    }
+
+    /// An agent on which the unit would fit but for the room that is reserved for others.
+    fn agent_with_held_room(&self, item: &PlanningEntry<'a>) -> Option<AgentId> {
+        let placements = self.search(item, &[], SearchScope::AnyIdle, |candidate| {
+            Some((
+                (),
+                PlannedTask::with_claim((candidate.take)(&candidate.host.idle)?),
+            ))
+        })?;
+        let mut hosts = placements
+            .iter()
+            .map(|placement| &self.hosts[placement.host]);
+        Some(hosts.find(|host| !host.claimed.is_empty())?.id.clone())
     }
 
     /// Whether ordinary offers would start the unit late, elsewhere or never.
     fn needs_earmark(&self, item: &PlanningEntry<'a>, placements: &[PlannedTask]) -> bool {
         let waiting = &item.entry.waiting;
         let is_its_turn = || {
-            self.first_eager
-                .as_ref()
-                .is_none_or(|first| self.shares.position(item.framework, item.role) <= *first)
+            self.compare_with(item, self.first_eager)
+                .is_none_or(Ordering::is_le)
         };
         let is_overdue =
             (item.entry.fits_since).is_some_and(|since| since + ORDINARY_OFFER_TIMEOUT <= self.now);
@@ -143,8 +192,12 @@ impl<'a> DemandPlanner<'a> {
         item: &mut PlanningEntry<'a>,
         hold: DemandHold,
         placements: &[PlannedTask],
-        is_ordinary: bool,
+        offer: StartOffer,
     ) {
+        item.n_started += 1;
+        item.first_start.get_or_insert(self.now);
+        item.last_host = placements.last().map(|placement| placement.host);
+        self.division.n_starts += 1;
         for placement in placements {
             self.hosts[placement.host].occupy(
                 self.now,
@@ -159,7 +212,7 @@ impl<'a> DemandPlanner<'a> {
             PlannedUnit {
                 hold,
                 charge: item.charge.clone(),
-                is_ordinary,
+                offer,
                 awaits_limit: false,
             },
         );

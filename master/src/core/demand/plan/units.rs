@@ -1,30 +1,40 @@
 //! The units planned so far, and the holds and restrictions that result from them.
 
 use allotment_proto::policy::RunTime;
-use allotment_types::{Resources, Role, Timestamp};
+use allotment_types::{Resources, Role};
 
+use super::backfill::BackfillRule;
+use super::division::ContendedRoom;
 use super::search::PlannedTask;
 use super::{DemandPlanner, PlanningEntry};
 use crate::core::demand::devices::without_devices;
 use crate::core::demand::{DemandHold, HoldClaim, HoldStage};
+
+/// How a unit that can start gets its room.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StartOffer {
+    Earmarked,
+    /// By an ordinary offer, unless other units want the room.
+    IfContended,
+    /// The same, but a framework without a statement is offered the room first.
+    AfterUnstated,
+    Ordinary,
+}
 
 /// A planned unit.
 #[derive(Debug)]
 pub(super) struct PlannedUnit {
     pub(super) hold: DemandHold,
     pub(super) charge: Resources,
-    /// A start that ordinary offers are expected to bring about.
-    pub(super) is_ordinary: bool,
+    pub(super) offer: StartOffer,
     /// A hold that waits for its own role's tasks only, and needs no headroom.
     pub(super) awaits_limit: bool,
 }
 
 impl<'a> DemandPlanner<'a> {
-    pub(super) fn claim(&mut self, placements: &[PlannedTask], backfill_until: Option<Timestamp>) {
+    pub(super) fn claim(&mut self, placements: &[PlannedTask], backfill: BackfillRule) {
         for placement in placements {
-            let host = &mut self.hosts[placement.host];
-            host.claim(&placement.claim);
-            host.backfill_until = host.backfill_until.min(backfill_until);
+            self.hosts[placement.host].claim(&placement.claim, backfill);
         }
     }
 
@@ -33,9 +43,9 @@ impl<'a> DemandPlanner<'a> {
         item: &mut PlanningEntry<'a>,
         hold: DemandHold,
         placements: &[PlannedTask],
-        backfill_until: Option<Timestamp>,
+        backfill: BackfillRule,
     ) {
-        self.claim(placements, backfill_until);
+        self.claim(placements, backfill);
 
         self.record_unit(
             item,
@@ -43,7 +53,7 @@ impl<'a> DemandPlanner<'a> {
             PlannedUnit {
                 hold,
                 charge: item.charge.clone(),
-                is_ordinary: false,
+                offer: StartOffer::Earmarked,
                 awaits_limit: false,
             },
         );
@@ -75,8 +85,16 @@ impl<'a> DemandPlanner<'a> {
                 resources: placement.claim.clone(),
             });
         }
-        item.n_planned += 1;
-        self.shares.add(item.framework, item.role, &item.size);
+        if unit.hold.is_transient {
+            // It stands for all the entry's units, each of which takes one task's place.
+            item.is_done = true;
+            if !placements.is_empty() && item.n_planned + 1 < waiting.count.min(waiting.ahead) {
+                self.refuse_later_holds(item);
+            }
+        } else {
+            item.n_planned += 1;
+            self.shares.add(item.framework, item.role, &item.size);
+        }
         if unit.awaits_limit {
             self.ledger
                 .change_used(item.role, &item.charge, Resources::add);
@@ -121,12 +139,58 @@ impl<'a> DemandPlanner<'a> {
     }
 
     /// Writes the confirmed holds into the plan, with the starts that need an earmarked offer.
-    pub(super) fn keep_confirmed(&mut self) {
+    pub(super) fn keep_confirmed(&mut self, contended: Option<&ContendedRoom>) {
+        let holds_quota = self.write_restrictions();
+        let mut units = std::mem::take(&mut self.units);
+        for (at, unit) in units.iter_mut().enumerate() {
+            // The restrictions would hide its room from ordinary offers.
+            let restricted = &self.plan.restrictions.agents;
+            if (holds_quota && at < self.n_confirmed)
+                || (unit.hold.claims.iter()).any(|claim| restricted.contains_key(&claim.agent))
+            {
+                unit.offer = StartOffer::Earmarked;
+            }
+        }
+        let is_earmarked_start = |unit: &PlannedUnit| {
+            unit.hold.stage != HoldStage::Waiting && unit.offer == StartOffer::Earmarked
+        };
+        // On ordinary offers, a framework follows its own order without the planner's help.
+        let n_known = (self.division.n_in_known_order)
+            .filter(|n| contended.is_some() || units[*n..].iter().any(is_earmarked_start));
+        self.plan.is_partial = n_known.is_some();
+        for (
+            at,
+            PlannedUnit {
+                mut hold, offer, ..
+            },
+        ) in units.into_iter().enumerate()
+        {
+            let is_premature = n_known.is_some_and(|n| at >= n);
+            if hold.stage == HoldStage::Waiting {
+                hold.is_transient |= is_premature && !hold.guaranteed && !hold.has_asked;
+                self.plan
+                    .holds
+                    .extend((at < self.n_confirmed).then_some(hold));
+                continue;
+            }
+            let is_divided =
+                n_known.is_some() || contended.is_some_and(|room| self.is_contended(room, &hold));
+            match offer {
+                _ if is_premature => {}
+                StartOffer::Earmarked => self.plan.holds.push(hold),
+                StartOffer::IfContended if is_divided => self.plan.holds.push(hold),
+                StartOffer::AfterUnstated if is_divided => self.plan.deferred.push(hold),
+                StartOffer::IfContended | StartOffer::AfterUnstated | StartOffer::Ordinary => {}
+            }
+        }
+    }
+
+    /// Withholds the room and quota of the confirmed holds. Returns whether any holds only quota.
+    fn write_restrictions(&mut self) -> bool {
         let restrictions = &mut self.plan.restrictions;
         let withheld = self.hosts.iter().filter(|host| !host.withheld.is_empty());
-        restrictions.agents = withheld
-            .map(|host| (host.id.clone(), without_devices(&host.withheld)))
-            .collect();
+        (restrictions.agents)
+            .extend(withheld.map(|host| (host.id.clone(), without_devices(&host.withheld))));
         let mut holds_quota = !self.kept_quota.is_empty() && !self.ledger.quotas.is_empty();
         for kept in &self.kept_quota {
             let limited = self
@@ -161,20 +225,6 @@ impl<'a> DemandPlanner<'a> {
                 restrictions.headroom.add(&unit.charge);
             }
         }
-        for (at, unit) in std::mem::take(&mut self.units).into_iter().enumerate() {
-            let is_kept = if unit.hold.stage == HoldStage::Waiting {
-                at < self.n_confirmed
-            } else {
-                // The restrictions would hide its room from ordinary offers.
-                !unit.is_ordinary
-                    || (holds_quota && at < self.n_confirmed)
-                    || unit
-                        .hold
-                        .claims
-                        .iter()
-                        .any(|claim| restrictions.agents.contains_key(&claim.agent))
-            };
-            self.plan.holds.extend(is_kept.then_some(unit.hold));
-        }
+        holds_quota
     }
 }

@@ -1,0 +1,86 @@
+//! Keeps ordinary offers from undoing the planner's division of contended room.
+//!
+//! The allocation module still decides between the frameworks that state their demand and those that
+//! do not. Where it chooses one of the former, the planner's division takes the place of that offer.
+
+use std::collections::BTreeSet;
+
+use allotment_allocator::{Allocation, Allocator, Grant, Recovery};
+use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
+
+use super::devices::without_devices;
+use super::{ClusterDemand, DemandHold, HoldStage};
+
+/// The part of the last plan that concerns the following rounds.
+#[derive(Debug, Default)]
+pub(super) struct PendingDivision {
+    /// Starts that get their room unless a framework without a statement is offered it.
+    pub(super) deferred: Vec<DemandHold>,
+    pub(super) is_contended: bool,
+    /// The next plan divides the free room.
+    pub(super) awaits_plan: bool,
+    /// The frameworks and roles that have declined earmarked offers. They may need more than they
+    /// state, so they compete for ordinary offers like frameworks without a statement.
+    pub(super) declining: BTreeSet<(FrameworkId, Role)>,
+}
+
+impl ClusterDemand {
+    /// Returns to the module those allocations of a round that the planner divides itself. Then it
+    /// adds holds for the deferred starts whose room is free, and returns the index of the first.
+    pub(in crate::core) fn enforce_division(
+        &mut self,
+        now: Timestamp,
+        allocator: &mut dyn Allocator,
+        allocations: &mut Vec<Allocation>,
+    ) -> Option<usize> {
+        let mut deferred = std::mem::take(&mut self.division.deferred);
+        if deferred.is_empty() && !self.division.awaits_plan {
+            return None;
+        }
+        let claims = deferred.iter().flat_map(|hold| &hold.claims);
+        let divided: BTreeSet<&AgentId> = claims.map(|claim| &claim.agent).collect();
+        let is_divided = |it: &mut Allocation| {
+            (self.division.awaits_plan || divided.contains(&it.agent))
+                && (self.frameworks.get(&it.framework)).is_some_and(|demand| demand.receives_plans)
+                && !self
+                    .division
+                    .declining
+                    .contains(&(it.framework.clone(), it.role.clone()))
+        };
+        for Allocation {
+            framework,
+            role,
+            agent,
+            resources,
+        } in allocations.extract_if(.., is_divided)
+        {
+            allocator.recover(
+                now,
+                &agent,
+                &Grant {
+                    framework,
+                    role,
+                    resources,
+                },
+                Recovery::Rescinded,
+            );
+        }
+        let accumulating = BTreeSet::from_iter(allocator.holes().into_iter().map(|it| it.agent));
+        deferred.retain(|hold| {
+            hold.claims.iter().all(|claim| {
+                !accumulating.contains(&claim.agent)
+                    && allocator
+                        .free(&claim.agent)
+                        .contains(&without_devices(&claim.resources))
+            })
+        });
+        let first = (!deferred.is_empty()).then_some(self.holds.len());
+        // In this stage a hold ends with the round unless it is offered.
+        let stage = |hold| DemandHold {
+            stage: HoldStage::Backfill,
+            ..hold
+        };
+        self.holds.extend(deferred.into_iter().map(stage));
+        first
+    }
+}
