@@ -1,9 +1,10 @@
 //! Fair share among the users of the queue, using HTCondor's formulas.
 //!
-//! A user's real priority is the recent usage in cores: it approaches the current usage with a
-//! half-life of one day and is at least 0.5. The effective priority is the real priority times the
-//! priority factor, and shares are inversely proportional to it: the next job to start belongs to
-//! the waiting user with the lowest product of cores in use and effective priority. Groups below
+//! A user's *load* is their dominant share of the cluster, expressed in cores: an eighth of the GPUs
+//! counts as an eighth of the cores. The real priority approaches the load with a half-life of one
+//! day and is at least 0.5. The effective priority is the real priority times the priority factor,
+//! and shares are inversely proportional to it: the next job to start belongs to the waiting user
+//! with the lowest product of load and effective priority. Groups below
 //! their quota come first, the most starved one first. A group gets no more than its quota, unless
 //! it accepts surplus that no other account wants.
 
@@ -11,8 +12,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_framework_sdk::demand::UserStanding;
 use allotment_proto::allot::{AccountView, SetAccountRequest};
-use allotment_types::Timestamp;
+use allotment_types::share::ShareRatio;
+use allotment_types::{ResourceName, Resources, Timestamp};
+
+use super::job::AccountCharge;
 
 const HALF_LIFE: Duration = Duration::from_secs(24 * 3600);
 const PRIORITY_MIN: f64 = 0.5;
@@ -54,9 +59,10 @@ pub struct StoredAccount {
 struct FairShareAccount {
     name: Arc<str>,
     stored: StoredAccount,
-    /// Usage in thousandths of a core: `used` is the account's own, and `subtree_used` includes its
-    /// descendants.
-    used: u64,
+    /// The account's own running jobs, and their load in thousandths of a core.
+    used: AccountCharge,
+    load: u64,
+    /// The thousandths of a core that the account and its descendants use.
     subtree_used: u64,
     persisted_at: Timestamp,
     /// The groups that contain the account, and the account itself.
@@ -68,6 +74,33 @@ struct FairShareAccount {
 pub(super) struct FairShareAccounts {
     numbers: BTreeMap<Arc<str>, u32>,
     all: Vec<FairShareAccount>,
+    capacity: ClusterCapacity,
+}
+
+/// The cores, memory and GPUs of all agents, in the units of an [`AccountCharge`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct ClusterCapacity([u128; 3]);
+
+impl ClusterCapacity {
+    pub(super) fn of<'a>(agents: impl Iterator<Item = &'a Resources>) -> Self {
+        Self(agents.fold([0; 3], |[cpus, mem, gpus], agent| {
+            [
+                cpus + u128::from(agent.cpus().thousandths()),
+                mem + u128::from(agent.mem().whole()),
+                gpus + u128::from(agent.scalar(&ResourceName::GPUS).thousandths()),
+            ]
+        }))
+    }
+
+    /// The load of some jobs. While no agent is known, it is their cores.
+    fn load_of(self, jobs: AccountCharge) -> u64 {
+        let amounts = [jobs.cpus_milli, jobs.memory_mib, jobs.gpus_milli].map(u128::from);
+        let (amount, total) = ShareRatio::dominant(amounts.into_iter().zip(self.0), 1).unweighted();
+        let cores = amount.min(total).saturating_mul(self.0[0]) / total;
+        u64::try_from(cores)
+            .unwrap_or(u64::MAX)
+            .max(jobs.cpus_milli)
+    }
 }
 
 /// The scheduling order of an account, lowest first.
@@ -82,6 +115,11 @@ pub(super) struct FairShareRank {
 }
 
 impl FairShareRank {
+    /// Whether a group's quota decides it, so that any start may change the order.
+    pub(super) const fn is_by_quota(self) -> bool {
+        self.is_surplus || self.quota_used_permille != 1000
+    }
+
     /// The rank in an order that ignores usage. Nice users still come last.
     pub(super) fn without_usage(self, is_nice: bool) -> Self {
         Self {
@@ -98,7 +136,7 @@ impl FairShareAccount {
             .as_secs_f64();
         let decay = 0.5_f64.powf(since / HALF_LIFE.as_secs_f64());
         #[expect(clippy::cast_precision_loss, reason = "cores")]
-        let cores = self.used as f64 / 1000.0;
+        let cores = self.load as f64 / 1000.0;
         (decay * self.stored.priority + (1.0 - decay) * cores).max(PRIORITY_MIN)
     }
 
@@ -108,7 +146,7 @@ impl FairShareAccount {
             .since(Timestamp::from_nanos(self.stored.at))
             .as_secs_f64();
         #[expect(clippy::cast_precision_loss, reason = "cores")]
-        let cores = self.used as f64 / 1000.0;
+        let cores = self.used.cpus_milli as f64 / 1000.0;
         self.stored.core_seconds += since * cores;
         self.stored.priority = self.priority(now);
         self.stored.at = now.as_nanos();
@@ -175,7 +213,8 @@ impl FairShareAccounts {
                 factor,
                 ..StoredAccount::default()
             },
-            used: 0,
+            used: AccountCharge::default(),
+            load: 0,
             subtree_used: 0,
             persisted_at: Timestamp::ZERO,
             groups,
@@ -219,12 +258,42 @@ impl FairShareAccounts {
             clippy::cast_sign_loss,
             reason = "an order"
         )]
-        let weighted_usage = ((account.used + NEXT_JOB_CPUS_MILLI) as f64 * effective) as u64;
+        let weighted_usage =
+            (account.load.saturating_add(NEXT_JOB_CPUS_MILLI) as f64 * effective) as u64;
         Some(FairShareRank {
             is_surplus,
             quota_used_permille,
             weighted_usage,
         })
+    }
+
+    /// An account's rank for the master, with the amount by which such a job would raise it.
+    pub(super) fn standing(&self, rank: FairShareRank, job: AccountCharge) -> UserStanding {
+        let load = self.get(job.account).map_or(0, |account| account.load);
+        let step = u128::from(rank.weighted_usage) * u128::from(self.load_of(job))
+            / u128::from(load.saturating_add(NEXT_JOB_CPUS_MILLI));
+        let mut standing = UserStanding::default();
+        standing.id = job.account;
+        standing.tier = u64::from(rank.is_surplus) << 63 | rank.quota_used_permille;
+        (standing.level, standing.step) =
+            (rank.weighted_usage, u64::try_from(step).unwrap_or(u64::MAX));
+        standing
+    }
+
+    pub(super) fn load_of(&self, jobs: AccountCharge) -> u64 {
+        self.capacity.load_of(jobs)
+    }
+
+    pub(super) fn set_capacity(&mut self, capacity: ClusterCapacity, now: Timestamp) {
+        self.capacity = capacity;
+        for account in self
+            .all
+            .iter_mut()
+            .filter(|it| it.load != capacity.load_of(it.used))
+        {
+            account.advance_to(now);
+            account.load = capacity.load_of(account.used);
+        }
     }
 
     /// The names of all accounts, by number.
@@ -255,7 +324,7 @@ impl FairShareAccounts {
             .min()
     }
 
-    /// How many thousandths of a core an account can take before it falls behind `other`.
+    /// How much load an account can add before it falls behind `other`.
     pub(super) fn headroom_before(&self, number: u32, other: FairShareRank, now: Timestamp) -> u64 {
         let Some((account, rank)) = self
             .get(number)
@@ -264,36 +333,38 @@ impl FairShareAccounts {
         else {
             return 0;
         };
-        let level = u128::from(account.used + NEXT_JOB_CPUS_MILLI);
+        let level = u128::from(account.load.saturating_add(NEXT_JOB_CPUS_MILLI));
         let lead = (level * u128::from(other.weighted_usage)
             / u128::from(rank.weighted_usage.max(1)))
         .saturating_sub(level);
         u64::try_from(lead).unwrap_or(u64::MAX).max(1)
     }
 
-    /// Records that a job starts or stops using `cpus_milli`. Returns the account's record if it is
+    /// Records that a job starts or stops. Returns the account's record if it is
     /// due to be persisted.
     pub(super) fn record_usage(
         &mut self,
-        number: u32,
-        cpus_milli: u64,
+        job: AccountCharge,
         is_start: bool,
         now: Timestamp,
     ) -> Option<(Arc<str>, StoredAccount)> {
-        let change = |used: &mut u64| {
+        let change = |used: &mut u64, amount: u64| {
             *used = if is_start {
-                *used + cpus_milli
+                used.saturating_add(amount)
             } else {
-                used.saturating_sub(cpus_milli)
+                used.saturating_sub(amount)
             };
         };
-        let groups = self.get(number)?.groups.clone();
+        let (groups, capacity) = (self.get(job.account)?.groups.clone(), self.capacity);
         for group in groups {
-            change(&mut self.get_mut(group)?.subtree_used);
+            change(&mut self.get_mut(group)?.subtree_used, job.cpus_milli);
         }
-        let account = self.get_mut(number)?;
+        let account = self.get_mut(job.account)?;
         account.advance_to(now);
-        change(&mut account.used);
+        change(&mut account.used.cpus_milli, job.cpus_milli);
+        change(&mut account.used.memory_mib, job.memory_mib);
+        change(&mut account.used.gpus_milli, job.gpus_milli);
+        account.load = capacity.load_of(account.used);
         if now.since(account.persisted_at) < PERSIST_INTERVAL {
             return None;
         }
@@ -321,7 +392,7 @@ impl FairShareAccounts {
                 priority: account.priority(now) * account.stored.factor,
                 factor: account.stored.factor,
                 cores: cores(account.subtree_used),
-                core_seconds: account.stored.core_seconds + since * cores(account.used),
+                core_seconds: account.stored.core_seconds + since * cores(account.used.cpus_milli),
                 quota: account.stored.quota.map(cores),
                 surplus: account.stored.surplus,
             }
@@ -373,6 +444,14 @@ impl FairShareAccounts {
 mod tests {
     use super::*;
 
+    fn cores(account: u32, cpus_milli: u64) -> AccountCharge {
+        AccountCharge {
+            account,
+            cpus_milli,
+            ..AccountCharge::default()
+        }
+    }
+
     #[test]
     fn a_group_comes_first_until_it_has_its_quota() {
         let (mut accounts, now) = (FairShareAccounts::default(), Timestamp::ZERO);
@@ -385,7 +464,7 @@ mod tests {
         };
         accounts.set(&request, now).unwrap();
         for (more, is_first) in [(9000, true), (1000, false)] {
-            accounts.record_usage(member, more, true, now);
+            accounts.record_usage(cores(member, more), true, now);
             assert_eq!(
                 accounts.rank(member, 1000, now) < accounts.rank(other, 1000, now),
                 is_first
@@ -398,12 +477,12 @@ mod tests {
         let mut accounts = FairShareAccounts::default();
         let begin = Timestamp::from_secs(1_000_000_000);
         let alice = accounts.number("alice", begin);
-        accounts.record_usage(alice, 100_000, true, begin);
+        accounts.record_usage(cores(alice, 100_000), true, begin);
         let at = |hours: u64| begin + Duration::from_secs(hours * 3600);
         let priority = |accounts: &FairShareAccounts, hours| accounts.all[0].priority(at(hours));
         // From HTCondor's manual: using 100 cores for two days gives a priority of 75.
         assert!((priority(&accounts, 48) - 75.0).abs() < 0.2);
-        accounts.record_usage(alice, 100_000, false, at(48));
+        accounts.record_usage(cores(alice, 100_000), false, at(48));
         assert!((priority(&accounts, 72) - 37.5).abs() < 0.2);
         assert!((priority(&accounts, 5000) - PRIORITY_MIN).abs() < 1e-9);
     }

@@ -213,8 +213,7 @@ impl QueueCore {
     /// Stops charging a run that does not have a slot.
     fn stop_charging(&mut self, key: JobKey) {
         if let Some(running) = self.jobs.get_mut(&key).and_then(BatchJob::running_mut) {
-            let charge = running.charged_to;
-            running.charged_to.cpus_milli = 0;
+            let charge = running.charged_to.take_amounts();
             self.record_usage(charge, false);
         }
     }

@@ -318,18 +318,21 @@ impl<'a> MatchCache<'a> {
 
     /// Whether the machine meets an autocluster's requirements.
     pub(super) fn meets(&self, autoclusters: &Autoclusters, number: u32) -> bool {
-        let Some(job) = autoclusters.get(number) else {
-            return true;
-        };
-        let evaluate = || {
+        let evaluate = || self.evaluate(autoclusters, number);
+        number == 0
+            || *self
+                .matches
+                .borrow_mut()
+                .entry(number)
+                .or_insert_with(evaluate)
+    }
+
+    /// The same, without remembering the result.
+    pub(super) fn evaluate(&self, autoclusters: &Autoclusters, number: u32) -> bool {
+        autoclusters.get(number).is_none_or(|job| {
             (job.get(NEEDS_SUPERVISOR).is_none() || self.offer.has_feature(features::JOB_NODE))
                 && matches(job, self.ad(), &self.environment)
-        };
-        *self
-            .matches
-            .borrow_mut()
-            .entry(number)
-            .or_insert_with(evaluate)
+        })
     }
 
     /// The value of an autocluster's `Rank` for this machine.

@@ -5,39 +5,25 @@
 //! start: its agents are occupied, none fits, or it exceeds a quota.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::Offer;
-use allotment_framework_sdk::demand::{
-    AgentGroup, PRIORITY_INTERACTIVE, RunTime, Shape, TaskPolicy, Waiting,
-};
+use allotment_framework_sdk::demand::{PRIORITY_INTERACTIVE, RunTime, Shape, TaskPolicy, Waiting};
 use allotment_framework_sdk::plan::WaitReason;
-use allotment_types::Timestamp;
 
 use super::QueueCore;
 use super::accounts::FairShareRank;
 use super::idle::IdleOrderKey;
 use super::job::{BatchJobState, JobKey, JobSize};
+use super::stated_lines::StatedLine;
 
-/// The maximum number of lines per role that are reported, and therefore considered for backfill.
-const LINES_MAX: usize = 64;
-/// The maximum number of consecutive jobs of one line for which resources are reserved.
-const AHEAD_MAX: usize = 64;
-/// Requirements can depend on the time, so they are evaluated again after this long.
-const ELIGIBILITY_TTL: Duration = Duration::from_secs(60);
+/// A statement gives the places of about this many jobs, and of at least a few in each line. The
+/// master waits for the next statement once they have room.
+const PLACES_MAX: usize = 256;
+const PLACES_PER_LINE_MIN: usize = 4;
 
 /// The first job of a line.
 pub(super) type IdleLineHead = (FairShareRank, IdleOrderKey, JobSize);
-
-/// The agents that meet the requirements of each autocluster, and by account if some agents serve one
-/// user only.
-#[derive(Debug, Default)]
-pub(super) struct Eligibility {
-    agents: BTreeMap<(u32, Option<u32>), Arc<Vec<AgentGroup>>>,
-    has_single_user_agents: Option<bool>,
-    until: Timestamp,
-}
 
 impl QueueCore {
     /// Those of the lines that the queue's own limits allow to start, in scheduling order.
@@ -56,90 +42,90 @@ impl QueueCore {
 
     /// The demand entries for the lines of one role.
     pub(super) fn demand_entries(&mut self, heads: &[IdleLineHead]) -> Vec<(JobSize, Waiting)> {
-        // Lines that cannot start must not take the turn of others.
-        let (mut live, mut stuck) = (Vec::new(), Vec::new());
-        for head in heads {
-            if live.len() == LINES_MAX {
-                break;
-            }
-            if !self.is_stuck(head.2) {
-                live.push(*head)
-            } else if stuck.len() < LINES_MAX / 2 {
-                stuck.push(*head)
-            }
+        let lines = self.lines_to_state(heads);
+        let mut entries: Vec<(JobSize, Waiting)> = lines
+            .iter()
+            .map(|line| (line.head.2, self.demand_entry(line.head)))
+            .collect();
+        if lines.len() > 1 {
+            self.state_order(&lines, &mut entries);
         }
-        let ahead = self
-            .jobs_before_next_line(&live)
-            .into_iter()
-            .chain(std::iter::repeat(0));
-        live.into_iter()
-            .chain(stuck)
-            .zip(ahead)
-            .map(|((_, (.., first), size), ahead)| {
-                let tasks = if size.nodes > 0 {
-                    self.node_shapes(first)
-                } else {
-                    vec![self.shape(size, 1)]
-                };
-                let mut entry = Waiting::new(self.demand_key(size), tasks, self.idle.count(size));
-                let remaining_limits = [
-                    self.limits
-                        .remaining_jobs(&self.autoclusters.shares(size.autocluster)),
-                    self.autoclusters
-                        .accounts
-                        .jobs_within_quota(size.account, size.total_cpus_milli()),
-                    // The next parallel job of the line may have other nodes.
-                    (size.nodes > 0).then_some(1),
-                ];
-                entry.startable = remaining_limits
-                    .into_iter()
-                    .flatten()
-                    .min()
-                    .and_then(|limit| u32::try_from(limit).ok());
-                entry.ahead = u32::try_from(ahead).ok();
-                entry.run_time = run_time(size);
-                entry.spread = size.nodes > 0;
-                (size, entry)
-            })
-            .collect()
+        entries
     }
 
-    /// How many jobs of each line come before the next line.
-    fn jobs_before_next_line(&self, heads: &[IdleLineHead]) -> Vec<usize> {
-        let mut planned: BTreeMap<u32, u64> = BTreeMap::new();
-        let turn = |(index, (own_rank, _, size)): (usize, &IdleLineHead)| {
-            // Whether only the positions of their jobs order two lines.
-            let is_peer = |(rank, _, other): &&IdleLineHead| {
-                other.account == size.account
-                    || (!self.settings.order.is_fair_share() && rank == own_rank)
-            };
-            let later = || heads[index + 1..].iter();
-            let account_position = later().find(is_peer).map(|(_, position, _)| *position);
-            let mut n = self
-                .idle
-                .before(*size, account_position)
-                .take(AHEAD_MAX)
-                .count();
-            let cpus = planned.entry(size.account).or_default();
-            if let Some((rank, ..)) = later().find(|other| !is_peer(other)) {
-                let lead = self
-                    .autoclusters
-                    .accounts
-                    .headroom_before(size.account, *rank, self.now)
-                    .max(1);
-                n = n.min(jobs_in(lead.saturating_sub(*cpus), *size));
-            }
-            *cpus += n as u64 * size.total_cpus_milli();
-            n
+    fn demand_entry(&mut self, (_, (.., first), size): IdleLineHead) -> Waiting {
+        let tasks = if size.nodes > 0 {
+            self.node_shapes(first)
+        } else {
+            vec![self.shape(size, 1)]
         };
-        heads.iter().enumerate().map(turn).collect()
+        let mut entry = Waiting::new(self.demand_key(size), tasks, self.idle.count(size));
+        let remaining_limits = [
+            self.limits
+                .remaining_jobs(&self.autoclusters.shares(size.autocluster)),
+            self.autoclusters
+                .accounts
+                .jobs_within_quota(size.account, size.total_cpus_milli()),
+            // The next parallel job of the line may have other nodes.
+            (size.nodes > 0).then_some(1),
+        ];
+        let least = remaining_limits.into_iter().flatten().min();
+        entry.startable = least.and_then(|limit| u32::try_from(limit).ok());
+        entry.run_time = run_time(size);
+        entry.spread = size.nodes > 0;
+        if size.nodes > 0 && entry.count > 1 {
+            (entry.ahead, entry.has_sequel) = (Some(1), true);
+        }
+        entry
     }
 
-    fn is_stuck(&self, size: JobSize) -> bool {
-        !self.stuck_keys.is_empty() && {
-            let key = self.demand_key(size);
-            self.stuck_keys.contains(&key) && self.is_reported_as(size, &key)
+    /// Adds what the master needs to serve the entries as the queue would: the standing of each
+    /// account, and the places of the first jobs.
+    fn state_order(&self, lines: &[StatedLine], entries: &mut [(JobSize, Waiting)]) {
+        let is_fair_share = self.settings.order.is_fair_share();
+        let mut n_lines: BTreeMap<u32, usize> = BTreeMap::new();
+        for (size, _) in entries.iter() {
+            *n_lines.entry(size.account).or_default() += 1;
         }
+        let n_live = lines.iter().filter(|line| !line.is_stuck).count();
+        let per_line = (PLACES_MAX / n_live.max(1)).max(PLACES_PER_LINE_MIN);
+        let mut jobs: Vec<(IdleOrderKey, usize)> = Vec::new();
+        for (index, (line, (size, entry))) in lines.iter().zip(entries.iter_mut()).enumerate() {
+            let (rank, has_other_users) = (line.head.0, n_lines.len() > 1);
+            if has_other_users {
+                let standing = entry
+                    .user
+                    .insert(self.autoclusters.accounts.standing(rank, size.charge()));
+                standing.step *= u64::from(is_fair_share);
+            }
+            let has_peers = !is_fair_share || n_lines[&size.account] > 1;
+            let is_one_known = line.stands_for_others || (has_other_users && rank.is_by_quota());
+            let n_places = if has_peers && !is_one_known && !line.is_stuck {
+                per_line
+            } else {
+                1
+            };
+            jobs.extend(
+                self.idle
+                    .before(*size, None)
+                    .take(n_places)
+                    .map(|job| (job, index)),
+            );
+            if line.stands_for_others
+                || ((has_peers || is_one_known) && entry.count as usize > n_places)
+            {
+                entry.ahead = entry.ahead.or_else(|| u32::try_from(n_places).ok());
+                entry.has_sequel = true;
+            }
+        }
+        jobs.sort();
+        for ((_, index), place) in jobs.into_iter().zip(0..) {
+            entries[index].1.places.push(place);
+        }
+    }
+
+    pub(super) fn is_stuck(&self, size: JobSize) -> bool {
+        self.stuck_lines.contains(&size)
     }
 
     /// Whether the line was reported under this key.
@@ -150,45 +136,17 @@ impl QueueCore {
 
     /// Reads the master's reasons. Returns whether other lines are stuck than before.
     pub(super) fn update_stuck_lines(&mut self) -> bool {
-        let stuck = self.scheduler.plan().reasons.iter().filter(|reason| {
-            ["occupied", "too-large", "no-agent", "exceeds-quota"].contains(&reason.kind.as_str())
-        });
-        let keys = stuck.map(|reason| reason.key.clone()).collect();
-        std::mem::replace(&mut self.stuck_keys, keys) != self.stuck_keys
+        self.reserved_lines = self.lines_waiting_as(&["reserved", "preempting"]);
+        let lines = self.lines_waiting_as(&["occupied", "too-large", "no-agent", "exceeds-quota"]);
+        std::mem::replace(&mut self.stuck_lines, lines) != self.stuck_lines
     }
 
     pub(super) fn shape(&mut self, size: JobSize, copies: u32) -> Shape {
-        if self.eligibility.until <= self.now {
-            self.eligibility = Eligibility {
-                until: self.now + ELIGIBILITY_TTL,
-                ..Eligibility::default()
-            };
-        }
-        let by_account = self
-            .eligibility
-            .has_single_user_agents
-            .get_or_insert_with(|| {
-                self.scheduler
-                    .plan()
-                    .agents
-                    .values()
-                    .any(|candidate| candidate.is_single_user())
-            });
-        let key = (size.autocluster, by_account.then_some(size.account));
-        if key != (0, None) && !self.eligibility.agents.contains_key(&key) {
-            let matching = self.scheduler.plan().agents.values().filter(|agent| {
-                self.accepts_user(size, agent)
-                    && self
-                        .match_cache(self.now, agent)
-                        .meets(&self.autoclusters, size.autocluster)
-            });
-            let agents = AgentGroup::only(matching.map(|agent| agent.agent.clone()));
-            self.eligibility.agents.insert(key, agents);
-        }
+        self.match_agents([size]);
         let mut shape = Shape::new(self.autoclusters.resources(size));
         shape.any_ports = u32::try_from(size.ports).unwrap_or(u32::MAX);
         shape.copies = copies;
-        shape.eligible = self.eligibility.agents.get(&key).cloned();
+        shape.eligible = self.eligibility.agents_of(size).cloned();
         shape
     }
 
@@ -261,7 +219,7 @@ impl QueueCore {
 
     /// Whether an agent accepts any user of the account. If several users share an account, the
     /// agent itself rejects the jobs of the other users.
-    fn accepts_user(&self, size: JobSize, agent: &Offer) -> bool {
+    pub(super) fn accepts_user(&self, size: JobSize, agent: &Offer) -> bool {
         let accepts = |uid: &Option<u32>| {
             let user = uid.map(|uid| uid.to_string());
             let user = user.as_deref().or(self.settings.container_user.as_deref());
@@ -292,11 +250,11 @@ impl QueueCore {
             .jobs
             .get(&key)
             .filter(|job| job.state == BatchJobState::Idle)?;
-        let mut reason = self
-            .scheduler
-            .plan()
-            .reason(&self.demand_key(job.size))?
-            .clone();
+        let demand_key = self.demand_key(job.size);
+        let Some(mut reason) = self.scheduler.wait_reason(&demand_key).cloned() else {
+            let is_unstated = !self.is_reported_as(job.size, &demand_key);
+            return is_unstated.then(|| self.reason_of_unstated(job.size))?;
+        };
         let (.., first) = self.idle.before(job.size, None).next()?;
         if first != key && ["reserved", "preempting"].contains(&reason.kind.as_str()) {
             reason.cause = format!("job {first} is ahead of it, and {}", reason.cause);
@@ -345,17 +303,14 @@ impl QueueCore {
                     .accounts
                     .headroom_before(size.account, rank, self.now)
             });
-            let n = jobs_in(*lead, size).min(self.idle.count(size));
-            *lead = lead.saturating_sub(n as u64 * size.total_cpus_milli());
+            let load = self.autoclusters.accounts.load_of(size.charge());
+            let n = usize::try_from(lead.div_ceil(load.max(1))).unwrap_or(usize::MAX);
+            let n = n.min(self.idle.count(size));
+            *lead = lead.saturating_sub(load.saturating_mul(n as u64));
             n
         });
         Some(in_line + others.sum::<usize>())
     }
-}
-
-/// How many such jobs start before these thousandths of a core are used up.
-fn jobs_in(cpus_milli: u64, size: JobSize) -> usize {
-    usize::try_from(cpus_milli.div_ceil(size.total_cpus_milli().max(1))).unwrap_or(usize::MAX)
 }
 
 /// The run time to declare to the master. A job without cores runs a DAG and waits for other jobs,

@@ -304,6 +304,21 @@ pub struct AccountCharge {
     pub account: u32,
     /// The CPUs of all nodes, in thousandths of a core.
     pub cpus_milli: u64,
+    /// Their memory, in MiB.
+    pub memory_mib: u64,
+    /// Their GPUs, in thousandths.
+    pub gpus_milli: u64,
+}
+
+impl AccountCharge {
+    /// Leaves only the account, and returns the charge as it was.
+    pub(super) fn take_amounts(&mut self) -> Self {
+        let nothing = Self {
+            account: self.account,
+            ..Self::default()
+        };
+        std::mem::replace(self, nothing)
+    }
 }
 
 impl JobSize {
@@ -312,6 +327,8 @@ impl JobSize {
         AccountCharge {
             account: self.account,
             cpus_milli: self.total_cpus_milli(),
+            memory_mib: self.memory_mib.saturating_mul(self.nodes.max(1)),
+            gpus_milli: self.gpus_milli.saturating_mul(self.nodes.max(1)),
         }
     }
 

@@ -237,12 +237,11 @@ impl QueueCore {
         self.ahead.forget(&running.run);
     }
 
-    /// Records that an account starts or stops using CPUs. A group that was at its quota may then
+    /// Records that an account starts or stops using resources. A group that was at its quota may then
     /// start jobs again.
     pub(super) fn record_usage(&mut self, charge: AccountCharge, is_start: bool) {
         let accounts = &mut self.autoclusters.accounts;
-        let due_record =
-            accounts.record_usage(charge.account, charge.cpus_milli, is_start, self.now);
+        let due_record = accounts.record_usage(charge, is_start, self.now);
         if let Some((name, stored)) = due_record {
             self.out
                 .persist

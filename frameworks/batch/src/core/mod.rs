@@ -19,6 +19,7 @@
 //!   the job itself.
 //! - [`eviction`]: evictions that wait for the run to end; [`usage`]: resource usage of running
 //!   jobs.
+//! - `stated_lines`: the summary of a deep queue; `eligibility`: the agents that jobs may use.
 //! - `demand`: idle jobs as demand reported to the master; `teams`: the role of an accounting
 //!   group.
 //! - [`schedules`]: recurring jobs; `deferral`: jobs with a start time.
@@ -54,6 +55,7 @@ pub(crate) mod deferral;
 mod demand;
 mod dependencies;
 pub(crate) mod edits;
+mod eligibility;
 mod error;
 pub mod event_log;
 pub mod eviction;
@@ -89,6 +91,7 @@ mod shell;
 mod slurm;
 pub mod spool;
 mod startup;
+mod stated_lines;
 mod submit;
 pub mod submit_machine;
 pub mod summary;
@@ -534,11 +537,13 @@ pub struct QueueCore {
     scheduler: OfferScheduler,
     /// The job size of each reported demand entry, by role and key.
     reported_demand: BTreeMap<Role, BTreeMap<String, job::JobSize>>,
-    /// The keys of the entries that the master reports as stuck.
-    stuck_keys: BTreeSet<String>,
+    /// The lines that the master reports as stuck.
+    stuck_lines: BTreeSet<job::JobSize>,
+    /// The lines for which the master reserves room.
+    reserved_lines: BTreeSet<job::JobSize>,
     account_teams: teams::AccountTeams,
     launch_window: launch_window::LaunchWindow,
-    eligibility: demand::Eligibility,
+    eligibility: eligibility::Eligibility,
     ahead: ahead::JobsAhead,
     lifetimes: lifetimes::AgentLifetimes,
     next_cluster: u32,
@@ -593,10 +598,11 @@ impl QueueCore {
             settings,
             framework: durable.framework.clone(),
             reported_demand: BTreeMap::new(),
-            stuck_keys: BTreeSet::new(),
+            stuck_lines: BTreeSet::new(),
+            reserved_lines: BTreeSet::new(),
             account_teams: teams::AccountTeams::default(),
             launch_window: launch_window::LaunchWindow::default(),
-            eligibility: demand::Eligibility::default(),
+            eligibility: eligibility::Eligibility::default(),
             ahead: ahead::JobsAhead::default(),
             lifetimes: lifetimes::AgentLifetimes::default(),
             next_cluster: durable.next_cluster.max(1),

@@ -647,12 +647,7 @@ impl QueueCore {
                 self.limits.acquire(&running.shares);
                 running.charged_to = job.size.charge();
                 let accounts = &mut self.autoclusters.accounts;
-                accounts.record_usage(
-                    job.size.account,
-                    job.size.total_cpus_milli(),
-                    true,
-                    self.now,
-                );
+                accounts.record_usage(running.charged_to, true, self.now);
                 self.tasks
                     .extend(running.runs().map(|run| (run.task.clone(), key)));
             }

@@ -13,9 +13,11 @@ use allotment_framework_sdk::scheduling::{
     OfferScheduler, OfferSet, SchedulingEvent, SchedulingOptions, VacateReply, VacateRequest,
     Waiting, Workload,
 };
+use allotment_proto::pools;
 use allotment_types::{AgentId, Role, TaskId, Timestamp};
 
-use super::demand::Eligibility;
+use super::accounts::ClusterCapacity;
+use super::eligibility::Eligibility;
 use super::teams::AccountTeams;
 use super::{QueueCore, QueueEffect};
 
@@ -129,6 +131,12 @@ impl QueueCore {
             self.follow_relays(previous, &plan);
             self.lifetimes.on_agents(self.now, &plan);
             self.eligibility = Eligibility::default();
+            let agents = plan
+                .agents
+                .values()
+                .filter(|it| !pools::is_model(it.agent.as_str()));
+            let capacity = ClusterCapacity::of(agents.map(|agent| &agent.resources));
+            self.autoclusters.accounts.set_capacity(capacity, self.now);
         }
         if !Arc::ptr_eq(&previous.reasons, &plan.reasons) && self.update_stuck_lines() {
             self.scheduler.all_demand_changed();
