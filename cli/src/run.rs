@@ -21,7 +21,7 @@ use allotment_proto::allot::AttachStart;
 use allotment_run::defaults;
 use allotment_run::once::{RunStage, SingleTaskScheduler};
 use allotment_run::queries::{locate, reasons};
-use allotment_types::{Fixed, ResourceName};
+use allotment_types::Fixed;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
@@ -130,7 +130,6 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     let filter = AgentFilter::new(&args.workload.constraint)?;
     let time_limit = args.workload.time;
     let (task, ports) = task::read(args)?;
-    let has_gpus = task.resources.scalar(&ResourceName::GPUS) > Fixed::ZERO;
     let (own_role, account) = defaults::role_and_account(ctx).await;
     let role = role.unwrap_or(own_role);
     // With an image, `--user` names a user of the image, which the host need not have.
@@ -138,7 +137,7 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     let config = Config {
         user: account,
         roles: vec![role.clone()],
-        capabilities: has_gpus.then_some(Capability::Gpus).into_iter().collect(),
+        capabilities: [Capability::Gpus].into(),
         failover_timeout: FAILOVER_TIMEOUT,
         masters: ctx.masters.clone(),
         ..Config::new(&ctx.master, format!("run {}", task.name))

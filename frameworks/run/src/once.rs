@@ -9,8 +9,8 @@ use std::time::Duration;
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::demand::{AgentGroup, PRIORITY_INTERACTIVE};
 use allotment_framework_sdk::scheduling::{
-    OfferScheduler, OfferSet, RunTime, SchedulingEvent, SchedulingOptions, TaskBuilder, Waiting,
-    Workload,
+    OfferScheduler, OfferSet, OpenOffer, RunTime, SchedulingEvent, SchedulingOptions, TaskBuilder,
+    Waiting, Workload,
 };
 use allotment_framework_sdk::tasks::AgentFilter;
 use allotment_framework_sdk::{Task, Update};
@@ -213,6 +213,9 @@ impl Workload for SingleTaskScheduler {
             RunTime::Unknown => RunTime::Finite,
             declared => declared,
         };
+        // The cores beside free GPUs are taken last.
+        let stranded = |offer: &OpenOffer| offer.packing_cost(&self.task.resources).stranded_gpus();
+        offers.rank_by(|a, b| stranded(a).cmp(&stranded(b)));
         offers.fill(|offer| {
             if self.is_waiting()
                 && offer.stays_for(run_time)

@@ -134,6 +134,8 @@ impl SparkConfig {
             roles: vec![self.role.clone()],
             failover_timeout: self.failover_timeout,
             suppressed: true,
+            // Without it, nothing would run on a cluster whose agents all have GPUs.
+            capabilities: [allotment_framework_sdk::Capability::Gpus].into(),
             ..Default::default()
         }
     }

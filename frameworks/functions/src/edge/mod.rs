@@ -103,6 +103,8 @@ pub fn start(config: FunctionsConfig) -> BoxFuture<'static, Result<Running, Star
             roles: vec![launch.role],
             failover_timeout: Duration::from_secs(3600),
             suppressed: true,
+            // Without it, nothing would run on a cluster whose agents all have GPUs.
+            capabilities: [allotment_framework_sdk::Capability::Gpus].into(),
             ..Default::default()
         };
         // This precedes reading the cluster's id, because it discards a damaged one.
