@@ -11,7 +11,7 @@ use allotment_types::{ResourceName, Resources, Role};
 
 use super::cores::queue_role;
 use super::error::SettingError;
-use super::setup::{DeclaredRunTimes, ReplayAgent, ReplaySetup};
+use super::setup::{DeclaredRunTimes, ReplayAgent, ReplaySetup, ReplayUsers, role_of_user};
 use super::trace::{ReplaySize, WorkloadTrace, number};
 use crate::lab::ScenarioDuration;
 
@@ -39,7 +39,7 @@ enum Change {
     Load(Option<f64>),
     RunTimes(DeclaredRunTimes),
     TeamsShareGpus(bool),
-    OneUser(bool),
+    Users(ReplayUsers),
     EveryTimer(bool),
 }
 
@@ -138,7 +138,12 @@ fn parse_change(key: &str, value: &str) -> Result<Option<Change>, SettingError> 
         ("share-gpus-between-teams", "") => {
             Change::TeamsShareGpus(either("off", "on", "on or off")?)
         }
-        ("users", "") => Change::OneUser(either("recorded", "one", "recorded or one")?),
+        ("users", "") => Change::Users(match value {
+            "recorded" => ReplayUsers::Recorded,
+            "one" => ReplayUsers::One,
+            "roles" => ReplayUsers::Roles,
+            _ => return Err(invalid("recorded, one or roles")),
+        }),
         ("timers", "") => Change::EveryTimer(either("sparse", "all", "sparse or all")?),
         _ => return Ok(None),
     }))
@@ -240,11 +245,30 @@ impl ReplaySetup {
                 Change::Load(load) => setup.load = load,
                 Change::RunTimes(run_times) => setup.run_times = run_times,
                 Change::TeamsShareGpus(is_on) => setup.teams_share_gpus = is_on,
-                Change::OneUser(is_on) => setup.has_one_user = is_on,
+                Change::Users(users) => setup.change_users(users, trace)?,
                 Change::EveryTimer(is_on) => setup.runs_every_timer = is_on,
             }
         }
         Ok(setup)
+    }
+
+    fn change_users(
+        &mut self,
+        users: ReplayUsers,
+        trace: &WorkloadTrace,
+    ) -> Result<(), SettingError> {
+        self.users = users;
+        let jobs = trace.jobs.iter().filter(|_| users == ReplayUsers::Roles);
+        for user in std::collections::BTreeSet::from_iter(jobs.map(|job| &job.user)) {
+            let role = role_of_user(user);
+            self.roles.entry(Role::parse(&role)?).or_default();
+            // The queue uses a role only if it has a weight, and that of an only child has no effect.
+            self.roles
+                .entry(Role::parse(&format!("{role}/jobs"))?)
+                .or_default()
+                .weight = 2.0;
+        }
+        Ok(())
     }
 
     /// Adds and removes agents of the most common size first.

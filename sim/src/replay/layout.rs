@@ -7,7 +7,9 @@ use allotment_batch::submit::spec;
 use allotment_proto::allot::{ClusterSubmission, JobParallel, JobSpec, ProcRun, StringList};
 use allotment_types::Fixed;
 
-use super::setup::{DeclaredRunTimes, GPU_MODEL, ReplayAgent, ReplaySetup};
+use super::setup::{
+    DeclaredRunTimes, GPU_MODEL, ReplayAgent, ReplaySetup, ReplayUsers, role_of_user,
+};
 use super::trace::{ReplaySize, TraceJob, round_up};
 
 /// The equal nodes of a job.
@@ -79,13 +81,6 @@ impl DeclaredRunTimes {
     }
 }
 
-/// The run time, less up to 30 ms. Real containers that start together end milliseconds apart, so
-/// their agent is freed piece by piece and not offered to one role as a whole.
-fn sleep_seconds(job: &TraceJob) -> f64 {
-    let run = job.run.unwrap_or(f64::INFINITY);
-    run - (job.row % 16) as f64 * 0.002 * run.min(1.0)
-}
-
 /// The job as a cluster of its own. Without a run time it never ends.
 pub(super) fn submission(
     job: &TraceJob,
@@ -98,7 +93,7 @@ pub(super) fn submission(
         // The model agent reads the run time from the command.
         executable: Some("/bin/sleep".to_owned()),
         arguments: Some(StringList {
-            items: vec![sleep_seconds(job).to_string()],
+            items: vec![job.run.unwrap_or(f64::INFINITY).to_string()],
         }),
         transfer_executable: Some(false),
         initial_dir: Some("/".to_owned()),
@@ -108,7 +103,11 @@ pub(super) fn submission(
         runtime_seconds: setup.run_times.of(job).map(|it| round_up(it).max(1)),
         requirements: (job.requirements.clone())
             .or_else(|| (!models.is_empty()).then(|| models.join(" || "))),
-        accounting_group: job.account.clone().filter(|_| !setup.has_one_user),
+        accounting_group: match setup.users {
+            ReplayUsers::Recorded => job.account.clone(),
+            ReplayUsers::One => None,
+            ReplayUsers::Roles => Some(format!("{}.jobs.all", role_of_user(&job.user))),
+        },
         parallel: (layout.count > 1).then(|| JobParallel {
             nodes: vec![ProcRun {
                 count: layout.count,
@@ -125,7 +124,12 @@ pub(super) fn submission(
         );
     }
     ClusterSubmission {
-        owner: if setup.has_one_user { "all" } else { &job.user }.to_owned(),
+        owner: if setup.users == ReplayUsers::One {
+            "all"
+        } else {
+            &job.user
+        }
+        .to_owned(),
         template,
         procs: vec![ProcRun {
             count: 1,

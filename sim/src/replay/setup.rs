@@ -43,6 +43,26 @@ pub(super) enum DeclaredRunTimes {
     None,
 }
 
+/// Who submits the jobs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum ReplayUsers {
+    #[default]
+    Recorded,
+    One,
+    /// Each user has a role, so that the master's share policy orders them.
+    Roles,
+}
+
+/// The role of a user under [`ReplayUsers::Roles`]. Other characters than letters and digits become
+/// their codes, so that no two users get the same role.
+pub(super) fn role_of_user(user: &str) -> String {
+    let part = |c: char| match c.is_ascii_alphanumeric() {
+        true => c.to_string(),
+        false => format!("_{:x}_", u32::from(c)),
+    };
+    user.chars().map(part).collect()
+}
+
 /// The weight and quota of a role.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct RoleSetup {
@@ -78,7 +98,7 @@ pub struct ReplaySetup {
     pub(super) load: Option<f64>,
     pub(super) run_times: DeclaredRunTimes,
     pub(super) teams_share_gpus: bool,
-    pub(super) has_one_user: bool,
+    pub(super) users: ReplayUsers,
     pub(super) runs_every_timer: bool,
     /// What was left out of the agents.
     pub(super) notes: Vec<String>,
