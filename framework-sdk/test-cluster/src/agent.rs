@@ -6,84 +6,21 @@ use std::time::Duration;
 use allotment_agent::core::shared::SharedVolumeCommand;
 use allotment_agent::core::{
     AgentCore, AgentCoreSettings, AgentEffect, AgentInput, CheckProbe, CheckProbeResult,
-    Checkpoint, ContainerId, ContainerLaunch, ContainerOutcome, ExecutorSettings, ExitPolicy,
-    LogBound, Record,
+    Checkpoint, ContainerId, ContainerLaunch, ContainerOutcome, Record,
 };
 use allotment_master::core::MasterInput;
 use allotment_proto::allot::{self, agent_message, master_message};
-use allotment_proto::attributes::Attributes;
 use allotment_proto::mesos::agent_info::Feature;
 use allotment_types::{AgentId, Timestamp};
 
+use crate::TestAgentSpec;
 use crate::network::{VirtualConnection, VirtualNetwork, VirtualPacket, VirtualPeer, paced};
-use crate::parse;
 use crate::tasks::{Behavior, LaunchedTaskLog};
 
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
 /// How long a container takes to exit after a signal that it obeys.
 const EXIT_DELAY: Duration = Duration::from_millis(20);
-
-/// Describes an agent, in the syntax of the flags of `allot agent`.
-#[derive(Debug, Clone)]
-pub struct TestAgentSpec(AgentCoreSettings);
-
-impl TestAgentSpec {
-    /// An agent with resources such as `cpus:4;mem:4096;ports:[31000-31999]`.
-    #[track_caller]
-    pub fn new(hostname: &str, resources: &str) -> Self {
-        let defaults = allotment_agent::AgentConfig::default();
-        Self(AgentCoreSettings {
-            shares_gpus_between_teams: false,
-            hostname: hostname.to_owned(),
-            address: (hostname.to_owned(), 5051),
-            ip: None,
-            boot_id: String::new(),
-            resources: parse(resources),
-            oversubscription: None,
-            attributes: Vec::new(),
-            domain: None,
-            n_masters: 1,
-            reconnect_min: defaults.reconnect_min,
-            reconnect_max: defaults.reconnect_max,
-            kill_grace: defaults.kill_grace,
-            gc_delay: defaults.gc_delay,
-            gc_headroom_permille: 100,
-            work_dir: "/work".to_owned(),
-            environment: Vec::new(),
-            tasks_outlive_agent: true,
-            log_limit: LogBound {
-                size_max: None,
-                files_max: 0,
-            },
-            executors: ExecutorSettings::default(),
-            exit: ExitPolicy::default(),
-        })
-    }
-
-    /// Adds attributes, such as `rack:r1;generation:3`.
-    #[must_use]
-    #[track_caller]
-    pub fn attributes(mut self, text: &str) -> Self {
-        let attributes: Attributes = parse(text);
-        self.0.attributes.extend(attributes.to_wire());
-        self
-    }
-
-    /// Sets the fault domain, as `region/zone`.
-    #[must_use]
-    #[track_caller]
-    pub fn domain(mut self, text: &str) -> Self {
-        self.0.domain = Some(parse(text));
-        self
-    }
-
-    /// Lets tasks of different teams have fractions of one GPU.
-    pub const fn sharing_gpus_between_teams(mut self) -> Self {
-        self.0.shares_gpus_between_teams = true;
-        self
-    }
-}
 
 #[derive(Debug)]
 struct VirtualContainer {
@@ -104,6 +41,8 @@ impl VirtualContainer {
 #[derive(Debug)]
 pub(crate) struct VirtualAgent {
     peer: VirtualPeer,
+    /// The unique name by which the test knows the agent.
+    name: String,
     settings: AgentCoreSettings,
     /// `None` while the machine is off.
     core: Option<AgentCore>,
@@ -119,11 +58,12 @@ pub(crate) struct VirtualAgent {
 }
 
 impl VirtualAgent {
-    pub(crate) fn new(index: usize, TestAgentSpec(mut settings): TestAgentSpec) -> Self {
+    pub(crate) fn new(index: usize, TestAgentSpec { name, mut settings }: TestAgentSpec) -> Self {
         let host = u32::try_from(index + 1).unwrap_or(0);
         settings.ip = Some(std::net::Ipv4Addr::from_bits(0x0a00_0000 + host).into());
         Self {
             peer: VirtualPeer::Agent(index),
+            name,
             settings,
             core: None,
             disk: Vec::new(),
@@ -136,7 +76,7 @@ impl VirtualAgent {
     }
 
     pub(crate) fn hostname(&self) -> &str {
-        &self.settings.hostname
+        &self.name
     }
 
     pub(crate) fn is_registered(&self) -> bool {
@@ -250,6 +190,9 @@ impl VirtualAgent {
                     Some(master_message::Message::Launch(launch)) => {
                         tasks.on_launch(launch, self.hostname(), network.now);
                     }
+                    Some(master_message::Message::Kill(kill)) => {
+                        tasks.on_kill(kill, self.hostname(), network.now);
+                    }
                     Some(master_message::Message::Registered(registered)) => {
                         self.id = AgentId::try_from(&registered.agent_id).ok();
                     }
@@ -341,7 +284,7 @@ impl VirtualAgent {
             .is_some_and(|(_, current)| current == session)
     }
 
-    fn disconnect(&mut self, network: &mut VirtualNetwork) {
+    pub(crate) fn disconnect(&mut self, network: &mut VirtualNetwork) {
         if let Some((connection, _)) = self.connection.take() {
             network.close(connection);
         }

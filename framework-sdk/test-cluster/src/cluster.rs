@@ -7,7 +7,8 @@ use allotment_allocator::{Allocator, Drf};
 use allotment_types::{AgentId, Timestamp};
 
 use crate::MasterConfig;
-use crate::agent::{TestAgentSpec, VirtualAgent};
+use crate::agent::VirtualAgent;
+use crate::agent_spec::TestAgentSpec;
 use crate::faults::Injector;
 use crate::master::VirtualMaster;
 use crate::network::{VirtualConnection, VirtualNetwork, VirtualPacket, VirtualPeer};
@@ -82,7 +83,15 @@ impl TestCluster {
     #[track_caller]
     pub fn add_agent(&mut self, spec: TestAgentSpec) -> AgentId {
         let index = self.agents.len();
-        let mut agent = VirtualAgent::new(index, spec);
+        self.start_agent(spec);
+        self.run_until(CONNECT_TIMEOUT, |it| it.agents[index].is_registered());
+        self.agent_id(self.agents[index].hostname())
+    }
+
+    /// As [`Self::add_agent`], but no time passes: the agent registers while the test continues.
+    #[track_caller]
+    pub fn start_agent(&mut self, spec: TestAgentSpec) {
+        let mut agent = VirtualAgent::new(self.agents.len(), spec);
         let hostname = agent.hostname().to_owned();
         assert!(
             self.agents.iter().all(|it| it.hostname() != hostname),
@@ -90,8 +99,6 @@ impl TestCluster {
         );
         agent.boot(&mut self.network, &mut self.tasks);
         self.agents.push(agent);
-        self.run_until(CONNECT_TIMEOUT, |it| it.agents[index].is_registered());
-        self.agent_id(&hostname)
     }
 
     /// The latest id of an agent.

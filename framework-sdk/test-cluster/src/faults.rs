@@ -145,6 +145,14 @@ impl TestCluster {
         self.agents[index].power_off(now, &mut self.tasks);
     }
 
+    /// As [`Self::power_off_agent`], but the connection closes, so the master notices at once.
+    #[track_caller]
+    pub fn kill_agent(&mut self, hostname: &str) {
+        let index = self.agent_index(hostname);
+        self.agents[index].disconnect(&mut self.network);
+        self.power_off_agent(hostname);
+    }
+
     /// Stops an agent gracefully: it kills its tasks and unregisters.
     #[track_caller]
     pub fn stop_agent(&mut self, hostname: &str) {

@@ -20,7 +20,7 @@
 //! master breaks.
 //!
 //! - `cluster`: the event loop. `network`: connections and the clock. `master`, `agent`: their
-//!   cores.
+//!   cores. `agent_spec`: an agent's settings.
 //! - `process`: the runtime around one framework. `edge`, `storage`: what a test supplies for it.
 //! - `frameworks`, `tasks`, `operator`, `faults`: what a test can do. `load`: a competing
 //!   framework.
@@ -28,6 +28,7 @@
 #![warn(missing_docs)]
 
 mod agent;
+mod agent_spec;
 mod cluster;
 mod edge;
 mod faults;
@@ -42,7 +43,7 @@ mod tasks;
 
 pub use allotment_master::MasterConfig;
 
-pub use self::agent::TestAgentSpec;
+pub use self::agent_spec::TestAgentSpec;
 pub use self::cluster::{TestCluster, seeds};
 pub use self::edge::{Actions, TestEdge, TestEdgeContext};
 pub use self::faults::{Faults, TestClusterFault};

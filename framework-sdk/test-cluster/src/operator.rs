@@ -164,8 +164,13 @@ impl TestCluster {
         })
     }
 
+    /// Sends any request of `allotment-master` to the leader, for commands and views that have no
+    /// method here. No time passes.
+    ///
+    /// # Panics
+    /// No master leads, or it rejects the request.
     #[track_caller]
-    fn operate(&mut self, request: MasterRequest) -> MasterReply {
+    pub fn operate(&mut self, request: MasterRequest) -> MasterReply {
         match self.master.ask(request, &mut self.network) {
             Some(Ok(reply)) => reply,
             Some(Err(refusal)) => panic!("the master rejected the request: {refusal}"),

@@ -105,12 +105,18 @@ pub struct LaunchedTask {
     pub ended_at: Option<Timestamp>,
     /// Whether its health checks and probes succeed; see [`TestCluster::set_healthy`].
     pub is_healthy: bool,
+    kill_received_at: Option<Timestamp>,
 }
 
 impl LaunchedTask {
     /// Whether its container runs, whatever the master or its framework believe.
     pub const fn is_running(&self) -> bool {
         self.started_at.is_some() && self.ended_at.is_none()
+    }
+
+    /// When its agent was first told to kill it, for its framework, an operator or a preemption.
+    pub const fn kill_received_at(&self) -> Option<Timestamp> {
+        self.kill_received_at
     }
 
     /// The role that its resources are allocated to.
@@ -172,9 +178,19 @@ impl LaunchedTaskLog {
                 started_at: None,
                 ended_at: None,
                 is_healthy: true,
+                kill_received_at: None,
             })
         });
         self.all.extend(launched);
+    }
+
+    pub(crate) fn on_kill(&mut self, kill: &allot::Kill, hostname: &str, now: Timestamp) {
+        if let Ok(framework) = FrameworkId::try_from(&kill.framework_id)
+            && let Ok(id) = TaskId::try_from(&kill.task_id)
+            && let Some(task) = self.find(&framework, &id, hostname)
+        {
+            self.all[task].kill_received_at.get_or_insert(now);
+        }
     }
 
     pub(crate) fn find(&self, framework: &FrameworkId, id: &TaskId, host: &str) -> Option<usize> {
