@@ -444,7 +444,7 @@ fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Option<SimTaskKe
 }
 
 /// How long `sleep SECONDS` runs, or `None` for a task that runs until it is killed.
-pub(crate) fn lifetime(task: &mesos::TaskInfo) -> Option<Duration> {
+fn lifetime(task: &mesos::TaskInfo) -> Option<Duration> {
     let command = task.command.as_ref()?;
     super::agent_setup::lifetime(if command.shell() {
         command.value.as_slice()

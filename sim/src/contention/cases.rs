@@ -48,7 +48,7 @@ fn wide_work_of_any_framework_starts_among_narrow_jobs() {
         for cpus in [4, 8] {
             let mut c = with_short_jobs(empty());
             let job = c.submit(&kind.of("wide", 1, cpus));
-            assert!(job.is_none_or(|job| c.frameworks.batch.ahead_of(job) == Some(0)));
+            assert!(job.is_none_or(|job| c.queue_with(job).ahead_of(job) == Some(0)));
             c.expect_start("wide", 1, TURNOVER);
             c.advance(0.3);
             assert!(c.victims().is_empty() && c.cores_of("") == 24);

@@ -1,34 +1,20 @@
-//! One master, its agents, and a record of every task that is kept independently of both.
+//! A [`TestCluster`] with services, batch and Spark, and its tasks in cores and seconds.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_allocator::Drf;
-use allotment_framework_sdk::session;
-use allotment_master::core::{
-    ConnId, CoreConfig, CoreRequestId, MasterCore, MasterEffect, MasterInput, MasterReply,
-    MasterRequest,
+use allotment_batch::core::{QueueRecord, StoredQueue};
+use allotment_framework_sdk::api::Reason;
+use allotment_framework_sdk::runtime::Framework;
+use allotment_framework_sdk::{Config, Event};
+use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_test_cluster::{
+    Fold, FrameworkHandle, KeyValueStore, MasterConfig, TestAgentSpec, TestCluster, TestEdge,
 };
-use allotment_proto::allot::agent_message::Message as AgentMessageKind;
-use allotment_proto::allot::master_message::Message;
-use allotment_proto::{allot, mesos};
-use allotment_types::{Fixed, ResourceName, Resources, TaskId, Timestamp};
-use fastrand::Rng;
+use allotment_types::{Fixed, ResourceName, Resources, Timestamp};
 
-use super::frameworks::ContentionFrameworks;
-use crate::actors::agent::AgentAction;
-use crate::actors::agent_model::{AgentModel, lifetime};
-use crate::actors::agent_setup::machine_resources;
-use crate::queue::SimEventQueue;
-
-/// Agents' connections are numbered from here; those of frameworks from 0.
-const FIRST_AGENT: usize = 100;
-
-enum ContentionPacket {
-    Up(Box<MasterInput>),
-    Down(Box<MasterEffect>),
-    Wake,
-}
+use super::site::behavior;
+use super::site::edges::{BatchEdge, ServicesEdge, SparkEdge};
+use crate::actors::agent_setup::{lifetime, machine_resources};
 
 /// One task. Times are in seconds.
 #[derive(Debug, Clone)]
@@ -44,56 +30,60 @@ pub(super) struct ContentionTaskRun {
     pub(super) preempted_at: Option<f64>,
 }
 
+pub(super) struct ContentionAgent {
+    pub(super) total: Resources,
+    stopped_at: Option<Timestamp>,
+}
+
+/// Checks the response to one request. Returns false while there is none.
+type ResponseCheck = Box<dyn Fn(&mut TestCluster) -> bool>;
+
 pub(super) struct ContentionCluster {
-    queue: SimEventQueue<ContentionPacket>,
-    rng: Rng,
-    /// The last arrival on each connection and direction, which keeps messages in order.
-    arrivals: BTreeMap<(u64, bool), Timestamp>,
-    master: MasterCore,
-    pub(super) agents: Vec<AgentModel>,
-    /// The agents that have not been stopped.
-    running: BTreeSet<usize>,
-    /// The attributes and the lifetime of the agents that have any.
-    declared: BTreeMap<usize, (Vec<mesos::Attribute>, Option<f64>)>,
-    pub(super) frameworks: ContentionFrameworks,
-    pub(super) runs: BTreeMap<TaskId, ContentionTaskRun>,
+    pub(super) inner: TestCluster,
+    pub(super) services: FrameworkHandle<ServicesEdge>,
+    pub(super) batch: FrameworkHandle<BatchEdge>,
+    pub(super) spark: FrameworkHandle<SparkEdge>,
+    /// The agents `m0`, `m1`, …, including those that were stopped.
+    pub(super) agents: Vec<ContentionAgent>,
+    /// The tasks of [`TestCluster::tasks`], as of the last [`Self::advance`].
+    pub(super) runs: Vec<ContentionTaskRun>,
+    pub(super) n_job_clusters: u32,
+    started_at: Timestamp,
+    unanswered: Vec<ResponseCheck>,
+    /// The indices of the runs that have not ended.
+    open_runs: Vec<usize>,
+    /// How many events of each framework have been examined.
+    n_events_seen: [usize; 3],
 }
 
 impl ContentionCluster {
     /// Agents `m0`, `m1`, … with these numbers of cores.
     pub(super) fn new(seed: u64, cores: &[u64]) -> Self {
-        let defaults = allotment_master::MasterConfig::default();
-        let config = CoreConfig {
-            info: mesos::MasterInfo {
-                id: "m".to_owned(),
-                ..Default::default()
-            },
-            heartbeat_interval: defaults.heartbeat_interval,
-            agent_ping_interval: defaults.agent_ping_interval,
-            agent_ping_misses: defaults.agent_ping_misses,
-            agent_timeout: defaults.agent_timeout,
-            detection: allotment_master::core::DetectionConfig::default(),
-            offer_timeout: defaults.offer_timeout,
-            allocation_coalesce: defaults.allocation_coalesce,
-            allocation_interval: defaults.allocation_interval,
-            preempt_after: None,
-            network: defaults.network,
+        let mut inner = TestCluster::with_master(seed, MasterConfig::default());
+        inner.set_behavior(behavior);
+        let config = |name: &str| Config {
+            roles: vec![name.parse().unwrap()],
+            suppressed: true,
+            ..Config::new("127.0.0.1:5050", name)
         };
+        let mut services = ServicesEdge::default();
+        // No load balancer follows the instances here.
+        services.config.shutdown_delay = Duration::ZERO;
+        let store = KeyValueStore::local;
+        // The queue never restarts here.
+        let no_store = Fold::new(StoredQueue::default(), |_, _: QueueRecord| {});
         let mut cluster = Self {
-            queue: SimEventQueue::default(),
-            rng: Rng::with_seed(seed),
-            arrivals: BTreeMap::new(),
-            master: MasterCore::new(
-                config,
-                Timestamp::ZERO,
-                Default::default(),
-                Box::new(Drf::default()),
-            ),
+            started_at: inner.now(),
+            services: inner.add_framework_with(config("services"), services, store()),
+            batch: inner.add_framework_with(config("batch"), BatchEdge::default(), no_store),
+            spark: inner.add_framework_with(config("spark"), SparkEdge, store()),
+            inner,
             agents: Vec::new(),
-            running: BTreeSet::new(),
-            declared: BTreeMap::new(),
-            frameworks: ContentionFrameworks::new(seed),
-            runs: BTreeMap::new(),
+            runs: Vec::new(),
+            n_job_clusters: 0,
+            unanswered: Vec::new(),
+            open_runs: Vec::new(),
+            n_events_seen: [0; 3],
         };
         cores.iter().for_each(|cores| cluster.add_agent(*cores));
         cluster.advance(1.0);
@@ -102,224 +92,121 @@ impl ContentionCluster {
 
     pub(super) fn add_agent(&mut self, cores: u64) {
         let total = machine_resources(cores).with_scalar(ResourceName::DISK, Fixed::units(10_000));
-        self.start_agent(format!("m{}", self.agents.len()), total, Vec::new(), None);
+        self.start_agent(total, |spec| spec);
     }
 
     /// Returns the agent's index.
     pub(super) fn start_agent(
         &mut self,
-        hostname: String,
         total: Resources,
-        attributes: Vec<mesos::Attribute>,
-        lifetime_seconds: Option<f64>,
+        configure: impl FnOnce(TestAgentSpec) -> TestAgentSpec,
     ) -> usize {
-        let (agent, rng) = (self.agents.len(), self.rng.fork());
-        self.agents
-            .push(AgentModel::new(hostname, total, rng, self.queue.now()));
-        self.running.insert(agent);
-        self.declared.insert(agent, (attributes, lifetime_seconds));
+        let agent = self.agents.len();
+        let spec = TestAgentSpec::new(&format!("m{agent}"), &total.to_string());
+        self.inner.start_agent(configure(spec));
+        self.agents.push(ContentionAgent {
+            total,
+            stopped_at: None,
+        });
         agent
     }
 
     /// Stops an agent and its tasks. With `unregisters`, it notifies the master first.
     pub(super) fn stop_agent(&mut self, agent: usize, unregisters: bool) {
-        let (conn, now) = (ConnId((FIRST_AGENT + agent) as u64), self.now());
-        if unregisters && self.agents[agent].is_registered() {
-            let message = Some(AgentMessageKind::Unregister(allot::Unregister {}));
-            self.perform(
-                agent,
-                vec![AgentAction::Send(Box::new(allot::AgentMessage { message }))],
-            );
+        match unregisters {
+            true => self.inner.stop_agent(&format!("m{agent}")),
+            false => self.inner.kill_agent(&format!("m{agent}")),
         }
-        self.running.remove(&agent);
-        self.send(
-            conn,
-            ContentionPacket::Up(Box::new(MasterInput::AgentClosed { conn })),
-        );
-        for run in self.runs.values_mut().filter(|run| run.agent == agent) {
-            run.end.get_or_insert(now);
-        }
+        self.agents[agent].stopped_at = Some(self.timestamp());
+        self.record_runs();
     }
 
-    pub(super) fn timestamp(&self) -> Timestamp {
-        self.queue.now()
+    pub(super) const fn timestamp(&self) -> Timestamp {
+        self.inner.now()
     }
 
     pub(super) fn now(&self) -> f64 {
-        self.queue.now().as_secs_f64()
+        self.timestamp().since(self.started_at).as_secs_f64()
     }
 
     pub(super) fn advance(&mut self, seconds: f64) {
-        let end = self.queue.now() + Duration::from_secs_f64(seconds);
-        while self.queue.now() < end {
-            for (conn, input) in std::mem::take(&mut self.frameworks.outbox) {
-                self.send(conn, ContentionPacket::Up(Box::new(input)));
-            }
-            let deadlines = self
-                .running
-                .iter()
-                .map(|agent| self.agents[*agent].next_deadline())
-                .chain([self.master.next_deadline(), self.frameworks.next_deadline()]);
-            let wake = self.queue.at(
-                deadlines
-                    .flatten()
-                    .fold(end, Timestamp::min)
-                    .max(self.queue.now()),
-                ContentionPacket::Wake,
-            );
-            let packet = self.queue.pop_until(end).unwrap();
-            self.queue.cancel(wake);
-            self.frameworks.now = self.queue.now();
-            match packet {
-                ContentionPacket::Up(input) => drop(self.step_master(*input)),
-                ContentionPacket::Down(effect) => self.deliver(*effect),
-                ContentionPacket::Wake => self.tick(),
-            }
-        }
-        self.master.check().unwrap();
+        self.inner.run_for(Duration::from_secs_f64(seconds));
+        self.unanswered.retain(|check| !check(&mut self.inner));
+        self.record_runs();
+        self.examine_events();
     }
 
+    #[track_caller]
     pub(super) fn request(&mut self, request: MasterRequest) -> MasterReply {
-        self.step_master(MasterInput::Request {
-            id: CoreRequestId(0),
-            request,
-        })
-        .unwrap()
+        self.inner.operate(request)
     }
 
-    fn tick(&mut self) {
-        let now = self.queue.now();
-        if self.master.next_deadline().is_some_and(|at| at <= now) {
-            self.step_master(MasterInput::Tick);
-            self.master.check_some(&Default::default()).unwrap();
+    /// Sends a request without waiting, so that several can arrive in the same instant.
+    pub(super) fn send<E: TestEdge>(
+        &mut self,
+        framework: FrameworkHandle<E>,
+        request: <E::Framework as Framework>::Request,
+        check: impl Fn(<E::Framework as Framework>::Response) + 'static,
+    ) {
+        let id = self.inner.send(framework, request);
+        self.unanswered.push(Box::new(move |cluster| {
+            let Some(outcome) = cluster.take_response(framework, id) else {
+                return false;
+            };
+            check(outcome.unwrap());
+            true
+        }));
+    }
+
+    fn record_runs(&mut self) {
+        let seconds = |at: Timestamp| at.since(self.started_at).as_secs_f64();
+        let tasks = self.inner.tasks();
+        for task in &tasks[self.runs.len()..] {
+            let due = lifetime(&[task.command()]).map(|time| task.launched_at + time);
+            self.open_runs.push(self.runs.len());
+            self.runs.push(ContentionTaskRun {
+                name: task.info.name.clone(),
+                role: task.role().to_owned(),
+                agent: task.hostname[1..].parse().unwrap(),
+                cpus: task.resources().cpus().whole(),
+                start: seconds(task.launched_at),
+                due: due.map_or(f64::INFINITY, seconds),
+                end: None,
+                preempted_at: None,
+            });
         }
-        for agent in self.running.clone() {
-            let actions = self.agents[agent].on_tick(now);
-            self.perform(agent, actions);
-        }
-        self.frameworks.tick();
+        self.open_runs.retain(|index| {
+            let run = &mut self.runs[*index];
+            // A task that reaches a stopping agent gets no container, so no end is recorded for it.
+            let end = tasks[*index].ended_at.or(self.agents[run.agent].stopped_at);
+            run.end = end.map(seconds);
+            end.is_none()
+        });
     }
 
-    fn send(&mut self, conn: ConnId, packet: ContentionPacket) {
-        let last = self
-            .arrivals
-            .entry((conn.0, matches!(packet, ContentionPacket::Up(_))))
-            .or_default();
-        *last = (*last).max(self.queue.now() + Duration::from_micros(self.rng.u64(100..5000)));
-        self.queue.at(*last, packet);
-    }
-
-    fn step_master(&mut self, input: MasterInput) -> Option<MasterReply> {
-        let mut answer = None;
-        let is_tick = input == MasterInput::Tick;
-        for effect in self.master.step(self.queue.now(), input).then {
-            if let MasterEffect::ToAgent { message, .. } = &effect
-                && let Some(Message::Kill(kill)) = &message.message
-                && is_tick
-            {
-                let now = self.now();
-                self.runs
-                    .get_mut(&TaskId::try_from(&kill.task_id).unwrap())
-                    .unwrap()
-                    .preempted_at = Some(now);
-            }
-            if let MasterEffect::ToAgent { message, conn } = &effect
-                && let Some(Message::Launch(launch)) = &message.message
-            {
-                launch
-                    .tasks
-                    .iter()
-                    .for_each(|task| self.record(index(*conn) - FIRST_AGENT, task));
-            }
-            match effect {
-                MasterEffect::ToFramework { conn, .. } | MasterEffect::ToAgent { conn, .. } => {
-                    self.send(conn, ContentionPacket::Down(Box::new(effect)))
-                }
-                MasterEffect::Reply { reply, .. } => answer = Some(reply.unwrap()),
-                MasterEffect::CloseAgent { conn, .. }
-                    if !self.running.contains(&(index(conn) - FIRST_AGENT)) => {}
-                MasterEffect::CloseAgent { reason, .. }
-                | MasterEffect::CloseFramework { reason, .. } => {
-                    panic!("closed: {reason}")
-                }
-                _ => {}
-            }
-        }
-        answer
-    }
-
-    fn record(&mut self, agent: usize, task: &mesos::TaskInfo) {
-        let run = ContentionTaskRun {
-            name: task.name.clone(),
-            role: task.resources[0]
-                .allocation_info
-                .as_ref()
-                .unwrap()
-                .role()
-                .to_owned(),
-            agent,
-            cpus: allotment_proto::convert::resources_from_wire(&task.resources)
-                .unwrap()
-                .cpus()
-                .whole(),
-            start: self.now(),
-            due: self.now() + lifetime(task).map_or(f64::INFINITY, |time| time.as_secs_f64()),
-            end: (!self.running.contains(&agent)).then(|| self.now()),
-            preempted_at: None,
-        };
-        self.runs
-            .insert(TaskId::try_from(&task.task_id).unwrap(), run);
-    }
-
-    fn deliver(&mut self, effect: MasterEffect) {
-        match effect {
-            MasterEffect::ToFramework { conn, event } => self.frameworks.step_session(
-                index(conn),
-                session::Input::Received {
-                    connection: 1,
-                    event,
-                },
-            ),
-            MasterEffect::ToAgent { conn, message } => {
-                let agent = index(conn) - FIRST_AGENT;
-                if self.running.contains(&agent) {
-                    let actions = self.agents[agent].on_message(self.queue.now(), message);
-                    self.perform(agent, actions);
-                }
-            }
-            other => panic!("{other:?} is no message"),
-        }
-    }
-
-    fn perform(&mut self, agent: usize, actions: Vec<AgentAction>) {
-        let conn = ConnId((FIRST_AGENT + agent) as u64);
-        for act in actions {
-            match act {
-                AgentAction::Connect => {
-                    self.step_master(MasterInput::AgentOpened { conn });
-                    let actions = self.agents[agent].on_connected();
-                    self.perform(agent, actions);
-                }
-                AgentAction::Send(mut message) => {
-                    if let Some(AgentMessageKind::Register(register)) = &mut message.message {
-                        (register.agent.attributes, register.remaining_seconds) =
-                            self.declared[&agent].clone();
+    /// Marks the victims of preemption, and fails if the master rejected or dropped a framework.
+    fn examine_events(&mut self) {
+        let (cluster, tasks) = (&self.inner, self.inner.tasks());
+        let logs = [
+            cluster.events(self.services),
+            cluster.events(self.batch),
+            cluster.events(self.spark),
+        ];
+        for (log, n_seen) in logs.into_iter().zip(&mut self.n_events_seen) {
+            for event in &log[std::mem::replace(n_seen, log.len())..] {
+                match event {
+                    Event::Update(update) if update.reason == Some(Reason::ContainerPreempted) => {
+                        let index = tasks.iter().rposition(|it| it.id == update.task).unwrap();
+                        let at = tasks[index].kill_received_at().unwrap();
+                        self.runs[index].preempted_at =
+                            Some(at.since(self.started_at).as_secs_f64());
                     }
-                    let message = *message;
-                    self.send(
-                        conn,
-                        ContentionPacket::Up(Box::new(MasterInput::AgentMessage { conn, message })),
-                    );
+                    Event::Rejected { .. } | Event::Error(_) | Event::Disconnected { .. } => {
+                        panic!("unexpected {event:?}")
+                    }
+                    _ => {}
                 }
-                AgentAction::Ended { key } => {
-                    self.runs.get_mut(&key.1).unwrap().end = Some(self.now())
-                }
-                _ => {}
             }
         }
     }
-}
-
-fn index(conn: ConnId) -> usize {
-    conn.0.try_into().unwrap()
 }

@@ -177,7 +177,7 @@ fn guaranteed_tasks_start_after_the_delay_without_needless_preemption() {
                 at >= since + f64::from(delay) && victim.role != "services",
                 "{victim:?}"
             );
-            let stays = c.runs.values().filter(|run| {
+            let stays = c.runs.iter().filter(|run| {
                 run.agent == victim.agent
                     && (run.role == "prod"
                         || (run.start <= at
@@ -186,7 +186,7 @@ fn guaranteed_tasks_start_after_the_delay_without_needless_preemption() {
             });
             let needed = stays.map(|run| run.cpus).sum::<u64>() + victim.cpus;
             assert!(
-                needed > c.agents[victim.agent].total().cpus().whole(),
+                needed > c.agents[victim.agent].total.cpus().whole(),
                 "{victim:?} died in vain for {work:?}: {:?}",
                 c.named("probe").collect::<Vec<_>>()
             );
@@ -215,7 +215,7 @@ fn the_cluster_stays_allocated_while_fitting_work_waits() {
         let total: u64 = c
             .agents
             .iter()
-            .map(|agent| agent.total().cpus().whole())
+            .map(|agent| agent.total.cpus().whole())
             .sum();
         let samples = (0..200).map(|_| {
             c.advance(0.77);

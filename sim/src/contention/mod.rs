@@ -1,10 +1,9 @@
-//! Tests of a full cluster: the real master, services, batch and Spark cores behind real SDK
-//! sessions, on virtual time and without faults.
+//! Tests of a full cluster: the real master, agents and frameworks in the SDK's test cluster.
 //!
-//! - `cluster`, `frameworks`: the harness. `users`: what users and operators do.
+//! - `cluster`: services, batch and Spark, without faults. `users`: what users and operators do.
 //! - `cases`: fixed situations. `mixes`: generated ones, with the bounds as invariants.
-//! - `site`: a second harness, with real agents that crash, reboot and fall silent, and also with
-//!   functions and Kubernetes.
+//! - `site`: services, batch, functions and Kubernetes, on agents that crash, reboot and fall
+//!   silent.
 //! - `advice`: following `allot why` makes the task start.
 //! - `autoscaling`: the same cluster with pools.
 
@@ -12,7 +11,6 @@ mod advice;
 mod autoscaling;
 mod cases;
 mod cluster;
-mod frameworks;
 mod mixes;
 mod site;
 mod users;

@@ -1,6 +1,9 @@
 //! The actions of users and operators on the cluster, and their observations.
 
-use allotment_batch::core::{self as batch, job::JobKey};
+use std::time::Duration;
+
+use allotment_batch::core::framework::QueueRequest;
+use allotment_batch::core::{QueueCore, QueueReply, job::JobKey};
 use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_proto::allot;
 use allotment_services::core as services;
@@ -77,8 +80,31 @@ impl TestWorkload {
         Self { fields, ..self }
     }
 
-    fn path(&self) -> String {
-        format!("/v2/apps/{}/{}", self.team.unwrap_or("apps"), self.name)
+    fn put_request(&self, query: &str) -> services::ServicesRequest {
+        let mut app = json!({ "cmd": "sleep infinity", "cpus": self.cpus, "mem": 64, "instances": self.count });
+        if let Some(team) = self.team {
+            app["role"] = json!(team);
+        }
+        if let Some(agent) = self.avoids {
+            app["constraints"] = json!([["hostname", "UNLIKE", format!("m{agent}")]]);
+        }
+        app.as_object_mut()
+            .unwrap()
+            .extend(self.fields.as_object().unwrap().clone());
+        self.request("PUT", "", query, &app.to_string())
+    }
+
+    /// A request for the app's path, followed by `suffix`.
+    fn request(
+        &self,
+        method: &str,
+        suffix: &str,
+        query: &str,
+        body: &str,
+    ) -> services::ServicesRequest {
+        let team = self.team.unwrap_or("apps");
+        let path = format!("/v2/apps/{team}/{}{suffix}", self.name);
+        services::request::parse_request(method, &path, query, body.as_bytes()).unwrap()
     }
 }
 
@@ -87,7 +113,9 @@ impl ContentionCluster {
     pub(super) fn submit(&mut self, work: &TestWorkload) -> Option<JobKey> {
         match work.kind {
             UserWorkKind::Job => return Some(self.submit_jobs(work)),
-            UserWorkKind::App => drop(self.put_app(work, "")),
+            UserWorkKind::App => self.send(self.services, work.put_request(""), |it| {
+                assert!(it.status < 300, "{it:?}");
+            }),
             UserWorkKind::Executors => (0..work.count).for_each(|n| {
                 self.create_pod(work, "executor", n);
                 self.advance(0.004);
@@ -99,7 +127,7 @@ impl ContentionCluster {
     fn submit_jobs(&mut self, work: &TestWorkload) -> JobKey {
         let mut request = crate::actors::batch::submission(
             work.count,
-            std::time::Duration::from_secs(work.seconds),
+            Duration::from_secs(work.seconds),
             work.cpus * 1000,
             work.fields["output"] == true,
         );
@@ -116,13 +144,23 @@ impl ContentionCluster {
             nodes.push(Default::default());
             nodes[0].count = work.nodes;
         }
-        JobKey {
-            cluster: self
-                .frameworks
-                .step_batch(batch::QueueInput::Submit { ticket: 0, request })
-                .unwrap(),
-            proc: 0,
-        }
+        self.n_job_clusters += 1;
+        let cluster = self.n_job_clusters;
+        self.send(self.batch, QueueRequest::Submit(request), move |reply| {
+            assert!(
+                matches!(&reply, QueueReply::Submitted(it) if it[0].cluster == cluster),
+                "{reply:?}"
+            );
+        });
+        JobKey { cluster, proc: 0 }
+    }
+
+    /// The queue, as soon as it has this job.
+    pub(super) fn queue_with(&mut self, job: JobKey) -> &QueueCore {
+        self.inner.run_until(Duration::from_secs(1), |it| {
+            it.core(self.batch).unwrap().job(job).is_some()
+        });
+        self.inner.core(self.batch).unwrap()
     }
 
     /// Queues jobs of 15 to 45 s with these widths.
@@ -138,28 +176,17 @@ impl ContentionCluster {
     }
 
     pub(super) fn put_app(&mut self, work: &TestWorkload, query: &str) -> Value {
-        let mut app = json!({ "cmd": "sleep infinity", "cpus": work.cpus, "mem": 64, "instances": work.count });
-        if let Some(team) = work.team {
-            app["role"] = json!(team);
-        }
-        if let Some(agent) = work.avoids {
-            app["constraints"] = json!([["hostname", "UNLIKE", format!("m{agent}")]]);
-        }
-        app.as_object_mut()
-            .unwrap()
-            .extend(work.fields.as_object().unwrap().clone());
-        self.rest("PUT", &work.path(), query, &app.to_string())
+        self.rest(work.put_request(query))
     }
 
     pub(super) fn restart_app(&mut self, work: &TestWorkload) {
-        self.rest("POST", &format!("{}/restart", work.path()), "", "");
+        self.rest(work.request("POST", "/restart", "", ""));
     }
 
-    fn rest(&mut self, method: &str, path: &str, query: &str, body: &str) -> Value {
-        let request =
-            services::request::parse_request(method, path, query, body.as_bytes()).unwrap();
-        self.frameworks
-            .step_services(services::ServicesInput::Request { id: 0, request })
+    fn rest(&mut self, request: services::ServicesRequest) -> Value {
+        let response = self.inner.request(self.services, request).unwrap();
+        assert!(response.status < 300, "{response:?}");
+        response.body.unwrap_or_default()
     }
 
     /// Creates a pod, and watches its application as a live driver does.
@@ -184,10 +211,8 @@ impl ContentionCluster {
                 &"spark".parse().unwrap(),
             )
             .unwrap();
-            self.frameworks.step_spark(spark::SparkInput::Request(
-                0,
-                spark::SparkRequest::Spark(scope, action),
-            ));
+            let request = spark::SparkRequest::Spark(scope, action);
+            self.send(self.spark, request, |it| assert!(it.status < 300, "{it:?}"));
         }
     }
 
@@ -195,36 +220,37 @@ impl ContentionCluster {
     pub(super) fn why(&mut self, work: &TestWorkload, job: Option<JobKey>) -> String {
         match work.kind {
             UserWorkKind::Job => self
-                .frameworks
-                .batch
+                .queue_with(job.unwrap())
                 .wait_reason(job.unwrap())
                 .map(|reason| format!("{}; {}", reason.cause, reason.advice))
                 .unwrap_or_default(),
-            UserWorkKind::Executors => self.frameworks.step_spark(spark::SparkInput::Request(
-                0,
-                spark::SparkRequest::Show(work.name.clone()),
-            ))["lines"]
-                .to_string(),
+            UserWorkKind::Executors => {
+                let request = spark::SparkRequest::Show(work.name.clone());
+                let response = self.inner.request(self.spark, request).unwrap();
+                assert!(response.status < 300, "{response:?}");
+                response.body["lines"].to_string()
+            }
             UserWorkKind::App => {
                 let rooms = self.agents.iter().enumerate().map(|(at, agent)| {
                     services::why::AgentCapacity {
-                        id: agent.id().unwrap().to_string(),
+                        id: self.inner.agent_id(&format!("m{at}")).to_string(),
                         hostname: format!("m{at}"),
                         active: true,
                         attributes: services::constraint::ConstraintFields::new(
                             &format!("m{at}"),
                             &[],
                         ),
-                        total: agent.total().clone(),
-                        free: agent.total().clone().with_scalar(
+                        total: agent.total.clone(),
+                        free: agent.total.clone().with_scalar(
                             allotment_types::ResourceName::CPUS,
                             allotment_types::Fixed::units(self.idle_on(at)),
                         ),
                     }
                 });
-                self.frameworks
-                    .step_services(services::ServicesInput::Agents(rooms.collect()));
-                self.rest("GET", &format!("{}/why", work.path()), "", "")["lines"].to_string()
+                let agents = services::ServicesInput::Agents(rooms.collect());
+                self.inner.notify(self.services, agents);
+                self.advance(0.0);
+                self.rest(work.request("GET", "/why", "", ""))["lines"].to_string()
             }
         }
     }
@@ -290,17 +316,17 @@ impl ContentionCluster {
         name: &'a str,
     ) -> impl Iterator<Item = &'a ContentionTaskRun> {
         self.runs
-            .values()
+            .iter()
             .filter(move |run| run.name.starts_with(name))
     }
 
     pub(super) fn live(&self) -> impl Iterator<Item = &ContentionTaskRun> {
-        self.runs.values().filter(|run| run.end.is_none())
+        self.runs.iter().filter(|run| run.end.is_none())
     }
 
     pub(super) fn victims(&self) -> Vec<&ContentionTaskRun> {
         self.runs
-            .values()
+            .iter()
             .filter(|run| run.preempted_at.is_some())
             .collect()
     }
@@ -314,7 +340,7 @@ impl ContentionCluster {
     }
 
     pub(super) fn idle_on(&self, agent: usize) -> u64 {
-        self.agents[agent].total().cpus().whole()
+        self.agents[agent].total.cpus().whole()
             - self
                 .live()
                 .filter(|run| run.agent == agent)

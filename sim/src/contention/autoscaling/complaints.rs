@@ -276,7 +276,8 @@ fn an_agent_stays_until_its_output_is_collected() {
             ..spec(4, 2)
         },
     );
-    site.cluster.frameworks.held_transfers = Some(Vec::new());
+    let queue = site.cluster.batch;
+    (site.cluster.inner).with_edge(queue, |edge, _| edge.held_transfers = Some(Vec::new()));
     site.cluster.submit(
         &UserWorkKind::Job
             .of("a", 1, 1)
@@ -285,17 +286,10 @@ fn an_agent_stays_until_its_output_is_collected() {
     );
     site.advance(200.0);
     assert_eq!((site.outcomes(), site.n_alive("")), ((1, 0), 1));
-    let task = site
-        .cluster
-        .frameworks
-        .held_transfers
-        .take()
-        .unwrap()
-        .remove(0);
-    let outcome = Ok(());
-    site.cluster
-        .frameworks
-        .step_batch(batch::QueueInput::Transferred { task, outcome });
+    let cluster = &mut site.cluster.inner;
+    let held = cluster.with_edge(queue, |edge, _| edge.held_transfers.take());
+    let (task, outcome) = (held.unwrap().remove(0), Ok(()));
+    cluster.notify(queue, batch::QueueInput::Transferred { task, outcome });
     site.expect_zero(15.0);
 }
 

@@ -93,7 +93,7 @@ fn run(seed: u64) {
     let mut cut = site
         .cluster
         .runs
-        .values()
+        .iter()
         .filter(|run| run.end < Some(run.due));
     let lost = cut.find(|run| !reclaimed.contains(&run.agent));
     assert!(lost.is_none(), "seed {seed}: {lost:?}");

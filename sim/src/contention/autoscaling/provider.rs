@@ -1,9 +1,9 @@
 //! A provider whose machines wait in a queue, boot, and then run the agent that they were given.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use allotment_pools::core::{ProviderCallError, ProviderMachineId, ProviderTarget};
-use allotment_proto::attributes::Attributes;
 use allotment_proto::pools::{EPHEMERAL, MACHINE, POOL};
 use allotment_providers::contract::{
     ListedMachine, ListedMachineState, ProviderMachine, ProviderVerb,
@@ -159,15 +159,27 @@ impl SimProvider {
                         .find_map(|it| it.strip_prefix(name))
                         .unwrap_or_default()
                 };
-                let mut attributes: Attributes = flag("--attributes=").parse().unwrap();
-                attributes.push_text(EPHEMERAL, "true");
-                attributes.push_text(POOL, &instance.pool);
-                attributes.push_text(MACHINE, &machine.name);
+                let labels = [
+                    (EPHEMERAL, "true"),
+                    (POOL, &instance.pool),
+                    (MACHINE, &machine.name),
+                ];
                 let total = format!("{};disk:10000", flag("--resources="))
                     .parse()
                     .unwrap();
-                let hostname = behaviour.hostname.unwrap_or(&machine.name).to_owned();
-                let agent = cluster.start_agent(hostname, total, attributes.to_wire(), lifetime);
+                let end = lifetime.map(|secs| cluster.timestamp() + Duration::from_secs_f64(secs));
+                let agent = cluster.start_agent(total, |spec| {
+                    let mut spec = spec
+                        .registering_as(behaviour.hostname.unwrap_or(&machine.name))
+                        .attributes(flag("--attributes="));
+                    for (name, value) in labels {
+                        spec = spec.attributes(&format!("{name}:{value}"));
+                    }
+                    match end {
+                        Some(end) => spec.expiring_at(end),
+                        None => spec,
+                    }
+                });
                 instance.agent = Some((now, agent));
             }
         }

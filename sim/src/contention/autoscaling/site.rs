@@ -254,7 +254,7 @@ impl AutoscalingSite {
         let ended = self
             .cluster
             .runs
-            .values()
+            .iter()
             .filter_map(|run| Some(run.end? >= run.due));
         ended.fold((0, 0), |(completed, cut), is_whole| {
             (

@@ -88,7 +88,7 @@ fn run(days: u32, cores: u32, idle_secs: Option<u64>) -> WeekOutcome {
         site.advance(600.0);
     }
     assert_eq!(site.outcomes(), (submitted.len(), 0));
-    let runs = site.cluster.runs.values();
+    let runs = site.cluster.runs.iter();
     let used: Vec<_> = runs.map(|run| (run.start, run.due, 1.0)).collect();
     let instances = site.provider.instances.iter();
     let held = instances.filter_map(|it| Some((it.agent?.0, it.ended?, f64::from(cores))));

@@ -1,4 +1,4 @@
-//! The edges of the services and batch cores in a test cluster.
+//! The edges of the services, batch and Spark cores in a test cluster.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +6,15 @@ use allotment_batch::core::{QueueCore, QueueEffect, QueueInput, QueueSettings};
 use allotment_services::ServicesConfig;
 use allotment_services::core::health::HealthProbeOutcome;
 use allotment_services::core::{ServicesCore, ServicesEffect, ServicesInput, ServicesSettings};
+use allotment_spark::core::{SparkCore, SparkEffect};
 use allotment_test_cluster::{TestEdge, TestEdgeContext};
+use allotment_types::TaskId;
 
 #[derive(Default)]
 pub(in crate::contention) struct ServicesEdge {
     pub(in crate::contention) config: ServicesConfig,
     /// The hosts that probes cannot reach.
-    pub(super) silent: BTreeSet<String>,
+    pub(in crate::contention) silent: BTreeSet<String>,
 }
 
 impl TestEdge for ServicesEdge {
@@ -48,7 +50,11 @@ impl TestEdge for ServicesEdge {
     }
 }
 
-pub(super) struct BatchEdge;
+#[derive(Default)]
+pub(in crate::contention) struct BatchEdge {
+    /// While this is set, output transfers wait here.
+    pub(in crate::contention) held_transfers: Option<Vec<TaskId>>,
+}
 
 impl TestEdge for BatchEdge {
     type Framework = QueueCore;
@@ -62,11 +68,31 @@ impl TestEdge for BatchEdge {
             QueueEffect::Call(call) => context.call(call),
             QueueEffect::CallWith(call, extras) => context.call_with(call, extras),
             QueueEffect::Reply(id, reply) => context.respond(id, reply),
-            QueueEffect::Transfer(transfer) => context.notify(QueueInput::Transferred {
-                task: transfer.task,
-                outcome: Ok(()),
-            }),
+            QueueEffect::Transfer(transfer) => match &mut self.held_transfers {
+                Some(held) => held.push(transfer.task),
+                None => context.notify(QueueInput::Transferred {
+                    task: transfer.task,
+                    outcome: Ok(()),
+                }),
+            },
             _ => {}
+        }
+    }
+}
+
+pub(in crate::contention) struct SparkEdge;
+
+impl TestEdge for SparkEdge {
+    type Framework = SparkCore;
+
+    fn start(&mut self, _: &mut TestEdgeContext<'_, SparkCore>) {}
+
+    fn perform(&mut self, effect: SparkEffect, context: &mut TestEdgeContext<'_, SparkCore>) {
+        match effect {
+            SparkEffect::Call(call) => context.call(call),
+            SparkEffect::CallWith(call, extras) => context.call_with(call, extras),
+            SparkEffect::Answer(id, response) => context.respond(id, response),
+            SparkEffect::SendWatchEvents(..) | SparkEffect::Survey => {}
         }
     }
 }

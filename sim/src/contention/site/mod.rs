@@ -3,7 +3,7 @@
 
 #[path = "../../../../frameworks/kubernetes/src/cluster_tests/api_server.rs"]
 mod api_server;
-mod edges;
+pub(super) mod edges;
 #[expect(dead_code, reason = "the framework's own tests use the rest")]
 #[path = "../../../../frameworks/functions/src/cluster_tests/model.rs"]
 mod functions;
@@ -39,6 +39,14 @@ pub(super) const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
+/// A task whose command ends with `sleep SECONDS` succeeds after that time.
+pub(super) fn behavior(task: &LaunchedTask) -> Behavior {
+    match lifetime(&[task.command()]) {
+        Some(time) => Behavior::exits(time, 0),
+        None => Behavior::runs_until_killed(),
+    }
+}
+
 /// Something that happens to a running service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mishap {
@@ -64,10 +72,7 @@ impl ContentionSite {
     pub(super) fn new(seed: u64, n_agents: usize, cores: usize) -> Self {
         let mut kubernetes = KubernetesCoreCluster::with_cores(seed, n_agents, cores);
         let cluster = &mut kubernetes.cluster;
-        cluster.set_behavior(|task| match lifetime(&[task.command()]) {
-            Some(time) => Behavior::exits(time, 0),
-            None => Behavior::runs_until_killed(),
-        });
+        cluster.set_behavior(behavior);
         // It fits no work. The master would wait five minutes if its only agent fell silent.
         cluster.add_agent(TestAgentSpec::new("witness", "cpus:0.5;mem:64"));
         let config = |name: &str| Config {
@@ -83,7 +88,7 @@ impl ContentionSite {
         let no_store = Fold::new(StoredQueue::default(), |_, _: QueueRecord| {});
         Self {
             services: cluster.add_framework_with(config("services"), edge, store),
-            batch: cluster.add_framework_with(config("batch"), BatchEdge, no_store),
+            batch: cluster.add_framework_with(config("batch"), BatchEdge::default(), no_store),
             functions: FunctionsModel::new(cluster),
             kubernetes,
             calls: Vec::new(),
