@@ -50,6 +50,36 @@ pub enum TraceError {
     NoAgents,
     #[error(transparent)]
     Role(#[from] allotment_types::role::RoleError),
+    #[error(transparent)]
+    Io(std::io::Error),
+    #[error("the file has more than {max} rows; split it, or export a shorter period")]
+    TooManyRows { max: usize },
+    #[error("line {line} is longer than {max_kib} KiB; write one row per line")]
+    LineTooLong { line: usize, max_kib: usize },
+    #[error("there is not enough memory for {mib} MiB of text; export a shorter period")]
+    OutOfMemory { mib: u64 },
+    #[error("the file is {kind}; extract it or save it as CSV, with or without gzip")]
+    NotText { kind: &'static str },
+    #[error(
+        "the number {value:?} on line {line} may have a decimal mark or a thousands separator; \
+         save the file without thousands separators, and with one kind of decimal mark"
+    )]
+    AmbiguousNumber { line: usize, value: String },
+    #[error(
+        "the date {value:?} on line {line} may start with the day or with the month; format all \
+         dates as YYYY-MM-DD HH:MM:SS"
+    )]
+    AmbiguousDate { line: usize, value: String },
+    #[error(
+        "the time {value:?} on line {line} is rounded or has an unknown unit; use the original \
+         export, or format the times as YYYY-MM-DD HH:MM:SS"
+    )]
+    InexactTime { line: usize, value: String },
+    #[error(
+        "the duration {value:?} on line {line} is rounded or has an unknown unit; use the original \
+         export, or format the durations as HH:MM:SS"
+    )]
+    InexactDuration { line: usize, value: String },
 }
 
 /// Why a `KEY=VALUE` change is invalid.

@@ -4,5 +4,6 @@ mod injected_bugs;
 mod lab;
 mod replay;
 mod replay_formats;
+mod replay_spreadsheets;
 mod seeds;
 mod sharing;

@@ -205,6 +205,7 @@ const HISTORY: &str = r#"[
 #[test]
 fn the_history_is_replayed_oldest_first() {
     let trace = read(HISTORY);
+    assert_eq!(read(&HISTORY.replace(": 64", ": 64.0")), trace);
     let jobs: Vec<_> = trace.jobs.iter().map(|job| (size(job), job.run)).collect();
     assert_eq!(
         jobs,

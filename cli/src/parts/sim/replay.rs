@@ -104,7 +104,7 @@ fn read<T>(
     parse: impl FnOnce(&[u8]) -> Result<T, TraceError>,
 ) -> anyhow::Result<T> {
     let failed = |reason: String| usage(format!("cannot read {what} {}: {reason}", file.display()));
-    let bytes = std::fs::read(file).map_err(|error| failed(error.to_string()))?;
+    let bytes = WorkloadTrace::read_bytes(file).map_err(|error| failed(error.to_string()))?;
     parse(&bytes).map_err(|error| failed(error.to_string()))
 }
 

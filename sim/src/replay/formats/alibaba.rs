@@ -1,10 +1,25 @@
 //! The pod and node lists of Alibaba's `cluster-trace-gpu-v2023`. Some of its pod lists have no
 //! times and no `gpu_spec`.
 
+use super::numbers::DecimalMark;
 use super::table::{TextRow, TextTable};
 use crate::replay::error::TraceError;
 use crate::replay::setup::{GPU_MODEL, ReplayAgent};
-use crate::replay::trace::{ReplaySize, TraceFormat, TraceJob, WorkloadTrace, number, round_up};
+use crate::replay::trace::{ReplaySize, TraceFormat, TraceJob, WorkloadTrace, round_up};
+
+/// The first two columns of each list hold text, and the others numbers.
+pub(super) const POD_COLUMNS: &[&str] = &[
+    "name",
+    "gpu_spec",
+    "cpu_milli",
+    "memory_mib",
+    "num_gpu",
+    "gpu_milli",
+    "creation_time",
+    "deletion_time",
+    "scheduled_time",
+];
+const NODE_COLUMNS: &[&str] = &["sn", "model", "cpu_milli", "memory_mib", "gpu"];
 
 pub(super) fn is_pod_list(table: &TextTable<'_>) -> bool {
     table.has("num_gpu") || table.has("gpu_milli")
@@ -20,8 +35,9 @@ fn require(table: &TextTable<'_>, columns: &[&'static str]) -> Result<(), TraceE
 pub(super) fn read_pods(table: &TextTable<'_>) -> Result<WorkloadTrace, TraceError> {
     require(table, &["cpu_milli", "num_gpu"])?;
     let has_times = table.has("creation_time") && table.has("deletion_time");
+    let mark = table.decimal_mark(&POD_COLUMNS[2..])?;
     let rows = table.rows().map(|(line, row)| {
-        let job = row.and_then(|row| pod(&row, has_times, table.has("scheduled_time")));
+        let job = row.and_then(|row| pod(&row, mark, has_times, table.has("scheduled_time")));
         (line, job)
     });
     Ok(WorkloadTrace {
@@ -30,14 +46,21 @@ pub(super) fn read_pods(table: &TextTable<'_>) -> Result<WorkloadTrace, TraceErr
     })
 }
 
-fn pod(row: &TextRow<'_>, has_times: bool, has_starts: bool) -> Result<TraceJob, String> {
+fn pod(
+    row: &TextRow<'_>,
+    mark: DecimalMark,
+    has_times: bool,
+    has_starts: bool,
+) -> Result<TraceJob, String> {
     // Exports of data frames write missing values in several ways.
     let text = |column| {
         row.get(column)
-            .filter(|it| !["nan", "NaN", "-1"].contains(it))
+            .filter(|it| *it != "nan" && mark.signed(it) != Some(-1.0))
     };
     let optional = |column| {
-        let value = text(column).map(|it| number(it).ok_or(column)).transpose();
+        let value = text(column)
+            .map(|it| mark.number(it).ok_or(column))
+            .transpose();
         value.map_err(|column| format!("has an invalid {column}"))
     };
     let required = |column| optional(column)?.ok_or_else(|| format!("has no {column}"));
@@ -76,8 +99,10 @@ fn pod(row: &TextRow<'_>, has_times: bool, has_starts: bool) -> Result<TraceJob,
 
 /// Reads the node list. A bad row is an error, because it would change the cluster's capacity.
 pub(in crate::replay) fn read_nodes(text: &str) -> Result<Vec<ReplayAgent>, TraceError> {
-    let table = TextTable::new(text);
+    super::input::check_lines(text)?;
+    let table = TextTable::new(text, NODE_COLUMNS);
     require(&table, &["sn", "cpu_milli", "memory_mib", "gpu"])?;
+    let mark = table.decimal_mark(&NODE_COLUMNS[2..])?;
     let agents = table.rows().map(|(line, row)| {
         let invalid = |field, value: &str| TraceError::InvalidAgent {
             agent: format!("on line {line}"),
@@ -87,7 +112,9 @@ pub(in crate::replay) fn read_nodes(text: &str) -> Result<Vec<ReplayAgent>, Trac
         let row = row.map_err(|reason| TraceError::InvalidRow { line, reason })?;
         let amount = |column| {
             let text = row.get(column).unwrap_or_default();
-            let value = number(text).filter(|it| it.fract() == 0.0 && *it <= 1e9);
+            let value = mark
+                .number(text)
+                .filter(|it| it.fract() == 0.0 && *it <= 1e9);
             value.map(round_up).ok_or_else(|| invalid(column, text))
         };
         let model = row.get("model").map(|it| (GPU_MODEL.into(), it.into()));

@@ -3,7 +3,10 @@
 pub use allotment_batch::client::history::HistoryJobRequest;
 use allotment_proto::allot::JobView;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 
+use super::input::{ROW_MAX_BYTES, ROWS_MAX};
 use crate::replay::error::TraceError;
 use crate::replay::trace::{ReplaySize, TraceFormat, TraceJob, WorkloadTrace, round_up};
 
@@ -92,18 +95,42 @@ fn from_rows(jobs: impl Iterator<Item = Result<HistoryJob, String>>) -> Workload
     WorkloadTrace::from_rows(TraceFormat::History, rows)
 }
 
-pub(super) fn read(text: &str) -> Result<WorkloadTrace, TraceError> {
-    let mut rows = Vec::new();
-    // Several lists, or one job per line as `jq` prints them.
-    for value in serde_json::Deserializer::from_str(text).into_iter() {
-        let command = "allot job history -o json";
-        match value.map_err(|reason| TraceError::Json { command, reason })? {
-            serde_json::Value::Array(jobs) => rows.extend(jobs),
-            job => rows.push(job),
+fn parse_job(text: &str) -> serde_json::Result<HistoryJob> {
+    let mut fields: serde_json::Map<_, _> = serde_json::from_str(text)?;
+    // A data frame writes 3 as `3.0` in a column that has gaps.
+    for value in fields.values_mut().filter(|it| it.is_f64()) {
+        if let Some(whole) = value
+            .as_f64()
+            .and_then(|it| it.to_string().parse::<i64>().ok())
+        {
+            *value = whole.into();
         }
     }
-    let job = |row| {
-        serde_json::from_value(row).map_err(|_| "is not a job of `allot job history`".to_owned())
+    serde_json::from_value(fields.into())
+}
+
+pub(super) fn read(text: &str) -> Result<WorkloadTrace, TraceError> {
+    let command = "allot job history -o json";
+    let invalid = |reason| TraceError::Json { command, reason };
+    let mut rows: Vec<&RawValue> = Vec::new();
+    // The text may have several lists, or one job per line as `jq` prints them.
+    for value in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
+        let value = value.map_err(invalid)?;
+        // Counting the items of a list takes no memory.
+        let items = serde_json::from_str::<Vec<IgnoredAny>>(value.get()).ok();
+        if rows.len() + items.as_ref().map_or(1, Vec::len) > ROWS_MAX {
+            return Err(TraceError::TooManyRows { max: ROWS_MAX });
+        }
+        match items {
+            Some(_) => rows.append(&mut serde_json::from_str(value.get()).map_err(invalid)?),
+            None => rows.push(value),
+        }
+    }
+    let job = |row: &RawValue| {
+        if row.get().len() > ROW_MAX_BYTES {
+            return Err(format!("is longer than {} KiB", ROW_MAX_BYTES >> 10));
+        }
+        parse_job(row.get()).map_err(|_| "is not a job of `allot job history`".to_owned())
     };
     Ok(from_rows(rows.into_iter().map(job)))
 }

@@ -1,9 +1,13 @@
 //! The output of Slurm's `sacct`, with its header: `--parsable2`, `--parsable` or fixed widths,
 //! and any columns in any order.
 
+use std::collections::BTreeMap;
+
 use allotment_types::resources::SizeSyntax;
 
+use super::numbers::is_number;
 use super::table::{TextRow, TextTable};
+use super::times::TimeNotation;
 use crate::replay::error::TraceError;
 use crate::replay::trace::{
     NEVER_RAN, ReplaySize, TraceFormat, TraceJob, WorkloadTrace, number, round_up,
@@ -24,6 +28,41 @@ const NO_VALUE: [&str; 7] = [
 const TRES: [&str; 2] = ["alloctres", "reqtres"];
 const CPUS: [&str; 3] = ["alloccpus", "ncpus", "reqcpus"];
 const NODES: [&str; 3] = ["allocnodes", "nnodes", "reqnodes"];
+const TIMES: [&str; 4] = ["submit", "eligible", "start", "end"];
+const DURATIONS: [&str; 2] = ["elapsed", "timelimit"];
+const RAW_DURATIONS: [&str; 2] = ["elapsedraw", "timelimitraw"];
+/// Only a job has a value in these columns. Its steps have none.
+const OWNER: [&str; 2] = ["user", "partition"];
+/// Every column that is read.
+pub(super) const COLUMNS: &[&str] = &[
+    "jobid",
+    "jobidraw",
+    "jobname",
+    "user",
+    "uid",
+    "account",
+    "partition",
+    "state",
+    "submit",
+    "eligible",
+    "start",
+    "end",
+    "elapsed",
+    "elapsedraw",
+    "timelimit",
+    "timelimitraw",
+    "alloctres",
+    "reqtres",
+    "alloccpus",
+    "ncpus",
+    "reqcpus",
+    "allocnodes",
+    "nnodes",
+    "reqnodes",
+    "reqmem",
+    "allocgres",
+    "reqgres",
+];
 
 pub(super) fn is_sacct(table: &TextTable<'_>) -> bool {
     let columns = ["jobid", "jobidraw", "submit", "elapsed", "alloctres"];
@@ -42,14 +81,52 @@ pub(super) fn read(table: &TextTable<'_>) -> Result<WorkloadTrace, TraceError> {
             return Err(TraceError::MissingSacctColumn { columns });
         }
     }
+    let numeric = [&TIMES[..], &DURATIONS, &RAW_DURATIONS, &CPUS, &NODES].concat();
+    let notation = &TimeNotation::of(table, &TIMES, table.decimal_mark(&numeric)?)?;
+    notation.check_durations(table, &DURATIONS)?;
+    let job_lines = job_lines(table);
     let rows = table.rows().map(|(line, row)| {
-        let job = row.and_then(|row| SacctRow { row, table }.job());
+        let job = row.and_then(|row| {
+            let row = SacctRow {
+                row,
+                table,
+                notation,
+            };
+            if row.is_step(line, &job_lines) {
+                return Err("is a step of a job".to_owned());
+            }
+            row.job()
+        });
         (line, job)
     });
     Ok(WorkloadTrace::from_rows(TraceFormat::Sacct, rows))
 }
 
+fn id<'a>(row: &'a TextRow<'_>) -> Option<&'a str> {
+    let mut ids = ["jobid", "jobidraw"].iter().filter_map(|it| row.get(it));
+    ids.find(|id| id.contains('.') || !id.ends_with('+'))
+}
+
+fn has_owner(row: &TextRow<'_>) -> bool {
+    OWNER.iter().any(|column| row.get(column).is_some())
+}
+
+/// For each numeric id, the line that has an owner, or else its first line.
+fn job_lines(table: &TextTable<'_>) -> BTreeMap<String, usize> {
+    let mut lines = BTreeMap::new();
+    for (line, row) in table.valid_rows() {
+        if let Some(id) = id(&row).filter(|id| is_number(id)) {
+            let known = lines.entry(id.to_owned()).or_insert(line);
+            if has_owner(&row) {
+                *known = line;
+            }
+        }
+    }
+    lines
+}
+
 struct SacctRow<'a> {
+    notation: &'a TimeNotation,
     row: TextRow<'a>,
     table: &'a TextTable<'a>,
 }
@@ -75,7 +152,13 @@ impl SacctRow<'_> {
     fn count(&self, columns: &[&str]) -> Result<Option<f64>, String> {
         for column in columns {
             // A pending job may have a range of nodes.
-            let least = |text: &str| amount(text.split('-').next()?, 1.0);
+            let least = |text: &str| {
+                let least = text.split('-').next()?;
+                self.notation
+                    .mark
+                    .number(least)
+                    .or_else(|| amount(least, 1.0))
+            };
             if let Some(count) = self.parse(column, least)?.filter(|count| *count > 0.0) {
                 return Ok(Some(count));
             }
@@ -83,31 +166,41 @@ impl SacctRow<'_> {
         Ok(None)
     }
 
-    fn is_step(&self) -> bool {
-        let ids = ["jobid", "jobidraw"].map(|column| self.row.get(column));
-        // If the id is missing or truncated: only a job has a user and a partition.
+    fn is_step(&self, line: usize, job_lines: &BTreeMap<String, usize>) -> bool {
         let is_empty = |column| self.table.has(column) && self.row.get(column).is_none();
-        ids.iter().flatten().any(|id| id.contains('.'))
-            || (ids.iter().flatten().all(|id| id.ends_with('+'))
-                && (is_empty("user") || is_empty("partition")))
+        let lacks_owner = OWNER.into_iter().any(is_empty);
+        let Some(id) = id(&self.row) else {
+            return lacks_owner;
+        };
+        let Some(job_line) = job_lines.get(id) else {
+            return id.contains('.');
+        };
+        // A spreadsheet saves the step `7.0` as `7`, and a data frame saves the job `7` as `7.0`.
+        let is_repeated = *job_line != line && !has_owner(&self.row);
+        // The id `7,001` has a thousands separator if its row has an owner.
+        let is_of_job = |(job, step): (&str, &str)| {
+            job_lines.contains_key(job) && (step.len() < 3 || !has_owner(&self.row))
+        };
+        is_repeated
+            || id
+                .split_once(['.', ','])
+                .is_some_and(|parts| lacks_owner || is_of_job(parts))
     }
 
     fn job(&self) -> Result<TraceJob, String> {
-        if self.is_step() {
-            return Err("is a step of a job".to_owned());
-        }
         // A job that is held or depends on another cannot start before it is eligible.
-        let submit = (self.parse("eligible", time)?)
-            .or(self.parse("submit", time)?)
+        let submit = (self.parse("eligible", |it| self.notation.time(it))?)
+            .or(self.parse("submit", |it| self.notation.time(it))?)
             .ok_or("has no submit time")?;
-        let start = self.parse("start", time)?;
+        let start = self.parse("start", |it| self.notation.time(it))?;
         let run = self.run(start)?;
         let (size, nodes) = self.size(run.is_some())?;
-        let minutes = self.parse("timelimitraw", number)?;
+        let minutes = self.parse("timelimitraw", |it| self.notation.mark.number(it))?;
         let job = TraceJob {
             submit,
             run,
-            requested: (self.parse("timelimit", duration)?).or_else(|| Some(minutes? * 60.0)),
+            requested: (self.parse("timelimit", |it| self.notation.duration(it))?)
+                .or_else(|| Some(minutes? * 60.0)),
             recorded_wait: start.map(|start| (start - submit).max(0.0)),
             size,
             nodes,
@@ -118,15 +211,20 @@ impl SacctRow<'_> {
     }
 
     fn run(&self, start: Option<f64>) -> Result<Option<f64>, String> {
-        let between = (self.parse("end", time)?.zip(start)).map(|(end, start)| end - start);
-        let run = (self.parse("elapsedraw", number)?)
-            .or(self.parse("elapsed", duration)?)
+        let between = (self.parse("end", |it| self.notation.time(it))?.zip(start))
+            .map(|(end, start)| end - start);
+        let run = (self.parse("elapsedraw", |it| self.notation.mark.number(it))?)
+            .or(self.parse("elapsed", |it| self.notation.duration(it))?)
             .or(between);
         if run.is_some_and(|run| run < 0.0) {
             return Err("ends before it starts".to_owned());
         }
         // Older versions give a job that is cancelled in the queue a start, equal to its end.
-        let state = self.row.get("state").unwrap_or_default();
+        let state = self
+            .row
+            .get("state")
+            .unwrap_or_default()
+            .to_ascii_uppercase();
         let has_not_started = (self.table.has("start") && start.is_none())
             || state.starts_with("PENDING")
             || (state.starts_with("CANCELLED") && run == Some(0.0));
@@ -187,7 +285,7 @@ impl Tres {
         let (mut tres, mut typed_gpus) = (Self::default(), None);
         for item in text.split(',') {
             let (name, value) = item.split_once('=')?;
-            match name {
+            match name.trim() {
                 "cpu" => tres.cpus = Some(amount(value, 1.0)?),
                 "mem" => tres.mib = Some(amount(value, MIB)? / MIB),
                 "node" => tres.nodes = Some(amount(value, 1.0)?),
@@ -225,28 +323,4 @@ fn gres_gpus(text: &str) -> Option<f64> {
     let gpus = items.filter(|parts| parts.clone().any(|part| part == "gpu"));
     let counts = gpus.map(|mut parts| parts.next_back().and_then(number).unwrap_or(1.0));
     Some(counts.sum())
-}
-
-/// `[DAYS-][HOURS:]MINUTES:SECONDS`.
-fn duration(text: &str) -> Option<f64> {
-    let (days, clock) = text.split_once('-').unwrap_or(("0", text));
-    let parts: Vec<f64> = clock.split(':').map(number).collect::<Option<_>>()?;
-    let seconds = match parts[..] {
-        [hours, minutes, seconds] => hours * 3600.0 + minutes * 60.0 + seconds,
-        [minutes, seconds] => minutes * 60.0 + seconds,
-        _ => return None,
-    };
-    Some(number(days)? * 86_400.0 + seconds)
-}
-
-/// Seconds since the epoch (`SLURM_TIME_FORMAT=%s`), or a date and time. One without an offset is
-/// read as UTC, because only differences matter.
-fn time(text: &str) -> Option<f64> {
-    number(text).or_else(|| {
-        let at = text.parse::<jiff::Timestamp>().ok().or_else(|| {
-            let civil = text.parse::<jiff::civil::DateTime>().ok()?;
-            jiff::tz::Offset::UTC.to_timestamp(civil).ok()
-        })?;
-        Some(at.as_second() as f64)
-    })
 }
