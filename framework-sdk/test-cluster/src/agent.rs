@@ -1,12 +1,10 @@
-//! The real agent core, over containers that only follow a [`Behavior`].
+//! The real agent core, with its disk and its connection.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::collections::VecDeque;
 
 use allotment_agent::core::shared::SharedVolumeCommand;
 use allotment_agent::core::{
-    AgentCore, AgentCoreSettings, AgentEffect, AgentInput, CheckProbe, CheckProbeResult,
-    Checkpoint, ContainerId, ContainerLaunch, ContainerOutcome, Record,
+    AgentCore, AgentCoreSettings, AgentEffect, AgentInput, Checkpoint, ContainerOutcome, Record,
 };
 use allotment_master::core::MasterInput;
 use allotment_proto::allot::{self, agent_message, master_message};
@@ -14,29 +12,9 @@ use allotment_proto::mesos::agent_info::Feature;
 use allotment_types::{AgentId, Timestamp};
 
 use crate::TestAgentSpec;
+use crate::containers::{SIGKILL, SIGTERM, VirtualContainers, ended};
 use crate::network::{VirtualConnection, VirtualNetwork, VirtualPacket, VirtualPeer, paced};
-use crate::tasks::{Behavior, LaunchedTaskLog};
-
-const SIGKILL: i32 = 9;
-const SIGTERM: i32 = 15;
-/// How long a container takes to exit after a signal that it obeys.
-const EXIT_DELAY: Duration = Duration::from_millis(20);
-
-#[derive(Debug)]
-struct VirtualContainer {
-    /// Its index in [`LaunchedTaskLog`]. Executors and hooks have none.
-    task: Option<usize>,
-    behavior: Behavior,
-    starts_at: Option<Timestamp>,
-    ends: Option<(Timestamp, ContainerOutcome)>,
-}
-
-impl VirtualContainer {
-    fn next_deadline(&self) -> Option<Timestamp> {
-        let ends_at = self.ends.as_ref().map(|(at, _)| *at);
-        self.starts_at.into_iter().chain(ends_at).min()
-    }
-}
+use crate::tasks::LaunchedTaskLog;
 
 #[derive(Debug)]
 pub(crate) struct VirtualAgent {
@@ -49,7 +27,7 @@ pub(crate) struct VirtualAgent {
     disk: Vec<Record>,
     /// With the core's number for it.
     connection: Option<(VirtualConnection, u64)>,
-    containers: BTreeMap<ContainerId, VirtualContainer>,
+    pub(crate) containers: VirtualContainers,
     /// Results of effects, which the next tick delivers.
     results: VecDeque<AgentInput>,
     last_tick: Timestamp,
@@ -68,7 +46,7 @@ impl VirtualAgent {
             core: None,
             disk: Vec::new(),
             connection: None,
-            containers: BTreeMap::new(),
+            containers: VirtualContainers::default(),
             results: VecDeque::new(),
             last_tick: Timestamp::ZERO,
             id: None,
@@ -114,53 +92,22 @@ impl VirtualAgent {
     pub(crate) fn power_off(&mut self, now: Timestamp, tasks: &mut LaunchedTaskLog) {
         (self.core, self.connection) = (None, None);
         self.results.clear();
-        for container in std::mem::take(&mut self.containers).into_values() {
-            tasks.on_ended(container.task, now);
-        }
-    }
-
-    /// Makes a task's main process exit. Returns false if it does not run here.
-    pub(crate) fn exit(&mut self, task: usize, code: i32, now: Timestamp) -> bool {
-        let mut all = self.containers.values_mut();
-        let found = all.find(|it| it.task == Some(task) && it.starts_at.is_none());
-        found.is_some_and(|container| {
-            container.ends = Some((now, exited(Some(code), None)));
-            true
-        })
+        self.containers.end_all(now, tasks);
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         let core_deadline = paced(self.core.as_ref()?.next_deadline(), self.last_tick);
         let result = self.results.front().map(|_| Timestamp::ZERO);
-        let containers = self
-            .containers
-            .values()
-            .map(VirtualContainer::next_deadline);
-        containers.chain([core_deadline, result]).flatten().min()
+        [self.containers.next_deadline(), core_deadline, result]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(crate) fn on_tick(&mut self, network: &mut VirtualNetwork, tasks: &mut LaunchedTaskLog) {
         let now = network.now;
         self.last_tick = now;
-        self.containers.retain(|id, container| {
-            if let Some((_, outcome)) = container.ends.take_if(|(at, _)| *at <= now) {
-                tasks.on_ended(container.task, now);
-                self.results.push_back(ended(id.clone(), outcome));
-                return false;
-            }
-            if container.starts_at.take_if(|at| *at <= now).is_some() {
-                if let (None, Some((after, code))) = (&container.ends, container.behavior.exit) {
-                    container.ends = Some((now + after, exited(Some(code), None)));
-                }
-                tasks.on_started(container.task, now);
-                self.results.push_back(AgentInput::Started {
-                    container: id.clone(),
-                    pid: 1,
-                    address: None,
-                });
-            }
-            true
-        });
+        self.containers.on_tick(now, tasks, &mut self.results);
         for input in std::mem::take(&mut self.results) {
             self.step(input, network, tasks);
         }
@@ -240,22 +187,21 @@ impl VirtualAgent {
                 AgentEffect::Send { session, message } if self.is_current(session) => {
                     self.send(*message, network);
                 }
-                AgentEffect::Start(launch) => self.start(*launch, now, tasks),
-                AgentEffect::Terminate(container) => self.signal(&container, SIGTERM, now),
-                AgentEffect::Destroy(container) => self.signal(&container, SIGKILL, now),
+                AgentEffect::Start(launch) => {
+                    self.containers.start(*launch, &self.name, now, tasks)
+                }
+                AgentEffect::Terminate(container) => {
+                    self.containers.signal(&container, SIGTERM, now)
+                }
+                AgentEffect::Destroy(container) => self.containers.signal(&container, SIGKILL, now),
                 AgentEffect::Probe {
                     container,
                     kind,
                     probe,
                     ..
                 } => {
-                    let task = self.containers.get(&container).and_then(|it| it.task);
-                    let probed = probed(&probe, tasks.is_healthy(task));
-                    self.results.push_back(AgentInput::Probed {
-                        container,
-                        kind,
-                        probed,
-                    });
+                    self.results
+                        .extend(self.containers.probe(container, kind, probe, tasks));
                 }
                 AgentEffect::Shared {
                     run,
@@ -305,80 +251,5 @@ impl VirtualAgent {
             let conn = connection.id;
             network.send_up(connection, MasterInput::AgentMessage { conn, message });
         }
-    }
-
-    fn start(&mut self, launch: ContainerLaunch, now: Timestamp, tasks: &mut LaunchedTaskLog) {
-        let sandbox = &launch.sandbox;
-        let task = sandbox.task().filter(|_| launch.nested.is_none());
-        let task = task.and_then(|task| tasks.find(&sandbox.framework, task, self.hostname()));
-        let behavior = match task {
-            Some(task) => {
-                tasks.note_gpus(task, &launch.environment);
-                tasks.behavior_of(task)
-            }
-            None if launch.nested.is_some() => Behavior::exits(Duration::ZERO, 0),
-            None => Behavior::runs_until_killed(),
-        };
-        let at = now + behavior.start_delay;
-        let ends = behavior.launch_error.clone().map(|message| {
-            let step = allot::LaunchStep::Other;
-            (at, ContainerOutcome::NotStarted { step, message })
-        });
-        let container = VirtualContainer {
-            task,
-            behavior,
-            starts_at: ends.is_none().then_some(at),
-            ends,
-        };
-        self.containers.insert(launch.container, container);
-    }
-
-    fn signal(&mut self, id: &ContainerId, signal: i32, now: Timestamp) {
-        let Some(container) = self.containers.get_mut(id) else {
-            return;
-        };
-        let at = now + EXIT_DELAY;
-        let is_ignored = signal == SIGTERM && container.behavior.ignores_sigterm;
-        if !is_ignored
-            && container
-                .ends
-                .as_ref()
-                .is_none_or(|(ends_at, _)| at < *ends_at)
-        {
-            container.ends = Some((at, exited(None, Some(signal))));
-        }
-    }
-}
-
-fn probed(probe: &CheckProbe, is_healthy: bool) -> CheckProbeResult {
-    match probe {
-        CheckProbe::Command(_) => CheckProbeResult::Exited {
-            code: i32::from(!is_healthy),
-            output: String::new(),
-        },
-        _ if !is_healthy => CheckProbeResult::Refused,
-        CheckProbe::Http { .. } => CheckProbeResult::Http(200),
-        CheckProbe::Tcp { .. } | CheckProbe::Request(_) => CheckProbeResult::Connected,
-    }
-}
-
-fn exited(code: Option<i32>, signal: Option<i32>) -> ContainerOutcome {
-    ContainerOutcome::Exited {
-        exit: allot::TaskExit {
-            code,
-            signal,
-            ..Default::default()
-        },
-        out_of_memory: None,
-        disk_full: false,
-        disk_exceeded: None,
-    }
-}
-
-fn ended(container: ContainerId, outcome: ContainerOutcome) -> AgentInput {
-    AgentInput::Ended {
-        container,
-        outcome,
-        sandbox: allot::SandboxSummary::default(),
     }
 }

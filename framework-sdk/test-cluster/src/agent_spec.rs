@@ -2,7 +2,7 @@
 
 use allotment_agent::core::{AgentCoreSettings, ExecutorSettings, ExitPolicy, LogBound};
 use allotment_proto::attributes::Attributes;
-use allotment_types::Timestamp;
+use allotment_types::{Resources, Timestamp};
 
 use crate::parse;
 
@@ -46,6 +46,13 @@ impl TestAgentSpec {
         };
         let name = hostname.to_owned();
         Self { name, settings }
+    }
+
+    /// Adds resources that the text of [`Self::new`] cannot describe, such as MOUNT disks.
+    #[must_use]
+    pub fn resources(mut self, more: &Resources) -> Self {
+        self.settings.resources.add(more);
+        self
     }
 
     /// Adds attributes, such as `rack:r1;generation:3`.

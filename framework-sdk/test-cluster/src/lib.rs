@@ -20,16 +20,17 @@
 //! master breaks.
 //!
 //! - `cluster`: the event loop. `network`: connections and the clock. `master`, `agent`: their
-//!   cores. `agent_spec`: an agent's settings.
+//!   cores. `agent_spec`: an agent's settings. `containers`: its containers.
 //! - `process`: the runtime around one framework. `edge`, `storage`: what a test supplies for it.
-//! - `frameworks`, `tasks`, `operator`, `faults`: what a test can do. `load`: a competing
-//!   framework.
+//! - `frameworks`, `tasks`, `operator`, `faults`, `stepping`: what a test can do. `load`: a
+//!   competing framework.
 
 #![warn(missing_docs)]
 
 mod agent;
 mod agent_spec;
 mod cluster;
+mod containers;
 mod edge;
 mod faults;
 mod frameworks;
@@ -38,6 +39,7 @@ mod master;
 mod network;
 mod operator;
 mod process;
+mod stepping;
 mod storage;
 mod tasks;
 
@@ -50,6 +52,7 @@ pub use self::faults::{Faults, TestClusterFault};
 pub use self::frameworks::FrameworkHandle;
 pub use self::load::{CompetingLoad, LoadCore, LoadHandle};
 pub use self::process::FrameworkCrashPoint;
+pub use self::stepping::ContainerEvent;
 pub use self::storage::{Fold, KeyValueStore, TestStorage};
 pub use self::tasks::{Behavior, LaunchedTask};
 

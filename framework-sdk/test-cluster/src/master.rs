@@ -29,6 +29,7 @@ pub(crate) struct VirtualMaster {
     last_tick: Timestamp,
     connections: BTreeSet<VirtualConnection>,
     n_unchecked: u32,
+    pub(crate) are_timers_paused: bool,
 }
 
 impl std::fmt::Debug for VirtualMaster {
@@ -50,6 +51,7 @@ impl VirtualMaster {
             last_tick: Timestamp::ZERO,
             connections: BTreeSet::new(),
             n_unchecked: 0,
+            are_timers_paused: false,
         };
         master.start(now);
         master
@@ -104,8 +106,17 @@ impl VirtualMaster {
         }
     }
 
+    pub(crate) fn disconnect(&mut self, peer: VirtualPeer, network: &mut VirtualNetwork) {
+        while let Some(&connection) = self.connections.iter().find(|it| it.peer == peer) {
+            self.on_input(connection, connection.closed(), network);
+            let (reason, clean) = ("connection reset".to_owned(), false);
+            network.send(connection, VirtualPacket::Closed { reason, clean });
+        }
+    }
+
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         match &self.core {
+            Some(_) if self.are_timers_paused => None,
             Some(core) => paced(core.next_deadline(), self.last_tick),
             None => Some(self.starts_at),
         }

@@ -25,6 +25,16 @@ pub(crate) struct VirtualConnection {
     pub(crate) peer: VirtualPeer,
 }
 
+impl VirtualConnection {
+    /// The master's input for the end of this connection.
+    pub(crate) const fn closed(self) -> MasterInput {
+        match self.peer {
+            VirtualPeer::Agent(_) => MasterInput::AgentClosed { conn: self.id },
+            VirtualPeer::Framework(_) => MasterInput::FrameworkClosed { conn: self.id },
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum VirtualPacket {
     ToMaster(Box<MasterInput>),
@@ -38,6 +48,7 @@ pub(crate) enum VirtualPacket {
 pub(crate) struct VirtualNetwork {
     pub(crate) now: Timestamp,
     pub(crate) random: Random,
+    pub(crate) has_latency: bool,
     last_number: u64,
     in_flight: BTreeMap<(Timestamp, u64), (VirtualConnection, VirtualPacket)>,
     /// The latest arrival for each peer, towards the master and from it.
@@ -51,6 +62,7 @@ impl VirtualNetwork {
         Self {
             now: START,
             random: Random::new(seed),
+            has_latency: true,
             last_number: 0,
             in_flight: BTreeMap::new(),
             arrivals: BTreeMap::new(),
@@ -59,6 +71,9 @@ impl VirtualNetwork {
     }
 
     pub(crate) fn latency(&mut self) -> Duration {
+        if !self.has_latency {
+            return Duration::ZERO;
+        }
         between(&mut self.random, LATENCY_MIN, LATENCY_MAX)
     }
 
@@ -77,13 +92,7 @@ impl VirtualNetwork {
 
     /// Closes a connection from the peer's side.
     pub(crate) fn close(&mut self, connection: VirtualConnection) {
-        let conn = connection.id;
-        match connection.peer {
-            VirtualPeer::Agent(_) => self.send_up(connection, MasterInput::AgentClosed { conn }),
-            VirtualPeer::Framework(_) => {
-                self.send_up(connection, MasterInput::FrameworkClosed { conn })
-            }
-        }
+        self.send_up(connection, connection.closed());
     }
 
     pub(crate) fn send_up(&mut self, connection: VirtualConnection, input: MasterInput) {

@@ -16,6 +16,7 @@ pub struct Behavior {
     /// After how long, and with which code.
     pub(crate) exit: Option<(Duration, i32)>,
     pub(crate) ignores_sigterm: bool,
+    pub(crate) is_scripted: bool,
 }
 
 impl Behavior {
@@ -26,6 +27,16 @@ impl Behavior {
             launch_error: None,
             exit: None,
             ignores_sigterm: false,
+            is_scripted: false,
+        }
+    }
+
+    /// Starts, answers probes and ends only through [`TestCluster::script_task`], even if it is
+    /// killed.
+    pub fn scripted() -> Self {
+        Self {
+            is_scripted: true,
+            ..Self::runs_until_killed()
         }
     }
 
@@ -261,7 +272,9 @@ impl TestCluster {
     #[track_caller]
     pub fn exit_task(&mut self, id: &TaskId, code: i32) {
         let (task, now) = (self.tasks.running(id), self.now());
-        if let Some(agent) = (self.agents.iter_mut()).position(|it| it.exit(task, code, now)) {
+        if let Some(agent) =
+            (self.agents.iter_mut()).position(|it| it.containers.exit(task, code, now))
+        {
             self.agents[agent].on_tick(&mut self.network, &mut self.tasks);
         }
     }
