@@ -60,12 +60,12 @@ proptest! {
             match turn {
                 0 | 1 => if w.wants_offers { w.offer() },
                 2 | 3 => if let Some(task) = w.staging().first().cloned() {
-                    w.update(&task, allotment_framework_sdk::api::TaskState::TaskRunning, "");
+                    w.update(&task, allotment_framework_sdk::api::TaskState::TaskRunning);
                 },
                 4 => w.pass(Duration::from_millis(200)),
                 5 => w.probes_end(&HealthProbeOutcome::Status(200)),
                 6 => if let Some(task) = w.kills().first().cloned() {
-                    w.update(&task, allotment_framework_sdk::api::TaskState::TaskKilled, "");
+                    w.update(&task, allotment_framework_sdk::api::TaskState::TaskKilled);
                 },
                 _ => w.restart(),
             }

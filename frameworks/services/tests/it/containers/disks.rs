@@ -14,9 +14,8 @@ fn world(disks: &[(&str, &str, &str)]) -> ServicesScenario {
         role: "db".parse().unwrap(),
         ..ServicesConfig::default()
     };
-    let mut w =
-        ServicesScenario::with(config).agent("a1", "cpus:8; mem:4096; disk:100; ports:[1000-1099]");
-    let agent = w.agents.values_mut().next().unwrap();
+    let mut w = ServicesScenario::with(config);
+    let mut all = Resources::EMPTY;
     for (size, kind, root) in disks {
         let root = (*root).to_owned();
         let source = Some(match *kind {
@@ -26,9 +25,13 @@ fn world(disks: &[(&str, &str, &str)]) -> ServicesScenario {
         let disk = size.parse::<Resources>().unwrap().relotted(|lot| {
             lot.with(|info| info.disk.get_or_insert_default().source.clone_from(&source))
         });
-        agent.total.add(&disk);
-        agent.free.add(&disk);
+        all.add(&disk);
     }
+    w.add_agent_with(
+        "a1",
+        "cpus:8; mem:4096; disk:100; ports:[1000-1099]",
+        |it| it.resources(&all),
+    );
     w
 }
 
@@ -56,7 +59,7 @@ fn used(w: &ServicesScenario) -> Vec<String> {
 fn assert_all_is_returned(w: &mut ServicesScenario) {
     w.ask("DELETE", "/v2/apps/db", "");
     w.run_for(5);
-    assert!(w.agents.values().all(|agent| agent.free == agent.total));
+    assert!(w.is_all_returned());
 }
 
 #[test]
@@ -85,7 +88,7 @@ fn each_instance_takes_the_smallest_mount_disk_that_suits() {
     assert!(why["lines"].to_string().contains("[MOUNT:/large]:900"));
 
     for task in w.running() {
-        w.update(&task, TaskState::TaskFailed, "");
+        w.update(&task, TaskState::TaskFailed);
     }
     w.restart();
     w.run_for(10);
@@ -145,10 +148,8 @@ fn an_instance_finds_a_volume_that_an_operator_has_grown() {
     w.run_for(2);
     w.ask("PATCH", "/v2/apps/db", r#"{"instances":0}"#);
     w.run_for(2);
-    let free = &mut w.agents.values_mut().next().unwrap().free;
-    let volume = free.filter(|_, lot| lot.volume().is_some());
-    free.subtract(&volume.declared());
-    free.add(&volume);
+    let total = w.agent_rows().remove(0).total;
+    w.double_volume("a1", &total.filter(|_, lot| lot.volume().is_some()));
     w.ask("PATCH", "/v2/apps/db", r#"{"instances":1}"#);
     w.run_for(2);
     assert_eq!(used(&w), ["v0 root 20"]);

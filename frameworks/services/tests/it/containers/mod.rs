@@ -10,6 +10,7 @@ use allotment_framework_sdk::api::{Command, ContainerInfo, Task, TaskState};
 use allotment_proto::mesos::container_info::{Type, docker_info};
 use allotment_proto::mesos::{health_check, image, volume};
 use allotment_services::ServicesConfig;
+use allotment_test_cluster::ContainerEvent;
 use serde_json::{Value, json};
 
 /// A definition for Marathon 0.8, with everything in `docker`.
@@ -177,7 +178,7 @@ fn a_fetched_definition_can_be_sent_back() {
 fn the_reason_for_a_slow_start_is_reported() {
     let (mut w, task) = launched(NEW);
     let said = "pulling nginx:1.27: 12 of 60 MB";
-    w.update(&task.id, TaskState::TaskStarting, said);
+    w.script(&task.id, ContainerEvent::Preparing(said.to_owned()));
     let results = |of: &Value| of["readinessCheckResults"][0]["lastResponse"]["body"].clone();
     let deployment = w.get("/v2/deployments")[0].clone();
     assert_eq!(results(&deployment["currentActions"][0]), said);
@@ -189,7 +190,7 @@ fn the_reason_for_a_slow_start_is_reported() {
     let why = w.why("/web");
     assert_eq!(why["verdict"], "starting");
     assert!(why["lines"].to_string().contains(said), "{why}");
-    w.update(&task.id, TaskState::TaskRunning, "");
+    w.update(&task.id, TaskState::TaskRunning);
     assert_eq!(
         w.get("/v2/apps/web")["app"].get("readinessCheckResults"),
         None
@@ -200,7 +201,7 @@ fn the_reason_for_a_slow_start_is_reported() {
 fn an_unavailable_image_delays_the_next_launch() {
     let (mut w, task) = launched(NEW);
     let why = "docker.io has no image nginx:1.27, but has the tags 1.26";
-    w.update(&task.id, TaskState::TaskFailed, why);
+    w.script(&task.id, ContainerEvent::LaunchFailed(why.to_owned()));
     w.offer();
     assert!(w.tasks.is_empty(), "tried again at once");
     let app = w.get("/v2/apps/web")["app"].clone();

@@ -102,10 +102,9 @@ fn an_instance_with_an_address_of_its_own_shows_it_and_is_checked_by_its_agent()
         task: task.id.clone(),
         addresses: vec![address],
     });
-    w.update(&task.id, TaskState::TaskRunning, "");
+    w.update(&task.id, TaskState::TaskRunning);
     assert!(w.probes.is_empty(), "asked from outside");
     w.restart();
-    w.update(&task.id, TaskState::TaskRunning, "");
     w.pass(std::time::Duration::from_secs(100));
     assert!(w.probes.is_empty(), "asked from outside");
     let shown = w.get("/v2/apps/web")["app"]["tasks"][0].clone();
@@ -122,10 +121,10 @@ fn an_instance_with_an_address_of_its_own_shows_it_and_is_checked_by_its_agent()
 #[test]
 fn a_published_port_is_checked_where_others_reach_it() {
     let (mut w, task) = launched(OLD);
-    w.update(&task.id, TaskState::TaskRunning, "");
+    w.update(&task.id, TaskState::TaskRunning);
     w.step(ServicesInput::Tick);
     let probe = w.probes[0].clone();
-    assert_eq!(probe.address, "10.0.0.1");
+    assert_eq!(probe.address, "host-a1");
     assert_eq!(probe.port.to_string(), task.env["PORT0"]);
     w.probes_end(&HealthProbeOutcome::Status(200));
     assert_eq!(w.get("/v2/apps/web")["app"]["tasksHealthy"], 1);

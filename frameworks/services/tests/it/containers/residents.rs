@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use allotment_framework_sdk::Plan;
 use allotment_framework_sdk::api::TaskState;
 use allotment_services::ServicesConfig;
+use allotment_services::core::ServicesInput;
 use allotment_types::Resources;
 use serde_json::{Value, json};
 
-use crate::common::{AGENT, ServicesScenario};
+use crate::common::{AGENT, CallFault, ServicesScenario};
 
 const DB: &str = r#"{"id":"/db","instances":2,"cpus":1,"mem":64,
     "container":{"type":"MESOS","docker":{"image":"postgres:16"},"volumes":[
@@ -32,17 +34,11 @@ fn used(w: &ServicesScenario) -> BTreeMap<String, String> {
     for live in w.tasks.values() {
         for (_, volume) in live.task.resources.volumes() {
             assert_eq!(volume.container_path, "data");
-            let twice = used.insert(volume.id.clone(), live.agent.to_string());
+            let twice = used.insert(volume.id.clone(), live.agent.clone());
             assert_eq!(twice, None, "two tasks have one volume");
         }
     }
     used
-}
-
-/// The number of existing volumes.
-fn n_volumes(w: &ServicesScenario) -> usize {
-    let free = w.agents.values().map(|agent| agent.free.volumes().count());
-    free.sum::<usize>() + used(w).len()
 }
 
 #[test]
@@ -53,7 +49,7 @@ fn an_instance_returns_to_its_data() {
     let before = used(&w);
     assert_eq!((w.running().len(), before.len()), (2, 2));
     let task = w.running()[0].clone();
-    w.update(&task, TaskState::TaskFailed, "out of memory");
+    w.update(&task, TaskState::TaskFailed);
     w.restart();
     w.run_for(5);
     assert_eq!((w.running().len(), used(&w)), (2, before));
@@ -70,17 +66,20 @@ fn an_instance_whose_agent_is_full_waits_for_it_and_says_so() {
     w.post(&DB.replace("\"instances\":2", "\"instances\":1"));
     w.settle();
     let home = used(&w).into_values().next().unwrap();
-    w.agents.get_mut(&home.parse().unwrap()).unwrap().drained = true;
+    w.deactivate(&home);
     let task = w.running()[0].clone();
-    w.update(&task, TaskState::TaskFailed, "");
+    w.update(&task, TaskState::TaskFailed);
     w.run_for(30);
     assert!(w.tasks.is_empty());
     let why = w.why("/db")["lines"].to_string();
     assert!(
-        why.contains(&format!("has its persistent volumes on {home}")),
+        why.contains(&format!(
+            "has its persistent volumes on {}",
+            w.agents[&home]
+        )),
         "{why}"
     );
-    w.agents.get_mut(&home.parse().unwrap()).unwrap().drained = false;
+    w.activate(&home);
     w.run_for(5);
     assert_eq!(used(&w).into_values().next(), Some(home));
 }
@@ -119,7 +118,7 @@ fn data_outlives_a_scale_down_and_not_its_app() {
     let before = used(&w);
     w.ask("PATCH", "/v2/apps/db", r#"{"instances":0}"#);
     w.settle();
-    assert_eq!((w.tasks.len(), n_volumes(&w)), (0, 2));
+    assert_eq!((w.tasks.len(), w.n_volumes()), (0, 2));
     w.restart();
     w.ask("PATCH", "/v2/apps/db", r#"{"instances":2}"#);
     w.settle();
@@ -127,12 +126,12 @@ fn data_outlives_a_scale_down_and_not_its_app() {
     let task = w.running()[0].clone();
     w.ask("DELETE", &format!("/v2/apps/db/tasks/{task}?wipe=true"), "");
     w.run_for(3);
-    assert_eq!((w.running().len(), n_volumes(&w)), (2, 2));
+    assert_eq!((w.running().len(), w.n_volumes()), (2, 2));
     assert_ne!(used(&w), before);
     w.ask("DELETE", "/v2/apps/db", "");
     w.run_for(3);
-    assert_eq!((w.tasks.len(), n_volumes(&w)), (0, 0));
-    assert!(w.agents.values().all(|agent| agent.free == agent.total));
+    assert_eq!((w.tasks.len(), w.n_volumes()), (0, 0));
+    assert!(w.is_all_returned());
     w.pass(Duration::from_secs(120));
     assert!(!w.wants_offers, "offers are wanted for nothing");
 }
@@ -144,26 +143,24 @@ fn unrecorded_volumes_are_not_destroyed() {
     let disk: Resources = "disk:100".parse().unwrap();
     let old = disk.reserved(&role, None);
     let old = old.as_volume("services#data#1234", "data", None);
-    let agent = w.agents.values_mut().next().unwrap();
-    agent.free.subtract(&disk);
-    agent.free.add(&old);
+    w.create_volume("a1", &old);
     w.post(DB);
     w.settle();
     w.ask("DELETE", "/v2/apps/db", "");
     w.run_for(3);
-    assert_eq!(n_volumes(&w), 1);
+    assert_eq!(w.n_volumes(), 1);
 }
 
 #[test]
 fn volumes_that_were_refused_are_asked_for_again() {
     let mut w = world();
-    w.refuses_operations = true;
+    w.set_fault(Some(CallFault::DropOperations));
     w.post(DB);
     w.run_for(5);
     assert!(w.tasks.is_empty());
-    w.refuses_operations = false;
+    w.set_fault(None);
     w.run_for(30);
-    assert_eq!((w.running().len(), n_volumes(&w)), (2, 2));
+    assert_eq!((w.running().len(), w.n_volumes()), (2, 2));
 }
 
 #[test]
@@ -210,15 +207,25 @@ fn an_instance_that_waits_for_its_agent_holds_up_no_other() {
         let mut w = world();
         w.post(&DB.replace(r#""cpus":1"#, r#""constraints":[["hostname","UNIQUE"]]"#));
         w.settle();
-        w.agents.get_mut(&away.parse().unwrap()).unwrap().drained = true;
+        w.deactivate(away);
         for task in w.running() {
-            w.update(&task, TaskState::TaskKilled, "");
+            w.update(&task, TaskState::TaskKilled);
         }
         w.settle();
         assert_eq!(w.running().len(), 1, "{away}");
         assert_eq!(
             w.why("/db")["headline"],
-            format!("Waiting for agent {away}, which has its persistent volumes.")
+            "The agent with its persistent volumes is unavailable or excluded by its constraints."
+        );
+        // Until the next offer, and without a reason from the master, the core names the agent.
+        w.activate(away);
+        w.step(ServicesInput::Plan(Plan::default()));
+        assert_eq!(
+            w.why("/db")["headline"],
+            format!(
+                "Waiting for agent {}, which has its persistent volumes.",
+                w.agents[away]
+            )
         );
     }
 }
@@ -230,15 +237,33 @@ fn an_instance_whose_task_is_gone_waits_for_its_data() {
         w.post(&DB.replace("\"instances\":2", "\"instances\":1"));
         w.settle();
         let before = used(&w);
-        let home = before.values().next().unwrap().parse().unwrap();
-        w.agents.get_mut(&home).unwrap().drained = true;
+        let home = before.values().next().unwrap().clone();
+        w.deactivate(&home);
         let task = w.running()[0].clone();
-        w.update(&task, state, "");
+        if state == TaskState::TaskGoneByOperator {
+            // A real master never lets an agent return with this id once it is marked as gone.
+            w.inject_end(&task, state, None);
+        }
+        w.update(&task, TaskState::TaskGone);
         w.restart();
         w.run_for(30);
-        assert_eq!((w.tasks.len(), n_volumes(&w)), (0, 1));
-        w.agents.get_mut(&home).unwrap().drained = false;
+        assert_eq!((w.tasks.len(), w.n_volumes()), (0, 1));
+        w.activate(&home);
         w.run_for(5);
         assert_eq!(used(&w), before);
     }
+}
+
+/// This is a known bug: a new process asks for no offers for the volumes that it has to destroy.
+#[test]
+#[should_panic(expected = "the volumes are left")]
+fn the_volumes_of_a_deleted_app_are_destroyed_after_a_failover() {
+    let mut w = world();
+    w.post(DB);
+    w.settle();
+    w.ask("DELETE", "/v2/apps/db", "");
+    w.kills_end();
+    w.restart();
+    w.run_for(70);
+    assert_eq!(w.n_volumes(), 0, "the volumes are left");
 }

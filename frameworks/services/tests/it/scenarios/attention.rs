@@ -8,6 +8,7 @@ use crate::common::{AGENT, ServicesScenario};
 #[test]
 fn waiting_apps_are_listed_with_cause_and_numbers() {
     let mut w = ServicesScenario::new().agent("a1", AGENT);
+    let since = w.cluster.now().as_millis() / 1000;
     w.post(r#"{"id":"big","cmd":"serve","cpus":32,"mem":131072}"#);
     w.post(r#"{"id":"far","cmd":"serve","constraints":[["rack","IS","r7"]]}"#);
     w.post(r#"{"id":"fine","cmd":"serve"}"#);
@@ -29,7 +30,7 @@ fn waiting_apps_are_listed_with_cause_and_numbers() {
         ]
     );
     assert_eq!(all[2]["running"], 1);
-    assert_eq!(all[0]["since"], 1_700_000_000);
+    assert_eq!(all[0]["since"], since);
     assert_eq!(
         w.why("/big")["next"],
         "Reduce the app's resource requests, or add a larger agent."
@@ -44,7 +45,7 @@ fn a_crashing_app_is_failing_until_it_stays_up() {
     w.settle();
     for _ in 0..3 {
         let task = w.running().remove(0);
-        w.update(&task, TaskState::TaskFailed, "no such file");
+        w.update(&task, TaskState::TaskFailed);
         w.run_for(5);
         let web = w.get("/v2/why")["attention"][0].take();
         assert_eq!(
@@ -55,7 +56,7 @@ fn a_crashing_app_is_failing_until_it_stays_up() {
     }
     assert_eq!(
         w.why("/web")["headline"],
-        "Failed: no such file, 3 times in a row."
+        "Exited with code 1, 3 times in a row."
     );
     w.run_for(60);
     assert_eq!(w.get("/v2/why")["attention"], json!([]));

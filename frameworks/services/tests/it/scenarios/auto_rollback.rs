@@ -1,6 +1,6 @@
 //! Updates that fail are rolled back, and the old instances keep serving.
 
-use allotment_framework_sdk::api::{Event, TaskState};
+use allotment_framework_sdk::api::TaskState;
 use allotment_types::TaskId;
 use serde_json::Value;
 
@@ -78,27 +78,49 @@ fn the_third_crash_rolls_back() {
             .into_iter()
             .filter(|other| !old.contains(other) && *other != task);
         assert_eq!(others.count(), 1);
-        w.update(&task, TaskState::TaskFailed, "no such file");
+        w.update(&task, TaskState::TaskFailed);
         w.pass(secs(2));
     }
-    assert_rolled_back(w, &old, "failed 3 times; the last one failed: no such file");
+    assert_rolled_back(w, &old, "failed 3 times; the last one exited with code 1");
+}
+
+/// An update whose new task has failed a health check that allows this many failures.
+fn unhealthy(failures_max: u32) -> (Vec<TaskId>, ServicesScenario, TaskId) {
+    let check = serde_json::json!({"protocol": "MESOS_HTTP", "gracePeriodSeconds": 0, "maxConsecutiveFailures": failures_max});
+    let (old, mut w) = updating(&format!(r#","instances":3,"healthChecks":[{check}]"#));
+    let task = new_task(&mut w, &old);
+    w.report_health(&task, false, "status 500");
+    (old, w, task)
 }
 
 #[test]
 fn an_instance_that_is_killed_as_unhealthy_rolls_back() {
-    let (old, mut w) = updating(r#","instances":3,"healthChecks":[{"protocol":"MESOS_HTTP"}]"#);
-    let task = new_task(&mut w, &old);
-    w.report_health(&task, false, "status 500");
-    w.update(&task, TaskState::TaskKilled, "");
-    assert_rolled_back(w, &old, "failed its health check: status 500");
+    let (old, mut w, task) = unhealthy(3);
+    // A real agent always sends `TASK_KILLING` first, which the next test covers.
+    w.inject_end(&task, TaskState::TaskKilled, None);
+    w.update(&task, TaskState::TaskKilled);
+    assert_rolled_back(
+        w,
+        &old,
+        "failed its health check: health check failed, 1 of 3 times in a row: status 500",
+    );
+}
+
+/// This is a known bug: `TASK_KILLING` repeats the health without a message, and the core replaces
+/// the cause that it has.
+#[test]
+#[should_panic(expected = "failed its health check: reported by the agent")]
+fn a_rollback_names_the_cause_for_which_the_agent_killed_an_instance() {
+    let (old, mut w, task) = unhealthy(1);
+    w.update(&task, TaskState::TaskKilled);
+    assert_rolled_back(w, &old, "status 500");
 }
 
 #[test]
 fn a_task_that_the_master_rejects_rolls_back() {
     let (old, mut w) = updating("");
-    w.offer();
-    w.update(&w.staging()[0], TaskState::TaskError, "port 80 is taken");
-    assert_rolled_back(w, &old, "rejected: port 80 is taken");
+    let reason = w.launches_are_rejected();
+    assert_rolled_back(w, &old, &format!("rejected: {reason}"));
 }
 
 #[test]
@@ -106,11 +128,9 @@ fn the_deadline_starts_again_after_a_failover_and_waits_for_a_master() {
     let (old, mut w) = updating(r#","cpus":99"#);
     w.run_for(50);
     w.restart();
-    w.event(Event::Disconnected {
-        reason: "gone".to_owned(),
-    });
+    w.disconnect();
     w.pass(secs(600));
-    w.subscribed();
+    w.reconnect();
     w.run_for(59);
     assert_eq!(command(&mut w), "broken");
     w.run_for(1);
@@ -145,9 +165,11 @@ fn a_good_update_completes_and_clears_the_record() {
 fn a_rollback_that_fails_too_is_not_rolled_back() {
     let (old, mut w) = updating(r#","cpus":99"#);
     for task in &old {
-        w.update(task, TaskState::TaskFailed, "");
+        w.update(task, TaskState::TaskFailed);
     }
-    w.agents.values_mut().for_each(|agent| agent.drained = true);
+    for agent in ["a1", "a2", "a3"] {
+        w.deactivate(agent);
+    }
     w.run_for(61);
     let versions = w.get("/v2/apps/web/versions");
     w.restart();

@@ -1,24 +1,20 @@
 //! Temporary outages of agents, masters and services processes.
 
-use allotment_framework_sdk::api::{Event, Reason, TaskState};
+use allotment_framework_sdk::api::TaskState;
 
-use crate::common::{AGENT, ServicesScenario};
+use crate::common::{AGENT, CallFault, ServicesScenario};
 use crate::scenarios::{secs, web};
 
 #[test]
 fn an_unreachable_task_is_replaced_at_once_and_killed_should_it_return() {
     let mut w = web();
-    let lost = w.running()[0].clone();
-    w.update_because(
-        &lost,
-        TaskState::TaskUnreachable,
-        "",
-        Some(Reason::AgentRemoved),
-    );
+    let lost = w.tasks_on("a2").remove(0);
+    let agent = w.tasks[&lost].agent.clone();
+    w.partition(&agent);
     assert!(w.wants_offers);
     w.settle();
     assert_eq!(w.running().len(), 3);
-    w.update(&lost, TaskState::TaskRunning, "");
+    w.heal(&agent);
     assert_eq!(w.kills(), [lost]);
 }
 
@@ -26,8 +22,9 @@ fn an_unreachable_task_is_replaced_at_once_and_killed_should_it_return() {
 fn an_unreachable_task_without_a_ready_replacement_is_kept_when_it_returns() {
     for has_offer in [false, true] {
         let mut w = web();
-        let lost = w.running()[0].clone();
-        w.update(&lost, TaskState::TaskUnreachable, "");
+        let lost = w.tasks_on("a2").remove(0);
+        let agent = w.tasks[&lost].agent.clone();
+        w.partition(&agent);
         w.pass(secs(25));
         if has_offer {
             w.offer();
@@ -35,7 +32,7 @@ fn an_unreachable_task_without_a_ready_replacement_is_kept_when_it_returns() {
         let replacements = w.staging();
         assert_eq!(replacements.len(), usize::from(has_offer));
         w.restart();
-        w.update(&lost, TaskState::TaskRunning, "");
+        w.heal(&agent);
         assert_eq!(w.kills(), replacements);
         assert!(!w.wants_offers);
     }
@@ -52,7 +49,8 @@ fn unreachable_timers_replace_and_then_forget_exactly_when_they_say() {
     );
     w.settle();
     let lost = w.running()[0].clone();
-    w.update(&lost, TaskState::TaskUnreachable, "");
+    let agent = w.tasks[&lost].agent.clone();
+    w.partition(&agent);
     w.pass(secs(59));
     assert!(!w.wants_offers);
     w.pass(secs(1));
@@ -81,10 +79,11 @@ fn a_task_that_returns_before_it_is_forgotten_leaves_no_surplus() {
     );
     w.settle();
     let lost = w.running()[0].clone();
-    w.update(&lost, TaskState::TaskUnreachable, "");
+    let agent = w.tasks[&lost].agent.clone();
+    w.partition(&agent);
     w.pass(secs(1));
     w.settle();
-    w.update(&lost, TaskState::TaskRunning, "");
+    w.heal(&agent);
     assert_eq!(w.kills().len(), 1);
     w.settle();
     assert_eq!(w.running().len(), 1);
@@ -96,10 +95,11 @@ fn a_disabled_unreachable_strategy_waits() {
     w.post(r#"{"id":"/u","cmd":"serve","cpus":0.1,"unreachableStrategy":"disabled"}"#);
     w.settle();
     let lost = w.running()[0].clone();
-    w.update(&lost, TaskState::TaskUnreachable, "");
+    let agent = w.tasks[&lost].agent.clone();
+    w.partition(&agent);
     w.pass(secs(100_000));
     assert!(!w.wants_offers);
-    w.update(&lost, TaskState::TaskGone, "");
+    w.remove_agent(&agent);
     assert!(w.wants_offers, "gone is replaced");
 }
 
@@ -111,9 +111,8 @@ fn an_unreachable_task_is_not_probed() {
             "healthChecks":[{"protocol":"TCP","intervalSeconds":1,"gracePeriodSeconds":0}]}"#,
     );
     w.settle();
-    let task = w.running()[0].clone();
     w.probes.clear();
-    w.update(&task, TaskState::TaskUnreachable, "");
+    w.partition("a1");
     w.pass(secs(100));
     assert!(w.probes.is_empty() && w.kills().is_empty());
 }
@@ -124,10 +123,11 @@ fn a_new_process_finds_everything_in_the_store() {
     w.ask("PUT", "/v2/apps/web", r#"{"cmd":"serve 2"}"#);
     w.offer();
     let first = w.staging()[0].clone();
-    w.update(&first, TaskState::TaskRunning, "");
+    w.update(&first, TaskState::TaskRunning);
     let before = w.get("/v2/apps?embed=apps.tasks");
     let deployments = w.get("/v2/deployments");
     let killed = w.kills();
+    let framework = w.core().framework().unwrap().clone();
     for live in w.tasks.values_mut() {
         live.kill_wanted = false;
     }
@@ -141,19 +141,20 @@ fn a_new_process_finds_everything_in_the_store() {
     assert_eq!(w.kills(), killed, "the same kills go on");
     w.settle();
     assert_eq!((w.running().len(), w.deployments()), (3, 0));
-    assert_eq!(w.core.framework().unwrap().as_str(), "F1");
+    assert_eq!(w.core().framework(), Some(&framework));
 }
 
 #[test]
 fn a_crash_between_store_and_launch_is_reconciled_and_relaunched() {
     let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/v","cmd":"serve","cpus":0.1}"#);
+    w.set_fault(Some(CallFault::DropOperations));
     w.offer();
+    w.set_fault(None);
     let task = w.staging()[0].clone();
     w.restart();
     assert!(w.reconciled.contains(&task));
-    w.update(&task, TaskState::TaskUnknown, "");
-    w.tasks.clear();
+    assert!(w.tasks.is_empty());
     assert!(w.wants_offers);
     w.settle();
     assert!(w.running()[0].as_str().ends_with("._app.2"));
@@ -162,18 +163,16 @@ fn a_crash_between_store_and_launch_is_reconciled_and_relaunched() {
 #[test]
 fn nothing_is_changed_while_no_master_is_reachable_and_reads_go_on() {
     let mut w = web();
-    w.event(Event::Disconnected {
-        reason: "connection refused".to_owned(),
-    });
+    w.disconnect();
     let refused = w.post(r#"{"id":"/x","cmd":"serve"}"#);
     assert_eq!(refused.status, 503);
     let message = refused.body.unwrap()["message"]
         .as_str()
         .unwrap()
         .to_owned();
-    assert!(message.contains("connection refused") && message.contains("http://127.0.0.1:5050"));
+    assert!(message.contains("connection reset") && message.contains("http://127.0.0.1:5050"));
     assert_eq!(w.get("/v2/apps")["apps"].as_array().unwrap().len(), 1);
-    w.subscribed();
+    w.reconnect();
     assert_eq!(w.post(r#"{"id":"/x","cmd":"serve"}"#).status, 201);
 }
 
@@ -189,10 +188,12 @@ fn the_reconciliation_comes_back_every_ten_minutes() {
 fn reconciliation_is_retried_until_a_restarted_master_answers() {
     let mut w = web();
     let tasks = w.running();
-    w.event(Event::Disconnected {
-        reason: "the master restarts".to_owned(),
-    });
-    w.subscribed();
+    w.disconnect();
+    for host in ["host-a1", "host-a2"] {
+        w.cluster.partition_agent(host);
+    }
+    w.cluster.fail_over_master(secs(0));
+    w.reconnect();
     w.reconciled.clear();
     // The master waits for the tasks' agents, because any answer would be wrong until they
     // reregister.
@@ -205,12 +206,13 @@ fn reconciliation_is_retried_until_a_restarted_master_answers() {
         );
     }
     // One agent came back without its task.
-    w.update(&tasks[0], TaskState::TaskGone, "");
+    w.update(&w.tasks_on("a2")[0], TaskState::TaskGone);
+    w.heal("a2");
     assert!(w.wants_offers, "it is replaced at once");
-    for task in &tasks[1..] {
-        w.update(task, TaskState::TaskRunning, "");
-    }
+    w.heal("a1");
     w.settle();
+    // The next retry, at most 30 s later, gets its answer.
+    w.pass(secs(30));
     w.reconciled.clear();
     w.pass(secs(100));
     assert!(w.reconciled.is_empty(), "{:?}", w.reconciled);
@@ -218,7 +220,9 @@ fn reconciliation_is_retried_until_a_restarted_master_answers() {
 
 #[test]
 fn a_settled_cluster_has_nothing_due_but_the_next_reconciliation() {
-    let w = web();
-    let next = w.core.next_deadline().unwrap();
-    assert!(next.since(w.now) > secs(500), "{next}");
+    let mut w = web();
+    // The check of the new placement is due shortly after the launches.
+    w.run_for(3);
+    let next = w.core().next_deadline().unwrap();
+    assert!(next.since(w.cluster.now()) > secs(500), "{next}");
 }

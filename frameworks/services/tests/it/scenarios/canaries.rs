@@ -1,7 +1,7 @@
 //! An update pauses with its canaries, and is promoted or rolled back.
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_routes::wire::{Canary, DefinitionStatus, DefinitionTraffic};
+use allotment_routes::wire::{Canary, DefinitionTraffic};
 use allotment_types::TaskId;
 use serde_json::{Value, json};
 
@@ -47,11 +47,7 @@ fn report_traffic(w: &mut ServicesScenario, canary_requests: u64, canary_errors:
         canary_requests,
         canary_errors,
     };
-    let status = DefinitionStatus {
-        traffic: vec![traffic],
-        ..DefinitionStatus::default()
-    };
-    w.report_routes(&status);
+    w.report_traffic(traffic);
 }
 
 #[test]
@@ -112,7 +108,7 @@ fn cancelling_the_deployment_removes_only_the_canaries() {
 #[test]
 fn an_old_instance_that_dies_during_the_pause_comes_back_old() {
     let mut w = on_trial(json!({"ALLOT_CANARY": "1"}), &json!({}));
-    w.update(&tasks_of(&w, "old")[0], TaskState::TaskFailed, "crash");
+    w.update(&tasks_of(&w, "old")[0], TaskState::TaskFailed);
     w.run_for(30);
     assert_eq!((counts(&w), w.deployments()), ((4, 1), 1));
 }
@@ -157,7 +153,7 @@ fn a_canary_that_keeps_crashing_fails_an_automatic_trial() {
         &json!({}),
     );
     for _ in 0..3 {
-        w.update(&tasks_of(&w, "new")[0], TaskState::TaskFailed, "crash");
+        w.update(&tasks_of(&w, "new")[0], TaskState::TaskFailed);
         w.run_for(10);
     }
     assert_eq!((counts(&w), w.deployments()), ((4, 0), 0));

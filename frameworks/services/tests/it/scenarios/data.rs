@@ -15,7 +15,8 @@ use allotment_services::compose::{self, ComposeContext, ComposeError, GroupStora
 use allotment_services::core::ServicesInput;
 use allotment_services::core::health::HealthProbeOutcome;
 use allotment_services::core::id::GroupId;
-use allotment_types::{AgentId, Random, TaskId};
+use allotment_test_cluster::ContainerEvent;
+use allotment_types::{Random, TaskId};
 use serde_json::{Value, json};
 
 use crate::common::{AGENT, ServicesScenario};
@@ -132,7 +133,7 @@ pub(super) fn convert(
 }
 
 pub(super) fn storage(w: &ServicesScenario) -> GroupStorage {
-    w.core.group_storage(&GroupId::parse("/shop").unwrap())
+    w.core().group_storage(&GroupId::parse("/shop").unwrap())
 }
 
 /// Imports a file as the command does.
@@ -173,7 +174,7 @@ pub(super) fn tasks_of(w: &ServicesScenario, app: &str) -> Vec<TaskId> {
     ids.cloned().collect()
 }
 
-pub(super) fn hosts_of(w: &ServicesScenario, app: &str) -> BTreeMap<AgentId, usize> {
+pub(super) fn hosts_of(w: &ServicesScenario, app: &str) -> BTreeMap<String, usize> {
     let mut hosts = BTreeMap::new();
     for task in tasks_of(w, app) {
         *hosts.entry(w.tasks[&task].agent.clone()).or_default() += 1;
@@ -188,7 +189,7 @@ struct Trial {
     n: usize,
     edition: u32,
     /// The writers on each host at the start.
-    data: BTreeMap<AgentId, usize>,
+    data: BTreeMap<String, usize>,
     /// The events so far, for a failure's message.
     history: Vec<&'static str>,
 }
@@ -222,10 +223,11 @@ const EVENTS: [Event; 12] = [
         let agent = t.first_host();
         t.w.drain(agent.as_str());
         t.run();
-        t.set_states(&agent, TaskState::TaskKilled);
+        for task in t.w.tasks_on(&agent) {
+            t.w.update(&task, TaskState::TaskKilled);
+        }
         t.run();
-        t.w.agents.get_mut(&agent).unwrap().drained = false;
-        t.w.cancel_maintenance(agent.as_str());
+        t.w.activate(&agent);
     }),
     ("maintenance", |t| {
         let agent = t.first_host();
@@ -327,41 +329,31 @@ impl Trial {
         self.deploy(self.n);
     }
 
-    fn first_host(&self) -> AgentId {
+    fn first_host(&self) -> String {
         self.data.keys().next().unwrap().clone()
     }
 
     fn end_one(&mut self, state: TaskState) {
         let task = tasks_of(&self.w, "db").remove(0);
-        self.w.update(&task, state, "");
-    }
-
-    fn set_states(&mut self, agent: &AgentId, state: TaskState) {
-        let on_agent = self.w.tasks.iter().filter(|(_, it)| it.agent == *agent);
-        for task in Vec::from_iter(on_agent.map(|(id, _)| id.clone())) {
-            self.w.update(&task, state, "");
-        }
+        self.w.update(&task, state);
     }
 
     fn partition(&mut self, meanwhile: fn(&mut Self)) {
         let agent = self.first_host();
-        self.w.agents.get_mut(&agent).unwrap().drained = true;
-        self.set_states(&agent, TaskState::TaskUnreachable);
+        self.w.partition(&agent);
         meanwhile(self);
         self.w.pass(Duration::from_secs(1000));
         self.run();
-        self.w.agents.get_mut(&agent).unwrap().drained = false;
+        self.w.heal_offering_first(&agent);
         self.offer();
-        self.set_states(&agent, TaskState::TaskRunning);
     }
 
     fn offer(&mut self) {
         let all = self.w.agents.keys().cloned();
         let (with_data, others): (Vec<_>, Vec<_>) = all.partition(|it| self.data.contains_key(it));
-        for agent in others.into_iter().chain(with_data.into_iter().rev()) {
-            if self.w.wants_offers {
-                self.w.offer_of(&[agent]);
-            }
+        if self.w.wants_offers {
+            let order = others.into_iter().chain(with_data.into_iter().rev());
+            self.w.offer_in_order(&Vec::from_iter(order));
         }
         for (agent, n_writers) in hosts_of(&self.w, "db") {
             let n_first = self.data.get(&agent).copied().unwrap_or(0);
@@ -384,7 +376,7 @@ impl Trial {
         self.offer();
         let mut kills = self.w.kills().into_iter();
         if let Some(task) = kills.find(|it| self.w.tasks[it].state != TaskState::TaskUnreachable) {
-            self.w.update(&task, TaskState::TaskKilled, "");
+            self.w.update(&task, TaskState::TaskKilled);
         }
     }
 
@@ -470,16 +462,15 @@ fn data_on_a_shared_path_moves_between_the_agents_that_declare_it() {
     w.add_agent("a0", AGENT, &["allot.shared_paths:/srv/other"]);
     let task = tasks_of(&w, "db").remove(0);
     let first = w.tasks[&task].agent.clone();
-    w.agents.get_mut(&first).unwrap().drained = true;
-    w.update(&task, TaskState::TaskUnreachable, "");
+    w.partition(&first);
     w.pass(Duration::from_secs(3600));
     w.offer();
     assert_eq!(w.tasks.len(), 1);
     assert!(w.why(DB).to_string().contains("may still write"));
-    w.update(&task, TaskState::TaskGoneByOperator, "");
-    w.offer_of(&["a0".parse().unwrap()]);
+    w.remove_agent(&first);
+    w.offer_only("a0");
     assert!(w.tasks.is_empty());
-    w.settle();
+    w.run_for(1);
     assert_eq!(
         (w.running().len(), &w.why(DB)["dataHosts"]),
         (1, &json!([]))
@@ -490,9 +481,7 @@ fn data_on_a_shared_path_moves_between_the_agents_that_declare_it() {
 fn data_on_a_lost_host_is_awaited_until_it_is_abandoned() {
     let mut trial = compose(BIND, "");
     let (first, w) = (trial.first_host(), &mut trial.w);
-    let task = tasks_of(w, "db").remove(0);
-    w.update(&task, TaskState::TaskGoneByOperator, "");
-    w.agents.remove(&first);
+    w.remove_agent(&first);
     w.run_for(5);
     let why = w.why(DB);
     assert_eq!(
@@ -529,14 +518,13 @@ fn an_agent_that_refuses_the_path_does_not_get_the_data() {
         &mut w,
         &import(&format!("services: {{db: {{image: x, {BIND}}}}}")),
     );
-    w.offer_of(&["a1".parse().unwrap()]);
-    w.update(
+    w.offer_only("a1");
+    w.script(
         &w.staging()[0],
-        TaskState::TaskFailed,
-        "the path is not allowed",
+        ContainerEvent::LaunchFailed("the path is not allowed".to_owned()),
     );
     w.pass(Duration::from_secs(5));
-    w.offer_of(&["a2".parse().unwrap()]);
+    w.offer_only("a2");
     w.launches_run();
     assert_eq!(w.why(DB)["dataHosts"], json!(["host-a2"]));
 }
@@ -553,7 +541,7 @@ fn services_without_data_still_start_first_and_move() {
                 &mut w,
                 &import(&format!("services: {{web: {{image: {image}, {keys}}}}}")),
             );
-            w.offer_of(&[agent.parse().unwrap()]);
+            w.offer_only(agent);
             assert_eq!((w.staging().len(), w.kills().len()), (1, 0), "{keys}");
             w.settle();
         }
@@ -638,13 +626,16 @@ fn an_app_follows_its_named_volumes_once_all_have_moved() {
     let (from, w) = (trial.first_host(), &mut trial.w);
     w.ask("PUT", &format!("/v2/apps{DB}"), r#"{"instances": 1}"#);
     for (name, expected) in [("pg", vec![]), ("wal", vec!["a4"])] {
-        let request =
-            VolumeRequest::new(format!("named:{name}@{from}"), Some("a4".to_owned()), false);
-        w.core.change_volumes(&request).unwrap();
+        let request = VolumeRequest::new(
+            format!("named:{name}@{}", w.agents[&from]),
+            Some(w.agents["a4"].to_string()),
+            false,
+        );
+        w.core_mut().change_volumes(&request).unwrap();
         w.run_for(2);
         w.restart();
         let hosts = hosts_of(w, "db");
-        assert_eq!(Vec::from_iter(hosts.keys().map(AgentId::as_str)), expected);
+        assert_eq!(Vec::from_iter(hosts.keys().map(String::as_str)), expected);
         assert_eq!(
             w.why(DB).to_string().contains("only a part of its data"),
             expected.is_empty()

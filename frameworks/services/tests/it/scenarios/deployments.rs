@@ -87,7 +87,7 @@ fn a_changed_configuration_replaces_every_instance_without_a_gap() {
         "minimumHealthCapacity 1 kills none before"
     );
     let first = w.staging()[0].clone();
-    w.update(&first, TaskState::TaskRunning, "");
+    w.update(&first, TaskState::TaskRunning);
     assert_eq!(w.kills().len(), 1, "one old instance per new one");
     w.settle();
     assert_eq!(w.deployments(), 0);

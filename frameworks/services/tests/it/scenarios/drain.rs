@@ -1,16 +1,7 @@
 //! Graceful drains: replacements first, then the withdrawal.
 
-use allotment_types::AgentId;
-
 use crate::common::ServicesScenario;
 use crate::scenarios::{WEB, secs, serving};
-
-fn set_drained(w: &mut ServicesScenario, name: &str, is_drained: bool) {
-    w.agents
-        .get_mut(&name.parse::<AgentId>().unwrap())
-        .unwrap()
-        .drained = is_drained;
-}
 
 /// Advances by this many seconds, and checks that three instances get traffic in each.
 fn live_at_capacity(w: &mut ServicesScenario, seconds: u64) {
@@ -55,8 +46,8 @@ fn a_replacement_starts_first_even_if_the_minimum_is_lower() {
 fn a_drain_without_room_waits_says_why_and_can_be_cancelled() {
     let mut w = serving(WEB);
     let before = w.running();
-    set_drained(&mut w, "a2", true);
-    set_drained(&mut w, "a3", true);
+    w.deactivate("a2");
+    w.deactivate("a3");
     w.drain("a1");
     live_at_capacity(&mut w, 10);
     let why = w.why("/web")["lines"].to_string();
@@ -64,7 +55,7 @@ fn a_drain_without_room_waits_says_why_and_can_be_cancelled() {
         why.contains("the drain of host-a1 waits for 1 instance: replacements"),
         "{why}"
     );
-    w.cancel_maintenance("a1");
+    w.activate("a1");
     w.run_for(10);
     assert_eq!(
         (w.running(), w.wants_offers, w.readiness.len()),
@@ -82,7 +73,7 @@ fn a_cancelled_drain_drops_the_replacement_that_is_not_ready() {
     w.drain("a1");
     w.offer();
     w.launches_run();
-    w.cancel_maintenance("a1");
+    w.activate("a1");
     w.kills_end();
     assert_eq!(w.running(), before);
 }
@@ -95,7 +86,6 @@ fn a_drain_during_an_update_and_a_failover_keeps_the_capacity() {
     w.drain("a1");
     live_at_capacity(&mut w, 2);
     w.restart();
-    w.drain("a1");
     live_at_capacity(&mut w, 20);
     assert_eq!(
         (w.tasks_per_agent()["a1"], w.tasks.len(), w.deployments()),

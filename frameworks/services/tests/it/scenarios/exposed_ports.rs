@@ -1,7 +1,5 @@
 //! An instance whose port only its agent can reach is ready once that has seen it listen.
 
-use allotment_services::core::ServicesInput;
-use allotment_services::core::check::MarathonCheckResult;
 use allotment_types::TaskId;
 
 use crate::common::ServicesScenario;
@@ -11,10 +9,7 @@ const BACKEND: &str = r#"{"id":"/api","cmd":"old","cpus":0.1,"labels":{"ALLOT_EX
     "networks":[{"mode":"container/bridge"}],"container":{"type":"MESOS","portMappings":[]}}"#;
 
 fn listens(w: &mut ServicesScenario, task: &TaskId) {
-    w.step(ServicesInput::Checked {
-        task: task.clone(),
-        found: Some(MarathonCheckResult::Tcp { succeeded: true }),
-    });
+    w.report_health(task, true, "");
 }
 
 /// Starts an update, and returns the old task.

@@ -6,7 +6,7 @@ use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_services::core::health::HealthProbeOutcome;
 use serde_json::json;
 
-use crate::common::{AGENT, ServicesScenario};
+use crate::common::{AGENT, CallFault, ServicesScenario};
 use crate::scenarios::{secs, web};
 
 #[test]
@@ -16,7 +16,7 @@ fn a_task_that_dies_is_replaced_after_a_growing_delay() {
     w.settle();
     let instance = |task: &str| task.rsplit_once("._app.").unwrap().0.to_owned();
     let first = w.running()[0].clone();
-    w.update(&first, TaskState::TaskFailed, "exited with status 1");
+    w.update(&first, TaskState::TaskFailed);
     assert!(!w.wants_offers, "during the delay no offers are wanted");
     let queue = w.queue();
     assert_eq!(
@@ -38,11 +38,11 @@ fn a_task_that_dies_is_replaced_after_a_growing_delay() {
         "the instance keeps its id"
     );
     assert!(second.as_str().ends_with("._app.2"));
-    w.update(&second, TaskState::TaskFinished, "");
+    w.update(&second, TaskState::TaskFinished);
     assert_eq!(w.queue()[0]["delay"]["timeLeftSeconds"], 20);
     let failure = &w.get("/v2/apps/crash")["app"]["lastTaskFailure"];
     assert_eq!(failure["state"], "TASK_FAILED");
-    assert_eq!(failure["message"], "exited with status 1");
+    assert_eq!(failure["message"], "Command exited with status 1");
     assert_eq!(w.ask("DELETE", "/v2/queue/crash/delay", "").status, 204);
     assert!(w.wants_offers, "a reset delay wants offers at once");
     w.settle();
@@ -57,7 +57,7 @@ fn the_end_of_a_delay_asks_again_for_offers_that_were_declined_for_another_app()
     w.post(r#"{"id":"/crash","cmd":"exit 1","cpus":0.1,"backoffSeconds":10}"#);
     w.settle();
     let task = w.running()[0].clone();
-    w.update(&task, TaskState::TaskFailed, "");
+    w.update(&task, TaskState::TaskFailed);
     w.offer();
     assert!(w.wants_offers, "the huge app waits all the time");
     let before = w.revives;
@@ -75,7 +75,7 @@ fn scaling_does_not_reset_the_delay_and_a_new_configuration_does() {
     w.post(r#"{"id":"/crash","cmd":"exit 1","backoffSeconds":100}"#);
     w.settle();
     let task = w.running()[0].clone();
-    w.update(&task, TaskState::TaskFailed, "");
+    w.update(&task, TaskState::TaskFailed);
     w.ask("PUT", "/v2/apps/crash?force=true", r#"{"instances":2}"#);
     assert!(!w.wants_offers);
     w.ask("PUT", "/v2/apps/crash?force=true", r#"{"cmd":"exit 0"}"#);
@@ -156,16 +156,15 @@ fn an_unconfirmed_kill_is_repeated_until_the_task_is_over() {
 fn a_vanished_launch_is_reconciled_and_retried() {
     let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/v","cmd":"serve","cpus":0.1}"#);
+    w.set_fault(Some(CallFault::DropOperations));
     w.offer();
+    w.set_fault(Some(CallFault::DropReconciliation));
     let task = w.staging()[0].clone();
     w.pass(secs(30));
     assert!(w.reconciled.contains(&task));
-    w.update_because(
-        &task,
-        TaskState::TaskDropped,
-        "",
-        Some(Reason::InvalidOffers),
-    );
+    // No master can be made to report a withdrawn offer this late.
+    w.inject_end(&task, TaskState::TaskDropped, Some(Reason::InvalidOffers));
+    w.tasks.clear();
     assert!(w.wants_offers, "a withdrawn offer is no failure of the app");
     w.settle();
     assert_eq!(w.running().len(), 1);
@@ -175,7 +174,9 @@ fn a_vanished_launch_is_reconciled_and_retried() {
 fn a_launch_without_any_update_is_killed() {
     let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/v","cmd":"serve","cpus":0.1}"#);
+    w.cluster.partition_agent("host-a1");
     w.offer();
+    w.set_fault(Some(CallFault::DropReconciliation));
     w.pass(secs(299));
     assert!(w.kills().is_empty());
     w.pass(secs(31));
@@ -209,6 +210,8 @@ fn the_agents_command_check_results_gate_a_deployment() {
     assert_eq!(w.probes.len(), 1, "the command is not ours to run");
     w.probes_end(&HealthProbeOutcome::Connected);
     assert_eq!(w.deployments(), 1, "one of two checks is not enough");
+    // The agent reports no failure within the grace period.
+    w.pass(secs(6));
     w.report_health(&task, false, "exited with 1");
     assert_eq!(w.deployments(), 1);
     w.report_health(&task, true, "");
@@ -217,7 +220,13 @@ fn the_agents_command_check_results_gate_a_deployment() {
     let app = w.get("/v2/apps/h")["app"].clone();
     assert_eq!(app["tasksUnhealthy"], 1);
     let result = &app["tasks"][0]["healthCheckResults"][1];
-    assert_eq!(result["lastFailureCause"], "exited with 2");
+    assert_eq!(
+        result["lastFailureCause"],
+        format!(
+            "health check failed, 1 of {} times in a row: exited with 2",
+            u32::MAX
+        )
+    );
     assert_eq!(app["healthChecks"][1]["command"]["value"], "test -e ok");
     assert!(w.kills().is_empty());
 }
@@ -234,7 +243,7 @@ fn health_gates_a_deployment_and_unhealthy_instances_are_replaced() {
     w.pass(Duration::ZERO);
     assert_eq!(w.probes.len(), 1, "the first probe is immediate");
     assert_eq!(w.probes[0].path.as_deref(), Some("/ok"));
-    assert_eq!(w.probes[0].address, "10.0.0.1");
+    assert_eq!(w.probes[0].address, "host-a1");
     let app = w.get("/v2/apps/h")["app"].clone();
     assert_eq!(app["tasks"][0]["ports"][0], w.probes[0].port);
     assert_eq!(w.deployments(), 1, "running is not healthy yet");

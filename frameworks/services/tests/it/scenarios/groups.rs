@@ -104,7 +104,7 @@ fn a_dependent_app_keeps_its_old_version_until_its_turn() {
         .into_iter()
         .find(|id| id.as_str().starts_with("shop_web_front"))
         .unwrap();
-    w.update(&front, TaskState::TaskFailed, "bad luck");
+    w.update(&front, TaskState::TaskFailed);
     w.pass(secs(2));
     w.offer();
     let again = w

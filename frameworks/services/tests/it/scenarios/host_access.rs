@@ -26,7 +26,7 @@ fn an_app_starts_only_where_its_host_paths_are_allowed() {
     );
     w.add_agent("a5", AGENT, &[&format!("{STRICT},path=/srv")]);
     w.run_for(2);
-    assert_eq!(hosts_of(&w, "db"), [("a5".parse().unwrap(), 1)].into());
+    assert_eq!(hosts_of(&w, "db"), [("a5".to_owned(), 1)].into());
 }
 
 /// The group's storage in a cluster whose agents allow these paths.

@@ -1,7 +1,5 @@
 //! Agents with scheduled maintenance are vacated in time, and only when necessary.
 
-use allotment_framework_sdk::api::Event;
-
 use crate::common::{AGENT, ServicesScenario};
 use crate::scenarios::{secs, web};
 
@@ -29,10 +27,7 @@ fn an_agent_is_vacated_before_maintenance_without_losing_health() {
     w.run_for(2);
     assert_eq!((w.tasks_per_agent()["a1"], w.running().len()), (0, 6));
     w.pass(secs(900 + 3600));
-    w.agents
-        .get_mut(&"a1".parse().unwrap())
-        .unwrap()
-        .maintenance = None;
+    w.cancel_maintenance("a1");
     w.ask("PUT", "/v2/apps/web", r#"{"instances":7}"#);
     w.settle();
     assert_eq!(w.tasks_per_agent()["a1"], 1);
@@ -48,7 +43,7 @@ fn where_nothing_else_is_free_instances_stay_and_changes_go_on() {
     assert_eq!((w.running().len(), w.kills().len()), (2, 0));
     let why = w.why("/only")["lines"].to_string();
     assert!(
-        why.contains("maintenance window starting at 2023-"),
+        why.contains("maintenance window starting at 2027-"),
         "{why}"
     );
     w.ask("PUT", "/v2/apps/only", r#"{"instances":1}"#);
@@ -71,7 +66,8 @@ fn a_new_process_continues_vacating() {
     let leaving: Vec<_> = w.tasks.values().filter(|live| live.kill_wanted).collect();
     assert!(!leaving.is_empty() && leaving.iter().all(|live| live.agent.as_str() == "a1"));
     w.restart();
-    w.settle();
+    // The master repeats its inverse offer only in its next round.
+    w.kills_end();
     assert_eq!(
         (w.tasks_per_agent()["a1"], w.tasks_per_agent()["a2"]),
         (0, 3)
@@ -83,29 +79,23 @@ fn a_new_process_continues_vacating() {
     assert_eq!(launched.count(), 3, "no replacement was replaced");
     let away = w.store.keys().filter(|key| key.starts_with("away/"));
     assert_eq!(away.count(), 1);
-    w.run_for(40);
-    w.agents
-        .get_mut(&"a1".parse().unwrap())
-        .unwrap()
-        .maintenance = None;
+    let replacements = w.running();
+    w.pass(secs(40));
+    w.cancel_maintenance("a1");
     w.offer();
+    assert!(w.tasks.keys().eq(&replacements));
     assert!(!w.store.keys().any(|key| key.starts_with("away/")));
 }
 
 #[test]
 fn maintenance_cancelled_during_a_master_outage_is_forgotten() {
     let mut w = web();
-    w.agents.get_mut(&"a2".parse().unwrap()).unwrap().drained = true;
+    w.deactivate("a2");
     w.schedule_maintenance("a1", secs(60));
     w.settle();
-    w.event(Event::Disconnected {
-        reason: "the master restarts".to_owned(),
-    });
-    w.agents
-        .get_mut(&"a1".parse().unwrap())
-        .unwrap()
-        .maintenance = None;
-    w.subscribed();
+    w.disconnect();
+    w.cancel_maintenance("a1");
+    w.reconnect();
     w.run_for(40);
     assert_eq!(w.running().len(), 3);
     assert!(w.queue().as_array().unwrap().is_empty());

@@ -1,4 +1,4 @@
-//! Scenarios for apps, over the pure core and a simulated cluster, with one file per topic.
+//! Scenarios for apps, over the pure core and the test cluster, with one file per topic.
 
 mod attention;
 mod auto_rollback;

@@ -1,8 +1,8 @@
 //! Names, published ports and closed groups, as the master receives them.
 
-use allotment_framework_sdk::api::{Command, Task, TaskState};
+use allotment_framework_sdk::api::{Command, Task};
 use allotment_framework_sdk::security::{Caller, PrincipalKind};
-use allotment_services::core::{ServicesEffect, ServicesInput, ServicesRequest, request};
+use allotment_services::core::{ServicesRequest, request};
 use serde_json::{Value, json};
 
 use crate::common::{AGENT, ServicesScenario};
@@ -39,18 +39,8 @@ fn post_as(w: &mut ServicesScenario, rights: &str, app: &Value) -> (u16, String)
         request: Box::new(request),
         caller,
     };
-    let mut effects = w
-        .core
-        .step(w.now, ServicesInput::Request { id: 1, request })
-        .then
-        .into_iter();
-    let answer = effects.find_map(|effect| match effect {
-        ServicesEffect::Respond { answer, .. } => {
-            Some((answer.status, json!(answer.body).to_string()))
-        }
-        _ => None,
-    });
-    answer.unwrap()
+    let answer = w.request(request);
+    (answer.status, json!(answer.body).to_string())
 }
 
 #[test]
@@ -267,9 +257,8 @@ fn closing_a_group_replaces_the_containers_below_it() {
 #[test]
 fn a_deployment_shows_why_the_master_rejects_its_task() {
     let mut w = world();
-    w.post(&bridged("/web", &json!({"ALLOT_PUBLISH": "5050:80"})).to_string());
-    w.offer();
-    w.update(&w.staging()[0], TaskState::TaskError, "used by the masters");
+    w.post(&bridged("/web", &json!({"ALLOT_PUBLISH": "8082:80"})).to_string());
+    let reason = w.launches_are_rejected();
     let results = &w.get("/v2/deployments")[0]["currentActions"][0]["readinessCheckResults"];
-    assert_eq!(results[0]["lastResponse"]["body"], "used by the masters");
+    assert_eq!(results[0]["lastResponse"]["body"], reason);
 }

@@ -26,7 +26,7 @@ fn an_app_that_fits_no_agent_reports_the_nearest_shortfall() {
     w.settle();
     let why = w.why("/big");
     assert_eq!(why["verdict"], "fits-no-agent");
-    assert_eq!(why["nearest"]["agent"], "a1");
+    assert_eq!(why["nearest"]["agent"], w.agents["a1"].as_str());
     assert_eq!(
         why["nearest"]["lacks"],
         json!([{"resource":"cpus","asked":8.0,"held":2.0,"unit":""}])
@@ -37,7 +37,7 @@ fn an_app_that_fits_no_agent_reports_the_nearest_shortfall() {
         .iter()
         .map(|l| l.as_str().unwrap())
         .collect();
-    insta::assert_snapshot!(lines.join("\n").split("deployment ").next().unwrap(), @r"
+    insta::assert_snapshot!(lines.join("\n").replace(w.agents["a1"].as_str(), "a1").split("deployment ").next().unwrap(), @r"
     /big wants 1 instances: 0 ready, 1 waiting for an offer, 0 in progress
     each instance requests cpus:8; mem:1024; 1 port(s)
     it fits no agent, not even an empty one (checked all 2 agents); the closest match is host-a1 (a1), whose total resources fall short: cpus: requested 8, available 2
@@ -66,6 +66,8 @@ fn an_app_that_does_not_fit_now_is_distinguished_and_starts_later() {
     assert_eq!(why["nearest"]["lacks"][0]["resource"], "cpus");
     w.ask("DELETE", "/v2/apps/full", "");
     w.settle();
+    // The master keeps the room of an ended service for half a second.
+    w.run_for(1);
     assert_eq!(w.running().len(), 1);
     assert_eq!(w.why("/next")["verdict"], "running");
 }
@@ -143,13 +145,12 @@ fn group_by_spreads_over_racks_across_turns() {
 
 #[test]
 fn zones_are_those_that_offers_name() {
-    let mut w = ServicesScenario::new()
-        .agent("a1", AGENT)
-        .agent("a2", AGENT);
-    for (agent, domain) in w.agents.values_mut().zip(["eu/one", "eu/two"]) {
-        agent.domain = Some(domain);
+    let mut w = ServicesScenario::new();
+    for (agent, domain) in [("a1", "eu/one"), ("a2", "eu/two")] {
+        w.add_agent_with(agent, AGENT, |it| it.domain(domain));
     }
     w.post(r#"{"id":"/s","cmd":"serve","cpus":0.1,"instances":2,"constraints":[["@zone","IS","two"]]}"#);
+    w.offer_until_earmarked();
     w.settle();
     assert!(w.tasks.values().all(|live| live.agent.as_str() == "a2"));
     assert_eq!(w.running().len(), 2);
@@ -173,6 +174,7 @@ fn a_large_app_does_not_keep_a_small_one_waiting() {
             .iter()
             .any(|task| task.as_str().starts_with("small."))
     );
+    w.offer_until_earmarked();
     assert_eq!(w.staging().len(), 4);
 }
 

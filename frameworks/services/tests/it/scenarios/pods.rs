@@ -83,12 +83,12 @@ fn a_pod_is_deployed_when_all_its_containers_are_healthy() {
 fn an_instance_starts_again_only_when_its_last_container_has_ended() {
     let mut w = started(&pod());
     let (web, log) = (task(&w, "web"), task(&w, "log"));
-    w.update(&log, TaskState::TaskFailed, "disk full");
+    w.update(&log, TaskState::TaskFailed);
     w.restart();
     w.run_for(5);
     assert_eq!(w.tasks.len(), 1);
     assert_eq!(status(&mut w)["instances"][0]["status"], "TERMINAL");
-    w.update(&web, TaskState::TaskKilled, "");
+    w.update(&web, TaskState::TaskKilled);
     assert_eq!(w.queue()[0]["pod"]["id"], "/shop/pair");
     assert_eq!(
         w.get("/v2/why")["attention"][0]["lastFailedTaskId"],
@@ -98,14 +98,14 @@ fn an_instance_starts_again_only_when_its_last_container_has_ended() {
     assert!(task(&w, "web").as_str().ends_with(".web.2"));
     assert_eq!(
         status(&mut w)["terminationHistory"][0]["message"],
-        "disk full"
+        "Command exited with status 1"
     );
 }
 
 #[test]
 fn a_container_may_finish_while_the_others_go_on() {
     let mut w = started(&pod());
-    w.update(&task(&w, "web"), TaskState::TaskFinished, "");
+    w.update(&task(&w, "web"), TaskState::TaskFinished);
     let instance = status(&mut w)["instances"][0].take();
     assert_eq!(instance["status"], "STABLE");
     let killed = w.ask(
@@ -126,12 +126,11 @@ fn a_container_may_finish_while_the_others_go_on() {
 fn an_unreachable_instance_is_replaced_and_killed_when_it_returns() {
     let mut w = started(&pod());
     let old = w.running();
-    old.iter()
-        .for_each(|task| w.update(task, TaskState::TaskUnreachable, ""));
+    w.add_agent("a2", AGENT, &[]);
+    w.partition("a1");
     w.settle();
     assert_eq!(w.running().len(), 2);
-    old.iter()
-        .for_each(|task| w.update(task, TaskState::TaskRunning, ""));
+    w.heal("a1");
     assert_eq!(w.kills(), old);
     w.kills_end();
     assert!(

@@ -1,13 +1,10 @@
 //! Steps, global apps, paced updates, autoscaling and changed secrets.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use allotment_framework_sdk::Plan;
-use allotment_framework_sdk::api::{Offer, TaskState};
-use allotment_routes::wire::{DefinitionStatus, DefinitionTraffic};
+use allotment_framework_sdk::api::TaskState;
+use allotment_routes::wire::DefinitionTraffic;
 use allotment_services::core::ServicesInput;
-use allotment_types::Role;
 use serde_json::{Value, json};
 
 use crate::common::{AGENT, ServicesScenario};
@@ -45,29 +42,8 @@ fn end_one(w: &mut ServicesScenario, app: &str, state: TaskState) {
         .running()
         .into_iter()
         .find(|task| task.as_str().starts_with(app));
-    w.update(&task.unwrap(), state, "");
+    w.update(&task.unwrap(), state);
     w.run_for(1);
-}
-
-/// Tells the framework about all agents, as the master's plan does.
-fn send_plan(w: &mut ServicesScenario) {
-    let agents = w.agents.iter().map(|(id, agent)| {
-        let offer = Offer {
-            id: "plan".parse().unwrap(),
-            agent: id.clone(),
-            hostname: format!("host-{id}"),
-            agent_url: "http://10.0.0.1:5051".to_owned(),
-            role: Role::star(),
-            resources: agent.total.clone(),
-            attributes: Vec::new(),
-            domain: None,
-            unavailability: None,
-        };
-        (id.clone(), Arc::new(offer))
-    });
-    let mut plan = Plan::default();
-    (plan.is_supported, plan.agents) = (true, Arc::new(agents.collect()));
-    w.step(ServicesInput::Plan(plan));
 }
 
 fn shop(migration: &str) -> Value {
@@ -135,7 +111,7 @@ fn a_scheduled_step_neither_loses_nor_repeats_a_run_in_a_failover() {
         w.restart();
         w.run_for(2);
         if let Some(task) = w.running().pop() {
-            w.update(&task, TaskState::TaskFinished, "");
+            w.update(&task, TaskState::TaskFinished);
             n_runs += 1;
         }
     }
@@ -146,14 +122,12 @@ fn a_scheduled_step_neither_loses_nor_repeats_a_run_in_a_failover() {
 #[test]
 fn a_global_app_follows_the_agents_that_suit_it() {
     let mut w = cluster().agent("small", "cpus:0.05; mem:16; ports:[31000-31099]");
-    send_plan(&mut w);
     let mut global = app("/shipper", 1, &json!({"ALLOT_GLOBAL": "true"}));
     global["constraints"] = json!([["hostname", "UNLIKE", "host-a4"]]);
     put(&mut w, "/v2/apps/shipper", &global);
     w.add_agent("a3", AGENT, &[]);
     w.add_agent("a4", AGENT, &[]);
     w.restart();
-    send_plan(&mut w);
     w.run_for(2);
     let expected = BTreeMap::from([("a1", 1), ("a2", 1), ("a3", 1), ("a4", 0), ("small", 0)]);
     assert_eq!(w.tasks_per_agent(), expected);
@@ -169,7 +143,6 @@ fn a_global_app_follows_the_agents_that_suit_it() {
 #[test]
 fn waiting_apps_leave_a_new_agent_to_a_global_app_of_another_role() {
     let mut w = ServicesScenario::new().agent("a1", "cpus:4; mem:1000; ports:[31000-31099]");
-    send_plan(&mut w);
     let mut global = app("/alpha/shipper", 1, &json!({"ALLOT_GLOBAL": "true"}));
     global["role"] = json!("alpha");
     put(&mut w, "/v2/apps/alpha/shipper", &global);
@@ -177,7 +150,6 @@ fn waiting_apps_leave_a_new_agent_to_a_global_app_of_another_role() {
     filler["mem"] = json!(500);
     put(&mut w, "/v2/apps/filler", &filler);
     w.add_agent("a2", "cpus:4; mem:1000; ports:[31000-31099]", &[]);
-    send_plan(&mut w);
     w.run_for(5);
     let why = w.why("/alpha/shipper").to_string();
     assert!(!why.contains("no instance yet"), "{why}");
@@ -195,7 +167,7 @@ fn a_paused_update_stays_paused_in_a_failover_until_it_is_promoted() {
     let old = w.running();
     put(&mut w, "/v2/apps/web", &json!({"cmd": "new"}));
     let new = w.running().into_iter().find(|task| !old.contains(task));
-    w.update(&new.unwrap(), TaskState::TaskFailed, "");
+    w.update(&new.unwrap(), TaskState::TaskFailed);
     w.restart();
     w.run_for(120);
     let n_old = |w: &ServicesScenario| old.iter().filter(|task| w.tasks.contains_key(task)).count();
@@ -210,17 +182,13 @@ fn a_paused_update_stays_paused_in_a_failover_until_it_is_promoted() {
 
 /// Sends this many requests per second, and returns the number of instances after each second.
 fn load(w: &mut ServicesScenario, requests: u64, seconds: usize) -> Vec<usize> {
-    let traffic = vec![DefinitionTraffic {
+    let traffic = DefinitionTraffic {
         key: "/web".into(),
         requests,
         ..DefinitionTraffic::default()
-    }];
-    let report = DefinitionStatus {
-        traffic,
-        ..DefinitionStatus::default()
     };
     let second = |_| {
-        w.report_routes(&report);
+        w.report_traffic(traffic.clone());
         w.run_for(1);
         w.running().len()
     };

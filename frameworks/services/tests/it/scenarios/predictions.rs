@@ -79,9 +79,10 @@ fn a_router_without_a_port_leads_to_that_of_the_image() {
             &json!({ "traefik.http.routers.a.rule": "Host(`a`)", "ALLOT_INGRESS_TIMEOUT": "5m" }),
         );
         w.post(&app.to_string());
-        w.core
-            .on_image_ports(&AppId::parse("/a").unwrap(), w.tags[0].1, exposed);
-        w.tag_is(Some("sha256:1"));
+        let version = w.tags[0].1;
+        w.core_mut()
+            .on_image_ports(&AppId::parse("/a").unwrap(), version, exposed);
+        w.tag_is(Some(&format!("sha256:{}", "1".repeat(64))));
         w.run_for(15);
         w.restart();
         // The same definition changes nothing, although it lacks the label with the port.
@@ -108,18 +109,23 @@ fn a_router_without_a_port_leads_to_that_of_the_image() {
     }
 }
 
-/// Ends the next task of `/a`, and returns the deployment's status.
-fn end_next(w: &mut ServicesScenario, state: TaskState) -> Value {
+/// Ends the next task of `/a`, and returns the deployment's status and the cause.
+fn end_next(w: &mut ServicesScenario, state: TaskState) -> (Value, String) {
     w.pass(secs(10));
-    w.offer();
-    w.launches_run();
-    let task = w
-        .running()
-        .into_iter()
-        .find(|it| it.as_str().starts_with("a."))
-        .unwrap();
-    w.update(&task, state, "no such file");
-    w.get("/v2/deployments")[0]["allotStatus"].take()
+    let cause = if state == TaskState::TaskError {
+        format!("failed: {}", w.launches_are_rejected())
+    } else {
+        w.offer();
+        w.launches_run();
+        let task = w
+            .running()
+            .into_iter()
+            .find(|it| it.as_str().starts_with("a."))
+            .unwrap();
+        w.update(&task, state);
+        "exited with code 1".to_owned()
+    };
+    (w.get("/v2/deployments")[0]["allotStatus"].take(), cause)
 }
 
 #[test]
@@ -138,9 +144,9 @@ fn a_deployment_lists_each_exit_and_fails_when_it_cannot_succeed() {
         let mut w = cluster(&[]);
         put(&mut w, &apps);
         for n in 1..=5 {
-            let status = end_next(&mut w, state);
+            let (status, cause) = end_next(&mut w, state);
             assert_eq!(status["exits"].as_array().unwrap().len(), n);
-            assert_eq!(status["exits"][n - 1]["cause"], "failed: no such file");
+            assert_eq!(status["exits"][n - 1]["cause"], cause);
             assert_eq!(
                 status["failed"].is_string(),
                 n_to_fail.is_some_and(|it| n >= it),

@@ -65,7 +65,7 @@ fn gpus_are_taken_from_agents_that_have_them() {
         .agent("a1", AGENT)
         .agent("a2", &format!("{AGENT}; gpus:2"));
     w.post(r#"{"id":"/learn","cmd":"learn","cpus":0.1,"gpus":1,"instances":3}"#);
-    w.offer();
+    w.offer_until_earmarked();
     let on: Vec<&str> = w.tasks.values().map(|live| live.agent.as_str()).collect();
     assert_eq!(on, ["a2", "a2"]);
     assert!(w.why("/learn")["lines"].to_string().contains("gpus"));
@@ -95,14 +95,15 @@ fn task_deployment_and_health_events_are_published() {
         3
     );
     let task = w.running()[0].clone();
-    w.update(&task, TaskState::TaskRunning, "");
+    w.pass(secs(600));
+    assert!(w.reconciled.contains(&task));
     assert!(w.events.is_empty(), "what is repeated is no news");
-    w.update(&task, TaskState::TaskFailed, "out of luck");
+    w.update(&task, TaskState::TaskFailed);
     let told = &w.events[0];
     assert_eq!(told.body["taskStatus"], "TASK_FAILED");
     assert_eq!(
         (&told.body["appId"], &told.body["message"]),
-        (&json!("/web"), &json!("out of luck"))
+        (&json!("/web"), &json!("Command exited with status 1"))
     );
     assert_eq!(w.events[1].body["condition"], "Failed");
     w.settle();

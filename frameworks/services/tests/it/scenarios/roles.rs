@@ -18,6 +18,7 @@ fn apps_take_what_is_reserved_as_far_as_they_accept_it() {
     w.post(
         r#"{"id":"b","cmd":"serve","ports":[],"acceptedResourceRoles":["public"],"instances":3}"#,
     );
+    w.offer_until_earmarked();
     w.settle();
     let plain = w
         .tasks
@@ -56,7 +57,7 @@ fn a_group_enforces_its_role_on_new_apps() {
     w.kills_end();
     w.restart();
     w.offer();
-    assert!(w.agents.values().all(|agent| agent.free == agent.total));
+    assert!(w.is_all_returned());
 }
 
 #[test]
@@ -65,10 +66,11 @@ fn a_role_that_the_master_rejects_is_dropped_and_reported() {
     w.post(r#"{"id":"/eng/a","cmd":"serve","role":"eng"}"#);
     w.pass(std::time::Duration::from_secs(2));
     w.post(r#"{"id":"/ops/a","cmd":"serve","role":"ops"}"#);
-    w.event(Event::Rejected {
+    // The test cluster has no permissions, so its master accepts every role.
+    w.step(ServicesInput::Event(Event::Rejected {
         call: "UPDATE_FRAMEWORK".to_owned(),
         message: "program services lacks the permission run:ops; ask".to_owned(),
-    });
+    }));
     w.settle();
     assert_eq!(w.why("/eng/a")["verdict"], "running");
     assert!(w.why("/ops/a")["headline"].to_string().contains("run:ops"));
@@ -76,10 +78,8 @@ fn a_role_that_the_master_rejects_is_dropped_and_reported() {
 
 #[test]
 fn only_apps_with_a_region_constraint_leave_the_masters_region() {
-    let mut w = ServicesScenario::new().agent("far", AGENT);
-    w.agents
-        .values_mut()
-        .for_each(|agent| agent.domain = Some("us/b"));
+    let mut w = ServicesScenario::new();
+    w.add_agent_with("far", AGENT, |it| it.domain("us/b"));
     w.step(ServicesInput::Region(Some("eu".to_owned())));
     w.post(r#"{"id":"home","cmd":"serve"}"#);
     w.post(r#"{"id":"away","cmd":"serve","constraints":[["@region","IS","us"]]}"#);

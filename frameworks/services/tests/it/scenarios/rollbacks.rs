@@ -16,11 +16,7 @@ fn half_updated() -> (ServicesScenario, String, Vec<TaskId>) {
     let update = w.ask("PUT", "/v2/apps/web", r#"{"cmd":"serve 2"}"#);
     w.offer();
     let first = w.staging()[0].clone();
-    w.update(
-        &first,
-        allotment_framework_sdk::api::TaskState::TaskRunning,
-        "",
-    );
+    w.update(&first, allotment_framework_sdk::api::TaskState::TaskRunning);
     w.kills_end();
     let untouched: Vec<TaskId> = old
         .into_iter()
@@ -84,11 +80,7 @@ fn a_cancelled_restart_is_not_resumed() {
         .unwrap();
     w.offer();
     let first = w.staging()[0].clone();
-    w.update(
-        &first,
-        allotment_framework_sdk::api::TaskState::TaskRunning,
-        "",
-    );
+    w.update(&first, allotment_framework_sdk::api::TaskState::TaskRunning);
     w.kills_end();
     w.ask("DELETE", &format!("/v2/deployments/{id}"), "");
     w.settle();

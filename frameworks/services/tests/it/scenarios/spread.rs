@@ -34,11 +34,11 @@ fn a_value_that_cannot_be_used_does_not_hold_up_the_others() {
         json!(["rack", "GROUP_BY", "3"]),
     ] {
         let drained = |w: &mut ServicesScenario| {
-            w.agents.get_mut(&"a3".parse().unwrap()).unwrap().drained = true;
+            w.deactivate("a3");
         };
         let full = |w: &mut ServicesScenario| {
-            let agent = w.agents.get_mut(&"a3".parse().unwrap()).unwrap();
-            agent.free = "cpus:0.05; mem:4096; ports:[31000-31099]".parse().unwrap();
+            let most: allotment_types::Resources = "cpus:3.95".parse().unwrap();
+            w.reserve("a3", &most.reserved(&"other".parse().unwrap(), None));
         };
         let cases: [(&str, &DisableRack, serde_json::Value); 3] = [
             ("drained", &drained, json!([by])),
@@ -63,11 +63,9 @@ fn a_value_whose_agent_went_away_is_replaced_by_the_others() {
     w.post(&spread(6, &json!([["rack", "GROUP_BY", "3"]])));
     w.run_for(5);
     assert_eq!(per_agent(&w), [2, 2, 2]);
-    let gone: allotment_types::AgentId = "a3".parse().unwrap();
-    w.agents.get_mut(&gone).unwrap().drained = true;
-    let lost = w.running().into_iter().filter(|t| w.tasks[t].agent == gone);
-    for task in lost.collect::<Vec<_>>() {
-        w.update(&task, allotment_framework_sdk::api::TaskState::TaskGone, "");
+    w.deactivate("a3");
+    for task in w.tasks_on("a3") {
+        w.update(&task, allotment_framework_sdk::api::TaskState::TaskGone);
     }
     w.run_for(10);
     assert_eq!(per_agent(&w), [3, 3, 0]);

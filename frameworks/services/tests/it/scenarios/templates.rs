@@ -27,9 +27,12 @@ services:
       ID: "{{.Task.ID}}"
 "#,
     );
-    w.offer_of(&["a2".parse().unwrap()]);
+    w.offer_only("a2");
     let task = &w.tasks.values().next().unwrap().task;
-    assert_eq!(task.env["ALL"], "shop-zk c a2 host-a2 linux {{.Other}}");
+    assert_eq!(
+        task.env["ALL"],
+        format!("shop-zk c {} host-a2 linux {{{{.Other}}}}", w.agents["a2"])
+    );
     assert_eq!(
         (task.env["ID"].len(), &task.env["NAME"]),
         (25, &format!("shop_zk.1.{}", task.env["ID"]))
@@ -109,7 +112,7 @@ fn slots_count_from_one_and_stay_with_their_data() {
                     .running()
                     .iter()
                     .take(2)
-                    .for_each(|it| w.update(it, TaskState::TaskGone, "")),
+                    .for_each(|it| w.update(it, TaskState::TaskGone)),
                 _ => {}
             }
             w.run_for(if has_data { 3 } else { 30 });
@@ -133,7 +136,9 @@ fn slots_count_from_one_and_stay_with_their_data() {
 #[test]
 fn each_slot_of_a_job_runs_once() {
     let mut w = cluster(&[]);
-    w.agents.retain(|id, _| id.as_str() == "a1");
+    for agent in ["a2", "a3", "a4"] {
+        w.remove_agent(agent);
+    }
     deploy(
         &mut w,
         "services: {job: {image: x, cpus: 4, environment: {SLOT: '{{.Task.Slot}}'}, deploy: {mode: replicated-job, replicas: 3}}}",
@@ -141,7 +146,7 @@ fn each_slot_of_a_job_runs_once() {
     for slot in 1..=3 {
         w.settle();
         assert_eq!(Vec::from_iter(slots(&w).into_iter().map(|it| it.0)), [slot]);
-        w.update(&w.running()[0], TaskState::TaskFinished, "");
+        w.update(&w.running()[0], TaskState::TaskFinished);
         w.restart();
     }
 }

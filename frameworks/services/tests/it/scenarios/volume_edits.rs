@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::api::{Command, TaskState};
 use allotment_services::compose::{ComposeError, GroupStorage};
-use allotment_types::{AgentId, Random, TaskId};
+use allotment_types::{Random, TaskId};
 use serde_json::json;
 
 use super::data::{apps_of, cluster, convert, deploy, hosts_of, put, storage, tasks_of};
@@ -22,18 +22,18 @@ const KEYS: [&str; 2] = ["pg", "wal_files"];
 #[derive(Default)]
 struct Disks {
     /// The number of the directory that a persistent volume's id, or a name, leads to.
-    directories: BTreeMap<(AgentId, String), usize>,
+    directories: BTreeMap<(String, String), usize>,
     /// The directory that the first writer got at each path.
     ledger: BTreeMap<String, usize>,
     seen: BTreeSet<TaskId>,
 }
 
 impl Disks {
-    fn directory(&mut self, agent: &AgentId, name: &str) -> usize {
+    fn directory(&mut self, agent: &str, name: &str) -> usize {
         let next = self.directories.len();
         *self
             .directories
-            .entry((agent.clone(), name.to_owned()))
+            .entry((agent.to_owned(), name.to_owned()))
             .or_insert(next)
     }
 
@@ -105,13 +105,11 @@ fn turn(w: &mut ServicesScenario, random: &mut Random, mut check: impl FnMut(&Se
     w.pass(Duration::from_secs(3));
     let mut agents = Vec::from_iter(w.agents.keys().cloned());
     agents.sort_by_cached_key(|_| random.below(100));
-    for agent in agents {
-        w.offer_of(&[agent]);
-        check(w);
-    }
+    w.offer_in_order(&agents);
+    check(w);
     w.launches_run();
     if let Some(task) = w.kills().first().filter(|_| random.below(3) > 0) {
-        w.update(task, TaskState::TaskKilled, "");
+        w.update(task, TaskState::TaskKilled);
     }
 }
 
@@ -200,12 +198,16 @@ fn a_dropped_volume_stays_claimed_until_its_app_is_deleted() {
     );
     w.run_for(3);
     w.restart();
-    let n_volumes =
-        |w: &ServicesScenario| w.agents.values().flat_map(|it| it.free.volumes()).count();
-    assert_eq!((w.core.volume_claims().claims.len(), n_volumes(&w)), (2, 2));
+    assert_eq!(
+        (w.core().volume_claims().claims.len(), w.n_volumes()),
+        (2, 2)
+    );
     w.ask("DELETE", "/v2/apps/shop/db", "");
     w.run_for(3);
-    assert_eq!((w.core.volume_claims().claims.len(), n_volumes(&w)), (0, 0));
+    assert_eq!(
+        (w.core().volume_claims().claims.len(), w.n_volumes()),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -226,7 +228,7 @@ fn a_marathon_app_gets_its_first_and_second_volume_by_partial_updates() {
         .values()
         .map(|it| it.task.resources.volumes().count());
     assert_eq!(
-        (Vec::from_iter(held), w.core.volume_claims().claims.len()),
+        (Vec::from_iter(held), w.core().volume_claims().claims.len()),
         (vec![2, 2], 4)
     );
 }
@@ -284,7 +286,9 @@ fn put_instances(w: &mut ServicesScenario, n: u32) {
 #[test]
 fn invalid_adoptions_are_rejected() {
     let mut w = cluster(&[]);
-    w.agents.retain(|id, _| id.as_str() == "a1");
+    for agent in ["a2", "a3", "a4"] {
+        w.remove_agent(agent);
+    }
     deploy(&mut w, &file(&service("db", &["pg"], "", 0)));
     w.settle();
     put_instances(&mut w, 2);

@@ -1,6 +1,6 @@
 //! Instances get traffic once they are ready, and lose it before they are killed.
 
-use allotment_framework_sdk::api::{Event, TaskState};
+use allotment_framework_sdk::api::TaskState;
 use allotment_services::core::ServicesInput;
 use allotment_services::core::health::HealthProbeOutcome;
 
@@ -65,7 +65,7 @@ fn every_kind_of_stop_withdraws_first_and_kills_after_the_delay() {
         w.pass(secs(1));
         assert!(w.kills().len() == n && w.kills().iter().all(|task| withdrawn.contains(task)));
         w.settle();
-        assert_eq!((w.deployments(), w.core.stats().killed), (0, n as u64));
+        assert_eq!((w.deployments(), w.core().stats().killed), (0, n as u64));
     }
 }
 
@@ -125,12 +125,10 @@ fn a_withdrawal_survives_a_failover_and_waits_for_a_master() {
     w.restart();
     assert_eq!(w.readiness, [(withdrawn[0].clone(), false)]);
     assert_eq!(w.shown("/web", "TASK_KILLING"), withdrawn);
-    w.event(Event::Disconnected {
-        reason: "gone".to_owned(),
-    });
+    w.disconnect();
     w.pass(secs(60));
     w.step(ServicesInput::Tick);
-    w.subscribed();
+    w.reconnect();
     assert_eq!(w.kills(), []);
     w.pass(secs(5));
     assert_eq!(w.kills(), withdrawn);
@@ -157,8 +155,8 @@ fn a_withdrawn_instance_that_exits_is_no_failure() {
     let mut w = serving(WEB);
     w.ask("PUT", "/v2/apps/web", r#"{"instances":2}"#);
     let task = w.shown("/web", "TASK_KILLING").remove(0);
-    w.update(&task, TaskState::TaskFailed, "");
-    assert_eq!((w.deployments(), w.core.stats().ended), (0, 0));
+    w.update(&task, TaskState::TaskFailed);
+    assert_eq!((w.deployments(), w.core().stats().ended), (0, 0));
 }
 
 #[test]
