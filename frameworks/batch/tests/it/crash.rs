@@ -1,215 +1,177 @@
 //! Crash tests for the queue and its database: wherever a crash happens, every job is recorded
 //! complete exactly once, in the history and in the event log.
 //!
-//! Successive processes run against the same directory and the same simulated agent. Each one
-//! crashes at a random point: before the write, after the write but before the effects, between the
+//! Successive processes run against the same directory and the same test cluster. Each one crashes
+//! at a random point: before the write, after the write but before the effects, between the
 //! effects, or with a torn end of the event log.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
 
-use crate::common::{cluster, exited, framework, lost, offer, settings, spec, update};
-use allotment_batch::core::{QueueCore, QueueEffect, QueueEffects, QueueInput, QueueRecord};
+use allotment_batch::core::{
+    QueueCore, QueueEffect, QueueInput, QueueRecord, QueueSettings, StoredQueue,
+};
 use allotment_batch::store::QueueStore;
-use allotment_framework_sdk::api::{Reason, TaskState};
-use allotment_framework_sdk::{Call, Update};
+use allotment_framework_sdk::store::limits::{Cause, LimitError};
+use allotment_framework_sdk::{Call, Config, Extras};
 use allotment_proto::allot::JobSpec;
-use allotment_types::{Random, TaskId, Timestamp};
-use bytes::Bytes;
+use allotment_test_cluster::{
+    Behavior, ContainerEvent, TestAgentSpec, TestCluster, TestEdge, TestEdgeContext, TestStorage,
+};
+use allotment_types::{Random, Timestamp};
 
-/// The simulated agent and master, which outlive the queue's process.
-#[derive(Default)]
-struct SimulatedAgentAndMaster {
-    live: BTreeSet<TaskId>,
-    /// Updates that wait for their acknowledgement, in order.
-    unacknowledged: Vec<Update>,
-    sent: u64,
-    offers: u32,
-    started: BTreeMap<TaskId, u32>,
+use crate::common::{cluster, exited, framework, offer, settings, spec};
+
+const TURN: Duration = Duration::from_secs(1);
+
+/// The queue's real database and event log, in a process that crashes.
+struct QueueProcess {
+    data_dir: PathBuf,
+    log: PathBuf,
+    /// `None` from a crash until the next start.
+    store: Option<QueueStore>,
+    recovered: StoredQueue,
+    /// As in the runtime, the steps of one turn share a write, which precedes their effects.
+    unwritten: Vec<QueueRecord>,
+    random: Random,
+    lives: u32,
 }
 
-impl SimulatedAgentAndMaster {
-    fn send_update(&mut self, mut update: Update) {
-        self.sent += 1;
-        update.uuid = Some(Bytes::copy_from_slice(&u128::from(self.sent).to_be_bytes()));
-        self.unacknowledged.push(update);
+impl QueueProcess {
+    /// Crashes in one of `n` calls. Returns whether it did.
+    fn may_crash(&mut self, n: u64) -> bool {
+        self.lives <= 30 && self.random.below(n) == 0 && self.store.take().is_some()
     }
 
-    /// Receives a call and returns the updates that the master would send on its own.
-    fn on_call(&mut self, call: Call) -> Vec<Update> {
-        match call {
-            Call::Accept { tasks, .. } => {
-                for task in tasks {
-                    *self.started.entry(task.id.clone()).or_default() += 1;
-                    self.live.insert(task.id.clone());
-                    self.send_update(update(&task.id, TaskState::TaskRunning));
-                }
-            }
-            Call::Kill { task, .. } => {
-                if self.live.remove(&task) {
-                    self.send_update(update(&task, TaskState::TaskKilled));
-                }
-            }
-            Call::Acknowledge { uuid, .. } => {
-                self.unacknowledged
-                    .retain(|update| update.uuid.as_ref() != Some(&uuid));
-            }
-            Call::Reconcile(asked) => {
-                let known = |task: &TaskId| {
-                    self.live.contains(task) || self.unacknowledged.iter().any(|u| u.task == *task)
-                };
-                let unknown = asked.into_iter().filter(|(task, _)| !known(task));
-                return unknown
-                    .map(|(task, _)| lost(&task, Reason::Reconciliation))
-                    .collect();
-            }
-            Call::Decline { .. }
-            | Call::Revive
-            | Call::Suppress
-            | Call::Pending { .. }
-            | Call::Teardown => {}
-            unheard @ (Call::Operate { .. }
-            | Call::Demand { .. }
-            | Call::Update { .. }
-            | Call::Message { .. }
-            | Call::ShutdownExecutor { .. }
-            | Call::AcceptInverse { .. }
-            | Call::DeclineInverse { .. }) => panic!("batch never says {unheard:?}"),
+    fn write(&mut self) {
+        let records = std::mem::take(&mut self.unwritten);
+        if records.is_empty() || self.may_crash(40) {
+            return;
         }
-        Vec::new()
-    }
-}
-
-/// The fault that is injected into one turn.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum InjectedCrash {
-    NoCrash,
-    LostWrite,
-    LostEffects,
-    HalfTheEffects,
-    TornLog,
-}
-
-struct QueueProcess<'a> {
-    core: QueueCore,
-    store: QueueStore,
-    world: &'a mut SimulatedAgentAndMaster,
-    random: &'a mut Random,
-    now: Timestamp,
-    log: &'a Path,
-    may_crash: bool,
-}
-
-impl QueueProcess<'_> {
-    fn turn(&mut self, inputs: Vec<QueueInput>) -> Result<Vec<QueueInput>, ()> {
-        let mut effects = QueueEffects::none();
-        for input in inputs {
-            self.now = self.now + std::time::Duration::from_millis(10);
-            effects.append(self.core.step(self.now, input));
-        }
-        let fate = match self.random.below(40) {
-            0 if self.may_crash => InjectedCrash::LostWrite,
-            1 if self.may_crash => InjectedCrash::LostEffects,
-            2 if self.may_crash => InjectedCrash::HalfTheEffects,
-            3 if self.may_crash => InjectedCrash::TornLog,
-            _ => InjectedCrash::NoCrash,
+        let Some(store) = &mut self.store else {
+            return;
         };
-        if fate == InjectedCrash::LostWrite {
-            return Err(());
-        }
-        let before = std::fs::metadata(self.log).map_or(0, |m| m.len());
-        self.store.commit(effects.persist).unwrap();
-        if fate == InjectedCrash::TornLog {
+        let log_len = || std::fs::metadata(&self.log).map_or(0, |it| it.len());
+        let before = log_len();
+        store.commit(records).unwrap();
+        let n_appended = log_len() - before;
+        if n_appended > 0 && self.may_crash(30) {
             // Power was lost during the write, so any part of the text may be in the file.
-            let after = std::fs::metadata(self.log).map_or(0, |m| m.len());
-            if after > before {
-                let keep = before + self.random.below(after - before + 1);
-                let file = std::fs::OpenOptions::new().write(true).open(self.log);
-                file.unwrap().set_len(keep).unwrap();
-            }
-            return Err(());
+            let keep = before + self.random.below(n_appended + 1);
+            let file = std::fs::OpenOptions::new().write(true).open(&self.log);
+            file.unwrap().set_len(keep).unwrap();
         }
-        if fate == InjectedCrash::LostEffects {
-            return Err(());
-        }
-        let mut next = Vec::new();
-        let half = effects.then.len() / 2;
-        for (n, effect) in effects.then.into_iter().enumerate() {
-            if fate == InjectedCrash::HalfTheEffects && n >= half {
-                return Err(());
-            }
-            match effect {
-                QueueEffect::Call(call) | QueueEffect::CallWith(call, _) => {
-                    next.extend(self.world.on_call(call).into_iter().map(QueueInput::Update));
-                }
-                QueueEffect::Transfer(transfer) => next.push(QueueInput::Transferred {
-                    task: transfer.task,
-                    outcome: Ok(()),
-                }),
-                QueueEffect::Reply(..)
-                | QueueEffect::Ended(_)
-                | QueueEffect::Dropped(..)
-                | QueueEffect::RunEnded(_)
-                | QueueEffect::Discard(_) => {}
-            }
-        }
-        Ok(next)
+        // A crash here loses all effects of the write.
+        self.may_crash(40);
+    }
+}
+
+/// The process as both the storage and the edge of the queue.
+#[derive(Clone)]
+struct SharedProcess(Rc<RefCell<QueueProcess>>);
+
+impl TestStorage<QueueCore> for SharedProcess {
+    fn load(&self) -> StoredQueue {
+        self.0.borrow().recovered.clone()
     }
 
-    /// Runs until all jobs have ended, or until the crash.
-    fn run(&mut self, submit: bool) -> Result<(), ()> {
-        let mut inputs = vec![QueueInput::Subscribed(framework())];
-        if submit {
+    fn commit(&mut self, groups: Vec<Vec<QueueRecord>>, _: Cause) -> Result<(), LimitError> {
+        self.0
+            .borrow_mut()
+            .unwritten
+            .extend(groups.into_iter().flatten());
+        Ok(())
+    }
+}
+
+impl TestEdge for SharedProcess {
+    type Framework = QueueCore;
+
+    fn start(&mut self, context: &mut TestEdgeContext<'_, QueueCore>) -> QueueSettings {
+        let process = &mut *self.0.borrow_mut();
+        let (store, recovered) = QueueStore::open(&process.data_dir, 1000).unwrap();
+        if recovered.next_cluster < 2 {
             let template = JobSpec {
-                log: Some(self.log.to_string_lossy().into_owned()),
+                log: Some(process.log.to_string_lossy().into_owned()),
                 output: Some("/nowhere/o".to_owned()),
                 max_retries: Some(3),
                 ..spec()
             };
             let request = cluster(template, 25);
-            inputs.push(QueueInput::Submit { ticket: 0, request });
+            context.notify(QueueInput::Submit { ticket: 0, request });
         }
-        let mut quiet = 0;
-        loop {
-            inputs = self.turn(inputs)?;
-            if self.core.is_empty() && inputs.is_empty() {
-                quiet += 1;
-                if quiet > 3 {
-                    return Ok(());
-                }
-            }
-            // Tasks end, some with failures, and occasionally the agent loses one.
-            let live: Vec<TaskId> = self.world.live.iter().cloned().collect();
-            for task in live {
-                match self.random.below(12) {
-                    0..4 => {
-                        self.world.live.remove(&task);
-                        self.world.send_update(exited(&task, 0));
-                    }
-                    4 => {
-                        self.world.live.remove(&task);
-                        self.world.send_update(exited(&task, 1));
-                    }
-                    5 => {
-                        self.world.live.remove(&task);
-                        self.world.unacknowledged.retain(|u| u.task != task);
-                        inputs.push(QueueInput::Update(lost(&task, Reason::AgentRemoved)));
-                    }
-                    _ => {}
-                }
-            }
-            // The first unacknowledged update of each task is retried.
-            let mut seen = BTreeSet::new();
-            for update in &self.world.unacknowledged {
-                if seen.insert(update.task.clone()) && self.random.below(2) == 0 {
-                    inputs.push(QueueInput::Update(update.clone()));
-                }
-            }
-            self.world.offers += 1;
-            let offer = offer(self.world.offers, "A1", "cpus:5; mem:2048");
-            inputs.push(QueueInput::Offers(vec![offer]));
+        (process.store, process.recovered) = (Some(store), recovered);
+        process.lives += 1;
+        settings()
+    }
+
+    fn perform(&mut self, effect: QueueEffect, context: &mut TestEdgeContext<'_, QueueCore>) {
+        let process = &mut *self.0.borrow_mut();
+        process.write();
+        if process.store.is_none() || process.may_crash(200) {
+            return;
+        }
+        match effect {
+            QueueEffect::Call(call) => context.call(call),
+            QueueEffect::CallWith(call, extras) => context.call_with(call, extras),
+            QueueEffect::Transfer(transfer) => context.notify(QueueInput::Transferred {
+                task: transfer.task,
+                outcome: Ok(()),
+            }),
+            _ => {}
         }
     }
+}
+
+/// Runs until all jobs have ended, and restarts the queue after each crash.
+fn run_jobs(seed: u64, process: &SharedProcess) {
+    let (mut world, mut random) = (TestCluster::new(seed), Random::new(!seed));
+    // Updates of the same instant share a write, and the writes take most of this test's time.
+    world.disable_latency();
+    world.set_behavior(|_| Behavior::runs_until_killed().starting_after(Duration::ZERO));
+    world.add_agent(TestAgentSpec::new("here", "cpus:5; mem:2048"));
+    let config = Config {
+        suppressed: true,
+        ..Config::new("127.0.0.1:5050", "batch")
+    };
+    let queue = world.add_framework_with(config, process.clone(), process.clone());
+    let has_crashed = || process.0.borrow().store.is_none();
+    for _ in 0..1000 {
+        world.try_run_until(TURN, |_| has_crashed());
+        process.0.borrow_mut().write();
+        if has_crashed() {
+            world.restart(queue);
+            world.run_until(TURN, |it| it.core(queue).is_some());
+        } else if world.core(queue).unwrap().is_empty() && world.n_unacknowledged() == 0 {
+            return assert_task_ids_are_unique(world.calls(queue));
+        }
+        // Tasks end, some with failures, and occasionally the agent loses one.
+        for task in Vec::from_iter(world.running_tasks().map(|it| it.id.clone())) {
+            let end = match random.below(7) {
+                0..4 => ContainerEvent::Exited(0),
+                4 => ContainerEvent::Exited(1),
+                5 => ContainerEvent::Lost,
+                _ => continue,
+            };
+            assert!(world.script_task(&task, end));
+        }
+    }
+    panic!("the jobs do not end: {:?}", world.explain(queue, None));
+}
+
+fn assert_task_ids_are_unique(calls: &[(Call, Extras)]) {
+    let mut ids = BTreeSet::new();
+    for (call, _) in calls {
+        if let Call::Accept { tasks, .. } = call {
+            for task in tasks {
+                assert!(ids.insert(&task.id), "{} was launched twice", task.id);
+            }
+        }
+    }
+    assert!(ids.len() >= 25);
 }
 
 /// The number of 005 events of each job in the log.
@@ -225,34 +187,22 @@ fn completions(log: &str) -> BTreeMap<String, u32> {
 fn run_with_crashes(seed: u64) -> u32 {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("jobs.log");
-    let mut world = SimulatedAgentAndMaster::default();
-    let mut random = Random::new(seed);
-    let mut now = Timestamp::from_secs(1_000_000_000);
-    let mut lives = 0;
-    loop {
-        let (store, durable) = QueueStore::open(&directory.path().join("data"), 1000).unwrap();
-        let submit = durable.next_cluster < 2;
-        let mut life = QueueProcess {
-            core: QueueCore::recover(settings(), durable, now),
-            store,
-            world: &mut world,
-            random: &mut random,
-            now,
-            log: &log,
-            may_crash: lives < 30,
-        };
-        let done = life.run(submit);
-        now = life.now;
-        lives += 1;
-        if done.is_ok() {
-            let reader = life.store.reader();
-            let (past, more) = reader.history(&Default::default(), 1000).unwrap();
-            assert!(!more);
-            let jobs: BTreeSet<_> = past.iter().map(|past| past.key).collect();
-            assert_eq!((past.len(), jobs.len()), (25, 25), "seed {seed}");
-            break;
-        }
-    }
+    let process = SharedProcess(Rc::new(RefCell::new(QueueProcess {
+        data_dir: directory.path().join("data"),
+        log: log.clone(),
+        store: None,
+        recovered: StoredQueue::default(),
+        unwritten: Vec::new(),
+        random: Random::new(seed),
+        lives: 0,
+    })));
+    run_jobs(seed, &process);
+    let process = process.0.borrow();
+    let reader = process.store.as_ref().unwrap().reader();
+    let (past, more) = reader.history(&Default::default(), 1000).unwrap();
+    assert!(!more);
+    let jobs: BTreeSet<_> = past.iter().map(|past| past.key).collect();
+    assert_eq!((past.len(), jobs.len()), (25, 25), "seed {seed}");
     let text = std::fs::read_to_string(&log).unwrap();
     let counts = completions(&text);
     assert_eq!(counts.len(), 25, "seed {seed}: {counts:?}");
@@ -263,9 +213,7 @@ fn run_with_crashes(seed: u64) -> u32 {
     }
     let submissions = text.lines().filter(|line| line.starts_with("000 ")).count();
     assert_eq!(submissions, 25, "seed {seed}");
-    let twice = world.started.values().find(|n| **n > 1);
-    assert_eq!(twice, None, "seed {seed}: a task id was launched twice");
-    lives
+    process.lives
 }
 
 #[test]
