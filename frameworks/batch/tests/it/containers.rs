@@ -1,7 +1,7 @@
 //! Container jobs: from submit files to the tasks sent to agents, and the handling of images that
 //! are being pulled or are unavailable.
 
-use crate::common::{TestQueue, key, update};
+use crate::common::{ClusterQueue, QueueDriver, TestQueue, key, update};
 use allotment_batch::core::{JobAction, QueueInput, QueueReply};
 use allotment_batch::submit::{self, LocalSubmitEnvironment, Submission, SubmitFileError};
 use allotment_framework_sdk::api::{ContainerInfo, Reason, TaskState};
@@ -9,6 +9,7 @@ use allotment_framework_sdk::{Command, LaunchStep, Task, Update};
 use allotment_proto::allot::{ClusterSubmission, JobSpec, SubmitJobsRequest};
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info::Network;
+use allotment_test_cluster::ContainerEvent;
 
 const AGENT: &str = "cpus:4; mem:4096; disk:4096; ports:[31000-31002]";
 
@@ -17,9 +18,12 @@ fn expand(text: &str) -> Result<Submission, SubmitFileError> {
     submit::expand(text, "job.sub", "u", 7, &machine)
 }
 
-fn submitted(text: &str) -> TestQueue {
+fn submitted(text: &str) -> ClusterQueue {
+    submitted_to(ClusterQueue::start(), text)
+}
+
+fn submitted_to<D: QueueDriver>(mut queue: TestQueue<D>, text: &str) -> TestQueue<D> {
     let clusters = expand(text).unwrap().clusters.into_iter();
-    let mut queue = TestQueue::new();
     queue.step(QueueInput::Submit {
         ticket: 0,
         request: SubmitJobsRequest {
@@ -203,21 +207,21 @@ fn a_job_whose_image_is_being_pulled_says_so_until_it_runs() {
     let mut queue = submitted("docker_image = debian\nqueue");
     let task = queue.offer(AGENT).remove(0);
     let pulling = "pulling debian: 12 of 49 MB";
-    queue.update(update_with_message(&task, TaskState::TaskStarting, pulling));
+    queue.script(&task.id, ContainerEvent::Preparing(pulling.to_owned()));
     let job = queue.core.show(key(1, 0)).unwrap();
     assert_eq!(
         (&*job.state, job.reason.as_deref()),
         ("running", Some(pulling))
     );
     assert_eq!(job.image.as_deref(), Some("debian"));
-    queue.update(update(&task.id, TaskState::TaskRunning));
+    queue.run(&task.id);
     assert_eq!(queue.core.show(key(1, 0)).unwrap().reason, None);
 }
 
 #[test]
 fn an_unavailable_image_holds_the_job_with_the_reason() {
     let failed = |why: &str, image: &str| {
-        let mut queue = submitted(&format!("docker_image = {image}\nqueue"));
+        let mut queue = submitted_to(TestQueue::new(), &format!("docker_image = {image}\nqueue"));
         let task = queue.offer(AGENT).remove(0);
         queue.update(Update {
             reason: Some(Reason::ContainerLaunchFailed),
@@ -239,7 +243,7 @@ fn an_unavailable_image_holds_the_job_with_the_reason() {
 #[test]
 fn the_failed_step_decides_the_hold_code_whatever_the_message() {
     let failed = |step_of: Option<&str>, step: LaunchStep, why: &str| {
-        let mut queue = submitted("docker_image = fetcher\nqueue");
+        let mut queue = submitted_to(TestQueue::new(), "docker_image = fetcher\nqueue");
         let task = queue.offer(AGENT).remove(0);
         let step_of = step_of.map_or_else(|| task.id.clone(), |id| id.parse().unwrap());
         queue.step(QueueInput::FailedStep(step_of, step));

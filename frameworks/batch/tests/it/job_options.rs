@@ -6,7 +6,7 @@ use allotment_batch::job_options::{self, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE};
 use allotment_framework_sdk::Task;
 use allotment_proto::allot::{FileTransfer, JobSpec};
 
-use crate::common::{TestQueue, cluster, exited, settings, spec};
+use crate::common::{ClusterQueue, cluster, settings, spec};
 
 const ROOM: &str = "cpus:64; mem:64000; disk:64000";
 
@@ -19,7 +19,7 @@ fn after(dependencies: &str) -> JobSpec {
     job
 }
 
-fn submit_array(queue: &mut TestQueue, template: JobSpec, indices: &str) {
+fn submit_array(queue: &mut ClusterQueue, template: JobSpec, indices: &str) {
     let mut request = cluster(template, 1);
     let array: ArrayRequest = indices.parse().unwrap();
     array.apply(&mut request.clusters[0]);
@@ -28,7 +28,7 @@ fn submit_array(queue: &mut TestQueue, template: JobSpec, indices: &str) {
 
 /// Offers room for everything, and checks which jobs start.
 #[track_caller]
-fn starts(queue: &mut TestQueue, expected: &[(u32, u32)]) -> Vec<Task> {
+fn starts(queue: &mut ClusterQueue, expected: &[(u32, u32)]) -> Vec<Task> {
     let tasks = queue.offer(ROOM);
     assert_eq!(tasks.len(), expected.len(), "{tasks:?}");
     for (cluster, proc) in expected {
@@ -39,10 +39,10 @@ fn starts(queue: &mut TestQueue, expected: &[(u32, u32)]) -> Vec<Task> {
 
 #[test]
 fn a_sparse_array_keeps_its_indices_and_its_limit_across_a_restart() {
-    let (mut queue, directory) = (TestQueue::new(), tempfile::tempdir().unwrap());
+    let (mut queue, directory) = (ClusterQueue::start(), tempfile::tempdir().unwrap());
     submit_array(&mut queue, after(""), "3-9:3,500%2");
     let tasks = starts(&mut queue, &[(1, 3), (1, 6)]);
-    queue.update(exited(&tasks[0].id, 0));
+    queue.exit(&tasks[0].id, 0);
     queue.restart(directory.path(), settings());
     starts(&mut queue, &[(1, 9)]);
     assert_eq!([queue.state(1, 4), queue.state(1, 500)], ["gone", "idle"]);
@@ -50,7 +50,7 @@ fn a_sparse_array_keeps_its_indices_and_its_limit_across_a_restart() {
 
 #[test]
 fn a_failure_decides_dependencies_after_a_restart() {
-    let (mut queue, directory) = (TestQueue::new(), tempfile::tempdir().unwrap());
+    let (mut queue, directory) = (ClusterQueue::start(), tempfile::tempdir().unwrap());
     queue.submit(after(""), 2);
     for dependency in ["afterok:1", "afternotok:1", "afterany:1"] {
         queue.submit(after(dependency), 1);
@@ -59,29 +59,27 @@ fn a_failure_decides_dependencies_after_a_restart() {
     job_options::set(&mut removable, REMOVE_IF_UNSATISFIABLE, true);
     queue.submit(removable, 1);
     let tasks = starts(&mut queue, &[(1, 0), (1, 1)]);
-    queue.update(exited(&tasks[0].id, 1));
+    queue.exit(&tasks[0].id, 1);
     queue.restart(directory.path(), settings());
     starts(&mut queue, &[]);
-    queue.update(exited(&tasks[1].id, 0));
+    queue.exit(&tasks[1].id, 0);
     starts(&mut queue, &[(3, 0), (4, 0)]);
     assert_eq!([queue.state(2, 0), queue.state(5, 0)], ["idle", "gone"]);
 }
 
 #[test]
 fn corresponding_jobs_start_one_by_one() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submit_array(&mut queue, after(""), "1-3");
     submit_array(&mut queue, after("aftercorr:1"), "1-3");
     let tasks = starts(&mut queue, &[(1, 1), (1, 2), (1, 3)]);
-    queue
-        .update(exited(&tasks[1].id, 0))
-        .update(exited(&tasks[0].id, 1));
+    queue.exit(&tasks[1].id, 0).exit(&tasks[0].id, 1);
     starts(&mut queue, &[(2, 2)]);
 }
 
 #[test]
 fn a_removed_job_has_ended_without_success() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     queue.submit(after(""), 1).submit(after("afterok:1"), 1);
     queue.submit(after("afterok:2?afterany:1"), 1);
     queue.act(JobAction::Remove, &[1]);

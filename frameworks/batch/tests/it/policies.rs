@@ -7,7 +7,7 @@ mod sharing;
 
 use std::time::Duration;
 
-use crate::common::{TestQueue, exited, key, update};
+use crate::common::{ClusterQueue, QueueDriver, TestQueue, exited, key, update};
 use allotment_batch::core::{JobAction, QueueInput, QueueReply};
 use allotment_batch::submit::{self, LocalSubmitEnvironment};
 use allotment_framework_sdk::Update;
@@ -16,7 +16,7 @@ use allotment_proto::allot::{JobSelection, JobSpec, TaskExit};
 use allotment_types::{Attribute, AttributeValue, Fixed};
 
 /// Submits the jobs of a submit file with these lines.
-fn submitted(queue: &mut TestQueue, lines: &str) {
+fn submitted(queue: &mut TestQueue<impl QueueDriver>, lines: &str) {
     let machine = LocalSubmitEnvironment::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
     let text = format!("executable = /bin/true\n{lines}\n");
     let submission = submit::expand(&text, "job.sub", "u", 1, &machine).unwrap();
@@ -31,14 +31,14 @@ fn submitted(queue: &mut TestQueue, lines: &str) {
     assert!(matches!(queue.answers()[..], [QueueReply::Submitted(_)]));
 }
 
-fn hold_code(queue: &TestQueue) -> Option<u32> {
-    queue.core.show(key(1, 0)).unwrap().hold_code
+fn hold_code(queue: &TestQueue<impl QueueDriver>) -> Option<u32> {
+    queue.core.core().show(key(1, 0)).unwrap().hold_code
 }
 
 /// Runs the only job once, with this exit code.
-fn run(queue: &mut TestQueue, code: i32) -> String {
+fn run(queue: &mut ClusterQueue, code: i32) -> String {
     let task = queue.offer("cpus:1; mem:4096; gpus:1").remove(0);
-    queue.update(exited(&task.id, code));
+    queue.exit(&task.id, code);
     queue.state(1, 0)
 }
 
@@ -59,13 +59,13 @@ fn exit_policies_decide_the_result_of_a_run() {
         ("retry_until = ExitCode > 4", &[(1, "idle"), (5, "gone")]),
     ];
     for (lines, runs) in cases {
-        let mut queue = TestQueue::new();
+        let mut queue = ClusterQueue::start();
         submitted(&mut queue, &format!("{lines}\nqueue"));
         for (code, state) in runs {
             assert_eq!(run(&mut queue, *code), *state, "{lines} after {code}");
         }
     }
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     let lines = "on_exit_hold = true\non_exit_hold_reason = strcat(\"code \", ExitCode)\n\
                  on_exit_hold_subcode = 7\nqueue";
     submitted(&mut queue, lines);
@@ -77,11 +77,11 @@ fn exit_policies_decide_the_result_of_a_run() {
 
 #[test]
 fn periodic_policies_are_evaluated_every_15_seconds() {
-    let wait = |queue: &mut TestQueue, seconds| {
+    let wait = |queue: &mut ClusterQueue, seconds| {
         queue.now = queue.now + Duration::from_secs(seconds);
         queue.step(QueueInput::Tick);
     };
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(
         &mut queue,
         "periodic_hold = (JobStatus == 2) && (time() - JobStartDate) > 100\n\
@@ -90,7 +90,7 @@ fn periodic_policies_are_evaluated_every_15_seconds() {
     );
     assert!(queue.core.next_deadline().is_some());
     let task = queue.offer("cpus:1; mem:128").remove(0);
-    queue.update(update(&task.id, TaskState::TaskRunning));
+    queue.run(&task.id);
     wait(&mut queue, 60);
     assert_eq!(queue.state(1, 0), "running");
     wait(&mut queue, 60);
@@ -98,17 +98,19 @@ fn periodic_policies_are_evaluated_every_15_seconds() {
         (queue.state(1, 0).as_str(), hold_code(&queue)),
         ("held", Some(3))
     );
+    queue.exit(&task.id, 143);
     wait(&mut queue, 60);
     assert_eq!(queue.state(1, 0), "idle");
-    queue.offer("cpus:1; mem:128");
+    let task = queue.offer("cpus:1; mem:128").remove(0);
     wait(&mut queue, 20);
     assert_eq!(queue.state(1, 0), "gone");
+    queue.exit(&task.id, 143);
     // One more reconciliation checks for tasks that the job may have left.
     wait(&mut queue, 60);
     assert_eq!(queue.core.next_deadline(), None);
 
     // A job that a user held is released only by a user.
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(
         &mut queue,
         "periodic_release = true\nallowed_job_duration = 30\nqueue",
@@ -159,12 +161,12 @@ fn a_job_that_needs_more_memory_than_it_asked_for_gets_it() {
 
 #[test]
 fn concurrency_limits_are_never_exceeded() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(&mut queue, "concurrency_limits = DB:0.5, free\nqueue 10");
     let first = queue.offer("cpus:20; mem:9999");
     assert_eq!(first.len(), 4, "two of db, half of one each");
     assert!(queue.offer("cpus:20; mem:9999").is_empty());
-    queue.update(exited(&first[0].id, 0));
+    queue.exit(&first[0].id, 0);
     let calls = queue.calls();
     let revived = |call: &allotment_framework_sdk::Call| {
         matches!(call, allotment_framework_sdk::Call::Revive)
@@ -172,7 +174,7 @@ fn concurrency_limits_are_never_exceeded() {
     assert!(calls.iter().any(revived), "{calls:?}");
     assert_eq!(queue.offer("cpus:20; mem:9999").len(), 1);
 
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(&mut queue, "max_materialize = 3\nqueue 10");
     submitted(&mut queue, "queue 2");
     assert_eq!(queue.offer("cpus:20; mem:9999").len(), 5);
@@ -180,7 +182,7 @@ fn concurrency_limits_are_never_exceeded() {
 
 #[test]
 fn a_gpu_is_given_to_one_job() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(&mut queue, "request_gpus = 1\nqueue 3");
     assert!(queue.offer("cpus:8; mem:9999").is_empty());
     let tasks = queue.offer("cpus:8; mem:9999; gpus:2");
@@ -262,7 +264,7 @@ fn shortest_first_lets_short_jobs_overtake_for_a_bounded_time() {
             order,
             ..crate::common::settings()
         };
-        let mut queue = TestQueue::with(settings, Default::default());
+        let mut queue = ClusterQueue::start_with(settings);
         submitted(&mut queue, "+MaxRuntime = 864000\nqueue");
         queue.now = queue.now + std::time::Duration::from_secs(hours * 3600);
         submitted(&mut queue, "+MaxRuntime = 60\nqueue");
@@ -291,7 +293,7 @@ fn only_the_fair_share_orders_put_a_busy_account_last() {
             order: order.parse().unwrap(),
             ..crate::common::settings()
         };
-        let mut queue = TestQueue::with(settings, Default::default());
+        let mut queue = ClusterQueue::start_with(settings);
         submitted(&mut queue, "accounting_group = busy\nqueue 4");
         assert_eq!(queue.offer("cpus:4;mem:9999").len(), 4);
         for (group, seconds) in [("busy", 900), ("busy", 10), ("idle", 900), ("idle", 20)] {
@@ -314,7 +316,7 @@ fn only_the_fair_share_orders_put_a_busy_account_last() {
 
 #[test]
 fn machine_macros_are_expanded_at_launch() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(
         &mut queue,
         "arguments = $$(Arch) $$(Site:home) $$([Cpus+1])\nqueue",
@@ -327,7 +329,7 @@ fn machine_macros_are_expanded_at_launch() {
         "{command}"
     );
 
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(&mut queue, "arguments = $$(Site)\nqueue");
     assert!(queue.offer("cpus:4; mem:128").is_empty());
     let view = queue.core.show(key(1, 0)).unwrap();
@@ -401,14 +403,14 @@ fn a_run_can_be_ended_and_an_attribute_set() {
 }
 
 /// Submits a cluster of `jobs` jobs that never end, for this owner.
-fn owned(queue: &mut TestQueue, owner: &str, jobs: u32) {
+fn owned(queue: &mut ClusterQueue, owner: &str, jobs: u32) {
     let mut request = crate::common::cluster(crate::common::spec(), jobs);
     owner.clone_into(&mut request.clusters[0].owner);
     queue.step(QueueInput::Submit { ticket: 0, request });
 }
 
 /// The number of cores that each account uses.
-fn cores(queue: &TestQueue) -> Vec<(String, f64)> {
+fn cores(queue: &ClusterQueue) -> Vec<(String, f64)> {
     let accounts = queue.core.accounts().into_iter();
     accounts
         .map(|account| (account.name, account.cores))
@@ -417,7 +419,7 @@ fn cores(queue: &TestQueue) -> Vec<(String, f64)> {
 
 #[test]
 fn fair_share_respects_usage_factors_and_quotas() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     owned(&mut queue, "alice", 100);
     owned(&mut queue, "bob", 100);
     queue.offer("cpus:20; mem:99999");
@@ -426,7 +428,7 @@ fn fair_share_respects_usage_factors_and_quotas() {
         [("alice".to_owned(), 10.0), ("bob".to_owned(), 10.0)]
     );
 
-    let set = |queue: &mut TestQueue, request| {
+    let set = |queue: &mut ClusterQueue, request| {
         queue.answers();
         queue.step(QueueInput::SetAccount { ticket: 5, request });
         queue.answers().remove(0)
@@ -435,7 +437,7 @@ fn fair_share_respects_usage_factors_and_quotas() {
         name: name.to_owned(),
         ..Default::default()
     };
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     let double = allotment_proto::allot::SetAccountRequest {
         factor: Some(3000.0),
         ..account("bob")
@@ -456,7 +458,7 @@ fn fair_share_respects_usage_factors_and_quotas() {
         ..account("physics")
     };
     for (surplus, expected) in [(false, 4.0), (true, 15.0)] {
-        let mut queue = TestQueue::new();
+        let mut queue = ClusterQueue::start();
         set(&mut queue, quota(surplus));
         submitted(
             &mut queue,
@@ -477,7 +479,7 @@ fn fair_share_respects_usage_factors_and_quotas() {
 
 #[test]
 fn custom_resources_are_requested_and_max_idle_delays_materialization() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(
         &mut queue,
         "request_Widgets = 1 + 1\nrequest_memory = max({10, 20})\nmax_idle = 3\nqueue 10",

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::{TestQueue, exited, files, framework, key, lost, spec, update};
+use crate::common::{ClusterQueue, TestQueue, exited, files, framework, key, lost, spec, update};
 use allotment_batch::core::output_transfer::OutputSelection;
 use allotment_batch::core::{
     JobAction, OutputTransferError, QueueEffect, QueueInput, QueueRecord, QueueRejection,
@@ -157,7 +157,7 @@ fn jobs_are_placed_by_requirements_and_rank() {
 
 #[test]
 fn requirements_can_be_changed() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     let picky = JobSpec {
         requirements: Some("Machine == \"elsewhere\"".to_owned()),
         ..spec()
@@ -184,7 +184,7 @@ fn requirements_can_be_changed() {
 
 #[test]
 fn higher_priority_runs_first_then_submission_then_number() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     let urgent = JobSpec {
         priority: Some(5),
         ..spec()
@@ -273,7 +273,7 @@ fn retries_follow_htcondors_on_exit_remove() {
         (Some(5), None, Some(9), vec![1, 9], 2),
         (Some(0), None, None, vec![1], 1),
     ] {
-        let mut queue = TestQueue::new();
+        let mut queue = ClusterQueue::start();
         queue.submit(
             JobSpec {
                 max_retries: max,
@@ -286,7 +286,7 @@ fn retries_follow_htcondors_on_exit_remove() {
         let mut ran = 0;
         for code in codes {
             let task = queue.offer("cpus:1; mem:128").remove(0);
-            queue.update(exited(&task.id, code));
+            queue.exit(&task.id, code);
             ran += 1;
         }
         assert_eq!(queue.ended().len(), 1, "{max:?} {success:?} {until:?}");
@@ -451,7 +451,7 @@ fn an_output_path_that_cannot_be_written_holds_the_job() {
         (problem("/home/new.txt", false), 12),
         (problem("/home", true), 14),
     ] {
-        let mut queue = TestQueue::new();
+        let mut queue = ClusterQueue::start();
         queue.submit(
             JobSpec {
                 output: Some("/home/x/o".to_owned()),
@@ -460,7 +460,7 @@ fn an_output_path_that_cannot_be_written_holds_the_job() {
             1,
         );
         let task = queue.offer("cpus:1; mem:128").remove(0);
-        queue.update(exited(&task.id, 0));
+        queue.exit(&task.id, 0);
         queue.transfers();
         queue.step(QueueInput::Transferred {
             task: task.id,
@@ -480,7 +480,7 @@ fn an_output_path_that_cannot_be_written_holds_the_job() {
 
 #[test]
 fn a_removed_running_job_is_killed_and_its_late_end_is_ignored() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     queue.submit(spec(), 2);
     let tasks = queue.offer("cpus:2; mem:256");
     queue.act(JobAction::Remove, &[1]);
@@ -496,7 +496,7 @@ fn a_removed_running_job_is_killed_and_its_late_end_is_ignored() {
             unchanged: 0
         }]
     );
-    queue.update(exited(&tasks[0].id, 0));
+    queue.exit(&tasks[0].id, 0);
     let ended = queue.ended();
     assert!(ended.len() == 2 && ended.iter().all(|e| e.removed));
     queue.act(JobAction::Remove, &[1]);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::common::{TestQueue, exited, files, framework, key, settings, spec, update};
+use crate::common::{
+    ClusterQueue, TestQueue, exited, files, framework, key, settings, spec, update,
+};
 use allotment_batch::core::{
     JobAction, OutputTransferError, QueueCore, QueueEffect, QueueInput, QueueRecord, QueueReply,
     StoredQueue,
@@ -53,7 +55,7 @@ fn missing(names: &[&str]) -> OutputTransferError {
 
 #[test]
 fn a_failure_that_left_no_output_is_retried_as_a_failure() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     let template = JobSpec {
         transfer_output: Some(StringList {
             items: vec!["result".to_owned()],
@@ -64,7 +66,7 @@ fn a_failure_that_left_no_output_is_retried_as_a_failure() {
     queue.submit(template, 1);
     for try_ in ["first", "last"] {
         let task = queue.offer("cpus:1; mem:128").remove(0);
-        queue.update(exited(&task.id, 3));
+        queue.exit(&task.id, 3);
         assert_eq!(
             queue.transfers().len(),
             1,
@@ -81,7 +83,7 @@ fn a_failure_that_left_no_output_is_retried_as_a_failure() {
 
 #[test]
 fn a_success_without_output_is_held_with_its_exit_code() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     let template = JobSpec {
         transfer_output: Some(StringList {
             items: vec!["a".to_owned(), "b/".to_owned()],
@@ -90,7 +92,7 @@ fn a_success_without_output_is_held_with_its_exit_code() {
     };
     queue.submit(template, 1);
     let task = queue.offer("cpus:1; mem:128").remove(0);
-    queue.update(exited(&task.id, 0));
+    queue.exit(&task.id, 0);
     queue.step(QueueInput::Transferred {
         task: task.id,
         outcome: Err(missing(&["a", "b/"])),

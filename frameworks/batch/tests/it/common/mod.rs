@@ -1,4 +1,9 @@
 //! A test harness for the queue. Each step is one input and advances time by one second.
+//!
+//! A [`ClusterQueue`] gets its offers and updates from the real master and agents. A plain
+//! [`TestQueue`] has no master, and gets exactly the inputs that its test builds.
+
+mod in_cluster;
 
 use allotment_batch::core::job::JobKey;
 use allotment_batch::core::{
@@ -14,6 +19,8 @@ use allotment_proto::allot::{
 };
 use allotment_types::{AgentId, FrameworkId, OfferId, Role, TaskId, Timestamp};
 use bytes::Bytes;
+
+pub(crate) use self::in_cluster::ClusterQueue;
 
 pub(crate) fn settings() -> QueueSettings {
     QueueSettings {
@@ -127,9 +134,25 @@ pub(crate) fn files(names: &[(&str, u64)]) -> SandboxSummary {
     }
 }
 
+/// The queue's core, alone or in a cluster.
+pub(crate) trait QueueDriver {
+    fn core(&self) -> &QueueCore;
+    fn drive(&mut self, now: Timestamp, input: QueueInput) -> QueueEffects;
+}
+
+impl QueueDriver for QueueCore {
+    fn core(&self) -> &QueueCore {
+        self
+    }
+
+    fn drive(&mut self, now: Timestamp, input: QueueInput) -> QueueEffects {
+        self.step(now, input)
+    }
+}
+
 /// The queue under test.
-pub(crate) struct TestQueue {
-    pub(crate) core: QueueCore,
+pub(crate) struct TestQueue<D = QueueCore> {
+    pub(crate) core: D,
     pub(crate) now: Timestamp,
     pub(crate) effects: QueueEffects,
     offers: u32,
@@ -157,13 +180,36 @@ impl TestQueue {
 
     /// Stores all records so far in `directory`, and restarts the queue from it.
     pub(crate) fn restart(&mut self, directory: &std::path::Path, settings: QueueSettings) {
+        *self = Self::with(settings, self.store_and_load(directory));
+    }
+
+    /// Makes an offer and returns the tasks that are launched on it.
+    pub(crate) fn offer(&mut self, resources: &str) -> Vec<Task> {
+        self.offers += 1;
+        self.step(QueueInput::Offers(vec![offer(
+            self.offers,
+            "A1",
+            resources,
+        )]));
+        self.launched()
+    }
+
+    pub(crate) fn update(&mut self, update: Update) -> &mut Self {
+        self.step(QueueInput::Update(update))
+    }
+}
+
+impl<D: QueueDriver> TestQueue<D> {
+    fn store_and_load(&mut self, directory: &std::path::Path) -> StoredQueue {
         let (mut store, _) = QueueStore::open(directory, 100).unwrap();
         let mut records = std::mem::take(&mut self.effects.persist);
         records.retain(|record| !matches!(record, QueueRecord::Log { .. }));
-        records.push(QueueRecord::Framework(Some(framework())));
+        records.push(QueueRecord::Framework(
+            self.core.core().framework().cloned(),
+        ));
         store.commit(records).unwrap();
         drop(store);
-        *self = Self::with(settings, QueueStore::open(directory, 100).unwrap().1);
+        QueueStore::open(directory, 100).unwrap().1
     }
 
     /// The numbers of the events that were logged so far. The records are not consumed.
@@ -185,7 +231,7 @@ impl TestQueue {
 
     pub(crate) fn step(&mut self, input: QueueInput) -> &mut Self {
         self.now = self.now + std::time::Duration::from_secs(1);
-        let effects = self.core.step(self.now, input);
+        let effects = self.core.drive(self.now, input);
         self.effects.append(effects);
         self
     }
@@ -195,21 +241,6 @@ impl TestQueue {
             ticket: 0,
             request: cluster(template, count),
         })
-    }
-
-    /// Makes an offer and returns the tasks that are launched on it.
-    pub(crate) fn offer(&mut self, resources: &str) -> Vec<Task> {
-        self.offers += 1;
-        self.step(QueueInput::Offers(vec![offer(
-            self.offers,
-            "A1",
-            resources,
-        )]));
-        self.launched()
-    }
-
-    pub(crate) fn update(&mut self, update: Update) -> &mut Self {
-        self.step(QueueInput::Update(update))
     }
 
     pub(crate) fn act(&mut self, action: JobAction, clusters: &[u32]) -> &mut Self {
@@ -294,7 +325,7 @@ impl TestQueue {
     }
 
     pub(crate) fn state(&self, cluster: u32, proc: u32) -> String {
-        let view = self.core.show(key(cluster, proc));
+        let view = self.core.core().show(key(cluster, proc));
         view.map_or_else(|| "gone".to_owned(), |view| view.state)
     }
 }

@@ -7,10 +7,13 @@ use allotment_batch::core::{JobAction, QueueInput, QueueReply};
 use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 
 use super::submitted;
-use crate::common::{TestQueue, exited, key, settings};
+use crate::common::{ClusterQueue, QueueDriver, TestQueue, key, settings};
 
 /// Sets attributes of cluster 1.
-pub(super) fn edit(queue: &mut TestQueue, attributes: &[(&str, &str)]) -> QueueReply {
+pub(super) fn edit(
+    queue: &mut TestQueue<impl QueueDriver>,
+    attributes: &[(&str, &str)],
+) -> QueueReply {
     let items = attributes.iter().map(|(name, value)| JobVariable {
         name: (*name).to_owned(),
         value: (*value).to_owned(),
@@ -33,7 +36,7 @@ pub(super) fn edit(queue: &mut TestQueue, attributes: &[(&str, &str)]) -> QueueR
 
 #[test]
 fn the_next_run_gets_the_new_arguments_variables_and_files() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(
         &mut queue,
         "arguments = old\nerror = e\nenvironment = B=1\nqueue",
@@ -51,7 +54,7 @@ fn the_next_run_gets_the_new_arguments_variables_and_files() {
     assert_eq!([view.output, view.error], ["/var/new", "/var/e"]);
     let task = queue.offer("cpus:1; mem:128").remove(0);
     assert_eq!((&*task.env["A"], task.env.get("B")), ("x y", None));
-    queue.update(exited(&task.id, 3));
+    queue.exit(&task.id, 3);
     queue.step(QueueInput::Transferred {
         task: task.id,
         outcome: Ok(()),
@@ -95,7 +98,7 @@ fn edits_without_effect_are_rejected() {
 
 #[test]
 fn measured_memory_decides_policies_and_the_next_request() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     let lines = "periodic_hold = MemoryUsage > 100\nlog = l\n\
                  request_memory = ifThenElse(MemoryUsage =?= undefined, 400, 3 * MemoryUsage)\nqueue";
     submitted(&mut queue, lines);

@@ -5,15 +5,15 @@ use allotment_proto::allot::JobSelection;
 
 use super::edits::edit;
 use super::submitted;
-use crate::common::{TestQueue, exited, key, settings};
+use crate::common::{ClusterQueue, key, settings};
 
 const ROOM: &str = "cpus:100; mem:100000";
 
-fn procs(queue: &TestQueue) -> Vec<u32> {
+fn procs(queue: &ClusterQueue) -> Vec<u32> {
     queue.core.jobs_of(1).map(|key| key.proc).collect()
 }
 
-fn remove(queue: &mut TestQueue, proc: u32) {
+fn remove(queue: &mut ClusterQueue, proc: u32) {
     queue.step(QueueInput::Act {
         ticket: 0,
         action: JobAction::Remove,
@@ -27,13 +27,13 @@ fn remove(queue: &mut TestQueue, proc: u32) {
 
 #[test]
 fn held_jobs_keep_their_places() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(
         &mut queue,
         "max_materialize = 2\non_exit_hold = true\nlog = l\nqueue 12",
     );
     for task in queue.offer(ROOM) {
-        queue.update(exited(&task.id, 0));
+        queue.exit(&task.id, 0);
     }
     assert!(queue.offer(ROOM).is_empty());
     let reason = queue.core.preview(key(1, 7)).unwrap().reason.unwrap();
@@ -52,7 +52,7 @@ fn held_jobs_keep_their_places() {
 
 #[test]
 fn max_idle_ignores_jobs_that_run() {
-    let mut queue = TestQueue::new();
+    let mut queue = ClusterQueue::start();
     submitted(&mut queue, "max_idle = 2\nqueue 5");
     let launched = [(); 4].map(|()| queue.offer(ROOM).len());
     assert_eq!(launched, [2, 2, 1, 0]);
@@ -60,7 +60,7 @@ fn max_idle_ignores_jobs_that_run() {
 
 #[test]
 fn a_factory_survives_a_restart_with_its_hold_and_its_edits() {
-    let (mut queue, directory) = (TestQueue::new(), tempfile::tempdir().unwrap());
+    let (mut queue, directory) = (ClusterQueue::start(), tempfile::tempdir().unwrap());
     submitted(&mut queue, "max_materialize = 1\nqueue 4");
     edit(&mut queue, &[("Args", "\"new\"")]);
     queue.act(JobAction::Hold, &[1]);
@@ -79,7 +79,7 @@ fn a_factory_survives_a_restart_with_its_hold_and_its_edits() {
         let tasks = queue.offer(ROOM);
         assert_eq!(tasks.len(), expected);
         for task in tasks {
-            queue.update(exited(&task.id, 0));
+            queue.exit(&task.id, 0);
         }
     }
     queue.restart(directory.path(), settings());
@@ -92,7 +92,7 @@ fn a_factory_waits_for_room_in_the_queue() {
         queue_max: 3,
         ..settings()
     };
-    let mut queue = TestQueue::with(small, Default::default());
+    let mut queue = ClusterQueue::start_with(small);
     submitted(&mut queue, "max_materialize = 5\nqueue 100");
     assert_eq!(procs(&queue), [0, 1, 2]);
     remove(&mut queue, 1);

@@ -7,7 +7,7 @@ use allotment_framework_sdk::{Call, Update};
 use allotment_types::{Attribute, AttributeValue, TaskId};
 
 use super::submitted;
-use crate::common::{TestQueue, exited, files, key, offer, settings, update};
+use crate::common::{ClusterQueue, TestQueue, exited, files, key, offer, settings, update};
 
 const ROOM: &str = "cpus:1; mem:128";
 
@@ -79,7 +79,7 @@ fn a_job_starts_in_its_initial_directory_where_files_are_shared() {
 
 #[test]
 fn a_job_of_an_earlier_client_keeps_its_sandbox() {
-    let mut queue = TestQueue::with(sharing(None, true), Default::default());
+    let mut queue = ClusterQueue::start_with(sharing(None, true));
     let task = queue.submit(crate::common::spec(), 1).offer(ROOM).remove(0);
     assert_eq!(task.env["_CONDOR_JOB_IWD"], "${MESOS_SANDBOX}");
 }
