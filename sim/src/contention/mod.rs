@@ -4,6 +4,7 @@
 //! - `cases`: fixed situations. `mixes`: generated ones, with the bounds as invariants.
 //! - `site`: services, batch, functions and Kubernetes, on agents that crash, reboot and fall
 //!   silent.
+//! - `shares`: unequal machines and role trees, compared with the papers' algorithm.
 //! - `advice`: following `allot why` makes the task start.
 //! - `autoscaling`: the same cluster with pools.
 
@@ -12,6 +13,7 @@ mod autoscaling;
 mod cases;
 mod cluster;
 mod mixes;
+mod shares;
 mod site;
 mod users;
 

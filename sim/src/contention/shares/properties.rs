@@ -1,0 +1,224 @@
+//! The properties of fair sharing on generated clusters, and how often their exceptions apply.
+
+use std::collections::BTreeMap;
+
+use allotment_allocator::{Allocator, Around, Drf, SharePolicy};
+
+use super::draw::{ShareDraw, ShareEvent, ShareRun};
+use super::reference::{Model, fits};
+use super::site::drf;
+use crate::contention::seeds;
+
+/// The result of one division. `docs/reference/sharing.md` explains the exceptions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    WithinOneTask,
+    /// The reference agrees if it tries the machines in another order.
+    Packing,
+    /// `allot why` named reserved room before or after.
+    Reservation,
+    Wrong,
+}
+
+fn is_within_one_task(expected: &Model, actual: &Model) -> bool {
+    (expected.running().iter().zip(actual.running())).all(|(a, b)| a.abs_diff(b) <= 1)
+}
+
+fn judge(before: &Model, after: &Model, has_reservations: bool) -> Verdict {
+    let agrees_in_order = |seed| {
+        let mut model = before.clone();
+        fastrand::Rng::with_seed(seed).shuffle(&mut model.free);
+        is_within_one_task(&model.filled(), after)
+    };
+    if is_within_one_task(&before.clone().filled(), after) {
+        Verdict::WithinOneTask
+    } else if (0..20).any(agrees_in_order) {
+        Verdict::Packing
+    } else if has_reservations {
+        Verdict::Reservation
+    } else {
+        Verdict::Wrong
+    }
+}
+
+/// Checks each leaf's reason against the agents' state. Returns whether reserved room idles.
+fn check_reasons(run: &ShareRun<'_>, state: &Model) -> bool {
+    let mut is_idling = false;
+    for (leaf, job) in run
+        .last_jobs
+        .iter()
+        .filter(|(at, _)| state.nodes[*at].n_waiting > 0)
+    {
+        let Some(reason) = run.site.why(*job) else {
+            // Only a job that lost its agent can be left behind the last one.
+            let prefix = format!("{job}.");
+            let mut tasks = run.site.cluster.tasks().iter();
+            assert!(
+                tasks.any(|it| it.id.as_str().starts_with(&prefix)),
+                "{leaf} has no reason: {state:?}"
+            );
+            continue;
+        };
+        let task = state.nodes[*leaf].task.unwrap();
+        let is_too_large = !run.site.machines.iter().any(|size| fits(task, *size));
+        let names_reservation = reason.cause.contains("reserved for");
+        let is_true = match reason.kind.as_str() {
+            "too-large" => is_too_large,
+            "limit" => !is_too_large && (state.is_limited(*leaf) || names_reservation),
+            "queued" | "reserved" => !is_too_large && !state.is_limited(*leaf),
+            _ => false,
+        };
+        assert!(
+            is_true && (state.is_blocked(*leaf) || names_reservation),
+            "{leaf}: {reason:?}\n{state:?}"
+        );
+        is_idling |= !state.is_blocked(*leaf);
+    }
+    is_idling
+}
+
+fn verdicts(
+    seeds: impl Iterator<Item = u64>,
+    module: fn() -> Box<dyn Allocator>,
+) -> BTreeMap<Verdict, usize> {
+    let (mut counts, mut n_idling) = (BTreeMap::new(), 0);
+    for draw in seeds.map(ShareDraw::new) {
+        let mut run = draw.start(module);
+        for event in &draw.events {
+            let had_reservations = run.site.has_reservations();
+            let (before, after) = run.play(*event);
+            n_idling += usize::from(check_reasons(&run, &after));
+            let verdict = judge(
+                &before,
+                &after,
+                had_reservations || run.site.has_reservations(),
+            );
+            *counts.entry(verdict).or_default() += 1;
+            if verdict == Verdict::Wrong {
+                let expected = before.clone().filled().running();
+                println!(
+                    "seed {}, {event:?}: {:?} free of {:?}",
+                    draw.seed, before.free, before.total
+                );
+                for (at, node) in before.nodes.iter().enumerate() {
+                    let (from, to) = (node.n_running, after.nodes[at].n_running);
+                    let settings = (node.weight, node.core_limit, node.task, node.n_waiting);
+                    println!(
+                        "  {} {settings:?}: {from} to {to}, not {}",
+                        draw.roles[at], expected[at]
+                    );
+                }
+            }
+        }
+    }
+    println!("{counts:?}; reserved room idled after {n_idling} events");
+    counts
+}
+
+#[test]
+#[ignore = "slow"]
+fn room_is_divided_as_in_the_papers_and_every_wait_has_a_true_cause() {
+    let counts = verdicts(seeds(), drf);
+    assert!(!counts.contains_key(&Verdict::Wrong));
+    assert!(counts[&Verdict::WithinOneTask] * 10 >= counts.values().sum::<usize>() * 9);
+}
+
+/// Leaves free room to offers of whole agents.
+#[derive(Debug, Default)]
+struct Undivided(Drf);
+
+impl Around for Undivided {
+    fn inner(&self) -> &dyn Allocator {
+        &self.0
+    }
+
+    fn inner_mut(&mut self) -> &mut dyn Allocator {
+        &mut self.0
+    }
+
+    fn share_policy(&self) -> Option<&dyn SharePolicy> {
+        None
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_reference_rejects_offers_of_whole_agents() {
+    assert!(verdicts(0..3, || Box::new(Undivided::default()))[&Verdict::Wrong] > 5);
+}
+
+#[test]
+#[ignore = "slow"]
+fn work_that_can_never_start_changes_no_other_start() {
+    for draw in seeds().map(ShareDraw::new) {
+        let [mut plain, mut burdened] = [draw.start(drf), draw.start(drf)];
+        let (leaf, _) = draw.leaves().next().unwrap();
+        let role = &draw.roles[leaf];
+        // Each asks for less memory than the last, so that none can stand for the others.
+        let too_large = (0..200).map(|n| ([1000, 90_000_000 - n, 0], 1));
+        burdened.site.submit(&format!("{role}.other"), too_large);
+        let limited = format!("{role}-limited");
+        burdened.site.cluster.set_quota(&limited, "", "cpus:1");
+        burdened.site.settle();
+        burdened.site.submit(
+            &format!("{limited}.user"),
+            (0..200).map(|n| ([2000, 100 + n, 0], 3)),
+        );
+        // In the other events, the order in which messages arrive can decide a start.
+        let events = (draw.events.iter())
+            .filter(|it| matches!(it, ShareEvent::Join(_) | ShareEvent::HiddenEnds(..)));
+        for event in events {
+            let [expected, actual] = [&mut plain, &mut burdened].map(|run| run.play(*event).1);
+            assert_eq!(
+                actual.running(),
+                expected.running(),
+                "seed {}, {event:?}",
+                draw.seed
+            );
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn splitting_or_inflating_requests_gains_no_more_than_one_task() {
+    let (mut n_tries, mut n_indivisible) = (0, 0);
+    for honest in seeds().map(ShareDraw::new) {
+        let (leaf, task @ [cpus, mem, gpus]) = honest.leaves().last().unwrap();
+        // The tasks of the true size that the leaf can run, here and under the reference.
+        let useful = |draw: &ShareDraw| {
+            let (before, after) = draw
+                .start(drf)
+                .play(ShareEvent::Join([96_000, 19_200_000, 16]));
+            let stated = draw.nodes[leaf].task.unwrap();
+            [after, before.filled()].map(|model| {
+                let parts = (0..3)
+                    .filter_map(|r| (stated[r] * model.nodes[leaf].n_running).checked_div(task[r]));
+                parts.min().unwrap().min(honest.nodes[leaf].n_waiting)
+            })
+        };
+        let fair = useful(&honest);
+        for lie in [
+            [cpus / 2, mem / 2, gpus.div_ceil(2)],
+            [2 * cpus, mem, gpus],
+            [cpus, 600_000, gpus],
+            [2 * cpus, 2 * mem, 2 * gpus],
+        ] {
+            let mut lying = honest.clone();
+            lying.nodes[leaf].task = Some(lie);
+            let gained = useful(&lying);
+            let one_task = lie[0].div_ceil(cpus);
+            n_tries += 1;
+            if gained[0] > fair[0] + one_task {
+                n_indivisible += 1;
+                assert!(
+                    gained[1] > fair[1],
+                    "seed {}: {lie:?} gets {gained:?}, not {fair:?}",
+                    honest.seed
+                );
+            }
+        }
+    }
+    println!("{n_indivisible} of {n_tries} false requests gained, as they do under the reference");
+    assert!(n_indivisible * 10 <= n_tries);
+}
