@@ -107,7 +107,14 @@ impl ServicesCore {
         let Some(check) = index.and_then(|index| task?.health.get_mut(index)) else {
             return;
         };
-        let cause = update.message.as_deref().unwrap_or("reported by the agent");
+        // An update such as `TASK_KILLING` repeats the last result, but not its cause.
+        let is_repeated = update.message.is_none() || update.state == TaskState::TaskKilling;
+        let known = check
+            .last_failure_cause
+            .clone()
+            .filter(|_| is_repeated && !check.alive);
+        let cause = known.as_deref().or(update.message.as_deref());
+        let cause = cause.unwrap_or("reported by the agent");
         let result = if healthy { Ok(()) } else { Err(cause) };
         if check.on_agent_result(now, result, update.uuid.is_some()) != HealthVerdict::Same {
             self.save_instance(app, id);

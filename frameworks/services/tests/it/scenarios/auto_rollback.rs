@@ -106,10 +106,7 @@ fn an_instance_that_is_killed_as_unhealthy_rolls_back() {
     );
 }
 
-/// This is a known bug: `TASK_KILLING` repeats the health without a message, and the core replaces
-/// the cause that it has.
 #[test]
-#[should_panic(expected = "failed its health check: reported by the agent")]
 fn a_rollback_names_the_cause_for_which_the_agent_killed_an_instance() {
     let (old, mut w, task) = unhealthy(1);
     w.update(&task, TaskState::TaskKilled);
