@@ -40,6 +40,8 @@ impl ServicesCore {
         for (app, id) in dying {
             self.resume_kill(now, &app, &id);
         }
+        // The offers for these volumes were requested in an earlier session, if at all.
+        self.has_new_volumes_to_destroy |= !self.volumes_to_destroy.is_empty();
         self.restart_deadlines(now);
         // Their policies rest without a master.
         let with_labels = self

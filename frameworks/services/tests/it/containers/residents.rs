@@ -254,9 +254,7 @@ fn an_instance_whose_task_is_gone_waits_for_its_data() {
     }
 }
 
-/// This is a known bug: a new process asks for no offers for the volumes that it has to destroy.
 #[test]
-#[should_panic(expected = "the volumes are left")]
 fn the_volumes_of_a_deleted_app_are_destroyed_after_a_failover() {
     let mut w = world();
     w.post(DB);
