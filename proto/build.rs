@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "allot/v1/group_control.proto",
         "allot/v1/groups.proto",
         "allot/v1/host.proto",
+        "allot/v1/limits.proto",
         "allot/v1/network.proto",
         "allot/v1/plan.proto",
         "allot/v1/subscription.proto",
@@ -161,12 +162,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     for name in [
         "Firewall",
+        "GetLimitsRequest",
         "GroupRequest",
         "MeasureRequest",
         "Measurement",
         "NextRun",
+        "SetMaxRunTimeRequest",
+        "SetUserLimitRequest",
         "TaskConnectInput",
         "TaskConnectOutput",
+        "UsageLimits",
+        "UserLimit",
     ] {
         // With the leading dot, the path also covers nested types.
         config = config.type_attribute(format!(".allot.v1.{name}"), "#[non_exhaustive]");

@@ -143,3 +143,17 @@ fn file_named(argument: Option<&OsStr>) -> Option<PathBuf> {
         .filter(|argument| !argument.is_empty())
         .map(PathBuf::from)
 }
+
+/// The result of a call to the masters' service `Limits`.
+pub(crate) fn limits_answer<T>(
+    ctx: &CliContext,
+    result: tonic::Result<tonic::Response<T>>,
+) -> anyhow::Result<T> {
+    match result {
+        Ok(response) => Ok(response.into_inner()),
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            anyhow::bail!("the leading master is too old for usage limits; upgrade all masters")
+        }
+        Err(status) => Err(ctx.refused(&status)),
+    }
+}

@@ -2,13 +2,14 @@
 //!
 //! - [`submit`]: submit files and single commands, parsed on the client.
 //! - [`account`]: fair-share accounts. [`dag`]: DAG workflows.
-//! - [`schedule`]: jobs at recurring times.
+//! - [`schedule`]: jobs at recurring times. [`limit`]: the limits of users.
 //! - [`list`]: clusters, jobs and the history.
 //! - [`follow`]: waiting for jobs and reading their output.
 
 mod account;
 mod dag;
 mod follow;
+mod limit;
 mod list;
 mod schedule;
 mod submit;
@@ -130,6 +131,11 @@ enum JobCommand {
     ///
     /// Example: `allot job account physics --quota 100 --surplus true`
     Account(account::JobAccountArgs),
+    /// Manage the limits on each user's cores and GPUs
+    Limit {
+        #[command(subcommand)]
+        command: limit::UserLimitCommand,
+    },
     /// List finished jobs, newest first
     ///
     /// Example: `allot job history 12 --limit 50`
@@ -180,6 +186,10 @@ pub(crate) async fn run(ctx: &CliContext, args: JobArgs) -> anyhow::Result<ExitC
             stderr,
         } => follow::logs(ctx, &job, LogArgs::new(follow, stderr)).await,
         JobCommand::Account(args) => account::run(ctx, args).await,
+        JobCommand::Limit { command } => {
+            limit::run(ctx, command).await?;
+            Ok(ExitCode::SUCCESS)
+        }
         JobCommand::History { jobs, limit, watch } => list::history(ctx, &jobs, limit, watch).await,
     }
 }

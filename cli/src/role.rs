@@ -2,6 +2,7 @@
 //! quotas.
 
 mod demand;
+mod max_time;
 
 use std::process::ExitCode;
 
@@ -59,6 +60,11 @@ enum RoleCommand {
     Preemption {
         #[command(subcommand)]
         change: Option<demand::PreemptionCommand>,
+    },
+    /// Manage the longest run times of roles
+    MaxTime {
+        #[command(subcommand)]
+        command: max_time::MaxTimeCommand,
     },
     /// Manage the resource limits and guarantees of roles
     Quota {
@@ -118,6 +124,7 @@ pub(crate) async fn run(ctx: &CliContext, args: RoleArgs) -> anyhow::Result<Exit
         }
         RoleCommand::Demand { watch } => demand::list(ctx, watch).await?,
         RoleCommand::Preemption { change } => demand::preemption(ctx, change).await?,
+        RoleCommand::MaxTime { command } => max_time::run(ctx, command).await?,
         RoleCommand::Quota { command } => quota(ctx, command).await?,
     }
     Ok(ExitCode::SUCCESS)

@@ -18,6 +18,7 @@ use allotment_framework_sdk::tasks::AgentFilter;
 use allotment_framework_sdk::{Capability, Config, Event, Sandboxes, Scheduler, Update, runtime};
 use allotment_operator::message::split_detail;
 use allotment_proto::allot::AttachStart;
+use allotment_proto::limits::MaxRunTime;
 use allotment_run::defaults;
 use allotment_run::once::{RunStage, SingleTaskScheduler};
 use allotment_run::queries::{locate, reasons};
@@ -327,6 +328,9 @@ impl RunSession<'_> {
             Event::Update(_) => self.progress.finish(),
             Event::Subscribed { .. } | Event::Offers(_) => {
                 self.once.receive_plan(self.scheduler.plan());
+                self.once
+                    .check_run_time()
+                    .map_err(|error| CliError::Usage(error.to_string()))?;
             }
             Event::Rescinded(_)
             | Event::InverseOffers(_)
@@ -414,7 +418,7 @@ impl RunSession<'_> {
         // If this is lost, the teardown ends the task's updates too.
         let acknowledgement = Vec::from_iter(update.acknowledgement());
         let _unsent = self.scheduler.call_all(acknowledgement).await;
-        exit_code(&update, self.signalled)
+        exit_code(&update, self.signalled, self.once.binding_max_run_time())
     }
 }
 
@@ -427,7 +431,11 @@ async fn failed(streams: Option<&mut OutputCopier>) -> anyhow::Error {
 }
 
 /// The exit code of this process for a task that has ended.
-fn exit_code(update: &Update, signalled: Option<u8>) -> anyhow::Result<u8> {
+fn exit_code(
+    update: &Update,
+    signalled: Option<u8>,
+    role_limit: Option<MaxRunTime>,
+) -> anyhow::Result<u8> {
     let exit = update.exit.as_ref();
     let code = exit.and_then(|exit| exit.code);
     let signal = exit.and_then(|exit| exit.signal);
@@ -435,10 +443,12 @@ fn exit_code(update: &Update, signalled: Option<u8>) -> anyhow::Result<u8> {
         return Ok(signalled);
     }
     let state = update.state.as_str_name();
+    let timeout = match role_limit {
+        Some(limit) => format!("the command was killed at {limit}; see `allot role max-time show`"),
+        None => "the command was killed at its time limit; raise --time".to_owned(),
+    };
     let message = match update.reason {
-        Some(Reason::MaxCompletionTimeReached) => {
-            "the command was killed at its time limit; raise --time"
-        }
+        Some(Reason::MaxCompletionTimeReached) => timeout.as_str(),
         _ => update.message.as_deref().unwrap_or(state),
     };
     match (code, signal) {
@@ -487,12 +497,12 @@ mod tests {
 
     #[test]
     fn the_exit_code_is_the_commands_or_an_error_if_it_has_none() {
-        let code = |update| exit_code(&update, None).ok();
+        let code = |update| exit_code(&update, None, None).ok();
         assert_eq!(code(ended(TaskState::TaskFinished, Some(0), None)), Some(0));
         assert_eq!(code(ended(TaskState::TaskFailed, Some(3), None)), Some(3));
         assert_eq!(code(ended(TaskState::TaskFailed, None, Some(9))), Some(137));
         assert_eq!(code(ended(TaskState::TaskGone, None, None)), None);
         let killed = ended(TaskState::TaskKilled, None, Some(15));
-        assert_eq!(exit_code(&killed, Some(INTERRUPTED)).ok(), Some(130));
+        assert_eq!(exit_code(&killed, Some(INTERRUPTED), None).ok(), Some(130));
     }
 }

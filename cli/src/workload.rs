@@ -16,7 +16,8 @@ pub(crate) struct WorkloadFlags {
     #[arg(long, value_name = "N", value_parser = allotment_batch::submit::values::gpus, allow_negative_numbers = true)]
     pub(crate) gpus: Option<Fixed>,
 
-    /// Kill the command after this time, such as 90s, 20m or 2h [default: no limit]
+    /// Kill the command after this time, such as 90s, 20m or 2h [default: the role's longest run
+    /// time, if it has one]
     #[arg(long, alias = "timeout", value_name = "DURATION", value_parser = time_limit)]
     pub(crate) time: Option<Duration>,
 
@@ -54,7 +55,7 @@ impl WorkloadFlags {
 }
 
 /// A bare number is rejected, because Slurm's users would mean minutes.
-fn time_limit(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn time_limit(text: &str) -> Result<Duration, &'static str> {
     let has_unit = text.ends_with(char::is_alphabetic);
     let limit = crate::components::duration(text).ok().filter(|_| has_unit);
     let limit = limit.filter(|it| (1..=i32::MAX as u64).contains(&it.as_secs()));

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use allotment_proto::allot::WaitReason;
 pub use allotment_proto::allot::service_problems::Problem;
+use allotment_proto::limits::UsageLimits;
 use allotment_proto::plan::{PlanReport, PlanVersion, V1_ENTRIES_MAX};
 use allotment_proto::scheduler;
 use allotment_types::{AgentId, FrameworkId, OfferId, Role, TaskId};
@@ -27,8 +28,10 @@ pub struct Plan {
     /// It also has a model of each pool's agents ([`allotment_proto::pools::is_model`]). A pool
     /// grows for a constrained task only if [`crate::demand::Shape::eligible`] names its model.
     pub agents: Arc<BTreeMap<AgentId, Arc<Offer>>>,
-    /// The roles that have a weight or a quota.
+    /// The roles that have a weight, a quota or a longest run time.
     pub configured_roles: Arc<BTreeSet<Role>>,
+    /// The operator's limits. The master applies those on run times to each task that you launch.
+    pub limits: Arc<UsageLimits>,
     /// The entries that cannot start now.
     pub reasons: Arc<Vec<WaitReason>>,
     /// The problems with the services of [`crate::Call::declare`]. A change makes a new `Arc`.
@@ -102,6 +105,7 @@ impl Plan {
             }
         }
         if let Some(roles) = update.configured_roles {
+            self.limits = Arc::new(roles.limits.unwrap_or_default());
             self.configured_roles = Arc::new(
                 roles
                     .names

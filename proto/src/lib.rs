@@ -8,6 +8,7 @@
 //! - [`features`]: the task options that an offer's agent and master support.
 //! - [`details`]: the parts of a task's description that the operator APIs show.
 //! - [`network`]: the labels through which a task takes part in the cluster network.
+//! - [`limits`]: the limits that apply to a user or a role.
 //! - [`usage`]: limits and arithmetic of usage reports.
 //! - [`volumes`]: the label for one writer on a shared volume, and references to volumes.
 //! - [`single_user`]: agents that serve one user. [`output_files`]: the names of a task's streams.
@@ -67,6 +68,7 @@ pub mod gpus;
 pub mod groups;
 mod host_user;
 pub mod json;
+pub mod limits;
 pub mod network;
 pub mod output_files;
 pub mod plan;

@@ -274,9 +274,10 @@ impl PlanReport {
             earmarks: update.earmarks,
             agents: update.agents,
             removed_agents: update.removed_agents,
-            configured_roles: update
-                .configured_roles
-                .map(|it| ConfiguredRoles { names: it.names }),
+            configured_roles: update.configured_roles.map(|it| ConfiguredRoles {
+                names: it.names,
+                limits: None,
+            }),
             waits,
         }
     }

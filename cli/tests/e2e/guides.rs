@@ -70,6 +70,7 @@ guides!(
     services,
     sharing,
     slurm,
+    usage_limits,
     volumes
 );
 

@@ -154,6 +154,8 @@ fn is_idempotent(path: &str) -> bool {
         "SetWeight",
         "SetQuota",
         "SetPreemption",
+        "SetMaxRunTime",
+        "SetUserLimit",
         "SetAgent",
         "SetMaintenance",
     ];

@@ -36,6 +36,32 @@ impl TestCluster {
         }));
     }
 
+    /// Sets a role's longest run time, in whole seconds. `None` removes it.
+    #[track_caller]
+    pub fn set_max_run_time(&mut self, role: &str, time: Option<Duration>) {
+        let mut request = allot::SetMaxRunTimeRequest::default();
+        role.clone_into(&mut request.role);
+        request.seconds = time.map(|time| time.as_secs().try_into().unwrap_or(u32::MAX));
+        self.operate(MasterRequest::SetMaxRunTime(request));
+    }
+
+    /// Changes the limit of a user, or of `*`, to amounts like `cpus:4;gpus:1`. No amounts remove it.
+    #[track_caller]
+    pub fn set_user_limit(&mut self, user: &str, amounts: &str) {
+        let mut request = allot::SetUserLimitRequest::default();
+        user.clone_into(&mut request.user);
+        let amounts: Resources = parse(amounts);
+        for (name, amount) in amounts.scalars() {
+            let limit = request.limit.get_or_insert_default();
+            match name.as_str() {
+                "cpus" => limit.cpus_milli = Some(amount.thousandths()),
+                "gpus" => limit.gpus_milli = Some(amount.thousandths()),
+                other => panic!("a user's {other} cannot be limited; use cpus or gpus"),
+            }
+        }
+        self.operate(MasterRequest::SetUserLimit(request));
+    }
+
     /// Preempts for guaranteed tasks that have waited this long. `None` turns preemption off.
     #[track_caller]
     pub fn set_preemption(&mut self, after: Option<Duration>) {

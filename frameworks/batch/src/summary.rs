@@ -71,6 +71,9 @@ pub struct SiteSummary {
     /// The names of the concurrency limits.
     #[prost(string, repeated, tag = "4")]
     pub limits: Vec<String>,
+    /// False for a queue of an earlier release, which would ignore them.
+    #[prost(bool, tag = "5")]
+    pub enforces_user_limits: bool,
 }
 
 /// Agents that have the same resources and attributes, or one pool.
@@ -235,7 +238,7 @@ pub enum WaitCause {
     Throttle = 8,
     /// A concurrency limit is used up.
     Limit = 9,
-    /// Its account or role is at its quota.
+    /// Its account or role is at its quota, or it exceeds a usage limit.
     Quota = 10,
     /// No agent could run it.
     NoAgent = 11,

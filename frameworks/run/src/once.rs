@@ -14,6 +14,7 @@ use allotment_framework_sdk::scheduling::{
 };
 use allotment_framework_sdk::tasks::AgentFilter;
 use allotment_framework_sdk::{Task, Update};
+use allotment_proto::limits::{MaxRunTime, RunTimeExceeded};
 use allotment_proto::policy;
 use allotment_types::{AgentId, Role, TaskId};
 
@@ -117,8 +118,38 @@ impl SingleTaskScheduler {
         self.agent.as_ref()
     }
 
-    pub const fn run_time(&self) -> RunTime {
-        self.run_time
+    /// The declared run time, or else the role's longest one.
+    pub fn run_time(&self) -> RunTime {
+        match (self.run_time, self.max_run_time()) {
+            (RunTime::Unknown, Some(limit)) => RunTime::AtMost(limit.time),
+            (declared, _) => declared,
+        }
+    }
+
+    /// The role's longest run time, unless the task's own time limit is shorter.
+    pub fn binding_max_run_time(&self) -> Option<MaxRunTime> {
+        self.max_run_time()
+            .filter(|limit| self.time_limit.is_none_or(|own| own >= limit.time))
+    }
+
+    fn max_run_time(&self) -> Option<MaxRunTime> {
+        self.scheduler
+            .plan()
+            .limits
+            .max_run_time(self.scheduler.role())
+    }
+
+    /// Compares a task that still waits with its role's longest run time.
+    ///
+    /// # Errors
+    /// Its run time or its time limit is longer.
+    pub fn check_run_time(&self) -> Result<(), RunTimeExceeded> {
+        match (self.run_time(), self.max_run_time()) {
+            (RunTime::AtMost(time), Some(limit)) if self.is_waiting() => {
+                limit.check(time.max(self.time_limit.unwrap_or_default()))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub fn ports(&self) -> &[PublishedRunPort] {
@@ -203,13 +234,13 @@ impl Workload for SingleTaskScheduler {
         let mut shape = ports::shape(&self.task, &self.ports);
         shape.eligible = self.eligible_agents().map(AgentGroup::only);
         let mut entry = Waiting::new(DEMAND, vec![shape], self.is_waiting().into());
-        entry.run_time = self.run_time;
+        entry.run_time = self.run_time();
         BTreeMap::from([(self.scheduler.role().clone(), vec![entry])])
     }
 
     fn place(&mut self, offers: &mut OfferSet) {
         // Without a declared run time, the command may be placed on an agent that leaves soon.
-        let run_time = match self.run_time {
+        let run_time = match self.run_time() {
             RunTime::Unknown => RunTime::Finite,
             declared => declared,
         };
@@ -225,7 +256,7 @@ impl Workload for SingleTaskScheduler {
                 let mut task = TaskBuilder::from(task)
                     .host_user(self.host_user.clone())
                     .priority(PRIORITY_INTERACTIVE)
-                    .run_time(self.run_time)
+                    .run_time(self.run_time())
                     .label(policy::SHORT, "true")
                     .demand_key(DEMAND);
                 if let Some(limit) = self.time_limit {
@@ -250,6 +281,11 @@ impl Workload for SingleTaskScheduler {
     fn on_event(&mut self, event: SchedulingEvent) {
         match event {
             SchedulingEvent::Update(update) => self.on_update(update),
+            SchedulingEvent::PlanChanged { previous, .. }
+                if previous.limits != self.scheduler.plan().limits =>
+            {
+                self.scheduler.all_demand_changed()
+            }
             _ if !self.filter.is_empty() => self.scheduler.all_demand_changed(),
             _ => {}
         }

@@ -81,6 +81,7 @@ use resource_cache::ResourceCache;
 
 use offers::{OfferTiming, OfferTracker};
 pub use operator::command::MesosOperatorCommand;
+pub(crate) use operator::limits::NAMESPACE as LIMITS_NAMESPACE;
 use operator::machines::MachineMaintenanceSchedule;
 use operator::maintenance;
 use operator::recovery::AllocationRecoveryWait;
@@ -170,6 +171,7 @@ pub struct MasterCore {
     n_observers: usize,
     demand: ClusterDemand,
     shares: RoleWeightsAndQuotas,
+    limits: allotment_proto::limits::UsageLimits,
     /// Set while offers are paused after a restart.
     recovery: Option<AllocationRecoveryWait>,
     store: RegistryKvStore,
@@ -231,6 +233,7 @@ impl MasterCore {
             ),
             n_observers: 0,
             shares: RoleWeightsAndQuotas::from_registry(&registry),
+            limits: operator::limits::restore(&store),
             recovery: None,
             store,
             accounting: accounting::UsageAccounting::default(),

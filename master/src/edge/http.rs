@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use allotment_proto::allot::limits_server::LimitsServer;
 use allotment_proto::allot::provisioning_server::ProvisioningServer;
 use allotment_proto::allot::secrets_server::SecretsServer;
 use allotment_security::{Object, Right};
@@ -39,6 +40,7 @@ pub(super) fn router(
     let service = access.core.clone();
     let grpc = service.clone().routes(masters);
     let grpc = grpc.add_service(schedulers.server());
+    let grpc = grpc.add_service(LimitsServer::new(service.clone()));
     let grpc = grpc.add_service(SecretsServer::new(access.clone()));
     let grpc = grpc.add_service(ProvisioningServer::new(access.clone()));
     let grpc = grpc.add_service(access.clone().server());

@@ -29,6 +29,7 @@ mod http;
 mod ingress;
 mod join;
 mod legacy_registry;
+mod limits;
 mod masters;
 mod mesos;
 mod mount;

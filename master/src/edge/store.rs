@@ -177,8 +177,9 @@ fn watch_events(update: StoreWatchUpdate) -> BoxStream<allot::StoreWatchEvent> {
 pub(super) const BACKUPS_NAMESPACE: &str = "allotment/backups";
 
 /// The namespaces that no client can read or write.
-const MASTERS_NAMESPACES: [&str; 5] = [
+const MASTERS_NAMESPACES: [&str; 6] = [
     NAMESPACE,
+    crate::core::LIMITS_NAMESPACE,
     crate::core::KEPT_ROOM_NAMESPACE,
     SECRETS_NAMESPACE,
     crate::core::accounting::NAMESPACE,

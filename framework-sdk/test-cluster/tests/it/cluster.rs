@@ -78,6 +78,17 @@ fn the_planner_preempts_for_a_guarantee() {
 }
 
 #[test]
+fn the_master_limits_the_run_time_for_a_framework_that_ignores_it() {
+    let mut cluster = cluster(1, 1);
+    cluster.set_max_run_time("eng", Some(secs(20)));
+    let loads = ["eng/web", "other"]
+        .map(|role| cluster.add_load(CompetingLoad::new(role, TASK, 1).each_for(secs(100))));
+    cluster.run_for(secs(30));
+    let have_failed = loads.map(|load| states(&cluster, load).contains(&TaskState::TaskFailed));
+    assert_eq!(have_failed, [true, false]);
+}
+
+#[test]
 fn a_test_decides_how_tasks_end() {
     use TaskState::{TaskFailed, TaskFinished, TaskKilled};
     let mut cluster = cluster(1, 1);

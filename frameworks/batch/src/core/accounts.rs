@@ -18,6 +18,7 @@ use allotment_types::share::ShareRatio;
 use allotment_types::{ResourceName, Resources, Timestamp};
 
 use super::job::AccountCharge;
+use super::owners::JobOwners;
 
 const HALF_LIFE: Duration = Duration::from_secs(24 * 3600);
 const PRIORITY_MIN: f64 = 0.5;
@@ -75,6 +76,7 @@ pub(super) struct FairShareAccounts {
     numbers: BTreeMap<Arc<str>, u32>,
     all: Vec<FairShareAccount>,
     capacity: ClusterCapacity,
+    pub(super) owners: JobOwners,
 }
 
 /// The cores, memory and GPUs of all agents, in the units of an [`AccountCharge`].
@@ -355,6 +357,7 @@ impl FairShareAccounts {
                 used.saturating_sub(amount)
             };
         };
+        self.owners.record_usage(job, change);
         let (groups, capacity) = (self.get(job.account)?.groups.clone(), self.capacity);
         for group in groups {
             change(&mut self.get_mut(group)?.subtree_used, job.cpus_milli);
@@ -372,11 +375,13 @@ impl FairShareAccounts {
         Some((Arc::clone(&account.name), account.stored.clone()))
     }
 
-    /// Whether any account has a quota.
+    /// Whether any account has a quota, or any user a limit.
     pub(super) fn has_quotas(&self) -> bool {
-        self.all
-            .iter()
-            .any(|account| account.stored.quota.is_some())
+        self.owners.has_limits()
+            || self
+                .all
+                .iter()
+                .any(|account| account.stored.quota.is_some())
     }
 
     /// The accounts as the API shows them.

@@ -47,10 +47,10 @@ impl QueueCore {
 
     /// How many agents become unavailable within the declared run time of such a job.
     pub(crate) fn n_leaving_during(&self, now: Timestamp, size: JobSize) -> usize {
-        let end = now + Duration::from_secs(size.runtime_secs);
+        let seconds = self.run_time_secs(size);
+        let end = now + Duration::from_secs(seconds);
         let agents = self.scheduler.plan().agents.values();
-        let real =
-            agents.filter(|agent| size.runtime_secs > 0 && !pools::is_model(agent.agent.as_str()));
+        let real = agents.filter(|agent| seconds > 0 && !pools::is_model(agent.agent.as_str()));
         real.filter(|agent| {
             agent
                 .unavailability

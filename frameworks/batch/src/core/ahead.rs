@@ -124,6 +124,7 @@ impl QueueCore {
         }
         let n_wanted = n_launched * self.ahead.depth(now, size);
         if n_wanted == 0
+            || self.jobs_within_user_limit(size).is_some()
             || self.has_idle_besides(size)
             || !self.autoclusters.shares(size.autocluster).is_empty()
         {

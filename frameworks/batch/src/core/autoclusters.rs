@@ -61,6 +61,7 @@ impl Autoclusters {
         size.account = self
             .accounts
             .number(cluster.account(proc), cluster.submitted);
+        size.owner = self.accounts.owners.number(&cluster.owner);
         let uid = cluster.template.user.as_ref().map(|user| user.uid);
         self.uids.entry(size.account).or_default().insert(uid);
         if cluster.needs_autocluster(proc)

@@ -66,12 +66,13 @@ impl QueueCore {
             self.autoclusters
                 .accounts
                 .jobs_within_quota(size.account, size.total_cpus_milli()),
+            self.jobs_within_user_limit(size),
             // The next parallel job of the line may have other nodes.
             (size.nodes > 0).then_some(1),
         ];
         let least = remaining_limits.into_iter().flatten().min();
         entry.startable = least.and_then(|limit| u32::try_from(limit).ok());
-        entry.run_time = run_time(size);
+        entry.run_time = self.run_time(size);
         entry.spread = size.nodes > 0;
         if size.nodes > 0 && entry.count > 1 {
             (entry.ahead, entry.has_sequel) = (Some(1), true);
@@ -164,6 +165,9 @@ impl QueueCore {
             account,
             autocluster,
             revocable,
+            owner,
+            nodes_cpus_milli,
+            nodes_gpus_milli,
         } = size;
         let fields = [
             cpus_milli,
@@ -173,9 +177,9 @@ impl QueueCore {
             ports,
             // Whole GPUs keep the keys that running tasks have in their labels.
             gpus_milli / 1000 + ((gpus_milli % 1000) << 32),
-            nodes,
-            account.into(),
-            autocluster.into(),
+            nodes + (u64::from(nodes_cpus_milli) << 32),
+            u64::from(account) + (u64::from(owner) << 32),
+            u64::from(autocluster) + (u64::from(nodes_gpus_milli) << 32),
             revocable.into(),
         ];
         let hash = fields.into_iter().fold(0, |hash, field| {
@@ -201,7 +205,7 @@ impl QueueCore {
         };
         TaskPolicy {
             priority,
-            run_time: run_time(size),
+            run_time: self.run_time(size),
             demand: (node == 0).then(|| self.demand_key(size)),
             budget: None,
         }
@@ -215,6 +219,7 @@ impl QueueCore {
             .is_none_or(|key| self.is_reported_as(size, key))
             && self.role_of(size) == offer.role
             && self.accepts_user(size, offer)
+            && self.stays_for_implied_run_time(size, offer)
     }
 
     /// Whether an agent accepts any user of the account. If several users share an account, the
@@ -311,14 +316,14 @@ impl QueueCore {
         });
         Some(in_line + others.sum::<usize>())
     }
-}
 
-/// The run time to declare to the master. A job without cores runs a DAG and waits for other jobs,
-/// so no job may wait for it.
-fn run_time(size: JobSize) -> RunTime {
-    match (size.cpus_milli, size.runtime_secs) {
-        (0, _) => RunTime::Unlimited,
-        (_, 0) => RunTime::Finite,
-        (_, secs) => RunTime::AtMost(Duration::from_secs(secs)),
+    /// The run time to declare to the master. A job without cores runs a DAG and waits for other jobs,
+    /// so no job may wait for it.
+    fn run_time(&self, size: JobSize) -> RunTime {
+        match (size.cpus_milli, self.run_time_secs(size)) {
+            (0, _) => RunTime::Unlimited,
+            (_, 0) => RunTime::Finite,
+            (_, secs) => RunTime::AtMost(Duration::from_secs(secs)),
+        }
     }
 }

@@ -149,6 +149,8 @@ impl QueueCore {
     ) -> Result<QueueReply, QueueRejection> {
         let changes = validate_changes(changes).map_err(QueueRejection::Invalid)?;
         let keys = self.select(selection)?;
+        self.check_edited_run_time(&keys, &changes)
+            .map_err(|error| QueueRejection::Invalid(error.into()))?;
         let too_large = |key: &&JobKey| {
             let edits = self.jobs.get(key).and_then(|job| job.edits.as_deref());
             edits.map_or(0, JobSpec::encoded_len) + changes.encoded_len() > EDITS_MAX

@@ -1,6 +1,7 @@
 //! The errors of validating job descriptions and building tasks from them.
 
 use allotment_classads::AdParseError;
+use allotment_proto::limits::RunTimeExceeded;
 use allotment_types::IdError;
 
 use super::accounts::SetAccountError;
@@ -43,6 +44,8 @@ pub enum InvalidQueueRequest {
     ChirpTooLong { len: usize, max: usize },
     #[error(transparent)]
     Account(#[from] SetAccountError),
+    #[error(transparent)]
+    RunTime(#[from] RunTimeExceeded),
 }
 
 /// Why a cluster or the description of a job is invalid.

@@ -101,6 +101,10 @@ impl QueueCore {
         heads.sort_unstable();
         let mut offers: Vec<Offer> = offer_set.iter().map(with_whole_gpus).collect();
         for (_, job_rank, position @ (_, _, key), size) in heads {
+            // An earlier launch in this loop may have used up a limit.
+            if self.fair_share_rank(now, size).is_none() {
+                continue;
+            }
             // A job keeps its turn once offers are held for it.
             let has_offer_for_demand = offers.iter().any(|offer| {
                 self.scheduler.plan().earmark(&offer.id).is_some() && self.may_use(size, offer)

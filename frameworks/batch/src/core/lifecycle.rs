@@ -168,11 +168,13 @@ impl QueueCore {
             RunUpdate::Started => self.on_started(now, key),
             RunUpdate::Exited(exit, remark) => {
                 self.ahead.on_exit(size, now.since(running.run.launched));
+                let has_timed_out = update.reason == Some(Reason::MaxCompletionTimeReached);
+                let of_role = has_timed_out.then(|| self.role_timeout_remark(key));
                 let ending = RunEnding {
                     exit,
                     at: now,
-                    remark,
-                    has_timed_out: update.reason == Some(Reason::MaxCompletionTimeReached),
+                    remark: of_role.flatten().or(remark),
+                    has_timed_out,
                     sent: 0,
                     acknowledgement,
                 };

@@ -30,7 +30,6 @@ use super::{
     launch, machine_macros, slurm,
 };
 use crate::job_options::slurm::{AllocatedNode, NODE_COMMAND};
-use crate::job_options::{self, TIME_LIMIT};
 use crate::submit::spec;
 
 /// HTCondor's `HoldReasonCode` for an expression that evaluates to undefined.
@@ -52,7 +51,7 @@ pub(super) struct JobPlacement<'a> {
 pub(super) struct PreparedTask {
     task: Task,
     has_supervisor: bool,
-    time_limit: Option<u32>,
+    time_limit: Option<Duration>,
 }
 
 impl From<PreparedTask> for TaskBuilder {
@@ -60,7 +59,7 @@ impl From<PreparedTask> for TaskBuilder {
         let task =
             Self::from(prepared.task).wrapper(prepared.has_supervisor.then_some(NODE_COMMAND));
         match prepared.time_limit {
-            Some(seconds) => task.time_limit(Duration::from_secs(seconds.into())),
+            Some(limit) => task.time_limit(limit),
             None => task,
         }
     }
@@ -145,14 +144,15 @@ impl QueueCore {
         })
     }
 
-    /// The fair-share rank of jobs of this size. `None` while a concurrency limit or a quota is
-    /// exhausted.
+    /// The fair-share rank of jobs of this size. `None` while a concurrency limit, a usage limit or a
+    /// quota keeps them waiting.
     pub(super) fn fair_share_rank(&self, now: Timestamp, size: JobSize) -> Option<FairShareRank> {
         let rank = self
             .autoclusters
             .accounts
             .rank(size.account, size.total_cpus_milli(), now);
-        let rank = rank.filter(|_| self.is_within_limits(size))?;
+        let rank =
+            rank.filter(|_| self.is_within_limits(size) && !self.is_over_usage_limit(size))?;
         Some(if self.settings.order.is_fair_share() {
             rank
         } else {
@@ -170,7 +170,9 @@ impl QueueCore {
 
     /// Whether a job of this size waits for its account's quota, and not for a concurrency limit.
     pub(crate) fn is_over_quota(&self, size: JobSize) -> bool {
-        self.is_within_limits(size) && self.fair_share_rank(self.now, size).is_none()
+        let accounts = &self.autoclusters.accounts;
+        let rank = accounts.rank(size.account, size.total_cpus_milli(), self.now);
+        self.is_within_limits(size) && rank.is_none()
     }
 
     pub(super) fn fits_and_matches(
@@ -387,7 +389,9 @@ impl QueueCore {
         let prepared = PreparedTask {
             task,
             has_supervisor,
-            time_limit: job_options::get(&spec, TIME_LIMIT).filter(|_| placement.node == 0),
+            time_limit: self
+                .time_limit(job.size, &spec)
+                .filter(|_| placement.node == 0),
         };
         Ok((prepared, run))
     }

@@ -6,6 +6,7 @@
 //! - [`event_log`]: HTCondor's event-log text.
 //! - [`view`]: jobs as the API shows them.
 //! - [`accounts`]: fair-share priorities.
+//! - `usage_limits`: the limits of users and roles; `owners`: the usage of each user.
 //! - [`job_ad`]: a job's ClassAd; `policies`: job policy expressions; `limits`: concurrency limits;
 //!   `machine_macros`: macros that are expanded from the matched machine.
 //! - `workload`: the connection to the SDK's scheduler; `autoclusters`: jobs grouped by machine
@@ -79,6 +80,7 @@ mod nodes;
 mod offer_remainder;
 mod order;
 pub mod output_transfer;
+mod owners;
 mod packing;
 pub mod plugins;
 mod policies;
@@ -99,6 +101,7 @@ mod teams;
 mod unreachable;
 mod updates;
 pub mod usage;
+mod usage_limits;
 pub mod view;
 mod workload;
 

@@ -19,7 +19,7 @@ pub(super) struct OfferRemainder {
     /// The offer's resources. Only those not listed above are kept up to date.
     custom_resources: Resources,
     /// How many seconds the agent remains available.
-    available_secs: u64,
+    pub(super) available_secs: u64,
 }
 
 impl OfferRemainder {

@@ -101,6 +101,8 @@ impl QueueCore {
         let mut n_requested = 0u64;
         for cluster in &request.clusters {
             check_cluster(cluster).map_err(|error| QueueRejection::Invalid(error.into()))?;
+            self.check_run_times(cluster)
+                .map_err(|error| QueueRejection::Invalid(error.into()))?;
             // A factory waits for room in the queue.
             if !spec::is_late_materialized(&cluster.template) {
                 let counts = cluster

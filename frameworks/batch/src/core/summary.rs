@@ -257,7 +257,9 @@ impl QueueCore {
         let cause = match (self.exhausted_limit(key), kind.as_deref()) {
             (Some((name, _)), _) if super::limits::is_of_cluster(&name) => WaitCause::Throttle,
             (Some(_), _) => WaitCause::Limit,
-            _ if self.is_over_quota(job.size) => WaitCause::Quota,
+            _ if self.is_over_quota(job.size) || self.is_over_usage_limit(job.size) => {
+                WaitCause::Quota
+            }
             (_, Some("exceeds-quota" | "quota")) => WaitCause::Quota,
             (_, Some("too-large" | "no-agent")) => WaitCause::NoAgent,
             _ => WaitCause::Resources,

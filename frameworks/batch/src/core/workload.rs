@@ -141,6 +141,11 @@ impl QueueCore {
         if !Arc::ptr_eq(&previous.reasons, &plan.reasons) && self.update_stuck_lines() {
             self.scheduler.all_demand_changed();
         }
+        if previous.limits != plan.limits {
+            let owners = &mut self.autoclusters.accounts.owners;
+            owners.set_limits(Arc::clone(&plan.limits));
+            self.request_reschedule();
+        }
         if previous.configured_roles != plan.configured_roles {
             self.account_teams = AccountTeams::default();
             self.request_reschedule();

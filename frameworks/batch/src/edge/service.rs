@@ -349,6 +349,11 @@ impl Service for BatchQueueService {
                 "Runs that schedules have skipped, for overlap, an outage or a full queue",
                 counts.skipped_runs,
             ),
+            Metric::gauge(
+                "jobs_over_limit",
+                "Idle jobs that exceed their user's limit or their role's longest run time",
+                core.n_over_usage_limit(),
+            ),
             Metric::gauge("jobs_held", "Held jobs waiting to be released", held),
             Metric::gauge(
                 "connected",

@@ -131,6 +131,7 @@ impl QueueServer {
             roles,
             own_roles,
             limits,
+            enforces_user_limits: true,
         })
     }
 }

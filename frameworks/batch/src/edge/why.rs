@@ -43,6 +43,9 @@ pub(crate) struct JobDiagnosis {
     held_offers: Option<(JobKey, usize)>,
     /// Running it would exceed its accounting group's quota.
     is_over_quota: bool,
+    /// The sentences about the usage limits that it exceeds.
+    usage_limits: Vec<String>,
+    has_run_time: bool,
     /// The number of agents that take tasks.
     n_agents: usize,
     /// How many agents leave before its declared run time has passed.
@@ -73,6 +76,8 @@ impl JobDiagnosis {
             n_outdated: core.n_without_supervisor(key),
             has_pools: core.has_pools(),
             is_over_quota: core.is_over_quota(job.size),
+            usage_limits: core.explain_usage_limits(key),
+            has_run_time: job.size.runtime_secs > 0,
             environment: core.ad_environment(allotment_framework_sdk::runtime::now()),
             ports: job.size.ports,
             requirements: core.requirements_ad(key).cloned(),
@@ -163,6 +168,7 @@ impl JobDiagnosis {
                 ),
             });
         }
+        lines.extend_from_slice(&self.usage_limits);
         if self.is_over_quota {
             lines.push(
                 "running it would exceed its account's quota; see `allot job account`".to_owned(),
@@ -194,7 +200,13 @@ impl JobDiagnosis {
                 self.n_outdated
             ));
         }
-        if self.n_leaving > 0 {
+        if self.n_leaving > 0 && !self.has_run_time {
+            lines.push(format!(
+                "it declares no run time, and its role's longest one outlasts {} of the agents; \
+                 declare a shorter one with --time or MaxRuntime",
+                self.n_leaving
+            ));
+        } else if self.n_leaving > 0 {
             lines.push(format!(
                 "its MaxRuntime outlasts {} of the agents, because of their lifetime or \
                  maintenance; lower it, or add an agent that stays longer",
@@ -310,6 +322,7 @@ impl JobDiagnosis {
                 || self.n_leaving > 0
                 || self.n_refusing + self.n_outdated > 0
                 || self.is_over_quota
+                || !self.usage_limits.is_empty()
                 || self.exhausted_limit.is_some()
                 || self.ahead > Some(0)
             {

@@ -4,6 +4,7 @@ mod edits;
 mod factory;
 mod parallel;
 mod sharing;
+mod usage_limits;
 
 use std::time::Duration;
 
@@ -17,9 +18,14 @@ use allotment_types::{Attribute, AttributeValue, Fixed};
 
 /// Submits the jobs of a submit file with these lines.
 fn submitted(queue: &mut TestQueue<impl QueueDriver>, lines: &str) {
+    let reply = submit_as(queue, "u", lines);
+    assert!(matches!(reply[..], [QueueReply::Submitted(_)]), "{reply:?}");
+}
+
+fn submit_as(queue: &mut TestQueue<impl QueueDriver>, owner: &str, lines: &str) -> Vec<QueueReply> {
     let machine = LocalSubmitEnvironment::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
     let text = format!("executable = /bin/true\n{lines}\n");
-    let submission = submit::expand(&text, "job.sub", "u", 1, &machine).unwrap();
+    let submission = submit::expand(&text, "job.sub", owner, 1, &machine).unwrap();
     let mut clusters = submission.clusters;
     for cluster in &mut clusters {
         cluster.cluster = None;
@@ -28,7 +34,7 @@ fn submitted(queue: &mut TestQueue<impl QueueDriver>, lines: &str) {
         ticket: 0,
         request: allotment_proto::allot::SubmitJobsRequest { clusters },
     });
-    assert!(matches!(queue.answers()[..], [QueueReply::Submitted(_)]));
+    queue.answers()
 }
 
 fn hold_code(queue: &TestQueue<impl QueueDriver>) -> Option<u32> {

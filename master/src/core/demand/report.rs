@@ -13,7 +13,6 @@ use super::statement::ENTRIES_MAX;
 use super::{ClusterDemand, PlanningView};
 use crate::core::io::ConnId;
 use crate::core::offers::{OfferBatches, offer_to_wire};
-use crate::core::operator::shares::RoleWeightsAndQuotas;
 
 /// The minimum time between two lists of reasons for one framework.
 const REASONS_INTERVAL: Duration = Duration::from_millis(200);
@@ -42,11 +41,18 @@ impl AgentCatalog {
 }
 
 impl ClusterDemand {
-    /// A weight or a quota changed.
+    /// A weight, a quota or a usage limit changed.
     pub(in crate::core) fn on_roles_changed(&mut self) {
         self.frameworks
             .values_mut()
             .for_each(|framework_demand| framework_demand.has_current_roles = false);
+    }
+
+    /// Whether a framework has stated that its tasks without policy labels are services.
+    pub(in crate::core) fn protects_unlabelled(&self, id: &FrameworkId) -> bool {
+        self.frameworks
+            .get(id)
+            .is_some_and(|it| it.protect_unlabelled)
     }
 
     /// Whether a framework has yet to learn of such a change.
@@ -56,12 +62,11 @@ impl ClusterDemand {
 }
 
 impl ClusterDemand {
-    /// Adds the plan changes to this round's events. `teams` lists the teams' names. Returns
-    /// whether another round is needed.
+    /// Adds the plan changes to this round's events. Returns whether another round is needed.
     pub(in crate::core) fn report_plan(
         &mut self,
         view: PlanningView<'_>,
-        teams: impl Fn() -> Vec<String>,
+        roles: impl Fn() -> ConfiguredRoles,
         outgoing: &mut OfferBatches,
     ) -> bool {
         let mut wants_round = self.expire_pools(view.cluster.now);
@@ -75,7 +80,7 @@ impl ClusterDemand {
             self.compare_catalog(view);
         }
         for id in listeners {
-            let Some((mut update, is_truncated)) = self.plan_update(view, &id, &teams) else {
+            let Some((mut update, is_truncated)) = self.plan_update(view, &id, &roles) else {
                 continue;
             };
             wants_round |= is_truncated;
@@ -141,13 +146,12 @@ impl ClusterDemand {
         &mut self,
         view: PlanningView<'_>,
         id: &FrameworkId,
-        teams: impl Fn() -> Vec<String>,
+        roles: impl Fn() -> ConfiguredRoles,
     ) -> Option<(PlanReport, bool)> {
         let (now, framework) = (view.cluster.now, view.cluster.frameworks.get(id)?);
         let framework_demand = self.frameworks.get(id)?;
         let mut update = PlanReport::default();
-        update.configured_roles =
-            (!framework_demand.has_current_roles).then(|| configured_roles(view.shares, teams()));
+        update.configured_roles = (!framework_demand.has_current_roles).then(roles);
         let entries = framework_demand
             .roles
             .iter()
@@ -212,21 +216,13 @@ impl ClusterDemand {
 pub(in crate::core) fn attach_first_report(
     event: &mut scheduler::Event,
     allocator: &dyn Allocator,
-    shares: &RoleWeightsAndQuotas,
-    teams: impl Fn() -> Vec<String>,
+    roles: impl Fn() -> ConfiguredRoles,
 ) {
     if allocator.plan_settings().is_some() {
         let mut report = PlanReport::default();
         report.entries_max = ENTRIES_MAX;
-        report.configured_roles = Some(configured_roles(shares, teams()));
+        report.configured_roles = Some(roles());
         report.clone().attach(event, PlanVersion::V1);
         report.attach(event, PlanVersion::V2);
     }
-}
-
-fn configured_roles(shares: &RoleWeightsAndQuotas, teams: Vec<String>) -> ConfiguredRoles {
-    let roles = shares.weights.keys().chain(shares.quotas.keys());
-    let mut configured = ConfiguredRoles::default();
-    configured.names = roles.map(ToString::to_string).chain(teams).collect();
-    configured
 }

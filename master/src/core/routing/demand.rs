@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use allotment_allocator::{Allocation, Grant, PendingTasks};
-use allotment_proto::plan::{PlanVersion, RoleDemand};
+use allotment_proto::plan::{ConfiguredRoles, PlanVersion, RoleDemand};
 use allotment_proto::{allot, scheduler};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Role, TaskId};
 
 use crate::core::demand::DemandStatementError;
 use crate::core::demand::{self, PlanningView, PreemptionVictim};
 use crate::core::offers::OfferBatches;
+use crate::core::operator::shares::RoleWeightsAndQuotas;
 use crate::core::output::EventSubject;
 use crate::core::registry::RegistryRecord;
 use crate::core::tables::ClusterTables;
@@ -215,14 +216,15 @@ impl MasterCore {
     }
 
     pub(in crate::core) fn attach_first_report(&self, event: &mut scheduler::Event) {
-        demand::attach_first_report(event, &*self.allocator, &self.shares, || self.store.teams());
+        let roles = || configured_roles(&self.shares, self.store.teams(), &self.limits);
+        demand::attach_first_report(event, &*self.allocator, roles);
     }
 
     pub(in crate::core) fn report_plan(&mut self, outgoing: &mut OfferBatches) {
-        let teams = || self.store.teams();
+        let roles = || configured_roles(&self.shares, self.store.teams(), &self.limits);
         if self
             .demand
-            .report_plan(planning_view!(self), teams, outgoing)
+            .report_plan(planning_view!(self), roles, outgoing)
         {
             self.offers.request_round();
         }
@@ -256,4 +258,18 @@ impl MasterCore {
         self.offers.request_round();
         Ok(self.demand.demand_view(self.planning_view()))
     }
+}
+
+fn configured_roles(
+    shares: &RoleWeightsAndQuotas,
+    teams: Vec<String>,
+    limits: &allot::UsageLimits,
+) -> ConfiguredRoles {
+    let roles = shares.weights.keys().chain(shares.quotas.keys());
+    let limited = limits.max_run_seconds.keys().filter(|role| *role != "*");
+    let mut configured = ConfiguredRoles::default();
+    configured.names = roles.map(ToString::to_string).chain(teams).collect();
+    configured.names.extend(limited.cloned());
+    configured.limits = Some(limits.clone());
+    configured
 }

@@ -130,8 +130,12 @@ impl RegistryKvStore {
                  {NAMESPACE_MAX}; delete keys first"
             )));
         }
-        let is_internal =
-            [access::SECRETS_NAMESPACE, super::network::NAMESPACE].contains(&namespace.as_str());
+        let is_internal = [
+            access::SECRETS_NAMESPACE,
+            super::network::NAMESPACE,
+            super::LIMITS_NAMESPACE,
+        ]
+        .contains(&namespace.as_str());
         if namespace_state.is_none() && self.namespaces.len() >= NAMESPACES_MAX && !is_internal {
             return Err(MasterRequestError::Exhausted(format!(
                 "the limit of {NAMESPACES_MAX} namespaces is reached; empty one before creating \

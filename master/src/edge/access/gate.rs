@@ -132,15 +132,19 @@ fn path_requirement(path: &str) -> (PathRequirement, AuditRule) {
         ("Operator", "KillTask" | "RemoveFramework") => {
             (PathRequirement::AnyObject(Right::Run), AuditRule::Always)
         }
-        ("Operator", "SetWeight" | "SetQuota" | "Reserve" | "Unreserve") => (
+        ("Operator", "SetWeight" | "SetQuota" | "Reserve" | "Unreserve")
+        | ("Limits", "SetMaxRunTime") => (
             PathRequirement::AnyObject(Right::Operate),
             AuditRule::Always,
         ),
-        ("Operator", "SetAgent" | "SetMaintenance" | "RemoveAgent" | "SetPreemption") => (
+        ("Operator", "SetAgent" | "SetMaintenance" | "RemoveAgent" | "SetPreemption")
+        | ("Limits", "SetUserLimit") => (
             PathRequirement::WholeCluster(Right::Operate),
             AuditRule::Always,
         ),
-        ("Operator", _) => (PathRequirement::AnyObject(Right::View), AuditRule::OnDenial),
+        ("Operator", _) | ("Limits", "GetLimits") => {
+            (PathRequirement::AnyObject(Right::View), AuditRule::OnDenial)
+        }
         ("Masters" | "Access", _) => (
             PathRequirement::WholeCluster(Right::Administer),
             AuditRule::Always,

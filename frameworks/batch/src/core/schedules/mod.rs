@@ -218,6 +218,8 @@ impl QueueCore {
             return Err(ScheduleRejection::TooLarge(len).into());
         }
         check_cluster(&new.job).map_err(|error| QueueRejection::Invalid(error.into()))?;
+        self.check_run_times(&new.job)
+            .map_err(|error| QueueRejection::Invalid(error.into()))?;
         new.created = now.as_nanos();
         let first_due = new.parse()?.first_due();
         let old = self.schedules.by_name.get(name).map(|it| &it.stored);

@@ -66,7 +66,7 @@ impl TestEdge for RecordingEdge {
 }
 
 pub(crate) struct CoreInCluster {
-    cluster: TestCluster,
+    pub(crate) cluster: TestCluster,
     queue: FrameworkHandle<RecordingEdge>,
     edge: RecordingEdge,
 }

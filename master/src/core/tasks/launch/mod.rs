@@ -62,6 +62,7 @@ impl MasterCore {
         let mut in_transit = InTransitBytes::default();
         for mut info in tasks {
             self.forget_lost_task(id, &info.task_id);
+            let limited = self.limit_run_time(id, accepted, std::slice::from_mut(&mut info));
             let checked = match (self.frameworks.get(id), self.agents.get(&accepted.agent)) {
                 (Some(framework), Some(agent)) => {
                     validate_single(framework, agent, accepted, &info, &mut self.resource_cache)
@@ -69,6 +70,7 @@ impl MasterCore {
                 _ => break,
             };
             let checked = checked.and_then(|checked| {
+                limited?;
                 self.network
                     .check_published_ports(self.tables(), id, &info)?;
                 Ok(checked)
@@ -145,13 +147,14 @@ impl MasterCore {
         accepted: &mut AcceptedResources,
         mut group: operation::LaunchGroup,
     ) -> Result<(), OperationFault> {
-        let tasks = group.task_group.tasks;
+        let mut tasks = group.task_group.tasks;
         if tasks.is_empty() {
             return Err(OperationFault::EmptyGroup);
         }
         for task in &tasks {
             self.forget_lost_task(id, &task.task_id);
         }
+        let limited = self.limit_run_time(id, accepted, &mut tasks);
         let checked = match (self.frameworks.get(id), self.agents.get(&accepted.agent)) {
             (Some(framework), Some(agent)) => {
                 let cache = &mut self.resource_cache;
@@ -166,7 +169,11 @@ impl MasterCore {
                 .iter()
                 .try_for_each(|task| self.network.check_published_ports(self.tables(), id, task))
         };
-        let checked = checked.and_then(|checked| Ok(published().map(|()| checked)?));
+        let checked = checked.and_then(|checked| {
+            limited?;
+            published()?;
+            Ok(checked)
+        });
         let (validated, (executor_id, new_executor)) = match checked {
             Ok(checked) => checked,
             Err(error) => {

@@ -6,6 +6,7 @@ mod groups;
 
 use allotment_allocator::Grant;
 use allotment_proto::convert::{self, ResourceError};
+use allotment_proto::limits::RunTimeExceeded;
 use allotment_proto::mesos;
 use allotment_proto::policy::TaskPolicy;
 use allotment_types::gpus::{InvalidGpuCount, check_gpus, is_fraction};
@@ -41,6 +42,8 @@ const AGENT_TASKS_MAX: usize = 1000;
 /// Why a task was not launched.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TaskFault {
+    #[error(transparent)]
+    RunTime(#[from] RunTimeExceeded),
     #[error(transparent)]
     Id(#[from] IdError),
     #[error("the task label {0}")]
@@ -164,6 +167,8 @@ pub(super) enum TaskFault {
 /// Why a task group was not launched.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TaskGroupError {
+    #[error(transparent)]
+    RunTime(#[from] RunTimeExceeded),
     #[error("the group cannot be launched: {cause}")]
     Group { cause: TaskFault },
     #[error("Task '{id}' is invalid: {cause}")]
