@@ -166,10 +166,21 @@ impl ClusterQueue {
     /// Adds an agent on the queue's machine, and has it offered once, even if no job waits. Returns
     /// the tasks that are launched on it.
     pub(crate) fn offer(&mut self, resources: &str) -> Vec<Task> {
+        self.offer_with(resources, |agent| agent)
+    }
+
+    /// Like [`Self::offer`], with changes to the agent.
+    pub(crate) fn offer_with(
+        &mut self,
+        resources: &str,
+        change: impl FnOnce(TestAgentSpec) -> TestAgentSpec,
+    ) -> Vec<Task> {
         self.step(QueueInput::Tick).offers += 1;
         let (name, CoreInCluster { cluster, queue, .. }) =
             (format!("a{}", self.offers), &mut self.core);
-        let agent = cluster.add_agent(TestAgentSpec::new(&name, resources).registering_as("here"));
+        let agent = cluster.add_agent(change(
+            TestAgentSpec::new(&name, resources).registering_as("here"),
+        ));
         cluster.with_edge(*queue, |_, context| {
             // The master offers nothing to a role that has stated that no task waits.
             context.call(Call::Demand {

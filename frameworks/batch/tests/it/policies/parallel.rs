@@ -1,12 +1,11 @@
 //! Parallel jobs: all nodes or none.
 
-use allotment_batch::core::{JobAction, QueueCore, QueueInput};
-use allotment_batch::store::QueueStore;
+use allotment_batch::core::{JobAction, QueueInput};
 use allotment_framework_sdk::api::Reason;
 use allotment_framework_sdk::{Call, Task};
 
 use super::submitted;
-use crate::common::{TestQueue, exited, framework, lost, offer, settings};
+use crate::common::{ClusterQueue, TestQueue, lost, offer, settings};
 
 const THREE: &str = "universe = parallel\nmachine_count = 3\n";
 
@@ -51,19 +50,18 @@ fn a_lost_node_stops_the_other_nodes() {
 
 #[test]
 fn nodes_are_recovered_after_a_restart_and_all_are_awaited() {
-    let (mut queue, tasks) = started("+ParallelShutdownPolicy = \"WAIT_FOR_ALL\"");
-    queue.update(exited(&tasks[1].id, 0));
+    let mut queue = ClusterQueue::start();
+    submitted(
+        &mut queue,
+        &format!("{THREE}+ParallelShutdownPolicy = \"WAIT_FOR_ALL\"\nqueue"),
+    );
+    let mut tasks = queue.offer("cpus:4;mem:1000");
+    tasks.sort_by_key(|task| task.env["_CONDOR_PROCNO"].clone());
+    queue.exit(&tasks[1].id, 0);
     let directory = tempfile::tempdir().unwrap();
-    let open = || QueueStore::open(directory.path(), 10).unwrap();
-    open()
-        .0
-        .commit(std::mem::take(&mut queue.effects.persist))
-        .unwrap();
-    queue.core = QueueCore::recover(settings(), open().1, queue.now);
+    queue.restart(directory.path(), settings());
     assert_eq!(queue.core.running(), 2);
-    queue
-        .step(QueueInput::Subscribed(framework()))
-        .update(exited(&tasks[0].id, 7));
+    queue.exit(&tasks[0].id, 7);
     for _ in 0..10 {
         queue.step(QueueInput::Tick);
     }
@@ -74,10 +72,7 @@ fn nodes_are_recovered_after_a_restart_and_all_are_awaited() {
             .any(|call| matches!(call, Call::Kill { .. }))
     );
     assert_eq!(queue.state(1, 0), "running");
-    assert_eq!(
-        queue.update(exited(&tasks[2].id, 0)).ended()[0].exit_code,
-        Some(7)
-    );
+    assert_eq!(queue.exit(&tasks[2].id, 0).ended()[0].exit_code, Some(7));
 }
 
 #[test]

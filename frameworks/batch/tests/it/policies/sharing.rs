@@ -4,10 +4,10 @@ use allotment_batch::core::sharing::FileSharing;
 use allotment_batch::core::{JobAction, QueueInput, QueueSettings};
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{Call, Update};
-use allotment_types::{Attribute, AttributeValue, TaskId};
+use allotment_types::TaskId;
 
 use super::submitted;
-use crate::common::{ClusterQueue, TestQueue, exited, files, key, offer, settings, update};
+use crate::common::{ClusterQueue, QueueDriver, TestQueue, exited, files, key, settings, update};
 
 const ROOM: &str = "cpus:1; mem:128";
 
@@ -30,7 +30,15 @@ fn started(lines: &str) -> (TestQueue, TaskId) {
     (queue, task)
 }
 
-fn is_killed(queue: &mut TestQueue) -> bool {
+fn started_in_cluster() -> (ClusterQueue, TaskId) {
+    let mut queue = ClusterQueue::start_with(sharing(None, true));
+    submitted(&mut queue, "log = l\noutput = o\nqueue");
+    let task = queue.offer(ROOM).remove(0).id;
+    queue.run(&task);
+    (queue, task)
+}
+
+fn is_killed(queue: &mut TestQueue<impl QueueDriver>) -> bool {
     let calls = queue.calls();
     calls.iter().any(|call| matches!(call, Call::Kill { .. }))
 }
@@ -58,21 +66,17 @@ fn a_job_starts_in_its_initial_directory_where_files_are_shared() {
         (Some("site"), "here", Some("other"), true, "", false),
         (Some("site"), "here", None, true, LIST, false),
     ] {
-        let mut queue = TestQueue::with(sharing(own, runs_as_queue), Default::default());
+        let mut queue = ClusterQueue::start_with(sharing(own, runs_as_queue));
         submitted(&mut queue, &format!("output = o\n{lines}\nqueue"));
-        let mut offer = offer(1, "A1", ROOM);
-        offer.hostname = host.to_owned();
-        offer.attributes.extend(other.map(|name| Attribute {
-            name: "FileSystemDomain".into(),
-            value: AttributeValue::Text(name.to_owned()),
-        }));
         let task = queue
-            .step(QueueInput::Offers(vec![offer]))
-            .launched()
+            .offer_with(ROOM, |agent| match (agent.registering_as(host), other) {
+                (agent, Some(name)) => agent.attributes(&format!("FileSystemDomain:{name}")),
+                (agent, None) => agent,
+            })
             .remove(0);
         let case = format!("{own:?} {host} {other:?} {runs_as_queue} {lines}");
         assert_eq!(task.env["_CONDOR_JOB_IWD"] == "/tmp", expected, "{case}");
-        queue.update(exited(&task.id, 0));
+        queue.exit(&task.id, 0);
         assert_eq!(queue.transfers().is_empty(), expected, "{case}");
     }
 }
@@ -86,9 +90,9 @@ fn a_job_of_an_earlier_client_keeps_its_sandbox() {
 
 #[test]
 fn a_restarted_queue_does_not_overwrite_what_a_run_wrote_itself() {
-    let ((mut queue, task), directory) = (started(""), tempfile::tempdir().unwrap());
+    let ((mut queue, task), directory) = (started_in_cluster(), tempfile::tempdir().unwrap());
     queue.restart(directory.path(), settings());
-    queue.update(exited(&task, 0));
+    queue.exit(&task, 0);
     assert_eq!((queue.transfers().len(), queue.ended().len()), (0, 1));
 }
 
@@ -106,13 +110,13 @@ fn a_run_that_cannot_open_its_files_is_held() {
 
 #[test]
 fn a_job_in_place_does_not_run_twice_at_once() {
-    let (mut queue, task) = started("");
+    let (mut queue, task) = started_in_cluster();
     queue.act(JobAction::Hold, &[1]);
     assert!(is_killed(&mut queue));
     assert_eq!(queue.state(1, 0), "held");
     queue.act(JobAction::Release, &[1]);
     assert!(queue.offer(ROOM).is_empty());
-    queue.update(update(&task, TaskState::TaskKilled));
+    queue.exit(&task, 143);
     assert_eq!(queue.offer(ROOM).len(), 1);
     assert_eq!(queue.events(), "000 001 004 012 013");
 }
