@@ -176,6 +176,9 @@ impl ClusterDemand {
         };
         let cause = match self.describe_holder(view, entry) {
             Some(holder) => format!("{holder}; {cause}"),
+            None if entry.outcome.is_quota_held => {
+                format!("{cause}, counting what is reserved for work ahead of it")
+            }
             None => cause,
         };
         let kind = if matches!(entry.outcome.cause, Some(WaitCause::ExceedsQuota(_))) {

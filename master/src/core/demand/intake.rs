@@ -324,6 +324,9 @@ impl ClusterDemand {
             let hold = self.holds.remove(at);
             if !is_offered(&hold) {
                 self.release_agents(&hold);
+            } else if let Some(entry) = self.entry_mut(&hold.entry) {
+                // This time breaks ties, which should not depend on whose launch arrives first.
+                entry.since = hold.since;
             }
         }
         for hold in self

@@ -196,6 +196,7 @@ fn another_framework_gets_its_part() {
     let mut site = waiting_roles(drf, &[("jobs", 1.5)]);
     site.cluster
         .add_load(CompetingLoad::new("load", "cpus:1;mem:100", 99));
+    site.settle();
     site.add_machine(cores(16));
     site.settle();
     assert_eq!(site.counts(["jobs", ""]), [12, 16]);

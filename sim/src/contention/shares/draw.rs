@@ -208,6 +208,7 @@ impl ShareRun<'_> {
             ShareEvent::Join(size) => self.site.add_machine(size),
             ShareEvent::Leave(at) => {
                 self.site.cluster.kill_agent(&format!("m{at}"));
+                self.site.settle();
                 self.site.cluster.remove_agent(&format!("m{at}"));
                 self.site.machines[at] = [0; 3];
                 self.site.cluster.run_for(secs(5));

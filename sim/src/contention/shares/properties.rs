@@ -17,6 +17,8 @@ enum Verdict {
     Packing,
     /// `allot why` named reserved room before or after.
     Reservation,
+    /// A new leader made offers before all agents and statements had returned.
+    Failover,
     Wrong,
 }
 
@@ -24,7 +26,7 @@ fn is_within_one_task(expected: &Model, actual: &Model) -> bool {
     (expected.running().iter().zip(actual.running())).all(|(a, b)| a.abs_diff(b) <= 1)
 }
 
-fn judge(before: &Model, after: &Model, has_reservations: bool) -> Verdict {
+fn judge(event: ShareEvent, before: &Model, after: &Model, has_reservations: bool) -> Verdict {
     let agrees_in_order = |seed| {
         let mut model = before.clone();
         fastrand::Rng::with_seed(seed).shuffle(&mut model.free);
@@ -36,6 +38,8 @@ fn judge(before: &Model, after: &Model, has_reservations: bool) -> Verdict {
         Verdict::Packing
     } else if has_reservations {
         Verdict::Reservation
+    } else if matches!(event, ShareEvent::Failover(..)) {
+        Verdict::Failover
     } else {
         Verdict::Wrong
     }
@@ -89,6 +93,7 @@ fn verdicts(
             let (before, after) = run.play(*event);
             n_idling += usize::from(check_reasons(&run, &after));
             let verdict = judge(
+                *event,
                 &before,
                 &after,
                 had_reservations || run.site.has_reservations(),
@@ -151,7 +156,7 @@ fn the_reference_rejects_offers_of_whole_agents() {
 #[ignore = "slow"]
 fn work_that_can_never_start_changes_no_other_start() {
     for draw in seeds().map(ShareDraw::new) {
-        let [mut plain, mut burdened] = [draw.start(drf), draw.start(drf)];
+        let mut burdened = draw.start(drf);
         let (leaf, _) = draw.leaves().next().unwrap();
         let role = &draw.roles[leaf];
         // Each asks for less memory than the last, so that none can stand for the others.
@@ -164,18 +169,20 @@ fn work_that_can_never_start_changes_no_other_start() {
             &format!("{limited}.user"),
             (0..200).map(|n| ([2000, 100 + n, 0], 3)),
         );
-        // In the other events, the order in which messages arrive can decide a start.
-        let events = (draw.events.iter())
-            .filter(|it| matches!(it, ShareEvent::Join(_) | ShareEvent::HiddenEnds(..)));
-        for event in events {
-            let [expected, actual] = [&mut plain, &mut burdened].map(|run| run.play(*event).1);
-            assert_eq!(
-                actual.running(),
-                expected.running(),
-                "seed {}, {event:?}",
-                draw.seed
-            );
-        }
+        let history = |mut run: ShareRun<'_>| {
+            let events = (draw.events.iter())
+                .filter(|it| matches!(it, ShareEvent::Join(_) | ShareEvent::HiddenEnds(..)));
+            Vec::from_iter(events.map(|event| run.play(*event).1.running()))
+        };
+        let actual = history(burdened);
+        // Launch times break ties between agents, and any further message changes the network's
+        // delays. So the history must be one that occurs without that work, with some delays.
+        let occurs = (0..20).any(|network_seed| {
+            let mut plain = draw.clone();
+            plain.seed += network_seed;
+            history(plain.start(drf)) == actual
+        });
+        assert!(occurs, "seed {}: {actual:?}", draw.seed);
     }
 }
 

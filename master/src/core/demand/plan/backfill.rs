@@ -18,6 +18,16 @@ use crate::core::demand::HoldStage;
 /// times its own expected wait. Otherwise backfill could leave it waiting for a task that runs for weeks.
 const GUESS_TOLERANCE: u32 = 4;
 
+/// The node of a framework in a role, and the user if the framework shares among users.
+pub(super) type ShareOwner = (usize, Option<u32>);
+
+impl PlanningEntry<'_> {
+    pub(super) fn owner(&self) -> ShareOwner {
+        let user = &self.entry.waiting.user;
+        (self.leaf, (user.step > 0).then_some(user.id))
+    }
+}
+
 /// What is known about the start of a unit that has a claim.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum BackfillRule {
@@ -27,6 +37,7 @@ pub(super) enum BackfillRule {
     /// It starts once some tasks have ended that already ran when its hold was made.
     Guessed {
         made_at: Timestamp,
+        owner: ShareOwner,
     },
 }
 
@@ -37,6 +48,8 @@ pub(super) struct BackfillLimit {
     until: Option<Timestamp>,
     /// The resources that are left over once the unit has started.
     spare: Resources,
+    /// A guess may delay the unit, so only its owner's tasks rely on one. Others would gain share by it.
+    only_for: Option<ShareOwner>,
 }
 
 impl BackfillLimit {
@@ -62,7 +75,7 @@ impl PlanningHost<'_> {
         now: Timestamp,
         rule: BackfillRule,
     ) -> Option<BackfillLimit> {
-        let (until, pool) = match rule {
+        let (until, pool, only_for) = match rule {
             BackfillRule::Never => return None,
             BackfillRule::Until(at) => {
                 let in_time = (self.releases().iter()).filter(|(end, _)| {
@@ -70,12 +83,15 @@ impl PlanningHost<'_> {
                 });
                 let mut pool = self.idle.clone();
                 in_time.for_each(|(_, resources)| pool.add(resources));
-                (Some(at), pool)
+                (Some(at), pool, None)
             }
-            BackfillRule::Guessed { made_at } => (None, self.guessed_room(now, made_at)?),
+            BackfillRule::Guessed { made_at, owner } => {
+                (None, self.guessed_room(now, made_at)?, Some(owner))
+            }
         };
         Some(BackfillLimit {
             until,
+            only_for,
             spare: pool.minus(&self.claimed),
         })
     }
@@ -106,8 +122,19 @@ impl PlanningHost<'_> {
     }
 
     /// The idle resources that a task may use without delaying any claim.
-    pub(super) fn backfill_room(&self, now: Timestamp, run_time: RunTime) -> Option<Resources> {
+    pub(super) fn backfill_room(
+        &self,
+        now: Timestamp,
+        run_time: RunTime,
+        owner: ShareOwner,
+    ) -> Option<Resources> {
         let limits = self.backfill_limits.as_ref().filter(|it| !it.is_empty())?;
+        if limits
+            .iter()
+            .any(|limit| limit.only_for.is_some_and(|it| it != owner))
+        {
+            return None;
+        }
         let limits = limits.iter().filter(|limit| limit.applies(now, run_time));
         Some(limits.fold(self.idle.clone(), |room, limit| common(&room, &limit.spare)))
     }

@@ -31,7 +31,7 @@ pub(super) struct LeafDemand {
     pub(super) class: TurnClass,
     /// The start of its wait, which breaks ties.
     pub(super) since: Timestamp,
-    /// Its amounts. `None` if a limit blocks it, in which case its turn only finds the cause.
+    /// Its amounts. `None` if it is blocked by a limit or for lack of room.
     pub(super) needs: Option<Vec<u128>>,
 }
 

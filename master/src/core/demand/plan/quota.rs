@@ -2,7 +2,7 @@
 
 use super::units::{PlannedUnit, StartOffer};
 use super::{DemandPlanner, PlanningEntry, QuotaBlock, QuotaLedger, WaitCause, WaitRemedy};
-use crate::core::demand::{DemandHold, is_within};
+use crate::core::demand::{DemandHold, HoldStage, is_within};
 
 impl<'a> DemandPlanner<'a> {
     /// Whether quotas let the unit start.
@@ -54,6 +54,16 @@ impl<'a> DemandPlanner<'a> {
             && (is_feasible || !item.entry.waiting.protected)
         {
             item.outcome.remedy = WaitRemedy::EnablePreemption;
+        }
+        if let QuotaBlock::Limit { role, needed } = &blocked
+            && item.outcome.cause.is_none()
+        {
+            let held = (self.units.iter()).filter(|it| {
+                it.hold.stage == HoldStage::Waiting && is_within(&it.hold.entry.role, role)
+            });
+            let needed = held.fold(needed.clone(), |rest, unit| rest.minus(&unit.charge));
+            item.outcome.is_quota_held = (self.ledger.quotas[role].limits.iter())
+                .all(|(name, limit)| needed.scalar(name) <= *limit);
         }
         let may_hold = if is_new {
             self.may_hold_quota(item) && !item.entry.timed_out.contains_key(&None)

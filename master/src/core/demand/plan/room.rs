@@ -140,6 +140,7 @@ impl<'a> DemandPlanner<'a> {
             }
             None => BackfillRule::Guessed {
                 made_at: hold.made_at,
+                owner: item.owner(),
             },
         };
         hold.is_transient = is_new

@@ -7,7 +7,7 @@ use allotment_types::packing::{Packer, TaskSize};
 use allotment_types::{ResourceName, Resources};
 
 pub(super) use super::candidates::SearchScope;
-use super::host::{PlanningHost, RoomForecast};
+use super::host::{ForecastCertainty, PlanningHost, RoomForecast};
 use super::{DemandPlanner, PlanningEntry};
 use crate::core::demand::HoldClaim;
 use crate::core::demand::devices::free_gpus;
@@ -187,7 +187,7 @@ impl<'a> DemandPlanner<'a> {
                 .or_else(|| {
                     let run_time = item.entry.waiting.run_time;
                     let take = |room: Option<Resources>| (candidate.take)(&room?);
-                    let claim = take(host.backfill_room(self.now, run_time))
+                    let claim = take(host.backfill_room(self.now, run_time, item.owner()))
                         .or_else(|| take(host.lent_room(self.now, run_time)))
                         .or_else(|| Self::borrow_held_room(item, candidate))?;
                     Some(PlannedTask {
@@ -238,7 +238,12 @@ impl<'a> DemandPlanner<'a> {
             self.spend(host.summary.n_occupants / 4);
             let (forecast, claim) = host.forecast(candidate.take)?;
             let crowding = is_spreading.then_some(candidate.crowding);
-            let cost = (crowding, forecast.at, candidate.crowding, forecast);
+            // The fewest tasks to wait for may be one of the entry's own, whose room its next unit
+            // takes anyway. It would then never gain on its rivals, so it builds on idle room.
+            let idle = (item.entry.waiting.count > 1
+                && forecast.certainty != ForecastCertainty::Declared)
+                .then(|| Reverse(host.idle.cpus().saturating_sub(host.claimed.cpus())));
+            let cost = (crowding, forecast.at, candidate.crowding, idle, forecast);
             Some((
                 cost,
                 PlannedTask {

@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::hierarchy::{LeafDemand, ServingOrder, TurnClass};
 use super::{DemandPlanner, PlanningEntry, UNITS_MAX, WORK_MAX};
+use crate::core::demand::summary::MainAmounts;
+
+/// By leaf: a host that has room for its next unit, and that unit's amounts.
+type FittingUnits = BTreeMap<usize, (usize, MainAmounts)>;
 
 /// The place of an entry's next unit in its framework's order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,12 +93,12 @@ impl<'a> DemandPlanner<'a> {
             }
         }
         let mut order = ServingOrder::new(&self.shares);
+        let mut fitting = FittingUnits::new();
         for (leaf, client) in &clients {
-            order.set(
-                &self.shares,
-                *leaf,
-                client.first().map(|at| self.demand_of(&items[at])),
-            );
+            let demand = client
+                .first()
+                .map(|at| self.demand_of(&items[at], &mut fitting));
+            order.set(&self.shares, *leaf, demand);
         }
         self.spend(clients.len());
         while let Some((leaf, class)) = order.next() {
@@ -116,12 +120,16 @@ impl<'a> DemandPlanner<'a> {
                     client.exhausted = self.awaits_sequel(&items[at]).then_some(at);
                 }
             }
-            self.spend(1);
-            order.set(
-                &self.shares,
-                leaf,
-                client.first().map(|at| self.demand_of(&items[at])),
-            );
+            let outdated = fitting.extract_if(.., |other, (host, needs)| {
+                *other == leaf || !self.hosts[*host].idle_amounts.covers(*needs)
+            });
+            for leaf in BTreeSet::from_iter(outdated.map(|(other, _)| other).chain([leaf])) {
+                self.spend(1);
+                let demand = clients[&leaf]
+                    .first()
+                    .map(|at| self.demand_of(&items[at], &mut fitting));
+                order.set(&self.shares, leaf, demand);
+            }
         }
     }
 
@@ -144,12 +152,28 @@ impl<'a> DemandPlanner<'a> {
         }
     }
 
-    fn demand_of(&self, item: &PlanningEntry<'a>) -> LeafDemand {
+    /// A wide unit that fits nowhere now is not blocked, because it competes for a hold.
+    fn demand_of(&self, item: &PlanningEntry<'a>, fitting: &mut FittingUnits) -> LeafDemand {
+        let shape = item
+            .entry
+            .waiting
+            .shapes
+            .first()
+            .filter(|_| item.is_smallest && self.division.has_rivals && !self.is_large());
+        let has_room = shape.is_none_or(|shape| {
+            let host = self
+                .hosts
+                .iter()
+                .rposition(|host| host.idle_amounts.covers(shape.amounts));
+            fitting.extend(host.map(|host| (item.leaf, (host, shape.amounts))));
+            host.is_some()
+        });
         let is_within_limits = self.ledger.check_limits(item.role, &item.charge).is_ok();
         LeafDemand {
             class: self.class_of(item),
             since: item.entry.since,
-            needs: is_within_limits.then(|| self.shares.amounts(&item.size).collect()),
+            needs: (has_room && is_within_limits)
+                .then(|| self.shares.amounts(&item.size).collect()),
         }
     }
 }
