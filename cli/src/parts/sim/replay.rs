@@ -44,6 +44,7 @@ Settings, for --set and --compare (KEY=VALUE,KEY=VALUE):
   load=80%                    Scale arrivals to this load of the baseline [default: recorded]
   run-times=known or none     The run times that jobs declare [default: requested]
   users=one                   Turn off fair share between users [default: recorded]
+  users=roles                 Give each user a role, which the allocator orders
   timers=all                  Run every periodic timer, slowly [default: sparse]";
 
 /// Arguments of `allot sim replay`.
