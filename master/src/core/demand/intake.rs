@@ -13,7 +13,7 @@ use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 use super::DemandStatementError;
 use super::minimum::smallest_task;
 use super::statement::{ENTRIES_MAX, WaitingUnits};
-use super::{ClusterDemand, DemandEntry, DemandHold, HoldStage, LARGE_CLUSTER};
+use super::{ClusterDemand, DemandEntry, DemandHold, HoldStage, LARGE_CLUSTER, StatedEntries};
 use crate::core::offers::OfferTracker;
 use crate::core::tables::ClusterTables;
 use crate::core::text::truncated;
@@ -245,7 +245,11 @@ impl ClusterDemand {
                     ..DemandEntry::default()
                 },
             });
-        framework_demand.roles.insert(role, entries.collect());
+        let mut entries = StatedEntries::from_iter(entries);
+        if !entries.in_order.is_empty() {
+            entries.n_launches = previous.n_launches;
+        }
+        framework_demand.roles.insert(role, entries);
     }
 
     /// Drops the demand of a framework whose connection ended. Returns whether it had stated any,
@@ -285,6 +289,7 @@ impl ClusterDemand {
         else {
             return;
         };
+        entries.n_launches += 1;
         if let Some(entry) = key.and_then(|key| entries.get_mut(key)) {
             let waiting = &mut entry.waiting;
             for n in [

@@ -137,6 +137,8 @@ struct FrameworkDemand {
 struct StatedEntries {
     in_order: Vec<DemandEntry>,
     by_key: BTreeMap<Arc<str>, usize>,
+    /// The launches in the role since nothing last waited in it.
+    n_launches: u64,
 }
 
 impl StatedEntries {
@@ -161,7 +163,11 @@ impl FromIterator<DemandEntry> for StatedEntries {
             .map(|it| it.waiting.key.clone())
             .zip(0..)
             .collect();
-        Self { in_order, by_key }
+        Self {
+            in_order,
+            by_key,
+            n_launches: 0,
+        }
     }
 }
 

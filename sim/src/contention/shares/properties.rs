@@ -180,7 +180,9 @@ fn work_that_can_never_start_changes_no_other_start() {
         let occurs = (0..20).any(|network_seed| {
             let mut plain = draw.clone();
             plain.seed += network_seed;
-            history(plain.start(drf)) == actual
+            let plain = history(plain.start(drf));
+            println!("seed {}, without: {plain:?}", draw.seed);
+            plain == actual
         });
         assert!(occurs, "seed {}: {actual:?}", draw.seed);
     }

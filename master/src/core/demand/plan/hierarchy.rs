@@ -25,18 +25,27 @@ pub(super) enum TurnClass {
     ByShare,
 }
 
+/// Decides between equal ranks. Times vary with the delays of messages, so they are used only where a
+/// count could let newcomers starve a framework.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TieBreak {
+    /// It runs nothing, and has waited since then.
+    WaitingSince(Timestamp),
+    /// As in Mesos, the one that was served less often is next.
+    Launches(u64),
+}
+
 /// The next unit of a framework in a role.
 #[derive(Debug)]
 pub(super) struct LeafDemand {
     pub(super) class: TurnClass,
-    /// The start of its wait, which breaks ties.
-    pub(super) since: Timestamp,
+    pub(super) tie: TieBreak,
     /// Its amounts. `None` if it is blocked by a limit or for lack of room.
     pub(super) needs: Option<Vec<u128>>,
 }
 
 /// The place of a node among its siblings, ending with its index.
-type Turn = (TurnClass, ServiceRank, Timestamp, usize);
+type Turn = (TurnClass, ServiceRank, TieBreak, usize);
 
 /// What unblocked nodes contribute to their parent, for one resource.
 #[derive(Debug, Clone, Copy, Default)]
@@ -115,12 +124,9 @@ impl ServingOrder {
         let (node, allocation) = (&self.nodes[at], &shares.nodes[at]);
         let (amounts, competes) = self.counted_amounts(shares, at);
         let share = shares.share_of(amounts.iter().copied(), allocation.weight);
-        let first = (node.demand.as_ref().map(|it| (it.class, it.since))).or_else(|| {
-            node.turns
-                .first()
-                .map(|(class, _, since, _)| (*class, *since))
-        });
-        let turn = first.map(|(class, since)| (class, shares.rank(at, &amounts, share), since, at));
+        let first = (node.demand.as_ref().map(|it| (it.class, it.tie)))
+            .or_else(|| node.turns.first().map(|(class, _, tie, _)| (*class, *tie)));
+        let turn = first.map(|(class, tie)| (class, shares.rank(at, &amounts, share), tie, at));
         let contribution = competes.map(|competes| {
             let parts = (0..amounts.len()).map(|index| UnblockedAmount {
                 held: allocation.held[index],

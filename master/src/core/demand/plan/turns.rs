@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::hierarchy::{LeafDemand, ServingOrder, TurnClass};
+use super::hierarchy::{LeafDemand, ServingOrder, TieBreak, TurnClass};
 use super::{DemandPlanner, PlanningEntry, UNITS_MAX, WORK_MAX};
 use crate::core::demand::summary::MainAmounts;
 
@@ -171,7 +171,15 @@ impl<'a> DemandPlanner<'a> {
         let is_within_limits = self.ledger.check_limits(item.role, &item.charge).is_ok();
         LeafDemand {
             class: self.class_of(item),
-            since: item.entry.since,
+            tie: if self.shares.nodes[item.leaf]
+                .held
+                .iter()
+                .all(|amount| *amount == 0)
+            {
+                TieBreak::WaitingSince(item.entry.since)
+            } else {
+                TieBreak::Launches(self.demands[item.framework].roles[item.role].n_launches)
+            },
             needs: (has_room && is_within_limits)
                 .then(|| self.shares.amounts(&item.size).collect()),
         }
