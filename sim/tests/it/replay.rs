@@ -93,7 +93,8 @@ fn weights_limits_and_preemption_act_on_the_teams() {
         "limit.group2=cpus:0.5",
     ];
     let results = compare(&trace, "weight.group1=1,weight.group2=1", &variants);
-    for (result, wait) in results.iter().zip([500.0, 400.0, 1100.0]) {
+    // With three of the four cores, twelve jobs run in four waves.
+    for (result, wait) in results.iter().zip([500.0, 300.0, 1100.0]) {
         assert_near(longest_wait(result, "group2"), wait);
     }
     assert_eq!((results[3].jobs_run, results[3].not_run[0].count), (12, 12));
