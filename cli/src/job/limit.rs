@@ -53,9 +53,9 @@ pub(super) async fn run(ctx: &CliContext, command: UserLimitCommand) -> anyhow::
     let user = match command {
         UserLimitCommand::Show { user } => return show_users(ctx, &limits, user),
         UserLimitCommand::Set { user, cpus, gpus } => {
-            let site = crate::queue::connect(ctx).await?.site().await?;
+            let queue = crate::queue::connect(ctx).await?;
             anyhow::ensure!(
-                site.enforces_user_limits,
+                queue.enforces_user_limits().await?,
                 "the queue is too old for user limits; upgrade it"
             );
             let limit = request.limit.get_or_insert_default();

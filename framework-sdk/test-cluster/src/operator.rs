@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{MasterReply, MasterRequest};
+use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError, StoredLimits};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::allot::{self, AgentView, FrameworkView, TaskView};
 use allotment_proto::convert::amounts_view;
@@ -42,7 +42,7 @@ impl TestCluster {
         let mut request = allot::SetMaxRunTimeRequest::default();
         role.clone_into(&mut request.role);
         request.seconds = time.map(|time| time.as_secs().try_into().unwrap_or(u32::MAX));
-        self.operate(MasterRequest::SetMaxRunTime(request));
+        self.change_limits(|limits| limits.set_max_run_time(&request));
     }
 
     /// Changes the limit of a user, or of `*`, to amounts like `cpus:4;gpus:1`. No amounts remove it.
@@ -59,7 +59,21 @@ impl TestCluster {
                 other => panic!("a user's {other} cannot be limited; use cpus or gpus"),
             }
         }
-        self.operate(MasterRequest::SetUserLimit(request));
+        self.change_limits(|limits| limits.set_user_limit(&request));
+    }
+
+    #[track_caller]
+    fn change_limits(
+        &mut self,
+        change: impl FnOnce(&mut StoredLimits) -> Result<MasterRequest, MasterRequestError>,
+    ) {
+        let Some(mut stored) = StoredLimits::from_reply(&self.operate(StoredLimits::read())) else {
+            unreachable!("the master answered another request");
+        };
+        match change(&mut stored) {
+            Ok(commit) => drop(self.operate(commit)),
+            Err(refusal) => panic!("the master rejected the request: {refusal}"),
+        }
     }
 
     /// Preempts for guaranteed tasks that have waited this long. `None` turns preemption off.

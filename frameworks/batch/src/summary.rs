@@ -56,6 +56,9 @@ pub struct SummaryPage {
     pub site: Option<SiteSummary>,
 }
 
+/// The metadata of a summary that tells a queue which enforces the limits of users from an older one.
+pub(crate) const USER_LIMITS_HEADER: &str = "allot-user-limits";
+
 /// What a submission can ask for.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SiteSummary {
@@ -71,9 +74,6 @@ pub struct SiteSummary {
     /// The names of the concurrency limits.
     #[prost(string, repeated, tag = "4")]
     pub limits: Vec<String>,
-    /// False for a queue of an earlier release, which would ignore them.
-    #[prost(bool, tag = "5")]
-    pub enforces_user_limits: bool,
 }
 
 /// Agents that have the same resources and attributes, or one pool.

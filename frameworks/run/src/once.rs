@@ -118,8 +118,12 @@ impl SingleTaskScheduler {
         self.agent.as_ref()
     }
 
+    pub const fn run_time(&self) -> RunTime {
+        self.run_time
+    }
+
     /// The declared run time, or else the role's longest one.
-    pub fn run_time(&self) -> RunTime {
+    pub fn effective_run_time(&self) -> RunTime {
         match (self.run_time, self.max_run_time()) {
             (RunTime::Unknown, Some(limit)) => RunTime::AtMost(limit.time),
             (declared, _) => declared,
@@ -144,7 +148,7 @@ impl SingleTaskScheduler {
     /// # Errors
     /// Its run time or its time limit is longer.
     pub fn check_run_time(&self) -> Result<(), RunTimeExceeded> {
-        match (self.run_time(), self.max_run_time()) {
+        match (self.effective_run_time(), self.max_run_time()) {
             (RunTime::AtMost(time), Some(limit)) if self.is_waiting() => {
                 limit.check(time.max(self.time_limit.unwrap_or_default()))
             }
@@ -234,13 +238,13 @@ impl Workload for SingleTaskScheduler {
         let mut shape = ports::shape(&self.task, &self.ports);
         shape.eligible = self.eligible_agents().map(AgentGroup::only);
         let mut entry = Waiting::new(DEMAND, vec![shape], self.is_waiting().into());
-        entry.run_time = self.run_time();
+        entry.run_time = self.effective_run_time();
         BTreeMap::from([(self.scheduler.role().clone(), vec![entry])])
     }
 
     fn place(&mut self, offers: &mut OfferSet) {
         // Without a declared run time, the command may be placed on an agent that leaves soon.
-        let run_time = match self.run_time() {
+        let run_time = match self.effective_run_time() {
             RunTime::Unknown => RunTime::Finite,
             declared => declared,
         };
@@ -256,7 +260,7 @@ impl Workload for SingleTaskScheduler {
                 let mut task = TaskBuilder::from(task)
                     .host_user(self.host_user.clone())
                     .priority(PRIORITY_INTERACTIVE)
-                    .run_time(self.run_time())
+                    .run_time(self.effective_run_time())
                     .label(policy::SHORT, "true")
                     .demand_key(DEMAND);
                 if let Some(limit) = self.time_limit {

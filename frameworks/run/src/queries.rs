@@ -47,7 +47,7 @@ pub async fn reasons(
                 ));
             }
         }
-        if let Some(text) = waiting::outlasts(query, once.run_time(), &agents) {
+        if let Some(text) = waiting::outlasts(query, once.effective_run_time(), &agents) {
             return Ok(text);
         }
         let mut text = waiting::explain(query, once.ports(), &agents);

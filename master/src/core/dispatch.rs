@@ -286,13 +286,9 @@ impl MasterCore {
                 .operator_set_preemption(request)
                 .map(MasterReply::Demand),
             // operator/limits.rs
-            MasterRequest::GetLimits => Ok(MasterReply::Limits(self.limits.clone())),
-            MasterRequest::SetMaxRunTime(request) => self
-                .operator_set_max_run_time(&request)
-                .map(MasterReply::Limits),
-            MasterRequest::SetUserLimit(request) => self
-                .operator_set_user_limit(&request)
-                .map(MasterReply::Limits),
+            MasterRequest::StoreCommit(request) if request.namespace == super::LIMITS_NAMESPACE => {
+                self.commit_limits(request).map(MasterReply::Committed)
+            }
             // operator/maintenance.rs
             MasterRequest::SetAgent(request) => self.operator_set_agent(&request).map(agent),
             MasterRequest::SetMaintenance(request) => {

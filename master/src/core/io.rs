@@ -154,12 +154,6 @@ pub enum MasterRequest {
     SyncPools(Box<allot::SyncPoolsRequest>),
     /// Turn preemption on or off.
     SetPreemption(allot::SetPreemptionRequest),
-    /// The usage limits.
-    GetLimits,
-    /// Sets or removes a role's longest run time.
-    SetMaxRunTime(allot::SetMaxRunTimeRequest),
-    /// Changes or removes a user's limit.
-    SetUserLimit(allot::SetUserLimitRequest),
     /// Deactivate, drain or activate an agent.
     SetAgent(allot::SetAgentRequest),
     /// Schedule or cancel an agent's maintenance window.
@@ -205,8 +199,6 @@ pub enum MasterRequest {
 pub enum MasterReply {
     /// The waiting tasks and the preemption setting.
     Demand(allot::DemandView),
-    /// The usage limits.
-    Limits(allot::UsageLimits),
     /// To [`MasterRequest::SyncPools`].
     Pools(allot::SyncPoolsResponse),
     /// To [`MasterRequest::GetCluster`].

@@ -82,6 +82,7 @@ use resource_cache::ResourceCache;
 use offers::{OfferTiming, OfferTracker};
 pub use operator::command::MesosOperatorCommand;
 pub(crate) use operator::limits::NAMESPACE as LIMITS_NAMESPACE;
+pub use operator::limits::StoredLimits;
 use operator::machines::MachineMaintenanceSchedule;
 use operator::maintenance;
 use operator::recovery::AllocationRecoveryWait;

@@ -5,18 +5,31 @@ use allotment_proto::allot::{
     GetLimitsRequest, SetMaxRunTimeRequest, SetUserLimitRequest, UsageLimits,
 };
 use allotment_security::Right;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::access::gate::AuthenticatedCall;
-use super::grpc::{CoreService, reply_mismatch};
+use super::grpc::{CoreService, refusal_status, reply_mismatch};
 use super::operator::parent_scope;
-use crate::core::{MasterReply, MasterRequest};
+use crate::core::{MasterRequest, MasterRequestError, StoredLimits};
 
 impl CoreService {
-    async fn limits_after(&self, request: MasterRequest) -> Result<Response<UsageLimits>, Status> {
-        match self.request(request).await? {
-            MasterReply::Limits(limits) => Ok(Response::new(limits)),
-            _ => Err(reply_mismatch()),
+    async fn stored_limits(&self) -> Result<StoredLimits, Status> {
+        let reply = self.request(StoredLimits::read()).await?;
+        StoredLimits::from_reply(&reply).ok_or_else(reply_mismatch)
+    }
+
+    /// Repeats the change while other changes get in between.
+    async fn change_limits(
+        &self,
+        change: impl Fn(&mut StoredLimits) -> Result<MasterRequest, MasterRequestError>,
+    ) -> Result<Response<UsageLimits>, Status> {
+        loop {
+            let mut stored = self.stored_limits().await?;
+            let commit = change(&mut stored).map_err(refusal_status)?;
+            match self.request(commit).await {
+                Err(status) if status.code() == Code::Aborted => {}
+                reply => return reply.map(|_| Response::new(stored.into_limits())),
+            }
         }
     }
 }
@@ -27,7 +40,7 @@ impl Limits for CoreService {
         &self,
         _: Request<GetLimitsRequest>,
     ) -> Result<Response<UsageLimits>, Status> {
-        self.limits_after(MasterRequest::GetLimits).await
+        Ok(Response::new(self.stored_limits().await?.into_limits()))
     }
 
     async fn set_max_run_time(
@@ -38,7 +51,7 @@ impl Limits for CoreService {
         let request = request.into_inner();
         call.set_audit_object(format!("role {:.256}", request.role));
         call.may(Right::Operate, parent_scope(&request.role))?;
-        self.limits_after(MasterRequest::SetMaxRunTime(request))
+        self.change_limits(|limits| limits.set_max_run_time(&request))
             .await
     }
 
@@ -49,7 +62,7 @@ impl Limits for CoreService {
         let call = AuthenticatedCall::from_request(&request);
         let request = request.into_inner();
         call.set_audit_object(format!("user {:.256}", request.user));
-        self.limits_after(MasterRequest::SetUserLimit(request))
+        self.change_limits(|limits| limits.set_user_limit(&request))
             .await
     }
 }

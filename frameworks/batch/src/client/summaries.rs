@@ -2,12 +2,14 @@
 
 use allotment_proto::allot::{JobSelection, WaitJobsRequest};
 use http::uri::PathAndQuery;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::failover::Reconnection;
 use super::{BatchConnection, Connect};
 use crate::protocol::is_interrupted;
-use crate::summary::{SUMMARIZE_PATH, SiteSummary, SummaryPage, SummaryRequest};
+use crate::summary::{
+    SUMMARIZE_PATH, SiteSummary, SummaryPage, SummaryRequest, USER_LIMITS_HEADER,
+};
 
 impl BatchConnection {
     /// All pages of a summary as one.
@@ -24,7 +26,19 @@ impl BatchConnection {
         })
     }
 
-    async fn read_pages(&self, request: SummaryRequest) -> Result<SummaryPage, Status> {
+    /// Whether the queue enforces the limits of users. Release 0.2.0 does not.
+    pub async fn enforces_user_limits(&self) -> anyhow::Result<bool> {
+        match self.request_summary(SummaryRequest::default()).await {
+            Ok(response) => Ok(response.metadata().contains_key(USER_LIMITS_HEADER)),
+            Err(status) if status.code() == Code::Unimplemented => Ok(false),
+            Err(status) => Err(self.call_error(&status)),
+        }
+    }
+
+    async fn request_summary(
+        &self,
+        request: SummaryRequest,
+    ) -> Result<Response<Streaming<SummaryPage>>, Status> {
         let mut grpc = tonic::client::Grpc::new(self.channel.clone())
             .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX);
         let ready = grpc.ready().await;
@@ -33,8 +47,13 @@ impl BatchConnection {
             PathAndQuery::from_static(SUMMARIZE_PATH),
             tonic_prost::ProstCodec::<SummaryRequest, SummaryPage>::default(),
         );
-        let response = grpc.server_streaming(Request::new(request), path, codec);
-        let (mut pages, mut all) = (response.await?.into_inner(), SummaryPage::default());
+        grpc.server_streaming(Request::new(request), path, codec)
+            .await
+    }
+
+    async fn read_pages(&self, request: SummaryRequest) -> Result<SummaryPage, Status> {
+        let response = self.request_summary(request).await?;
+        let (mut pages, mut all) = (response.into_inner(), SummaryPage::default());
         while let Some(page) = pages.message().await? {
             all.clusters.extend(page.clusters);
             all.site = all.site.or(page.site);

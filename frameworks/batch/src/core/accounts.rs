@@ -17,7 +17,7 @@ use allotment_proto::allot::{AccountView, SetAccountRequest};
 use allotment_types::share::ShareRatio;
 use allotment_types::{ResourceName, Resources, Timestamp};
 
-use super::job::AccountCharge;
+use super::charges::JobCharge;
 use super::owners::JobOwners;
 
 const HALF_LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -61,7 +61,7 @@ struct FairShareAccount {
     name: Arc<str>,
     stored: StoredAccount,
     /// The account's own running jobs, and their load in thousandths of a core.
-    used: AccountCharge,
+    used: JobCharge,
     load: u64,
     /// The thousandths of a core that the account and its descendants use.
     subtree_used: u64,
@@ -79,7 +79,7 @@ pub(super) struct FairShareAccounts {
     pub(super) owners: JobOwners,
 }
 
-/// The cores, memory and GPUs of all agents, in the units of an [`AccountCharge`].
+/// The cores, memory and GPUs of all agents, in the units of a [`JobCharge`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct ClusterCapacity([u128; 3]);
 
@@ -95,7 +95,7 @@ impl ClusterCapacity {
     }
 
     /// The load of some jobs. While no agent is known, it is their cores.
-    fn load_of(self, jobs: AccountCharge) -> u64 {
+    fn load_of(self, jobs: JobCharge) -> u64 {
         let amounts = [jobs.cpus_milli, jobs.memory_mib, jobs.gpus_milli].map(u128::from);
         let (amount, total) = ShareRatio::dominant(amounts.into_iter().zip(self.0), 1).unweighted();
         let cores = amount.min(total).saturating_mul(self.0[0]) / total;
@@ -215,7 +215,7 @@ impl FairShareAccounts {
                 factor,
                 ..StoredAccount::default()
             },
-            used: AccountCharge::default(),
+            used: JobCharge::default(),
             load: 0,
             subtree_used: 0,
             persisted_at: Timestamp::ZERO,
@@ -270,7 +270,7 @@ impl FairShareAccounts {
     }
 
     /// An account's rank for the master, with the amount by which such a job would raise it.
-    pub(super) fn standing(&self, rank: FairShareRank, job: AccountCharge) -> UserStanding {
+    pub(super) fn standing(&self, rank: FairShareRank, job: JobCharge) -> UserStanding {
         let load = self.get(job.account).map_or(0, |account| account.load);
         let step = u128::from(rank.weighted_usage) * u128::from(self.load_of(job))
             / u128::from(load.saturating_add(NEXT_JOB_CPUS_MILLI));
@@ -282,7 +282,7 @@ impl FairShareAccounts {
         standing
     }
 
-    pub(super) fn load_of(&self, jobs: AccountCharge) -> u64 {
+    pub(super) fn load_of(&self, jobs: JobCharge) -> u64 {
         self.capacity.load_of(jobs)
     }
 
@@ -346,7 +346,7 @@ impl FairShareAccounts {
     /// due to be persisted.
     pub(super) fn record_usage(
         &mut self,
-        job: AccountCharge,
+        job: JobCharge,
         is_start: bool,
         now: Timestamp,
     ) -> Option<(Arc<str>, StoredAccount)> {
@@ -449,11 +449,11 @@ impl FairShareAccounts {
 mod tests {
     use super::*;
 
-    fn cores(account: u32, cpus_milli: u64) -> AccountCharge {
-        AccountCharge {
+    fn cores(account: u32, cpus_milli: u64) -> JobCharge {
+        JobCharge {
             account,
             cpus_milli,
-            ..AccountCharge::default()
+            ..JobCharge::default()
         }
     }
 

@@ -200,22 +200,9 @@ impl QueueCore {
             return;
         };
         self.stop_charging(key);
-        let Some(job) = self.jobs.get_mut(&next) else {
-            return;
-        };
-        let charge = job.size.charge();
-        if let Some(running) = job.running_mut() {
-            (running.charged_to, running.run.launched) = (charge, self.now);
-            running.waits_for = None;
-            self.record_usage(charge, true);
-        }
-    }
-
-    /// Stops charging a run that does not have a slot.
-    fn stop_charging(&mut self, key: JobKey) {
-        if let Some(running) = self.jobs.get_mut(&key).and_then(BatchJob::running_mut) {
-            let charge = running.charged_to.take_amounts();
-            self.record_usage(charge, false);
+        if let Some(running) = self.jobs.get_mut(&next).and_then(BatchJob::running_mut) {
+            (running.waits_for, running.run.launched) = (None, self.now);
+            self.start_charging(next);
         }
     }
 

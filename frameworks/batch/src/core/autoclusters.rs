@@ -18,6 +18,7 @@ use allotment_proto::features;
 use allotment_types::{AttributeValue, Fixed, ResourceName, Resources};
 
 use super::accounts::FairShareAccounts;
+use super::charges::JobCharge;
 use super::job::{JobCluster, JobSize};
 use super::limits::{LimitShare, shares};
 use crate::submit::spec;
@@ -38,6 +39,11 @@ pub(super) struct Autoclusters {
     shares: BTreeMap<u32, Arc<[LimitShare]>>,
     /// The custom resources that each autocluster's jobs request in addition to their size.
     custom_requests: BTreeMap<u32, Resources>,
+    /// The charges that a job's size does not imply: its nodes differ, or its account is used by
+    /// several owners.
+    charges: BTreeMap<u32, JobCharge>,
+    /// The owner of each account's first job.
+    first_owners: BTreeMap<u32, u32>,
     last: u32,
     pub(super) accounts: FairShareAccounts,
     /// The uids of each account's jobs. `None` is the queue's own user.
@@ -61,10 +67,16 @@ impl Autoclusters {
         size.account = self
             .accounts
             .number(cluster.account(proc), cluster.submitted);
-        size.owner = self.accounts.owners.number(&cluster.owner);
+        let owner = self.accounts.owners.number(&cluster.owner);
+        let first_owner = *self.first_owners.entry(size.account).or_insert(owner);
+        let changes = (size.nodes > 0).then(|| cluster.changes(proc)).flatten();
+        let specs = [edits, changes, Some(&cluster.template)];
+        let charge = Some(JobCharge::of_job(size, owner, specs.into_iter().flatten()))
+            .filter(|charge| *charge != JobCharge::of_size(size, first_owner));
         let uid = cluster.template.user.as_ref().map(|user| user.uid);
         self.uids.entry(size.account).or_default().insert(uid);
         if cluster.needs_autocluster(proc)
+            || charge.is_some()
             || edits.is_some_and(|edits| {
                 edits.requirements.is_some()
                     || edits.rank.is_some()
@@ -77,20 +89,29 @@ impl Autoclusters {
             let merged = merged.unwrap_or(submitted);
             let shares = shares(&merged, id);
             let ad = requirements_ad(&merged, cluster, size, self.domain.as_deref());
-            size.autocluster = self.number(ad, shares, custom_resources(&merged));
+            size.autocluster = self.number(ad, shares, custom_resources(&merged), charge);
         }
         (size, priority)
     }
 
-    fn number(&mut self, ad: ClassAd, shares: Vec<LimitShare>, custom: Resources) -> u32 {
+    fn number(
+        &mut self,
+        ad: ClassAd,
+        shares: Vec<LimitShare>,
+        custom: Resources,
+        charge: Option<JobCharge>,
+    ) -> u32 {
         let mut text = format!("{ad}{custom}");
         text.extend(shares.iter().map(LimitShare::text));
+        text.extend(charge.map(|charge| format!("{charge:?}")));
         if let Some(number) = self.numbers.get(&text) {
             return *number;
         }
         self.last += 1;
         self.numbers.insert(text, self.last);
         self.ads.insert(self.last, ad);
+        self.charges
+            .extend(charge.map(|charge| (self.last, charge)));
         if !custom.is_empty() {
             self.custom_requests.insert(self.last, custom);
         }
@@ -110,9 +131,18 @@ impl Autoclusters {
         self.numbers.retain(|_, number| used.contains(number));
         self.ads.retain(|number, _| used.contains(number));
         self.shares.retain(|number, _| used.contains(number));
+        self.charges.retain(|number, _| used.contains(number));
         self.custom_requests
             .retain(|number, _| used.contains(number));
         self.n_after_collection = self.ads.len();
+    }
+
+    /// What a running job of this size is charged.
+    pub(super) fn charge(&self, size: JobSize) -> JobCharge {
+        (self.charges.get(&size.autocluster).copied()).unwrap_or_else(|| {
+            let owner = self.first_owners.get(&size.account);
+            JobCharge::of_size(size, owner.copied().unwrap_or(u32::MAX))
+        })
     }
 
     /// Whether the jobs of any autocluster consume a concurrency limit.

@@ -65,7 +65,7 @@ impl QueueCore {
                 .remaining_jobs(&self.autoclusters.shares(size.autocluster)),
             self.autoclusters
                 .accounts
-                .jobs_within_quota(size.account, size.total_cpus_milli()),
+                .jobs_within_quota(size.account, self.autoclusters.charge(size).cpus_milli),
             self.jobs_within_user_limit(size),
             // The next parallel job of the line may have other nodes.
             (size.nodes > 0).then_some(1),
@@ -94,9 +94,11 @@ impl QueueCore {
         for (index, (line, (size, entry))) in lines.iter().zip(entries.iter_mut()).enumerate() {
             let (rank, has_other_users) = (line.head.0, n_lines.len() > 1);
             if has_other_users {
-                let standing = entry
-                    .user
-                    .insert(self.autoclusters.accounts.standing(rank, size.charge()));
+                let standing = entry.user.insert(
+                    self.autoclusters
+                        .accounts
+                        .standing(rank, self.autoclusters.charge(*size)),
+                );
                 standing.step *= u64::from(is_fair_share);
             }
             let has_peers = !is_fair_share || n_lines[&size.account] > 1;
@@ -165,9 +167,6 @@ impl QueueCore {
             account,
             autocluster,
             revocable,
-            owner,
-            nodes_cpus_milli,
-            nodes_gpus_milli,
         } = size;
         let fields = [
             cpus_milli,
@@ -177,9 +176,9 @@ impl QueueCore {
             ports,
             // Whole GPUs keep the keys that running tasks have in their labels.
             gpus_milli / 1000 + ((gpus_milli % 1000) << 32),
-            nodes + (u64::from(nodes_cpus_milli) << 32),
-            u64::from(account) + (u64::from(owner) << 32),
-            u64::from(autocluster) + (u64::from(nodes_gpus_milli) << 32),
+            nodes,
+            account.into(),
+            autocluster.into(),
             revocable.into(),
         ];
         let hash = fields.into_iter().fold(0, |hash, field| {
@@ -308,7 +307,10 @@ impl QueueCore {
                     .accounts
                     .headroom_before(size.account, rank, self.now)
             });
-            let load = self.autoclusters.accounts.load_of(size.charge());
+            let load = self
+                .autoclusters
+                .accounts
+                .load_of(self.autoclusters.charge(size));
             let n = usize::try_from(lead.div_ceil(load.max(1))).unwrap_or(usize::MAX);
             let n = n.min(self.idle.count(size));
             *lead = lead.saturating_sub(load.saturating_mul(n as u64));

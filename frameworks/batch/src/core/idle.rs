@@ -218,9 +218,6 @@ mod tests {
             revocable: false,
             account: 0,
             autocluster: 0,
-            owner: 0,
-            nodes_cpus_milli: 0,
-            nodes_gpus_milli: 0,
         };
         let big = JobSize {
             cpus_milli: 4000,

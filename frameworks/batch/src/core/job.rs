@@ -92,7 +92,7 @@ impl JobCluster {
     }
 
     /// The changes of job `proc` to the template. Its strings may contain a table's placeholders.
-    fn changes(&self, proc: u32) -> Option<&JobSpec> {
+    pub(super) fn changes(&self, proc: u32) -> Option<&JobSpec> {
         match self.row(proc) {
             Some(row) => Some(row.pattern),
             None => self
@@ -209,7 +209,7 @@ impl JobCluster {
         };
         // The supervisors of a Slurm job's nodes listen for each other.
         let listens = self.partition.is_some() && self.template.parallel.is_some();
-        let mut size = JobSize {
+        let size = JobSize {
             cpus_milli: pick(|s| s.cpus_milli, 9)
                 .unwrap_or_else(|| default_cpus_milli(self.template.universe)),
             memory_mib: pick(|s| s.memory_mib, 10).unwrap_or(default_memory_mib),
@@ -223,17 +223,7 @@ impl JobCluster {
             revocable: pick(allows_revocable, 21) == Some(1),
             account: 0,
             autocluster: 0,
-            owner: 0,
-            nodes_cpus_milli: 0,
-            nodes_gpus_milli: 0,
         };
-        if size.nodes > 0 {
-            let mut specs = [edits, changes, Some(&self.template)].into_iter().flatten();
-            let parallel = specs.find_map(|spec| spec.parallel.as_ref());
-            for nodes in parallel.iter().flat_map(|it| &it.nodes) {
-                size.add_nodes(nodes.count, nodes.changes.as_ref());
-            }
-        }
         let reset = changes.is_some_and(|spec| spec.reset.contains(&19));
         let prio = edits
             .and_then(|spec| spec.priority)
@@ -305,12 +295,6 @@ pub struct JobSize {
     pub account: u32,
     /// The job's autocluster. 0 means that any machine matches.
     pub autocluster: u32,
-    /// The number of the job's owner.
-    pub owner: u32,
-    /// For a parallel job, whose nodes may differ: the thousandths of a core of all nodes.
-    pub nodes_cpus_milli: u32,
-    /// The same for GPUs.
-    pub nodes_gpus_milli: u32,
 }
 
 /// The CPUs that a running job is charged for, and the account that pays for them.
@@ -318,25 +302,8 @@ pub struct JobSize {
 pub struct AccountCharge {
     /// The number of the account.
     pub account: u32,
-    /// The number of the job's owner.
-    pub owner: u32,
     /// The CPUs of all nodes, in thousandths of a core.
     pub cpus_milli: u64,
-    /// Their memory, in MiB.
-    pub memory_mib: u64,
-    /// Their GPUs, in thousandths.
-    pub gpus_milli: u64,
-}
-
-impl AccountCharge {
-    /// Leaves only the account, and returns the charge as it was.
-    pub(super) fn take_amounts(&mut self) -> Self {
-        let nothing = Self {
-            account: self.account,
-            ..Self::default()
-        };
-        std::mem::replace(self, nothing)
-    }
 }
 
 impl JobSize {
@@ -344,29 +311,13 @@ impl JobSize {
     pub fn charge(&self) -> AccountCharge {
         AccountCharge {
             account: self.account,
-            owner: self.owner,
             cpus_milli: self.total_cpus_milli(),
-            memory_mib: self.memory_mib.saturating_mul(self.nodes.max(1)),
-            gpus_milli: self.gpus_milli.max(self.nodes_gpus_milli.into()),
         }
     }
 
-    /// The CPUs of all nodes together.
+    /// The CPUs of all nodes together, assuming that each is as large as node 0.
     pub fn total_cpus_milli(&self) -> u64 {
-        self.cpus_milli.max(self.nodes_cpus_milli.into())
-    }
-
-    /// Adds nodes with these changes to the totals of a parallel job.
-    fn add_nodes(&mut self, count: u32, changes: Option<&JobSpec>) {
-        let cpus = changes.and_then(|it| it.cpus_milli);
-        let gpus = changes.and_then(|it| it.gpus).map(|n| u64::from(n) * 1000);
-        for (total, each) in [
-            (&mut self.nodes_cpus_milli, cpus.unwrap_or(self.cpus_milli)),
-            (&mut self.nodes_gpus_milli, gpus.unwrap_or(self.gpus_milli)),
-        ] {
-            let each = u32::try_from(each).unwrap_or(u32::MAX);
-            *total = total.saturating_add(each.saturating_mul(count));
-        }
+        self.cpus_milli * self.nodes.max(1)
     }
 
     /// Converts to offer resources, excluding ports, which are chosen once there is an offer.

@@ -18,7 +18,7 @@ use super::agent_unavailability::is_relayed;
 use super::autoclusters::MatchCache;
 use super::error::PrepareTaskError;
 use super::idle::IdleOrderKey;
-use super::job::{AccountCharge, ActiveRun, BatchJobState, JobKey, JobRun, JobSize, ParallelNode};
+use super::job::{ActiveRun, BatchJobState, JobKey, JobRun, JobSize, ParallelNode};
 use super::offer_remainder::OfferRemainder;
 use super::packing::OfferCandidate;
 use super::record::QueueRecord;
@@ -147,10 +147,11 @@ impl QueueCore {
     /// The fair-share rank of jobs of this size. `None` while a concurrency limit, a usage limit or a
     /// quota keeps them waiting.
     pub(super) fn fair_share_rank(&self, now: Timestamp, size: JobSize) -> Option<FairShareRank> {
-        let rank = self
-            .autoclusters
-            .accounts
-            .rank(size.account, size.total_cpus_milli(), now);
+        let rank = self.autoclusters.accounts.rank(
+            size.account,
+            self.autoclusters.charge(size).cpus_milli,
+            now,
+        );
         let rank =
             rank.filter(|_| self.is_within_limits(size) && !self.is_over_usage_limit(size))?;
         Some(if self.settings.order.is_fair_share() {
@@ -171,7 +172,11 @@ impl QueueCore {
     /// Whether a job of this size waits for its account's quota, and not for a concurrency limit.
     pub(crate) fn is_over_quota(&self, size: JobSize) -> bool {
         let accounts = &self.autoclusters.accounts;
-        let rank = accounts.rank(size.account, size.total_cpus_milli(), self.now);
+        let rank = accounts.rank(
+            size.account,
+            self.autoclusters.charge(size).cpus_milli,
+            self.now,
+        );
         self.is_within_limits(size) && rank.is_none()
     }
 
@@ -227,39 +232,6 @@ impl QueueCore {
         let shares = self.autoclusters.shares(job.size.autocluster);
         let (name, capacity) = self.limits.first_exhausted(&shares)?;
         Some((name.to_owned(), capacity))
-    }
-
-    /// Releases the concurrency limits and the account usage of a run that has ended.
-    pub(super) fn release_usage(&mut self, running: &ActiveRun) {
-        if !running.shares.is_empty() {
-            self.limits.release(&running.shares);
-            self.request_reschedule();
-        }
-        self.record_usage(running.charged_to, false);
-        self.ahead.forget(&running.run);
-    }
-
-    /// Records that an account starts or stops using resources. A group that was at its quota may then
-    /// start jobs again.
-    pub(super) fn record_usage(&mut self, charge: AccountCharge, is_start: bool) {
-        let accounts = &mut self.autoclusters.accounts;
-        let due_record = accounts.record_usage(charge, is_start, self.now);
-        if let Some((name, stored)) = due_record {
-            self.out
-                .persist
-                .push(QueueRecord::Account(name.to_string(), Box::new(stored)));
-        }
-        if !accounts.has_quotas() {
-            // The order of the role's accounts may have changed.
-            let role = self.role_of_account(charge.account);
-            if (self.reported_demand.get(&role)).is_some_and(|entries| entries.len() > 1) {
-                self.scheduler.demand_changed(&role);
-            }
-        } else if is_start {
-            self.scheduler.all_demand_changed();
-        } else {
-            self.request_reschedule();
-        }
     }
 
     pub(super) fn on_set_account(&mut self, ticket: QueueTicket, request: &SetAccountRequest) {
@@ -409,18 +381,16 @@ impl QueueCore {
         if !shares.is_empty() {
             self.scheduler.all_demand_changed();
         }
-        let charged_to = job.size.charge();
         job.starts = job.starts.saturating_add(1);
         job.since = now;
         job.reason = None;
         job.state = BatchJobState::Running(Box::new(ActiveRun {
             shares,
-            charged_to,
             nodes: runs.map(ParallelNode::new).collect(),
             ..ActiveRun::new(run)
         }));
         self.persist_job(key);
-        self.record_usage(charged_to, true);
+        self.start_charging(key);
         self.counts.launched += 1;
         self.dependencies.on_job_changed(key);
         self.rack_searches.forget(key);

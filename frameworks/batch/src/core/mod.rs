@@ -6,7 +6,8 @@
 //! - [`event_log`]: HTCondor's event-log text.
 //! - [`view`]: jobs as the API shows them.
 //! - [`accounts`]: fair-share priorities.
-//! - `usage_limits`: the limits of users and roles; `owners`: the usage of each user.
+//! - `usage_limits`: the limits of users and roles; `owners`: the usage of each user; `charges`: what
+//!   running jobs count for.
 //! - [`job_ad`]: a job's ClassAd; `policies`: job policy expressions; `limits`: concurrency limits;
 //!   `machine_macros`: macros that are expanded from the matched machine.
 //! - `workload`: the connection to the SDK's scheduler; `autoclusters`: jobs grouped by machine
@@ -49,6 +50,7 @@ mod ads;
 mod agent_unavailability;
 mod ahead;
 mod autoclusters;
+mod charges;
 pub mod checkpoints;
 pub mod chirp;
 pub(crate) mod container;
@@ -540,6 +542,8 @@ pub struct QueueCore {
     scheduler: OfferScheduler,
     /// The job size of each reported demand entry, by role and key.
     reported_demand: BTreeMap<Role, BTreeMap<String, job::JobSize>>,
+    /// What each run is charged, by the task of its first node.
+    charges: BTreeMap<TaskId, charges::JobCharge>,
     /// The lines that the master reports as stuck.
     stuck_lines: BTreeSet<job::JobSize>,
     /// The lines for which the master reserves room.
@@ -601,6 +605,7 @@ impl QueueCore {
             settings,
             framework: durable.framework.clone(),
             reported_demand: BTreeMap::new(),
+            charges: BTreeMap::new(),
             stuck_lines: BTreeSet::new(),
             reserved_lines: BTreeSet::new(),
             account_teams: teams::AccountTeams::default(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use allotment_proto::limits::{UsageLimits, UserLimit};
 use allotment_types::Fixed;
 
-use super::job::AccountCharge;
+use super::charges::JobCharge;
 
 #[derive(Debug)]
 struct JobOwner {
@@ -100,7 +100,7 @@ impl JobOwners {
     }
 
     /// Calls `change` with the owner's usage of each resource, and the job's amount of it.
-    pub(super) fn record_usage(&mut self, job: AccountCharge, change: impl Fn(&mut u64, u64)) {
+    pub(super) fn record_usage(&mut self, job: JobCharge, change: impl Fn(&mut u64, u64)) {
         if let Some(owner) = self.all.get_mut(job.owner as usize) {
             change(&mut owner.cpus_milli, job.cpus_milli);
             change(&mut owner.gpus_milli, job.gpus_milli);
@@ -110,7 +110,7 @@ impl JobOwners {
     /// The resources of a job on which its owner has a limit.
     pub(super) fn limited_requests(
         &self,
-        job: AccountCharge,
+        job: JobCharge,
     ) -> impl Iterator<Item = LimitedRequest<'_>> {
         let owner = self.all.get(job.owner as usize).into_iter();
         owner.flat_map(move |owner| {

@@ -645,9 +645,10 @@ impl QueueCore {
             BatchJobState::Running(running) => {
                 running.shares = self.autoclusters.shares(job.size.autocluster);
                 self.limits.acquire(&running.shares);
-                running.charged_to = job.size.charge();
-                let accounts = &mut self.autoclusters.accounts;
-                accounts.record_usage(running.charged_to, true, self.now);
+                let charge = self.autoclusters.charge(job.size);
+                running.charged_to = charge.account_charge();
+                self.charges.insert(running.run.task.clone(), charge);
+                (self.autoclusters.accounts).record_usage(charge, true, self.now);
                 self.tasks
                     .extend(running.runs().map(|run| (run.task.clone(), key)));
             }

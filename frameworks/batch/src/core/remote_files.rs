@@ -186,7 +186,7 @@ impl QueueCore {
         let before = running.clone();
         running.kept = KeptOutput::Complete;
         running.shares = Arc::default();
-        running.charged_to.take_amounts();
+        running.charged_to.cpus_milli = 0;
         let acknowledgement = (running.ending.as_mut()).and_then(|it| it.acknowledgement.take());
         self.release_usage(&before);
         self.detach_nodes(key, &before);

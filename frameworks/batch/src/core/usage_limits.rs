@@ -28,7 +28,7 @@ impl QueueCore {
         if !owners.has_limits() {
             return None;
         }
-        let requests = owners.limited_requests(size.charge());
+        let requests = owners.limited_requests(self.autoclusters.charge(size));
         requests.map(|it| it.n_admitted()).min()
     }
 
@@ -99,7 +99,7 @@ impl QueueCore {
             .autoclusters
             .accounts
             .owners
-            .limited_requests(size.charge());
+            .limited_requests(self.autoclusters.charge(size));
         let of_user = requests
             .filter(|it| it.n_admitted() == 0)
             .map(|it| it.explain());

@@ -36,11 +36,14 @@ impl ServerStreamingService<SummaryRequest> for SummaryService {
             let caller = permissions::authenticate(&request, &server.rules).await?;
             caller.check_permission(Right::View)?;
             let request = request.into_inner();
-            Ok(Response::new(async_stream(move |out| async move {
+            let mut response = Response::new(async_stream(move |out| async move {
                 if let Err(status) = server.send_summaries(&caller, request, &out).await {
                     let _gone = out.send(Err(status)).await;
                 }
-            })))
+            }));
+            let supported = tonic::metadata::MetadataValue::from_static("1");
+            (response.metadata_mut()).insert(crate::summary::USER_LIMITS_HEADER, supported);
+            Ok(response)
         })
     }
 }
@@ -131,7 +134,6 @@ impl QueueServer {
             roles,
             own_roles,
             limits,
-            enforces_user_limits: true,
         })
     }
 }

@@ -4,6 +4,7 @@
 //! They are one value in a reserved namespace of the store, because an older master exits on an
 //! unknown registry record.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_proto::limits::{RunTimeExceeded, UsageLimits, UserLimit, time_text};
@@ -11,13 +12,14 @@ use allotment_proto::policy::{self, RunTime, TaskPolicy};
 use allotment_proto::{allot, convert, mesos};
 use allotment_types::role::RoleError;
 use allotment_types::{FrameworkId, Role};
+use bytes::Bytes;
 use prost::Message as _;
 
 use crate::core::frameworks::accept::AcceptedResources;
 use crate::core::output::EventSubject;
 use crate::core::store::RegistryKvStore;
 use crate::core::text::truncated;
-use crate::core::{MasterCore, MasterRequestError};
+use crate::core::{MasterCore, MasterReply, MasterRequest, MasterRequestError};
 
 pub(crate) const NAMESPACE: &str = "allotment/limits";
 const KEY: &str = "all";
@@ -50,86 +52,147 @@ impl From<SetLimitError> for MasterRequestError {
     }
 }
 
-pub(in crate::core) fn restore(store: &RegistryKvStore) -> UsageLimits {
-    let stored = store.entries(NAMESPACE).get(KEY);
-    stored
-        .and_then(|it| UsageLimits::decode(&*it.value).ok())
-        .unwrap_or_default()
+/// The usage limits as they are in the store. To change them, send [`Self::read`] to the master, and
+/// then the commit that a setter returns. It conflicts if the limits have changed in between.
+#[derive(Debug, Default)]
+pub struct StoredLimits {
+    limits: UsageLimits,
+    version: u64,
 }
 
-impl MasterCore {
-    pub(in crate::core) fn operator_set_max_run_time(
-        &mut self,
-        request: &allot::SetMaxRunTimeRequest,
-    ) -> Result<UsageLimits, MasterRequestError> {
-        let role = Role::parse(&request.role).map_err(SetLimitError::from)?;
-        let mut limits = self.limits.clone();
-        let time = match request.seconds {
-            Some(0) => return Err(SetLimitError::ZeroTime.into()),
-            Some(seconds) => {
-                self.require_planner()?;
-                limits.max_run_seconds.insert(role.to_string(), seconds);
-                time_text(Duration::from_secs(seconds.into()))
-            }
-            None => {
-                limits.max_run_seconds.remove(role.as_str());
-                "removed".to_owned()
-            }
-        };
-        self.replace_limits(
-            limits,
-            format!("the longest run time of role {role} is {time}"),
-        )
+impl StoredLimits {
+    /// The request whose reply [`Self::from_reply`] takes.
+    pub fn read() -> MasterRequest {
+        MasterRequest::StoreList(allot::StoreListRequest {
+            namespace: NAMESPACE.to_owned(),
+            prefix: KEY.to_owned(),
+        })
     }
 
-    pub(in crate::core) fn operator_set_user_limit(
+    /// `None` if the reply belongs to another request.
+    pub fn from_reply(reply: &MasterReply) -> Option<Self> {
+        let MasterReply::Entries(entries) = reply else {
+            return None;
+        };
+        let stored = entries.first().map(|(_, entry)| Self {
+            limits: decode(Some(&entry.value)),
+            version: entry.version,
+        });
+        Some(stored.unwrap_or_default())
+    }
+
+    /// The limits, with the changes of the setters.
+    pub fn into_limits(self) -> UsageLimits {
+        self.limits
+    }
+
+    /// Sets or removes a role's longest run time.
+    ///
+    /// # Errors
+    /// The role or the time is invalid, or there would be too many limits.
+    pub fn set_max_run_time(
+        &mut self,
+        request: &allot::SetMaxRunTimeRequest,
+    ) -> Result<MasterRequest, MasterRequestError> {
+        let role = Role::parse(&request.role).map_err(SetLimitError::from)?;
+        match request.seconds {
+            Some(0) => return Err(SetLimitError::ZeroTime.into()),
+            Some(seconds) => (self.limits.max_run_seconds).insert(role.to_string(), seconds),
+            None => self.limits.max_run_seconds.remove(role.as_str()),
+        };
+        self.commit()
+    }
+
+    /// Changes or removes a user's limit.
+    ///
+    /// # Errors
+    /// The user's name is invalid, the limit is empty, or there would be too many limits.
+    pub fn set_user_limit(
         &mut self,
         request: &allot::SetUserLimitRequest,
-    ) -> Result<UsageLimits, MasterRequestError> {
+    ) -> Result<MasterRequest, MasterRequestError> {
         let user = &request.user;
         let is_plain = user.trim() == user && !user.contains(char::is_control);
         if !is_plain || !(1..=USER_LEN_MAX).contains(&user.len()) {
             return Err(SetLimitError::User(truncated(user)).into());
         }
-        let mut limits = self.limits.clone();
-        let previous = limits.users.remove(user).unwrap_or_default();
-        if let Some(limit) = request.limit {
-            if limit == UserLimit::default() {
-                return Err(SetLimitError::NoAmounts.into());
-            }
-            self.require_planner()?;
-            limits.users.insert(user.clone(), limit.or(previous));
+        if request.limit == Some(UserLimit::default()) {
+            return Err(SetLimitError::NoAmounts.into());
         }
-        self.replace_limits(limits, format!("the limit of user {user} has changed"))
+        let previous = self.limits.users.remove(user).unwrap_or_default();
+        if let Some(limit) = request.limit {
+            self.limits.users.insert(user.clone(), limit.or(previous));
+        }
+        self.commit()
     }
 
-    fn require_planner(&self) -> Result<(), SetLimitError> {
-        (self.allocator.plan_settings().map(|_| ())).ok_or(SetLimitError::NoPlanner)
-    }
-
-    fn replace_limits(
-        &mut self,
-        limits: UsageLimits,
-        event: String,
-    ) -> Result<UsageLimits, MasterRequestError> {
-        let value = limits.encode_to_vec();
+    fn commit(&self) -> Result<MasterRequest, MasterRequestError> {
+        let value = self.limits.encode_to_vec();
         if value.len() > ENCODED_LEN_MAX {
             return Err(SetLimitError::TooMany.into());
         }
-        self.on_store_commit(allot::StoreCommitRequest {
+        Ok(MasterRequest::StoreCommit(allot::StoreCommitRequest {
             namespace: NAMESPACE.to_owned(),
             operations: vec![allot::StoreOperation {
                 key: KEY.to_owned(),
                 value: (!value.is_empty()).then(|| value.into()),
-                ..Default::default()
+                expected_version: Some(self.version),
+                lease_ms: None,
             }],
-        })?;
-        self.limits.clone_from(&limits);
-        self.out
-            .publish("limit-changed", EventSubject::default(), event);
+        }))
+    }
+}
+
+fn decode(value: Option<&Bytes>) -> UsageLimits {
+    let limits = value.and_then(|value| UsageLimits::decode(&**value).ok());
+    limits.unwrap_or_default()
+}
+
+pub(in crate::core) fn restore(store: &RegistryKvStore) -> UsageLimits {
+    decode(store.entries(NAMESPACE).get(KEY).map(|it| &it.value))
+}
+
+/// The names whose values differ, each with its new value.
+fn changes<'a, T: PartialEq>(
+    old: &'a BTreeMap<String, T>,
+    new: &'a BTreeMap<String, T>,
+) -> impl Iterator<Item = (&'a String, Option<&'a T>)> {
+    let added = new.keys().filter(|name| !old.contains_key(*name));
+    let names = old.keys().chain(added);
+    (names.map(|name| (name, new.get(name)))).filter(|(name, value)| old.get(*name) != *value)
+}
+
+impl MasterCore {
+    /// Performs a commit of [`StoredLimits`].
+    pub(in crate::core) fn commit_limits(
+        &mut self,
+        request: allot::StoreCommitRequest,
+    ) -> Result<u64, MasterRequestError> {
+        let new = decode(request.operations.first().and_then(|it| it.value.as_ref()));
+        let times = changes(&self.limits.max_run_seconds, &new.max_run_seconds);
+        let times = times.map(|(role, seconds)| {
+            let time = seconds.map(|seconds| time_text(Duration::from_secs((*seconds).into())));
+            let time = time.as_deref().unwrap_or("removed");
+            let event = format!("the longest run time of role {role} is {time}");
+            (event, seconds.is_some())
+        });
+        let users = changes(&self.limits.users, &new.users).map(|(user, limit)| {
+            let event = format!("the limit of user {user} has changed");
+            (event, limit.is_some())
+        });
+        let events = Vec::from_iter(times.chain(users));
+        if self.allocator.plan_settings().is_none() && events.iter().any(|(_, is_set)| *is_set) {
+            return Err(SetLimitError::NoPlanner.into());
+        }
+        let version = self.on_store_commit(request)?;
+        self.limits = new;
+        for (event, _) in events {
+            self.out
+                .publish("limit-changed", EventSubject::default(), event);
+        }
         self.demand.on_roles_changed();
         self.offers.request_round();
-        Ok(limits)
+        Ok(version)
     }
 
     /// Makes a task, or the tasks of a group, end at their role's longest run time. The limit thus
