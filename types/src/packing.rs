@@ -5,6 +5,7 @@
 //! placement costs the increase of that estimate. Only exactly rounded floating-point operations are
 //! used, so every machine makes the same choice.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use crate::gpus::{DEVICE, FreeGpus, is_fraction};
@@ -19,6 +20,11 @@ const CLOSING_ODDS: f64 = 0.01;
 const UNCERTAINTY: f64 = 0.9;
 /// How much a whole GPU counts as stranded if only tasks with several GPUs cannot use it.
 const LARGE_TASK_WEIGHT: f64 = 0.15;
+/// The GPUs that count as stranded when an agent stops holding the mix's largest tasks, if every
+/// agent with a free GPU could take its place. It grows as such agents become scarce.
+const SCARCITY_WEIGHT: f64 = 0.05;
+/// The most lists of agents that [`Packer::scarcities`] considers.
+pub const AGENT_LISTS_MAX: usize = 32;
 
 /// The amounts of a task that packing considers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -68,6 +74,10 @@ impl PackingCost {
     }
 }
 
+/// How hard an agent is to replace for the tasks with the most GPUs. The default has no cost.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct AgentScarcity(f64);
+
 /// An agent's free room, with the GPUs in whole units.
 #[derive(Debug, Clone, Copy)]
 struct FreeRoom {
@@ -77,6 +87,14 @@ struct FreeRoom {
     /// What is free of the shared devices, and the part of it that is expected to stay unused.
     shared_gpus: f64,
     shared_waste: f64,
+}
+
+impl FreeRoom {
+    fn holds(self, task: TaskSize) -> bool {
+        task.gpus.as_f64() <= self.whole_gpus
+            && task.cpus.as_f64() <= self.cpus
+            && task.mem.as_f64() <= self.mem
+    }
 }
 
 /// Ranks placements for a mix of tasks. The default knows no mix, and only avoids GPUs and packs
@@ -123,16 +141,69 @@ impl Packer {
         }
     }
 
-    /// The cost of placing `task` on an agent with these free resources and devices, which hold it.
-    pub fn cost(&self, free: &Resources, gpus: &FreeGpus, task: TaskSize) -> PackingCost {
-        let free = TaskSize::of(free);
-        let before = FreeRoom {
+    /// The scarcity of each of these agents, given by its free resources and devices.
+    ///
+    /// Some GPU tasks may use only the agents of a list, such as those with one model. Large tasks
+    /// are too rare for the mix to show which lists they name, so any of them may. An agent is as
+    /// scarce as the agents that can still hold one are in the shortest of its lists.
+    /// `is_listed` takes the indexes of a list and an agent. Without lists the result is empty.
+    pub fn scarcities<'a, Gpus: Borrow<FreeGpus>>(
+        &self,
+        agents: impl Iterator<Item = (&'a Resources, Gpus)>,
+        n_lists: usize,
+        is_listed: impl Fn(usize, usize) -> bool,
+    ) -> Vec<AgentScarcity> {
+        if n_lists == 0 || self.large.is_empty() {
+            return Vec::new();
+        }
+        let rooms = agents.map(|(free, gpus)| self.room(TaskSize::of(free), gpus.borrow()));
+        let rooms = Vec::from_iter(rooms);
+        let n_with_gpus = rooms.iter().filter(|room| room.whole_gpus > 0.0).count();
+        let holds_largest = |at: &usize| self.largest().any(|task| rooms[*at].holds(task));
+        let able = Vec::from_iter((0..rooms.len()).filter(holds_largest));
+        let mut n_alike = vec![able.len().max(1); rooms.len()];
+        for list in 0..n_lists.min(AGENT_LISTS_MAX) {
+            let listed = Vec::from_iter(able.iter().filter(|at| is_listed(list, **at)));
+            for at in &listed {
+                n_alike[**at] = n_alike[**at].min(listed.len());
+            }
+        }
+        let scarcity = |n: usize| AgentScarcity(SCARCITY_WEIGHT * n_with_gpus as f64 / n as f64);
+        n_alike.into_iter().map(scarcity).collect()
+    }
+
+    /// The sizes with the most GPUs, if those are several.
+    fn largest(&self) -> impl Iterator<Item = TaskSize> {
+        let sizes = self.large.iter().map(|(size, _)| *size);
+        let most = sizes.clone().map(|size| size.gpus).max();
+        sizes.filter(move |size| Some(size.gpus) == most)
+    }
+
+    fn room(&self, free: TaskSize, gpus: &FreeGpus) -> FreeRoom {
+        FreeRoom {
             cpus: free.cpus.as_f64(),
             mem: free.mem.as_f64(),
             whole_gpus: Fixed::units(gpus.whole()).as_f64(),
             shared_gpus: gpus.shared().iter().map(|free| free.as_f64()).sum(),
             shared_waste: gpus.shared().iter().map(|free| self.waste_of(*free)).sum(),
-        };
+        }
+    }
+
+    /// The cost of placing `task` on an agent with these free resources and devices, which hold it.
+    pub fn cost(&self, free: &Resources, gpus: &FreeGpus, task: TaskSize) -> PackingCost {
+        self.cost_with_scarcity(free, gpus, task, AgentScarcity::default())
+    }
+
+    /// The same for an agent with this result of [`Self::scarcities`].
+    pub fn cost_with_scarcity(
+        &self,
+        free: &Resources,
+        gpus: &FreeGpus,
+        task: TaskSize,
+        AgentScarcity(scarcity): AgentScarcity,
+    ) -> PackingCost {
+        let free = TaskSize::of(free);
+        let before = self.room(free, gpus);
         let after = self.place(before, gpus, task);
         let gpus_left = after.whole_gpus + after.shared_gpus;
         let stranded = match self.per_gpu {
@@ -146,6 +217,9 @@ impl Packer {
             }
             None => 0.0,
         };
+        let is_lost =
+            scarcity > 0.0 && (self.largest()).any(|task| before.holds(task) && !after.holds(task));
+        let stranded = stranded + if is_lost { scarcity } else { 0.0 };
         PackingCost {
             stranded_gpus: rounded(stranded * 1000.0),
             stranded_cpus: rounded(self.stranded_cpus(after) - self.stranded_cpus(before)),
@@ -199,11 +273,7 @@ impl Packer {
         } else {
             0.0
         };
-        let excluded = self.large.iter().filter(|(size, _)| {
-            size.gpus.as_f64() > room.whole_gpus
-                || size.cpus.as_f64() > room.cpus
-                || size.mem.as_f64() > room.mem
-        });
+        let excluded = self.large.iter().filter(|(size, _)| !room.holds(*size));
         let excluded: f64 = excluded.map(|(_, part)| part).sum();
         room.shared_waste + unsupplied + LARGE_TASK_WEIGHT * excluded * room.whole_gpus
     }
@@ -319,6 +389,24 @@ mod tests {
         let mix = [("cpus:1;gpus:8", 1), ("cpus:1;gpus:1", 8)];
         let agents = [("cpus:64", "8"), ("cpus:64", "9")];
         assert_eq!(choice(&mix, "cpus:1;gpus:1", &agents), 1);
+    }
+
+    #[test]
+    fn the_last_empty_agent_of_a_list_is_left_to_large_tasks() {
+        let packer = Packer::new([(size("cpus:64;gpus:8"), 1), (size("cpus:12;gpus:1"), 99)]);
+        let agents = ["cpus:128", "cpus:96"];
+        let mut free = Vec::from_iter(agents.map(|it| it.parse::<Resources>().unwrap()));
+        free.resize(40, free[1].clone());
+        let gpus: FreeGpus = "8".parse().unwrap();
+        let choice = |n_lists| {
+            let agents = free.iter().map(|it| (it, &gpus));
+            let scarcities = packer.scarcities(agents, n_lists, |_, agent| agent == 0);
+            (0..free.len()).min_by_key(|at| {
+                let scarcity = scarcities.get(*at).copied().unwrap_or_default();
+                packer.cost_with_scarcity(&free[*at], &gpus, size("cpus:24;gpus:1"), scarcity)
+            })
+        };
+        assert_eq!([choice(0), choice(1)], [Some(0), Some(1)]);
     }
 
     #[test]

@@ -1,11 +1,13 @@
-//! The sizes of the framework's waiting and recent tasks, which guide packing.
+//! The sizes and agents of the framework's waiting and recent tasks, which guide packing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
-use allotment_types::packing::{Packer, TaskSize};
-use allotment_types::{Resources, Role};
+use allotment_types::packing::{AGENT_LISTS_MAX, AgentScarcity, Packer, TaskSize};
+use allotment_types::{AgentId, ResourceName, Resources, Role};
 
-use crate::demand::Waiting;
+use super::offers::OpenOffer;
+use crate::demand::{AgentGroup, Waiting};
 
 /// The counts of recent launches are halved when they reach this total. The window is long, so that
 /// rare large tasks stay in view.
@@ -18,6 +20,8 @@ pub(super) struct TaskMix {
     waiting: BTreeMap<Role, Vec<(TaskSize, u32)>>,
     recent: BTreeMap<TaskSize, u32>,
     n_recent: u32,
+    /// The agents to which recent GPU tasks were confined, sorted. The latest list comes first.
+    agent_lists: VecDeque<Vec<AgentId>>,
 }
 
 impl TaskMix {
@@ -33,6 +37,37 @@ impl TaskMix {
         } else {
             self.waiting.insert(role.clone(), sizes.collect());
         }
+        let shapes = entries.iter().flat_map(|entry| &entry.tasks);
+        let confined = shapes.filter_map(|shape| {
+            let groups = shape.eligible.as_ref()?;
+            (!shape.resources.scalar(&ResourceName::GPUS).is_zero()).then_some(groups)
+        });
+        let mut seen = BTreeSet::new();
+        let distinct = confined.filter(|groups| seen.insert(Arc::as_ptr(groups)));
+        for groups in distinct.take(AGENT_LISTS_MAX) {
+            self.add_agent_list(groups);
+        }
+    }
+
+    fn add_agent_list(&mut self, groups: &[AgentGroup]) {
+        let mut agents = Vec::from_iter(groups.iter().flat_map(|group| &group.agents));
+        agents.sort_unstable();
+        let known = self
+            .agent_lists
+            .iter()
+            .position(|list| list.len() == agents.len() && list.iter().eq(agents.iter().copied()));
+        let list = (known.and_then(|at| self.agent_lists.remove(at)))
+            .unwrap_or_else(|| agents.into_iter().cloned().collect());
+        self.agent_lists.push_front(list);
+        self.agent_lists.truncate(AGENT_LISTS_MAX);
+    }
+
+    /// The scarcity of each offer's agent, or nothing if all are alike.
+    pub(super) fn scarcities(&self, packer: &Packer, offers: &[OpenOffer]) -> Vec<AgentScarcity> {
+        let rooms = offers.iter().map(|it| (it.free(), it.free_gpus()));
+        packer.scarcities(rooms, self.agent_lists.len(), |list, at| {
+            (self.agent_lists[list].binary_search(&offers[at].agent)).is_ok()
+        })
     }
 
     pub(super) fn add_launch(&mut self, resources: &Resources) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use allotment_proto::{features, gpus::FREE_ATTRIBUTE, policy};
 use allotment_types::gpus::{FreeGpus, is_fraction};
-use allotment_types::packing::{Packer, PackingCost, TaskSize};
+use allotment_types::packing::{AgentScarcity, Packer, PackingCost, TaskSize};
 use allotment_types::{Fixed, OfferId, ResourceName, Resources, TaskId, Timestamp};
 use prost::Message as _;
 
@@ -38,6 +38,7 @@ pub struct OpenOffer {
     gpus: FreeGpus,
     /// The packer of the current placement.
     packer: Arc<Packer>,
+    scarcity: AgentScarcity,
     tasks: Vec<Task>,
     operations: Vec<Operation>,
     extras: Extras,
@@ -69,6 +70,7 @@ impl OpenOffer {
         Self {
             gpus: listed.unwrap_or_else(|| FreeGpus::new(gpus_of(&offer.resources).whole(), [])),
             packer,
+            scarcity: AgentScarcity::default(),
             free: offer.resources.clone(),
             offer: Arc::new(offer),
             merged: Vec::new(),
@@ -143,7 +145,7 @@ impl OpenOffer {
     /// The cost of launching a task with these resources here, given the framework's waiting and
     /// recent tasks. Choose the lowest among the offers that fit.
     pub fn packing_cost(&self, task: &Resources) -> PackingCost {
-        (self.packer).cost(&self.free, &self.gpus, TaskSize::of(task))
+        (self.packer).cost_with_scarcity(&self.free, &self.gpus, TaskSize::of(task), self.scarcity)
     }
 
     /// Whether the free resources, reserved ones included, hold one task of this shape.
@@ -283,8 +285,9 @@ impl OpenOffer {
         now: Timestamp,
         is_leaving: bool,
         packer: &Arc<Packer>,
+        scarcity: AgentScarcity,
     ) {
-        self.packer = Arc::clone(packer);
+        (self.packer, self.scarcity) = (Arc::clone(packer), scarcity);
         (self.now, self.is_leaving) = (now, is_leaving);
         (self.held_until, self.refuse_for) = (None, None);
     }

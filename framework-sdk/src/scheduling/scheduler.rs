@@ -277,8 +277,11 @@ impl OfferScheduler {
         if offers.len() > 1 {
             self.packer = Arc::new(self.mix.packer());
         }
+        let mut scarcities = self.mix.scarcities(&self.packer, &offers).into_iter();
         for offer in offers.iter_mut() {
-            offer.begin_placement(self.now, self.is_leaving(self.now, offer), &self.packer);
+            let is_leaving = self.is_leaving(self.now, offer);
+            let scarcity = scarcities.next().unwrap_or_default();
+            offer.begin_placement(self.now, is_leaving, &self.packer, scarcity);
         }
         offers.rank_by(|_, _| std::cmp::Ordering::Equal);
         offers

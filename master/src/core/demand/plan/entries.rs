@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_types::packing::TaskSize;
+use allotment_types::packing::{AGENT_LISTS_MAX, TaskSize};
 use allotment_types::{FrameworkId, Resources, Role};
 
 use super::division::has_several_clients;
@@ -139,6 +139,18 @@ impl<'a> DemandPlanner<'a> {
             let least = smallest.entry(*resource).or_insert(*share);
             *least = *share.min(least);
             let waiting = &item.entry.waiting;
+            for list in waiting
+                .shapes
+                .iter()
+                .filter_map(|it| it.eligible.as_deref())
+            {
+                if self.agent_lists.len() < AGENT_LISTS_MAX
+                    && waiting.needs_gpus()
+                    && !self.agent_lists.iter().any(|it| std::ptr::eq(*it, list))
+                {
+                    self.agent_lists.push(list);
+                }
+            }
             self.waiting_sizes
                 .extend(waiting.shapes.iter().map(|shape| {
                     (

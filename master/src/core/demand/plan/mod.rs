@@ -42,11 +42,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_allocator::{Allocator, PlanSettings, Restrictions};
-use allotment_types::packing::{Packer, TaskSize};
+use allotment_types::packing::{AgentScarcity, Packer, TaskSize};
 use allotment_types::random::mix;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
 use super::kept::PlanningKeptRoom;
+use super::statement::EligibleAgentGroups;
 use super::totals::OccupantTotals;
 use super::{DemandEntry, DemandEntryId, DemandHold, FrameworkDemand, HoldStage};
 use crate::core::tables::ClusterTables;
@@ -230,7 +231,10 @@ struct DemandPlanner<'a> {
     /// The frameworks and roles that run movable tasks.
     movable_owners: BTreeSet<(&'a FrameworkId, &'a Role)>,
     waiting_sizes: Vec<(TaskSize, u32)>,
-    packer: OnceCell<Packer>,
+    /// The distinct lists of agents to which waiting GPU tasks are confined.
+    agent_lists: Vec<&'a EligibleAgentGroups>,
+    /// With the scarcity of each host.
+    packer: OnceCell<(Packer, Vec<AgentScarcity>)>,
     /// The units planned so far. The holds among the first `n_confirmed` are kept.
     units: Vec<units::PlannedUnit>,
     n_confirmed: usize,
@@ -298,6 +302,7 @@ impl<'a> DemandPlanner<'a> {
             first_unstated: unstated.first().map(client),
             last_unstated: unstated.last().map(client),
             first_eager: unstated.iter().find(|(.., is_eager)| *is_eager).map(client),
+            agent_lists: Vec::new(),
             division: division::DivisionProgress::default(),
             work: Cell::new(0),
             plan: DemandPlan {

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use allotment_types::packing::{Packer, TaskSize};
+use allotment_types::packing::{Packer, PackingCost, TaskSize};
 use allotment_types::{ResourceName, Resources};
 
 pub(super) use super::candidates::SearchScope;
@@ -153,11 +153,22 @@ impl<'a> DemandPlanner<'a> {
     }
 
     /// Packs for the mix of the waiting and the running tasks.
-    fn packer(&self) -> &Packer {
-        self.packer.get_or_init(|| {
+    fn packing_cost(&self, at: usize, task: &Resources) -> PackingCost {
+        let (packer, scarcities) = self.packer.get_or_init(|| {
             let running = self.totals.sizes();
-            Packer::new(self.waiting_sizes.iter().copied().chain(running))
-        })
+            let packer = Packer::new(self.waiting_sizes.iter().copied().chain(running));
+            let rooms = self.hosts.iter().map(|it| (&it.idle, free_gpus(&it.idle)));
+            let scarcities = packer.scarcities(rooms, self.agent_lists.len(), |list, at| {
+                self.agent_lists[list]
+                    .group_of
+                    .contains_key(self.hosts[at].id)
+            });
+            self.spend(scarcities.len());
+            (packer, scarcities)
+        });
+        let (idle, scarcity) = (&self.hosts[at].idle, scarcities.get(at).copied());
+        let (gpus, size) = (free_gpus(idle), TaskSize::of(task));
+        packer.cost_with_scarcity(idle, &gpus, size, scarcity.unwrap_or_default())
     }
 
     /// Whether neither maintenance nor a recent decline rules the agent out.
@@ -202,8 +213,7 @@ impl<'a> DemandPlanner<'a> {
             let intrudes = !placement.is_backfill
                 && self.held_before.contains(host.id)
                 && !item.held.contains(host.id);
-            let (gpus, size) = (free_gpus(&host.idle), TaskSize::of(&placement.claim));
-            let packing = self.packer().cost(&host.idle, &gpus, size);
+            let packing = self.packing_cost(candidate.at, &placement.claim);
             let roomiest = (item.entry.waiting.spread)
                 .then(|| (packing.stranded_gpus(), Reverse(host.idle.cpus())));
             let cost = (
