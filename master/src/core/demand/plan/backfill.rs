@@ -96,8 +96,9 @@ impl PlanningHost<'_> {
         })
     }
 
-    /// The room once the fewest tasks have ended that make way for all claims. Tasks that are newer
-    /// than the hold do not count, so that a series of them cannot delay it for ever.
+    /// The room once tasks have ended that make way for all claims: the fewest, or those that are
+    /// expected first, whichever free more. Tasks that are newer than the hold do not count, so that a
+    /// series of them cannot delay it for ever.
     fn guessed_room(&self, now: Timestamp, made_at: Timestamp) -> Option<Resources> {
         let older = self.releases().iter().filter(|(end, _)| {
             end.latest_launch <= made_at && end.certainty != ForecastCertainty::MayNeverEnd
@@ -111,14 +112,17 @@ impl PlanningHost<'_> {
             })?;
             Some((end.at, pool))
         };
-        let (expected, _) = first_enough(&older).filter(|_| !self.idle.contains(&self.claimed))?;
+        let (expected, of_first) =
+            first_enough(&older).filter(|_| !self.idle.contains(&self.claimed))?;
         older.retain(|(end, _)| end.at.since(now) <= expected.since(now) * GUESS_TOLERANCE);
         let lacking = self.claimed.minus(&self.idle);
-        older.sort_by_cached_key(|(_, resources)| {
+        let usefulness = |resources: &Resources| {
             let useful = resources.filter(|name, _| !lacking.scalar(name).is_zero());
-            Reverse((gpus_of(&useful), useful.cpus(), useful.mem()))
-        });
-        Some(first_enough(&older)?.1)
+            (gpus_of(&useful), useful.cpus(), useful.mem())
+        };
+        older.sort_by_cached_key(|(_, resources)| Reverse(usefulness(resources)));
+        let (_, of_fewest) = first_enough(&older)?;
+        [of_first, of_fewest].into_iter().max_by_key(usefulness)
     }
 
     /// The idle resources that a task may use without delaying any claim.
