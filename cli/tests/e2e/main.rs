@@ -24,6 +24,7 @@ mod doctor;
 mod ephemeral;
 mod exec;
 mod executors;
+mod fair_share;
 mod faults;
 mod framework;
 mod full_cluster;
