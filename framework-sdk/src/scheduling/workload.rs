@@ -188,6 +188,7 @@ fn receive_plan(workload: &mut dyn Workload, plan: Plan) {
 fn receive(workload: &mut dyn Workload, now: Timestamp, event: Event) {
     let scheduler = workload.scheduler();
     scheduler.now = now;
+    let is_reconnecting = matches!(event, Event::Disconnected { .. });
     let event = match event {
         Event::Subscribed { framework } => {
             scheduler.is_connected = true;
@@ -202,6 +203,11 @@ fn receive(workload: &mut dyn Workload, now: Timestamp, event: Event) {
             SchedulingEvent::Subscribed(framework)
         }
         Event::Disconnected { reason } | Event::Error(reason) => {
+            // The session then subscribes with offers suppressed. Otherwise a new leader would offer
+            // whole agents before it has the statements by which it divides them.
+            if is_reconnecting && scheduler.is_connected && scheduler.wants_offers() {
+                scheduler.calls.push(SchedulingCall::Suppress);
+            }
             scheduler.is_connected = false;
             drop_offers(workload, |_| true);
             SchedulingEvent::Disconnected(reason)

@@ -275,6 +275,7 @@ impl MasterCore {
         }
         core.recover_network();
         core.pause_for_recovery();
+        (core.demand).await_returns(ClusterTables::new(now, &core.agents, &core.frameworks));
         core.out.publish(
             "master-started",
             EventSubject::default(),

@@ -80,6 +80,7 @@ impl ClusterDemand {
                 } else {
                     BTreeSet::new()
                 };
+            self.review_returns(view.cluster);
             self.drop_declined_holds(view);
             self.review_kept_rooms(view);
             for framework_demand in self.frameworks.values_mut() {

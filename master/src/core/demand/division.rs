@@ -4,12 +4,28 @@
 //! do not. Where it chooses one of the former, the planner's division takes the place of that offer.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use allotment_allocator::{Allocation, Allocator, Grant, Recovery};
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
 use super::devices::without_devices;
 use super::{ClusterDemand, DemandHold, HoldStage};
+use crate::core::agents::agent::AgentState;
+use crate::core::frameworks::framework::FrameworkState;
+use crate::core::tables::ClusterTables;
+
+/// The longest time for which a new leader leaves contended room idle. An agent that failed with the
+/// last leader never returns, so this is short.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time in which a framework that has subscribed states its demand.
+const STATEMENT_TIME: Duration = Duration::from_millis(200);
+
+fn is_any_missing(cluster: ClusterTables<'_>) -> bool {
+    (cluster.agents.values()).any(|it| matches!(it.state, AgentState::Recovering { .. }))
+        || (cluster.frameworks.values())
+            .any(|it| matches!(it.state, FrameworkState::Recovered { .. }))
+}
 
 /// The part of the last plan that concerns the following rounds.
 #[derive(Debug, Default)]
@@ -22,9 +38,30 @@ pub(super) struct PendingDivision {
     /// The frameworks and roles that have declined earmarked offers. They may need more than they
     /// state, so they compete for ordinary offers like frameworks without a statement.
     pub(super) declining: BTreeSet<(FrameworkId, Role)>,
+    /// Set while a new leader waits for agents and frameworks: when it gives up.
+    pub(super) awaits_returns_until: Option<Timestamp>,
 }
 
 impl ClusterDemand {
+    /// Keeps contended room undivided until the agents and frameworks of the last leader have
+    /// returned. Otherwise the first framework to return would get all of it.
+    pub(in crate::core) fn await_returns(&mut self, cluster: ClusterTables<'_>) {
+        self.division.awaits_returns_until =
+            is_any_missing(cluster).then(|| cluster.now + RETURN_TIMEOUT);
+    }
+
+    /// Shortens that wait once all have returned, and ends it when it is over.
+    pub(super) fn review_returns(&mut self, cluster: ClusterTables<'_>) {
+        let awaited = &mut self.division.awaits_returns_until;
+        awaited.take_if(|until| *until <= cluster.now);
+        if let Some(until) = awaited {
+            if !is_any_missing(cluster) {
+                *until = (*until).min(cluster.now + STATEMENT_TIME);
+            }
+            self.wake_at = Some(self.wake_at.map_or(*until, |at| at.min(*until)));
+        }
+    }
+
     /// Returns to the module those allocations of a round that the planner divides itself. Then it
     /// adds holds for the deferred starts whose room is free, and returns the index of the first.
     pub(in crate::core) fn enforce_division(

@@ -133,6 +133,7 @@ impl ClusterDemand {
         Some(PlannerSnapshot {
             cluster: view.cluster,
             allocator: view.allocator,
+            awaits_returns: self.division.awaits_returns_until.is_some(),
             preempt_after,
             hosts: hosts.collect(),
             unlent: &self.restrictions.unlent,

@@ -46,6 +46,25 @@ fn the_room_of_a_wide_job_is_divided_by_weight() {
 }
 
 #[test]
+fn room_that_is_freed_during_a_failover_waits_for_every_framework() {
+    for seed in 0..4 {
+        let mut site = ShareSite::new(seed, drf);
+        site.add_machine(cores(14));
+        site.submit("wide", [([14_000, 100, 0], 1)]);
+        for ((role, weight), queue) in WEIGHTS.into_iter().zip([0, 1, 1]) {
+            site.add_role(role, weight);
+            site.queue = queue;
+            site.submit(&format!("{role}.user"), [(CORE, 50)]);
+        }
+        site.settle();
+        site.cluster.fail_over_master(secs(1));
+        site.end_oldest(|_| true);
+        site.cluster.run_for(secs(10));
+        assert_eq!(site.counts(["hi", "mid", "lo"]), [8, 4, 2], "seed {seed}");
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn more_room_than_one_plan_serves_is_divided_by_weight() {
     let mut site = waiting_roles(drf, &WEIGHTS);

@@ -1,11 +1,10 @@
 //! Generated clusters, role trees and events, and their state in the terms of the reference.
 
 use allotment_allocator::Allocator;
-use allotment_batch::core::job::JobKey;
 use fastrand::Rng;
 
 use super::reference::{Amounts, Model, Node};
-use super::site::{ShareSite, amounts};
+use super::site::{QueuedJob, ShareSite, amounts};
 use crate::contention::site::secs;
 
 /// More jobs than any cluster here can run.
@@ -28,9 +27,12 @@ pub(super) struct ShareDraw {
     pub(super) seed: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) roles: Vec<String>,
+    /// The queue of each leaf.
+    queues: Vec<usize>,
     /// Each job of this leaf asks for another amount of memory, which is ample.
     varied: Option<usize>,
     pub(super) events: Vec<ShareEvent>,
+    pub(super) has_latency: bool,
 }
 
 fn machine(rng: &mut Rng) -> Amounts {
@@ -71,6 +73,7 @@ impl ShareDraw {
                 parent,
                 weight: rng.choice([1.0, 1.0, 2.0, 4.0]).unwrap(),
                 core_limit: (may_limit && rng.u8(..5) == 0).then(|| rng.u64(4..=16) * 1000),
+                core_guarantee: 0,
                 task: is_leaf.then(|| *rng.choice(sizes).unwrap()),
                 n_running: 0,
                 n_waiting: if rng.u8(..6) == 0 {
@@ -100,12 +103,19 @@ impl ShareDraw {
             .iter()
             .position(has_little_memory)
             .filter(|_| sizes.len() < 7 && rng.u8(..4) == 0);
+        let may_guarantee =
+            |it: &&mut Node| it.parent.is_none() && it.task.is_some() && it.core_limit.is_none();
+        if let Some(node) = nodes.iter_mut().find(may_guarantee) {
+            node.core_guarantee = rng.choice([0, 0, 4000, 8000]).unwrap();
+        }
         Self {
+            queues: nodes.iter().map(|_| rng.usize(..2)).collect(),
             seed,
             nodes,
             roles,
             varied,
             events,
+            has_latency: true,
         }
     }
 
@@ -116,15 +126,23 @@ impl ShareDraw {
     /// A cluster without agents, in which all jobs wait.
     pub(super) fn start(&self, module: fn() -> Box<dyn Allocator>) -> ShareRun<'_> {
         let mut site = ShareSite::new(self.seed, module);
+        if !self.has_latency {
+            site.cluster.disable_latency();
+        }
         for (node, role) in self.nodes.iter().zip(&self.roles) {
             if let Some(limit) = node.core_limit {
                 site.cluster
                     .set_quota(role, "", &format!("cpus:{}", limit / 1000));
             }
+            if node.core_guarantee > 0 {
+                let cores = format!("cpus:{}", node.core_guarantee / 1000);
+                site.cluster.set_quota(role, &cores, "");
+            }
             site.add_role(role, node.weight);
         }
         let last_jobs = self.leaves().map(|(at, task)| {
             let (account, count) = (format!("{}.user", self.roles[at]), self.nodes[at].n_waiting);
+            site.queue = self.queues[at];
             let job = if self.varied == Some(at) {
                 site.submit(
                     &account,
@@ -150,7 +168,7 @@ pub(super) struct ShareRun<'a> {
     draw: &'a ShareDraw,
     pub(super) site: ShareSite,
     /// Each leaf with its last job.
-    pub(super) last_jobs: Vec<(usize, JobKey)>,
+    pub(super) last_jobs: Vec<(usize, QueuedJob)>,
     n_ended: Vec<u64>,
 }
 

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use allotment_allocator::{Allocator, Around, Drf, SharePolicy};
+use allotment_framework_sdk::plan::WaitReason;
 
 use super::draw::{ShareDraw, ShareEvent, ShareRun};
-use super::reference::{Model, fits};
-use super::site::drf;
+use super::reference::{Amounts, Model, fits};
+use super::site::{ShareSite, drf};
 use crate::contention::seeds;
+use crate::contention::site::secs;
 
 /// The result of one division. `docs/reference/sharing.md` explains the exceptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,8 +19,6 @@ enum Verdict {
     Packing,
     /// `allot why` named reserved room before or after.
     Reservation,
-    /// A new leader made offers before all agents and statements had returned.
-    Failover,
     Wrong,
 }
 
@@ -26,7 +26,7 @@ fn is_within_one_task(expected: &Model, actual: &Model) -> bool {
     (expected.running().iter().zip(actual.running())).all(|(a, b)| a.abs_diff(b) <= 1)
 }
 
-fn judge(event: ShareEvent, before: &Model, after: &Model, has_reservations: bool) -> Verdict {
+fn judge(before: &Model, after: &Model, has_reservations: bool) -> Verdict {
     let agrees_in_order = |seed| {
         let mut model = before.clone();
         fastrand::Rng::with_seed(seed).shuffle(&mut model.free);
@@ -38,8 +38,6 @@ fn judge(event: ShareEvent, before: &Model, after: &Model, has_reservations: boo
         Verdict::Packing
     } else if has_reservations {
         Verdict::Reservation
-    } else if matches!(event, ShareEvent::Failover(..)) {
-        Verdict::Failover
     } else {
         Verdict::Wrong
     }
@@ -55,7 +53,7 @@ fn check_reasons(run: &ShareRun<'_>, state: &Model) -> bool {
     {
         let Some(reason) = run.site.why(*job) else {
             // Only a job that lost its agent can be left behind the last one.
-            let prefix = format!("{job}.");
+            let prefix = format!("{}.", job.0);
             let mut tasks = run.site.cluster.tasks().iter();
             assert!(
                 tasks.any(|it| it.id.as_str().starts_with(&prefix)),
@@ -69,6 +67,7 @@ fn check_reasons(run: &ShareRun<'_>, state: &Model) -> bool {
         let is_true = match reason.kind.as_str() {
             "too-large" => is_too_large,
             "limit" => !is_too_large && (state.is_limited(*leaf) || names_reservation),
+            "guarantees" => state.is_kept_for_guarantees(*leaf) || names_reservation,
             "queued" | "reserved" => !is_too_large && !state.is_limited(*leaf),
             _ => false,
         };
@@ -93,7 +92,6 @@ fn verdicts(
             let (before, after) = run.play(*event);
             n_idling += usize::from(check_reasons(&run, &after));
             let verdict = judge(
-                *event,
                 &before,
                 &after,
                 had_reservations || run.site.has_reservations(),
@@ -107,7 +105,12 @@ fn verdicts(
                 );
                 for (at, node) in before.nodes.iter().enumerate() {
                     let (from, to) = (node.n_running, after.nodes[at].n_running);
-                    let settings = (node.weight, node.core_limit, node.task, node.n_waiting);
+                    let settings = (
+                        node.weight,
+                        (node.core_guarantee, node.core_limit),
+                        node.task,
+                        node.n_waiting,
+                    );
                     println!(
                         "  {} {settings:?}: {from} to {to}, not {}",
                         draw.roles[at], expected[at]
@@ -155,7 +158,9 @@ fn the_reference_rejects_offers_of_whole_agents() {
 #[test]
 #[ignore = "slow"]
 fn work_that_can_never_start_changes_no_other_start() {
-    for draw in seeds().map(ShareDraw::new) {
+    for mut draw in seeds().map(ShareDraw::new) {
+        // The times of messages break ties, and any further message would change their delays.
+        draw.has_latency = false;
         let mut burdened = draw.start(drf);
         let (leaf, _) = draw.leaves().next().unwrap();
         let role = &draw.roles[leaf];
@@ -174,17 +179,12 @@ fn work_that_can_never_start_changes_no_other_start() {
                 .filter(|it| matches!(it, ShareEvent::Join(_) | ShareEvent::HiddenEnds(..)));
             Vec::from_iter(events.map(|event| run.play(*event).1.running()))
         };
-        let actual = history(burdened);
-        // Launch times break ties between agents, and any further message changes the network's
-        // delays. So the history must be one that occurs without that work, with some delays.
-        let occurs = (0..20).any(|network_seed| {
-            let mut plain = draw.clone();
-            plain.seed += network_seed;
-            let plain = history(plain.start(drf));
-            println!("seed {}, without: {plain:?}", draw.seed);
-            plain == actual
-        });
-        assert!(occurs, "seed {}: {actual:?}", draw.seed);
+        assert_eq!(
+            history(burdened),
+            history(draw.start(drf)),
+            "seed {}",
+            draw.seed
+        );
     }
 }
 
@@ -230,4 +230,64 @@ fn splitting_or_inflating_requests_gains_no_more_than_one_task() {
     }
     println!("{n_indivisible} of {n_tries} false requests gained, as they do under the reference");
     assert!(n_indivisible * 10 <= n_tries);
+}
+
+#[test]
+#[ignore = "slow"]
+fn following_the_advice_starts_a_job_of_any_size() {
+    let mut followed = BTreeMap::<_, usize>::new();
+    for draw in seeds().map(ShareDraw::new) {
+        let (rng, mut run) = (&mut fastrand::Rng::with_seed(draw.seed), draw.start(drf));
+        (draw.events.iter().take(4)).for_each(|event| drop(run.play(*event)));
+        let (leaf, _) = rng.choice(Vec::from_iter(draw.leaves())).unwrap();
+        let size = [rng.u64(1..=20) * 1000, 100, rng.choice([0, 0, 2]).unwrap()];
+        let (account, site) = (format!("{}.probe", draw.roles[leaf]), &mut run.site);
+        let job = site.submit(&account, [(size, 1)]);
+        let mut history = Vec::new();
+        loop {
+            site.settle();
+            site.cluster.run_for(secs(1));
+            if site.running(&account).next().is_some() {
+                break;
+            }
+            let WaitReason { cause, advice, .. } = site.why(job).unwrap();
+            *followed.entry(follow(site, &advice, size)).or_default() += 1;
+            history.push((cause, advice));
+            assert!(history.len() < 12, "seed {}: {history:#?}", draw.seed);
+        }
+    }
+    println!("{followed:?}");
+    assert!(followed.len() >= 3);
+}
+
+/// Follows the first piece of advice for a job of this size, and returns its kind.
+fn follow(site: &mut ShareSite, advice: &str, [cpus, _, gpus]: Amounts) -> &'static str {
+    let command = advice.split('`').nth(1).unwrap_or_default();
+    let amounts = |text: &str| text.replace('=', ":").replace(',', ";");
+    let kind = match Vec::from_iter(command.split(' '))[..] {
+        [.., "quota", "set", role, "--limit", limit] => {
+            site.cluster.set_quota(role, "", &amounts(limit));
+            "quota"
+        }
+        [.., "weight", role, weight] => {
+            site.cluster.set_weight(role, weight.parse().unwrap());
+            "weight"
+        }
+        [.., "preemption", "on"] => {
+            site.cluster.set_preemption(Some(secs(1)));
+            "preemption"
+        }
+        _ if advice.starts_with("add an agent") => {
+            site.add_machine([cpus, 1000, gpus]);
+            "agent"
+        }
+        _ if advice.starts_with("wait") => "wait",
+        _ => panic!("no advice in {advice:?}"),
+    };
+    // No advice promises room that running jobs still use, so the older half of them end.
+    let running = Vec::from_iter(site.running("").map(|task| task.id.clone()));
+    for id in &running[..running.len().div_ceil(2)] {
+        site.cluster.exit_task(id, 0);
+    }
+    kind
 }

@@ -2,7 +2,8 @@
 //! NSDI 2011, algorithm 1, and Bhattacharya et al., SoCC 2013, algorithm 2.
 //!
 //! The papers have one pool. Here a task goes to the first machine that holds it, and a leaf is also
-//! blocked if there is none, or if a limit is reached.
+//! blocked if there is none, or if a limit is reached. Guarantees follow Mesos' `docs/quota.md`: they
+//! are served first, and what they lack is kept from other roles.
 
 /// Thousandths of a core, MiB and GPUs.
 pub(super) type Amounts = [u64; 3];
@@ -16,6 +17,8 @@ pub(super) struct Node {
     pub(super) parent: Option<usize>,
     pub(super) weight: f64,
     pub(super) core_limit: Option<u64>,
+    /// Only for a leaf at the top of the tree.
+    pub(super) core_guarantee: u64,
     /// For a leaf: the size of its tasks.
     pub(super) task: Option<Amounts>,
     pub(super) n_running: u64,
@@ -54,11 +57,24 @@ impl Model {
         })
     }
 
+    fn lacking_cores(&self, at: usize) -> u64 {
+        (self.nodes[at].core_guarantee).saturating_sub(self.cores_of(at))
+    }
+
+    pub(super) fn is_kept_for_guarantees(&self, leaf: usize) -> bool {
+        let others = (0..self.nodes.len()).filter(|at| *at != leaf);
+        let kept: u64 = others.map(|at| self.lacking_cores(at)).sum();
+        let free: u64 = self.free.iter().map(|room| room[0]).sum();
+        let cores = self.nodes[leaf].task.unwrap()[0];
+        kept > 0 && cores > self.lacking_cores(leaf) && free < kept + cores
+    }
+
     pub(super) fn is_blocked(&self, at: usize) -> bool {
         match self.nodes[at].task {
             Some(task) => {
                 self.nodes[at].n_waiting == 0
                     || self.is_limited(at)
+                    || self.is_kept_for_guarantees(at)
                     || !self.free.iter().any(|room| fits(task, *room))
             }
             None => self.children(Some(at)).all(|child| self.is_blocked(child)),
@@ -100,8 +116,8 @@ impl Model {
         let unblocked = self
             .children(parent)
             .filter(|child| !self.is_blocked(*child));
-        let next =
-            unblocked.min_by(|a, b| self.consumption(*a).1.total_cmp(&self.consumption(*b).1))?;
+        let key = |at| (self.lacking_cores(at) == 0, self.consumption(at).1);
+        let next = unblocked.min_by(|a, b| key(*a).partial_cmp(&key(*b)).unwrap())?;
         self.next_leaf(Some(next)).or(Some(next))
     }
 
@@ -133,6 +149,7 @@ fn it_gives_the_results_of_the_papers() {
             parent,
             weight: 1.0,
             core_limit: None,
+            core_guarantee: 0,
             task,
             n_running: 0,
             n_waiting: 99,

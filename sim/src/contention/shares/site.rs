@@ -1,4 +1,4 @@
-//! A test cluster with the batch queue, whose jobs run until the test ends them.
+//! A test cluster with two batch queues, whose jobs run until the test ends them.
 
 use std::time::Duration;
 
@@ -21,10 +21,15 @@ use crate::contention::site::secs;
 
 pub(super) struct ShareSite {
     pub(super) cluster: TestCluster,
-    batch: FrameworkHandle<BatchEdge>,
+    queues: [FrameworkHandle<BatchEdge>; 2],
+    /// The index of the queue that gets the next submissions.
+    pub(super) queue: usize,
     /// The size of the agents `m0`, `m1`, …; zero once one has left.
     pub(super) machines: Vec<Amounts>,
 }
+
+/// A job, and the index of its queue.
+pub(super) type QueuedJob = (JobKey, usize);
 
 pub(super) fn drf() -> Box<dyn Allocator> {
     Box::new(Drf::default())
@@ -43,16 +48,20 @@ impl ShareSite {
     pub(super) fn new(seed: u64, module: fn() -> Box<dyn Allocator>) -> Self {
         let mut cluster = TestCluster::with_allocator(seed, MasterConfig::default(), module);
         cluster.set_behavior(|_| Behavior::runs_until_killed());
-        let config = Config {
-            roles: vec!["batch".parse().unwrap()],
-            failover_timeout: secs(3600),
-            capabilities: [Capability::Gpus].into(),
-            suppressed: true,
-            ..Config::new("127.0.0.1:5050", "batch")
-        };
-        let no_store = Fold::new(StoredQueue::default(), |_, _: QueueRecord| {});
+        let queues = ["batch", "second"].map(|name| {
+            let config = Config {
+                roles: vec!["batch".parse().unwrap()],
+                failover_timeout: secs(3600),
+                capabilities: [Capability::Gpus].into(),
+                suppressed: true,
+                ..Config::new("127.0.0.1:5050", name)
+            };
+            let no_store = Fold::new(StoredQueue::default(), |_, _: QueueRecord| {});
+            cluster.add_framework_with(config, BatchEdge::default(), no_store)
+        });
         Self {
-            batch: cluster.add_framework_with(config, BatchEdge::default(), no_store),
+            queues,
+            queue: 0,
             cluster,
             machines: Vec::new(),
         }
@@ -78,7 +87,7 @@ impl ShareSite {
         &mut self,
         account: &str,
         jobs: impl IntoIterator<Item = (Amounts, u32)>,
-    ) -> JobKey {
+    ) -> QueuedJob {
         let clusters = jobs.into_iter().map(|([cpus, mem, gpus], count)| {
             let mut cluster = crate::actors::batch::submission(count, secs(1), cpus, false)
                 .clusters
@@ -97,7 +106,7 @@ impl ShareSite {
             let request = QueueRequest::Submit(SubmitJobsRequest {
                 clusters: clusters.to_vec(),
             });
-            let reply = self.cluster.request(self.batch, request);
+            let reply = self.cluster.request(self.queues[self.queue], request);
             let Ok(QueueReply::Submitted(all)) = reply else {
                 panic!("{reply:?}")
             };
@@ -107,7 +116,7 @@ impl ShareSite {
                 proc,
             });
         }
-        last.unwrap()
+        (last.unwrap(), self.queue)
     }
 
     /// The running jobs of the accounts with this prefix, oldest first.
@@ -144,15 +153,18 @@ impl ShareSite {
         }
     }
 
-    pub(super) fn why(&self, job: JobKey) -> Option<WaitReason> {
-        self.cluster.core(self.batch).unwrap().wait_reason(job)
+    pub(super) fn why(&self, (job, queue): QueuedJob) -> Option<WaitReason> {
+        self.cluster
+            .core(self.queues[queue])
+            .unwrap()
+            .wait_reason(job)
     }
 
     /// Whether `allot why` names reserved room.
     pub(super) fn has_reservations(&mut self) -> bool {
         let demand = self
             .cluster
-            .with_edge(self.batch, |_, it| it.demand())
+            .with_edge(self.queues[0], |_, it| it.demand())
             .unwrap();
         demand
             .waiting

@@ -21,6 +21,8 @@ const LARGE_DIVISION_MAX: usize = 1024;
 pub(super) struct DivisionProgress {
     /// Several frameworks or roles have stated work that can run, and the module has a share policy.
     pub(super) has_rivals: bool,
+    /// Further rivals may be about to return to this new leader.
+    pub(super) awaits_returns: bool,
     pub(super) n_starts: usize,
     /// The number of units that were planned before the order became unknown.
     pub(super) n_in_known_order: Option<usize>,
@@ -63,6 +65,21 @@ impl<'a> DemandPlanner<'a> {
     pub(super) fn on_work_limit(&mut self) {
         if !self.is_large() && self.division.n_starts > 0 {
             self.end_known_order();
+        }
+    }
+
+    /// Leaves contended room to a later plan while rivals may return, except for the first `n_held`
+    /// units, which had their room already.
+    pub(super) fn postpone_until_returns(&mut self, items: &[PlanningEntry<'a>], n_held: usize) {
+        if !self.division.awaits_returns
+            || self.is_large()
+            || self.allocator.share_policy().is_none()
+        {
+            return;
+        }
+        self.division.has_rivals = true;
+        if self.contended_room(items).is_some() {
+            self.division.n_in_known_order = Some(n_held);
         }
     }
 

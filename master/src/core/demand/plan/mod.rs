@@ -71,6 +71,8 @@ const RIVALS_PER_WORK: usize = 16;
 pub(super) struct PlannerSnapshot<'a> {
     pub(super) cluster: ClusterTables<'a>,
     pub(super) allocator: &'a dyn Allocator,
+    /// The master is a new leader, and may not know all tasks and all demand yet.
+    pub(super) awaits_returns: bool,
     pub(super) preempt_after: Option<Duration>,
     /// Roles whose guarantee is not lent out.
     pub(super) unlent: &'a BTreeSet<Role>,
@@ -258,7 +260,9 @@ pub(super) fn plan(mut snapshot: PlannerSnapshot<'_>, holds: Vec<DemandHold>) ->
         (standings.entry(*role)).or_insert_with(|| planner.shares.standing(framework, role));
     }
     planner.serve_holds(&mut items, holds, kept);
+    let n_held = planner.units.len();
     planner.serve_in_order(&mut items);
+    planner.postpone_until_returns(&items, n_held);
     planner.into_plan(items, standings)
 }
 
@@ -267,6 +271,7 @@ impl<'a> DemandPlanner<'a> {
         let PlannerSnapshot {
             cluster,
             allocator,
+            awaits_returns,
             preempt_after,
             hosts,
             unlent,
@@ -297,13 +302,16 @@ impl<'a> DemandPlanner<'a> {
         Self {
             movable_owners: totals.movable_owners().collect(),
             waiting_sizes: Vec::new(),
+            agent_lists: Vec::new(),
             packer: OnceCell::new(),
             kept_quota: Vec::new(),
             first_unstated: unstated.first().map(client),
             last_unstated: unstated.last().map(client),
             first_eager: unstated.iter().find(|(.., is_eager)| *is_eager).map(client),
-            agent_lists: Vec::new(),
-            division: division::DivisionProgress::default(),
+            division: division::DivisionProgress {
+                awaits_returns,
+                ..Default::default()
+            },
             work: Cell::new(0),
             plan: DemandPlan {
                 work,

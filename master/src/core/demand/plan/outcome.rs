@@ -12,7 +12,7 @@ pub(in crate::core::demand) struct EntryOutcome {
     pub(in crate::core::demand) fragmentation: Option<Fragmentation>,
     /// An agent on which the unit would fit if its room were not reserved.
     pub(in crate::core::demand) held_agent: Option<AgentId>,
-    /// Its limit would admit it but for the quota of earlier holds.
+    /// Quotas would admit it but for earlier holds.
     pub(in crate::core::demand) is_quota_held: bool,
     /// Some unit fits now.
     pub(in crate::core::demand) fits: bool,

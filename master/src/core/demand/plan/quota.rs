@@ -27,6 +27,26 @@ impl<'a> DemandPlanner<'a> {
         Ok(())
     }
 
+    /// Whether the quota would admit the unit but for the holds before it.
+    fn is_blocked_by_holds(&self, blocked: &QuotaBlock) -> bool {
+        let held = (self.units.iter()).filter(|it| it.hold.stage == HoldStage::Waiting);
+        match blocked {
+            QuotaBlock::Limit { role, needed } => {
+                let held = held.filter(|it| is_within(&it.hold.entry.role, role));
+                let needed = held.fold(needed.clone(), |rest, unit| rest.minus(&unit.charge));
+                (self.ledger.quotas[role].limits.iter())
+                    .all(|(name, limit)| needed.scalar(name) <= *limit)
+            }
+            QuotaBlock::Guarantees { name, short, .. } => {
+                let held = held.filter(|it| !it.awaits_limit && !it.hold.guaranteed);
+                held.fold(*short, |rest, unit| {
+                    rest.saturating_sub(unit.charge.scalar(name))
+                })
+                .is_zero()
+            }
+        }
+    }
+
     /// Reserves quota, but no agent: other roles can use the agents meanwhile.
     pub(super) fn wait_for_quota(
         &mut self,
@@ -55,15 +75,8 @@ impl<'a> DemandPlanner<'a> {
         {
             item.outcome.remedy = WaitRemedy::EnablePreemption;
         }
-        if let QuotaBlock::Limit { role, needed } = &blocked
-            && item.outcome.cause.is_none()
-        {
-            let held = (self.units.iter()).filter(|it| {
-                it.hold.stage == HoldStage::Waiting && is_within(&it.hold.entry.role, role)
-            });
-            let needed = held.fold(needed.clone(), |rest, unit| rest.minus(&unit.charge));
-            item.outcome.is_quota_held = (self.ledger.quotas[role].limits.iter())
-                .all(|(name, limit)| needed.scalar(name) <= *limit);
+        if item.outcome.cause.is_none() {
+            item.outcome.is_quota_held = self.is_blocked_by_holds(&blocked);
         }
         let may_hold = if is_new {
             self.may_hold_quota(item) && !item.entry.timed_out.contains_key(&None)
