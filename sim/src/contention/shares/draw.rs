@@ -185,6 +185,7 @@ impl ShareRun<'_> {
             nodes: self.draw.nodes.clone(),
             total,
             free: machines.clone(),
+            is_pooled_in_shares: false,
         };
         for task in self
             .site

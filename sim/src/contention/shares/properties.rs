@@ -19,6 +19,8 @@ enum Verdict {
     Packing,
     /// `allot why` named reserved room before or after.
     Reservation,
+    /// The reference agrees if a task that fits no machine still competes, as in the papers' one pool.
+    WideTask,
     Wrong,
 }
 
@@ -32,12 +34,18 @@ fn judge(before: &Model, after: &Model, has_reservations: bool) -> Verdict {
         fastrand::Rng::with_seed(seed).shuffle(&mut model.free);
         is_within_one_task(&model.filled(), after)
     };
+    let pooled = Model {
+        is_pooled_in_shares: true,
+        ..before.clone()
+    };
     if is_within_one_task(&before.clone().filled(), after) {
         Verdict::WithinOneTask
     } else if (0..20).any(agrees_in_order) {
         Verdict::Packing
     } else if has_reservations {
         Verdict::Reservation
+    } else if is_within_one_task(&pooled.filled(), after) {
+        Verdict::WideTask
     } else {
         Verdict::Wrong
     }
@@ -68,6 +76,7 @@ fn check_reasons(run: &ShareRun<'_>, state: &Model) -> bool {
             "too-large" => is_too_large,
             "limit" => !is_too_large && (state.is_limited(*leaf) || names_reservation),
             "guarantees" => state.is_kept_for_guarantees(*leaf) || names_reservation,
+            "exceeds-quota" => state.is_limited(*leaf) || state.is_kept_for_guarantees(*leaf),
             "queued" | "reserved" => !is_too_large && !state.is_limited(*leaf),
             _ => false,
         };

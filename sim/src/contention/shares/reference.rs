@@ -31,6 +31,8 @@ pub(super) struct Model {
     pub(super) total: Amounts,
     /// The free room of each machine.
     pub(super) free: Vec<Amounts>,
+    /// Shares count a leaf as blocked only if the free room, taken as one pool, is too small.
+    pub(super) is_pooled_in_shares: bool,
 }
 
 impl Model {
@@ -91,13 +93,13 @@ impl Model {
         }
         let unblocked = self
             .children(Some(at))
-            .filter(|child| !self.is_blocked(*child));
+            .filter(|child| !self.is_blocked_in_shares(*child));
         let lowest = unblocked
             .map(|child| self.consumption(child).1)
             .fold(f64::INFINITY, f64::min);
         for child in self.children(Some(at)) {
             let (vector, share) = self.consumption(child);
-            let scale = if self.is_blocked(child) || share == 0.0 {
+            let scale = if self.is_blocked_in_shares(child) || share == 0.0 {
                 1.0
             } else {
                 lowest / share
@@ -119,6 +121,18 @@ impl Model {
         let key = |at| (self.lacking_cores(at) == 0, self.consumption(at).1);
         let next = unblocked.min_by(|a, b| key(*a).partial_cmp(&key(*b)).unwrap())?;
         self.next_leaf(Some(next)).or(Some(next))
+    }
+
+    fn is_blocked_in_shares(&self, at: usize) -> bool {
+        if !self.is_pooled_in_shares {
+            return self.is_blocked(at);
+        }
+        let free = vec![[0, 1, 2].map(|r| self.free.iter().map(|room| room[r]).sum())];
+        Self {
+            free,
+            ..self.clone()
+        }
+        .is_blocked(at)
     }
 
     /// Starts tasks until every leaf is blocked.
@@ -158,6 +172,7 @@ fn it_gives_the_results_of_the_papers() {
             nodes: nodes.iter().map(node).collect(),
             total,
             free: vec![total],
+            is_pooled_in_shares: false,
         }
         .filled()
         .running()
