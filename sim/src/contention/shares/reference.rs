@@ -31,7 +31,7 @@ pub(super) struct Model {
     pub(super) total: Amounts,
     /// The free room of each machine.
     pub(super) free: Vec<Amounts>,
-    /// Shares count a leaf as blocked only if the free room, taken as one pool, is too small.
+    /// Shares count a leaf as blocked for lack of room only if it needs a resource that is used up.
     pub(super) is_pooled_in_shares: bool,
 }
 
@@ -127,12 +127,14 @@ impl Model {
         if !self.is_pooled_in_shares {
             return self.is_blocked(at);
         }
-        let free = vec![[0, 1, 2].map(|r| self.free.iter().map(|room| room[r]).sum())];
-        Self {
-            free,
-            ..self.clone()
-        }
-        .is_blocked(at)
+        let Some(task) = self.nodes[at].task else {
+            return (self.children(Some(at))).all(|child| self.is_blocked_in_shares(child));
+        };
+        let is_used_up = |r: usize| self.free.iter().all(|room| room[r] == 0);
+        self.nodes[at].n_waiting == 0
+            || self.is_limited(at)
+            || self.is_kept_for_guarantees(at)
+            || (0..3).any(|r| task[r] > 0 && is_used_up(r))
     }
 
     /// Starts tasks until every leaf is blocked.
