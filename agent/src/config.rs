@@ -127,6 +127,17 @@ pub struct AgentConfig {
     pub credentials: Credentials,
 }
 
+/// The settings that are newer than [`AgentConfig`], which takes no further fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AgentOptions {
+    /// Tasks of ordinary users without an image may create user namespaces, and get `/dev/fuse`.
+    pub allows_user_namespaces: bool,
+    /// A program that is run regularly with each GPU's number. A GPU for which it fails gets no
+    /// tasks.
+    pub gpu_check: Option<PathBuf>,
+}
+
 /// An invalid setting or combination of settings.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentConfigError {

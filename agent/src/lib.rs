@@ -22,14 +22,14 @@ pub use allotment_ingress::proxy_main as ingress_main;
 pub use allotment_network::{Subnet, firewall_advice, standby_main};
 pub use allotment_proto::attributes::{self, Attributes};
 pub use config::{
-    AgentConfig, AgentConfigError, AgentLifecycle, DeclaredResources, DiskRootError,
+    AgentConfig, AgentConfigError, AgentLifecycle, AgentOptions, DeclaredResources, DiskRootError,
     FetcherSettings, Isolation, Isolator, IsolatorSettings, LauncherCommand, LinuxCapabilities,
     LogDestination, LogDestinationError, Proxies, RelayMode, UnusableDiskError,
 };
 pub use containerizer::{launcher_main, restore_wrapped_task, unpack_main};
 pub use edge::{
     AgentRunError, AgentStartError, CopyMarkerError, EphemeralDir, EventLoopError, RunningAgent,
-    assumed_attributes, cgroup_name, start, within_allocation,
+    assumed_attributes, cgroup_name, start, start_with_options, within_allocation,
 };
 pub use offered::{ResourcesFlagError, resources};
 

@@ -42,7 +42,9 @@ fn parse_declared(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
     let text = text.trim();
     if !text.starts_with(['[', '{']) {
         // In a file there may be one kind a line.
-        let line = gpus::resolve_auto_gpus(&text.replace('\n', ";"), "/dev".as_ref());
+        let line = text.replace('\n', ";");
+        let resolved = gpus::resolve_auto_gpus(&line);
+        let (has_auto_gpus, line) = (resolved.is_some(), resolved.unwrap_or(line));
         let resources = line.parse()?;
         check_devices(&resources)?;
         let kinds = line
@@ -51,7 +53,11 @@ fn parse_declared(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
         let kinds = kinds
             .map(|(name, _)| ResourceName::from(name.trim()))
             .collect();
-        return Ok(DeclaredResources { resources, kinds });
+        return Ok(DeclaredResources {
+            resources,
+            kinds,
+            has_auto_gpus,
+        });
     }
     let value: Value =
         serde_json::from_str(text).map_err(|error| ResourcesFlagError::JsonSyntax { error })?;
@@ -75,7 +81,11 @@ fn parse_declared(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
         .iter()
         .map(|entry| ResourceName::from(entry.name.as_str()));
     let kinds = kinds.collect();
-    Ok(DeclaredResources { resources, kinds })
+    Ok(DeclaredResources {
+        resources,
+        kinds,
+        has_auto_gpus: false,
+    })
 }
 
 #[cfg(test)]

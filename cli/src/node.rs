@@ -1,6 +1,7 @@
 //! `allot node`: lists and manages the agents of the cluster.
 
 mod drain;
+mod gpu;
 mod retire;
 
 use std::process::ExitCode;
@@ -65,6 +66,9 @@ enum NodeCommand {
     ///
     /// Example: `allot node drain node1 --deadline 5m --wait`
     Drain(drain::NodeDrainArgs),
+    /// List a node's GPUs, and take single ones out of service
+    #[command(subcommand)]
+    Gpu(gpu::NodeGpuCommand),
     /// Remove a lost node; if it returns, its remaining tasks are killed
     ///
     /// Example: `allot node rm node1`
@@ -136,6 +140,7 @@ pub(crate) async fn run(ctx: &CliContext, args: NodeArgs) -> anyhow::Result<Exit
         }
         NodeCommand::Activate { node } => set(ctx, &node, Activity::Active).await?,
         NodeCommand::Drain(args) => show(ctx, &drain::run(ctx, args).await?)?,
+        NodeCommand::Gpu(command) => gpu::run(ctx, command).await?,
         NodeCommand::Retire(args) => retire::run(ctx, args).await?,
         NodeCommand::Remove { node } => {
             let agent = find(ctx, &node).await?;

@@ -21,7 +21,7 @@
 //!   resource usage.
 //! - `sys`: all unsafe code. [`clock`]: the current time.
 //! - `cpu_time`: cheap CPU samples for oversubscription. `statistics`: Mesos' resource statistics.
-//! - `sockets`: finds the container at the other end of a connection. `gpus`: the machine's GPUs.
+//! - `sockets`: finds the container at the other end of a connection.
 //! - [`log_index`]: when output was written. `outcomes`: counts of successes and failures.
 //! - `former_names`: the method names of release 0.1.0.
 //!
@@ -31,7 +31,6 @@ pub mod clock;
 mod cpu_time;
 mod fetcher;
 mod former_names;
-mod gpus;
 mod init;
 mod isolation;
 mod isolators;
@@ -51,7 +50,6 @@ mod usage;
 
 pub use cpu_time::sample_cpu;
 pub use fetcher::{Fetcher, FetcherSettings, Proxies};
-pub use gpus::nvidia_numbers;
 pub use isolation::{Isolation, Isolator, IsolatorSettings, LinuxCapabilities};
 #[cfg(feature = "benchmarks")]
 pub use isolators::CgroupTrial;
@@ -61,6 +59,7 @@ pub use outcomes::OutcomeCounters;
 pub use provisioning::{ProvisionSettings, VolumePluginPaths};
 pub use sockets::AcceptedConnection;
 pub use statistics::statistics;
+pub use supervisor::host_gpus::count_gpus;
 pub use supervisor::process::LauncherError;
 pub use sys::restore_wrapped_task;
 pub use unpack::unpack_main;

@@ -20,6 +20,8 @@ pub struct DeclaredResources {
     pub(crate) resources: Resources,
     /// The kinds that were named, including those with an amount of zero.
     pub(crate) kinds: BTreeSet<ResourceName>,
+    /// The GPUs were declared as `gpus:auto`.
+    pub(crate) has_auto_gpus: bool,
 }
 
 impl DeclaredResources {
@@ -29,6 +31,7 @@ impl DeclaredResources {
         Self {
             kinds: kinds.chain(DETECTED).collect(),
             resources,
+            has_auto_gpus: false,
         }
     }
 

@@ -32,11 +32,11 @@ fn n_requested(info: &mesos::TaskInfo) -> usize {
 }
 
 /// The master's number for the device of a fraction.
-fn sharing_key(info: &mesos::TaskInfo) -> Option<u32> {
+pub(super) fn sharing_key(info: &mesos::TaskInfo) -> Option<u32> {
     shared_device(info).filter(|_| is_fraction(requested(info)))
 }
 
-fn assigned_numbers(info: &mesos::TaskInfo) -> impl Iterator<Item = usize> + '_ {
+pub(super) fn assigned_numbers(info: &mesos::TaskInfo) -> impl Iterator<Item = usize> + '_ {
     let command = info.command.as_ref().filter(|_| n_requested(info) > 0);
     let variables = command.and_then(|command| command.environment.as_ref());
     let mut variables = variables
@@ -67,8 +67,8 @@ impl AgentCore {
         all.filter(|_| has_gpus).collect()
     }
 
-    /// Assigns each task that requests GPUs the lowest numbers that no other task has. A fraction joins
-    /// the tasks with which the master has put it.
+    /// Assigns each task that requests GPUs the lowest free numbers, and last those on which tasks have
+    /// failed. A fraction joins the tasks with which the master has put it.
     pub(super) fn assign_gpus<'a>(&self, tasks: impl Iterator<Item = &'a mut mesos::TaskInfo>) {
         let mut tasks = tasks.filter(|info| n_requested(info) > 0).peekable();
         if tasks.peek().is_none() {
@@ -80,13 +80,19 @@ impl AgentCore {
         let shared: BTreeMap<u32, usize> = live
             .filter_map(|info| sharing_key(info).zip(assigned_numbers(info).next()))
             .collect();
-        let mut free = (0..).filter(|number| !in_use.contains(number));
+        let health = &self.gpu_health;
+        let mut numbers = Vec::from_iter(0..self.n_gpus());
+        numbers.sort_by_key(|number| (health.is_withdrawn(*number), health.n_failures(*number)));
+        let mut free = numbers
+            .into_iter()
+            .filter(|number| !in_use.contains(number));
         for info in tasks {
             let numbers: Vec<String> = match sharing_key(info).and_then(|key| shared.get(&key)) {
                 Some(number) => vec![number.to_string()],
-                None => (free.by_ref().take(n_requested(info)))
-                    .map(|it| it.to_string())
-                    .collect(),
+                None => {
+                    let own = BTreeSet::from_iter(free.by_ref().take(n_requested(info)));
+                    own.iter().map(usize::to_string).collect()
+                }
             };
             let amount = requested(info);
             let share = is_fraction(amount).then(|| (SHARE, amount.to_string()));

@@ -82,6 +82,11 @@ impl MasterSession {
         }
     }
 
+    /// Whether the agent has sent its registration on the current connection.
+    pub(super) const fn has_sent_registration(&self) -> bool {
+        self.is_registered() || matches!(self.state, MasterSessionState::Registering { .. })
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         Some(match self.state {
             MasterSessionState::Waiting { until }

@@ -1,6 +1,6 @@
 //! The agent's decisions: when to register, what to start and kill, and what to report.
 //!
-//! - [`io`]: inputs and effects. `dispatch`: routes each input.
+//! - [`io`]: inputs and effects. `dispatch`: routes each input. `changes`: those of its own port.
 //! - [`master_session`]: finding a master and staying registered with it.
 //! - [`task`]: one task and its stream of status updates; `tasks`: the agent's handling of tasks.
 //! - `executor`: the lifecycle of one executor; `executors`: communication with custom executors;
@@ -13,7 +13,8 @@
 //!   attached client.
 //! - `standalone`: containers that an operator launches without a framework.
 //! - `listing`: the state that the operator API shows; `history`: the completed part of it.
-//! - `gpus`: the assignment of GPUs to tasks. `garbage`: how long sandboxes are kept.
+//! - `gpus`: the assignment of GPUs to tasks. `gpu_health`: those that get none.
+//! - `garbage`: how long sandboxes are kept.
 //! - `departure`: when the agent leaves by itself.
 //! - [`disk_pressure`]: when the disk is too full for new tasks.
 //! - [`sandbox`]: container names and sandbox paths.
@@ -43,6 +44,7 @@
 //! - A *session* is one numbered connection to a master. In `exec` and in the containerizer, it is
 //!   an additional program with an attached client.
 
+pub(crate) mod changes;
 pub mod check;
 pub mod checkpoint;
 mod departure;
@@ -53,6 +55,7 @@ mod executor;
 mod executors;
 mod former_names;
 mod garbage;
+pub(crate) mod gpu_health;
 mod gpus;
 mod group_control;
 mod groups;
@@ -171,6 +174,7 @@ pub struct AgentCore {
     firewalls: BTreeMap<FrameworkId, (Timestamp, allotment_proto::allot::Firewall)>,
     nested: nested::NestedContainers,
     metering: Metering,
+    gpu_health: gpu_health::GpuHealth,
     free: Resources,
     /// `None` unless this agent oversubscribes.
     estimator: Option<OversubscriptionEstimator>,
@@ -247,6 +251,7 @@ impl AgentCore {
             firewalls: BTreeMap::new(),
             nested: nested::NestedContainers::default(),
             metering: Metering::new(process),
+            gpu_health: gpu_health::GpuHealth::default(),
             sandbox_deletions: BTreeMap::new(),
             retention_reduction: Duration::ZERO,
             shutdown_phase: ShutdownPhase::Running,
@@ -280,6 +285,7 @@ impl AgentCore {
                 ShutdownPhase::Running | ShutdownPhase::KillingTasks | ShutdownPhase::Done => None,
             })
             .chain(self.next_collection())
+            .chain(self.gpu_health.next_deadline())
             .chain(self.next_departure().map(|(at, _)| at))
             .min()
     }
@@ -366,6 +372,7 @@ impl AgentCore {
     /// Performs all work that is due: reconnection, the deadlines of tasks and executors, group
     /// lifecycles, sandbox deletion and shutdown. Runs after every input.
     fn run_due_work(&mut self, now: Timestamp, step: &mut AgentStep) {
+        self.apply_gpu_withdrawals(now, step);
         if self.shutdown_phase != ShutdownPhase::Done
             && self.removal.is_none()
             && let Some(effect) = self

@@ -522,6 +522,24 @@ impl AgentTask {
         }
     }
 
+    /// Lets it run for this much longer, or for this long once it has started. Returns false if it
+    /// is being killed or has ended.
+    pub(super) fn set_time_limit(&mut self, now: Timestamp, remaining: Option<Duration>) -> bool {
+        match &mut self.phase {
+            AgentTaskPhase::Starting { killed: None } => {
+                self.info.max_completion_time = remaining.map(|time| mesos::DurationInfo {
+                    nanoseconds: i64::try_from(time.as_nanos()).unwrap_or(i64::MAX),
+                });
+            }
+            AgentTaskPhase::Running { complete_by, .. } => {
+                *complete_by = remaining.map(|time| now + time);
+                self.changed = true;
+            }
+            _ => return false,
+        }
+        true
+    }
+
     /// Reports progress in preparing its container, if all earlier updates have been acknowledged.
     pub(super) fn on_preparing(
         &mut self,

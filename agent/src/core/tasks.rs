@@ -219,6 +219,7 @@ impl AgentCore {
     ) {
         task.assume_address(self.settings.ip);
         step.persist.push(Record::Task(task.checkpoint()));
+        self.note_gpu_launch(now, &key, &task);
         self.tasks.insert(key.clone(), task);
         self.retain_framework(&key.0);
         self.meter_launched(now, &key);
@@ -374,16 +375,21 @@ impl AgentCore {
         step.then.push(AgentEffect::Release(container.clone()));
         let lost_state = self.lost_task_state(&key.0, mesos::TaskState::TaskGone);
         let mut group_state = None;
-        let mut is_command_task = true;
+        let (mut is_command_task, mut verdict) = (true, None);
         if let Some(task) = self.tasks.get_mut(&key) {
             self.free.add(&task.resources().unshared());
+            let may_blame_gpu = Self::may_blame_gpu(task, &outcome);
             let state = task.on_ended(now, lost_state, (outcome, summary), &mut self.random);
+            verdict = Some((state, may_blame_gpu));
             is_command_task = matches!(task.host(), TaskHost::CommandExecutor);
             if !task.is_standalone() {
                 self.counts.add(state);
                 self.counts.executors_terminated += u64::from(is_command_task);
             }
             group_state = (!is_command_task).then_some(state);
+        }
+        if let Some(verdict) = verdict {
+            self.on_gpu_task_ended(now, &key, verdict, step);
         }
         if let Some(agent) = self.agent.clone().filter(|_| is_command_task) {
             let (framework, task) = key.clone();

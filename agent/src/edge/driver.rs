@@ -32,7 +32,7 @@ use super::nested::NestedService;
 use super::probe;
 use super::probe::PreparedProbe;
 use super::probe_request::ProbeTarget;
-use super::query::{AgentQuery, NestedWaiter};
+use super::query::{AgentQuery, NestedWaiter, PendingChange};
 use super::store;
 use super::sync_barrier::SyncBarrier;
 use super::{AgentRunError, EventLoopError};
@@ -97,8 +97,12 @@ impl AgentEventLoop {
             tokio::select! {
                 biased;
                 Some(query) = queries.recv() => {
-                    self.answer(query);
-                    continue;
+                    let Some(change) = self.answer(query) else { continue };
+                    match self.apply(change).await {
+                        Ok(false) => continue,
+                        Ok(true) => break Ok(()),
+                        Err(reason) => break Err(reason),
+                    }
                 }
                 synced = self.sync_barrier.synced() => {
                     match self.on_synced(synced).await {
@@ -153,10 +157,35 @@ impl AgentEventLoop {
             }
             effects.append(self.core.step(clock::now(), input));
         }
+        self.carry_out(effects).await
+    }
+
+    /// Applies a change that came through the agent's port, and replies once it is persisted.
+    async fn apply(&mut self, (change, reply): PendingChange) -> Result<bool, EventLoopError> {
+        let (result, effects) = self.core.change(clock::now(), change);
+        let stopped = self.carry_out(effects).await?;
+        let _ = reply.send(result);
+        Ok(stopped)
+    }
+
+    /// Persists the results of steps and performs their effects. Returns true when the core has
+    /// stopped.
+    async fn carry_out(
+        &mut self,
+        effects: Effects<Record, AgentEffect>,
+    ) -> Result<bool, EventLoopError> {
         if let (Some(_), Some(link)) = (self.core.departure(), &self.link) {
             link.leave();
         }
         self.persist(effects.persist).await?;
+        if let Some(withdrawn) = self.core.take_unsaved_gpus() {
+            let directory = self.work_dir.clone();
+            if let Err(error) =
+                spawn_blocking(move || super::gpus::save(&directory, &withdrawn)).await?
+            {
+                tracing::error!(%error, "cannot record the deactivated GPUs; a restart activates them");
+            }
+        }
         let mut stopped = false;
         for effect in effects.then {
             if let Some(effect) = self.sync_barrier.admit(effect) {

@@ -31,7 +31,7 @@ enum RequiredPermission {
 fn required_permission(route: &str) -> RequiredPermission {
     match route {
         "/health" | "/api/v1/executor" => RequiredPermission::Nothing,
-        "/metrics" | "/metrics/snapshot" | "/allot.v1.Images/List" => {
+        "/metrics" | "/metrics/snapshot" | "/gpus" | "/allot.v1.Images/List" => {
             RequiredPermission::Somewhere(Right::View)
         }
         // These handlers filter their listings, and check further permissions for changes.
@@ -51,6 +51,7 @@ fn required_permission(route: &str) -> RequiredPermission {
         _ if route.starts_with("/allot.v1.Sandbox/") => RequiredPermission::Nothing,
         "/allot.v1.Tasks/Connect" => RequiredPermission::Nothing,
         _ if route.starts_with("/usage/") => RequiredPermission::Nothing,
+        "/time-limit" => RequiredPermission::Everywhere(Right::Run),
         _ if route.starts_with("/allot.v1.Containers/") => RequiredPermission::Nothing,
         _ => RequiredPermission::Everywhere(Right::Operate),
     }

@@ -24,7 +24,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use super::exec::ExecService;
 use super::executors::{CALL_LEN_MAX, ExecutorService};
@@ -32,7 +32,7 @@ use super::files::SandboxService;
 use super::images::ImageService;
 use super::mesos::sessions::MesosSessions;
 use super::mesos::{AgentOperatorApi, AgentProcessInfo};
-use super::query::AgentQuery;
+use super::query::{AgentQuery, ask};
 use super::volumes::VolumeService;
 use crate::core::AgentOverview;
 
@@ -93,6 +93,8 @@ pub(super) fn router(
         )
         .merge(operator.router())
         .merge(usage)
+        .merge(super::gpus::router(queries.clone()))
+        .merge(super::time_limit::router(queries.clone()))
         .merge(super::mesos::executor::router(executors, queries))
         .fallback(not_found)
 }
@@ -113,9 +115,7 @@ async fn not_found(request: axum::extract::Request) -> Response {
 
 impl AgentHttpState {
     async fn overview(&self) -> Option<AgentOverview> {
-        let (reply, answer) = oneshot::channel();
-        self.queries.send(AgentQuery::Overview(reply)).await.ok()?;
-        answer.await.ok()
+        ask(&self.queries, AgentQuery::Overview).await
     }
 }
 
@@ -140,6 +140,15 @@ async fn metrics(State(state): State<AgentHttpState>) -> Response {
     let uptime = clock::now().since(state.started).as_secs_f64();
     let mut registry = registry(&overview, uptime);
     state.log_counters.register(&mut registry);
+    let gpus = ask(&state.queries, AgentQuery::Gpus)
+        .await
+        .unwrap_or_default();
+    let n_deactivated = gpus.iter().filter(|gpu| gpu.withdrawal.is_some()).count();
+    registry.register(
+        "slave_gpus_deactivated",
+        "GPUs that get no tasks, because of an operator, a check or repeated failures",
+        ConstGauge::new(i64::try_from(n_deactivated).unwrap_or(i64::MAX)),
+    );
     let report =
         tokio::task::spawn_blocking(move || host::report(&state.work_dir, &state.credentials));
     register_host(&mut registry, &report.await.unwrap_or_default());

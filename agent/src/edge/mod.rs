@@ -10,6 +10,7 @@
 //! - `volumes`: volume export and import. `copy_marker`: marks a work directory that is a copy of
 //!   another.
 //! - `cpu_sampler`: measures containers for oversubscription. `host_sampler`: measures the disk.
+//! - `gpus`: takes GPUs out of service. `time_limit`: changes how long a task may run.
 //! - `executors`: connections of custom executors; `executor_grpc`: their gRPC transport.
 //! - `guard`: access control for the port. `http`: the port, with `files`, `follow`, `usage` and
 //!   `mesos`, the Mesos-compatible APIs.
@@ -37,6 +38,7 @@ mod executor_grpc;
 mod executors;
 mod files;
 mod follow;
+mod gpus;
 mod guard;
 mod host_sampler;
 mod http;
@@ -57,6 +59,7 @@ mod store;
 mod streams;
 mod sync_barrier;
 mod tasks;
+mod time_limit;
 mod timed_read;
 mod usage;
 mod volumes;
@@ -71,7 +74,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinHandle};
 
-use super::config::{AgentConfig, AgentConfigError, Isolator};
+use super::config::{AgentConfig, AgentConfigError, AgentOptions, Isolator};
 use super::core::{AgentInput, Departure, ResourcesShrunkError};
 pub use crate::allocation::within_allocation;
 pub use copy_marker::CopyMarkerError;
@@ -190,7 +193,18 @@ pub struct RunningAgent {
 /// [`AgentStartError`] when the settings contradict each other, the port is in use, the work
 /// directory cannot be used or a required isolator is unavailable.
 pub fn start(config: AgentConfig) -> BoxFuture<'static, Result<RunningAgent, AgentStartError>> {
-    Box::pin(startup::start_agent(config))
+    start_with_options(config, AgentOptions::default())
+}
+
+/// As [`start`], with further settings.
+///
+/// # Errors
+/// As [`start`].
+pub fn start_with_options(
+    config: AgentConfig,
+    options: AgentOptions,
+) -> BoxFuture<'static, Result<RunningAgent, AgentStartError>> {
+    Box::pin(startup::start_agent(config, options))
 }
 
 impl RunningAgent {

@@ -4,9 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_types::{ExecutorId, FrameworkId, TaskId};
-use tokio::sync::oneshot;
+use axum::http::StatusCode;
+use tokio::sync::{mpsc, oneshot};
 
 use super::driver::AgentEventLoop;
+use crate::core::changes::{AgentChange, AgentChangeError};
+use crate::core::gpu_health::GpuStatus;
 use crate::core::volume_holders::VolumeHolders;
 use crate::core::volumes::volume_directory;
 use crate::core::{
@@ -18,6 +21,10 @@ use crate::core::{
 /// A query to the event loop.
 #[derive(Debug)]
 pub(super) enum AgentQuery {
+    /// Not a query: it changes the core, and `AgentInput` takes no further variants.
+    Change(PendingChange),
+    /// The state of each GPU.
+    Gpus(oneshot::Sender<Vec<GpuStatus>>),
     Overview(oneshot::Sender<AgentOverview>),
     Listing(oneshot::Sender<AgentListing>),
     Volumes(oneshot::Sender<VolumeHolders>),
@@ -113,10 +120,48 @@ pub(super) type NestedWaiter = (
     oneshot::Sender<Option<NestedView>>,
 );
 
+/// A change, and where its result goes.
+pub(super) type PendingChange = (AgentChange, oneshot::Sender<Result<(), AgentChangeError>>);
+
+/// Sends a query to the event loop. `None` if the agent is stopping.
+pub(super) async fn ask<T>(
+    queries: &mpsc::Sender<AgentQuery>,
+    query: impl FnOnce(oneshot::Sender<T>) -> AgentQuery,
+) -> Option<T> {
+    let (reply, answer) = oneshot::channel();
+    queries.send(query(reply)).await.ok()?;
+    answer.await.ok()
+}
+
+/// Has the event loop apply a change, and returns once that is persisted.
+pub(super) async fn change(
+    queries: &mpsc::Sender<AgentQuery>,
+    change: AgentChange,
+) -> Result<(), (StatusCode, String)> {
+    match ask(queries, |reply| AgentQuery::Change((change, reply))).await {
+        Some(result) => result.map_err(|error| {
+            let status = match error {
+                AgentChangeError::NoSuchGpu { .. } => StatusCode::NOT_FOUND,
+                AgentChangeError::NotRunning { .. } => StatusCode::CONFLICT,
+            };
+            (status, error.to_string())
+        }),
+        None => Err((
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the agent is stopping".to_owned(),
+        )),
+    }
+}
+
 impl AgentEventLoop {
     /// Answers a query, or keeps it until its condition holds.
-    pub(super) fn answer(&mut self, query: AgentQuery) {
+    /// A change is returned instead.
+    pub(super) fn answer(&mut self, query: AgentQuery) -> Option<PendingChange> {
         match query {
+            AgentQuery::Change(change) => return Some(change),
+            AgentQuery::Gpus(reply) => {
+                let _ = reply.send(self.core.gpu_statuses());
+            }
             AgentQuery::Overview(reply) => {
                 let _ = reply.send(self.core.overview());
             }
@@ -216,6 +261,7 @@ impl AgentEventLoop {
                 }
             }
         }
+        None
     }
 
     /// Answers the waiting queries whose conditions now hold.

@@ -24,11 +24,11 @@ use super::settings::{advertised_host, settings, total_resources};
 use super::store::{self, WorkDirError, cgroup_name};
 use super::{
     AgentStartError, RunningAgent, address, cancellation, checkpoint, container_events,
-    copy_marker, cpu_sampler, detect, driver, ephemeral, exec, executors, files, guard,
+    copy_marker, cpu_sampler, detect, driver, ephemeral, exec, executors, files, gpus, guard,
     host_sampler, http, images, log_forwarding, mesos, nested, sampler, streams, sync_barrier,
 };
 use crate::allocation;
-use crate::config::AgentConfig;
+use crate::config::{AgentConfig, AgentOptions};
 use crate::core::{AgentCore, AgentCoreSettings, AgentInput, Checkpoint, ExitPolicy};
 
 /// The capacity of the event loop's input queue. Senders block when it is full.
@@ -38,6 +38,7 @@ const QUERY_QUEUE_LEN: usize = 64;
 /// The state that the steps of a start share.
 struct AgentStartup {
     config: AgentConfig,
+    options: AgentOptions,
     work_dir: PathBuf,
     address: SocketAddr,
     /// The host's IP address, if it is known.
@@ -65,9 +66,13 @@ struct AgentServer {
 
 /// Locks the work directory, recovers the checkpoint and the containers, and starts the server and
 /// the event loop.
-pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent, AgentStartError> {
+pub(super) async fn start_agent(
+    mut config: AgentConfig,
+    options: AgentOptions,
+) -> Result<RunningAgent, AgentStartError> {
     let started = clock::now();
     config.validate().map_err(AgentStartError::Config)?;
+    config.resources.count_gpus(&config.isolators);
     let store = open_work_dir(&config).await?;
     let work_dir = store.directory().to_owned();
     let batch_job = BatchJobContext::detect(&mut config, started).await;
@@ -85,6 +90,7 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
     let ip = address::host_address(&advertised_host(&config, address), address.ip()).await;
     let startup = AgentStartup {
         config,
+        options,
         work_dir,
         address,
         ip,
@@ -99,7 +105,7 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
     let settings = startup.core_settings(&containerizer, &previous_checkpoint);
     let flags = mesos::flags::mesos_flags(&startup.config, &settings, &containerizer.isolation);
     let seed = uuid::Uuid::new_v4().as_u64_pair().0;
-    let (mut core, recovery) =
+    let (mut core, mut recovery) =
         match AgentCore::recover(settings.clone(), previous_checkpoint, seed, clock::now()) {
             Ok(recovered) => recovered,
             Err(shrunk) => {
@@ -108,6 +114,8 @@ pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent,
             }
         };
     core.recover_addresses(|container| containerizer.own_address(container));
+    let withdrawn = gpus::load(&startup.work_dir);
+    (recovery.then).extend(core.recover_withdrawn_gpus(clock::now(), withdrawn).then);
     let log = checkpoint::CheckpointLog::create(&startup.work_dir, &found, &core.snapshot())
         .map_err(unusable(&startup.work_dir))?;
 
@@ -290,6 +298,7 @@ impl AgentStartup {
             switch_user: config.switch_user,
             pids_max: config.pids_max,
             isolators: config.isolators.clone(),
+            allows_user_namespaces: self.options.allows_user_namespaces,
             fetches_max: config.fetches_max,
             fetcher: fetcher.clone(),
             provisioner: provisioner.clone(),
@@ -447,6 +456,10 @@ impl AgentStartup {
             inputs.clone(),
         ));
         tokio::spawn(sampler::run(queries.clone(), inputs.clone()));
+        tokio::spawn(gpus::run_checks(
+            self.options.gpu_check.clone(),
+            queries.clone(),
+        ));
         let host = host_sampler::HostSampler {
             work_dir: work_dir.clone(),
             min_free_disk: config.min_free_disk,

@@ -178,8 +178,12 @@ struct IsolatorFlags {
     /// Let containers with the Docker parameter pid=host see and signal the host's processes
     #[arg(long)]
     allow_host_pid: bool,
-    /// Allow the Docker parameter `device` for these device files or directories, such as
-    /// /dev/fuse,/dev/net/tun [default: none]
+    /// Let tasks of ordinary users create user namespaces and open /dev/fuse outside images, as
+    /// Apptainer does
+    #[arg(long)]
+    allow_user_namespaces: bool,
+    /// Give tasks without an image these device files or directories, and let images request them
+    /// with the Docker parameter `device`, such as /dev/kvm,/dev/net/tun [default: none]
     #[arg(long, value_name = "PATH,...", value_delimiter = ',')]
     allowed_devices: Vec<PathBuf>,
     /// Read the CDI specifications of GPUs from these directories [default: /etc/cdi,/var/run/cdi]
@@ -188,6 +192,10 @@ struct IsolatorFlags {
     /// Let tasks of different teams have fractions of one GPU, whose memory is not isolated
     #[arg(long)]
     share_gpus_between_teams: bool,
+    /// Run this program every 30 s with each GPU's number, and give no tasks to a GPU for which it
+    /// fails [default: none]
+    #[arg(long, value_name = "PROGRAM", value_parser = program)]
+    gpu_check: Option<PathBuf>,
     /// Give each container a private /tmp inside its sandbox
     #[arg(long)]
     own_tmp: bool,
@@ -320,6 +328,15 @@ fn size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "use a number of bytes, or a size such as 512MB or 20GB".to_owned())
 }
 
+/// The path of an executable file.
+fn program(text: &str) -> Result<PathBuf, String> {
+    let path = std::path::absolute(text).map_err(|error| error.to_string())?;
+    match nix::unistd::access(&path, nix::unistd::AccessFlags::X_OK) {
+        Ok(()) if path.is_file() => Ok(path),
+        _ => Err("give the path of an executable file, without arguments".to_owned()),
+    }
+}
+
 /// A fraction: `0.1` or `10%`.
 fn part(text: &str) -> Result<f64, String> {
     let (number, scale) = match text.trim().strip_suffix('%') {
@@ -399,6 +416,9 @@ pub(crate) async fn run(ctx: &CliContext, args: AgentArgs) -> anyhow::Result<Exi
     set(&mut config.gc_delay, args.gc_delay);
     set(&mut config.log_files_max, args.log_files_max);
     set(&mut config.gc_disk_headroom, args.gc_disk_headroom);
+    let mut options = allotment_agent::AgentOptions::default();
+    options.allows_user_namespaces = args.isolators.allow_user_namespaces;
+    options.gpu_check.clone_from(&args.isolators.gpu_check);
     args.isolators.apply(&mut config.isolators);
     args.fetching.apply(&mut config.fetcher);
     if config.fetcher.authorities.is_none() && config.credentials.are_there() {
@@ -410,7 +430,7 @@ pub(crate) async fn run(ctx: &CliContext, args: AgentArgs) -> anyhow::Result<Exi
     config.validate().map_err(usage)?;
     serve(&args.common, config, async |config| {
         warn_if_plaintext("agent", args.ip, args.port, &config.credentials);
-        let agent = allotment_agent::start(config).await?;
+        let agent = allotment_agent::start_with_options(config, options).await?;
         report_isolators(&agent);
         agent.limits().iter().for_each(|limit| output::note(limit));
         Ok::<_, allotment_agent::AgentStartError>(RunningComponent::Agent(agent))

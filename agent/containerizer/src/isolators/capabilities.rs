@@ -19,6 +19,10 @@ const NET_RAW: u64 = isolation::LinuxCapabilities::NET_RAW.bits();
 /// `DAC_READ_SEARCH`, `SYS_PTRACE` and `SYS_ADMIN`.
 const NAMESPACED: u64 = isolation::LinuxCapabilities::DEFAULT.bits() | 1 << 2 | 1 << 19 | 1 << 21;
 
+/// What the hooks of GPUs may use, whatever tasks may: the default set, `DAC_READ_SEARCH`,
+/// `SYS_PTRACE`, `SYS_ADMIN` and `MKNOD`. NVIDIA's hook creates namespaces and mounts `/proc`.
+const OF_HOOKS: u64 = NAMESPACED | 1 << 27;
+
 #[derive(Debug)]
 pub(super) struct CapabilitiesIsolator {
     /// The most capabilities that tasks may gain.
@@ -42,7 +46,7 @@ impl CapabilitiesIsolator {
             effective: set_up.effective_capabilities,
             launcher_effective: 0,
             last_capability: 0,
-            inherited: set_up.bounding_capabilities,
+            inherited: set_up.bounding_capabilities | OF_HOOKS,
             images_get_net_raw: set_up.allow_privilege_escalation,
         }
     }
@@ -140,10 +144,10 @@ impl Isolate for CapabilitiesIsolator {
         }
         self.last_capability = last_capability()?;
         self.effective &= self.launcher_effective & self.bounding;
-        // Set the bounding set once for all containers: it is inherited, and this process executes
-        // no program. Otherwise each launch would need forty system calls.
+        // The bounding set is inherited, so shrinking it here saves each launch most of forty system
+        // calls. A task drops what remains for the hooks.
         let launcher_capabilities = sys::TaskCapabilities {
-            bounding: self.bounding,
+            bounding: self.inherited,
             effective: 0,
             ambient: false,
             last: self.last_capability,

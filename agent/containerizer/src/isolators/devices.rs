@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{chown, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -160,26 +160,44 @@ impl OwnDev {
             other => other,
         };
         MOUNTS.map(Path::new).into_iter().try_for_each(directory)?;
-        let standard = DEVICES
-            .iter()
-            .map(|(name, major, minor)| (dev.join(name), SFlag::S_IFCHR, makedev(*major, *minor)));
+        let standard = DEVICES.iter().map(|(name, major, minor)| {
+            (
+                dev.join(name),
+                SFlag::S_IFCHR,
+                makedev(*major, *minor),
+                None,
+            )
+        });
         let requested = self.requested.iter().map(|device| {
             let kind = match device.is_block {
                 true => SFlag::S_IFBLK,
                 false => SFlag::S_IFCHR,
             };
-            (PathBuf::from(&device.path), kind, device.number)
+            (
+                PathBuf::from(&device.path),
+                kind,
+                device.number,
+                device.access,
+            )
         });
-        for (path, kind, device) in requested.chain(standard) {
+        for (path, kind, device, access) in requested.chain(standard) {
             let ancestors: Vec<&Path> = path.ancestors().skip(1).collect();
             ancestors
                 .into_iter()
                 .rev()
                 .skip(2)
                 .try_for_each(directory)?;
-            match mknod(&path, kind, mode(0o666), device) {
+            match mknod(
+                &path,
+                kind,
+                mode(access.map_or(0o666, |it| it.mode)),
+                device,
+            ) {
                 Err(Errno::EEXIST) => continue,
                 other => other?,
+            }
+            if let Some(access) = access {
+                chown(&path, Some(access.uid), Some(access.gid)).map_err(to_errno)?;
             }
             if self.can_create {
                 // As a mount of its own, it still works once `/dev` is `nodev`.

@@ -29,6 +29,7 @@ use super::root::RootFs;
 use super::spec::{IsolationSpec, MountTarget, Mounts};
 use super::{Isolate, IsolatorHost, mount_paths, namespaces, populate, secret, warm_root};
 use crate::isolation::Isolator;
+use crate::spec::image::default_shm_bytes;
 
 /// Kernel settings that root can change without any capability, and so escape isolation
 /// (`/proc/sys/kernel/core_pattern` names a program that the kernel runs as root).
@@ -39,9 +40,6 @@ const READ_ONLY_IN_PROC: [&CStr; 5] = [
     c"/proc/bus",
     c"/proc/fs",
 ];
-
-/// The size of `/dev/shm` in a container with an image, as in Docker.
-pub(super) const SHM_BYTES: u64 = 64 << 20;
 
 /// The sandbox directory that a task sees as `/tmp`.
 const TMP: &str = ".tmp";
@@ -117,7 +115,8 @@ impl Isolate for Filesystem {
             // The image's root mounts its own `/proc` and `/sys`.
             mounts.own_proc = false;
             if !confinement.is_some_and(|c| c.host_ipc) {
-                mounts.shm_bytes = shm_bytes.or(Some(SHM_BYTES));
+                mounts.shm_bytes =
+                    shm_bytes.or_else(|| Some(default_shm_bytes(launch.memory_bytes)));
             }
         } else {
             spec.hardening.sys_read_only = is_root;

@@ -41,6 +41,8 @@ impl HostMounts {
         let container_namespace = current_mount_namespace()?;
         let tree = sys::clone_tree(open_mount_point(Path::new("/"), true)?.as_fd())?;
         setns(&self.0, CloneFlags::CLONE_NEWNS)?;
+        // NVIDIA's hooks reject a root whose path has `..`.
+        let bundle = fs::canonicalize(bundle).map_err(to_errno)?;
         let root = bundle.join("root");
         sys::attach(tree.as_fd(), open_mount_point(&root, true)?.as_fd())?;
         let config = json!({"ociVersion": "1.0.2", "root": {"path": root}});

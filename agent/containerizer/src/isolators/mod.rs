@@ -365,7 +365,9 @@ fn create_isolator(isolator: Isolator, set_up: &LauncherSetup) -> Option<Box<dyn
         Isolator::LinuxNnp => Box::new(nnp::NoNewPrivileges {
             exempts_images: set_up.allow_privilege_escalation,
         }),
-        Isolator::LinuxSeccomp => Box::new(seccomp::SeccompIsolator::default()),
+        Isolator::LinuxSeccomp => {
+            Box::new(seccomp::SeccompIsolator::new(set_up.allow_user_namespaces))
+        }
         Isolator::PosixRlimits => Box::new(rlimits::Rlimits),
         Isolator::VolumeHostPath | Isolator::VolumeSandboxPath => {
             Box::new(volumes::VolumeIsolator::new(isolator, set_up))

@@ -1,6 +1,7 @@
 //! `posix/rlimits`: the per-process limits that a task requests.
 
 use allotment_proto::mesos::r_limit_info::r_limit::Type;
+use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 
 use super::super::protocol::messages::LaunchRequest;
 use super::super::sys::RlimitKind;
@@ -17,6 +18,11 @@ impl Isolate for Rlimits {
     }
 
     fn probe(&mut self, _host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
+        if std::path::Path::new(crate::supervisor::host_devices::INFINIBAND).is_dir() {
+            // RDMA pins the memory that it transfers, which counts against a task's own limit. An
+            // agent that may not raise the limit leaves its tasks the one that it has.
+            let _ = setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY);
+        }
         Ok("rlimits that tasks request".to_owned())
     }
 

@@ -23,7 +23,7 @@ use super::super::sys;
 use super::super::sys::{Fork, SpawnStage};
 use super::capabilities::CapabilitiesIsolator;
 use super::error::{IsolateError, RootlessProbeError};
-use super::filesystem::{SHM_BYTES, make_mounts_slave};
+use super::filesystem::make_mounts_slave;
 use super::mount_paths::to_errno;
 use super::root::RootFs;
 use super::spec::{IsolationSpec, Mounts};
@@ -99,7 +99,8 @@ impl RootlessIsolator {
         let root = launch.root.as_ref();
         let root = root.map(|root| RootFs::new(launch, root));
         let shm_bytes = launch.confinement.as_ref().and_then(|c| c.shm_bytes);
-        let default = (root.is_some() && !host_ipc).then_some(SHM_BYTES);
+        let default = (root.is_some() && !host_ipc)
+            .then(|| crate::spec::image::default_shm_bytes(launch.memory_bytes));
         spec.mounts = Some(Mounts {
             own_proc: false,
             protect_proc: false,

@@ -116,13 +116,40 @@ const OWNERSHIP_CALLS: &[i64] = &[
 /// calls.
 const ONE_USER: u64 = 1 << 63;
 
+/// Such a flag for a filter that allows user namespaces and [`NAMESPACE_CALLS`].
+const USER_NAMESPACES: u64 = 1 << 62;
+
+/// The calls with which Apptainer and similar programs build a container in a user namespace. The
+/// kernel refuses them outside of one.
+const NAMESPACE_CALLS: [i64; 11] = [
+    libc::SYS_fsconfig,
+    libc::SYS_fsmount,
+    libc::SYS_fsopen,
+    libc::SYS_fspick,
+    libc::SYS_mount,
+    libc::SYS_mount_setattr,
+    libc::SYS_move_mount,
+    libc::SYS_open_tree,
+    libc::SYS_pivot_root,
+    libc::SYS_setns,
+    libc::SYS_umount2,
+];
+
 #[derive(Debug, Default)]
 pub(super) struct SeccompIsolator {
-    /// The compiled filters, keyed by a task's guarding capabilities and [`ONE_USER`].
+    /// The compiled filters, keyed by a task's guarding capabilities and the flags beside them.
     filters: BTreeMap<u64, Rc<[BpfInstruction]>>,
+    allows_user_namespaces: bool,
 }
 
 impl SeccompIsolator {
+    pub(super) fn new(allows_user_namespaces: bool) -> Self {
+        Self {
+            allows_user_namespaces,
+            ..Self::default()
+        }
+    }
+
     fn filter(
         &mut self,
         capabilities: u64,
@@ -130,7 +157,7 @@ impl SeccompIsolator {
         let guarding = GUARDED
             .iter()
             .fold(0, |mask, (number, _)| mask | 1_u64 << number);
-        let key = capabilities & (guarding | ONE_USER);
+        let key = capabilities & (guarding | ONE_USER | USER_NAMESPACES);
         if let Some(known) = self.filters.get(&key) {
             return Ok(Rc::clone(known));
         }
@@ -153,8 +180,12 @@ impl Isolate for SeccompIsolator {
         namespaces::try_once(CloneFlags::empty(), trial)
             .map_err(|_| IsolatorProbeError::SeccompUnsupported)?;
         let guarded: usize = GUARDED.iter().map(|(_, calls)| calls.len()).sum();
+        let except = match self.allows_user_namespaces {
+            true => ", except for ordinary users' namespaces outside images",
+            false => "",
+        };
         Ok(format!(
-            "{} system calls and user namespaces are blocked",
+            "{} system calls and user namespaces are blocked{except}",
             ALWAYS_DENIED.len() + guarded
         ))
     }
@@ -176,8 +207,13 @@ impl Isolate for SeccompIsolator {
             (None, false) => 0,
         };
         let one_user = launch.rootless.as_ref().is_some_and(|user| user.uid == 0);
-        let mark = if one_user { ONE_USER } else { 0 };
-        spec.hardening.seccomp = Some(self.filter(capabilities & !ONE_USER | mark)?);
+        // The host's root owns the cgroup files, and could mount them writable in a namespace.
+        let is_ordinary = !root || !nix::unistd::geteuid().is_root();
+        let has_namespaces = self.allows_user_namespaces && is_ordinary && !launch.is_in_image();
+        let flags =
+            (u64::from(one_user) * ONE_USER) | (u64::from(has_namespaces) * USER_NAMESPACES);
+        spec.hardening.seccomp =
+            Some(self.filter(capabilities & !(ONE_USER | USER_NAMESPACES) | flags)?);
         // An unprivileged process can install a filter only with `no_new_privs`.
         spec.hardening.no_new_privs |= !nix::unistd::geteuid().is_root();
         Ok(())
@@ -203,7 +239,9 @@ fn actions(capabilities: u64) -> BTreeMap<i64, SeccompAction> {
         .chain(guarded)
         .map(|call| (*call, SeccompAction::Refuse))
         .collect();
-    if capabilities & (1 << SYS_ADMIN) == 0 {
+    if capabilities & USER_NAMESPACES != 0 {
+        actions.retain(|call, _| !NAMESPACE_CALLS.contains(call));
+    } else if capabilities & (1 << SYS_ADMIN) == 0 {
         let flag = SeccompAction::RefuseFlag(libc::CLONE_NEWUSER.unsigned_abs());
         actions.extend([(libc::SYS_clone, flag), (libc::SYS_unshare, flag)]);
         // The flags of `clone3` are in memory, which a filter cannot read. The C library then falls

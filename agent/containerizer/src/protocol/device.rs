@@ -14,6 +14,20 @@ pub(in super::super) struct Device {
     /// The major and minor number, as in `st_rdev`.
     #[prost(uint64, tag = "3")]
     pub(in super::super) number: u64,
+    /// Absent: every user of the container can read and write it.
+    #[prost(message, optional, tag = "4")]
+    pub(in super::super) access: Option<DeviceAccess>,
+}
+
+/// The owner and permissions that a device file has on the host.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(in super::super) struct DeviceAccess {
+    #[prost(uint32, tag = "1")]
+    pub(in super::super) uid: u32,
+    #[prost(uint32, tag = "2")]
+    pub(in super::super) gid: u32,
+    #[prost(uint32, tag = "3")]
+    pub(in super::super) mode: u32,
 }
 
 /// A program of the host that prepares a container's root file system: an OCI hook.

@@ -96,6 +96,9 @@ pub(in super::super) struct LauncherSetup {
     /// Set-user-id programs and file capabilities work in images.
     #[prost(bool, tag = "14")]
     pub(in super::super) allow_privilege_escalation: bool,
+    /// Tasks of ordinary users without an image may create user namespaces.
+    #[prost(bool, tag = "15")]
+    pub(in super::super) allow_user_namespaces: bool,
     /// The journal's directory.
     #[prost(bytes = "vec", tag = "10")]
     pub(in super::super) journal: Vec<u8>,

@@ -68,3 +68,10 @@ pub struct ContainerImageSpec {
     /// Device files: the path on the host and the path in the container.
     pub devices: Vec<(String, String)>,
 }
+
+/// The size of a private `/dev/shm` that a container does not choose: its memory limit, and at least
+/// Docker's 64 MiB. The pages count against that limit anyway.
+pub(crate) fn default_shm_bytes(memory_bytes: u64) -> u64 {
+    // A container without a limit has a number that tmpfs rejects.
+    memory_bytes.clamp(64 << 20, 1 << 50)
+}

@@ -19,6 +19,7 @@ use super::error::HostUserError;
 use super::etc_files::can_cover_resolv_conf;
 use super::exec::{SessionEvent, SessionStartRequest};
 use super::handle::{ContainerResize, ContainerizerCommand, PreparedContainer};
+use super::host_devices::SharedDevices;
 use super::launch_error::LaunchError;
 use super::outgoing::LauncherOutbox;
 use super::provision::ProvisionedResources;
@@ -197,10 +198,13 @@ impl LauncherSupervisor {
         let can_mount = needed.iter().all(|needed| self.isolation.contains(needed));
         let isolators = self.settings.isolators.clone();
         let hides_devices = self.isolation.contains(&Isolator::LinuxDevices);
+        let has_fuse = self.settings.allows_user_namespaces;
         let networks = self.settings.provisioner.opened_networks();
         let serves_names = networks.is_some_and(|networks| networks.may_serve_names());
         let prepared = spawn_blocking(move || {
             let mut users = BTreeMap::new();
+            let shared_devices =
+                hides_devices.then(|| SharedDevices::find(&isolators.allowed_devices, has_fuse));
             let prepare = |command| match command {
                 ContainerizerCommand::Start(mut launch) => {
                     launch.network.resolves_names = launch.network.resolves_names
@@ -215,8 +219,11 @@ impl LauncherSupervisor {
                     let user = users.entry(key).or_insert_with(find).clone();
                     let result = user.map_err(LaunchError::User).and_then(|user| {
                         check_host_pid(&launch, isolators.allow_host_pid)?;
-                        let devices =
-                            devices::grant_devices(&mut launch, &isolators, hides_devices)?;
+                        let devices = devices::grant_devices(
+                            &mut launch,
+                            &isolators,
+                            shared_devices.as_ref(),
+                        )?;
                         named_volumes::resolve(&mut launch, &work_dir, &user)?;
                         if can_mount && user.switch_to.is_some() && !launch.volumes.is_empty() {
                             // A symlink would need permission to traverse the directory of all

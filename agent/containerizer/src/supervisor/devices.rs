@@ -1,27 +1,20 @@
-//! Decides which devices a container gets: its GPUs with their driver, and the device files that it
-//! requested and the operator allows.
+//! Decides which devices a container gets: its GPUs with their driver, the device files that it
+//! requested and the operator allows, and those that all tasks share.
 
 use std::fs;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::makedev;
 
 use super::super::protocol::device::{Device, OciHook};
-use super::cdi::{self, CdiDeviceNode, CdiEdits, VendorGpus};
+use super::cdi::{CdiDeviceNode, CdiEdits};
 use super::error::DeviceGrantError;
+use super::host_devices::{SharedDevices, host_device};
+use super::host_gpus;
 use crate::isolation::IsolatorSettings;
 use crate::spec::ContainerLaunch;
 use crate::spec::confinement::{ContainerVolume, MountSource, stays_inside_base};
 use crate::spec::gpus::{AssignedGpus, CUDA_DEVICES, VARIABLES};
-
-/// The devices that every user of an NVIDIA GPU needs.
-const NVIDIA_COMMON: [&str; 4] = [
-    "nvidiactl",
-    "nvidia-uvm",
-    "nvidia-uvm-tools",
-    "nvidia-modeset",
-];
 
 /// The hooks that run before the container's program, with the host's files.
 pub(super) const HOOK_NAMES: [&str; 3] = ["prestart", "createRuntime", "createContainer"];
@@ -34,7 +27,7 @@ pub(crate) struct GrantedDevices {
     pub(super) hooks: Vec<OciHook>,
 }
 
-/// Finds a container's devices, and adds their mounts and variables to `launch`. Without `isolated`,
+/// Finds a container's devices, and adds their mounts and variables to `launch`. Without `shared`,
 /// every task sees the host's `/dev`. Blocks.
 ///
 /// # Errors
@@ -42,9 +35,9 @@ pub(crate) struct GrantedDevices {
 pub(super) fn grant_devices(
     launch: &mut ContainerLaunch,
     settings: &IsolatorSettings,
-    isolated: bool,
+    shared: Option<&SharedDevices>,
 ) -> Result<GrantedDevices, DeviceGrantError> {
-    let mut granted = GrantedDevices::default();
+    let (mut granted, isolated) = (GrantedDevices::default(), shared.is_some());
     if launch.nested.is_some() {
         return Ok(granted);
     }
@@ -55,48 +48,9 @@ pub(super) fn grant_devices(
         let host = resolve_allowed_device(host, &settings.allowed_devices)?;
         granted.devices.push(host_device(&host, path)?);
     }
-    let Some(assigned) = launch.gpus() else {
-        return Ok(granted);
-    };
-    let from_cdi = cdi::read_gpus(&settings.cdi_spec_dirs)?;
-    let gpus = from_cdi.or_else(|| detect_nvidia_gpus(Path::new("/dev")));
-    if !settings.job_gpus.is_empty() {
-        // The job's names say nothing about device files, so only the variable selects.
-        for edits in gpus
-            .iter()
-            .flat_map(|gpus| gpus.per_gpu.iter().chain([&gpus.common]))
-        {
-            granted.apply(edits, launch)?;
-        }
-        let names = job_gpu_names(&assigned, &settings.job_gpus)?;
-        for variable in VARIABLES {
-            set_variable(launch, variable, &names);
-        }
-        return Ok(granted);
-    }
-    let Some(gpus) = gpus else {
-        return Ok(granted);
-    };
-    let numbers = match assigned {
-        AssignedGpus::Numbers(numbers) => numbers,
-        AssignedGpus::All => (0..gpus.per_gpu.len()).collect(),
-    };
-    granted.apply(&gpus.common, launch)?;
-    for number in &numbers {
-        let edits = gpus
-            .per_gpu
-            .get(*number)
-            .ok_or(DeviceGrantError::NoSuchGpu {
-                number: *number,
-                count: gpus.per_gpu.len(),
-            })?;
-        granted.apply(edits, launch)?;
-    }
-    if isolated {
-        // CUDA counts only the devices that it can open.
-        let positions: Vec<String> = (0..numbers.len()).map(|n| n.to_string()).collect();
-        set_variable(launch, CUDA_DEVICES, &positions.join(","));
-    }
+    granted.add_gpus(launch, settings, isolated)?;
+    // The first file of a name is the one that is created.
+    (granted.devices).extend(shared.into_iter().flat_map(|it| it.of(launch)).cloned());
     Ok(granted)
 }
 
@@ -112,6 +66,60 @@ fn job_gpu_names(assigned: &AssignedGpus, job: &[String]) -> Result<String, Devi
 }
 
 impl GrantedDevices {
+    fn add_gpus(
+        &mut self,
+        launch: &mut ContainerLaunch,
+        settings: &IsolatorSettings,
+        isolated: bool,
+    ) -> Result<(), DeviceGrantError> {
+        let Some(assigned) = launch.gpus() else {
+            return Ok(());
+        };
+        let gpus = host_gpus::find(&settings.cdi_spec_dirs, launch.image.is_some())?;
+        if !settings.job_gpus.is_empty() {
+            // The job's names say nothing about device files, so only the variable selects.
+            if let Some(gpus) = &gpus {
+                for edits in gpus
+                    .per_gpu
+                    .iter()
+                    .map(|it| &it.edits)
+                    .chain([&gpus.common])
+                {
+                    self.apply(edits, launch)?;
+                }
+            }
+            let names = job_gpu_names(&assigned, &settings.job_gpus)?;
+            for variable in VARIABLES {
+                set_variable(launch, variable, &names);
+            }
+            return Ok(());
+        }
+        let Some(gpus) = gpus else {
+            return Ok(());
+        };
+        let count = gpus.per_gpu.len();
+        let numbers = match assigned {
+            AssignedGpus::Numbers(numbers) => numbers,
+            AssignedGpus::All => (0..count).collect(),
+        };
+        self.apply(&gpus.common, launch)?;
+        let mut names = Vec::new();
+        for (position, number) in numbers.into_iter().enumerate() {
+            let gpu = gpus.per_gpu.get(number);
+            let gpu = gpu.ok_or(DeviceGrantError::NoSuchGpu { number, count })?;
+            self.apply(&gpu.edits, launch)?;
+            names.push(match (isolated, gpus.has_slices) {
+                // CUDA counts only the devices that it can open.
+                (true, _) => position.to_string(),
+                (false, false) => number.to_string(),
+                // CUDA selects a MIG slice only by its UUID.
+                (false, true) => gpu.uuid.clone().ok_or(DeviceGrantError::SliceWithoutUuid)?,
+            });
+        }
+        set_variable(launch, CUDA_DEVICES, &names.join(","));
+        Ok(())
+    }
+
     /// A task without an image has the host's driver already, and gets only the device files.
     fn apply(
         &mut self,
@@ -170,25 +178,6 @@ fn resolve_allowed_device(host: &str, allowed: &[PathBuf]) -> Result<PathBuf, De
         })
 }
 
-/// The host's device file `host`, at `path` in the container.
-fn host_device(host: &Path, path: &str) -> Result<Device, DeviceGrantError> {
-    let metadata = fs::metadata(host).map_err(|error| DeviceGrantError::Inaccessible {
-        path: host.to_owned(),
-        error,
-    })?;
-    let kind = metadata.file_type();
-    if !kind.is_char_device() && !kind.is_block_device() {
-        return Err(DeviceGrantError::NotADevice {
-            path: host.to_owned(),
-        });
-    }
-    Ok(Device {
-        path: path.to_owned(),
-        is_block: kind.is_block_device(),
-        number: metadata.rdev(),
-    })
-}
-
 fn device_from_cdi(node: &CdiDeviceNode) -> Result<Device, DeviceGrantError> {
     if !node
         .path
@@ -207,28 +196,7 @@ fn device_from_cdi(node: &CdiDeviceNode) -> Result<Device, DeviceGrantError> {
         path: node.path.clone(),
         is_block: node.kind.as_deref() == Some("b"),
         number: makedev(node.major, node.minor),
-    })
-}
-
-/// The NVIDIA devices of a host without a CDI specification.
-fn detect_nvidia_gpus(dev: &Path) -> Option<VendorGpus> {
-    let edits = |names: Vec<String>| CdiEdits {
-        device_nodes: (names.into_iter())
-            .map(|name| CdiDeviceNode {
-                path: format!("/dev/{name}"),
-                host_path: Some(dev.join(name).to_string_lossy().into_owned()),
-                ..CdiDeviceNode::default()
-            })
-            .collect(),
-        ..CdiEdits::default()
-    };
-    let numbers = crate::gpus::nvidia_numbers(dev);
-    let common = NVIDIA_COMMON.iter().filter(|name| dev.join(name).exists());
-    (!numbers.is_empty()).then(|| VendorGpus {
-        common: edits(common.map(|name| (*name).to_owned()).collect()),
-        per_gpu: (numbers.iter())
-            .map(|number| edits(vec![format!("nvidia{number}")]))
-            .collect(),
+        access: None,
     })
 }
 
@@ -248,21 +216,5 @@ mod tests {
             "2,GPU-c4a6"
         );
         assert!(job_gpu_names(&AssignedGpus::Numbers(vec![0, 2]), &job).is_err());
-    }
-
-    #[test]
-    fn without_a_specification_gpus_are_the_nvidia_devices_in_order() {
-        let dev = tempfile::tempdir().unwrap();
-        assert!(detect_nvidia_gpus(dev.path()).is_none());
-        for name in ["nvidia10", "nvidia2", "nvidiactl", "sda"] {
-            fs::write(dev.path().join(name), "").unwrap();
-        }
-        let gpus = detect_nvidia_gpus(dev.path()).unwrap();
-        let all = std::iter::once(&gpus.common).chain(&gpus.per_gpu);
-        let paths: Vec<&str> = all
-            .flat_map(|edits| &edits.device_nodes)
-            .map(|node| node.path.as_str())
-            .collect();
-        assert_eq!(paths, ["/dev/nvidiactl", "/dev/nvidia2", "/dev/nvidia10"]);
     }
 }

@@ -127,6 +127,16 @@ pub(crate) enum DeviceGrantError {
     )]
     SeveralCdiKinds { kinds: Vec<String> },
     #[error(
+        "a GPU of the host is split into MIG slices, which only a CDI specification describes; run \
+         `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`"
+    )]
+    SlicesWithoutCdi,
+    #[error(
+        "without the isolator linux/devices, MIG slices are selected by UUID, and the CDI \
+         specification has none; generate it with --device-name-strategy=uuid"
+    )]
+    SliceWithoutUuid,
+    #[error(
         "the GPU's CDI specification has a {name} hook; only {} are supported",
         HOOK_NAMES.join(", ")
     )]

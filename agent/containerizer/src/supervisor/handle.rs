@@ -39,6 +39,8 @@ pub struct ContainerizerSettings {
     pub switch_user: bool,
     pub pids_max: u64,
     pub isolators: IsolatorSettings,
+    /// Tasks of ordinary users without an image may create user namespaces, and get `/dev/fuse`.
+    pub allows_user_namespaces: bool,
     pub fetches_max: usize,
     pub fetcher: Fetcher,
     pub provisioner: Provisioner,

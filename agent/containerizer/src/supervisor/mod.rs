@@ -18,8 +18,9 @@
 //! - `image_root`: the directories and user of a container with an image; `etc_files`: its `hosts`
 //!   and `resolv.conf`; `sandbox_login`: registry credentials among its fetched files.
 //!   `path_image`: SIF files and unpacked directories.
-//! - `devices`: GPUs and device files, with `cdi` specifications. `named_volumes`: Docker's named
-//!   volumes; `volume_adoption`: one that takes over a persistent volume.
+//! - `devices`: GPUs and device files, with `cdi` specifications; `host_gpus` and `host_devices`
+//!   find them. `named_volumes`: Docker's named volumes;
+//!   `volume_adoption`: one that takes over a persistent volume.
 //! - `user`: host accounts; `id_ranges`: host ids for the other users of their images.
 //! - `permissions`: access to the work directory; `volume_owner`: the owner of a persistent volume.
 //! - `volume_transfer`: export and import, as a `volume_archive` and under a `volume_seal`.
@@ -49,6 +50,8 @@ pub mod exec;
 mod exit_message;
 mod group_volumes;
 pub mod handle;
+pub(crate) mod host_devices;
+pub(crate) mod host_gpus;
 mod id_ranges;
 mod image_root;
 mod launch_error;

@@ -114,6 +114,7 @@ impl LauncherConnection {
             bounding_capabilities: settings.isolators.bounding_capabilities.bits(),
             effective_capabilities: settings.isolators.effective_capabilities.bits(),
             allow_privilege_escalation: settings.isolators.allow_privilege_escalation,
+            allow_user_namespaces: settings.allows_user_namespaces,
             own_tmp: settings.isolators.own_tmp,
             journal: settings
                 .work_dir

@@ -3,10 +3,15 @@
 
 use super::*;
 
+/// It demands what `nvidia-cdi-hook update-ldcache` does. That creates these namespaces and mounts
+/// `proc` (nvidia-container-toolkit 1.18, `internal/ldconfig/ldconfig_linux.go`), and its library
+/// filepath-securejoin rejects a root with `..`.
 const HOOK: &str = r#"#!/bin/sh
 bundle=$(sed 's/.*"bundle":"\([^"]*\)".*/\1/')
 root=$(sed 's/.*"path":"\([^"]*\)".*/\1/' "$bundle/config.json")
-test -e "$root/usr/lib/libgpu.so.7" && ln -s libgpu.so.7 "$root/usr/lib/$1"
+case $root in */../* | */..) exit 1;; esac
+unshare --mount --uts --ipc --net --pid --fork mount -t proc proc "$root/proc" &&
+    test -e "$root/usr/lib/libgpu.so.7" && ln -s libgpu.so.7 "$root/usr/lib/$1"
 "#;
 
 const SPECIFICATION: &str = r#"
@@ -29,6 +34,7 @@ async fn gpu_cluster() -> AgentTestCluster {
         chmod(&directory, 0o755);
         let specification = SPECIFICATION.replace("DIR", directory.to_str().unwrap());
         fs::write(directory.join("gpu.yaml"), specification).unwrap();
+        fs::write(directory.join("other-vendor.json"), "{").unwrap();
         fs::write(directory.join("driver"), "driver\n").unwrap();
         fs::write(directory.join("hook"), HOOK).unwrap();
         chmod(&directory.join("hook"), 0o755);
@@ -63,6 +69,13 @@ async fn a_task_gets_its_own_gpus_and_their_driver() {
         let seen = output(&mut c, with_gpus(1, task)).await;
         assert_eq!(seen, "1\nctl\n1:3\ndriver\n7 0 1\n", "{user}");
     }
+    // The hook's privileges are not the task's, whose shared memory is as large as its limit.
+    let line = "while read -r name bits; do [ $name != CapBnd: ] || echo $((0x$bits >> 21 & 1)); done \
+                < /proc/self/status; echo $(($(stat -f -c '%b * %S' /dev/shm) >> 20))";
+    let mut large = with_gpus(1, in_image(&image, &[], shell("large", line)));
+    large.resources.retain(|it| it.name != "mem");
+    let memory = resources_to_wire(&"mem:300".parse().unwrap(), Some("web"));
+    assert_eq!(output(&mut c, with(&memory, large)).await, "0\n300\n");
     let looks = "ls /dev/gpu /usr/lib/libgpu.so.7 || echo none";
     let without = in_image(&image, &chooses, shell("without", looks));
     assert_eq!(output(&mut c, without).await, "none\n");
@@ -73,6 +86,7 @@ async fn a_task_gets_its_own_gpus_and_their_driver() {
     fs::write(c.directory.path().join("hook"), "#!/bin/sh\nexit 1\n").unwrap();
     let failed = end(&mut c.master, asks("hook")).await;
     assert!(failed.message().contains("a hook of"), "{failed:?}");
+    fs::remove_file(c.directory.path().join("other-vendor.json")).unwrap();
     fs::write(c.directory.path().join("gpu.yaml"), "kind: [").unwrap();
     let failed = end(&mut c.master, asks("broken")).await;
     assert!(failed.message().contains("gpu.yaml"), "{failed:?}");

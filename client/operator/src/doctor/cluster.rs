@@ -215,8 +215,18 @@ fn agents(views: &[AgentView]) -> Vec<DoctorFinding> {
             ),
         )
     });
+    let gpus = views.iter().filter_map(|agent| {
+        let mut attributes = agent.attributes.iter();
+        let numbers = attributes.find_map(|it| it.strip_prefix("allot.deactivated_gpus:"))?;
+        let host = &agent.hostname;
+        Some(DoctorCheck("agents", &format!("agent {host}")).finding(
+            DoctorStatus::Warning,
+            format!("has deactivated GPU {}", numbers.replace('/', ", ")),
+            format!("see why with `allot node gpu list {host}`, and activate it after the repair"),
+        ))
+    });
     check.or_ok(
-        problems.chain(duplicates).collect(),
+        problems.chain(duplicates).chain(gpus).collect(),
         format!("{} registered", views.len()),
     )
 }

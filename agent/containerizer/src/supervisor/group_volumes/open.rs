@@ -108,7 +108,7 @@ impl ExecutorVolumes {
             opened.mount_fds = mount_fds.collect::<Result<_, _>>().map_err(failed)?;
         }
         if launch.confinement.shares_ipc {
-            opened.ipc = opener.open_ipc().map_err(failed)?;
+            opened.ipc = opener.open_ipc(launch.memory_bytes).map_err(failed)?;
         }
         Ok(opened)
     }
@@ -167,9 +167,15 @@ impl SharedVolumeOpener<'_> {
 
     /// Opens the group's IPC namespace and `/dev/shm`. Returns `None` on an agent without root,
     /// where a single task uses its own namespace.
-    fn open_ipc(&mut self) -> io::Result<Option<[OwnedFd; 2]>> {
+    fn open_ipc(&mut self, memory_bytes: u64) -> io::Result<Option<[OwnedFd; 2]>> {
         if !is_rootless() {
-            let shm = open_path(&self.executor_volumes.storage.shm(self.volume_user.owner)?)?;
+            let bytes = crate::spec::image::default_shm_bytes(memory_bytes);
+            let shm = open_path(
+                &self
+                    .executor_volumes
+                    .storage
+                    .shm(bytes, self.volume_user.owner)?,
+            )?;
             return Ok(Some([
                 self.executor_volumes.storage.ipc()?,
                 detached_mount(&shm)?,

@@ -19,8 +19,6 @@ use super::VolumeFileOwner;
 /// The size of the tmpfs for `files` volumes: room for two generations at the size limit, and for
 /// snapshots of earlier ones.
 const FILES_BYTES: u64 = 256 << 20;
-/// As for a container's own `/dev/shm`.
-const SHM_BYTES: u64 = 64 << 20;
 
 #[derive(Debug)]
 pub(super) struct GroupVolumeStorage {
@@ -111,10 +109,10 @@ impl GroupVolumeStorage {
         mount_writable_tmpfs(&volume, bytes, owner).map(|()| volume)
     }
 
-    /// The `/dev/shm` of the tasks.
-    pub(super) fn shm(&self, owner: VolumeFileOwner) -> io::Result<PathBuf> {
+    /// The `/dev/shm` of the tasks. The first call gives it its size.
+    pub(super) fn shm(&self, bytes: u64, owner: VolumeFileOwner) -> io::Result<PathBuf> {
         let shm = self.run_directory.join("shm");
-        mount_writable_tmpfs(&shm, SHM_BYTES, owner).map(|()| shm)
+        mount_writable_tmpfs(&shm, bytes, owner).map(|()| shm)
     }
 
     /// The IPC namespace of the tasks. A bind mount keeps it while none of them runs.
