@@ -195,6 +195,12 @@ fill_rotel() {
     "$cache/aws/bin/pip" install --quiet --no-compile --no-deps --target "$1" "rotel==$2"
 }
 
+# Debian 12 has no Apptainer.
+fill_apptainer() {
+    rmdir "$1"
+    micromamba create --quiet --yes --prefix "$1" --channel conda-forge "apptainer=$2" >/dev/null
+}
+
 # Debian 12 has neither cargo-deny nor nextest.
 cargo_subcommand() {
     if command -v micromamba >/dev/null; then
@@ -223,3 +229,8 @@ cached aws 'awscli==1.45.11 boto3==1.43.11 moto==5.2.1 flask==3.1.2 flask-cors==
 cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0 fastapi==0.170.1 flask==3.1.2 apig-wsgi==2.20.0'
 cached workflows 'snakemake==9.27.2 snakemake-executor-plugin-slurm==2.8.0 submitit==1.5.4 dask-jobqueue==0.9.0'
 cached rotel 0.0.1a15
+if command -v micromamba >/dev/null; then
+    cached apptainer 1.4.5
+else
+    echo "the test with Apptainer will fail; install micromamba" >&2
+fi

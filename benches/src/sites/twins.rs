@@ -1,7 +1,7 @@
 //! The same site of three nodes, run by Slurm or by Allotment, with Slurm's commands in `PATH`.
 //!
 //! Every node has 8 GiB. `n1` has the feature `fast`, and the other two are also in the partition
-//! `big`.
+//! `big`. A second site has [`UNEQUAL`] nodes.
 
 use std::path::Path;
 
@@ -10,6 +10,8 @@ use anyhow::Context as _;
 use super::{LoginHost, ROOT, slurm};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
+/// The cores and GPUs of each unequal node. Each core has 256 MiB.
+pub const UNEQUAL: [(usize, usize); 3] = [(32, 4), (48, 4), (64, 8)];
 
 /// Starts Slurm. Only `sacct` needs accounting, which needs slurmdbd and mariadb-server.
 pub fn with_slurm(cores_each: usize, has_accounting: bool) -> anyhow::Result<LoginHost> {
@@ -36,6 +38,38 @@ pub fn with_slurm(cores_each: usize, has_accounting: bool) -> anyhow::Result<Log
         host.write("slurm.conf", &config)?;
         start_accounting(&host).context("install slurmdbd and mariadb-server")?;
     }
+    slurm::start_daemons(&host, &config, NODES.len())?;
+    Ok(host)
+}
+
+/// Starts Slurm on the [`UNEQUAL`] nodes, whose GPUs are copies of `/dev/null`.
+pub fn with_unequal_slurm() -> anyhow::Result<LoginHost> {
+    let host = LoginHost::boot()?;
+    let mut config = slurm::config(NODES.len(), 1, "linuxproc")
+        .replace("PartitionName=all", "PartitionName=batch");
+    let mut gres = String::new();
+    for (node, (cores, gpus)) in NODES.iter().zip(UNEQUAL) {
+        let size = format!(
+            "CPUs={cores} Sockets=1 CoresPerSocket={cores} RealMemory={} Gres=gpu:{gpus}",
+            cores * 256
+        );
+        config = config.replacen("CPUs=1 RealMemory=8192", &size, 1);
+        gres += &format!(
+            "NodeName={node} Name=gpu File={ROOT}/gpu/[0-{}]\n",
+            gpus - 1
+        );
+    }
+    host.root("mkdir gpu; mount -t tmpfs gpu gpu; for n in $(seq 0 7); do mknod -m 666 gpu/$n c 1 3; done")?;
+    // The PMIx servers of the nodes would otherwise use the same directory.
+    host.root("mkdir -m 1777 tmp/n1 tmp/n2 tmp/n3")?;
+    host.write("gres.conf", &gres)?;
+    host.write(
+        "home/.profile",
+        &format!("export SLURM_CONF={ROOT}/slurm.conf\n"),
+    )?;
+    slurm::start_munge(&host)?;
+    let config =
+        format!("TmpFS={ROOT}/tmp/%n\nGresTypes=gpu\nDefMemPerCPU=256\nFirstJobId=7001\n{config}");
     slurm::start_daemons(&host, &config, NODES.len())?;
     Ok(host)
 }
@@ -70,21 +104,42 @@ pub fn with_allotment(
     allot: &Path,
     cores_each: usize,
 ) -> anyhow::Result<LoginHost> {
+    let attributes = ["features:fast", "partition:big", "partition:big"];
+    let agents = attributes.map(|it| {
+        (
+            format!("cpus:{cores_each};mem:8192"),
+            format!("--attributes {it}"),
+        )
+    });
+    with_agents(host, allot, &agents)
+}
+
+/// As [`with_allotment`], on the [`UNEQUAL`] nodes.
+pub fn with_unequal_allotment(host: LoginHost, allot: &Path) -> anyhow::Result<LoginHost> {
+    let resources = |(cores, gpus)| format!("cpus:{cores};mem:{};gpus:{gpus}", cores * 256);
+    with_agents(
+        host,
+        allot,
+        &UNEQUAL.map(|it| (resources(it), String::new())),
+    )
+}
+
+/// As [`with_allotment`], with the resources and further flags of up to three agents.
+pub fn with_agents(
+    host: LoginHost,
+    allot: &Path,
+    agents: &[(String, String)],
+) -> anyhow::Result<LoginHost> {
     host.mount(allot, "bin/allot")?;
     host.root("allot install-slurm bin; allot install-condor bin")?;
     host.daemon("master", "allot master --data master")?;
     host.until("allot node list")?;
     host.daemon("batch", "allot batch --data batch")?;
-    for (number, node) in (1..).zip(NODES) {
-        let attributes = if number == 1 {
-            "features:fast"
-        } else {
-            "partition:big"
-        };
+    for ((number, node), (resources, flags)) in (1..).zip(NODES).zip(agents) {
         // The ports are below 32768, from where the kernel gives them to outgoing connections.
         let agent = format!(
-            "allot agent --port 1700{number} --work-dir {node} --attributes {attributes} --resources \
-             \"cpus:{cores_each};mem:8192;ports:[2{number}000-2{number}499]\""
+            "allot agent --port 1700{number} --work-dir {node} {flags} --resources \
+             \"{resources};ports:[2{number}000-2{number}499]\""
         );
         host.root(&format!("echo 127.0.0.1 {node} >> hosts"))?;
         host.daemon(
@@ -92,7 +147,10 @@ pub fn with_allotment(
             &format!("unshare --uts sh -c 'hostname {node}; exec {agent}'"),
         )?;
     }
-    let idle = "[ $(sinfo --noheader --Node -p batch --format=%t | grep -cx idle) = 3 ]";
-    host.until(idle).with_context(|| host.logs())?;
+    let idle = format!(
+        "[ $(sinfo --noheader --Node -p batch --format=%t | grep -cx idle) = {} ]",
+        agents.len()
+    );
+    host.until(&idle).with_context(|| host.logs())?;
     Ok(host)
 }

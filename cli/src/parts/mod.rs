@@ -66,7 +66,7 @@ pub(crate) static PARTS: [OptionalPart; 7] = [
         commands: &["install-slurm"],
         internal_command: Some(allotment_batch::job_options::slurm::NODE_COMMAND),
         executables: &[
-            "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue",
+            "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "squeue",
             "srun", "sshare",
         ],
     ),

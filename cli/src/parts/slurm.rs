@@ -30,7 +30,7 @@ impl PartCommand for SlurmCommands {
 
     fn run(self: Box<Self>, ctx: &CliContext) -> CliFuture<'_, ExitCode> {
         let Self::InstallSlurm(args) = *self;
-        Box::pin(async move { aliases::install(ctx, &args, &allotment_slurm::TOOLS) })
+        Box::pin(async move { aliases::install(ctx, &args, allotment_slurm::COMMANDS) })
     }
 }
 
@@ -49,6 +49,6 @@ mod tests {
     #[test]
     fn every_command_of_slurm_is_registered() {
         let part = PARTS.iter().find(|part| part.feature == "slurm").unwrap();
-        assert_eq!(part.executables, allotment_slurm::TOOLS);
+        assert_eq!(part.executables, allotment_slurm::COMMANDS);
     }
 }

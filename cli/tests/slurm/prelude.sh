@@ -12,6 +12,7 @@ await() {
     echo "timed out: $*"
 }
 has_reason() { [ "$(squeue -h -j "$1" -o %r | sort -u)" = "$2" ]; }
+idle() { [ -z "$(squeue -h)" ]; }
 has_ended() {
     local states
     states=$(sacct -n -X -j "$1" -o State)

@@ -242,10 +242,11 @@ impl VirtualAgent {
             use Feature::{Groups, ResizeVolume, Startup, Wrapper};
             let features = [Startup, ResizeVolume, Groups, Wrapper];
             register.agent.features.extend(features.map(i32::from));
+            use allotment_proto::features::{GROUP_CONTROL_NUMBER, JOB_NODE_NUMBER};
             register
                 .agent
                 .features
-                .push(allotment_proto::features::GROUP_CONTROL_NUMBER);
+                .extend([GROUP_CONTROL_NUMBER, JOB_NODE_NUMBER]);
         }
         if let Some((connection, _)) = self.connection {
             let conn = connection.id;

@@ -284,6 +284,19 @@ fn shared_flags(cluster: &mut ThreeHostCluster) -> Result<()> {
         user.fails(&script("--constraint 'a b'", "true"), "NAME=VALUE")?;
     }
     user.says(&alpha("sacct -X -n -o State | tail -n 1"), "TIMEOUT")?;
+    // The queue tells the agent with its own credentials.
+    user.ok(&alpha(
+        "sbatch --parsable -t 60 --wrap 'touch limited; sleep 999' > id; until [ -e limited ]; do sleep 0.1; done",
+    ))?;
+    user.fails(
+        &alpha("scontrol update JobId=$(cat id) TimeLimit=90"),
+        "only an operator",
+    )?;
+    let shorten = "condor_qedit $(cat id) TimeLimit 1; while squeue -h | grep -qw $(cat id); do sleep 0.1; done";
+    user.says(
+        &alpha(&format!("{shorten}; sacct -X -n -j $(cat id) -o State")),
+        "TIMEOUT",
+    )?;
     user.fails(&alpha("allot run --time 1s -- sleep 999"), "time limit")?;
     user.fails(
         &alpha("timeout 5 allot run --constraint rack=z -- true"),

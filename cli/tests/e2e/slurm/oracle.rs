@@ -19,12 +19,35 @@ fn run(host: &LoginHost, case: &str) -> String {
     ids.replace_all(&output, "${1}7___").into_owned()
 }
 
+/// Slurm's answer, with the listed differences. Each must occur.
+fn expected(case: &str) -> String {
+    let mut text = std::fs::read_to_string(format!("{CASES}/{case}.out")).unwrap();
+    let listed = include_str!("../../slurm/differences.txt").split("\n\n");
+    for entry in listed.filter(|it| it.starts_with(&format!("{case}:"))) {
+        let [slurms, ours] = ["< ", "> "].map(|mark| {
+            let lines = entry.lines().filter_map(|line| line.strip_prefix(mark));
+            Vec::from_iter(lines).join("\n")
+        });
+        assert!(text.contains(&slurms), "{entry}");
+        text = text.replace(&slurms, &ours);
+    }
+    text
+}
+
+fn equal_slurm() -> anyhow::Result<LoginHost> {
+    twins::with_slurm(4, true)
+}
+
 fn compare(cases: &[&str]) {
+    compare_on(equal_slurm, || super::site(&[]), cases);
+}
+
+fn compare_on(slurm: fn() -> anyhow::Result<LoginHost>, ours: fn() -> LoginHost, cases: &[&str]) {
     let asks_slurm = std::env::var_os("ALLOT_ASK_SLURM").is_some();
     let host = if asks_slurm {
-        twins::with_slurm(4, true).unwrap()
+        slurm().unwrap()
     } else {
-        let host = super::site(&[]);
+        let host = ours();
         // The ids must have the width of Slurm's.
         host.user("scancel $(sbatch --parsable -H -a 1-7000 --wrap true)")
             .unwrap();
@@ -38,8 +61,9 @@ fn compare(cases: &[&str]) {
             std::fs::write(&file, output).unwrap();
         } else {
             host.write("actual", &output).unwrap();
+            host.write(case, &expected(case)).unwrap();
             differences += &host
-                .root(&format!("diff -u cases/{case}.out actual 2>&1 || true"))
+                .root(&format!("diff -u {case} actual 2>&1 || true"))
                 .unwrap();
         }
     }
@@ -56,4 +80,15 @@ fn scripts_arrays_and_listings_match_slurm() {
 #[ignore = "needs root, Open MPI and MPICH"]
 fn steps_signals_and_mpi_match_slurm() {
     compare(&["steps", "signals", "mpi"]);
+}
+
+#[test]
+#[ignore = "needs root and Open MPI"]
+fn layouts_and_gpu_binding_on_unequal_nodes_match_slurm() {
+    let ours = || {
+        crate::common::require_root();
+        twins::with_unequal_allotment(LoginHost::boot().unwrap(), Path::new(super::ALLOT)).unwrap()
+    };
+    let cases = ["unequal", "combinations", "binding", "habits"];
+    compare_on(twins::with_unequal_slurm, ours, &cases);
 }

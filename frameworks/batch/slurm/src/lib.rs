@@ -5,7 +5,8 @@
 //! - `listing`: jobs and nodes as the other commands print them.
 //! - `node`: the supervisor, which is the first process on each node of a job.
 //! - `step`: `srun` inside a job.
-//! - `payload`: a job's script and variables. `variables`: those that Slurm sets.
+//! - `payload`: a job's script and variables. `variables`: those that Slurm sets. `ulimits`: its
+//!   resource limits.
 //! - `hostlist`, `times`, `values`: Slurm's notations. `path`: finding programs.
 //!
 //! Programs parse the output, so it matches Slurm's wherever the queue has the same facts.
@@ -20,6 +21,7 @@ mod payload;
 mod step;
 mod submit;
 mod times;
+mod ulimits;
 mod values;
 mod variables;
 
@@ -37,6 +39,13 @@ const VERSION: &str = "22.05.8";
 const CLUSTER_NAME: &str = "allotment";
 
 /// The executable name of each command.
+pub const COMMANDS: &[&str] = &[
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "squeue",
+    "srun", "sshare",
+];
+
+/// [`COMMANDS`] as release 0.2.0 has them.
+#[doc(hidden)]
 pub const TOOLS: [&str; 10] = [
     "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun",
     "sshare",
@@ -92,7 +101,7 @@ impl Invocation<'_> {
     }
 }
 
-/// Runs one of [`TOOLS`] with the arguments that follow its name, and returns its exit code.
+/// Runs one of [`COMMANDS`] with the arguments that follow its name, and returns its exit code.
 ///
 /// # Errors
 /// Only if the output cannot be written. Other errors are printed.

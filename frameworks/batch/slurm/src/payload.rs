@@ -119,6 +119,9 @@ pub(crate) struct Payload {
     /// The working directory of a step.
     #[prost(string, tag = "8")]
     pub(crate) directory: String,
+    /// The [resource limits](crate::ulimits) of its programs.
+    #[prost(string, tag = "9")]
+    pub(crate) limits: String,
 }
 
 impl Payload {

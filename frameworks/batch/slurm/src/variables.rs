@@ -8,11 +8,20 @@ use crate::payload::Environment;
 
 /// The name of the socket on which the supervisor of this node listens.
 pub(crate) const SOCKET_VARIABLE: &str = "ALLOT_JOB_SOCKET";
+/// The index of this node within its job.
+pub(crate) const NODE_VARIABLE: &str = "ALLOT_JOB_NODE";
+pub(crate) const CUDA_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
+/// The variables that name a task's GPUs, each with the one that keeps all those of its node.
+pub(crate) const GPU_VARIABLES: [(&str, &str); 3] = [
+    (CUDA_DEVICES, "ALLOT_JOB_CUDA_DEVICES"),
+    ("SLURM_STEP_GPUS", "ALLOT_JOB_CUDA_DEVICES"),
+    ("NVIDIA_VISIBLE_DEVICES", "ALLOT_JOB_NVIDIA_DEVICES"),
+];
 
 /// A job that is submitted from a step must not inherit these.
 const OF_STEP: &str = "SLURM_STEPID SLURM_STEP_ID SLURM_STEP_NODELIST SLURM_STEP_NUM_NODES \
     SLURM_STEP_NUM_TASKS SLURM_STEP_TASKS_PER_NODE SLURM_LABELIO SLURM_OVERLAP PMI_FD PMI_RANK \
-    PMI_SIZE ALLOT_STEP ALLOT_JOB_SOCKET SLURM_TASK_PID";
+    PMI_SIZE ALLOT_STEP ALLOT_JOB_SOCKET SLURM_TASK_PID SLURM_STEP_GPUS SLURM_JOB_GPUS";
 
 impl Environment {
     fn set_all(&mut self, names: &str, value: &dyn ToString) {
@@ -108,6 +117,34 @@ impl Environment {
             &repeated(counts),
         );
         self.set("SLURM_STEP_NODELIST", compress(&names));
+    }
+
+    /// Names the GPUs that the agent has given to this node.
+    pub(crate) fn describe_gpus(&mut self) {
+        self.set_or_remove("ALLOT_GPU_SHARE", std::env::var("ALLOT_GPU_SHARE").ok());
+        for (name, of_node) in [GPU_VARIABLES[0], GPU_VARIABLES[2]] {
+            let devices = std::env::var(name).ok();
+            self.set_or_remove(of_node, devices.as_ref());
+            if let Some(devices) = devices {
+                self.set(name, devices);
+            }
+        }
+    }
+
+    /// Narrows those to a task's `own`. Both lists have positions, and `of_step` is empty if the step
+    /// has not asked for any.
+    pub(crate) fn select_gpus(&mut self, own: &[u32], of_step: &[u32]) {
+        for (name, of_node) in GPU_VARIABLES {
+            if let Some(all) = self.text(of_node) {
+                let devices = own
+                    .iter()
+                    .filter_map(|position| all.split(',').nth(*position as usize));
+                self.set(name, Vec::from_iter(devices).join(","));
+            }
+        }
+        if own.is_empty() || !of_step.is_empty() {
+            self.set_or_remove("SLURM_GPUS_ON_NODE", Some(of_step.len()).filter(|n| *n > 0));
+        }
     }
 
     /// Describes one task. `ranks` are those of all tasks on the step's node `node_id`.

@@ -37,7 +37,8 @@ fn resources(view: &ResourcesView) -> Resources {
     text.join(";").parse().unwrap_or_default()
 }
 
-fn machine_ad(agent: &AgentView) -> ClassAd {
+/// With `is_remainder` it describes what is free, as HTCondor's partitionable slot does.
+fn machine_ad(agent: &AgentView, is_remainder: bool) -> ClassAd {
     let attributes = agent.attributes.iter();
     let attributes = attributes.filter_map(|attribute| attribute.split_once(':'));
     let attributes = attributes.map(|(name, value)| (name.to_owned(), scalar(value.trim())));
@@ -48,10 +49,14 @@ fn machine_ad(agent: &AgentView) -> ClassAd {
     let is_relayed = names.any(|(name, _)| name == allotment_proto::pools::RELAY);
     let is_local = (agent.url.contains("//127.") && !is_relayed) || agent.hostname == hostname();
     let total = resources(&agent.total);
-    let mut ad = machine((&agent.hostname, is_local), (&total, &total), attributes);
+    let free = resources(&agent.free).plus(&resources(&agent.offered));
+    let available = if is_remainder { &free } else { &total };
+    let has_room = is_remainder && free.cpus().whole() > 0 && free.mem().whole() > 0;
+    let mut ad = machine((&agent.hostname, is_local), (available, &total), attributes);
     let (state, activity) = match (agent.activity.as_deref(), agent.tasks_live) {
         (Some(_), _) if agent.activity.as_deref() != Some("active") => ("Drained", "Retiring"),
         (_, 0) => ("Unclaimed", "Idle"),
+        _ if has_room => ("Unclaimed", "Idle"),
         _ => ("Claimed", "Busy"),
     };
     let mut put = |name: &str, value: AdValue| ad.insert(name, AdExpression::Literal(value));
@@ -123,6 +128,7 @@ pub(super) async fn list(
         ..AdEnvironment::default()
     };
     let lists_queue = args.has_option("schedd") || args.has_option("submitters");
+    let lists_available = args.has_option("avail") || args.has_option("available");
     let ads = if lists_queue {
         queue_ads(ctx, args.has_option("submitters")).await?
     } else {
@@ -130,7 +136,7 @@ pub(super) async fn list(
         agents
             .iter()
             .filter(|agent| agent.state == "registered")
-            .map(machine_ad)
+            .map(|agent| machine_ad(agent, lists_available))
             .collect()
     };
     let text = |ad: &ClassAd, name: &str| match ad.get(name) {
@@ -149,8 +155,7 @@ pub(super) async fn list(
             let is_named =
                 |word: &String| text(ad, "Machine") == *word || text(ad, "Name") == *word;
             constraint.as_ref().is_none_or(holds)
-                && (!(args.has_option("avail") || args.has_option("available"))
-                    || state == "Unclaimed")
+                && (!lists_available || state == "Unclaimed")
                 && (!args.has_option("claimed") || state == "Claimed")
                 && (args.positional.is_empty() || args.positional.iter().any(is_named))
         })

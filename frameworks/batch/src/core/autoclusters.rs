@@ -21,6 +21,8 @@ use super::accounts::FairShareAccounts;
 use super::charges::JobCharge;
 use super::job::{JobCluster, JobSize};
 use super::limits::{LimitShare, shares};
+use crate::job_options::nodes::SIZED_AT_START;
+use crate::job_options::{SLURM_NODES, policy_text};
 use crate::submit::spec;
 use crate::submit::values::positive_amount;
 
@@ -222,6 +224,9 @@ fn requirements_ad(
     if cluster.partition.is_some() {
         ad.insert(NEEDS_SUPERVISOR, AdExpression::Literal(AdValue::Bool(true)));
     }
+    if policy_text(spec, SLURM_NODES).is_some() {
+        ad.insert(SIZED_AT_START, AdExpression::Literal(AdValue::Bool(true)));
+    }
     let mut pending_names = Vec::new();
     for (name, source_text) in [("Requirements", &spec.requirements), ("Rank", &spec.rank)] {
         if let Some(Ok(expression)) = source_text.as_deref().map(str::parse::<AdExpression>) {
@@ -333,6 +338,11 @@ impl<'a> MatchCache<'a> {
 
     pub(super) const fn offer(&self) -> &'a Offer {
         self.offer
+    }
+
+    /// The resources of the whole agent.
+    pub(super) const fn total(&self) -> &Resources {
+        &self.total
     }
 
     pub(super) fn ad(&self) -> &ClassAd {

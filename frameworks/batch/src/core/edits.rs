@@ -149,6 +149,7 @@ impl QueueCore {
     ) -> Result<QueueReply, QueueRejection> {
         let changes = validate_changes(changes).map_err(QueueRejection::Invalid)?;
         let keys = self.select(selection)?;
+        self.check_effect(&keys, &changes)?;
         self.check_edited_run_time(&keys, &changes)
             .map_err(|error| QueueRejection::Invalid(error.into()))?;
         let too_large = |key: &&JobKey| {

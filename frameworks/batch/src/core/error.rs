@@ -40,6 +40,8 @@ pub enum InvalidQueueRequest {
     NotEditable,
     #[error("the edits of job {job} would exceed {max} bytes; keep large values in files")]
     EditsTooLarge { job: JobKey, max: usize },
+    #[error("changing {subject} would have no effect on job {job}; submit it again instead")]
+    EditWithoutEffect { job: JobKey, subject: &'static str },
     #[error("the text has {len} bytes; the limit is {max}")]
     ChirpTooLong { len: usize, max: usize },
     #[error(transparent)]

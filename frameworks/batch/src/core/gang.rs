@@ -16,6 +16,7 @@ use allotment_types::{AgentId, Fixed, ResourceName, Resources, Timestamp};
 use super::QueueCore;
 use super::autoclusters::MatchCache;
 use super::job::{JobKey, JobSize};
+use super::layouts::name_order;
 use super::matching::{HOLD_UNDEFINED_EXPRESSION, JobPlacement};
 use super::offer_remainder::OfferRemainder;
 use super::slurm::allocated_node;
@@ -184,13 +185,33 @@ impl QueueCore {
     pub(super) fn resources_in_use(&self) -> BTreeMap<&AgentId, Resources> {
         let mut used: BTreeMap<&AgentId, Resources> = BTreeMap::new();
         for (task, key) in &self.tasks {
-            if let Some(job) = self.jobs.get(key)
-                && let Some(run) = job.running().and_then(|running| running.run_of_task(task))
+            let Some(job) = self.jobs.get(key) else {
+                continue;
+            };
+            let Some((running, run)) = job
+                .running()
+                .and_then(|it| Some((it, it.run_of_task(task)?)))
+            else {
+                continue;
+            };
+            let mut size = job.size;
+            let groups = job
+                .edits
+                .iter()
+                .flat_map(|it| &it.parallel)
+                .flat_map(|it| &it.nodes);
+            let mut changes =
+                groups.flat_map(|it| std::iter::repeat_n(&it.changes, it.count as usize));
+            if let Some(index) = running.nodes.iter().position(|node| node.run.task == *task)
+                && let Some(Some(own)) = changes.nth(index + 1)
             {
-                used.entry(&run.agent)
-                    .or_default()
-                    .add(&self.autoclusters.resources(job.size));
+                size.cpus_milli = own.cpus_milli.unwrap_or(size.cpus_milli);
+                size.memory_mib = own.memory_mib.unwrap_or(size.memory_mib);
+                size.gpus_milli = own.gpus.map_or(size.gpus_milli, |n| u64::from(n) * 1000);
             }
+            used.entry(&run.agent)
+                .or_default()
+                .add(&self.autoclusters.resources(size));
         }
         used
     }
@@ -292,6 +313,9 @@ impl QueueCore {
         sizes: &[(JobSize, u32)],
         agent_offers: &[Offer],
     ) -> Option<Vec<(JobSize, usize)>> {
+        if let Some(request) = self.node_request(key) {
+            return self.place_request(now, key, &request, agent_offers);
+        }
         let autoclusters = &self.autoclusters;
         let per_agent_max = if self.is_slurm(key) { 1 } else { u32::MAX };
         let match_cache: Vec<MatchCache<'_>> = agent_offers
@@ -343,10 +367,7 @@ impl QueueCore {
         }
         if per_agent_max == 1 {
             // Slurm numbers nodes by name. If a node would then not fit, only equal ones are sorted.
-            let name = |index: usize| {
-                let name = &agent_offers[index].hostname;
-                (name.len(), name)
-            };
+            let name = |index: usize| name_order(&agent_offers[index]);
             (placements.iter_mut()).for_each(|group| group.sort_by_key(|(_, index)| name(*index)));
             let all = placements.concat();
             let mut agents = Vec::from_iter(all.iter().map(|(_, index)| *index));
@@ -372,6 +393,11 @@ impl QueueCore {
         if let (Some(job), Some(cluster)) = (self.jobs.get(&key), self.clusters.get(&key.cluster)) {
             self.idle
                 .remove(job.size, job.priority, cluster.submitted, key);
+        }
+        let edits = self.edits_for_layout(now, key, agent_offers);
+        if let Some((job, edits)) = self.jobs.get_mut(&key).zip(edits.clone()) {
+            // Its size changes only after its tasks have named the line that they come from.
+            job.edits = Some(Box::new(edits));
         }
         let hosts: Vec<&str> = placements
             .iter()
@@ -417,6 +443,9 @@ impl QueueCore {
                     );
                 }
             }
+        }
+        if let Some(edits) = edits {
+            self.set_edits(key, edits);
         }
         self.record_launch(now, key, runs);
         for (offer_index, (_, tasks)) in used {

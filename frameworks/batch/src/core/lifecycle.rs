@@ -14,7 +14,7 @@ use super::job::{BatchJob, BatchJobState, JobKey, RunEnding, RunExit};
 use super::output_transfer::estimate_bytes;
 use super::policies::{ExitPolicyVerdict, may_stay_in_queue};
 use super::record::{QueueRecord, StoredEnd};
-use super::updates::{RunUpdate, codes, interpret_update};
+use super::updates::{RunUpdate, codes, interpret_update, usage_at_limit};
 use super::{FinishedJob, OutputTransferError, QueueCore, QueueEffect, checkpoints, shell};
 use crate::summary::JobPhase;
 
@@ -82,6 +82,7 @@ impl QueueCore {
         self.run_policy_round(now);
         self.review_held_offers(now);
         self.advance_rack_searches(now);
+        self.advance_layouts(now);
         self.kill_lingering_nodes(now);
     }
 
@@ -161,6 +162,18 @@ impl QueueCore {
         let Some(running) = self.jobs.get_mut(&key).and_then(BatchJob::running_mut) else {
             return;
         };
+        if let RunUpdate::Hold {
+            code: codes::LIMIT,
+            subcode,
+            ..
+        } = run_update
+        {
+            let limit = (subcode == codes::LIMIT_MEMORY).then_some(size.memory_mib);
+            running.usage = Some((
+                usage_at_limit(&update, running.usage.map(|it| it.0), limit),
+                now,
+            ));
+        }
         match run_update {
             RunUpdate::Alive => {}
             // The agent repeats this message, so it is not persisted.
@@ -659,6 +672,7 @@ impl QueueCore {
         }
         self.dependencies.on_job_changed(key);
         self.rack_searches.forget(key);
+        self.stated_layouts.forget(key);
         self.lifetimes.forget(key);
         self.forget_start_time(key);
         self.note_for_factory(key);

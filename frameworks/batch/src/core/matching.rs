@@ -394,6 +394,7 @@ impl QueueCore {
         self.counts.launched += 1;
         self.dependencies.on_job_changed(key);
         self.rack_searches.forget(key);
+        self.stated_layouts.forget(key);
     }
 
     /// Returns a nonce that keeps task ids unique across databases and across restarts.

@@ -18,7 +18,7 @@
 //! - [`sharing`]: initial directory or sandbox; `shell`: the wrapper script of a job; `java`: the
 //!   Java universe.
 //! - [`factory`]: late materialization; `edits`: changes to submitted jobs; [`chirp`]: changes by
-//!   the job itself.
+//!   the job itself; `time_limits`: changes that reach a run.
 //! - [`eviction`]: evictions that wait for the run to end; [`usage`]: resource usage of running
 //!   jobs.
 //! - `stated_lines`: the summary of a deep queue; `eligibility`: the agents that jobs may use.
@@ -32,8 +32,8 @@
 //! - `error`: the errors of an invalid job description.
 //! - [`framework`]: the queue as the SDK's runtime drives it.
 //! - `jobs`: all unfinished jobs; `offer_remainder`: the remaining resources of an offer.
-//! - `gang`: collecting offers for a parallel job; `racks`: where its nodes go; `nodes`: their
-//!   lifecycle.
+//! - `gang`: collecting offers for a parallel job; `racks`: where its nodes go; `layouts`: their
+//!   sizes; `nodes`: their lifecycle.
 //! - [`output_transfer`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`];
 //!   [`spool`]: files in the queue's own directory, and the permissions used for other files.
 //! - [`submit_machine`]: the machine with a cluster's files; [`remote_files`]: jobs that wait for it;
@@ -73,6 +73,7 @@ pub mod job_ad;
 mod jobs;
 mod launch;
 mod launch_window;
+mod layouts;
 mod lifecycle;
 mod lifetimes;
 pub(crate) mod limits;
@@ -100,6 +101,7 @@ mod submit;
 pub mod submit_machine;
 pub mod summary;
 mod teams;
+pub(crate) mod time_limits;
 mod unreachable;
 mod updates;
 pub mod usage;
@@ -571,6 +573,7 @@ pub struct QueueCore {
     deferrals: deferral::JobDeferrals,
     dependencies: dependencies::JobDependencies,
     rack_searches: racks::RackSearches,
+    stated_layouts: layouts::StatedLayouts,
     /// The time of the current step.
     now: Timestamp,
     remote: RemoteFiles,
@@ -599,6 +602,7 @@ impl QueueCore {
             deferrals: deferral::JobDeferrals::default(),
             dependencies: dependencies::JobDependencies::default(),
             rack_searches: racks::RackSearches::default(),
+            stated_layouts: layouts::StatedLayouts::default(),
             now,
             scheduler: workload::scheduler(settings.role.clone()),
             idle: IdleJobs::new(settings.order),
@@ -738,6 +742,7 @@ impl QueueCore {
             self.deferrals.next_deadline(),
             self.dependencies.is_due().then_some(self.now),
             self.rack_searches.next_deadline(),
+            self.stated_layouts.next_deadline(),
             self.gang_offers.next_deadline(),
             self.ahead.next_deadline(),
         ]

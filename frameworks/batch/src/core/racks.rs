@@ -118,6 +118,9 @@ impl QueueCore {
     pub(super) fn node_shapes(&mut self, key: JobKey) -> Vec<Shape> {
         let mut sizes = self.node_sizes(key);
         let (rack, are_apart) = (self.current_rack(key, &sizes), self.is_slurm(key));
+        if let Some(shapes) = self.layout_shapes(key, rack.as_deref()) {
+            return shapes;
+        }
         if let Some((largest, _)) = sizes.first().copied().filter(|_| are_apart) {
             // A limit for each agent applies to one shape only.
             sizes = vec![(largest, sizes.iter().map(|(_, count)| count).sum())];
@@ -137,7 +140,7 @@ impl QueueCore {
     }
 
     /// The eligible agents of a shape, in one rack or anywhere.
-    fn agents_in(&self, shape: &Shape, rack: Option<&str>) -> Vec<AgentId> {
+    pub(super) fn agents_in(&self, shape: &Shape, rack: Option<&str>) -> Vec<AgentId> {
         let known = &self.scheduler.plan().agents;
         let mut agents: Vec<AgentId> = match &shape.eligible {
             Some(groups) => groups.iter().flat_map(|it| it.agents.clone()).collect(),
@@ -151,7 +154,7 @@ impl QueueCore {
 }
 
 /// An agent that takes one node. A pool takes any number, on as many machines as needed.
-fn group_of_one(agent: AgentId) -> AgentGroup {
+pub(super) fn group_of_one(agent: AgentId) -> AgentGroup {
     AgentGroup {
         capacity: (!pools::is_model(agent.as_str())).then_some(1),
         agents: vec![agent],

@@ -71,7 +71,7 @@ pub(super) fn build_task(
         node: context.node,
         shares_files,
         nodes,
-        job: SlurmJob::of(&cluster.template).unwrap_or_default(),
+        job: SlurmJob::of(spec).unwrap_or_default(),
     };
     let variables = spec.environment.iter().flat_map(|list| &list.items);
     let mut env: BTreeMap<_, _> = variables

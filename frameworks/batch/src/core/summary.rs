@@ -85,9 +85,13 @@ fn whole(thousandths: u64) -> u32 {
 }
 
 /// A row with the resources of all nodes of a job whose first node has `size`.
-fn sized_row(template: &JobSpec, size: JobSize, priority: i32) -> JobRow {
+fn sized_row(template: &JobSpec, edits: Option<&JobSpec>, size: JobSize, priority: i32) -> JobRow {
     let mut total = [size.cpus_milli, size.memory_mib, size.gpus_milli];
-    if let Some(parallel) = &template.parallel {
+    if let Some(parallel) = edits
+        .into_iter()
+        .chain([template])
+        .find_map(|it| it.parallel.as_ref())
+    {
         let first = std::mem::take(&mut total);
         for nodes in &parallel.nodes {
             let own = nodes.changes.as_ref().map_or([None; 3], |it| {
@@ -105,6 +109,57 @@ fn sized_row(template: &JobSpec, size: JobSize, priority: i32) -> JobRow {
         gpus: whole(total[2]),
         priority,
         ..JobRow::default()
+    }
+}
+
+/// The summaries of one cluster. Jobs whose nodes or time limit differ from its own have separate ones.
+#[derive(Debug)]
+pub(crate) struct ClusterSummaries {
+    plain: ClusterSummary,
+    edited: Vec<ClusterSummary>,
+}
+
+impl ClusterSummaries {
+    pub(crate) const fn new(plain: ClusterSummary) -> Self {
+        Self {
+            plain,
+            edited: Vec::new(),
+        }
+    }
+
+    /// The summary that describes a job with these edits.
+    pub(crate) fn of(&mut self, edits: Option<&JobSpec>) -> &mut ClusterSummary {
+        let Some(edits) = edits.filter(|it| it.policies.is_some() || it.parallel.is_some()) else {
+            return &mut self.plain;
+        };
+        let rows = std::mem::take(&mut self.plain.rows);
+        let mut own = self.plain.clone();
+        self.plain.rows = rows;
+        own.nodes = n_nodes(edits).map_or(own.nodes, |n| whole(n * 1000));
+        if edits.policies.is_some() {
+            own.time_limit = job_options::get(edits, TIME_LIMIT);
+            own.slurm = own
+                .slurm
+                .and_then(|_| job_options::policy_text(edits, SLURM_JOB).map(str::to_owned));
+        }
+        let is_same = |it: &ClusterSummary| {
+            (it.nodes, it.time_limit, &it.slurm) == (own.nodes, own.time_limit, &own.slurm)
+        };
+        if is_same(&self.plain) {
+            return &mut self.plain;
+        }
+        if !self.edited.last().is_some_and(is_same) {
+            self.edited.push(own);
+        }
+        self.edited.last_mut().unwrap_or(&mut self.plain)
+    }
+
+    pub(crate) fn finish(self) -> impl Iterator<Item = ClusterSummary> {
+        let is_needed = self.edited.is_empty() || !self.plain.rows.is_empty();
+        is_needed
+            .then_some(self.plain)
+            .into_iter()
+            .chain(self.edited)
     }
 }
 
@@ -135,7 +190,7 @@ impl ClusterSummary {
             exit: end.exit,
             cancelled_by: end.cancelled_by,
             reason: end.reason,
-            ..sized_row(&cluster.template, size, priority)
+            ..sized_row(&cluster.template, end.edits.as_ref(), size, priority)
         };
         if let Some(run) = end.run {
             let start = Timestamp::from_nanos(run.started.unwrap_or(run.launched));
@@ -170,6 +225,8 @@ impl QueueCore {
                 continue;
             };
             summary.dependencies = self.open_dependencies(id);
+            let is_array = summary.array.is_some();
+            let mut summaries = ClusterSummaries::new(summary);
             let key = |proc: &u32| JobKey {
                 cluster: id,
                 proc: *proc,
@@ -181,21 +238,22 @@ impl QueueCore {
                 }
             };
             for (key, job) in jobs {
-                summary.add(key.proc, self.row(key, job, cluster, &mut causes));
-                n_jobs += usize::from(summary.array.is_some());
+                let row = self.row(key, job, cluster, &mut causes);
+                summaries.of(job.edits.as_deref()).add(key.proc, row);
+                n_jobs += usize::from(is_array);
             }
             let is_selected = |proc: &u32| procs.is_none_or(|procs| procs.contains(proc));
             let indices: Vec<u32> = self.unmaterialized(id).filter(is_selected).collect();
             if let Some(proc) = indices.first() {
                 let default_mib = self.settings.default_memory_mib;
                 let (size, priority) = cluster.size_and_priority(*proc, None, default_mib);
-                summary.rows.push(JobRow {
+                summaries.of(None).rows.push(JobRow {
                     indices,
                     cause: WaitCause::Throttle.into(),
-                    ..sized_row(&cluster.template, size, priority)
+                    ..sized_row(&cluster.template, None, size, priority)
                 });
             }
-            page.push(summary);
+            page.extend(summaries.finish());
         }
         (page, None)
     }
@@ -210,7 +268,12 @@ impl QueueCore {
     ) -> JobRow {
         let mut row = JobRow {
             starts: job.starts,
-            ..sized_row(&cluster.template, job.size, job.priority)
+            ..sized_row(
+                &cluster.template,
+                job.edits.as_deref(),
+                job.size,
+                job.priority,
+            )
         };
         if let Some(running) = job.running() {
             let (run, others) = (&running.run, &running.nodes);

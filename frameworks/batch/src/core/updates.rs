@@ -130,6 +130,26 @@ pub(super) fn interpret_update(
     }
 }
 
+/// What a run had used when a limit killed it. The kernel does not count the processes that nobody
+/// could wait for, so one that reached its `memory_mib` has used at least that.
+pub(super) fn usage_at_limit(
+    update: &Update,
+    measured: Option<RunExit>,
+    memory_mib: Option<u64>,
+) -> RunExit {
+    let mut usage = measured.unwrap_or_default();
+    if let Some(exit) = &update.exit {
+        if exit.user_cpu_ns + exit.system_cpu_ns > usage.user_cpu_ns {
+            (usage.user_cpu_ns, usage.system_cpu_ns) = (exit.user_cpu_ns, exit.system_cpu_ns);
+        }
+        usage.max_rss_bytes = usage.max_rss_bytes.max(exit.max_rss_bytes);
+    }
+    usage.max_rss_bytes = usage
+        .max_rss_bytes
+        .max(memory_mib.unwrap_or(0).saturating_mul(1 << 20));
+    usage
+}
+
 /// The hold code of a failed launch. Mesos has one reason for all of them, so agents add the step.
 fn launch_failure_code(failed_step: Option<LaunchStep>, text: &str, image: Option<&str>) -> u32 {
     match failed_step {

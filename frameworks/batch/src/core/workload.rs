@@ -131,6 +131,7 @@ impl QueueCore {
             self.follow_relays(previous, &plan);
             self.lifetimes.on_agents(self.now, &plan);
             self.eligibility = Eligibility::default();
+            self.stated_layouts.on_agents_changed();
             let agents = plan
                 .agents
                 .values()
@@ -141,6 +142,7 @@ impl QueueCore {
         if !Arc::ptr_eq(&previous.reasons, &plan.reasons) && self.update_stuck_lines() {
             self.scheduler.all_demand_changed();
         }
+        self.advance_layouts(self.now);
         if previous.limits != plan.limits {
             let owners = &mut self.autoclusters.accounts.owners;
             owners.set_limits(Arc::clone(&plan.limits));

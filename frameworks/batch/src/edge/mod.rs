@@ -14,6 +14,7 @@
 //! - [`spool_dir`]: spooled files of remote submitters; [`left_in_queue`]: completed jobs that are
 //!   left in the queue.
 //! - [`job_log`]: a job's output; [`usage`]: its resource usage; [`chirp`]: its requests.
+//! - `time_limits`: tells agents of a new one. `out_of_memory`: the last line of a killed script.
 //! - [`dag_status`]: the progress of DAGs.
 //! - [`permissions`]: access control for jobs.
 //! - [`waiters`]: callers that wait for jobs to end; [`why`]: human-readable explanations.
@@ -30,6 +31,7 @@ mod http;
 mod job_log;
 mod kept_output;
 mod left_in_queue;
+mod out_of_memory;
 mod output_files;
 mod output_paths;
 pub(crate) mod permissions;
@@ -42,6 +44,7 @@ pub(crate) mod spool_dir;
 mod spool_space;
 mod submit_machines;
 mod summaries;
+mod time_limits;
 pub(crate) mod transfer;
 mod usage;
 pub(crate) mod waiters;

@@ -5,7 +5,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 
 use allotment_framework_sdk::runtime::Handle;
 use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
-use allotment_framework_sdk::security::{AuthContext, Right};
+use allotment_framework_sdk::security::{AuthContext, Credentials, Right};
 use allotment_proto::allot;
 use allotment_proto::allot::JobSelection;
 use allotment_proto::allot::batch_server::Batch;
@@ -22,7 +22,7 @@ use super::permissions::{self, QueueAccessRules, QueueCaller};
 use super::spool_space::{SpoolSpace, on_disk};
 use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
-use super::{QueueRequest, output_paths, spool_dir, submit_machines};
+use super::{QueueRequest, output_paths, spool_dir, submit_machines, time_limits};
 use crate::core::job::JobKey;
 use crate::core::remote_files::FileLocation;
 use crate::core::schedules::ScheduleRejection;
@@ -43,6 +43,7 @@ pub(crate) struct QueueServer {
     pub(crate) handle: Handle<QueueCore>,
     pub(crate) reader: HistoryReader,
     pub(crate) agents: SandboxAccess,
+    pub(crate) credentials: Credentials,
     pub(crate) spool: Arc<InputFileServer>,
     pub(crate) tokens: Arc<super::chirp::ChirpTokens>,
     pub(crate) waiters: Arc<std::sync::Mutex<Waiters>>,
@@ -569,6 +570,11 @@ impl Batch for QueueServer {
         let selection = self.own_selection(&caller, request.selection).await?;
         if let Some(relocation) = Relocation::from_changes(&request.changes) {
             return self.relocate(selection, relocation).await;
+        }
+        if let Some(text) = time_limits::requested(&request.changes) {
+            return self
+                .edit_time_limit(&caller, selection, (request.changes, &text))
+                .await;
         }
         self.change_jobs(QueueRequest::Edit(selection, Box::new(request.changes)))
             .await

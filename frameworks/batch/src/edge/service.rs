@@ -196,6 +196,7 @@ impl Service for BatchQueueService {
             handle: term.handle.clone(),
             reader: term.storage.reader.clone(),
             agents: agents.clone(),
+            credentials: config.credentials.clone(),
             spool: Arc::new(InputFileServer::new(spool_url)),
             tokens: Arc::new(tokens.with_context(unwritable)?),
             waiters: Arc::default(),
@@ -212,13 +213,13 @@ impl Service for BatchQueueService {
             }),
         };
         server.load_dag_statuses().await;
-        let (background, credentials) = (server.clone(), config.credentials.clone());
+        let background = server.clone();
         term.tasks.spawn(async move {
             tokio::select! {
                 never = background.run_cleanup() => match never {},
                 never = background.run_file_checks() => match never {},
                 never = background.run_handover() => match never {},
-                never = background.run_usage_polling(&credentials) => match never {},
+                never = background.run_usage_polling() => match never {},
             }
         });
         let settings = QueueSettings {
@@ -282,7 +283,10 @@ impl Service for BatchQueueService {
                     let _ = replicas.mirror(directory.as_ref()).await;
                 });
             }
-            QueueEffect::Ended(ended) => server.waiters().ended(ended),
+            QueueEffect::Ended(ended) => {
+                server.report_if_out_of_memory(ended).await;
+                server.waiters().ended(ended);
+            }
             QueueEffect::Dropped(cluster, procs) => server.waiters().dropped(cluster, procs),
             QueueEffect::RunEnded(task) => {
                 server.spool.revoke(&task);

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Credentials, Pool, PrincipalKind};
+use allotment_framework_sdk::security::{Pool, PrincipalKind};
 use allotment_types::{FrameworkId, TaskId};
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
@@ -54,8 +54,8 @@ async fn measure(
 
 impl QueueServer {
     /// Measures the runs that are due. A run without a response is retried in a later round.
-    pub(crate) async fn run_usage_polling(&self, credentials: &Credentials) -> Infallible {
-        let agents = &Pool::new(credentials.dial(PrincipalKind::Agent).within(TIMEOUT));
+    pub(crate) async fn run_usage_polling(&self) -> Infallible {
+        let agents = &Pool::new(self.credentials.dial(PrincipalKind::Agent).within(TIMEOUT));
         let mut last = None;
         loop {
             tokio::time::sleep(INTERVAL).await;

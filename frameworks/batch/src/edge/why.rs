@@ -9,10 +9,11 @@ use allotment_framework_sdk::cluster::{Agent, Cluster};
 use allotment_framework_sdk::plan::WaitReason;
 use allotment_framework_sdk::sandbox::Sandbox;
 use allotment_proto::allot::JobView;
-use allotment_types::{Fixed, Resources};
+use allotment_types::{Fixed, ResourceName, Resources};
 
 use crate::core::job::{BatchJobState, JobKey};
 use crate::core::{QueueCore, machine, scalar};
+use crate::job_options::nodes::{NodeMachine, NodeRequest};
 
 /// Listing more agents than this stalls the master's scheduling noticeably.
 const LISTED_AGENTS_MAX: usize = 1000;
@@ -37,6 +38,8 @@ pub(crate) struct JobDiagnosis {
     is_evicted: bool,
     /// The number of nodes, if it is a parallel job.
     nodes: u64,
+    /// Set if its nodes are sized when it starts.
+    node_request: Option<NodeRequest>,
     /// Each of its nodes needs an agent of its own.
     is_slurm: bool,
     /// The parallel job for which offers are held, and the number of agents that they come from.
@@ -68,6 +71,7 @@ impl JobDiagnosis {
             requested: core.requested_resources(job),
             nodes: job.size.nodes,
             is_slurm: core.is_slurm(key),
+            node_request: core.node_request(key),
             held_offers: core.job_with_held_offers(),
             reason: core.wait_reason(key),
             n_leaving: core.n_leaving_during(allotment_framework_sdk::runtime::now(), job.size),
@@ -181,7 +185,10 @@ impl JobDiagnosis {
         }
         if self.needs_agents() {
             match cluster.agents().await {
-                Ok(agents) => lines.extend(self.closest_fit(&agents)),
+                Ok(agents) => {
+                    lines.extend(self.closest_fit(&agents));
+                    lines.extend(self.deactivated_gpus(&agents));
+                }
                 Err(error) => lines.push(format!("cannot list the agents: {error}")),
             }
         } else {
@@ -238,6 +245,21 @@ impl JobDiagnosis {
             || self.reason.as_ref().is_none_or(fits_nowhere)
     }
 
+    /// Names an agent that offers fewer GPUs than it has, if the job needs any.
+    fn deactivated_gpus(&self, agents: &[Agent]) -> Option<String> {
+        let has_any = |agent: &&Agent| {
+            agent
+                .attributes
+                .iter()
+                .any(|it| it.starts_with("allot.deactivated_gpus:"))
+        };
+        let needs_gpus = !self.requested.scalar(&ResourceName::GPUS).is_zero();
+        let host = &agents.iter().find(has_any).filter(|_| needs_gpus)?.hostname;
+        Some(format!(
+            "agent {host} has deactivated GPUs; see `allot node gpu list {host}`"
+        ))
+    }
+
     /// Describes the job's request and what the closest-fitting agent is missing.
     fn closest_fit(&self, agents: &[Agent]) -> Vec<String> {
         let requested = &self.requested;
@@ -286,6 +308,9 @@ impl JobDiagnosis {
                  one with more, as in --resources 'ports:[31000-32000]'",
                 self.ports
             )];
+        }
+        if let Some(request) = &self.node_request {
+            return vec![describe_layout(request, active)];
         }
         if self.nodes > 1 {
             let fit = |available: &Resources| {
@@ -377,6 +402,31 @@ impl JobDiagnosis {
             ));
         }
         lines
+    }
+}
+
+/// Says whether these agents hold a job whose nodes are sized when it starts.
+fn describe_layout(request: &NodeRequest, agents: &[&Agent]) -> String {
+    let n_nodes = |free: fn(&Agent) -> &Resources| {
+        let machines = agents
+            .iter()
+            .map(|it| NodeMachine::new(free(it).into(), (&it.total).into()));
+        Some(request.lay_out(&Vec::from_iter(machines))?.len())
+    };
+    let kind = if request.is_exclusive {
+        "whole agent(s)"
+    } else {
+        "agent(s)"
+    };
+    match (n_nodes(|it| &it.unused), n_nodes(|it| &it.total)) {
+        (Some(n), _) => {
+            format!("its nodes are sized when it starts, and it would now take {n} {kind}")
+        }
+        (None, Some(n)) => format!("it needs {n} {kind} at once, and too few have room for it now"),
+        (None, None) => format!(
+            "the {} agent(s) that it may use cannot hold it even when empty; request less or add agents",
+            agents.len()
+        ),
     }
 }
 

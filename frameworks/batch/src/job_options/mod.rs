@@ -5,10 +5,12 @@
 //!
 //! - [`mod@array`]: the indices of a job array. [`dependency`]: the jobs that a cluster waits for.
 //! - [`slurm`]: a job of `sbatch`, `srun` or `salloc`. [`file_pattern`]: the names of its files.
+//! - [`nodes`]: the number and sizes of its nodes.
 
 pub mod array;
 pub mod dependency;
 pub mod file_pattern;
+pub mod nodes;
 pub mod slurm;
 
 use allotment_proto::allot::{JobSpec, JobVariable};
@@ -26,17 +28,25 @@ pub const REMOVE_IF_UNSATISFIABLE: &str = "RemoveIfUnsatisfiable";
 pub const TIME_LIMIT: &str = "TimeLimit";
 /// The cluster's [`slurm::SlurmJob`], as JSON in a string.
 pub const SLURM_JOB: &str = "SlurmJob";
+/// The cluster's [`nodes::NodeRequest`], as JSON in a string.
+pub const SLURM_NODES: &str = "SlurmNodes";
 /// The working directory inside the job's image.
 pub const CONTAINER_WORKDIR: &str = "ContainerWorkdir";
 
-const ALL: [&str; 6] = [
+const ALL: [&str; 7] = [
     ARRAY_INDICES,
     ARRAY_THROTTLE,
     DEPENDENCIES,
     TIME_LIMIT,
     SLURM_JOB,
+    SLURM_NODES,
     CONTAINER_WORKDIR,
 ];
+
+/// The option with this name in any case, as the names of attributes are compared.
+pub(crate) fn option_named(name: &str) -> Option<&'static str> {
+    ALL.into_iter().find(|it| it.eq_ignore_ascii_case(name))
+}
 
 /// The expression of one of a job's policies.
 pub fn policy_text<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {

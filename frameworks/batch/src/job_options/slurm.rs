@@ -11,6 +11,8 @@ use super::file_pattern::FileNameValues;
 pub const NODE_COMMAND: &str = "job-node";
 /// The variable with that command's [`NodeLaunch`], as JSON.
 pub const LAUNCH_VARIABLE: &str = "ALLOT_JOB_LAUNCH";
+/// The label with the cores of each node, such as `32,48`, once the queue has chosen them.
+pub const NODE_CPUS_LABEL: &str = "node-cpus";
 /// The time between SIGTERM and SIGKILL: Slurm's default `KillWait`.
 pub const KILL_WAIT: std::time::Duration = std::time::Duration::from_secs(30);
 

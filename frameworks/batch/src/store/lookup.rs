@@ -11,7 +11,7 @@ use super::{
 };
 use crate::core::job::{JobCluster, JobKey};
 use crate::core::record::StoredEnd;
-use crate::core::summary::SummaryFilter;
+use crate::core::summary::{ClusterSummaries, SummaryFilter};
 use crate::summary::{ClusterSummary, JobReference};
 
 /// A cluster that is in the queue or the history, or one of its jobs.
@@ -134,12 +134,13 @@ impl HistoryReader {
         let mut summaries = Vec::new();
         for (id, mut ends) in ended.into_iter().filter(|(_, ends)| !ends.is_empty()) {
             let cluster = self.cluster(&txn, id)?;
-            if let Some(mut summary) = filter.describe(id, &cluster) {
+            if let Some(mut own) = filter.describe(id, &cluster).map(ClusterSummaries::new) {
                 ends.sort_unstable_by_key(|(proc, _)| *proc);
                 for (proc, end) in ends {
-                    summary.add_ended(&cluster, proc, end, default_mib);
+                    own.of(end.edits.as_ref())
+                        .add_ended(&cluster, proc, end, default_mib);
                 }
-                summaries.push(summary);
+                summaries.extend(own.finish());
             }
         }
         Ok(summaries)

@@ -10,6 +10,7 @@ mod crash;
 mod event_log;
 mod job_options;
 mod large;
+mod layouts;
 mod macros;
 mod oracle;
 mod policies;

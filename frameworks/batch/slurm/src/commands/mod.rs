@@ -1,5 +1,5 @@
-//! One file for each command. `allocation` is what `salloc` and `srun` share, `show` is `scontrol
-//! show`, and `associations` has `sacctmgr` and `sshare`.
+//! One file for each command. `allocation` is what `salloc` and `srun` share, `show` and `update`
+//! are parts of `scontrol`, and `associations` has `sacctmgr` and `sshare`.
 
 mod allocation;
 mod associations;
@@ -8,10 +8,12 @@ mod salloc;
 mod sbatch;
 mod scancel;
 mod scontrol;
+mod seff;
 mod show;
 mod sinfo;
 mod squeue;
 mod srun;
+mod update;
 
 use std::ffi::OsString;
 
@@ -29,6 +31,7 @@ pub(crate) async fn run(
         "sbatch" => sbatch::run(invocation, arguments).boxed_local(),
         "scancel" => scancel::run(invocation, arguments).boxed_local(),
         "scontrol" => scontrol::run(invocation, arguments).boxed_local(),
+        "seff" => seff::run(invocation, arguments).boxed_local(),
         "sinfo" => sinfo::run(invocation, arguments).boxed_local(),
         "squeue" => squeue::run(invocation, arguments).boxed_local(),
         "srun" => srun::run(invocation, arguments).boxed_local(),

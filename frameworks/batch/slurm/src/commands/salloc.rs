@@ -6,7 +6,7 @@ use std::time::Duration;
 use allotment_batch::client::BatchConnection;
 use allotment_batch::client::interactive::{InterruptSignals, user_shell};
 use allotment_batch::condor::CondorPool;
-use allotment_batch::job_options::slurm::{AllocatedNode, NodeLaunch};
+use allotment_batch::job_options::slurm::{AllocatedNode, NODE_CPUS_LABEL, NodeLaunch};
 use allotment_batch::summary::JobReference;
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
@@ -116,6 +116,10 @@ async fn hold(pool: &dyn CondorPool, batch: &mut BatchConnection, job: &JobRecor
 fn variables(job: &JobRecord) -> Environment {
     let (cluster, settings) = (job.cluster(), job.settings());
     let n_tasks = job.n_tasks();
+    let chosen = settings.labels.get(NODE_CPUS_LABEL).into_iter();
+    let mut chosen = chosen
+        .flat_map(|list| list.split(','))
+        .filter_map(|it| it.parse().ok());
     let nodes = job
         .row
         .hosts
@@ -123,14 +127,16 @@ fn variables(job: &JobRecord) -> Environment {
         .zip(&settings.tasks_per_node)
         .map(|(name, tasks)| AllocatedNode {
             name: name.clone(),
-            cpus: match job.row.cpus % cluster.nodes.max(1) {
-                0 if settings.labels.contains_key("exclusive") => {
-                    job.row.cpus / cluster.nodes.max(1)
-                }
-                _ => (u64::from(job.row.cpus) * u64::from(*tasks) / u64::from(n_tasks))
-                    .try_into()
-                    .unwrap_or(1),
-            },
+            cpus: chosen
+                .next()
+                .unwrap_or_else(|| match job.row.cpus % cluster.nodes.max(1) {
+                    0 if settings.labels.contains_key("exclusive") => {
+                        job.row.cpus / cluster.nodes.max(1)
+                    }
+                    _ => (u64::from(job.row.cpus) * u64::from(*tasks) / u64::from(n_tasks))
+                        .try_into()
+                        .unwrap_or(1),
+                }),
             memory: job.row.memory / u64::from(cluster.nodes.max(1)),
             ..AllocatedNode::default()
         });

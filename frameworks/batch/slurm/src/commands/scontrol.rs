@@ -7,14 +7,14 @@ use allotment_proto::allot::JobActionRequest;
 use allotment_security::accounts::current_user;
 
 use super::scancel::selections;
-use super::show;
+use super::{show, update};
 use crate::args::{Options, OptionsEnd};
 use crate::listing::jobs::{self, JobRecord};
 use crate::{Invocation, SlurmError};
 
 const OPTIONS: &str =
     "all|a cluster= clusters|M= details|d help|h hide json local oneliner|o quiet|Q verbose|v";
-const KEYWORDS: &str = "show, hold, release, requeue, requeuehold or ping";
+const KEYWORDS: &str = "show, update, hold, release, requeue, requeuehold or ping";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum JobChange {
@@ -49,10 +49,7 @@ pub(super) async fn run(
         "release" => JobChange::Release,
         "requeue" => JobChange::Requeue,
         "requeuehold" => JobChange::RequeueAndHold,
-        "update" => {
-            let text = "update is not supported; use `allot job edit`, or submit the job again";
-            return Err(SlurmError::Rejected(text.to_owned()).into());
-        }
+        "update" => return update::run(invocation, rest).await.map(|()| 0),
         _ => {
             return Err(SlurmError::Verbatim(format!(
                 "invalid keyword: {keyword}; use {KEYWORDS}"

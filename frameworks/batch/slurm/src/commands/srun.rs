@@ -18,7 +18,7 @@ use crate::payload::{Environment, Payload, STEP_DATA};
 use crate::step::{self, JobAccess, StepCommand};
 use crate::submit::{self, options};
 use crate::variables::SOCKET_VARIABLE;
-use crate::{Invocation, SlurmError};
+use crate::{Invocation, SlurmError, ulimits};
 
 pub(super) async fn run(
     invocation: &Invocation<'_>,
@@ -66,6 +66,7 @@ pub(super) async fn run(
         let is_elsewhere = options.has("jobid") && options.has("pty");
         if job_id == Some(job.launch.job_id.to_string()) && !is_elsewhere {
             let command = StepCommand {
+                limits: ulimits::own(&options, "ALL")?,
                 options,
                 variables: Environment::own(),
                 directory,
@@ -79,6 +80,7 @@ pub(super) async fn run(
     submission.template.initial_dir = Some(directory.clone());
     payload.origin = (!options.has("chdir")).then(|| describe_machine(&[submission]));
     payload.directory = directory;
+    payload.limits = ulimits::own(&options, "NONE")?;
     run_from_outside(invocation, &options, job_id.as_deref(), &payload).await
 }
 

@@ -97,31 +97,32 @@ pub(crate) async fn list(
     });
     let (mut clusters, now) = (page.await?.clusters, times::now());
     clusters.sort_by_key(|cluster| cluster.id);
-    let (mut records, mut clusters) = (Vec::new(), clusters.into_iter().peekable());
-    while let Some(mut summary) = clusters.next() {
-        let mut rows = std::mem::take(&mut summary.rows);
-        while let Some(more) = clusters.next_if(|it| it.id == summary.id) {
-            rows.extend(more.rows);
+    let mut records = Vec::new();
+    for summaries in clusters.chunk_by_mut(|a, b| a.id == b.id) {
+        let mut own = Vec::new();
+        for summary in summaries {
+            let rows = std::mem::take(&mut summary.rows);
+            let submission = Rc::new(Submission {
+                summary: std::mem::take(summary),
+                settings: OnceCell::new(),
+                indices: OnceCell::new(),
+                now,
+            });
+            own.extend(rows.into_iter().map(|row| JobRecord {
+                submission: submission.clone(),
+                row,
+            }));
         }
-        if rows.len() > 1 {
-            let ended = rows.iter().filter(|row| row.end.is_some());
-            let ended = BTreeSet::from_iter(ended.flat_map(|row| row.indices.clone()));
-            for row in rows.iter_mut().filter(|row| row.end.is_none()) {
-                row.indices.retain(|index| !ended.contains(index));
+        if own.len() > 1 {
+            let ended = own.iter().filter(|it| it.row.end.is_some());
+            let ended = BTreeSet::from_iter(ended.flat_map(|it| it.row.indices.clone()));
+            for job in own.iter_mut().filter(|it| it.row.end.is_none()) {
+                job.row.indices.retain(|index| !ended.contains(index));
             }
-            rows.retain(|row| !row.indices.is_empty());
-            rows.sort_by_key(|row| (row.starts == 0, row.indices.first().copied()));
+            own.retain(|it| !it.row.indices.is_empty());
+            own.sort_by_key(|it| (it.row.starts == 0, it.row.indices.first().copied()));
         }
-        let submission = Rc::new(Submission {
-            summary,
-            settings: OnceCell::new(),
-            indices: OnceCell::new(),
-            now,
-        });
-        records.extend(rows.into_iter().map(|row| JobRecord {
-            submission: submission.clone(),
-            row,
-        }));
+        records.append(&mut own);
     }
     Ok(records)
 }

@@ -4,13 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use allotment_batch::job_options::nodes::{TASKS_PER_NODE_MAX, spread};
 use allotment_batch::job_options::slurm::NodeLaunch;
 use serde::{Deserialize, Serialize};
 
 use crate::hostlist::is_same_host;
-
-/// Slurm's default `MaxTasksPerNode`.
-const TASKS_PER_NODE_MAX: u32 = 512;
 
 /// The options of `srun` that decide where its tasks run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +21,8 @@ pub(crate) struct StepRequest {
     pub(crate) gpus: Option<u32>,
     pub(crate) gpus_per_node: Option<u32>,
     pub(crate) gpus_per_task: Option<u32>,
+    /// `--gres=none`.
+    pub(crate) has_no_gpus: bool,
     pub(crate) hosts: Vec<String>,
     pub(crate) excluded: Vec<String>,
     /// The first node to use.
@@ -51,6 +51,8 @@ pub(crate) struct StepPlan {
     pub(crate) id: u32,
     pub(crate) nodes: Vec<StepNode>,
     pub(crate) gpus_per_task: Option<u32>,
+    #[serde(default)]
+    pub(crate) has_no_gpus: bool,
 }
 
 impl StepPlan {
@@ -130,6 +132,7 @@ impl StepLedger {
             id: self.next_id - 1,
             nodes,
             gpus_per_task: request.gpus_per_task,
+            has_no_gpus: request.has_no_gpus,
         }))
     }
 
@@ -144,7 +147,7 @@ impl StepLedger {
 
     fn with_job_defaults(&self, request: &StepRequest) -> StepRequest {
         let job = &self.launch.job;
-        let names_gpus = request.gpus.or(request.gpus_per_node).is_some();
+        let names_gpus = request.gpus.or(request.gpus_per_node).is_some() || request.has_no_gpus;
         StepRequest {
             overcommits: request.overcommits || job.labels.contains_key("overcommit"),
             gpus_per_task: request
@@ -198,9 +201,9 @@ impl StepLedger {
         let limit = request.tasks.unwrap_or(u32::MAX).min(n_all);
         let (min, max) = (min.min(limit) as usize, max.min(limit) as usize);
         let cpus_each = request.cpus_per_task.unwrap_or(1);
-        let gpus_of_node = (request.gpus_per_node)
-            .or_else(|| Some(request.gpus?.div_ceil(u32::try_from(max).ok()?)))
-            .unwrap_or(0);
+        let gpus_of_node = request
+            .gpus_per_node
+            .unwrap_or_else(|| request.gpus.is_some().into());
         let by_gpus =
             |node: usize| match (u32::try_from(free[node].gpus.len()), request.gpus_per_task) {
                 (Ok(n), _) if n < gpus_of_node => 0,
@@ -224,7 +227,14 @@ impl StepLedger {
         };
         let mut usable = Vec::from_iter(candidates.into_iter().filter(|node| room(*node) > 0));
         let sum = |nodes: &[usize]| nodes.iter().take(max).map(|node| room(*node)).sum::<u32>();
-        if sum(&usable) < self.n_tasks(request, &usable[..max.min(usable.len())]) {
+        let n_gpus = |node: &usize| u32::try_from(free[*node].gpus.len()).unwrap_or(u32::MAX);
+        let divided = request
+            .gpus
+            .filter(|_| request.gpus_per_node.or(request.gpus_per_task).is_none());
+        let lacks_gpus = |nodes: &[usize]| divided > Some(nodes.iter().take(max).map(n_gpus).sum());
+        if lacks_gpus(&usable) {
+            usable.sort_by_key(|node| std::cmp::Reverse(n_gpus(node)));
+        } else if sum(&usable) < self.n_tasks(request, &usable[..max.min(usable.len())]) {
             usable.sort_by_key(|node| std::cmp::Reverse(room(*node)));
         }
         usable.truncate(max);
@@ -233,23 +243,36 @@ impl StepLedger {
         if usable.len() < min || sum(&usable) < n_tasks {
             return Err(refusal);
         }
+        if lacks_gpus(&usable) {
+            return Err(StepRefusal::Gpus);
+        }
+        let shares = spread(
+            divided.unwrap_or(0),
+            &Vec::from_iter(usable.iter().map(n_gpus)),
+        );
         let rooms = Vec::from_iter(usable.iter().map(|node| room(*node)));
         let ranks = distribute(n_tasks, &rooms, request.is_cyclic);
-        let parts = usable.into_iter().zip(ranks).map(|(node, ranks)| {
-            let n = u32::try_from(ranks.len()).unwrap_or(u32::MAX);
-            let n_gpus = request.gpus_per_task.map_or(gpus_of_node, |each| each * n);
-            StepNode {
-                node,
-                ranks,
-                cpus: n.saturating_mul(cpus_each).min(free[node].cpus),
-                gpus: free[node]
-                    .gpus
-                    .iter()
-                    .copied()
-                    .take(n_gpus as usize)
-                    .collect(),
-            }
-        });
+        let parts = usable
+            .into_iter()
+            .zip(ranks)
+            .zip(shares)
+            .map(|((node, ranks), share)| {
+                let n = u32::try_from(ranks.len()).unwrap_or(u32::MAX);
+                let n_gpus = request
+                    .gpus_per_task
+                    .map_or_else(|| gpus_of_node.max(share), |each| each * n);
+                StepNode {
+                    node,
+                    ranks,
+                    cpus: n.saturating_mul(cpus_each).min(free[node].cpus),
+                    gpus: free[node]
+                        .gpus
+                        .iter()
+                        .copied()
+                        .take(n_gpus as usize)
+                        .collect(),
+                }
+            });
         Ok(parts.collect())
     }
 

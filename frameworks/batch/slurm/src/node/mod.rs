@@ -37,6 +37,11 @@ pub(crate) fn own_socket() -> String {
     format!("allot-job-{}", variable("MESOS_TASK_ID"))
 }
 
+/// A path to this program that is valid in the container, even after an upgrade.
+pub(crate) fn own_program() -> String {
+    format!("/proc/{}/exe", std::process::id())
+}
+
 /// The command line that runs one of [`main`]'s commands in a job's container.
 pub(crate) fn command_line(words: &[String]) -> Vec<String> {
     let command = allotment_batch::job_options::slurm::NODE_COMMAND;
@@ -49,6 +54,11 @@ pub(crate) fn command_line(words: &[String]) -> Vec<String> {
 
 /// Runs `allot job-node ARGUMENTS`, and returns its exit code.
 pub fn main(arguments: &[OsString]) -> u8 {
+    if let [command, limits, program, rest @ ..] = arguments
+        && command == crate::ulimits::COMMAND
+    {
+        return crate::ulimits::exec(&limits.to_string_lossy(), program, rest);
+    }
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

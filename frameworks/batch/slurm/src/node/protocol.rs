@@ -56,7 +56,11 @@ pub(crate) struct TaskLaunch {
     pub(crate) terminal_rank: Option<u32>,
     /// The node's GPUs that the step has, by position.
     pub(crate) gpus: Vec<u32>,
+    /// Only a supervisor of release 0.2.0 reads it.
     pub(crate) gpus_per_task: Option<u32>,
+    /// Those that each task sees.
+    #[serde(default)]
+    pub(crate) task_gpus: Vec<Vec<u32>>,
     /// The ranks that read `srun`'s input.
     pub(crate) readers: Vec<u32>,
     /// The number of all ranks, if they get a PMI connection.
@@ -99,5 +103,7 @@ pub(crate) enum NodeMessage {
     Hold,
     /// Request to the first node: ends an allocation.
     Release(Exit),
+    /// Request to the first node: the job's new time limit, in seconds.
+    TimeLimit(Option<u32>),
     Refused(String),
 }

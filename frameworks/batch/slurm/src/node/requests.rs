@@ -27,6 +27,10 @@ pub(super) async fn serve(node: Rc<Node>, mut link: Link) {
                     .await;
             }
         }
+        NodeMessage::TimeLimit(seconds) => {
+            node.time_limit.set(seconds);
+            node.changed.notify_waiters();
+        }
         NodeMessage::Hold => hold(&node, &mut link).await,
         NodeMessage::Release(exit) => {
             node.released.set(Some(exit));

@@ -13,13 +13,15 @@ use nix::unistd::{AccessFlags, User, access, getuid};
 
 use super::protocol::Exit;
 use super::supervisor::{Node, StartError};
+use crate::args::own_variable;
 use crate::payload::{Environment, Payload};
+use crate::variables::CUDA_DEVICES;
 
 const FILE_NAME: &str = "slurm_script";
 pub(super) const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// Slurm's message and exit code for a program that cannot be executed.
-pub(super) fn exec_failure(subject: &str, error: &io::Error) -> (String, Exit) {
+pub(crate) fn exec_failure(subject: &str, error: &io::Error) -> (String, Exit) {
     let errno = error.raw_os_error().unwrap_or(1);
     let cause = nix::errno::Errno::from_raw(errno).desc();
     let line = format!("slurmstepd: error: execve(): {subject}: {cause}\n");
@@ -121,6 +123,7 @@ pub(super) fn prepare(node: &Node, payload: &Payload) -> Result<(Command, File),
     variables.describe_allocation(launch);
     variables.describe_task(0, &[0], 0);
     node.describe(&mut variables);
+    variables.set_or_remove("SLURM_JOB_GPUS", own_variable(CUDA_DEVICES));
     variables.set("ENVIRONMENT", "BATCH");
     variables.set("HOSTNAME", node.name());
     if variables
@@ -129,7 +132,7 @@ pub(super) fn prepare(node: &Node, payload: &Payload) -> Result<(Command, File),
     {
         variables.set("PWD", directory);
     }
-    let mut command = Command::new(node.sandbox.join(FILE_NAME));
+    let mut command = crate::ulimits::command(node.sandbox.join(FILE_NAME).into(), &payload.limits);
     command
         .args(payload.arguments())
         .env_clear()

@@ -23,9 +23,9 @@ use super::children::{self, Children};
 use super::ledger::StepLedger;
 use super::link::{self, Frame, JobTls, Link};
 use super::protocol::{Exit, NodeMessage, SignalTarget};
-use super::{PROGRAM_LINK, requests, script};
+use super::{PROGRAM_LINK, own_program, requests, script};
 use crate::payload::{Environment, JOB_DATA, Payload};
-use crate::variables::SOCKET_VARIABLE;
+use crate::variables::{NODE_VARIABLE, SOCKET_VARIABLE};
 use crate::{path, times};
 
 /// How long the first node waits for the others.
@@ -35,8 +35,6 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a failed script waits for the queue to notice a lost node, which it may have caused.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
-/// The variables in which the agent names a task's GPUs.
-pub(super) const GPU_VARIABLES: [&str; 2] = ["CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES"];
 
 /// A reason why the node cannot start, which the queue reports.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +52,8 @@ pub(super) struct Node {
     pub(super) steps: RefCell<BTreeMap<u32, mpsc::Sender<Frame>>>,
     /// The tasks of steps on this node.
     pub(super) task_pids: RefCell<BTreeSet<i32>>,
+    /// Seconds. `scontrol update` can change it.
+    pub(super) time_limit: Cell<Option<u32>>,
     pub(super) n_holders: Cell<u32>,
     /// Set when the client of an allocation ends it.
     pub(super) released: Cell<Option<Exit>>,
@@ -89,11 +89,8 @@ impl Node {
             "SLURM_GPUS_ON_NODE",
             own.map(|it| it.gpus).filter(|n| *n > 0),
         );
-        for name in GPU_VARIABLES {
-            if let Ok(devices) = std::env::var(name) {
-                variables.set(name, devices);
-            }
-        }
+        variables.set(NODE_VARIABLE, self.launch.node);
+        variables.describe_gpus();
         if variables
             .get("TMPDIR")
             .is_none_or(|path| !std::path::Path::new(path).is_dir())
@@ -116,7 +113,7 @@ impl Node {
     /// Provides the commands where a job's `PATH` lacks them, or has those of a real Slurm first.
     fn install_commands(&self) -> io::Result<PathBuf> {
         std::fs::create_dir("bin")?;
-        for tool in crate::TOOLS {
+        for tool in crate::COMMANDS {
             std::os::unix::fs::symlink(own_program(), format!("bin/{tool}"))?;
         }
         Ok(self.sandbox.join("bin"))
@@ -165,11 +162,6 @@ impl Node {
     }
 }
 
-/// A path to this program that is valid in the container, even after an upgrade.
-fn own_program() -> String {
-    format!("/proc/{}/exe", std::process::id())
-}
-
 pub(super) async fn run() -> anyhow::Result<Exit> {
     let result = supervise().await;
     if let Err(error) = &result {
@@ -199,6 +191,7 @@ async fn supervise() -> anyhow::Result<Exit> {
         key: payload.key.take(),
         children: Children::default(),
         ledger: RefCell::new(StepLedger::new(launch.clone())),
+        time_limit: Cell::new(launch.time_limit),
         launch,
         steps: RefCell::default(),
         task_pids: RefCell::default(),
@@ -240,8 +233,8 @@ fn cancellation(node: &Node, started: Instant) -> String {
     const SLACK: u64 = 2;
     let is_late = |limit: u32| started.elapsed().as_secs() + SLACK >= limit.into();
     let cause = node
-        .launch
         .time_limit
+        .get()
         .filter(|limit| is_late(*limit))
         .map(|_| " DUE TO TIME LIMIT");
     format!(
@@ -257,16 +250,24 @@ fn cancellation(node: &Node, started: Instant) -> String {
 async fn warn_before_limit(node: &Node, started: Instant) {
     /// A script needs time to set its trap, even if the signal is due at once.
     const EARLIEST: u32 = 2;
-    let warning = node.launch.job.warning.zip(node.launch.time_limit);
-    if let Some((warning, limit)) = warning.filter(|_| node.launch.node == 0) {
-        let delay = limit.saturating_sub(warning.seconds).max(EARLIEST);
-        sleep_until(started + Duration::from_secs(delay.into())).await;
+    while let Some(warning) = node.launch.job.warning.filter(|_| node.launch.node == 0) {
+        let limit = node.time_limit.get();
+        let is_changed = |node: &Node| node.time_limit.get() != limit;
+        let delay = limit
+            .unwrap_or(0)
+            .saturating_sub(warning.seconds)
+            .max(EARLIEST);
+        tokio::select! {
+            () = sleep_until(started + Duration::from_secs(delay.into())), if limit.is_some() => {}
+            () = node.until(is_changed) => continue,
+        }
         let target = if warning.is_for_script {
             SignalTarget::Script
         } else {
             SignalTarget::Steps
         };
         node.signal(warning.signal, target);
+        break;
     }
     std::future::pending().await
 }

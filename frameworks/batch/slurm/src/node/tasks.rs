@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -24,7 +23,7 @@ use super::children::{self, has_variable};
 use super::link::{Frame, Link};
 use super::protocol::{Exit, NodeMessage, TaskLaunch};
 use super::script::exec_failure;
-use super::supervisor::{GPU_VARIABLES, Node};
+use super::supervisor::Node;
 use crate::payload::{Environment, Payload};
 
 /// Marks the processes of a step, so that its daemons can be found.
@@ -54,14 +53,16 @@ struct RunningStep<'a> {
 }
 
 /// The command of a task. Like Slurm, it looks for the program in the working directory last.
-pub(crate) fn command(arguments: &[OsString], directory: &str, variables: &Environment) -> Command {
+pub(crate) fn command(payload: &Payload, variables: &Environment) -> Command {
+    let (arguments, directory) = (payload.arguments(), &payload.directory);
     let name = arguments.first().cloned().unwrap_or_default();
     let search = variables.get("PATH").unwrap_or_default();
     let local = Path::new(directory).join(&name);
     let is_bare = !name.as_encoded_bytes().contains(&b'/');
     let is_local =
         is_bare && local.is_file() && crate::path::find_all(&name, search).next().is_none();
-    let mut command = Command::new(if is_local { local.into() } else { name });
+    let mut command =
+        crate::ulimits::command(if is_local { local.into() } else { name }, &payload.limits);
     command
         .args(arguments.iter().skip(1))
         .env_clear()
@@ -88,7 +89,13 @@ pub(super) async fn run(node: &Node, launch: &TaskLaunch, data: &[u8], link: &mu
     for (local_id, rank) in launch.ranks.iter().enumerate() {
         let mut variables = variables.clone();
         variables.describe_task(launch.node_id, &launch.ranks, local_id);
-        step.select_gpus(local_id, &mut variables);
+        if let Some(own) = launch
+            .task_gpus
+            .get(local_id)
+            .or_else(|| Some(&launch.gpus).filter(|it| !it.is_empty()))
+        {
+            variables.select_gpus(own, &launch.gpus);
+        }
         if launch.terminal_rank == Some(*rank) {
             let mut own = payload.clone();
             own.variables = variables.to_wire();
@@ -143,7 +150,7 @@ impl RunningStep<'_> {
             variables.set("PMI_RANK", rank);
             variables.set("PMI_SIZE", size);
         }
-        let mut command = command(&payload.arguments(), &payload.directory, &variables);
+        let mut command = command(payload, &variables);
         let reads = launch.readers.contains(&rank);
         command.stdin(if reads { Stdio::piped() } else { Stdio::null() });
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -172,24 +179,6 @@ impl RunningStep<'_> {
             copy(child.stderr.map(Into::into), true),
         );
         Ok((pid, exit, spawn_local(async { both.await.0 })))
-    }
-
-    /// Narrows the node's GPUs to those of a task.
-    fn select_gpus(&self, local_id: usize, variables: &mut Environment) {
-        let each = self
-            .launch
-            .gpus_per_task
-            .map_or(usize::MAX, |each| each as usize);
-        let first = self.launch.gpus_per_task.map_or(0, |_| local_id * each);
-        let own = Vec::from_iter(self.launch.gpus.iter().skip(first).take(each));
-        for name in GPU_VARIABLES.into_iter().filter(|_| !own.is_empty()) {
-            if let Ok(all) = std::env::var(name) {
-                let devices = own
-                    .iter()
-                    .filter_map(|position| all.split(',').nth(**position as usize));
-                variables.set(name, Vec::from_iter(devices).join(","));
-            }
-        }
     }
 
     /// Reports a task's exit, and returns the copying of its output if that goes on.

@@ -1,8 +1,9 @@
 //! `srun` inside a job: starts the tasks of a step on the job's nodes, and stays with them.
 //!
-//! - `running`: their signals, input and exit. `output`: their output.
+//! - `running`: their signals, input and exit. `output`: their output. `gpus`: their GPUs.
 //! - `pmi`: lets the ranks of MPICH find each other. `open_mpi`: those of Open MPI.
 
+pub(crate) mod gpus;
 mod open_mpi;
 mod output;
 mod pmi;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use allotment_batch::job_options::slurm::NodeLaunch;
 use anyhow::{Context as _, bail};
 
+use self::gpus::GpuBinding;
 use crate::args::Options;
 use crate::node::ledger::{StepPlan, StepRequest};
 use crate::node::link::{JobTls, Link};
@@ -73,6 +75,8 @@ pub(crate) struct StepCommand {
     pub(crate) options: Options,
     pub(crate) variables: Environment,
     pub(crate) directory: String,
+    /// The [resource limits](crate::ulimits) of its tasks.
+    pub(crate) limits: String,
     /// The job was submitted for this step.
     pub(crate) owns_job: bool,
 }
@@ -84,6 +88,10 @@ pub(crate) fn request(options: &Options) -> Result<StepRequest, SlurmError> {
         count.map(|count| count.filter(|n| *n > 0))
     };
     let gres = options.list(&["gres"]);
+    let has_no_gpus = options.get("gpus") == Some("0")
+        || gres
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case("none") || it == "gpu:0");
     let gres = gres.iter().find_map(|item| item.strip_prefix("gpu"));
     let gres = gres.map(|rest| gpu_count(rest).map_or(1, |(_, count)| count));
     let is_cyclic = options.value("distribution", "block or cyclic", |text| {
@@ -99,6 +107,7 @@ pub(crate) fn request(options: &Options) -> Result<StepRequest, SlurmError> {
         gpus: gpus("gpus")?,
         gpus_per_node: gpus("gpus-per-node")?.or(gres),
         gpus_per_task: gpus("gpus-per-task")?,
+        has_no_gpus,
         hosts: requested_hosts(options, "nodelist")?,
         excluded: requested_hosts(options, "exclude")?,
         relative: options
@@ -115,6 +124,7 @@ pub(crate) fn request(options: &Options) -> Result<StepRequest, SlurmError> {
 pub(crate) fn check(options: &Options) -> Result<(), SlurmError> {
     request(options)?;
     open_mpi::interface(options)?;
+    GpuBinding::read(options)?;
     running::StepLimits::read(options).map(drop)
 }
 
@@ -157,6 +167,7 @@ pub(crate) async fn run_from_outside(owns_job: bool) -> anyhow::Result<u8> {
         options,
         variables,
         directory: payload.directory,
+        limits: payload.limits,
         owns_job,
     };
     run(&job, command).await
@@ -186,9 +197,10 @@ pub(crate) async fn run(job: &JobAccess, mut command: StepCommand) -> anyhow::Re
         variables.set("SLURM_CPUS_PER_TASK", cpus);
     }
     command.variables = variables;
-    let exit = match open_mpi::launcher(job, &command, &plan)? {
+    let gpus = GpuBinding::of_step(options, &job.launch, &plan)?.assign(&job.launch, &plan)?;
+    let exit = match open_mpi::launcher(job, &command, &plan, &gpus)? {
         Some(launcher) => open_mpi::run(launcher, &mut first_node).await?,
-        None => running::run(job, &command, &plan, &mut first_node).await?,
+        None => running::run(job, &command, (&plan, &gpus), &mut first_node).await?,
     };
     first_node
         .send(NodeMessage::Exited(0, Exit::Code(exit)))

@@ -1,10 +1,12 @@
 //! Starts the ranks of Open MPI, which need a PMIx server. Its `mpirun` is one, and starts its daemons
 //! with `srun`.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use allotment_batch::job_options::slurm::NodeLaunch;
 use anyhow::{Context as _, ensure};
 use futures_util::StreamExt as _;
 use tokio::process::Command;
@@ -17,6 +19,7 @@ use crate::node::link::Link;
 use crate::node::protocol::{Exit, NodeMessage};
 use crate::path::find_all;
 use crate::payload::Environment;
+use crate::variables::{GPU_VARIABLES, NODE_VARIABLE};
 
 /// The name of Open MPI's library since version 3. MPICH's has another number.
 const LIBRARY: &[u8] = b"libmpi.so.40\0";
@@ -63,11 +66,52 @@ fn find_launcher(search: &OsStr) -> Option<PathBuf> {
     names.into_iter().find(|path| path.exists())
 }
 
+/// The shell commands that do for a rank what [`Environment::select_gpus`] does for a task.
+fn select_gpus(launch: &NodeLaunch, plan: &StepPlan, gpus: &[Vec<Vec<u32>>]) -> String {
+    let mut ranks: BTreeMap<&[u32], Vec<String>> = BTreeMap::new();
+    for (part, tasks) in plan.nodes.iter().zip(gpus) {
+        for (local_id, own) in tasks.iter().enumerate().filter(|(_, own)| !own.is_empty()) {
+            ranks
+                .entry(own)
+                .or_default()
+                .push(format!("{}:{local_id}", part.node));
+        }
+    }
+    let cases = ranks.iter().map(|(own, ranks)| {
+        let fields = Vec::from_iter(own.iter().map(|position| format!("${{{}}}", position + 1)));
+        format!("{}) echo \"{}\";; ", ranks.join("|"), fields.join(","))
+    });
+    let exports = GPU_VARIABLES
+        .map(|(name, all)| format!("[ -z \"${all}\" ] || export {name}=\"$(own \"${all}\")\"; "));
+    let counts =
+        plan.nodes
+            .iter()
+            .zip(gpus)
+            .map(|(part, tasks)| match (part.gpus.len(), tasks.first()) {
+                (0, Some(own)) if own.is_empty() => {
+                    format!("{}) unset SLURM_GPUS_ON_NODE;; ", part.node)
+                }
+                (0, _) => format!(
+                    "{}) SLURM_GPUS_ON_NODE={};; ",
+                    part.node, launch.nodes[part.node].gpus
+                ),
+                (n, _) => format!("{}) SLURM_GPUS_ON_NODE={n};; ", part.node),
+            });
+    format!(
+        "case ${NODE_VARIABLE} in {}esac; \
+         own() {{ IFS=,; set -- $1; case ${NODE_VARIABLE}:$OMPI_COMM_WORLD_LOCAL_RANK in {}esac; }}; {}",
+        String::from_iter(counts),
+        String::from_iter(cases),
+        exports.concat()
+    )
+}
+
 /// The command that runs a step through Open MPI's launcher, if it needs that.
 pub(super) fn launcher(
     job: &JobAccess,
     command: &StepCommand,
     plan: &StepPlan,
+    gpus: &[Vec<Vec<u32>>],
 ) -> anyhow::Result<Option<Command>> {
     let (options, search) = (
         &command.options,
@@ -106,7 +150,8 @@ pub(super) fn launcher(
         .0
         .iter()
         .map(|(name, value)| [name.as_os_str(), value].join("=".as_ref()));
-    let script = "exec env SLURM_PROCID=$OMPI_COMM_WORLD_RANK SLURM_LOCALID=$OMPI_COMM_WORLD_LOCAL_RANK \"$@\"";
+    let script = select_gpus(&job.launch, plan, gpus)
+        + "exec env SLURM_PROCID=$OMPI_COMM_WORLD_RANK SLURM_LOCALID=$OMPI_COMM_WORLD_LOCAL_RANK \"$@\"";
     let mut launcher = Command::new(program);
     launcher
         // With an absolute name, it would put its directory first in PATH, and find Slurm's `srun`.
@@ -124,13 +169,14 @@ pub(super) fn launcher(
             "-np",
             &plan.n_tasks().to_string(),
         ])
-        .args(["/bin/sh", "-c", script, "sh"])
+        .args(["/bin/sh", "-c", &script, "sh"])
         .args(assignments)
         .args(&options.operands)
         .env_clear()
         .envs(&command.variables.0)
         // This step has already taken the cores.
         .env("SLURM_OVERLAP", "1")
+        .env("SLURM_GPU_BIND", "none")
         .env("SLURM_MPI_TYPE", "none")
         .env("SLURM_EXPORT_ENV", "ALL")
         .current_dir(&command.directory);

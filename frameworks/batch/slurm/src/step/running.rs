@@ -161,7 +161,7 @@ struct RunningStep<'a> {
 pub(super) async fn run(
     job: &JobAccess,
     command: &StepCommand,
-    plan: &StepPlan,
+    (plan, gpus): (&StepPlan, &[Vec<Vec<u32>>]),
     first_node: &mut Link,
 ) -> anyhow::Result<u8> {
     let limits = StepLimits::read(&command.options)?;
@@ -185,7 +185,7 @@ pub(super) async fn run(
         stop_at: limits.time.map(|limit| Instant::now() + limit),
         is_stopping: false,
     };
-    let mut events = step.launch(command).await?;
+    let mut events = step.launch(command, gpus).await?;
     while step.n_connected > 0 || step.terminal_task.is_some() {
         let due = step.stop_at.into_iter().chain(step.report_at).min();
         tokio::select! {
@@ -207,6 +207,7 @@ impl RunningStep<'_> {
     async fn launch(
         &mut self,
         command: &StepCommand,
+        gpus: &[Vec<Vec<u32>>],
     ) -> anyhow::Result<SelectAll<BoxStream<'static, StepEvent>>> {
         let (job, plan, options) = (self.job, self.plan, &command.options);
         let mut events = SelectAll::new();
@@ -223,6 +224,7 @@ impl RunningStep<'_> {
         };
         let mut payload = Payload::new(&options.operands, &variables);
         payload.directory.clone_from(&command.directory);
+        payload.limits.clone_from(&command.limits);
         let is_here = plan
             .nodes
             .first()
@@ -241,6 +243,7 @@ impl RunningStep<'_> {
                 terminal_rank: options.has("pty").then_some(0),
                 gpus: part.gpus.clone(),
                 gpus_per_task: plan.gpus_per_task,
+                task_gpus: gpus[node_id].clone(),
                 readers: part.ranks.iter().copied().filter(reads).collect(),
                 pmi_size: has_pmi.then(|| plan.n_tasks()),
             };
@@ -274,7 +277,7 @@ impl RunningStep<'_> {
             payload.arguments(),
             Environment::from_wire(&payload.variables),
         );
-        let mut child = crate::node::tasks::command(&arguments, &payload.directory, &variables)
+        let mut child = crate::node::tasks::command(&payload, &variables)
             .spawn()
             .with_context(|| format!("cannot run {arguments:?} in {}", payload.directory))?;
         self.terminal_task = Some(child.id().cast_signed());

@@ -6,23 +6,26 @@ use std::path::Path;
 use allotment_batch::client::failover::describe_machine;
 use allotment_batch::job_options::array::ArrayRequest;
 use allotment_batch::job_options::dependency::Dependencies;
+use allotment_batch::job_options::nodes::{SIZED_AT_START, set_nodes};
 use allotment_batch::job_options::slurm::{SlurmJob, WarningSignal};
 use allotment_batch::job_options::{self, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE, TIME_LIMIT};
 use allotment_proto::allot::{
-    ClusterSubmission, FileTransfer, JobParallel, JobSpec, JobVariable, JobVariables, ProcRun,
+    ClusterSubmission, FileTransfer, JobSpec, JobVariable, JobVariables, ProcRun,
 };
 use allotment_security::accounts::current_user;
 
-use super::layout::{JobLayout, NodeSize, ResourceRequest, requested_hosts};
+use super::layout::{JobLayout, ResourceRequest, requested_hosts};
 use super::site::{self, DEFAULT_PARTITION, GPU_TYPE, NodeKind, Site, has_item, quoted};
 use crate::args::Options;
 use crate::payload::{Environment, JOB_DATA, Payload};
+use crate::step::gpus::GpuBinding;
 use crate::times::{self, Tense};
-use crate::{SlurmError, values};
+use crate::{SlurmError, ulimits, values};
 
-/// The options that listings or variables show.
+/// The options that listings or variables show, or that steps inherit.
 const LABELS: &str = "comment constraint cpus-per-gpu dependency distribution exclude exclusive gpus \
-    gpus-per-node gpus-per-task gres licenses mem-per-gpu no-shell nodelist overcommit qos tmp wckey";
+    gpu-bind gpus-per-node gpus-per-task gres licenses mem-per-gpu no-shell nodelist ntasks-per-gpu \
+    overcommit qos tmp wckey";
 
 /// What a job runs.
 #[derive(Debug, Default)]
@@ -59,15 +62,20 @@ pub(super) fn build(
     let directory = Path::new(&submit_dir).join(options.get("chdir").unwrap_or_default());
     let directory: std::path::PathBuf = directory.components().collect();
     let named = requested_hosts(options, "nodelist")?;
-    let request = ResourceRequest::read(options, named.len())?;
+    let mut request = ResourceRequest::read(options, named.len())?;
+    GpuBinding::read(options)?;
     let partition = options.get("partition").unwrap_or(DEFAULT_PARTITION);
     let (mut conditions, kinds) = select_nodes(options, &request, site, (partition, &named))?;
+    request.read_gpu_fraction(&kinds)?;
     let layout = request.lay_out(&kinds)?;
-    conditions.extend(
-        layout
-            .whole_node
-            .map(|cpus| format!("TARGET.TotalCpus == {cpus}")),
-    );
+    // A queue of release 0.2.0 keeps the submitted sizes, which fill only such agents.
+    let whole = layout.nodes.first().filter(|_| request.nodes.is_exclusive);
+    conditions.extend(whole.map(|it| {
+        format!(
+            "MY.{SIZED_AT_START} =?= true || TARGET.TotalCpus == {}",
+            it.size.cpus
+        )
+    }));
     let conditions = Vec::from_iter(conditions.iter().map(|it| format!("({it})")));
     let custom = request
         .custom
@@ -90,7 +98,13 @@ pub(super) fn build(
             .map(|account| allotment_batch::command_job::accounting_group(account, &owner)),
         ..JobSpec::default()
     };
+    if let Some(request) = &layout.at_start {
+        request.store(&mut template);
+    }
     set_nodes(&mut template, &layout.nodes);
+    if let Some(fraction) = request.gpu_fraction {
+        allotment_batch::submit::spec::set_gpus(&mut template, fraction);
+    }
     set_times(&mut template, options)?;
     let settings = settings(options, program, &request, &layout)?;
     SlurmJob {
@@ -117,7 +131,8 @@ pub(super) fn build(
     let mut payload = payload(options, program);
     payload.origin =
         (!options.has("chdir")).then(|| describe_machine(std::slice::from_ref(&submission)));
-    payload.key = (layout.nodes.len() > 1)
+    payload.limits = ulimits::own(options, "NONE")?;
+    payload.key = (layout.at_start.is_some_and(|it| it.nodes.1 > 1))
         .then(crate::node::link::generate_key)
         .transpose()?;
     submission.template.environment = variables(payload.to_variables(JOB_DATA)?);
@@ -189,29 +204,6 @@ fn select_nodes(
         ));
     }
     Ok((conditions, kinds))
-}
-
-fn set_nodes(template: &mut JobSpec, nodes: &[NodeSize]) {
-    let has_gpus = nodes.iter().any(|node| node.gpus > 0);
-    let resize = |spec: &mut JobSpec, node: &NodeSize| {
-        spec.cpus_milli = Some(node.cpus * 1000);
-        spec.memory_mib = Some(node.memory);
-        spec.gpus = has_gpus.then_some(node.gpus);
-    };
-    let [first, others @ ..] = nodes else { return };
-    resize(template, first);
-    let runs = nodes.chunk_by(NodeSize::eq).map(|run| {
-        let mut changes = JobSpec::default();
-        resize(&mut changes, &run[0]);
-        ProcRun {
-            count: u32::try_from(run.len()).unwrap_or(u32::MAX),
-            changes: (run[0] != *first).then_some(changes),
-        }
-    });
-    template.parallel = (!others.is_empty()).then(|| JobParallel {
-        nodes: runs.collect(),
-        wait_for_all: None,
-    });
 }
 
 /// Sets the time limit, and what the job waits for.
@@ -320,9 +312,9 @@ fn settings(
         appends: appends(options)?,
         tasks_per_node: layout.nodes.iter().map(|node| node.tasks).collect(),
         has_task_count: request.has_task_count(),
-        ntasks_per_node: request.tasks_per_node,
-        cpus_per_task: request.cpus_per_task,
-        gpus_per_task: request.gpus_per_task,
+        ntasks_per_node: request.nodes.tasks_per_node,
+        cpus_per_task: request.nodes.cpus_per_task,
+        gpus_per_task: request.nodes.gpus_per_task,
         mem_per_cpu: layout.mem_per_cpu,
         input: file("input"),
         output: file("output"),

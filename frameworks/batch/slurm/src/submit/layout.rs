@@ -1,11 +1,14 @@
-//! Chooses the number and size of a job's nodes.
+//! Reads the options that decide a job's nodes, and checks them against the cluster's agents.
 //!
-//! The queue needs both at submission. A job gets the fewest nodes that some agents could hold, and
-//! its tasks are spread evenly over them.
+//! A job that fits one agent has that size. The queue sizes the nodes of any other when it starts.
 
 use std::collections::BTreeMap;
 
 use allotment_batch::core::NODES_MAX;
+use allotment_batch::job_options::nodes::{
+    MemoryRequest, NodeAmounts, NodeMachine, NodeRequest, PlacedNode,
+};
+use allotment_types::Fixed;
 
 use super::options::MEMORY;
 use super::site::NodeKind;
@@ -14,54 +17,34 @@ use crate::{SlurmError, hostlist, values};
 
 /// MiB for each core, if the cluster has no agent yet.
 const FALLBACK_MEMORY: u64 = 512;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MemoryRequest {
-    /// An agent's memory divided by its cores.
-    Proportional,
-    All,
-    PerNode(u64),
-    PerCpu(u64),
-    PerGpu(u64),
-}
+/// The attribute with the number of shards in each GPU of an agent.
+const SHARDS_PER_GPU: &str = "shards_per_gpu";
+const SHARDS_DEFAULT: u64 = 8;
+/// `mps` counts per cent.
+const MPS_PER_GPU: u64 = 100;
 
 /// The options that decide the layout.
 #[derive(Debug, Clone)]
 pub(super) struct ResourceRequest {
-    nodes: Option<(u32, u32)>,
-    tasks: Option<u32>,
-    pub(super) tasks_per_node: Option<u32>,
-    tasks_per_gpu: Option<u32>,
-    pub(super) cpus_per_task: Option<u32>,
-    cpus_per_gpu: Option<u32>,
-    cpus_min: u32,
-    gpus: Option<u32>,
-    gpus_per_node: Option<u32>,
-    pub(super) gpus_per_task: Option<u32>,
+    /// Its range of nodes is set by [`Self::lay_out`].
+    pub(super) nodes: NodeRequest,
+    /// `--nodes`, or the number of named hosts.
+    range: Option<(u32, u32)>,
+    /// Each core gets an agent's memory divided by its cores.
+    has_default_memory: bool,
     pub(super) gpu_type: Option<String>,
+    pub(super) gpu_fraction: Option<Fixed>,
     /// For each node.
     pub(super) custom: BTreeMap<String, u64>,
-    memory: MemoryRequest,
-    overcommits: bool,
-    is_exclusive: bool,
-}
-
-/// One node of a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct NodeSize {
-    pub(super) tasks: u32,
-    pub(super) cpus: u64,
-    pub(super) memory: u64,
-    pub(super) gpus: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct JobLayout {
-    /// The largest first.
-    pub(super) nodes: Vec<NodeSize>,
+    /// On empty agents, the largest first.
+    pub(super) nodes: Vec<PlacedNode>,
+    /// Set if the queue may choose others.
+    pub(super) at_start: Option<NodeRequest>,
     pub(super) mem_per_cpu: Option<u64>,
-    /// The cores of the agents that an exclusive job was sized for.
-    pub(super) whole_node: Option<u64>,
     pub(super) warning: Option<String>,
 }
 
@@ -105,9 +88,24 @@ pub(crate) fn requested_hosts(options: &Options, name: &str) -> Result<Vec<Strin
     Ok(hosts)
 }
 
-/// The share of node `index` among `n` nodes.
-const fn share(total: u32, n: u32, index: u32) -> u32 {
-    total / n + if index < total % n { 1 } else { 0 }
+fn machine(kind: &NodeKind) -> NodeMachine {
+    let gpus = u32::try_from(kind.amount("gpus")).unwrap_or(u32::MAX);
+    let total = NodeAmounts::new(kind.amount("cpus"), kind.amount("mem"), gpus);
+    NodeMachine::new(total, total)
+}
+
+/// The empty machines of these kinds, at most `max` of each. A pool has that many.
+fn machines(kinds: &[&NodeKind], max: u32, count: fn(&NodeKind) -> usize) -> Vec<NodeMachine> {
+    let copies = |kind: &NodeKind| {
+        Some(count(kind))
+            .filter(|n| *n > 0)
+            .unwrap_or(usize::MAX)
+            .min(max as usize)
+    };
+    kinds
+        .iter()
+        .flat_map(|kind| std::iter::repeat_n(machine(kind), copies(kind)))
+        .collect()
 }
 
 impl ResourceRequest {
@@ -121,8 +119,11 @@ impl ResourceRequest {
         };
         let size =
             |name| options.value(name, "a whole number with K, M, G or T", values::mebibytes);
-        let memory = match options.last_of(&MEMORY) {
-            None => MemoryRequest::Proportional,
+        let mut nodes = NodeRequest::default();
+        nodes.is_exclusive = options.has("exclusive");
+        nodes.memory = match options.last_of(&MEMORY) {
+            None if nodes.is_exclusive => MemoryRequest::All,
+            None => MemoryRequest::PerCpu(0),
             Some(name) => match (name, size(name)?.unwrap_or(0)) {
                 (_, 0) => MemoryRequest::All,
                 ("mem", size) => MemoryRequest::PerNode(size),
@@ -130,29 +131,28 @@ impl ResourceRequest {
                 (_, size) => MemoryRequest::PerGpu(size),
             },
         };
+        if options.get("ntasks") == Some("0") {
+            return Err(SlurmError::Rejected("--ntasks is 0; use 1 or more".into()));
+        }
+        nodes.tasks = options.count("ntasks")?;
+        nodes.tasks_per_node = options.count("ntasks-per-node")?;
+        nodes.tasks_per_gpu = options.count("ntasks-per-gpu")?;
+        nodes.cpus_per_task = options.count("cpus-per-task")?;
+        nodes.cpus_per_gpu = options.count("cpus-per-gpu")?;
+        nodes.cpus_min = options.count("mincpus")?;
+        nodes.gpus = gpus("gpus")?;
+        nodes.gpus_per_node = gpus("gpus-per-node")?;
+        nodes.gpus_per_task = gpus("gpus-per-task")?;
+        nodes.overcommits = options.has("overcommit");
         let named = u32::try_from(n_named_hosts).ok().filter(|n| *n > 0);
-        let nodes = options.value("nodes", "a number, or MIN-MAX", values::node_range)?;
+        let range = options.value("nodes", "a number, or MIN-MAX", values::node_range)?;
         let mut request = Self {
-            nodes: nodes.or_else(|| named.map(|n| (n, n))),
-            tasks: match options.get("ntasks") {
-                Some("0") => {
-                    return Err(SlurmError::Rejected("--ntasks is 0; use 1 or more".into()));
-                }
-                _ => options.count("ntasks")?,
-            },
-            tasks_per_node: options.count("ntasks-per-node")?,
-            tasks_per_gpu: options.count("ntasks-per-gpu")?,
-            cpus_per_task: options.count("cpus-per-task")?,
-            cpus_per_gpu: options.count("cpus-per-gpu")?,
-            cpus_min: options.count("mincpus")?.unwrap_or(1),
-            gpus: gpus("gpus")?,
-            gpus_per_node: gpus("gpus-per-node")?,
-            gpus_per_task: gpus("gpus-per-task")?,
+            nodes,
+            range: range.or_else(|| named.map(|n| (n, n))),
+            has_default_memory: options.last_of(&MEMORY).is_none(),
             gpu_type,
+            gpu_fraction: None,
             custom: BTreeMap::new(),
-            memory,
-            overcommits: options.has("overcommit"),
-            is_exclusive: options.has("exclusive"),
         };
         for item in options
             .get("gres")
@@ -171,7 +171,7 @@ impl ResourceRequest {
         match (name, gpu_count(rest).unwrap_or((Some(rest), 1))) {
             ("none" | "NONE", _) | (_, (_, 0)) => {}
             ("gpu", (kind, count)) => {
-                self.gpus_per_node = Some(count);
+                self.nodes.gpus_per_node = Some(count);
                 self.gpu_type = kind.map(str::to_owned).or_else(|| self.gpu_type.take());
             }
             (_, (None, count)) if !name.is_empty() => {
@@ -186,22 +186,51 @@ impl ResourceRequest {
         Ok(())
     }
 
-    fn check(&self, n_named: Option<u32>) -> Result<(), SlurmError> {
-        let has_gpus = self
+    /// Turns `shard` or `mps` into a fraction of a GPU, unless an agent has a resource of that name.
+    pub(super) fn read_gpu_fraction(&mut self, kinds: &[NodeKind]) -> Result<(), SlurmError> {
+        let declared = kinds
+            .iter()
+            .filter_map(|it| it.attributes.get(SHARDS_PER_GPU)?.parse::<u64>().ok());
+        let shards = declared.filter(|n| *n > 0).min().unwrap_or(SHARDS_DEFAULT);
+        for (name, per_gpu) in [("shard", shards), ("mps", MPS_PER_GPU)] {
+            let is_custom = kinds.iter().any(|kind| kind.amount(name) > 0);
+            let Some(count) = self.custom.get(name).copied().filter(|_| !is_custom) else {
+                continue;
+            };
+            if count > per_gpu || self.has_gpus() {
+                return Err(SlurmError::Rejected(format!(
+                    "Invalid generic resource (gres) specification {name}:{count}; request at most \
+                     {per_gpu}, which is one GPU, and no other GPUs"
+                )));
+            }
+            self.custom.remove(name);
+            self.nodes.gpus_per_node = Some(1);
+            self.gpu_fraction = Some(Fixed::from_thousandths((count * 1000 / per_gpu).max(1)));
+        }
+        Ok(())
+    }
+
+    fn has_gpus(&self) -> bool {
+        let nodes = &self.nodes;
+        nodes
             .gpus
-            .or(self.gpus_per_node)
-            .or(self.gpus_per_task)
-            .is_some();
-        let needs_gpus = self.cpus_per_gpu.or(self.tasks_per_gpu).is_some()
-            || matches!(self.memory, MemoryRequest::PerGpu(_));
-        let (min, max) = self.nodes.unwrap_or((1, NODES_MAX));
+            .or(nodes.gpus_per_node)
+            .or(nodes.gpus_per_task)
+            .is_some()
+    }
+
+    fn check(&self, n_named: Option<u32>) -> Result<(), SlurmError> {
+        let (nodes, has_gpus) = (&self.nodes, self.has_gpus());
+        let needs_gpus = nodes.cpus_per_gpu.or(nodes.tasks_per_gpu).is_some()
+            || matches!(nodes.memory, MemoryRequest::PerGpu(_));
+        let (min, max) = self.range.unwrap_or((1, NODES_MAX));
         let problem = if needs_gpus && !has_gpus {
             "an amount for each GPU needs GPUs; add --gpus or --gres".to_owned()
         } else if min > NODES_MAX {
             format!("a job has at most {NODES_MAX} nodes, not {min}")
         } else if n_named.is_some_and(|n| n < min) {
             "--nodelist must name all nodes of the job; extend it, or lower --nodes".to_owned()
-        } else if (self.tasks.zip(self.tasks_per_node))
+        } else if (nodes.tasks.zip(nodes.tasks_per_node))
             .is_some_and(|(n, each)| n.div_ceil(each) > max)
         {
             "--ntasks exceeds --nodes times --ntasks-per-node; change one of them".to_owned()
@@ -212,64 +241,16 @@ impl ResourceRequest {
     }
 
     pub(super) fn has_task_count(&self) -> bool {
-        let by_gpus = self
-            .tasks_per_gpu
-            .or_else(|| self.gpus.and(self.gpus_per_task));
-        self.tasks.or(self.tasks_per_node).or(by_gpus).is_some()
-    }
-
-    fn n_tasks(&self, n_nodes: u32) -> u32 {
-        let gpus = self
-            .gpus
-            .or_else(|| Some(self.gpus_per_node?.saturating_mul(n_nodes)));
-        let tasks = self
-            .tasks
-            .or_else(|| Some(self.tasks_per_node?.saturating_mul(n_nodes)));
-        let tasks = tasks.or_else(|| Some(gpus?.saturating_mul(self.tasks_per_gpu?)));
-        tasks
-            .or_else(|| Some(self.gpus? / self.gpus_per_task?))
-            .unwrap_or(0)
-            .max(n_nodes)
-    }
-
-    /// Node `index` of `n`. `per_cpu` is the proportional memory, and `whole` the kind that it fills.
-    fn node(&self, (n, index): (u32, u32), per_cpu: u64, whole: Option<&NodeKind>) -> NodeSize {
-        let tasks = share(self.n_tasks(n), n, index);
-        let gpus = (self.gpus_per_task.map(|each| each.saturating_mul(tasks)))
-            .or(self.gpus_per_node)
-            .unwrap_or_else(|| share(self.gpus.unwrap_or(0), n, index));
-        let busy = if self.overcommits {
-            1
-        } else {
-            u64::from(tasks)
-        };
-        let cpus = (busy * u64::from(self.cpus_per_task.unwrap_or(1)))
-            .max(u64::from(gpus) * u64::from(self.cpus_per_gpu.unwrap_or(0)))
-            .max(self.cpus_min.into());
-        let all = |name| {
-            whole
-                .filter(|_| self.is_exclusive)
-                .map_or(0, |it| it.amount(name))
-        };
-        let cpus = cpus.max(all("cpus"));
-        let gpus = gpus.max(u32::try_from(all("gpus")).unwrap_or(0));
-        let memory = match self.memory {
-            MemoryRequest::Proportional => per_cpu.saturating_mul(cpus),
-            MemoryRequest::All => whole.map_or(1, |kind| kind.amount("mem")),
-            MemoryRequest::PerNode(size) => size,
-            MemoryRequest::PerCpu(size) => size.saturating_mul(cpus),
-            MemoryRequest::PerGpu(size) => size.saturating_mul(gpus.max(1).into()),
-        };
-        NodeSize {
-            tasks,
-            cpus,
-            memory,
-            gpus,
-        }
+        let nodes = &self.nodes;
+        nodes
+            .fixed_tasks()
+            .or(nodes.tasks_per_node)
+            .or(nodes.tasks_per_gpu)
+            .is_some()
     }
 
     /// The first resource of which a kind has less than a node needs, and that need.
-    fn shortfall(&self, node: NodeSize, kind: &NodeKind) -> Option<(&str, u64)> {
+    fn shortfall(&self, node: NodeAmounts, kind: &NodeKind) -> Option<(&str, u64)> {
         let built_in = [
             ("cpus", node.cpus),
             ("mem", node.memory),
@@ -284,87 +265,90 @@ impl ResourceRequest {
 
     /// The least and the most nodes, and a warning if fewer than were requested.
     fn node_range(&self) -> (u32, u32, Option<String>) {
-        let least = self
-            .tasks
-            .zip(self.tasks_per_node)
-            .map(|(n, each)| n.div_ceil(each));
-        let divisible = self
-            .tasks
-            .or(self.gpus)
-            .filter(|_| self.tasks_per_node.is_none());
+        let (nodes, tasks) = (&self.nodes, self.nodes.fixed_tasks());
+        let filled = |all: Option<u32>, each: Option<u32>| Some(all?.div_ceil(each?));
+        let least =
+            filled(tasks, nodes.tasks_per_node).max(filled(nodes.gpus, nodes.gpus_per_node));
+        let divisible = tasks.into_iter().chain(nodes.gpus).min();
         let (min, max) = self
-            .nodes
+            .range
             .unwrap_or_else(|| (1, least.or(divisible).unwrap_or(1)));
         let (min, max) = (
             min.max(least.unwrap_or(1)).min(NODES_MAX),
             max.min(NODES_MAX),
         );
-        match self.tasks {
+        match tasks {
             Some(n) if n < min => {
                 let text = format!("can't run {n} processes on {min} nodes, setting nnodes to {n}");
                 (n, n, Some(text))
             }
-            tasks => (min, max.min(tasks.unwrap_or(max)).max(min), None),
+            _ => (min, max.min(divisible.unwrap_or(max)).max(min), None),
         }
     }
 
     /// The layout on these kinds of agents. There may be none yet.
     pub(super) fn lay_out(&self, kinds: &[NodeKind]) -> Result<JobLayout, SlurmError> {
         let (min, max, mut warning) = self.node_range();
-        let fills = self.is_exclusive || self.memory == MemoryRequest::All;
-        let fitting = |n: u32| {
-            let fits = |kind: &&NodeKind| {
-                let node = self.node((n, 0), 0, Some(kind).filter(|_| fills).copied());
-                self.shortfall(node, kind).is_none()
-            };
-            Vec::from_iter(kinds.iter().filter(fits))
-        };
-        let count = |kinds: &[&NodeKind]| {
-            let each = kinds
-                .iter()
-                .map(|it| Some(it.hosts.len()).filter(|n| *n > 0));
-            each.sum::<Option<usize>>().unwrap_or(usize::MAX)
-        };
-        let enough = (min..=max).find(|n| count(&fitting(*n)) >= *n as usize);
-        let n = enough.or_else(|| (min..=max).find(|n| !fitting(*n).is_empty()));
-        if n.is_none() && (fills || !kinds.is_empty()) {
-            return Err(self.too_large(max, kinds));
+        let mut request = self.nodes.clone();
+        request.nodes = (min, max);
+        let has_custom = |kind: &&NodeKind| self.shortfall(NodeAmounts::default(), kind).is_none();
+        let mut usable = Vec::from_iter(kinds.iter().filter(has_custom));
+        let is_range = self.range.is_some() && min < max;
+        if min == 1 && !is_range && !request.fills_machines() {
+            let mut single = request.clone();
+            single.nodes = (1, 1);
+            let holds = |kind: &&NodeKind| single.lay_out(&[machine(kind)]).is_some();
+            if usable.iter().any(holds) {
+                usable.retain(holds);
+                request = single;
+            }
         }
-        let (n, mut fitting) = n.map_or((min, Vec::new()), |n| (n, fitting(n)));
-        if enough.is_none() {
-            let found = count(&fitting);
+        usable.retain(|kind| request.can_use(machine(kind)));
+        let ratios = usable
+            .iter()
+            .filter_map(|it| it.amount("mem").checked_div(it.amount("cpus")));
+        let per_cpu = ratios.min().unwrap_or(FALLBACK_MEMORY).max(1);
+        if request.memory == MemoryRequest::PerCpu(0) {
+            request.memory = MemoryRequest::PerCpu(per_cpu);
+        }
+        let existing = machines(&usable, max, |kind| kind.hosts.len());
+        let mut nodes = request.lay_out(&existing);
+        if nodes.is_none() {
+            let mut more = machines(&usable, max, |_| 0);
+            if kinds.is_empty() && !request.fills_machines() {
+                let any = NodeAmounts::new(u64::MAX, u64::MAX, u32::MAX);
+                more = vec![NodeMachine::new(any, any); max as usize];
+            }
+            nodes = request.lay_out(&more);
+            let first = nodes
+                .iter()
+                .flatten()
+                .map(|node| node.size)
+                .max()
+                .unwrap_or_default();
+            let found = existing.iter().filter(|it| it.total.holds(first)).count();
+            let n = nodes.as_ref().map_or(0, Vec::len);
             warning = Some(format!(
                 "the job needs {n} agent(s), and waits because {found} can run it"
             ));
         }
-        fitting.sort_by_key(|kind| (kind.amount("cpus"), kind.amount("mem")));
-        let mut sizes = fitting.chunk_by(|a, b| a.amount("cpus") == b.amount("cpus"));
-        let common = sizes
-            .find(|same| count(same) >= n as usize)
-            .unwrap_or(&fitting);
-        let whole = common.first().copied().filter(|_| fills);
-        let ratios = fitting
-            .iter()
-            .filter_map(|it| it.amount("mem").checked_div(it.amount("cpus")));
-        let per_cpu = ratios.min().unwrap_or(FALLBACK_MEMORY).max(1);
+        let mut nodes = nodes.ok_or_else(|| self.too_large(request.even_size(max), kinds))?;
+        nodes.sort_by_key(|node| std::cmp::Reverse((node.size, node.tasks)));
+        let mem_per_cpu = match request.memory {
+            MemoryRequest::PerCpu(size) => Some(size),
+            _ => self.has_default_memory.then_some(per_cpu),
+        };
+        request.prefers_most = is_range;
+        let is_open = nodes.len() > 1 || is_range || request.fills_machines();
         Ok(JobLayout {
-            nodes: (0..n)
-                .map(|index| self.node((n, index), per_cpu, whole))
-                .collect(),
-            mem_per_cpu: match self.memory {
-                MemoryRequest::Proportional => Some(per_cpu),
-                MemoryRequest::PerCpu(size) => Some(size),
-                _ => None,
-            },
-            whole_node: whole
-                .filter(|_| self.is_exclusive)
-                .map(|kind| kind.amount("cpus")),
+            nodes,
+            at_start: is_open.then_some(request),
+            mem_per_cpu,
             warning,
         })
     }
 
-    fn too_large(&self, n_nodes: u32, kinds: &[NodeKind]) -> SlurmError {
-        let node = self.node((n_nodes, 0), 0, None);
+    fn too_large(&self, node: NodeAmounts, kinds: &[NodeKind]) -> SlurmError {
         let largest = |name: &str| {
             kinds
                 .iter()
@@ -408,7 +392,12 @@ mod tests {
         let options = crate::submit::options::parse("sbatch", line.split(' ').map(Into::into))?;
         let layout = ResourceRequest::read(&options, 0)?.lay_out(kinds)?;
         let nodes = layout.nodes.iter();
-        let nodes = nodes.map(|it| format!("{}/{}/{}/{}", it.tasks, it.cpus, it.memory, it.gpus));
+        let nodes = nodes.map(|it| {
+            format!(
+                "{}/{}/{}/{}",
+                it.tasks, it.size.cpus, it.size.memory, it.size.gpus
+            )
+        });
         Ok(Vec::from_iter(nodes.chain(layout.warning.map(|_| "!".to_owned()))).join(" "))
     }
 
@@ -419,7 +408,7 @@ mod tests {
             ("-n1", "1/1/1000/0"),
             ("-n6", "6/6/12000/0"),
             ("-n9 --mem-per-cpu=10", "5/5/50/0 4/4/40/0"),
-            ("-n18 --mem=1", "4/4/1/0 4/4/1/0 4/4/1/0 3/3/1/0 3/3/1/0"),
+            ("-n18 --mem=1", "7/7/1/0 7/7/1/0 4/4/1/0"),
             (
                 "-N2 --ntasks-per-node=2 -c2 --mem=1G",
                 "2/4/1024/0 2/4/1024/0",

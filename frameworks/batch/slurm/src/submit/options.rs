@@ -7,27 +7,27 @@ use crate::args::{self, Options, OptionsEnd};
 
 const COMMON: &str = "account|A= begin|b= chdir|D= cluster= clusters|M= comment= constraint|C= \
     cpus-per-gpu= cpus-per-task|c= dependency|d= distribution|m= exclude|x= exclusive? gpus|G= \
-    gpus-per-node= gpus-per-task= gres= help|h hold|H job-name|J= licenses|L= mem= mem-per-cpu= \
+    gpu-bind= gpus-per-node= gpus-per-task= gres= help|h hold|H job-name|J= licenses|L= mem= mem-per-cpu= \
     mem-per-gpu= mincpus= nice? nodefile|F= nodelist|w= nodes|N= ntasks|n= ntasks-per-gpu= \
-    ntasks-per-node= overcommit|O partition|p= priority= quiet|Q signal= tasks-per-node= time|t= \
-    tmp= verbose|v wait-all-nodes= wckey=";
+    ntasks-per-node= overcommit|O partition|p= priority= quiet|Q signal= tasks-per-node= \
+    time|t= tmp= verbose|v wait-all-nodes= wckey=";
 const SBATCH: &str = "array|a= error|e= export= get-user-env? ignore-pbs input|i= \
     kill-on-invalid-dep= no-requeue open-mode= output|o= parsable requeue test-only wait|W workdir= \
-    wrap=";
+    propagate? wrap=";
 const SALLOC: &str = "immediate|I? no-bell no-shell";
 const SRUN: &str = "cpu-bind= cpu_bind= error|e= exact export= external-launcher immediate|I? \
     input|i= jobid= kill-on-bad-exit|K? label|l mpi= open-mode= output|o= overlap preserve-env|E \
-    pty quit-on-interrupt relative|r= test-only unbuffered|u wait|W= whole";
+    propagate? pty quit-on-interrupt relative|r= test-only unbuffered|u wait|W= whole";
 
 /// They only tune speed or placement, or send notices.
 const WITHOUT_EFFECT: &str = "accel-bind= acctg-freq= bell cluster-constraint= contiguous \
-    core-spec|S= cores-per-socket= cpu-freq= delay-boot= extra-node-info|B= gpu-bind= gpu-freq= \
+    core-spec|S= cores-per-socket= cpu-freq= delay-boot= extra-node-info|B= gpu-freq= \
     gres-flags= hint= mail-type= mail-user= mcs-label= mem-bind= network= ntasks-per-core= \
     ntasks-per-socket= oversubscribe|s power= prefer= profile= qos|q= slurmd-debug= \
     sockets-per-node= spread-job switches= thread-spec= threads-per-core= time-min= use-min-nodes";
 
 /// They would change the result. Each group has its advice.
-const UNSUPPORTED: [(&str, &str); 9] = [
+const UNSUPPORTED: [(&str, &str); 8] = [
     (
         "reservation=",
         "reserve agents for a role with `allot role`, and use --account",
@@ -41,7 +41,6 @@ const UNSUPPORTED: [(&str, &str); 9] = [
     ("deadline=", "use --time"),
     ("gpus-per-socket=", "use --gpus-per-node"),
     ("export-file=", "use --export"),
-    ("propagate?", "call ulimit in the script"),
     (
         "batch= epilog= het-group= multi-prog no-kill|k? prolog= reboot task-epilog= task-prolog= x11?",
         "omit it",
@@ -50,7 +49,7 @@ const UNSUPPORTED: [(&str, &str); 9] = [
 
 const SBATCH_VARIABLES: &str = "SBATCH_ACCOUNT=account SBATCH_ARRAY_INX=array \
     SBATCH_CLUSTERS=clusters SBATCH_CONSTRAINT=constraint SBATCH_ERROR=error \
-    SBATCH_EXCLUSIVE=exclusive SBATCH_EXPORT=export SBATCH_GPUS=gpus \
+    SBATCH_EXCLUSIVE=exclusive SBATCH_EXPORT=export SBATCH_GPUS=gpus SBATCH_GPU_BIND=gpu-bind \
     SBATCH_GPUS_PER_NODE=gpus-per-node SBATCH_GPUS_PER_TASK=gpus-per-task SBATCH_GRES=gres \
     SBATCH_JOB_NAME=job-name SBATCH_MEM_PER_CPU=mem-per-cpu SBATCH_MEM_PER_NODE=mem \
     SBATCH_NO_REQUEUE=no-requeue SBATCH_OPEN_MODE=open-mode SBATCH_OUTPUT=output \
@@ -62,7 +61,7 @@ const SALLOC_VARIABLES: &str = "SALLOC_ACCOUNT=account SALLOC_CONSTRAINT=constra
 const SRUN_VARIABLES: &str = "SLURM_ACCOUNT=account SLURM_CONSTRAINT=constraint \
     SLURM_EXPORT_ENV=export SRUN_EXPORT_ENV=export SLURM_KILL_BAD_EXIT=kill-on-bad-exit \
     SLURM_MPI_TYPE=mpi SLURM_OVERLAP=overlap SLURM_PARTITION=partition SLURM_TIMELIMIT=time \
-    SRUN_CPUS_PER_TASK=cpus-per-task";
+    SLURM_GPU_BIND=gpu-bind SRUN_CPUS_PER_TASK=cpus-per-task";
 
 /// Only one of these can apply.
 pub(crate) const MEMORY: [&str; 3] = ["mem", "mem-per-cpu", "mem-per-gpu"];
