@@ -3,6 +3,7 @@
 use allotment_proto::mesos::r_limit_info::r_limit::Type;
 use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 
+use super::super::protocol::device::INFINIBAND;
 use super::super::protocol::messages::LaunchRequest;
 use super::super::sys::RlimitKind;
 use super::error::{IsolateError, IsolatorProbeError};
@@ -18,7 +19,7 @@ impl Isolate for Rlimits {
     }
 
     fn probe(&mut self, _host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
-        if std::path::Path::new(crate::supervisor::host_devices::INFINIBAND).is_dir() {
+        if std::path::Path::new(INFINIBAND).is_dir() {
             // RDMA pins the memory that it transfers, which counts against a task's own limit. An
             // agent that may not raise the limit leaves its tasks the one that it has.
             let _ = setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY);

@@ -2,6 +2,9 @@
 
 use prost::Message;
 
+/// The directory with the devices of RDMA adapters.
+pub(crate) const INFINIBAND: &str = "/dev/infiniband";
+
 /// A device file to create.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct Device {

@@ -5,11 +5,9 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use super::error::DeviceGrantError;
-use crate::protocol::device::{Device, DeviceAccess};
+use crate::protocol::device::{Device, DeviceAccess, INFINIBAND};
 use crate::spec::ContainerLaunch;
 
-/// The directory with the devices of RDMA adapters.
-pub(crate) const INFINIBAND: &str = "/dev/infiniband";
 const FUSE: &str = "/dev/fuse";
 /// A container has its own of these.
 const NOT_SHARED: [&str; 5] = [

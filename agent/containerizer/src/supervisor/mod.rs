@@ -50,7 +50,7 @@ pub mod exec;
 mod exit_message;
 mod group_volumes;
 pub mod handle;
-pub(crate) mod host_devices;
+mod host_devices;
 pub(crate) mod host_gpus;
 mod id_ranges;
 mod image_root;

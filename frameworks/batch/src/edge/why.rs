@@ -413,16 +413,17 @@ fn describe_layout(request: &NodeRequest, agents: &[&Agent]) -> String {
             .map(|it| NodeMachine::new(free(it).into(), (&it.total).into()));
         Some(request.lay_out(&Vec::from_iter(machines))?.len())
     };
-    let kind = if request.is_exclusive {
-        "whole agent(s)"
+    let agent = if request.is_exclusive {
+        "a whole agent"
     } else {
-        "agent(s)"
+        "an agent"
     };
     match (n_nodes(|it| &it.unused), n_nodes(|it| &it.total)) {
-        (Some(n), _) => {
-            format!("its nodes are sized when it starts, and it would now take {n} {kind}")
-        }
-        (None, Some(n)) => format!("it needs {n} {kind} at once, and too few have room for it now"),
+        (Some(n), _) => format!("its nodes are sized when it starts, and {n} would hold it now"),
+        (None, Some(1)) => format!("it needs {agent}, and none has room for it now"),
+        (None, Some(n)) => format!(
+            "its {n} nodes start together, each on {agent} of its own, and too few have room now"
+        ),
         (None, None) => format!(
             "the {} agent(s) that it may use cannot hold it even when empty; request less or add agents",
             agents.len()
