@@ -9,7 +9,7 @@
 //! - An executor that resubscribes to a restarted agent includes everything that is still
 //!   unacknowledged.
 
-mod authentication;
+pub(super) mod authentication;
 mod calls;
 mod termination;
 

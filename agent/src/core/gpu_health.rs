@@ -139,7 +139,8 @@ impl AgentCore {
     }
 
     fn tasks_on_gpu(&self, number: usize) -> impl Iterator<Item = (&AgentTaskKey, &AgentTask)> {
-        let live = self.tasks.iter().filter(|(_, task)| !task.is_ended());
+        let live =
+            (self.tasks.iter()).filter(|(_, task)| !task.is_ended() && !task.is_standalone());
         live.filter(move |(_, task)| assigned_numbers(task.info()).any(|it| it == number))
     }
 
@@ -198,7 +199,8 @@ impl AgentCore {
     }
 
     pub(super) fn note_gpu_launch(&mut self, now: Timestamp, key: &AgentTaskKey, task: &AgentTask) {
-        if !task.is_ended() && assigned_numbers(task.info()).next().is_some() {
+        let has_gpus = assigned_numbers(task.info()).next().is_some();
+        if has_gpus && !task.is_ended() && !task.is_standalone() {
             let (launches, tasks) = (&mut self.gpu_health.launches, &self.tasks);
             launches.retain(|key, _| tasks.contains_key(key));
             launches.insert(key.clone(), now);
@@ -291,6 +293,7 @@ impl AgentCore {
         let has_outlasted = self.tasks.iter().any(|(key, task)| {
             let launched = health.launches.get(key).copied().unwrap_or(self.started);
             task.is_running()
+                && !task.is_standalone()
                 && assigned_numbers(task.info()).any(|other| other != number)
                 && now.since(launched) >= longest * 2
                 && is_peer(&owner(task))

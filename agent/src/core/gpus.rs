@@ -74,7 +74,7 @@ impl AgentCore {
         if tasks.peek().is_none() {
             return;
         }
-        let live = self.tasks.values().filter(|task| !task.is_ended());
+        let live = self.framework_tasks().filter(|task| !task.is_ended());
         let live = live.map(|task| task.info());
         let in_use: BTreeSet<usize> = live.clone().flat_map(assigned_numbers).collect();
         let shared: BTreeMap<u32, usize> = live

@@ -11,7 +11,8 @@
 //!   files and addresses; [`docker`]: Docker's parameters for all of that.
 //! - [`exec`]: additional programs in a task's container; [`nested`]: those that run without an
 //!   attached client.
-//! - `standalone`: containers that an operator launches without a framework.
+//! - `standalone`: containers that an operator launches without a framework. `step_containers`:
+//!   those that a job starts inside its task.
 //! - `listing`: the state that the operator API shows; `history`: the completed part of it.
 //! - `gpus`: the assignment of GPUs to tasks. `gpu_health`: those that get none.
 //! - `garbage`: how long sandboxes are kept.
@@ -78,6 +79,7 @@ mod register;
 pub mod shared;
 mod spec;
 mod standalone;
+pub(crate) mod step_containers;
 pub mod task;
 mod tasks;
 pub(crate) mod volume_holders;

@@ -4,6 +4,8 @@
 //! recovered like any task. It is never reported to the master. Its status updates stay queued as
 //! the record of its exit. As in Mesos, its resources are limits and are not taken from offers.
 
+pub use allotment_containerizer::spec::sandbox::STANDALONE;
+use allotment_containerizer::spec::sandbox::enclosing_container;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::mesos::task_status::Reason;
@@ -15,13 +17,10 @@ use super::task::AgentTask;
 use super::{
     AgentCore, AgentEffect, AgentStep, AgentTaskKey, ContainerId, ExecError, NestedCommandResult,
     NestedEnd, NestedKillMode, NestedState, NestedView, Nesting, SandboxId, SandboxOwner,
-    ShutdownPhase, launch,
+    ShutdownPhase, launch, step_containers,
 };
 
-/// The framework id of standalone containers, in checkpoints and in the paths of their sandboxes.
-pub const STANDALONE: &str = "allot.standalone";
-
-/// How many standalone containers can run on one agent.
+/// How many standalone containers can run on one agent, and how many in each task.
 const RUNNING_MAX: usize = 256;
 /// How many exit statuses are kept for containers that have not been removed.
 const ENDED_MAX: usize = 256;
@@ -52,6 +51,12 @@ impl AgentCore {
     /// All tasks except standalone containers.
     pub(super) fn framework_tasks(&self) -> impl Iterator<Item = &AgentTask> + Clone {
         self.tasks.values().filter(|task| !task.is_standalone())
+    }
+
+    pub(super) fn standalone_tasks(&self) -> impl Iterator<Item = &AgentTask> {
+        // Every task that ends looks at them, and most agents have none.
+        let tasks = self.has_standalone().then(|| self.tasks.values());
+        tasks.into_iter().flatten().filter(|it| it.is_standalone())
     }
 
     pub(super) fn has_standalone(&self) -> bool {
@@ -91,7 +96,15 @@ impl AgentCore {
             reason,
         };
         let key = standalone_key(&info.task_id.value).map_err(|error| refuse(error.to_string()))?;
-        let limits = parse_limits(&info.resources).map_err(refuse)?;
+        let parent = enclosing_container(key.1.as_str());
+        let limits = match &parent {
+            None => parse_limits(&info.resources),
+            Some(parent) if self.containers.contains_key(parent) => {
+                resources_from_wire(&info.resources).map_err(|error| error.to_string())
+            }
+            Some(parent) => Err(format!("container {parent} is not running")),
+        };
+        let limits = limits.map_err(refuse)?;
         let is_in_use =
             |id| self.containers.contains_key(&id) || self.executor_containers.contains_key(&id);
         if self.tasks.contains_key(&key)
@@ -104,8 +117,10 @@ impl AgentCore {
             .clone()
             .filter(|_| self.shutdown_phase == ShutdownPhase::Running);
         let agent = agent.ok_or(ExecError::Unavailable)?;
-        let standalone_tasks = self.tasks.values().filter(|task| task.is_standalone());
-        if standalone_tasks.filter(|task| !task.is_ended()).count() >= RUNNING_MAX {
+        let siblings = self
+            .standalone_tasks()
+            .filter(|it| it.enclosing() == parent);
+        if siblings.filter(|task| !task.is_ended()).count() >= RUNNING_MAX {
             return Err(refuse(format!(
                 "{RUNNING_MAX} standalone containers are running, which is the limit; kill some"
             )));
@@ -125,7 +140,8 @@ impl AgentCore {
             &limits,
             None,
         );
-        let launch = launch.map_err(|rejection| refuse(rejection.message))?;
+        let mut launch = launch.map_err(|rejection| refuse(rejection.message))?;
+        step_containers::adapt_launch(&mut launch, &info);
         self.forget_oldest_exit(now, step);
         self.remember_framework(&key.0, &framework, step);
         self.containers.insert(container.clone(), key.clone());
@@ -147,7 +163,12 @@ impl AgentCore {
         }
     }
 
-    fn forget_standalone(&mut self, now: Timestamp, key: &AgentTaskKey, step: &mut AgentStep) {
+    pub(super) fn forget_standalone(
+        &mut self,
+        now: Timestamp,
+        key: &AgentTaskKey,
+        step: &mut AgentStep,
+    ) {
         if let Some(task) = self.tasks.get_mut(key) {
             task.forget(&mut step.then);
         }

@@ -140,6 +140,7 @@ impl AgentCore {
     ) {
         self.assign_gpus(std::iter::once(&mut info));
         let container = self.random.container_id();
+        self.add_step_token(&mut info, &container);
         let planned = launch::plan_launch(
             &self.settings,
             &context.agent,
@@ -372,11 +373,15 @@ impl AgentCore {
             return;
         };
         self.kill_nested_in(&container, step);
+        self.kill_step_containers(&container, step);
         step.then.push(AgentEffect::Release(container.clone()));
         let lost_state = self.lost_task_state(&key.0, mesos::TaskState::TaskGone);
         let mut group_state = None;
-        let (mut is_command_task, mut verdict) = (true, None);
+        let (mut is_command_task, mut verdict, mut is_step) = (true, None, false);
         if let Some(task) = self.tasks.get_mut(&key) {
+            // Only a failure to start is of interest to anyone.
+            is_step = task.enclosing().is_some()
+                && !matches!(outcome, ContainerOutcome::NotStarted { .. });
             self.free.add(&task.resources().unshared());
             let may_blame_gpu = Self::may_blame_gpu(task, &outcome);
             let state = task.on_ended(now, lost_state, (outcome, summary), &mut self.random);
@@ -404,7 +409,10 @@ impl AgentCore {
         if let Some(state) = group_state {
             self.on_group_task_terminated(now, &key, state, step);
         }
-        self.advance_task(now, &key, step);
+        match is_step {
+            true => self.forget_standalone(now, &key, step),
+            false => self.advance_task(now, &key, step),
+        }
     }
 
     /// Handles a framework's acknowledgement of a status update, so that the next one can be sent.

@@ -51,6 +51,7 @@ fn required_permission(route: &str) -> RequiredPermission {
         _ if route.starts_with("/allot.v1.Sandbox/") => RequiredPermission::Nothing,
         "/allot.v1.Tasks/Connect" => RequiredPermission::Nothing,
         _ if route.starts_with("/usage/") => RequiredPermission::Nothing,
+        "/step-containers" => RequiredPermission::Nothing,
         "/time-limit" => RequiredPermission::Everywhere(Right::Run),
         _ if route.starts_with("/allot.v1.Containers/") => RequiredPermission::Nothing,
         _ => RequiredPermission::Everywhere(Right::Operate),

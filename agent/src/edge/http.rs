@@ -74,6 +74,7 @@ pub(super) fn router(
         work_dir: files.work_dir.clone(),
         queries: queries.clone(),
     };
+    let steps = super::step_containers::router(queries.clone(), exec.nested.clone());
     let service = SandboxServer::new(files).max_decoding_message_size(MESSAGE_LEN_MAX);
     let tasks = TasksServer::new(exec.clone());
     let containers = ContainersServer::new(exec).max_decoding_message_size(MESSAGE_LEN_MAX);
@@ -93,6 +94,7 @@ pub(super) fn router(
         )
         .merge(operator.router())
         .merge(usage)
+        .merge(steps)
         .merge(super::gpus::router(queries.clone()))
         .merge(super::time_limit::router(queries.clone()))
         .merge(super::mesos::executor::router(executors, queries))

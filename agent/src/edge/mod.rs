@@ -11,6 +11,7 @@
 //!   another.
 //! - `cpu_sampler`: measures containers for oversubscription. `host_sampler`: measures the disk.
 //! - `gpus`: takes GPUs out of service. `time_limit`: changes how long a task may run.
+//! - `step_containers`: starts an image for a job's step.
 //! - `executors`: connections of custom executors; `executor_grpc`: their gRPC transport.
 //! - `guard`: access control for the port. `http`: the port, with `files`, `follow`, `usage` and
 //!   `mesos`, the Mesos-compatible APIs.
@@ -55,6 +56,7 @@ mod query;
 mod sampler;
 mod settings;
 mod startup;
+mod step_containers;
 mod store;
 mod streams;
 mod sync_barrier;

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::driver::AgentEventLoop;
 use crate::core::changes::{AgentChange, AgentChangeError};
 use crate::core::gpu_health::GpuStatus;
+use crate::core::step_containers::{InvalidStepToken, StepContainerRequest};
 use crate::core::volume_holders::VolumeHolders;
 use crate::core::volumes::volume_directory;
 use crate::core::{
@@ -25,6 +26,11 @@ pub(super) enum AgentQuery {
     Change(PendingChange),
     /// The state of each GPU.
     Gpus(oneshot::Sender<Vec<GpuStatus>>),
+    /// Answers at once with the description of a step's container.
+    StepContainer(
+        Box<StepContainerRequest>,
+        oneshot::Sender<Result<allotment_proto::mesos::TaskInfo, InvalidStepToken>>,
+    ),
     Overview(oneshot::Sender<AgentOverview>),
     Listing(oneshot::Sender<AgentListing>),
     Volumes(oneshot::Sender<VolumeHolders>),
@@ -161,6 +167,9 @@ impl AgentEventLoop {
             AgentQuery::Change(change) => return Some(change),
             AgentQuery::Gpus(reply) => {
                 let _ = reply.send(self.core.gpu_statuses());
+            }
+            AgentQuery::StepContainer(request, reply) => {
+                let _ = reply.send(self.core.plan_step_container(&request));
             }
             AgentQuery::Overview(reply) => {
                 let _ = reply.send(self.core.overview());

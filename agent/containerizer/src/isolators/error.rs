@@ -247,6 +247,11 @@ pub(crate) enum VolumeMountError {
     HostPathDenied { path: PathBuf },
     #[error("the host path {} is on a kernel file system; mount it read-only", path.display())]
     HostPathOnKernelFs { path: PathBuf },
+    #[error(
+        "{} cannot be mounted, because each task has its own files there; mount another directory",
+        path.display()
+    )]
+    HostPathIsPrivate { path: PathBuf },
     #[error("cannot create an in-memory file for a secret: {error}")]
     SecretFile { error: io::Error },
     #[error("{}: {error}", path.display())]

@@ -237,13 +237,7 @@ impl ActiveIsolators {
         launch: &LaunchRequest,
         shared: Vec<OwnedFd>,
     ) -> Result<(IsolationSpec, Option<ContainerCgroups>), IsolateError> {
-        let mut spec = IsolationSpec::for_launch(launch);
-        self.rootless(launch)?
-            .map_or(Ok(()), |rootless| rootless.isolate(launch, &mut spec))?;
-        for isolator in &mut self.active {
-            isolator.isolate(launch, &mut spec)?;
-        }
-        self.reject_unsupported_requests(launch)?;
+        let mut spec = self.isolate(launch)?;
         shared::add(launch, shared, &mut spec)?;
         let is_protected = spares::protects_cgroups(&spec);
         let group = (self.host.cgroups).create(&launch.name, &spec, is_protected)?;
@@ -251,6 +245,41 @@ impl ActiveIsolators {
             mounts.complete(&spec.hardening, &self.cgroup_view, group.as_ref());
         }
         Ok((spec, group))
+    }
+
+    /// The isolation spec of a container that joins the cgroups of another.
+    ///
+    /// # Errors
+    /// As [`Self::prepare`].
+    pub(super) fn prepare_enclosed(
+        &mut self,
+        launch: &LaunchRequest,
+        group: Option<&mut ContainerCgroups>,
+    ) -> Result<IsolationSpec, IsolateError> {
+        let mut spec = self.isolate(launch)?;
+        // They may still hold its processes when their owner ends.
+        let group = group.map(|group| {
+            group.is_reusable = false;
+            &*group
+        });
+        if let Some(mounts) = &mut spec.mounts {
+            mounts.complete(&spec.hardening, &self.cgroup_view, group);
+        }
+        Ok(spec)
+    }
+
+    fn isolate(&mut self, launch: &LaunchRequest) -> Result<IsolationSpec, IsolateError> {
+        let mut spec = IsolationSpec::for_launch(launch);
+        self.rootless(launch)?
+            .map_or(Ok(()), |rootless| rootless.isolate(launch, &mut spec))?;
+        for isolator in &mut self.active {
+            // An enclosed container has the cores of its parent.
+            if launch.enclosing.is_none() || isolator.isolator() != Isolator::CgroupsCpuset {
+                isolator.isolate(launch, &mut spec)?;
+            }
+        }
+        self.reject_unsupported_requests(launch)?;
+        Ok(spec)
     }
 
     /// The restrictions for an additional process in a running container.

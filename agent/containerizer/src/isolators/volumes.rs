@@ -4,8 +4,10 @@
 //! mounted, so swapping a symlink afterwards has no effect (runc's CVE-2021-30465). Host paths,
 //! with symlinks resolved, must be below a directory that the operator allows for tasks. A
 //! container without a mount namespace gets sandbox volumes as symlinks, and no other volumes.
+//!
+//! An enclosed container may mount what its parent, which has no image, can open anyway.
 
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +36,8 @@ pub(super) struct VolumeIsolator {
     /// The host directories that tasks may mount from.
     host_paths: Vec<PathBuf>,
     has_mount_namespace: bool,
+    /// Whether every container has a private `/tmp`.
+    own_tmp: bool,
 }
 
 impl VolumeIsolator {
@@ -42,6 +46,7 @@ impl VolumeIsolator {
             isolator,
             host_paths: set_up.host_path_volumes.iter().map(PathBuf::from).collect(),
             has_mount_namespace: false,
+            own_tmp: set_up.own_tmp,
         }
     }
 
@@ -126,11 +131,12 @@ impl VolumeIsolator {
         let owner = MountPointOwner::for_launch(launch);
         match &volume.source {
             Some(MountSource::Host(path)) => {
-                let path = Path::new(path);
-                Ok((
-                    self.open_host(path, volume.read_only, launch.host_user().as_ref())?,
-                    path.to_owned(),
-                ))
+                let (path, user) = (Path::new(path), launch.host_user());
+                let opened = match launch.enclosing {
+                    Some(_) => self.open_as_parent(path, volume.read_only, user.as_ref())?,
+                    None => self.open_host(path, volume.read_only, user.as_ref())?,
+                };
+                Ok((opened, path.to_owned()))
             }
             Some(MountSource::Sandbox(path)) => open_in_sandbox(sandbox, sandbox_path, path, owner),
             Some(MountSource::Parent(path)) => {
@@ -200,13 +206,54 @@ impl VolumeIsolator {
                 errno,
             },
         })?;
-        if !is_read_only && is_kernel_fs(opened.as_fd()) {
-            return Err(VolumeMountError::HostPathOnKernelFs {
-                path: path.to_owned(),
-            });
-        }
-        Ok(opened)
+        unless_kernel_writable(opened, path, is_read_only)
     }
+
+    /// Opens an existing path as `user`, unless a task without an image sees something else there.
+    fn open_as_parent(
+        &self,
+        path: &Path,
+        is_read_only: bool,
+        user: Option<&(u32, u32, Vec<u32>)>,
+    ) -> Result<OwnedFd, VolumeMountError> {
+        let failed = |errno| VolumeMountError::OpenHostPath {
+            path: path.to_owned(),
+            errno,
+        };
+        let open = |flags| {
+            let open_how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC | flags);
+            let resolve = ResolveFlag::RESOLVE_NO_MAGICLINKS;
+            openat2(AT_FDCWD, path, open_how.resolve(resolve))
+        };
+        // Only a lookup for a directory triggers an automount at the end of the path.
+        let opened = sys::with_fs_user(user, || {
+            open(OFlag::O_DIRECTORY).or_else(|_| open(OFlag::empty()))
+        });
+        let opened = opened.and_then(|opened| opened).map_err(failed)?;
+        let link = format!("/proc/self/fd/{}", opened.as_raw_fd());
+        let real = PathBuf::from(nix::fcntl::readlink(link.as_str()).map_err(failed)?);
+        let is_private = real.parent().is_none()
+            || real.starts_with("/proc")
+            || real.starts_with("/dev") && !real.starts_with("/dev/shm")
+            || (self.own_tmp && real.starts_with("/tmp"));
+        if is_private {
+            let path = path.to_owned();
+            return Err(VolumeMountError::HostPathIsPrivate { path });
+        }
+        unless_kernel_writable(opened, path, is_read_only)
+    }
+}
+
+fn unless_kernel_writable(
+    opened: OwnedFd,
+    path: &Path,
+    is_read_only: bool,
+) -> Result<OwnedFd, VolumeMountError> {
+    if !is_read_only && is_kernel_fs(opened.as_fd()) {
+        let path = path.to_owned();
+        return Err(VolumeMountError::HostPathOnKernelFs { path });
+    }
+    Ok(opened)
 }
 
 impl Isolate for VolumeIsolator {
@@ -521,6 +568,7 @@ mod tests {
             isolator: Isolator::VolumeHostPath,
             host_paths: roots.iter().map(|root| (*root).to_owned()).collect(),
             has_mount_namespace: false,
+            own_tmp: false,
         }
     }
 
@@ -552,6 +600,24 @@ mod tests {
                 .to_string();
             assert!(error.contains(why), "{}: {error}", bad.display());
         }
+    }
+
+    #[test]
+    fn an_enclosed_container_mounts_what_its_parent_sees() {
+        let directory = tempfile::tempdir().unwrap();
+        let link = |name: &str, target: &str| {
+            symlink(target, directory.path().join(name)).unwrap();
+            directory.path().join(name)
+        };
+        let open = |path: &Path| volumes(&[]).open_as_parent(path, true, None);
+        for good in [link("etc", "/etc"), link("file", "/etc/passwd")] {
+            open(&good).unwrap();
+        }
+        let hidden = ["/", "/etc/..", "/proc/sys", "/proc/self/cwd", "/dev/null"];
+        for (n, target) in hidden.into_iter().enumerate() {
+            assert!(open(&link(&n.to_string(), target)).is_err(), "{target}");
+        }
+        assert!(open(&directory.path().join("missing")).is_err());
     }
 
     #[test]

@@ -12,6 +12,8 @@ use super::super::protocol::plan::{TaskPlanError, wrapper_failure};
 /// Why the launcher cannot start a container, or a session in one.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ContainerSpawnError {
+    #[error("the container that is to enclose it has ended")]
+    ParentEnded,
     #[error(transparent)]
     Isolate(#[from] IsolateError),
     #[error(transparent)]

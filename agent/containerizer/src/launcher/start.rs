@@ -72,7 +72,10 @@ impl LauncherProcess {
             .map_err(|error| ContainerSpawnError::Journal { error })?;
         let spawned = match parent_container {
             Some((parent_id, directory)) => self.start_nested(&launch, uuid, parent_id, directory),
-            None => self.start_isolated(&launch, uuid, network, shared),
+            None => match &launch.enclosing {
+                Some(parent) => self.start_enclosed(&launch, uuid, parent),
+                None => self.start_isolated(&launch, uuid, network, shared),
+            },
         };
         let SpawnedContainer {
             init,
@@ -150,6 +153,34 @@ impl LauncherProcess {
                 Err(error)
             }
         }
+    }
+
+    /// Starts a container on the host's network, in the cgroups of a running one.
+    fn start_enclosed(
+        &mut self,
+        launch: &LaunchRequest,
+        uuid: u128,
+        parent: &str,
+    ) -> Result<SpawnedContainer, ContainerSpawnError> {
+        // `by_uuid` lacks the containers of an earlier launcher.
+        let parent = uuid::Uuid::try_parse(parent).ok().map(|it| it.as_u128());
+        let mut all = self.containers.iter();
+        let id = all.find_map(|(id, it)| (Some(it.uuid) == parent).then_some(*id));
+        let parent = id.and_then(|id| self.containers.get_mut(&id));
+        let parent = parent.filter(|it| it.ended.is_none() && it.destroying.is_none());
+        let mut group = parent.ok_or(ContainerSpawnError::ParentEnded)?.group.take();
+        let spawned = (self.isolators.prepare_enclosed(launch, group.as_mut()))
+            .map_err(ContainerSpawnError::from)
+            .and_then(|isolation| self.spawn_init(launch, uuid, isolation, None, group.as_ref()));
+        if let Some(parent) = id.and_then(|id| self.containers.get_mut(&id)) {
+            parent.group = group;
+        }
+        spawned.map(|(init, reuse_channel)| SpawnedContainer {
+            init,
+            reuse_channel,
+            group: None,
+            parent: None,
+        })
     }
 
     fn wrapper(&self, launch: &LaunchRequest) -> Result<TaskWrapper, Errno> {

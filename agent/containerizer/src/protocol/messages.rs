@@ -202,6 +202,9 @@ pub(in super::super) struct LaunchRequest {
     /// The devices that it gets besides the standard ones.
     #[prost(message, repeated, tag = "29")]
     pub(in super::super) devices: Vec<Device>,
+    /// The name of the container whose cgroups it joins, instead of having its own.
+    #[prost(string, optional, tag = "30")]
+    pub(in super::super) enclosing: Option<String>,
 }
 
 impl LaunchRequest {

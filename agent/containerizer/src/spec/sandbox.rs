@@ -32,6 +32,21 @@ impl fmt::Display for ContainerId {
     }
 }
 
+/// The framework id of standalone containers, in checkpoints and in the paths of their sandboxes.
+pub const STANDALONE: &str = "allot.standalone";
+/// Starts the name of a standalone container that another container encloses.
+const ENCLOSED: &str = "allot.in.";
+
+/// The name of a standalone container that runs in the cgroups of `parent`.
+pub fn enclosed_name(parent: &ContainerId, name: &str) -> String {
+    format!("{ENCLOSED}{parent}.{name}")
+}
+
+/// The parent in an [`enclosed_name`].
+pub fn enclosing_container(name: &str) -> Option<ContainerId> {
+    ContainerId::parse(name.strip_prefix(ENCLOSED)?.split_once('.')?.0)
+}
+
 /// Identifies a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SandboxId {
@@ -99,6 +114,16 @@ impl SandboxId {
                 self.own_executor_directory(agent)
             )),
             SandboxOwner::Task(_) | SandboxOwner::Executor(_) => None,
+        }
+    }
+
+    /// The container in whose cgroups its own runs, with an image and namespaces of its own.
+    pub fn enclosing(&self) -> Option<ContainerId> {
+        match &self.owner {
+            SandboxOwner::Task(name) if self.framework.as_str() == STANDALONE => {
+                enclosing_container(name.as_str())
+            }
+            _ => None,
         }
     }
 

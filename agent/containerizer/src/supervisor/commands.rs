@@ -448,6 +448,7 @@ impl LauncherSupervisor {
             pids_max: self.settings.pids_max,
             framework: launch.sandbox.framework.as_str().to_owned(),
             beside: None,
+            enclosing: launch.sandbox.enclosing().map(|it| it.to_string()),
             logs: (launch.logs.has_size_limit() || hides_output).then(|| {
                 messages::LaunchLogLimits {
                     are_hidden: hides_output,

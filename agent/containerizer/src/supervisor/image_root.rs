@@ -41,6 +41,8 @@ pub(super) struct ProvisionedImage {
     directory: Option<(RootUser, RootDirectory)>,
     /// The container whose directory it took over.
     previous_container: Option<String>,
+    /// Whether it has its own `passwd` and `group`, with the host user.
+    has_accounts: bool,
 }
 
 /// The properties of a container, besides its record, that its successor in a root must share. The
@@ -49,6 +51,7 @@ pub(super) struct ProvisionedImage {
 pub(super) struct RootUser {
     framework: FrameworkId,
     has_network: bool,
+    is_enclosed: bool,
     mount_points: Vec<String>,
 }
 
@@ -58,6 +61,7 @@ impl RootUser {
         Self {
             framework: launch.sandbox.framework.clone(),
             has_network: launch.network.kind.is_some(),
+            is_enclosed: launch.sandbox.enclosing().is_some(),
             mount_points: volumes
                 .map(|volume| volume.container_path.clone())
                 .collect(),
@@ -170,7 +174,12 @@ pub(super) fn provision_image(
     };
     let mut process = image.map(|image| image.process.clone()).unwrap_or_default();
     let inspected = match &requested.name {
-        ImageName::Registry(_) => None,
+        // An enclosed container runs as its host user unless it names another, in any image.
+        _ if root_user.is_enclosed && requested.user.is_some() => None,
+        ImageName::Registry(_) => root_user.is_enclosed.then(|| {
+            let accounts = (&*root.text("etc/passwd"), root.text("etc/group"));
+            path_image::with_host_user(None, accounts, host_user)
+        }),
         ImageName::Path(path) => {
             process.env = apptainer::variables(path);
             Some(inspect(contents, &root, host_user)?)
@@ -297,6 +306,7 @@ pub(super) fn provision_image(
         // An image at a path has two more files, which the same image from a registry lacks.
         directory: inspected.is_none().then_some((root_user, written)),
         previous_container,
+        has_accounts: inspected.is_some(),
     })
 }
 
@@ -369,6 +379,7 @@ impl ProvisionedImage {
             _pin: pin,
             directory: None,
             previous_container: None,
+            has_accounts: false,
         })
     }
 
@@ -450,7 +461,7 @@ impl ProvisionedImage {
             directories: self.volumes().collect(),
             hooks: Vec::new(),
             directory: self.record.directory.clone(),
-            has_accounts: matches!(requested.name, ImageName::Path(_)),
+            has_accounts: self.has_accounts,
             previous_container: self.previous_container.clone(),
         }
     }

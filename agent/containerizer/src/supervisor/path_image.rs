@@ -125,6 +125,15 @@ pub(super) fn inspect(
         )
     })
     .map_err(|errno| ImageProvisionError::ActAsUser { errno })?;
+    Ok(with_host_user(shell, (&passwd, group), user))
+}
+
+/// The properties of an image with these accounts, whose programs run as the host user.
+pub(super) fn with_host_user(
+    shell: Option<&str>,
+    (passwd, group): (&str, String),
+    user: &ContainerUser,
+) -> InspectedImage {
     let agent_ids = (geteuid().as_raw(), getegid().as_raw());
     let (uid, gid) = user
         .switch_to
@@ -140,12 +149,12 @@ pub(super) fn inspect(
     } else {
         apptainer::with_entry(&group, &format!("{name}:x:{gid}:"))
     };
-    Ok(InspectedImage {
+    InspectedImage {
         shell: shell.map(str::to_owned),
         ids: (uid, gid, vec![gid]),
         accounts: [
-            ("passwd", apptainer::with_entry(&passwd, &entry)),
+            ("passwd", apptainer::with_entry(passwd, &entry)),
             ("group", group),
         ],
-    })
+    }
 }

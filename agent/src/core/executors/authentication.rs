@@ -133,7 +133,7 @@ impl ExecutorCallError {
 }
 
 /// Compares in constant time.
-fn constant_time_eq(presented: &str, token: &str) -> bool {
+pub(in super::super) fn constant_time_eq(presented: &str, token: &str) -> bool {
     let differences = presented.bytes().zip(token.bytes()).map(|(a, b)| a ^ b);
     presented.len() == token.len()
         && differences.fold(0, |accumulated, difference| accumulated | difference) == 0
