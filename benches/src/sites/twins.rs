@@ -13,6 +13,14 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// The cores and GPUs of each unequal node. Each core has 256 MiB.
 pub const UNEQUAL: [(usize, usize); 3] = [(32, 4), (48, 4), (64, 8)];
 
+/// Lists each mail in `logs/mail`. As sendmail(8) says, the recipients are its arguments, and a line
+/// with only a dot ends the mail unless it has `-i`.
+const SENDMAIL: &str = r#"#!/bin/sh
+[ "$1 $2" = '-i --' ] && [ $# -gt 2 ] || exit 64
+shift 2
+echo "$*: $(sed -n '/^$/q; s/^Subject: //p')" >> /run/site/logs/mail
+"#;
+
 /// Starts Slurm. Only `sacct` needs accounting, which needs slurmdbd and mariadb-server.
 pub fn with_slurm(cores_each: usize, has_accounting: bool) -> anyhow::Result<LoginHost> {
     let host = LoginHost::boot()?;
@@ -22,9 +30,14 @@ pub fn with_slurm(cores_each: usize, has_accounting: bool) -> anyhow::Result<Log
         .replace("NodeName=n1 ", "NodeName=n1 Feature=fast ");
     config += &format!(
         "PartitionName=big Nodes=n[2-3] State=UP\nDefMemPerCPU={}\nFirstJobId=7001\n\
-         MaxArraySize=200001\nMaxJobCount=300000\n",
+         MaxArraySize=200001\nMaxJobCount=300000\nMailProg={ROOT}/bin/mail\n",
         8192 / cores_each
     );
+    host.write(
+        "bin/mail",
+        &format!("#!/bin/sh\necho \"$3: $2\" >> {ROOT}/logs/mail\n"),
+    )?;
+    host.root("touch logs/mail")?;
     slurm::start_munge(&host)?;
     host.write(
         "home/.profile",
@@ -131,7 +144,8 @@ pub fn with_agents(
     agents: &[(String, String)],
 ) -> anyhow::Result<LoginHost> {
     host.mount(allot, "bin/allot")?;
-    host.root("allot install-slurm bin; allot install-condor bin")?;
+    host.write("bin/sendmail", SENDMAIL)?;
+    host.root("allot install-slurm bin; allot install-condor bin; touch logs/mail")?;
     host.daemon("master", "allot master --data master")?;
     host.until("allot node list")?;
     host.daemon("batch", "allot batch --data batch")?;

@@ -5,6 +5,7 @@
 //! - [`command_job`]: a job without a submit file. [`schedule_api`]: the JSON of schedules.
 //! - [`core`]: the queue as a pure state machine.
 //! - [`job_options`]: arrays, dependencies, time limits and Slurm's settings. [`summary`]: long lists.
+//! - `slurm_api`: the other calls of Slurm's commands.
 //! - [`dag`]: DAGMan-compatible workflows.
 //! - [`store`]: persistent state and event logs.
 //! - [`config`]: the settings.
@@ -27,6 +28,7 @@ pub mod local_files;
 mod owner;
 pub mod protocol;
 pub mod schedule_api;
+mod slurm_api;
 pub mod store;
 pub mod submit;
 pub mod summary;

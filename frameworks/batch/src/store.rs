@@ -59,6 +59,8 @@ pub(crate) const DATABASE_FILE: &str = "queue.redb";
 const CLUSTER_ID_FILE: &str = "cluster";
 const FRAMEWORK: &str = "framework";
 const NEXT_CLUSTER: &str = "next_cluster";
+/// No later entry of the history has a lower sequence number. It exists once an entry was deleted.
+const NEXT_SEQUENCE: &str = "next_sequence";
 /// The data directory of the process that wrote the outbox. Each replica has its own.
 const DIRECTORY: &str = "directory";
 
@@ -368,8 +370,8 @@ impl QueueStore {
                     QueueRecord::Ended(key, stored) => {
                         jobs.remove(pair(key))?;
                         history.insert(pair(key), stored.encode_to_vec().as_slice())?;
-                        order.insert(stored.sequence, pair(key))?;
-                        self.history_len += 1;
+                        let is_new = order.insert(stored.sequence, pair(key))?.is_none();
+                        self.history_len += u64::from(is_new);
                         if stored.left {
                             txn.open_table(LEFT_IN_QUEUE)?
                                 .insert(stored.sequence, pair(key))?;
@@ -377,8 +379,15 @@ impl QueueStore {
                     }
                     QueueRecord::Dismissed(key, sequence) => {
                         let was_left = txn.open_table(LEFT_IN_QUEUE)?.remove(sequence)?.is_some();
-                        // A job that is too old for the history is pruned next.
-                        if was_left && order.insert(sequence, pair(key))?.is_none() {
+                        if jobs.get(pair(key))?.is_some() {
+                            // Readers continue after the last sequence number that they have seen.
+                            let last = order.last()?.map(|(last, _)| last.value());
+                            let next = load::next_sequence(&meta, last)?;
+                            meta.insert(NEXT_SEQUENCE, next.to_be_bytes().as_slice())?;
+                            history.remove(pair(key))?;
+                            self.history_len -= u64::from(order.remove(sequence)?.is_some());
+                        } else if was_left && order.insert(sequence, pair(key))?.is_none() {
+                            // A job that is too old for the history is pruned next.
                             self.history_len += 1;
                         }
                     }

@@ -4,7 +4,7 @@
 //! - `submit`: turns the options of `sbatch`, `salloc` and `srun` into a job.
 //! - `listing`: jobs and nodes as the other commands print them.
 //! - `node`: the supervisor, which is the first process on each node of a job.
-//! - `step`: `srun` inside a job.
+//! - `step`: `srun` inside a job. `step_records`: steps for `sacct`. `container`: images for steps.
 //! - `payload`: a job's script and variables. `variables`: those that Slurm sets. `ulimits`: its
 //!   resource limits.
 //! - `hostlist`, `times`, `values`: Slurm's notations. `path`: finding programs.
@@ -13,12 +13,14 @@
 
 mod args;
 mod commands;
+mod container;
 mod hostlist;
 mod listing;
 mod node;
 mod path;
 mod payload;
 mod step;
+mod step_records;
 mod submit;
 mod times;
 mod ulimits;

@@ -19,6 +19,7 @@ pub(crate) const JOB_DATA: &str = "ALLOT_JOB_DATA_";
 pub(crate) const STEP_DATA: &str = "ALLOT_STEP_DATA_";
 /// A job's and a step's payload must together stay below Linux's limit of 2 MiB, also in Base64.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+const UMASK_VARIABLE: &str = "SLURM_UMASK";
 /// Below Linux's limit for one variable.
 const PART_BYTES: usize = 90_000;
 
@@ -29,6 +30,19 @@ pub(crate) struct Environment(pub(crate) BTreeMap<OsString, OsString>);
 impl Environment {
     pub(crate) fn own() -> Self {
         Self(std::env::vars_os().collect())
+    }
+
+    /// Those of `srun`, which include its umask as Slurm's do.
+    pub(crate) fn of_srun() -> Self {
+        let mut own = Self::own();
+        own.set(UMASK_VARIABLE, format!("{:04o}", own_umask()));
+        own
+    }
+
+    /// The umask of the `srun` that these variables come from, or else this process's.
+    pub(crate) fn umask(&self) -> u32 {
+        let text = self.text(UMASK_VARIABLE);
+        (text.and_then(|it| u32::from_str_radix(&it, 8).ok())).unwrap_or_else(own_umask)
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&OsStr> {
@@ -81,6 +95,18 @@ impl Environment {
         });
         Self(pairs.collect())
     }
+}
+
+/// Sets this process's umask, and returns the previous one.
+pub(crate) fn replace_umask(mask: u32) -> u32 {
+    use nix::sys::stat::{Mode, umask};
+    umask(Mode::from_bits_truncate(mask)).bits()
+}
+
+pub(crate) fn own_umask() -> u32 {
+    let mask = replace_umask(0);
+    replace_umask(mask);
+    mask
 }
 
 /// Splits at commas. As in Slurm, quotes protect a comma and stay in the value.

@@ -1,5 +1,6 @@
 //! Slurm's notations for durations and times. Times are Unix times in seconds.
 
+pub(crate) use allotment_batch::job_options::slurm::long_duration;
 use std::sync::LazyLock;
 
 use jiff::civil::{Date, DateTime, Time};
@@ -156,20 +157,6 @@ pub(crate) fn short_duration(seconds: u64) -> String {
             seconds % 60
         ),
         _ => format!("{}:{:02}", seconds / 60, seconds % 60),
-    }
-}
-
-/// `00:01:02` or `1-02:03:04`.
-pub(crate) fn long_duration(seconds: u64) -> String {
-    let clock = format!(
-        "{:02}:{:02}:{:02}",
-        seconds / 3600 % 24,
-        seconds / 60 % 60,
-        seconds % 60
-    );
-    match seconds / DAY {
-        0 => clock,
-        days => format!("{days}-{clock}"),
     }
 }
 

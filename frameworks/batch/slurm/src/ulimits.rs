@@ -41,12 +41,21 @@ pub(crate) fn own(options: &Options, default: &str) -> Result<String, SlurmError
             format!("--propagate has the unknown limit {name:?}; use ALL, NONE or some of {known}");
         return Err(SlurmError::Rejected(text));
     }
+    Ok(named(&list))
+}
+
+/// All limits of this process.
+pub(crate) fn all() -> String {
+    named("ALL")
+}
+
+fn named(list: &str) -> String {
     let named = LIMITS
         .iter()
         .filter(|(name, _)| list.split(',').any(|it| it == "ALL" || it == *name));
     let pairs = named
         .filter_map(|(name, resource)| Some(format!("{name}={}", getrlimit(*resource).ok()?.0)));
-    Ok(Vec::from_iter(pairs).join(","))
+    Vec::from_iter(pairs).join(",")
 }
 
 /// The soft and hard limits to set for those of a list that differ from this process's.
@@ -71,14 +80,27 @@ pub(crate) fn command(program: OsString, limits: &str) -> Command {
     command
 }
 
-/// Runs [`COMMAND`]. It returns only if the program cannot be executed.
-pub(crate) fn exec(limits: &str, program: &OsString, arguments: &[OsString]) -> u8 {
-    let mut command = Command::new(program);
-    command.args(arguments);
+fn set(limits: &str) {
     for (resource, soft, hard) in differing(limits) {
         // Any soft limit up to the hard one is valid.
         let _valid = setrlimit(resource, soft, hard);
     }
+}
+
+/// Starts a program under these limits, where this program cannot be run again.
+pub(crate) fn with<T>(limits: &str, start: impl FnOnce() -> T) -> T {
+    let own = all();
+    set(limits);
+    let started = start();
+    set(&own);
+    started
+}
+
+/// Runs [`COMMAND`]. It returns only if the program cannot be executed.
+pub(crate) fn exec(limits: &str, program: &OsString, arguments: &[OsString]) -> u8 {
+    let mut command = Command::new(program);
+    command.args(arguments);
+    set(limits);
     let (line, exit) = exec_failure(&program.display().to_string(), &command.exec());
     let _closed = std::io::stderr().write_all(line.as_bytes());
     exit.shell_code()

@@ -7,6 +7,7 @@
 //! - [`failover`]: calls that continue at the next leader. [`summaries`]: long lists, and waiting.
 //! - [`interactive`]: signals and shells of interactive jobs. [`history`]: requests for replays.
 //! - [`account`]: fair-share accounts. `ids`: job ids. `files`: text files.
+//! - `slurm_jobs`: steps, mail and the requeue of finished jobs.
 //! - `output`: the destination of command output ([`CommandOutput`]).
 //!
 //! Errors are [`anyhow::Error`]s, because they include those of the caller's connection and output.
@@ -19,6 +20,7 @@ pub mod history;
 mod ids;
 pub mod interactive;
 mod output;
+mod slurm_jobs;
 pub(crate) mod spool;
 pub mod submit;
 pub mod summaries;

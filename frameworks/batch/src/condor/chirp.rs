@@ -8,12 +8,12 @@ use std::time::Duration;
 use allotment_proto::allot::batch_client::BatchClient;
 use allotment_proto::allot::chirp_request::Operation;
 use allotment_proto::allot::{ChirpFile, ChirpRequest, JobVariable};
-use allotment_security::Credentials;
 use allotment_security::credentials::Material;
+use allotment_security::{Credentials, PrincipalKind};
 use anyhow::{Context as _, bail};
 use futures_util::future::select_ok;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
 use super::PoolConnector;
 use crate::client::CommandOutput;
@@ -45,8 +45,30 @@ struct ChirpConnection {
     token: String,
 }
 
+/// Sets attributes of the job in which this process runs.
+pub async fn set_own_attributes(attributes: Vec<JobVariable>) -> anyhow::Result<()> {
+    let connection = ChirpConnection::open(async |url, credentials| {
+        let endpoint = Endpoint::from_shared(url.to_owned())?.connect_timeout(PROBE_TIMEOUT);
+        let endpoint = endpoint.timeout(TAKEOVER_TIMEOUT);
+        Ok(credentials
+            .connect(&endpoint, PrincipalKind::Program)
+            .await?)
+    });
+    let mut connection = connection.await?;
+    for attribute in attributes {
+        (connection.request(Operation::SetAttribute(attribute))).await?;
+    }
+    Ok(())
+}
+
 impl ChirpConnection {
     async fn connect(connector: &dyn PoolConnector) -> anyhow::Result<Self> {
+        Self::open(async |url, credentials| connector.job_channel(url, credentials).await).await
+    }
+
+    async fn open(
+        channel_to: impl AsyncFn(&str, Credentials) -> anyhow::Result<Channel>,
+    ) -> anyhow::Result<Self> {
         let value = std::env::var(CHIRP_VARIABLE).unwrap_or_default();
         let [url, task_id, token] = value.split(' ').collect::<Vec<_>>()[..] else {
             bail!("{CHIRP_VARIABLE} is not set; condor_chirp works only inside a job");
@@ -57,7 +79,7 @@ impl ChirpConnection {
             Err(_) => Credentials::none(),
         };
         let open = async |url: &str| {
-            let channel = connector.job_channel(url, credentials.clone()).await?;
+            let channel = channel_to(url, credentials.clone()).await?;
             anyhow::Ok(Self {
                 client: BatchClient::new(channel),
                 task_id: task_id.to_owned(),

@@ -50,6 +50,7 @@ use crate::submit::branches::VERSION;
 use args::{CondorArgs, OptionArity};
 use job_filter::JobFilter;
 
+pub use chirp::set_own_attributes;
 pub use pool::{Addresses, CondorPool, PoolConnector, TaskCommand};
 
 /// An HTCondor command-line tool.

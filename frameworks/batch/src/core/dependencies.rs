@@ -137,6 +137,27 @@ impl QueueCore {
         }
     }
 
+    /// Notes that jobs which had ended are in the queue again.
+    pub(super) fn forget_failures(&mut self, cluster: u32, procs: &BTreeSet<u32>) {
+        let all = &mut self.dependencies;
+        for (id, range) in std::mem::take(&mut all.recent_failures) {
+            let mut start = range.start;
+            for proc in procs.range(range.clone()).filter(|_| id == cluster) {
+                (all.recent_failures).extend((start < *proc).then_some((id, start..*proc)));
+                start = proc + 1;
+            }
+            (all.recent_failures).extend((start < range.end).then_some((id, start..range.end)));
+        }
+        for proc in procs.iter().copied() {
+            let key = JobKey { cluster, proc };
+            if all.failed.remove(&key) {
+                self.out.persist.push(QueueRecord::FailureForgotten(key));
+            }
+            all.on_job_changed(key);
+        }
+        all.notify(cluster, WatchedEvent::ClusterEnd, None);
+    }
+
     /// Adds the failures from before a submission: those in the history, and the most recent ones.
     pub(super) fn learn_failures(&mut self, from_history: &[JobKey]) {
         if !self.dependencies.is_due() {
@@ -284,6 +305,11 @@ impl QueueCore {
                     && std::mem::replace(&mut dependent.shared, state) != state
                 {
                     keys = self.jobs_of(id).collect();
+                    if state == DependencyState::Unsatisfiable
+                        && let Some(first) = keys.first()
+                    {
+                        self.mail_invalid_dependency(*first);
+                    }
                 }
             }
             let removes = (self.dependencies.dependents.get(&id)).is_some_and(|it| it.removes);

@@ -18,6 +18,10 @@ struct ClusterJobSlots {
 }
 
 impl ClusterJobSlots {
+    fn has_slot(&self, proc: u32) -> bool {
+        (proc.checked_sub(self.first)).is_some_and(|index| (index as usize) < self.slots.len())
+    }
+
     fn iter_from(
         &self,
         JobKey { cluster, proc }: JobKey,
@@ -53,7 +57,7 @@ impl UnfinishedJobs {
         self.reserved = n_jobs;
     }
 
-    /// Adds a job with a higher number than all others of its cluster.
+    /// Adds a job with a higher number than all others of its segment.
     pub(super) fn push(&mut self, key: JobKey, job: BatchJob) {
         self.len += 1;
         if let Some((_, last)) = self.segments.range_mut(up_to(key)).next_back() {
@@ -67,6 +71,22 @@ impl UnfinishedJobs {
         slots.push_back(Some(job));
         let first = key.proc;
         self.segments.insert(key, ClusterJobSlots { first, slots });
+    }
+
+    /// Adds a job that has been removed.
+    pub(super) fn insert(&mut self, key: JobKey, job: BatchJob) {
+        let segment = self.segments.range_mut(up_to(key)).next_back();
+        let is_inside = |it: &ClusterJobSlots| key.proc < it.first || it.has_slot(key.proc);
+        let Some((_, segment)) = segment.filter(|(_, it)| is_inside(it)) else {
+            self.reserved = 0;
+            return self.push(key, job);
+        };
+        while segment.first > key.proc {
+            segment.slots.push_front(None);
+            segment.first -= 1;
+        }
+        segment.slots[(key.proc - segment.first) as usize] = Some(job);
+        self.len += 1;
     }
 
     pub(super) fn get(&self, key: &JobKey) -> Option<&BatchJob> {
@@ -118,5 +138,40 @@ impl UnfinishedJobs {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (JobKey, &BatchJob)> {
         (self.segments.iter()).flat_map(|(start, segment)| segment.iter_from(*start))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use allotment_types::{Random, Timestamp};
+
+    use super::*;
+    use crate::core::job::JobCluster;
+    use crate::core::record::StoredCluster;
+
+    #[test]
+    fn jobs_that_leave_and_return_are_those_of_a_set() {
+        let cluster: JobCluster = StoredCluster::default().restore();
+        let (size, _) = cluster.size_and_priority(0, None, 1);
+        let job = |proc: u32| BatchJob::new(size, proc.cast_signed(), Timestamp::from_nanos(0));
+        for seed in 0..200 {
+            let (mut random, mut jobs) = (Random::new(seed), UnfinishedJobs::default());
+            let mut expected = std::collections::BTreeSet::new();
+            for _ in 0..200 {
+                let [cluster, proc] = [2, 30].map(|n| u32::try_from(random.below(n)).unwrap());
+                let key = JobKey { cluster, proc };
+                if expected.remove(&key) {
+                    assert_eq!(jobs.remove(&key), Some(job(proc)));
+                } else {
+                    expected.insert(key);
+                    jobs.insert(key, job(proc));
+                }
+                assert!(
+                    jobs.iter().map(|it| it.0).eq(expected.iter().copied()),
+                    "{seed}"
+                );
+                assert_eq!(jobs.len(), expected.len());
+            }
+        }
     }
 }

@@ -277,6 +277,7 @@ impl QueueCore {
         let is_evicted = running.eviction.is_some();
         let (host, url) = (running.run.host.clone(), running.run.agent_url.clone());
         let is_parallel = job.size.nodes > 0;
+        self.mail_start(now, key);
         // Without an event log the start is not worth a write, because the launch is already
         // persisted.
         if is_evicted {
@@ -652,14 +653,20 @@ impl QueueCore {
             edits: job.edits.map(|edits| *edits),
         };
         self.next_sequence += 1;
-        self.out
-            .persist
-            .push(QueueRecord::Ended(key, Box::new(stored)));
         match (removed, success) {
             (true, _) => cluster.removed += 1,
             (false, true) => cluster.completed += 1,
             (false, false) => cluster.failed += 1,
         }
+        let code = job.exit.and_then(|exit| exit.code).filter(|_| !removed);
+        self.mail_end(
+            key,
+            (end.phase, code.unwrap_or(0)),
+            stored.reason.as_deref(),
+        );
+        self.out
+            .persist
+            .push(QueueRecord::Ended(key, Box::new(stored)));
         if removed {
             self.counts.removed += 1;
         } else {
@@ -696,6 +703,7 @@ impl QueueCore {
             self.end_scheduled_run(id);
             self.end_dependencies(id);
             self.deferrals.forget_cluster(id);
+            self.mails.forget_cluster(id);
             self.clusters.remove(&id);
             self.remote.clusters.remove(&id);
             self.idle.unpark(id);

@@ -26,7 +26,7 @@
 //!   group.
 //! - [`schedules`]: recurring jobs; `deferral`: jobs with a start time.
 //! - `dependencies`: clusters that wait for other jobs; `slurm`: the jobs of Slurm's commands;
-//!   [`summary`]: jobs in long lists.
+//!   [`summary`]: jobs in long lists; `mail`: their mails; `rerun`: finished jobs that run again.
 //! - `launch_window`: the limit on launches that have no status update yet.
 //! - `unreachable`: the grace period of runs on unreachable agents.
 //! - `error`: the errors of an invalid job description.
@@ -78,6 +78,7 @@ mod lifecycle;
 mod lifetimes;
 pub(crate) mod limits;
 mod machine_macros;
+pub(crate) mod mail;
 mod matching;
 mod nodes;
 mod offer_remainder;
@@ -90,6 +91,7 @@ mod policies;
 mod racks;
 pub mod record;
 pub mod remote_files;
+pub(crate) mod rerun;
 pub mod schedules;
 pub mod sharing;
 mod shell;
@@ -574,6 +576,7 @@ pub struct QueueCore {
     dependencies: dependencies::JobDependencies,
     rack_searches: racks::RackSearches,
     stated_layouts: layouts::StatedLayouts,
+    mails: mail::JobMails,
     /// The time of the current step.
     now: Timestamp,
     remote: RemoteFiles,
@@ -603,6 +606,7 @@ impl QueueCore {
             dependencies: dependencies::JobDependencies::default(),
             rack_searches: racks::RackSearches::default(),
             stated_layouts: layouts::StatedLayouts::default(),
+            mails: mail::JobMails::new(now),
             now,
             scheduler: workload::scheduler(settings.role.clone()),
             idle: IdleJobs::new(settings.order),
@@ -784,6 +788,11 @@ impl QueueCore {
     /// The resources that a job requests from an agent, excluding ports.
     pub(crate) fn requested_resources(&self, job: &job::BatchJob) -> allotment_types::Resources {
         self.autoclusters.resources(job.size)
+    }
+
+    /// The changes to an unfinished job since its submission. `None` if there is no such job.
+    pub(crate) fn edits_of(&self, key: JobKey) -> Option<Option<&JobSpec>> {
+        self.jobs.get(&key).map(|job| job.edits.as_deref())
     }
 
     /// The counters since the process started.

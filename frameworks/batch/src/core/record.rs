@@ -45,7 +45,7 @@ pub enum QueueRecord {
     /// The job has ended: its state is deleted and an entry is added to the history.
     Ended(JobKey, Box<StoredEnd>),
     /// A completed job is no longer left in the queue. Holds the sequence number of its history
-    /// entry.
+    /// entry. If the job is unfinished again, that entry is deleted.
     Dismissed(JobKey, u64),
     /// No job of the cluster is left.
     ClusterEnded(u32),
@@ -588,6 +588,7 @@ impl QueueCore {
         }
         self.register_periodic_policies(id, cluster.descriptions());
         self.clusters.insert(id, cluster);
+        self.register_mail(id);
         if has_start_times {
             for key in Vec::from_iter(self.jobs_of(id)) {
                 self.review_start_time(key);
@@ -663,11 +664,12 @@ impl QueueCore {
             self.out.persist.push(record);
         }
         self.note_for_factory(key);
+        self.mail_requeue(key);
     }
 }
 
 /// Restores the persisted state of a job on top of the job as it was submitted.
-fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
+pub(super) fn restore_job_state(job: &mut BatchJob, stored: &StoredJob) {
     job.since = Timestamp::from_nanos(stored.since);
     job.starts = stored.starts;
     job.holds = stored.holds;

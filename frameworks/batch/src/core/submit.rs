@@ -19,8 +19,9 @@ use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use super::{container, plugins};
 use crate::job_options::array::{ARRAY_LEN_MAX, ArrayIndices};
 use crate::job_options::dependency::Dependencies;
+use crate::job_options::mail::MailRequest;
 use crate::job_options::slurm::SlurmJob;
-use crate::job_options::{self, ARRAY_INDICES, DEPENDENCIES, SLURM_JOB};
+use crate::job_options::{self, ARRAY_INDICES, DEPENDENCIES, SLURM_JOB, SLURM_MAIL};
 use crate::submit::spec;
 use crate::submit::values::positive_amount;
 use crate::table::{self, IndexedJobTable, MARKS_MAX};
@@ -301,6 +302,7 @@ fn check_options(cluster: &ClusterSubmission, n_jobs: u64) -> Result<(), JobSpec
             DEPENDENCIES,
             dependencies.is_some_and(|it| it.parse::<Dependencies>().is_ok()),
         ),
+        (SLURM_MAIL, MailRequest::of(template).is_some()),
         (
             SLURM_JOB,
             is_uniform && template.container.is_none() && SlurmJob::of(template).is_some(),

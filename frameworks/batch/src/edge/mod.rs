@@ -3,7 +3,7 @@
 //! - [`service`]: the queue as a service of the SDK's runtime; `database`: its storage.
 //! - `routes`: the endpoints and their permissions; [`serve`](mod@serve): the gRPC methods.
 //! - `explain`: `/v1/why`. `schedules`: `/v1/schedules`. `summaries`: long lists of jobs.
-//! - `command_jobs`: `/v1/jobs`.
+//! - `command_jobs`: `/v1/jobs`. `slurm_jobs`: steps and requeues. `mail`: runs `sendmail`.
 //! - `dependencies`: checks the jobs that a submission waits for.
 //! - [`http`]: the HTTP endpoints; [`output_paths`]: checks of the paths that jobs will write.
 //! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
@@ -31,6 +31,7 @@ mod http;
 mod job_log;
 mod kept_output;
 mod left_in_queue;
+mod mail;
 mod out_of_memory;
 mod output_files;
 mod output_paths;
@@ -39,6 +40,7 @@ mod routes;
 mod schedules;
 pub(crate) mod serve;
 pub(crate) mod service;
+mod slurm_jobs;
 pub(crate) mod spool;
 pub(crate) mod spool_dir;
 mod spool_space;

@@ -46,7 +46,7 @@ pub(super) fn declare(routes: Routes<BatchQueueService>) -> Routes<BatchQueueSer
     let methods = changes.into_iter().chain(others).chain([chirp]);
     methods
         .fold(
-            super::schedules::declare(routes),
+            super::slurm_jobs::declare(super::schedules::declare(routes)),
             |routes, (method, access, audit)| {
                 routes.rpc(
                     &format!("/allot.v1.Batch/{method}"),

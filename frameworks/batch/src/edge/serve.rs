@@ -58,6 +58,8 @@ pub(crate) struct QueueServer {
     /// When a submitter last uploaded files. A handover would make it start again.
     pub(crate) uploaded_at: Arc<Mutex<Option<Instant>>>,
     pub(crate) dag_statuses: Arc<Mutex<DagStatusCache>>,
+    /// Held while finished jobs return to the queue.
+    pub(crate) requeues: Arc<Mutex<()>>,
 }
 
 /// Runs blocking work on a separate thread.

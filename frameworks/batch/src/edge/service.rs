@@ -204,6 +204,7 @@ impl Service for BatchQueueService {
             spool_dir: spool_dir.clone(),
             directory: self.directory.clone(),
             dag_statuses: Arc::default(),
+            requeues: Arc::default(),
             rules: Arc::new(QueueAccessRules {
                 role: process.role().to_string(),
                 path: format!("/{}", config.name),
@@ -220,6 +221,7 @@ impl Service for BatchQueueService {
                 never = background.run_file_checks() => match never {},
                 never = background.run_handover() => match never {},
                 never = background.run_usage_polling() => match never {},
+                never = background.run_mail() => match never {},
             }
         });
         let settings = QueueSettings {
@@ -318,7 +320,7 @@ impl Service for BatchQueueService {
         let Some(core) = core else {
             return Vec::new();
         };
-        let counts = core.counts();
+        let (counts, (mails_sent, mails_failed)) = (core.counts(), core.mail_counts());
         let held = core.len().saturating_sub(core.idle() + core.running());
         vec![
             Metric::gauge("jobs_idle", "Idle jobs waiting for an offer", core.idle()),
@@ -403,6 +405,16 @@ impl Service for BatchQueueService {
                 "jobs_removed",
                 "Jobs removed since the process started",
                 counts.removed,
+            ),
+            Metric::counter(
+                "mails_sent",
+                "Mails of jobs that sendmail has accepted",
+                mails_sent,
+            ),
+            Metric::counter(
+                "mails_failed",
+                "Mails of jobs that were dropped, because sendmail is missing, slow or failing",
+                mails_failed,
             ),
             Metric::counter(
                 "runs_lost",

@@ -5,11 +5,12 @@
 //!
 //! - [`mod@array`]: the indices of a job array. [`dependency`]: the jobs that a cluster waits for.
 //! - [`slurm`]: a job of `sbatch`, `srun` or `salloc`. [`file_pattern`]: the names of its files.
-//! - [`nodes`]: the number and sizes of its nodes.
+//! - [`nodes`]: the number and sizes of its nodes. [`mail`]: who hears of its events.
 
 pub mod array;
 pub mod dependency;
 pub mod file_pattern;
+pub mod mail;
 pub mod nodes;
 pub mod slurm;
 
@@ -30,16 +31,19 @@ pub const TIME_LIMIT: &str = "TimeLimit";
 pub const SLURM_JOB: &str = "SlurmJob";
 /// The cluster's [`nodes::NodeRequest`], as JSON in a string.
 pub const SLURM_NODES: &str = "SlurmNodes";
+/// The cluster's [`mail::MailRequest`], as JSON in a string.
+pub const SLURM_MAIL: &str = "SlurmMail";
 /// The working directory inside the job's image.
 pub const CONTAINER_WORKDIR: &str = "ContainerWorkdir";
 
-const ALL: [&str; 7] = [
+const ALL: [&str; 8] = [
     ARRAY_INDICES,
     ARRAY_THROTTLE,
     DEPENDENCIES,
     TIME_LIMIT,
     SLURM_JOB,
     SLURM_NODES,
+    SLURM_MAIL,
     CONTAINER_WORKDIR,
 ];
 

@@ -6,6 +6,7 @@ use allotment_proto::allot::JobSpec;
 use serde::{Deserialize, Serialize};
 
 use super::file_pattern::FileNameValues;
+use crate::summary::JobPhase;
 
 /// The internal command of `allot` that runs on each node.
 pub const NODE_COMMAND: &str = "job-node";
@@ -15,6 +16,33 @@ pub const LAUNCH_VARIABLE: &str = "ALLOT_JOB_LAUNCH";
 pub const NODE_CPUS_LABEL: &str = "node-cpus";
 /// The time between SIGTERM and SIGKILL: Slurm's default `KillWait`.
 pub const KILL_WAIT: std::time::Duration = std::time::Duration::from_secs(30);
+/// Starts the names of the job attributes in which the supervisor reports its steps.
+pub const STEPS_PREFIX: &str = "ChirpSlurmSteps";
+
+/// Slurm's name for a state, and its abbreviation.
+pub const fn state_names(phase: JobPhase) -> (&'static str, &'static str) {
+    match phase {
+        JobPhase::Pending => ("PENDING", "PD"),
+        JobPhase::Running => ("RUNNING", "R"),
+        JobPhase::Stopping => ("COMPLETING", "CG"),
+        JobPhase::Completed => ("COMPLETED", "CD"),
+        JobPhase::Failed | JobPhase::LaunchFailed => ("FAILED", "F"),
+        JobPhase::Cancelled => ("CANCELLED", "CA"),
+        JobPhase::TimedOut => ("TIMEOUT", "TO"),
+        JobPhase::OutOfMemory => ("OUT_OF_MEMORY", "OOM"),
+        JobPhase::NodeFailed => ("NODE_FAIL", "NF"),
+    }
+}
+
+/// `00:01:02` or `1-02:03:04`.
+pub fn long_duration(seconds: u64) -> String {
+    let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
+    let clock = format!("{:02}:{minutes:02}:{:02}", hours % 24, seconds % 60);
+    match hours / 24 {
+        0 => clock,
+        days => format!("{days}-{clock}"),
+    }
+}
 
 /// The settings that have no place in a `JobSpec`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,11 +2,11 @@
 
 use allotment_proto::allot::JobSpec;
 use allotment_types::FrameworkId;
-use redb::{ReadableDatabase as _, ReadableTable as _, TableError};
+use redb::{ReadableDatabase as _, ReadableTable, TableError};
 
 use super::{
-    CLUSTERS, FAILURES, FRAMEWORK, HISTORY, JOBS, LIVE, META, NEXT_CLUSTER, ORDER, QueueStore,
-    QueueStoreError, READ, database_error, decode, key_of,
+    CLUSTERS, FAILURES, FRAMEWORK, HISTORY, JOBS, LIVE, META, NEXT_CLUSTER, NEXT_SEQUENCE, ORDER,
+    QueueStore, QueueStoreError, READ, database_error, decode, key_of,
 };
 use crate::core::deferral::has_start_time;
 use crate::core::record::{
@@ -111,6 +111,16 @@ fn format_of_cluster(cluster: &StoredCluster) -> u32 {
     }
 }
 
+/// The sequence number of the next history entry, given that of the last one.
+pub(super) fn next_sequence(
+    meta: &impl ReadableTable<&'static str, &'static [u8]>,
+    last: Option<u64>,
+) -> Result<u64, redb::Error> {
+    let stored = meta.get(NEXT_SEQUENCE)?;
+    let stored = stored.and_then(|bytes| bytes.value().try_into().ok());
+    Ok((stored.map_or(0, u64::from_be_bytes)).max(last.map_or(0, |last| last + 1)))
+}
+
 impl QueueStore {
     /// Checks the format before anything is written, because a later version may use other tables.
     pub(super) fn check_format(&self) -> Result<(), QueueStoreError> {
@@ -168,9 +178,8 @@ impl QueueStore {
                 Err(TableError::TableDoesNotExist(_)) => {}
                 Err(error) => return Err(error.into()),
             }
-            if let Some((last, _)) = txn.open_table(ORDER)?.last()? {
-                raw.next_sequence = last.value() + 1;
-            }
+            let last = txn.open_table(ORDER)?.last()?.map(|(last, _)| last.value());
+            raw.next_sequence = next_sequence(&meta, last)?;
             for row in txn.open_table(LIVE)?.iter()? {
                 let id = row?.0.value();
                 if let Some(cluster) = clusters.get(id)? {

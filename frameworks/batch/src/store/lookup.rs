@@ -89,9 +89,18 @@ impl HistoryReader {
         .collect()
     }
 
+    /// As [`Self::ends`], in a transaction of its own.
+    pub(crate) fn ends_of(
+        &self,
+        id: u32,
+        proc: Option<u32>,
+    ) -> Result<Vec<(u32, StoredEnd)>, QueueStoreError> {
+        Self::ends(&self.begin()?, id, proc)
+    }
+
     /// The jobs of a cluster that have ended without success.
     pub(crate) fn failures(&self, cluster: u32) -> Result<Vec<JobKey>, QueueStoreError> {
-        let ends = Self::ends(&self.begin()?, cluster, None)?.into_iter();
+        let ends = self.ends_of(cluster, None)?.into_iter();
         let failed = ends.filter(|(_, end)| !end.success);
         Ok(failed.map(|(proc, _)| JobKey { cluster, proc }).collect())
     }

@@ -1,16 +1,18 @@
 //! `sacct`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+use std::rc::Rc;
 
 use allotment_batch::summary::{JobReference, SummaryRequest};
 use allotment_security::accounts::current_user;
 
-use super::squeue::{owners, print_json, retain_matching};
+use super::squeue::{owners, retain_matching};
 use crate::args::{Options, OptionsEnd, own_variable};
-use crate::listing::account_fields::{self, AccountingRecord};
-use crate::listing::format::Format;
+use crate::listing::account_fields::{self, AccountingRecord, JobPart};
+use crate::listing::format::{Column, Format};
 use crate::listing::jobs::{self, JobRecord};
+use crate::step_records::StepRecord;
 use crate::times::{self, Tense};
 use crate::{Invocation, SlurmError, values};
 
@@ -98,23 +100,54 @@ fn read_format(options: &Options) -> Result<Format<AccountingRecord>, SlurmError
     Ok(Format::new(columns, "+"))
 }
 
-/// The jobs of `--jobs`, and the ids of those of which only a step is asked for.
-fn read_ids(options: &Options) -> Result<(Vec<JobReference>, BTreeSet<u32>), SlurmError> {
-    let (mut all, mut steps_only) = (Vec::new(), BTreeSet::new());
+/// The steps of jobs, by their ids, of which only those are asked for.
+type NamedSteps = BTreeMap<u32, BTreeSet<String>>;
+
+/// The jobs and steps of `--jobs`.
+fn read_ids(options: &Options) -> Result<(Vec<JobReference>, NamedSteps), SlurmError> {
+    let (mut all, mut steps, mut whole) = (Vec::new(), NamedSteps::new(), BTreeSet::new());
     let lists = options.given.iter().filter(|(name, _)| *name == "jobs");
+    let is_step = |step: &str| ["batch", "extern"].contains(&step) || step.parse::<u32>().is_ok();
     for text in lists.flat_map(|(_, list)| values::split_jobs(list)) {
         let (jobs, step) = values::jobs(text)
-            .filter(|it| it.1.is_none_or(|step| step == "batch"))
+            .filter(|it| it.1.is_none_or(is_step))
             .ok_or_else(|| {
                 SlurmError::Rejected(format!(
-                    "Bad job/step specified: {text}; use 12, 12_3 or 12.batch, because numbered steps \
-                     are not recorded"
+                    "Bad job/step specified: {text}; use 12, 12_3, 12.0 or 12.batch"
                 ))
             })?;
-        steps_only.extend(jobs.iter().filter(|_| step.is_some()).map(|job| job.id));
+        for job in &jobs {
+            match step {
+                Some(step) => steps.entry(job.id).or_default().insert(step.to_owned()),
+                None => whole.insert(job.id),
+            };
+        }
         all.extend(jobs);
     }
-    Ok((all, steps_only))
+    steps.retain(|id, _| !whole.contains(id));
+    Ok((all, steps))
+}
+
+fn with_steps((job, steps): (&JobRecord, Vec<StepRecord>)) -> serde_json::Value {
+    let steps = steps.iter().map(|step| {
+        let hosts = step.node_numbers().filter_map(|it| job.row.hosts.get(it));
+        let usage = step.total_usage();
+        serde_json::json!({
+            "id": step.id,
+            "name": step.name,
+            "nodes": crate::hostlist::compress(&Vec::from_iter(hosts)),
+            "tasks": step.tasks,
+            "cpus": step.cpus,
+            "start_time": step.start,
+            "end_time": step.end.map(|it| it.0).or(job.row.end),
+            "exit_code": step.end.map(|it| it.1.exit.shell_code()),
+            "cpu_milliseconds": usage.map(|it| it.cpu[0].saturating_add(it.cpu[1])),
+            "max_rss_kib": usage.map(|it| it.rss),
+        })
+    });
+    let mut json = job.to_json();
+    json["steps"] = steps.collect();
+    json
 }
 
 pub(super) async fn run(
@@ -135,7 +168,7 @@ pub(super) async fn run(
         return Err(SlurmError::Usage(format!("Unknown arguments: {word}")).into());
     }
     options.check_cluster()?;
-    let (format, (ids, steps_only)) = (read_format(&options)?, read_ids(&options)?);
+    let (format, (ids, named_steps)) = (read_format(&options)?, read_ids(&options)?);
     let period = Period::read(&options, !ids.is_empty())?;
     let unit = options.value("units", "K, M, G, T or P", |text| {
         text.to_ascii_uppercase()
@@ -158,33 +191,49 @@ pub(super) async fn run(
         ..jobs::named(ids)
     };
     let pool = invocation.pool()?;
-    let mut jobs = jobs::list(&*pool, &mut pool.connect_for_retries().await?, request).await?;
+    let mut batch = pool.connect_for_retries().await?;
+    let mut jobs = jobs::list(&*pool, &mut batch, request).await?;
     jobs.retain(|job| period.contains(job));
     retain_matching(&mut jobs, &options)?;
     if options.has("array") {
         jobs = jobs.into_iter().flat_map(JobRecord::split).collect();
     }
     if options.has("json") {
-        return print_json(invocation, &jobs).map(|()| 0);
+        let steps = jobs::steps(&batch, &jobs).await?;
+        let jobs = Vec::from_iter(jobs.iter().zip(steps).map(with_steps));
+        let text = serde_json::json!({ "jobs": jobs }).to_string();
+        return invocation.output.line(&text).map(|()| 0);
     }
     let mut records = Vec::new();
+    let needs_steps =
+        |it: &Column<_>| it.field.1.ends_with("CPU") || it.field.1 == "DerivedExitCode";
+    let lists_steps = !options.has("allocations");
+    let mut steps = match lists_steps || format.columns.iter().any(needs_steps) {
+        true => jobs::steps(&batch, &jobs).await?.into_iter(),
+        false => Vec::new().into_iter(),
+    };
     for job in jobs {
-        let has_step =
-            job.started().is_some() && !options.has("allocations") && !job.settings().is_allocation;
-        let has_job =
-            !steps_only.contains(&job.cluster().id) && !steps_only.contains(&job.raw_id());
-        let kinds = [has_job.then_some(false), has_step.then_some(true)]
+        let steps: Rc<[_]> = steps.next().unwrap_or_default().into();
+        let has_script = job.started().is_some() && !job.settings().is_allocation;
+        let parts = has_script.then_some(JobPart::Script).into_iter();
+        let parts = parts.chain((0..steps.len()).map(JobPart::Step));
+        let parts = [JobPart::Whole]
             .into_iter()
-            .flatten();
-        records.extend(kinds.map(|is_step| AccountingRecord {
+            .chain(parts.filter(|_| lists_steps));
+        let named = (named_steps.get(&job.raw_id())).or_else(|| named_steps.get(&job.cluster().id));
+        let own = parts.map(|part| AccountingRecord {
             job: job.clone(),
-            is_step,
+            steps: steps.clone(),
+            part,
             unit,
+        });
+        records.extend(own.filter(|record| {
+            named.is_none_or(|named| record.step_id().is_some_and(|id| named.contains(&id)))
         }));
     }
     let mut start = String::new();
     if !options.has("noheader") {
-        let cut = |it: &crate::listing::format::Column<_>| match it.width {
+        let cut = |it: &Column<_>| match it.width {
             0 => it.field.2.to_owned(),
             width => format!("{:.width$}", it.field.2),
         };

@@ -64,7 +64,9 @@ pub(super) async fn run(
 fn obstacle(change: JobChange, job: &JobRecord) -> Option<&'static str> {
     let requeues = matches!(change, JobChange::Requeue | JobChange::RequeueAndHold);
     match job.row.phase() {
-        _ if job.row.end.is_some() => Some("Job has already finished"),
+        _ if job.row.end.is_some() && (!requeues || job.cluster().slurm.is_none()) => {
+            Some("Job has already finished")
+        }
         JobPhase::Pending => requeues.then_some("Job is pending execution"),
         _ if change == JobChange::Hold => Some("Job is no longer pending execution"),
         _ if requeues && job.cluster().slurm.is_some() && !job.settings().requeues => {
@@ -106,6 +108,12 @@ async fn apply(
     if records.is_empty() {
         let problem = problem.unwrap_or("Invalid job id specified");
         return Err(SlurmError::Verbatim(format!("{problem} for job {}", words.join(","))).into());
+    }
+    let (ended, records): (Vec<_>, Vec<_>) =
+        records.into_iter().partition(|it| it.row.end.is_some());
+    for selection in selections(&ended) {
+        let holds = change == JobChange::RequeueAndHold;
+        batch.requeue_finished(&selection.jobs, holds).await?;
     }
     for selection in selections(&records) {
         let request = JobActionRequest {

@@ -6,7 +6,9 @@ use allotment_batch::summary::JobPhase;
 
 use super::allocation;
 use crate::args::{Options, OptionsEnd};
+use crate::listing::account_fields::job_cpu_millis;
 use crate::listing::jobs::{self, JobRecord};
+use crate::step_records::StepRecord;
 use crate::times::long_duration;
 use crate::{CLUSTER_NAME, Invocation, SlurmError};
 
@@ -24,8 +26,12 @@ pub(super) async fn run(
         return Err(SlurmError::Usage("specify one job, such as 12 or 12_3".to_owned()).into());
     };
     let pool = invocation.pool()?;
-    let job = allocation::find(&*pool, &mut pool.connect_for_retries().await?, id).await?;
-    invocation.output.line(&report(&job).join("\n")).map(|()| 0)
+    let mut batch = pool.connect_for_retries().await?;
+    let job = allocation::find(&*pool, &mut batch, id).await?;
+    let steps = jobs::steps(&batch, std::slice::from_ref(&job))
+        .await?
+        .concat();
+    (invocation.output.line(&report(&job, &steps).join("\n"))).map(|()| 0)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "two decimals")]
@@ -43,7 +49,7 @@ fn size(bytes: u64) -> String {
     format!("{:.2} {unit}", ratio(bytes, 1 << shift))
 }
 
-fn report(job: &JobRecord) -> Vec<String> {
+fn report(job: &JobRecord, steps: &[StepRecord]) -> Vec<String> {
     let (cluster, row) = (job.cluster(), &job.row);
     let mut lines = vec![format!("Job ID: {}", job.raw_id())];
     lines.extend(
@@ -59,7 +65,7 @@ fn report(job: &JobRecord) -> Vec<String> {
         format!("State: {}{}", job.state().0, code.unwrap_or_default()),
     ]);
     let nodes = cluster.nodes.max(1);
-    let (cpus, memory) = (row.cpus / nodes, (row.memory << 20) / u64::from(nodes));
+    let (cpus, memory) = (row.cpus / nodes, row.memory << 20);
     match row.cpus {
         1 => lines.push("Cores: 1".to_owned()),
         _ => lines.extend([format!("Nodes: {nodes}"), format!("Cores per node: {cpus}")]),
@@ -68,11 +74,17 @@ fn report(job: &JobRecord) -> Vec<String> {
         lines.push("Efficiency not available for jobs in the PENDING state.".to_owned());
         return lines;
     }
-    let used = row.exit.as_ref();
-    let (nanos, peak) = used.map_or((0, 0), |it| {
-        (it.user_cpu_ns + it.system_cpu_ns, it.max_rss_bytes)
-    });
-    let (busy, allocated) = (nanos / 1_000_000_000, job.elapsed() * u64::from(cpus));
+    // As Slurm's does, it takes every task of a step to be as large as the largest.
+    let of_steps = steps
+        .iter()
+        .filter_map(|step| Some((step.total_usage()?.rss << 10).saturating_mul(step.tasks.into())));
+    let of_first_node = row.exit.as_ref().map(|it| it.max_rss_bytes);
+    let peak = of_steps.chain(of_first_node).max().unwrap_or(0);
+    let [user, system] = job_cpu_millis(job, steps);
+    let (busy, allocated) = (
+        user.saturating_add(system) / 1000,
+        job.elapsed() * u64::from(row.cpus),
+    );
     lines.extend([
         format!("CPU Utilized: {}", long_duration(busy)),
         format!(
@@ -88,11 +100,12 @@ fn report(job: &JobRecord) -> Vec<String> {
             size(memory)
         ),
     ]);
-    if nodes > 1 {
-        lines.push(
-            "WARNING: Only the first node is measured, and is compared with an average node."
-                .to_owned(),
-        );
+    if steps
+        .iter()
+        .any(|it| it.end.is_some() && it.usage().is_none())
+    {
+        let text = "WARNING: Steps with a container, a terminal or PMIx are not fully measured.";
+        lines.push(text.to_owned());
     }
     if row.end.is_none() {
         lines.push("WARNING: Efficiency statistics may be misleading for RUNNING jobs.".to_owned());

@@ -256,6 +256,10 @@ fn job_lines(job: &JobRecord) -> Vec<String> {
             format!("StdOut={output}"),
         ]);
     }
+    lines.extend(settings.labels.get("mail-type").map(|types| {
+        let to = job.label("mail-user", &cluster.owner);
+        format!("MailUser={to} MailType={}", types.to_ascii_uppercase())
+    }));
     lines
 }
 

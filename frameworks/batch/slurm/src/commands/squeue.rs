@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
+use allotment_batch::condor::CondorPool;
 use allotment_batch::summary::SummaryRequest;
 use allotment_security::accounts::current_user;
 
@@ -10,6 +11,7 @@ use crate::args::{Options, OptionsEnd, own_variable};
 use crate::listing::format::{self, Format};
 use crate::listing::jobs::{self, JobRecord};
 use crate::listing::queue_fields::{FIELDS, WITHOUT_DETAILS};
+use crate::listing::{estimates, nodes};
 use crate::{Invocation, SlurmError, hostlist, times};
 
 const OPTIONS: &str = "account|A= all|a array|r cluster= clusters|M= federation Format|O= format|o= \
@@ -111,6 +113,25 @@ pub(super) fn print_json(invocation: &Invocation<'_>, records: &[JobRecord]) -> 
         .line(&serde_json::json!({ "jobs": jobs }).to_string())
 }
 
+async fn add_estimates(pool: &dyn CondorPool, records: &mut [JobRecord]) -> anyhow::Result<()> {
+    let request = SummaryRequest {
+        ended_since: None,
+        ..jobs::named(Vec::new())
+    };
+    let all = jobs::list(pool, &mut pool.connect_for_retries().await?, request).await?;
+    let mut estimates = estimates::estimate(&all, &nodes::list(pool).await?.1, times::now());
+    for job in records.iter_mut().filter(|it| it.started().is_none()) {
+        let key = (
+            job.cluster().id,
+            job.row.indices.first().copied().unwrap_or(0),
+        );
+        if let Some((start, hosts)) = estimates.remove(&key) {
+            (job.row.start, job.expected_hosts) = (Some(start), hosts);
+        }
+    }
+    Ok(())
+}
+
 async fn list(invocation: &Invocation<'_>, options: &Options) -> anyhow::Result<()> {
     let (format, words) = (read_format(options)?, options.words()?);
     if let Some(word) = words.first().filter(|_| !options.has("jobs")) {
@@ -159,6 +180,9 @@ async fn list(invocation: &Invocation<'_>, options: &Options) -> anyhow::Result<
     retain_matching(&mut records, options)?;
     if options.has("array") {
         records = records.into_iter().flat_map(JobRecord::split).collect();
+    }
+    if options.has("start") {
+        add_estimates(&*pool, &mut records).await?;
     }
     let order = |job: &JobRecord| (job.state().1, -job.priority());
     records.sort_by(|a, b| (a.partition(), order(a)).cmp(&(b.partition(), order(b))));

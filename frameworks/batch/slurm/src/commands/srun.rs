@@ -65,23 +65,33 @@ pub(super) async fn run(
         let job = JobAccess::describe(socket, link).await?;
         let is_elsewhere = options.has("jobid") && options.has("pty");
         if job_id == Some(job.launch.job_id.to_string()) && !is_elsewhere {
+            warn_of_job_options(invocation, &options);
             let command = StepCommand {
                 limits: ulimits::own(&options, "ALL")?,
                 options,
-                variables: Environment::own(),
+                variables: Environment::of_srun(),
                 directory,
                 owns_job: false,
             };
             return step::run(&job, command).await;
         }
     }
-    let mut payload = Payload::new(&arguments, &Environment::own());
+    let mut payload = Payload::new(&arguments, &Environment::of_srun());
     let mut submission = ClusterSubmission::default();
     submission.template.initial_dir = Some(directory.clone());
     payload.origin = (!options.has("chdir")).then(|| describe_machine(&[submission]));
     payload.directory = directory;
     payload.limits = ulimits::own(&options, "NONE")?;
     run_from_outside(invocation, &options, job_id.as_deref(), &payload).await
+}
+
+/// Warns of the options that only an `srun` with a job of its own can follow.
+fn warn_of_job_options(invocation: &Invocation<'_>, options: &Options) {
+    let is_fraction = |it: &String| it.starts_with("shard") || it.starts_with("mps");
+    if options.list(&["gres"]).iter().any(is_fraction) && !options.has("quiet") {
+        invocation
+            .say("warning: shard and mps have no effect on a step, which shares its job's GPU");
+    }
 }
 
 async fn run_from_outside(
@@ -93,12 +103,12 @@ async fn run_from_outside(
     let (pool, variables) = (invocation.pool()?, payload.to_variables(STEP_DATA)?);
     let mut batch = pool.connect_for_retries().await?;
     let job = match jobs::parse_ids(job_id.into_iter())?.first() {
-        Some(job) => allocation::find(&*pool, &mut batch, *job).await?,
+        Some(job) => {
+            warn_of_job_options(invocation, options);
+            allocation::find(&*pool, &mut batch, *job).await?
+        }
         None => {
-            let name = Path::new(&options.operands[0])
-                .file_name()
-                .unwrap_or_default();
-            let name = name.to_string_lossy().into_owned();
+            let name = step::program_name(options);
             allocation::request(invocation, &*pool, &mut batch, options, name).await?
         }
     };

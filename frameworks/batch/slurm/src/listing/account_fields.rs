@@ -1,64 +1,135 @@
 //! The fields of `sacct`.
 
+use std::rc::Rc;
+
 use allotment_batch::summary::JobPhase;
 
 use super::format::{Column, Field};
 use super::jobs::JobRecord;
+use crate::node::protocol::Exit;
+use crate::step_records::{StepRecord, TaskUsage};
 use crate::times::{format_time, long_duration};
-use crate::{SlurmError, values};
+use crate::{SlurmError, hostlist, values};
 
-/// A job, or the step that is its batch script.
+/// A job or one of its steps.
 #[derive(Debug)]
 pub(crate) struct AccountingRecord {
     pub(crate) job: JobRecord,
-    pub(crate) is_step: bool,
+    /// All numbered steps of the job.
+    pub(crate) steps: Rc<[StepRecord]>,
+    pub(crate) part: JobPart,
     /// The unit of `--units`.
     pub(crate) unit: Option<char>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JobPart {
+    Whole,
+    /// The step that is its batch script.
+    Script,
+    /// The step at this index.
+    Step(usize),
+}
+
+/// The user and system time of a whole job in milliseconds: all of the first node's, and that of the
+/// steps on the others.
+pub(crate) fn job_cpu_millis(job: &JobRecord, steps: &[StepRecord]) -> [u64; 2] {
+    let first = job.row.exit.as_ref();
+    let mut total = TaskUsage {
+        cpu: first.map_or([0; 2], |it| {
+            [it.user_cpu_ns, it.system_cpu_ns].map(|ns| ns / 1_000_000)
+        }),
+        rss: 0,
+    };
+    (steps.iter().filter_map(StepRecord::usage)).for_each(|[_, others]| total.add(others));
+    total.cpu
+}
+
 impl AccountingRecord {
-    fn of_job(&self, text: impl ToString) -> String {
-        if self.is_step {
-            String::new()
-        } else {
-            text.to_string()
+    fn step(&self) -> Option<&StepRecord> {
+        match self.part {
+            JobPart::Step(index) => self.steps.get(index),
+            JobPart::Whole | JobPart::Script => None,
         }
     }
 
-    fn of_step(&self, text: impl ToString) -> String {
-        if self.is_step {
-            text.to_string()
-        } else {
-            String::new()
+    fn of_job(&self, text: impl ToString) -> String {
+        match self.part {
+            JobPart::Whole => text.to_string(),
+            _ => String::new(),
         }
+    }
+
+    /// What follows the job's id and a dot.
+    pub(crate) fn step_id(&self) -> Option<String> {
+        let script = (self.part == JobPart::Script).then(|| "batch".to_owned());
+        script.or_else(|| Some(self.step()?.id.to_string()))
     }
 
     fn id(&self, id: String) -> String {
-        id + &self.of_step(".batch")
+        id + &self
+            .step_id()
+            .map(|it| format!(".{it}"))
+            .unwrap_or_default()
+    }
+
+    fn hosts(&self) -> Vec<&String> {
+        let hosts = &self.job.row.hosts;
+        match (self.step(), self.part) {
+            (Some(step), _) => step.node_numbers().filter_map(|it| hosts.get(it)).collect(),
+            (None, JobPart::Script) => hosts.iter().take(1).collect(),
+            (None, _) => hosts.iter().collect(),
+        }
     }
 
     fn nodes(&self) -> u32 {
-        if self.is_step {
-            1
-        } else {
-            self.job.cluster().nodes
+        match self.part {
+            JobPart::Whole => self.job.cluster().nodes,
+            _ => u32::try_from(self.hosts().len()).unwrap_or(u32::MAX),
         }
     }
 
     fn cpus(&self) -> u32 {
-        self.job
-            .row
-            .cpus
-            .div_ceil(self.job.cluster().nodes.max(1) / self.nodes().max(1))
+        let all = self.job.row.cpus;
+        match (self.step(), self.part) {
+            (Some(step), _) => step.cpus,
+            (None, JobPart::Script) => all.div_ceil(self.job.cluster().nodes.max(1)),
+            (None, _) => all,
+        }
+    }
+
+    fn start(&self) -> Option<u64> {
+        self.step()
+            .map(|it| it.start)
+            .or_else(|| self.job.started())
+    }
+
+    fn end(&self) -> Option<u64> {
+        self.step()
+            .and_then(|it| Some(it.end?.0))
+            .or(self.job.row.end)
+    }
+
+    fn elapsed(&self) -> u64 {
+        let end = self.end().unwrap_or(self.job.submission.now);
+        self.start().map_or(0, |start| end.saturating_sub(start))
+    }
+
+    /// The exit of a numbered step, unless its supervisor has ended before it could report that.
+    fn step_exit(&self) -> Option<Exit> {
+        Some(self.step()?.end?.1.exit)
     }
 
     fn state(&self) -> String {
         let row = &self.job.row;
-        match row.phase() {
-            JobPhase::Stopping => "RUNNING".into(),
-            JobPhase::OutOfMemory => self.job.state().0.into(),
-            _ if self.is_step && self.step_signal() != 0 => "CANCELLED".into(),
-            JobPhase::Cancelled => format!("CANCELLED by {}", row.cancelled_by.unwrap_or(0)),
+        match (self.step_exit(), row.phase()) {
+            (Some(Exit::Code(0)), _) => "COMPLETED".into(),
+            (Some(Exit::Code(_)), _) => "FAILED".into(),
+            (Some(Exit::Signal(_)), _) => "CANCELLED".into(),
+            (_, JobPhase::Stopping) => "RUNNING".into(),
+            (_, JobPhase::OutOfMemory) => self.job.state().0.into(),
+            _ if self.part != JobPart::Whole && self.step_signal() != 0 => "CANCELLED".into(),
+            (_, JobPhase::Cancelled) => format!("CANCELLED by {}", row.cancelled_by.unwrap_or(0)),
             _ => self.job.state().0.into(),
         }
     }
@@ -72,15 +143,21 @@ impl AccountingRecord {
     }
 
     fn exit(&self) -> String {
-        let (code, signal) = self.job.exit();
-        format!(
-            "{code}:{}",
-            if self.is_step {
-                self.step_signal()
-            } else {
-                signal
-            }
-        )
+        match (self.step_exit(), self.part) {
+            (Some(exit), _) => exit_text(exit),
+            (None, JobPart::Whole) => self.job.exit_text(),
+            (None, _) => format!("{}:{}", self.job.exit().0, self.step_signal()),
+        }
+    }
+
+    fn derived_exit(&self) -> String {
+        let exits = self.steps.iter().filter_map(|step| Some(step.end?.1.exit));
+        // Slurm compares wait statuses, in which any code exceeds any signal.
+        let highest = exits.max_by_key(|exit| match *exit {
+            Exit::Code(code) => i32::from(code) << 8,
+            Exit::Signal(signal) => signal,
+        });
+        self.of_job(exit_text(highest.unwrap_or(Exit::Code(0))))
     }
 
     #[expect(clippy::cast_precision_loss, reason = "two decimals")]
@@ -98,15 +175,17 @@ impl AccountingRecord {
     fn memory(&self) -> String {
         let total =
             self.job.row.memory * u64::from(self.cpus()) / u64::from(self.job.row.cpus.max(1));
-        let even =
-            self.job.row.memory / u64::from(self.job.cluster().nodes.max(1) / self.nodes().max(1));
+        let even = self.job.row.memory * u64::from(self.nodes())
+            / u64::from(self.job.cluster().nodes.max(1));
         let size = self.job.settings().mem_per_cpu.map_or(even, |_| total);
         self.size(size << 10, values::format_mebibytes(size))
     }
 
     fn resources(&self) -> String {
         let billing = self.of_job(format!("billing={},", self.cpus()));
-        let gpus = Some(self.job.row.gpus)
+        let own = self.step().map(|it| it.gpus).filter(|n| *n > 0);
+        let gpus = own
+            .or(Some(self.job.row.gpus))
             .filter(|n| *n > 0)
             .map(|n| format!("gres/gpu={n},"));
         let (cpus, gpus) = (self.cpus(), gpus.unwrap_or_default());
@@ -118,22 +197,26 @@ impl AccountingRecord {
     }
 
     fn max_rss(&self) -> String {
-        let size = self
-            .job
-            .row
-            .exit
-            .as_ref()
-            .filter(|_| self.is_step)
-            .map(|it| it.max_rss_bytes >> 10);
+        let of_script = self.job.row.exit.as_ref().map(|it| it.max_rss_bytes >> 10);
+        let size = match self.step() {
+            Some(step) => step.total_usage().map(|it| it.rss),
+            None => of_script.filter(|_| self.part == JobPart::Script),
+        };
         size.map(|size| self.size(size, format!("{size}K")))
             .unwrap_or_default()
     }
 
     /// The user or system time, or their sum.
     fn cpu_time(&self, user: u64, system: u64) -> String {
-        let used = self.job.row.exit.as_ref();
-        let millis =
-            used.map_or(0, |it| it.user_cpu_ns * user + it.system_cpu_ns * system) / 1_000_000;
+        let mut used = job_cpu_millis(&self.job, &self.steps);
+        if let Some(step) = self.step() {
+            used = step.total_usage().unwrap_or_default().cpu;
+        } else if self.part == JobPart::Script {
+            for of_step in self.steps.iter().filter_map(StepRecord::total_usage) {
+                used = [0, 1].map(|kind| used[kind].saturating_sub(of_step.cpu[kind]));
+            }
+        }
+        let millis = (used[0] * user).saturating_add(used[1] * system);
         match millis {
             1..3_600_000 => format!(
                 "{:02}:{:02}.{:03}",
@@ -164,6 +247,13 @@ impl AccountingRecord {
     }
 }
 
+fn exit_text(exit: Exit) -> String {
+    match exit {
+        Exit::Code(code) => format!("{code}:0"),
+        Exit::Signal(signal) => format!("0:{signal}"),
+    }
+}
+
 fn time(time: Option<u64>) -> String {
     time.map_or_else(|| "Unknown".to_owned(), format_time)
 }
@@ -189,40 +279,36 @@ const FIELDS: &[AccountField] = &[
         it.of_job(it.job.label("constraint", ""))
     }),
     ("CPUTime", 10, |it| {
-        long_duration(it.job.elapsed() * u64::from(it.cpus()))
+        long_duration(it.elapsed() * u64::from(it.cpus()))
     }),
     ("CPUTimeRAW", 10, |it| {
-        (it.job.elapsed() * u64::from(it.cpus())).to_string()
+        (it.elapsed() * u64::from(it.cpus())).to_string()
     }),
-    ("DerivedExitCode", 15, |it| it.of_job("0:0")),
-    ("Elapsed", 10, |it| long_duration(it.job.elapsed())),
-    ("ElapsedRaw", 10, |it| it.job.elapsed().to_string()),
+    ("DerivedExitCode", 15, AccountingRecord::derived_exit),
+    ("Elapsed", 10, |it| long_duration(it.elapsed())),
+    ("ElapsedRaw", 10, |it| it.elapsed().to_string()),
     ("Eligible", 19, |it| time(it.job.eligible())),
-    ("End", 19, |it| time(it.job.row.end)),
+    ("End", 19, |it| time(it.end())),
     ("ExitCode", 8, AccountingRecord::exit),
     ("GID", 6, |it| it.of_job(&it.job.unix_account()[1])),
     ("Group", 9, |it| it.of_job(&it.job.unix_account()[2])),
     ("JobID", -12, |it| it.id(it.job.id())),
     ("JobIDRaw", -12, |it| it.id(it.job.raw_id().to_string())),
     ("JobName", 10, |it| {
-        if it.is_step {
-            "batch"
-        } else {
-            &it.job.cluster().name
-        }
-        .into()
+        let name = it.step().map(|step| step.name.clone());
+        (name.or_else(|| it.step_id())).unwrap_or_else(|| it.job.cluster().name.clone())
     }),
     ("MaxRSS", 10, AccountingRecord::max_rss),
     ("NCPUS", 10, |it| it.cpus().to_string()),
     ("NNodes", 8, |it| it.nodes().to_string()),
-    ("NodeList", 15, |it| {
-        match (it.job.row.hosts.first(), it.is_step) {
-            (None, _) => "None assigned".into(),
-            (Some(first), true) => first.clone(),
-            (Some(_), false) => it.job.node_list(),
-        }
+    ("NodeList", 15, |it| match &it.hosts()[..] {
+        [] => "None assigned".into(),
+        hosts => hostlist::compress(hosts),
     }),
-    ("NTasks", 8, |it| it.of_step(1)),
+    ("NTasks", 8, |it| match (it.step(), it.part) {
+        (_, JobPart::Whole) => String::new(),
+        (step, _) => step.map_or(1, |step| step.tasks).to_string(),
+    }),
     ("Partition", 10, |it| it.of_job(it.job.partition())),
     ("Planned", 10, AccountingRecord::waited),
     ("Priority", 10, |it| it.of_job(it.job.priority())),
@@ -235,12 +321,17 @@ const FIELDS: &[AccountField] = &[
     ("ReqNodes", 8, |it| it.nodes().to_string()),
     ("ReqTRES", 10, |it| it.of_job(it.resources())),
     ("Reserved", 10, AccountingRecord::waited),
-    ("Start", 19, |it| match (it.job.started(), it.job.row.end) {
+    ("Start", 19, |it| match (it.start(), it.job.row.end) {
         (None, Some(_)) => "None".into(),
         (start, _) => time(start),
     }),
     ("State", 10, AccountingRecord::state),
-    ("Submit", 19, |it| format_time(it.job.cluster().submitted)),
+    ("Submit", 19, |it| {
+        format_time(
+            it.step()
+                .map_or_else(|| it.job.cluster().submitted, |step| step.start),
+        )
+    }),
     ("Suspended", 10, |_| long_duration(0)),
     ("SystemComment", 15, |it| {
         it.of_job(it.job.row.reason.clone().unwrap_or_default())

@@ -8,12 +8,14 @@ use allotment_batch::client::summaries::resuming;
 use allotment_batch::client::{BatchConnection, Connect};
 use allotment_batch::job_options::array::{ArrayIndices, format_indices};
 use allotment_batch::job_options::file_pattern::FileNameValues;
-use allotment_batch::job_options::slurm::SlurmJob;
+use allotment_batch::job_options::slurm::{SlurmJob, state_names};
 use allotment_batch::summary::{
     ClusterSummary, JobPhase, JobReference, JobRow, SummaryRequest, WaitCause,
 };
+use allotment_proto::allot::JobId;
 use allotment_security::accounts;
 
+use crate::step_records::{self, StepRecord};
 use crate::submit::site::DEFAULT_PARTITION;
 use crate::{SlurmError, hostlist, times, values};
 
@@ -84,6 +86,8 @@ pub(crate) struct Submission {
 pub(crate) struct JobRecord {
     pub(crate) submission: Rc<Submission>,
     pub(crate) row: JobRow,
+    /// Where it is expected to start.
+    pub(crate) expected_hosts: Vec<String>,
 }
 
 /// Lists jobs, by cluster. Jobs that have run come first, by index.
@@ -111,6 +115,7 @@ pub(crate) async fn list(
             own.extend(rows.into_iter().map(|row| JobRecord {
                 submission: submission.clone(),
                 row,
+                expected_hosts: Vec::new(),
             }));
         }
         if own.len() > 1 {
@@ -125,6 +130,31 @@ pub(crate) async fn list(
         records.append(&mut own);
     }
     Ok(records)
+}
+
+/// The recorded steps of each job's last run.
+pub(crate) async fn steps(
+    batch: &BatchConnection,
+    jobs: &[JobRecord],
+) -> anyhow::Result<Vec<Vec<StepRecord>>> {
+    let may_have_steps = |job: &JobRecord| {
+        job.started()
+            .and_then(|_| job.cluster().partition.as_ref())
+            .is_some()
+    };
+    let ids = jobs
+        .iter()
+        .filter(|it| may_have_steps(it))
+        .map(|job| JobId {
+            cluster: job.cluster().id,
+            proc: job.row.indices.first().copied().unwrap_or(0),
+        });
+    let mut pages = batch.step_pages(&Vec::from_iter(ids)).await?.into_iter();
+    let steps = jobs.iter().map(|job| {
+        let own = may_have_steps(job).then(|| pages.next()).flatten();
+        step_records::from_pages(job.row.starts.saturating_sub(1), &own.unwrap_or_default())
+    });
+    Ok(steps.collect())
 }
 
 /// The request for some jobs, whether they have ended or not.
@@ -228,17 +258,7 @@ impl JobRecord {
 
     /// The state's name and its abbreviation.
     pub(crate) fn state(&self) -> (&'static str, &'static str) {
-        match self.row.phase() {
-            JobPhase::Pending => ("PENDING", "PD"),
-            JobPhase::Running => ("RUNNING", "R"),
-            JobPhase::Stopping => ("COMPLETING", "CG"),
-            JobPhase::Completed => ("COMPLETED", "CD"),
-            JobPhase::Failed | JobPhase::LaunchFailed => ("FAILED", "F"),
-            JobPhase::Cancelled => ("CANCELLED", "CA"),
-            JobPhase::TimedOut => ("TIMEOUT", "TO"),
-            JobPhase::OutOfMemory => ("OUT_OF_MEMORY", "OOM"),
-            JobPhase::NodeFailed => ("NODE_FAIL", "NF"),
-        }
+        state_names(self.row.phase())
     }
 
     pub(crate) fn reason(&self) -> &'static str {

@@ -152,7 +152,12 @@ pub(crate) const FIELDS: &[Field<JobRecord>] = &[
     ('y', "Nice", "NICE", |job| {
         (-i64::from(job.row.priority)).to_string()
     }),
-    ('Y', "SchedNodes", "SCHEDNODES", |_| NULL.into()),
+    ('Y', "SchedNodes", "SCHEDNODES", |job| {
+        match &job.expected_hosts[..] {
+            [] => NULL.into(),
+            hosts => crate::hostlist::compress(hosts),
+        }
+    }),
     ('z', "sct", "S:C:T", |_| "*:*:*".into()),
     ('Z', "WorkDir", "WORK_DIR", |job| {
         job.cluster().directory.clone()

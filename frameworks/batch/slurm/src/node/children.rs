@@ -3,27 +3,50 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
-use std::process::{Child, Command};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, Command, ExitStatus};
 
+use nix::errno::Errno;
+use nix::libc;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rustix::process::WaitOptions;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use super::protocol::Exit;
+use crate::step_records::TaskUsage;
+
+/// Receives how a child has ended, and what it and the children that it waited for have used.
+pub(crate) type TaskEnd = oneshot::Receiver<(Exit, TaskUsage)>;
 
 #[derive(Debug, Default)]
-pub(super) struct Children(RefCell<BTreeMap<i32, oneshot::Sender<Exit>>>);
+pub(crate) struct Children(RefCell<BTreeMap<i32, oneshot::Sender<(Exit, TaskUsage)>>>);
+
+/// Reaps a child that has ended, if there is one.
+#[expect(unsafe_code, reason = "wait4 has no safe wrapper")]
+fn reap_one() -> Result<Option<(i32, Exit, TaskUsage)>, Errno> {
+    // SAFETY: `rusage` consists of integers.
+    let (mut status, mut used) = (0, unsafe { std::mem::zeroed::<libc::rusage>() });
+    // SAFETY: both pointers are valid during the call.
+    let pid = unsafe { libc::wait4(-1, &raw mut status, libc::WNOHANG, &raw mut used) };
+    let millis =
+        |it: libc::timeval| it.tv_sec.unsigned_abs() * 1000 + it.tv_usec.unsigned_abs() / 1000;
+    let usage = TaskUsage {
+        cpu: [used.ru_utime, used.ru_stime].map(millis),
+        rss: used.ru_maxrss.unsigned_abs(),
+    };
+    Ok((Errno::result(pid)? > 0).then(|| (pid, ExitStatus::from_raw(status).into(), usage)))
+}
 
 impl Children {
-    /// Starts a process in a group of its own.
-    pub(super) fn spawn(
-        &self,
-        command: &mut Command,
-    ) -> io::Result<(Child, oneshot::Receiver<Exit>)> {
-        use std::os::unix::process::CommandExt as _;
-        let (child, (exited, exit)) = (command.process_group(0).spawn()?, oneshot::channel());
+    /// Starts a process in a new group.
+    pub(crate) fn spawn(&self, command: &mut Command) -> io::Result<(Child, TaskEnd)> {
+        self.spawn_in_own_group(command.process_group(0))
+    }
+
+    /// Starts a process in the group of this one.
+    pub(crate) fn spawn_in_own_group(&self, command: &mut Command) -> io::Result<(Child, TaskEnd)> {
+        let (child, (exited, exit)) = (command.spawn()?, oneshot::channel());
         self.0.borrow_mut().insert(child.id().cast_signed(), exited);
         Ok((child, exit))
     }
@@ -31,24 +54,18 @@ impl Children {
     /// Reaps the processes that have ended, and returns whether any remain.
     pub(super) fn reap(&self) -> bool {
         loop {
-            let (pid, status) = match rustix::process::wait(WaitOptions::NOHANG) {
+            let (pid, exit, usage) = match reap_one() {
                 Ok(Some(ended)) => ended,
                 result => return result.is_ok(),
             };
-            let code = status
-                .exit_status()
-                .and_then(|code| u8::try_from(code).ok());
-            let exit = status
-                .terminating_signal()
-                .map_or_else(|| Exit::Code(code.unwrap_or(1)), Exit::Signal);
-            if let Some(exited) = self.0.borrow_mut().remove(&pid.as_raw_nonzero().get()) {
-                let _unwanted = exited.send(exit);
+            if let Some(exited) = self.0.borrow_mut().remove(&pid) {
+                let _unwanted = exited.send((exit, usage));
             }
         }
     }
 
     /// Reaps processes as they end. Call it before the first is started.
-    pub(super) fn watch(&self) -> io::Result<impl Future<Output = ()>> {
+    pub(crate) fn watch(&self) -> io::Result<impl Future<Output = ()>> {
         nix::sys::prctl::set_child_subreaper(true)?;
         let mut ended = signal(SignalKind::child())?;
         Ok(async move {
@@ -87,7 +104,7 @@ pub(crate) fn send(pid: i32, signal: i32) {
 }
 
 /// Signals the selected children of this process, and all their descendants.
-pub(super) fn signal_trees(is_selected: impl Fn(i32) -> bool, signal: i32) {
+pub(crate) fn signal_trees(is_selected: impl Fn(i32) -> bool, signal: i32) {
     let mut tree = process_tree();
     let mut pending = tree
         .remove(&std::process::id().cast_signed())

@@ -33,6 +33,7 @@ pub(crate) struct StepRequest {
     pub(crate) is_cyclic: bool,
     /// The job ends with this step.
     pub(crate) owns_job: bool,
+    pub(crate) name: String,
 }
 
 /// A step's part of one node.
@@ -41,7 +42,7 @@ pub(crate) struct StepNode {
     /// The node's number within the job.
     pub(crate) node: usize,
     pub(crate) ranks: Vec<u32>,
-    cpus: u32,
+    pub(super) cpus: u32,
     /// By position among the node's GPUs. Empty if the step asks for none, and so sees all.
     pub(crate) gpus: Vec<u32>,
 }

@@ -115,35 +115,52 @@ impl Link {
 
     /// A connection whose other side is a process of this user.
     pub(crate) fn of_own_user(stream: UnixStream) -> anyhow::Result<Self> {
-        let uid = stream.peer_cred()?.uid();
-        ensure!(
-            uid == nix::unistd::geteuid().as_raw(),
-            "the socket belongs to user {uid}"
-        );
+        check_own_user(&stream)?;
         Ok(Self::new(stream))
     }
 
     /// Connects to the supervisor of this node.
     pub(crate) fn to_local(name: &str) -> anyhow::Result<Self> {
-        let stream =
-            blocking::UnixStream::connect_addr(&blocking::SocketAddr::from_abstract_name(name)?)?;
-        stream.set_nonblocking(true)?;
-        Self::of_own_user(UnixStream::from_std(stream)?)
+        connect_locally(name).map(Self::new)
     }
 
     /// As [`Self::to_local`], for a supervisor that may just be starting.
     pub(crate) async fn await_local(name: &str) -> anyhow::Result<Self> {
-        for _ in 0..500 {
-            if let Ok(link) = Self::to_local(name) {
-                return Ok(link);
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        Self::to_local(name).context("the job's supervisor does not respond")
+        let stream = await_locally(name).await;
+        (stream.map(Self::new)).context("the job's supervisor does not respond")
     }
 }
 
-pub(super) fn listen_locally(name: &str) -> std::io::Result<UnixListener> {
+pub(crate) fn check_own_user(stream: &UnixStream) -> anyhow::Result<()> {
+    let uid = stream.peer_cred()?.uid();
+    ensure!(
+        uid == nix::unistd::geteuid().as_raw(),
+        "the socket belongs to user {uid}"
+    );
+    Ok(())
+}
+
+/// Connects to a socket of this user.
+pub(crate) fn connect_locally(name: &str) -> anyhow::Result<UnixStream> {
+    let stream =
+        blocking::UnixStream::connect_addr(&blocking::SocketAddr::from_abstract_name(name)?)?;
+    stream.set_nonblocking(true)?;
+    let stream = UnixStream::from_std(stream)?;
+    check_own_user(&stream).map(|()| stream)
+}
+
+/// As [`connect_locally`], for a process that may just be starting.
+pub(crate) async fn await_locally(name: &str) -> anyhow::Result<UnixStream> {
+    for _ in 0..2000 {
+        if let Ok(stream) = connect_locally(name) {
+            return Ok(stream);
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    connect_locally(name)
+}
+
+pub(crate) fn listen_locally(name: &str) -> std::io::Result<UnixListener> {
     let listener =
         blocking::UnixListener::bind_addr(&blocking::SocketAddr::from_abstract_name(name)?)?;
     listener.set_nonblocking(true)?;

@@ -7,12 +7,15 @@
 //! - `supervisor`: its life, from the start of all nodes to the exit status.
 //! - `script`: starts the batch script. `tasks`: starts the tasks of a step.
 //! - `children`: waits for processes and signals them. `requests`: serves connections.
+//! - `reports`: tells the queue of steps. `containers`: asks the agent for their images.
 //! - [`link`]: those connections. [`protocol`]: their messages.
 
 pub(crate) mod children;
+mod containers;
 pub(crate) mod ledger;
 pub(crate) mod link;
 pub(crate) mod protocol;
+mod reports;
 mod requests;
 pub(crate) mod script;
 mod supervisor;
@@ -26,6 +29,7 @@ use anyhow::{Context as _, bail};
 
 use self::link::Link;
 use self::protocol::{Exit, NodeMessage};
+use crate::container;
 
 /// The link in the sandbox to the supervisor's program.
 const PROGRAM_LINK: &str = "./.allot";
@@ -63,8 +67,7 @@ pub fn main(arguments: &[OsString]) -> u8 {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let words = Vec::from_iter(arguments.iter().filter_map(|it| it.to_str()));
-        let exit = tokio::task::LocalSet::new().block_on(&runtime, run_command(&words));
+        let exit = tokio::task::LocalSet::new().block_on(&runtime, run_command(arguments));
         // A read of stdin must not keep the process alive.
         runtime.shutdown_background();
         exit
@@ -80,7 +83,10 @@ pub fn main(arguments: &[OsString]) -> u8 {
             Exit::Signal(signal).shell_code()
         }
         Err(error) => {
-            let name = if arguments.first().is_some_and(|it| it == "step") {
+            let name = if arguments
+                .first()
+                .is_some_and(|it| it == "step" || it == "contain")
+            {
                 "srun"
             } else {
                 "allot"
@@ -91,8 +97,11 @@ pub fn main(arguments: &[OsString]) -> u8 {
     }
 }
 
-async fn run_command(words: &[&str]) -> anyhow::Result<Exit> {
-    match words {
+async fn run_command(arguments: &[OsString]) -> anyhow::Result<Exit> {
+    let words = Vec::from_iter(arguments.iter().map(|it| it.to_str().unwrap_or_default()));
+    match &words[..] {
+        ["contain", spec, _, ..] => container::proxy::run(spec, &arguments[2..]).await,
+        ["container", ..] => container::server::run(&arguments[1..]).await,
         ["supervise"] => supervisor::run().await,
         ["step", rest @ ..] => crate::step::run_from_outside(rest == ["own"])
             .await

@@ -4,6 +4,7 @@ use allotment_batch::job_options::slurm::NodeLaunch;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{StepPlan, StepRequest};
+use crate::container::ContainerSpec;
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -96,6 +97,7 @@ pub(crate) enum NodeMessage {
     },
     /// A line of the PMI protocol, from or for a task.
     Pmi(u32),
+    /// The data is the JSON of a task's usage, or of the outcome of a whole step.
     Exited(u32, Exit),
     /// Request to the first node, or a message within a step.
     Signal(i32, SignalTarget),
@@ -105,5 +107,9 @@ pub(crate) enum NodeMessage {
     Release(Exit),
     /// Request to the first node: the job's new time limit, in seconds.
     TimeLimit(Option<u32>),
+    /// Request: the connection closes once the container runs.
+    StartContainer(Box<ContainerSpec>),
+    /// Request to a container: runs one of this many tasks. The data is a payload.
+    Contain(Box<ContainerSpec>, u32),
     Refused(String),
 }

@@ -31,6 +31,11 @@ pub(super) async fn serve(node: Rc<Node>, mut link: Link) {
             node.time_limit.set(seconds);
             node.changed.notify_waiters();
         }
+        NodeMessage::StartContainer(spec) => {
+            if let Err(reason) = node.containers.start(&spec).await {
+                link.send(NodeMessage::Refused(reason)).await;
+            }
+        }
         NodeMessage::Hold => hold(&node, &mut link).await,
         NodeMessage::Release(exit) => {
             node.released.set(Some(exit));
@@ -84,13 +89,20 @@ async fn hold_step(node: &Node, request: &StepRequest, link: &mut Link) {
         }
     };
     let id = plan.id;
+    node.reports.start(&request.name, &plan);
     node.steps.borrow_mut().insert(id, link.sender.clone());
     node.changed.notify_waiters();
     link.send(NodeMessage::Step(plan)).await;
     let mut has_finished = false;
     while let Some(frame) = link.receive().await {
-        has_finished |= matches!(frame.message, NodeMessage::Exited(..));
+        if let NodeMessage::Exited(_, exit) = frame.message {
+            let outcome = serde_json::from_slice(&frame.data);
+            node.reports
+                .end(id, outcome.unwrap_or_else(|_| exit.into()));
+            has_finished = true;
+        }
     }
+    (node.reports).end(id, Exit::Signal(Signal::SIGKILL as i32).into());
     node.steps.borrow_mut().remove(&id);
     node.ledger.borrow_mut().end(id);
     // Otherwise its client releases the job, once it has all output.

@@ -20,10 +20,13 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::children::{self, Children};
+use super::containers::ContainerStarts;
 use super::ledger::StepLedger;
 use super::link::{self, Frame, JobTls, Link};
 use super::protocol::{Exit, NodeMessage, SignalTarget};
+use super::reports::{self, StepReports};
 use super::{PROGRAM_LINK, own_program, requests, script};
+use crate::container::PROGRAM_VARIABLE;
 use crate::payload::{Environment, JOB_DATA, Payload};
 use crate::variables::{NODE_VARIABLE, SOCKET_VARIABLE};
 use crate::{path, times};
@@ -54,6 +57,8 @@ pub(super) struct Node {
     pub(super) task_pids: RefCell<BTreeSet<i32>>,
     /// Seconds. `scontrol update` can change it.
     pub(super) time_limit: Cell<Option<u32>>,
+    pub(super) reports: StepReports,
+    pub(super) containers: ContainerStarts,
     pub(super) n_holders: Cell<u32>,
     /// Set when the client of an allocation ends it.
     pub(super) released: Cell<Option<Exit>>,
@@ -80,6 +85,7 @@ impl Node {
     pub(super) fn describe(&self, variables: &mut Environment) {
         let own = self.launch.nodes.get(self.launch.node as usize);
         variables.set(SOCKET_VARIABLE, super::own_socket());
+        variables.set(PROGRAM_VARIABLE, own_program());
         variables.set("SLURMD_NODENAME", self.name());
         variables.set("SLURM_JOB_USER", &self.launch.user);
         variables.set("SLURM_JOB_UID", nix::unistd::getuid());
@@ -185,7 +191,7 @@ async fn supervise() -> anyhow::Result<Exit> {
         serde_json::from_str(&launch)?,
         Payload::from_variables(JOB_DATA)?,
     );
-    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(payload.umask));
+    crate::payload::replace_umask(payload.umask);
     let sandbox = std::env::current_dir().ok().filter(|path| path.exists());
     let node = Rc::new(Node {
         key: payload.key.take(),
@@ -195,6 +201,8 @@ async fn supervise() -> anyhow::Result<Exit> {
         launch,
         steps: RefCell::default(),
         task_pids: RefCell::default(),
+        reports: StepReports::default(),
+        containers: ContainerStarts::default(),
         n_holders: Cell::new(0),
         released: Cell::new(None),
         is_ready: Cell::new(false),
@@ -216,14 +224,19 @@ async fn supervise() -> anyhow::Result<Exit> {
     tokio::select! {
         biased;
         _ = terminated.recv() => {}
-        exit = work => return exit,
+        exit = work => {
+            reports::finish(&node).await;
+            return exit;
+        }
         () = reaping => {}
+        () = reports::run(&node) => {}
         () = warn_before_limit(&node, started) => {}
     }
     if let Some(errors) = errors.borrow_mut().as_mut() {
         let _disk_full = errors.write_all(cancellation(&node, started).as_bytes());
     }
     node.terminate().await;
+    reports::finish(&node).await;
     Ok(Exit::Signal(Signal::SIGTERM as i32))
 }
 
@@ -384,7 +397,7 @@ async fn run_script(
     };
     errors.replace(Some(error_file));
     node.script_pid.set(Some(child.id().cast_signed()));
-    let exit = exit.await?;
+    let (exit, _) = exit.await?;
     if exit != Exit::Code(0) && node.key.is_some() {
         sleep(POLL * 5).await;
         if node.has_lost_node.get() {

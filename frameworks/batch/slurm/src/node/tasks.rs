@@ -19,12 +19,13 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
-use super::children::{self, has_variable};
+use super::children::{self, TaskEnd, has_variable};
 use super::link::{Frame, Link};
 use super::protocol::{Exit, NodeMessage, TaskLaunch};
 use super::script::exec_failure;
 use super::supervisor::Node;
-use crate::payload::{Environment, Payload};
+use crate::payload::{Environment, Payload, replace_umask};
+use crate::step_records::TaskUsage;
 
 /// Marks the processes of a step, so that its daemons can be found.
 const STEP_VARIABLE: &str = "ALLOT_STEP";
@@ -128,7 +129,7 @@ pub(super) async fn run(node: &Node, launch: &TaskLaunch, data: &[u8], link: &mu
     }
 }
 
-type StartedTask = (i32, tokio::sync::oneshot::Receiver<Exit>, JoinHandle<()>);
+type StartedTask = (i32, TaskEnd, JoinHandle<()>);
 
 impl RunningStep<'_> {
     fn start(
@@ -154,7 +155,10 @@ impl RunningStep<'_> {
         let reads = launch.readers.contains(&rank);
         command.stdin(if reads { Stdio::piped() } else { Stdio::null() });
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let (mut child, exit) = self.node.children.spawn(&mut command)?;
+        let own_umask = replace_umask(variables.umask());
+        let spawned = self.node.children.spawn(&mut command);
+        replace_umask(own_umask);
+        let (mut child, exit) = spawned?;
         let pid = child.id().cast_signed();
         self.pids.borrow_mut().insert(pid);
         self.node.task_pids.borrow_mut().insert(pid);
@@ -188,9 +192,12 @@ impl RunningStep<'_> {
         payload: &Payload,
         started: std::io::Result<StartedTask>,
     ) -> Option<JoinHandle<()>> {
+        let mut data = Vec::new();
         let (exit, output) = match started {
             Ok((pid, exit, mut output)) => {
-                let exit = exit.await.unwrap_or(Exit::Code(1));
+                let (exit, usage) =
+                    (exit.await).unwrap_or_else(|_| (Exit::Code(1), TaskUsage::default()));
+                data = serde_json::to_vec(&usage).unwrap_or_default();
                 self.pids.borrow_mut().remove(&pid);
                 self.node.task_pids.borrow_mut().remove(&pid);
                 (
@@ -218,7 +225,8 @@ impl RunningStep<'_> {
                 (exit, None)
             }
         };
-        let _lost = self.srun.send(NodeMessage::Exited(rank, exit).into()).await;
+        let message = NodeMessage::Exited(rank, exit);
+        let _lost = self.srun.send(Frame { message, data }).await;
         output
     }
 

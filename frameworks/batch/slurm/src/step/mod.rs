@@ -16,16 +16,18 @@ use allotment_batch::job_options::slurm::NodeLaunch;
 use anyhow::{Context as _, bail};
 
 use self::gpus::GpuBinding;
+pub(crate) use self::running::signal_stream;
 use crate::args::Options;
 use crate::node::ledger::{StepPlan, StepRequest};
-use crate::node::link::{JobTls, Link};
+use crate::node::link::{Frame, JobTls, Link};
 use crate::node::protocol::{Exit, NodeMessage};
 use crate::payload::{Environment, Payload, STEP_DATA};
+use crate::step_records::{STEPS_MAX, StepOutcome};
 use crate::submit::{self, gpu_count, requested_hosts};
-use crate::{SlurmError, values};
+use crate::{SlurmError, container, values};
 
 /// Prints one of `srun`'s own messages.
-fn say(text: &str) {
+pub(crate) fn say(text: &str) {
     let _closed = std::io::stderr().write_all(format!("srun: {text}\n").as_bytes());
 }
 
@@ -81,6 +83,13 @@ pub(crate) struct StepCommand {
     pub(crate) owns_job: bool,
 }
 
+/// The last component of the program's path.
+pub(crate) fn program_name(options: &Options) -> String {
+    let program = options.operands.first().map(std::path::Path::new);
+    let name = program.and_then(|it| it.file_name()).unwrap_or_default();
+    name.to_string_lossy().into_owned()
+}
+
 /// The options that decide where the tasks run.
 pub(crate) fn request(options: &Options) -> Result<StepRequest, SlurmError> {
     let gpus = |name| {
@@ -117,6 +126,7 @@ pub(crate) fn request(options: &Options) -> Result<StepRequest, SlurmError> {
         overlaps: options.has("overlap") || options.has("pty"),
         is_cyclic: is_cyclic == Some(0),
         owns_job: false,
+        name: (options.get("job-name").map(str::to_owned)).unwrap_or_else(|| program_name(options)),
     })
 }
 
@@ -140,6 +150,7 @@ pub(crate) async fn run_from_outside(owns_job: bool) -> anyhow::Result<u8> {
     let mut options = submit::options::parse("srun", payload.arguments())?;
     submit::options::add_variables("srun", &mut options, |name| variables.text(name));
     variables.describe_allocation(&job.launch);
+    crate::payload::replace_umask(variables.umask());
     if !crate::node::script::is_submitters(&payload.directory, payload.origin.as_ref())
         && std::path::Path::new(&payload.directory).exists()
     {
@@ -189,6 +200,7 @@ pub(crate) async fn run(job: &JobAccess, mut command: StepCommand) -> anyhow::Re
         request.nodes = Some((tasks, tasks));
     }
     let cpus_per_task = request.cpus_per_task;
+    let container = container::options::read(options, &command.directory)?;
     let (mut first_node, plan) = create(job, request, options).await?;
     let (mut variables, _) = command
         .variables
@@ -198,13 +210,27 @@ pub(crate) async fn run(job: &JobAccess, mut command: StepCommand) -> anyhow::Re
     }
     command.variables = variables;
     let gpus = GpuBinding::of_step(options, &job.launch, &plan)?.assign(&job.launch, &plan)?;
-    let exit = match open_mpi::launcher(job, &command, &plan, &gpus)? {
-        Some(launcher) => open_mpi::run(launcher, &mut first_node).await?,
+    if plan.id == STEPS_MAX {
+        say(&format!(
+            "warning: sacct lists only the first {STEPS_MAX} steps of a job"
+        ));
+    }
+    let is_contained = container.is_some();
+    if let Some(container) = container {
+        let operands = &mut command.options.operands;
+        *operands = container.step_command(plan.id, std::mem::take(operands));
+    }
+    let mut outcome: StepOutcome = match open_mpi::launcher(job, &command, &plan, &gpus)? {
+        Some(launcher) => Exit::Code(open_mpi::run(launcher, &mut first_node).await?).into(),
         None => running::run(job, &command, (&plan, &gpus), &mut first_node).await?,
     };
-    first_node
-        .send(NodeMessage::Exited(0, Exit::Code(exit)))
-        .await;
+    outcome.usage = outcome.usage.filter(|_| !is_contained);
+    let exit = outcome.exit.shell_code();
+    let (message, data) = (
+        NodeMessage::Exited(0, Exit::Code(exit)),
+        serde_json::to_vec(&outcome)?,
+    );
+    first_node.send(Frame { message, data }).await;
     first_node.close().await;
     Ok(exit)
 }

@@ -24,6 +24,7 @@ use crate::node::ledger::StepPlan;
 use crate::node::link::{Frame, Link};
 use crate::node::protocol::{Exit, NodeMessage, SignalTarget, TaskLaunch};
 use crate::payload::{Environment, Payload};
+use crate::step_records::{StepOutcome, TaskUsage};
 use crate::{SlurmError, times};
 
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -69,11 +70,16 @@ enum StepEvent {
 /// The signals that `srun` passes on to its tasks.
 pub(super) fn forwarded_signals() -> std::io::Result<BoxStream<'static, i32>> {
     use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
-    let streams = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2].map(|kind| {
+    signal_stream(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2])
+}
+
+/// Catches these signals from now on.
+pub(crate) fn signal_stream(kinds: &[Signal]) -> std::io::Result<BoxStream<'static, i32>> {
+    let streams = kinds.iter().copied().map(|kind| {
         let mut received = signal(SignalKind::from_raw(kind as i32))?;
         Ok(stream::poll_fn(move |cx| received.poll_recv(cx)).map(move |()| kind as i32))
     });
-    Ok(stream::select_all(streams.into_iter().collect::<std::io::Result<Vec<_>>>()?).boxed())
+    Ok(stream::select_all(streams.collect::<std::io::Result<Vec<_>>>()?).boxed())
 }
 
 /// Where the tasks' input comes from, and the only rank that gets it.
@@ -149,7 +155,10 @@ struct RunningStep<'a> {
     input: Option<(mpsc::Sender<()>, u64)>,
     /// The pid of the task that has this process's terminal.
     terminal_task: Option<i32>,
-    highest: u8,
+    /// The exit with the highest code.
+    worst: Exit,
+    /// On the job's first node, and on the others.
+    usage: [TaskUsage; 2],
     /// The ranks that have failed, by node and exit, and when to report them.
     failures: BTreeMap<(usize, Exit), Vec<u32>>,
     report_at: Option<Instant>,
@@ -163,7 +172,7 @@ pub(super) async fn run(
     command: &StepCommand,
     (plan, gpus): (&StepPlan, &[Vec<Vec<u32>>]),
     first_node: &mut Link,
-) -> anyhow::Result<u8> {
+) -> anyhow::Result<StepOutcome> {
     let limits = StepLimits::read(&command.options)?;
     let ranks = plan.nodes.iter().enumerate();
     let mut step = RunningStep {
@@ -179,7 +188,8 @@ pub(super) async fn run(
         pmi: PmiServer::new(plan),
         input: None,
         terminal_task: None,
-        highest: 0,
+        worst: Exit::Code(0),
+        usage: Default::default(),
         failures: BTreeMap::new(),
         report_at: None,
         stop_at: limits.time.map(|limit| Instant::now() + limit),
@@ -200,7 +210,10 @@ pub(super) async fn run(
     }
     step.output.finish_all()?;
     step.report_failures();
-    Ok(step.highest)
+    Ok(StepOutcome {
+        exit: step.worst,
+        usage: Some(step.usage).filter(|_| !command.options.has("pty")),
+    })
 }
 
 impl RunningStep<'_> {
@@ -360,7 +373,7 @@ impl RunningStep<'_> {
                 };
                 if self.running.iter().any(is_lost) {
                     say(&format!("error: Node failure on {}", self.host(node)));
-                    self.highest = self.highest.max(1);
+                    self.note_exit(Exit::Code(1));
                     self.stop().await;
                 }
             }
@@ -382,6 +395,9 @@ impl RunningStep<'_> {
         match message {
             NodeMessage::Output { rank, is_error } => self.output.write(rank, is_error, &data)?,
             NodeMessage::Exited(rank, exit) => {
+                let node = self.running.get(&rank).map(|it| self.plan.nodes[*it].node);
+                let usage = serde_json::from_slice(&data).unwrap_or_default();
+                self.usage[usize::from(node != Some(0))].add(usage);
                 self.output.finish(rank)?;
                 self.on_exit(rank, exit).await;
             }
@@ -403,7 +419,7 @@ impl RunningStep<'_> {
                     }
                     PmiAction::Abort(reason) => {
                         say(&format!("error: task {rank}: {reason}"));
-                        self.highest = self.highest.max(1);
+                        self.note_exit(Exit::Code(1));
                         self.stop().await;
                     }
                 }
@@ -413,11 +429,17 @@ impl RunningStep<'_> {
         Ok(())
     }
 
+    fn note_exit(&mut self, exit: Exit) {
+        if exit.shell_code() > self.worst.shell_code() {
+            self.worst = exit;
+        }
+    }
+
     async fn on_exit(&mut self, rank: u32, exit: Exit) {
         let Some(node) = self.running.remove(&rank) else {
             return;
         };
-        self.highest = self.highest.max(exit.shell_code());
+        self.note_exit(exit);
         let has_failed = exit != Exit::Code(0);
         if has_failed {
             self.failures.entry((node, exit)).or_default().push(rank);

@@ -6,6 +6,7 @@ use std::path::Path;
 use allotment_batch::client::failover::describe_machine;
 use allotment_batch::job_options::array::ArrayRequest;
 use allotment_batch::job_options::dependency::Dependencies;
+use allotment_batch::job_options::mail::MailRequest;
 use allotment_batch::job_options::nodes::{SIZED_AT_START, set_nodes};
 use allotment_batch::job_options::slurm::{SlurmJob, WarningSignal};
 use allotment_batch::job_options::{self, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE, TIME_LIMIT};
@@ -20,11 +21,11 @@ use crate::args::Options;
 use crate::payload::{Environment, JOB_DATA, Payload};
 use crate::step::gpus::GpuBinding;
 use crate::times::{self, Tense};
-use crate::{SlurmError, ulimits, values};
+use crate::{SlurmError, container, ulimits, values};
 
 /// The options that listings or variables show, or that steps inherit.
 const LABELS: &str = "comment constraint cpus-per-gpu dependency distribution exclude exclusive gpus \
-    gpu-bind gpus-per-node gpus-per-task gres licenses mem-per-gpu no-shell nodelist ntasks-per-gpu \
+    gpu-bind gpus-per-node gpus-per-task gres licenses mail-type mail-user mem-per-gpu no-shell nodelist ntasks-per-gpu \
     overcommit qos tmp wckey";
 
 /// What a job runs.
@@ -106,6 +107,11 @@ pub(super) fn build(
         allotment_batch::submit::spec::set_gpus(&mut template, fraction);
     }
     set_times(&mut template, options)?;
+    let recipients = options.get("mail-user").filter(|it| !it.is_empty());
+    let mail = MailRequest::new(&options.list(&["mail-type"]), recipients.unwrap_or(&owner));
+    if let Some(mail) = mail.map_err(|it| SlurmError::Usage(it.to_string()))? {
+        mail.store(&mut template);
+    }
     let settings = settings(options, program, &request, &layout)?;
     SlurmJob {
         partition: partition.to_owned(),
@@ -128,7 +134,7 @@ pub(super) fn build(
         let array = array.map_err(|it| rejected(format!("Invalid job array specification: {it}")));
         array?.apply(&mut submission);
     }
-    let mut payload = payload(options, program);
+    let mut payload = payload(options, program, &directory.to_string_lossy())?;
     payload.origin =
         (!options.has("chdir")).then(|| describe_machine(std::slice::from_ref(&submission)));
     payload.limits = ulimits::own(options, "NONE")?;
@@ -330,19 +336,24 @@ fn settings(
     })
 }
 
-fn payload(options: &Options, program: &JobProgram) -> Payload {
-    use nix::sys::stat::{Mode, umask};
-    let mask = umask(Mode::empty());
-    umask(mask);
+fn payload(
+    options: &Options,
+    program: &JobProgram,
+    directory: &str,
+) -> Result<Payload, SlurmError> {
     let mut payload = Payload::default();
     if let Some(script) = &program.script {
         let list = options.get("export").unwrap_or("ALL");
         let (mut variables, is_all) = Environment::own().export(list);
         variables.set_or_remove("SLURM_EXPORT_ENV", Some(list).filter(|_| !is_all));
-        payload = Payload::new(&program.arguments, &variables);
-        payload.script.clone_from(script);
+        let (mut script, mut arguments) = (script.clone(), program.arguments.clone());
+        if let Some(container) = container::options::read(options, directory)? {
+            container.wrap_script(&mut script, &mut arguments);
+        }
+        payload = Payload::new(&arguments, &variables);
+        payload.script = script;
         payload.logs_in = options.has("get-user-env") || !(is_all || list == "NIL");
     }
-    payload.umask = mask.bits();
-    payload
+    payload.umask = crate::payload::own_umask();
+    Ok(payload)
 }

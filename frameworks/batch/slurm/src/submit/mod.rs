@@ -13,6 +13,7 @@ pub(crate) mod site;
 use allotment_batch::client::submit::submit_cluster;
 use allotment_batch::client::{BatchConnection, Connect};
 use allotment_batch::condor::CondorPool;
+use allotment_batch::job_options::{SLURM_MAIL, policy_text};
 use allotment_proto::allot::ClusterSubmission;
 use anyhow::Context as _;
 
@@ -46,7 +47,12 @@ pub(crate) async fn prepare(
         site.add_agents(&agents);
         built = job::build(options, program, &site);
     }
-    let (submission, warnings) = built?;
+    let (submission, mut warnings) = built?;
+    if policy_text(&submission.template, SLURM_MAIL).is_some() && !batch.can_mail().await? {
+        let text =
+            "no mail will be sent: the queue's machine has no sendmail, or the queue is too old";
+        warnings.push(text.to_owned());
+    }
     for warning in warnings {
         invocation.say(&format!("warning: {warning}"));
     }

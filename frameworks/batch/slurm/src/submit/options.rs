@@ -2,12 +2,12 @@
 
 use std::ffi::OsString;
 
-use crate::SlurmError;
 use crate::args::{self, Options, OptionsEnd};
+use crate::{SlurmError, container};
 
 const COMMON: &str = "account|A= begin|b= chdir|D= cluster= clusters|M= comment= constraint|C= \
     cpus-per-gpu= cpus-per-task|c= dependency|d= distribution|m= exclude|x= exclusive? gpus|G= \
-    gpu-bind= gpus-per-node= gpus-per-task= gres= help|h hold|H job-name|J= licenses|L= mem= mem-per-cpu= \
+    gpu-bind= gpus-per-node= gpus-per-task= gres= help|h hold|H job-name|J= licenses|L= mail-type= mail-user= mem= mem-per-cpu= \
     mem-per-gpu= mincpus= nice? nodefile|F= nodelist|w= nodes|N= ntasks|n= ntasks-per-gpu= \
     ntasks-per-node= overcommit|O partition|p= priority= quiet|Q signal= tasks-per-node= \
     time|t= tmp= verbose|v wait-all-nodes= wckey=";
@@ -19,22 +19,23 @@ const SRUN: &str = "cpu-bind= cpu_bind= error|e= exact export= external-launcher
     input|i= jobid= kill-on-bad-exit|K? label|l mpi= open-mode= output|o= overlap preserve-env|E \
     propagate? pty quit-on-interrupt relative|r= test-only unbuffered|u wait|W= whole";
 
-/// They only tune speed or placement, or send notices.
+/// They only tune speed, placement or messages.
 const WITHOUT_EFFECT: &str = "accel-bind= acctg-freq= bell cluster-constraint= contiguous \
-    core-spec|S= cores-per-socket= cpu-freq= delay-boot= extra-node-info|B= gpu-freq= \
-    gres-flags= hint= mail-type= mail-user= mcs-label= mem-bind= network= ntasks-per-core= \
+    container-entrypoint-log core-spec|S= cores-per-socket= cpu-freq= delay-boot= extra-node-info|B= gpu-freq= \
+    gres-flags= hint= mcs-label= mem-bind= network= ntasks-per-core= \
     ntasks-per-socket= oversubscribe|s power= prefer= profile= qos|q= slurmd-debug= \
     sockets-per-node= spread-job switches= thread-spec= threads-per-core= time-min= use-min-nodes";
 
 /// They would change the result. Each group has its advice.
-const UNSUPPORTED: [(&str, &str); 8] = [
+const UNSUPPORTED: [(&str, &str); 9] = [
     (
         "reservation=",
         "reserve agents for a role with `allot role`, and use --account",
     ),
+    ("container=", "use --container-image"),
     (
-        "container= container-image= container-mounts=",
-        "use `allot job run --image`",
+        "container-save=",
+        "build the image with its own tools, and name it with --container-image",
     ),
     ("bb= bbf= bcast?", "copy the files in the script"),
     ("uid= gid=", "submit as that user"),
@@ -67,11 +68,11 @@ const SRUN_VARIABLES: &str = "SLURM_ACCOUNT=account SLURM_CONSTRAINT=constraint 
 pub(crate) const MEMORY: [&str; 3] = ["mem", "mem-per-cpu", "mem-per-gpu"];
 
 /// The supported options of a command.
-pub(crate) fn supported(tool: &str) -> [&'static str; 2] {
+pub(crate) fn supported(tool: &str) -> [&'static str; 3] {
     match tool {
-        "sbatch" => [COMMON, SBATCH],
-        "salloc" => [COMMON, SALLOC],
-        _ => [COMMON, SRUN],
+        "sbatch" => [COMMON, SBATCH, container::options::OPTIONS],
+        "salloc" => [COMMON, SALLOC, ""],
+        _ => [COMMON, SRUN, container::options::OPTIONS],
     }
 }
 
@@ -112,7 +113,10 @@ pub(crate) fn add_variables(
         "salloc" => SALLOC_VARIABLES,
         _ => SRUN_VARIABLES,
     };
-    options.add_defaults(pairs, variable);
+    options.add_defaults(pairs, &variable);
+    if tool == "srun" {
+        options.add_defaults(container::options::VARIABLES, variable);
+    }
 }
 
 /// Rejects the options that would change the result, and returns a warning for each of the others
@@ -130,7 +134,12 @@ pub(crate) fn check(options: &Options) -> Result<Vec<String>, SlurmError> {
         .any(|it| !["q", "quiet", "no", "none"].contains(&it.as_str()));
     let ignored = args::names(WITHOUT_EFFECT).filter(|name| options.has(name));
     let ignored = ignored.chain(binds.then_some("cpu-bind"));
-    Ok(ignored
-        .map(|name| format!("--{name} has no effect"))
+    let is_verbose = options
+        .get("gpu-bind")
+        .is_some_and(|it| it.starts_with("verbose"));
+    let ignored = ignored.chain(is_verbose.then_some("gpu-bind=verbose"));
+    let warnings = ignored.map(|name| format!("--{name} has no effect"));
+    Ok(warnings
+        .chain(container::options::check(options)?)
         .collect())
 }

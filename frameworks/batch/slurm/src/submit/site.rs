@@ -75,7 +75,7 @@ impl NodeKind {
         self.items(PARTITION).chain(self.items(pools::POOL))
     }
 
-    fn meets(&self, condition: &AdExpression) -> bool {
+    pub(crate) fn meets(&self, condition: &AdExpression) -> bool {
         let attributes = self
             .attributes
             .iter()
@@ -196,7 +196,7 @@ impl Site {
 
 /// Translates `--constraint`, such as `(a|b)&c`. A feature is an item of the attribute `features`, or
 /// an attribute that is true.
-pub(super) fn feature_condition(constraint: &str) -> Option<String> {
+pub(crate) fn feature_condition(constraint: &str) -> Option<String> {
     let mut condition = String::new();
     for piece in constraint.split_inclusive(['&', ',', '|', '(', ')']) {
         let name = piece.trim_end_matches(['&', ',', '|', '(', ')']);
