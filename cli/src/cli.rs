@@ -165,7 +165,7 @@ pub(crate) enum AllotCommand {
     Why(why::WhyArgs),
     /// Check this host and the cluster, and print a fix for each problem
     #[command(after_help = doctor::HELP)]
-    Doctor,
+    Doctor(doctor::DoctorArgs),
     /// Install HTCondor-compatible commands, such as `condor_submit`, for the batch queue
     ///
     /// Example: `allot install-condor ~/.local/bin`
@@ -400,7 +400,7 @@ pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
         AllotCommand::Ca(args) => access::authority::run(&ctx, args).boxed_local(),
         AllotCommand::Secure(args) => access::secure::run(&ctx, args).boxed_local(),
         AllotCommand::Why(ref args) => why::run(&ctx, args).boxed_local(),
-        AllotCommand::Doctor => doctor::run(&ctx).boxed_local(),
+        AllotCommand::Doctor(args) => doctor::run(&ctx, args).boxed_local(),
         AllotCommand::InstallCondor(args) => return aliases::install_condor(&ctx, &args),
         AllotCommand::Serve(ref args) => serve::run(args).boxed_local(),
         AllotCommand::Manual(args) => return manual::run(&args),

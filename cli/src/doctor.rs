@@ -10,7 +10,23 @@ use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
 /// The end of the command's help.
 pub(crate) const HELP: &str = "Checks quorum, frameworks, agents, the network, certificates, join tokens, clocks, \
 reachability, cgroups, firewall, MTU and disk space.\nExits with 1 if a check finds an error, and with 0 if there \
-are only warnings.\n\nExample:\n  allot doctor --output json";
+are only warnings.\n\nExamples:\n  allot doctor --output json\n  allot doctor --test-nodes gpu1,gpu2";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DoctorArgs {
+    /// Instead, run small jobs as you on these nodes, or on all: GPUs, shared memory, RDMA, your home
+    /// directory, an image and connections
+    #[arg(long, value_name = "NODE,...", num_args = 0.., value_delimiter = ',')]
+    test_nodes: Option<Vec<String>>,
+    /// The image for those jobs. The GPU test needs python3 in it
+    #[arg(
+        long,
+        value_name = "IMAGE",
+        default_value = "python:3-slim",
+        requires = "test_nodes"
+    )]
+    test_image: String,
+}
 
 impl TableRow for DoctorFinding {
     const COLUMNS: &'static [&'static str] = &["STATUS", "CHECK", "SUBJECT", "RESULT"];
@@ -32,8 +48,17 @@ impl TableRow for DoctorFinding {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &CliContext) -> anyhow::Result<ExitCode> {
-    let findings = doctor::diagnose(ctx, allotment_agent::firewall_advice).await;
+pub(crate) async fn run(ctx: &CliContext, args: DoctorArgs) -> anyhow::Result<ExitCode> {
+    let findings = match &args.test_nodes {
+        None => doctor::diagnose(ctx, allotment_agent::firewall_advice).await,
+        Some(nodes) => {
+            anyhow::ensure!(
+                cfg!(feature = "slurm"),
+                "--test-nodes needs srun; use a build with the feature `slurm`"
+            );
+            doctor::test_nodes(ctx, nodes, &args.test_image).await?
+        }
+    };
     output::rows(ctx.output, &findings)?;
     if ctx.output == OutputFormat::Table {
         print_fixes(&findings)?;

@@ -47,6 +47,7 @@ fn interactive_and_direct_use_on_a_secured_cluster() {
         ("another team", another_team),
         ("shared flags", shared_flags),
         ("arrays and dependencies", arrays),
+        ("images and steps", images),
         ("bad input", bad_input),
     ]);
 }
@@ -327,6 +328,34 @@ fn arrays(cluster: &mut ThreeHostCluster) -> Result<()> {
     )
 }
 
+fn images(cluster: &mut ThreeHostCluster) -> Result<()> {
+    let (user, image) = (&cluster.outside, "nicolaka/netshoot");
+    let step = format!("srun --container-image={image} --container-mounts=.:/work sh /work/rank");
+    user.ok("echo 'echo $(id -un) $(hostname) >> /work/ranks; [ -e /work/fixed ]' > work/rank")?;
+    user.says(
+        &alpha(&format!(
+            "! sbatch --parsable -W -N3 --wrap '{step}' > id; sort ranks"
+        )),
+        "daemon one\ndaemon three\ndaemon two\n",
+    )?;
+    user.says(
+        &alpha("sacct -nP -j $(cat id).0 -o JobName,NNodes,State"),
+        "sh|3|FAILED",
+    )?;
+    let by_another = user.run(&member("beta", "nobody", "scontrol requeue $(cat id)"))?;
+    anyhow::ensure!(by_another.code != 0, "another team may requeue the job");
+    user.ok(&alpha("touch fixed; scontrol requeue $(cat id)"))?;
+    user.awaits(&alpha("sacct -nP -j $(cat id).0 -o State"), "COMPLETED")?;
+    user.fails(
+        &alpha("srun --container-image=missing true"),
+        "cannot start the image missing",
+    )?;
+    let doctor = alpha(&format!(
+        "allot doctor --test-nodes --test-image {image} | tr -s ' '"
+    ));
+    user.says(&doctor, "ok connection two and one").map(drop)
+}
+
 fn bad_input(cluster: &mut ThreeHostCluster) -> Result<()> {
     let user = &cluster.outside;
     for (script, cause) in [
@@ -347,10 +376,7 @@ fn bad_input(cluster: &mut ThreeHostCluster) -> Result<()> {
     ] {
         user.fails(&alpha(script), cause)?;
     }
-    user.says(
-        &alpha("sbatch -H --mail-type=END --wrap true 2>&1"),
-        "warning",
-    )?;
+    user.says(&alpha("sbatch -H --qos=high --wrap true 2>&1"), "warning")?;
     // Only this host has the directory.
     user.ok("mkdir -m 777 work/local; mount -t tmpfs -o mode=777 tmpfs work/local")?;
     user.ok(&alpha(

@@ -1,5 +1,6 @@
 //! Slurm's commands, MPI, and interactive and direct use of the batch queue.
 
+mod containers;
 mod hardware;
 mod hosts;
 mod oracle;
@@ -104,4 +105,72 @@ fn a_job_that_is_killed_for_its_memory_says_so() {
         .user("condor_status -avail -af Machine Cpus | sort")
         .unwrap();
     assert_eq!(free, "n1 1\nn3 4\n");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_requeued_job_outlasts_the_queue_and_runs_once() {
+    let host = site(&[]);
+    let restart = || {
+        host.root(
+            "pkill -9 -f '^allot batch'; while pgrep -f '^allot batch'; do sleep 0.1; done
+            setsid --fork allot batch --data batch >> logs/batch 2>&1",
+        )
+        .unwrap();
+        host.until("squeue").unwrap();
+    };
+    let states = || host.user("sacct -nXP -j 1 -o JobID,State").unwrap();
+    host.user("sbatch -WQ -a 1-3 --wrap 'echo $SLURM_ARRAY_TASK_ID >> runs; [ -e fixed ]' || true; touch fixed")
+        .unwrap();
+    host.user("scontrol requeuehold 1_3 1_1").unwrap();
+    restart();
+    assert_eq!(states(), "1_1|PENDING\n1_2|FAILED\n1_3|PENDING\n");
+    host.user("scontrol requeue 1_2; scontrol release 1_1 1_3")
+        .unwrap();
+    host.until("[ -z \"$(squeue -h)\" ]").unwrap();
+    restart();
+    assert_eq!(states(), "1_1|COMPLETED\n1_2|COMPLETED\n1_3|COMPLETED\n");
+    assert_eq!(host.user("sort runs | xargs").unwrap(), "1 1 2 2 3 3\n");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn steps_are_measured_on_every_node_and_mail_warns_of_the_time_limit() {
+    let host = site(&[]);
+    let task = "import os, time; held = b'x' * (int(os.environ['SLURM_PROCID']) * 100 << 20)
+while time.process_time() < 1: pass";
+    host.write("home/task.py", task).unwrap();
+    host.user("sbatch -WQ -N2 --wrap 'srun /usr/bin/python3 task.py'")
+        .unwrap();
+    let step = host.user("sacct -nP -j 1.0 -o MaxRSS,TotalCPU").unwrap();
+    let (peak, cpu) = step.trim().split_once("K|00:").unwrap();
+    assert!(
+        (102_400..204_800).contains(&peak.parse::<u32>().unwrap()),
+        "{step}"
+    );
+    assert!((1.99..4.0).contains(&cpu.parse::<f32>().unwrap()), "{step}");
+    let json: serde_json::Value =
+        serde_json::from_str(&host.user("sacct --json").unwrap()).unwrap();
+    assert_eq!(json["jobs"][0]["steps"][0]["max_rss_kib"].to_string(), peak);
+    let report = host.user("seff 1").unwrap();
+    assert!(report.contains("Memory Utilized: 2"), "{report}");
+
+    host.user(
+        "sbatch -Q -t 1 --mail-type TIME_LIMIT_50,TIME_LIMIT --wrap 'touch began; sleep 999'",
+    )
+    .unwrap();
+    host.until("test -e began").unwrap();
+    host.user("condor_qedit 2.0 TimeLimit 20").unwrap();
+    let mails = host.until("grep 'Reached time limit' ../logs/mail > /dev/null; cat ../logs/mail");
+    assert!(
+        mails
+            .unwrap()
+            .starts_with("tester: Slurm Job_id=2 Name=wrap Reached 50% of time limit")
+    );
+    host.until("curl -s 127.0.0.1:9618/metrics | grep 'mails_sent_total 2'")
+        .unwrap();
+    assert!(
+        host.user("sbatch --mail-type END --mail-user=-C/etc/x --wrap true")
+            .is_err()
+    );
 }

@@ -83,6 +83,12 @@ fn steps_signals_and_mpi_match_slurm() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn step_records_requeues_estimates_and_mail_match_slurm() {
+    compare(&["history"]);
+}
+
+#[test]
 #[ignore = "needs root and Open MPI"]
 fn layouts_and_gpu_binding_on_unequal_nodes_match_slurm() {
     let ours = || {

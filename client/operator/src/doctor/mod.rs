@@ -1,13 +1,15 @@
 //! The checks of `allot doctor`.
 //!
-//! `facts` only gathers data. `host` and `cluster` are pure checks over it.
+//! `facts` only gathers data. `host` and `cluster` are pure checks over it. `nodes` runs jobs.
 
 mod cluster;
 mod facts;
 mod host;
+mod nodes;
 
 use serde::Serialize;
 
+pub use self::nodes::test_nodes;
 use crate::ClusterClient;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
