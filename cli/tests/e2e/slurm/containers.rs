@@ -53,6 +53,7 @@ fn steps_and_scripts_run_in_images() {
         stat -c %U written; cat written
         $one $IN --container-name=kept --container-writable sh -c 'echo kept > /file'
         $one --container-name=kept cat /file
+        $one --container-name=kept --container-mounts=.:/work cat /work/written 2>&1 | cut -c 1-13
         $one $IN --container-readonly --container-remap-root sh -c 'touch /file 2>&- || echo no file'
         $one $IN sh -c 'exit 7' 2> /dev/null; echo $?
         $one $IN sh -c 'kill -9 $$' 2> /dev/null; echo $?
@@ -60,7 +61,7 @@ fn steps_and_scripts_run_in_images() {
         until [ -e ready ]; do sleep 0.1; done; kill -USR1 $!; wait",
     );
     let ranks = (0..4).map(|rank| format!("{rank} tester /workspace of the image mine 500 0027\n"));
-    let others = "mine yes /tmp\n0\nread-only\ntester\npiped\nkept\nno file\n7\n137\ngot it\n";
+    let others = "mine yes /tmp\n0\nread-only\ntester\npiped\nkept\nsrun: warning\npiped\nno file\n7\n137\ngot it\n";
     assert_eq!(printed, String::from_iter(ranks) + others);
 
     let whole = in_job(&host, "--container-image ../enroot.sqsh", "");

@@ -54,7 +54,40 @@ pub(crate) struct ContainerSpec {
     has_terminal: bool,
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this job has no container named {0} on this node; add --container-image")]
+pub(crate) struct UnknownContainer(String);
+
 impl ContainerSpec {
+    pub(crate) fn is_named(&self) -> bool {
+        self.name.starts_with(NAMED)
+    }
+
+    /// The container to use, after these have had its name. Mounts and the user are fixed at a
+    /// container's start, so one that lacks a wanted setting is followed by another of its image.
+    pub(crate) fn after(&self, earlier: &[Self]) -> Result<Self, UnknownContainer> {
+        let Some(name) = self.name.strip_prefix(NAMED) else {
+            return Ok(self.clone());
+        };
+        let switches = |it: &Self| [it.is_root, it.is_read_only, it.has_entrypoint];
+        let suffices = |it: &&Self| {
+            (self.mounts.iter().all(|mount| it.mounts.contains(mount)))
+                && (switches(self).iter().zip(switches(it))).all(|(wanted, has)| *wanted <= has)
+        };
+        if let Some(last) = earlier.last().filter(suffices) {
+            return Ok(last.clone());
+        }
+        let image = &earlier.last().unwrap_or(self).image;
+        if image.is_empty() {
+            return Err(UnknownContainer(name.to_owned()));
+        }
+        Ok(Self {
+            name: format!("{NAMED}{}-{name}", earlier.len()),
+            image: image.clone(),
+            ..self.clone()
+        })
+    }
+
     /// The name of its server's socket.
     pub(crate) fn socket(&self, supervisor: &str) -> String {
         format!("{supervisor}/{}", self.name)

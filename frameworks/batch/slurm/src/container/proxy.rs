@@ -5,7 +5,7 @@ use std::io::{IoSlice, IsTerminal as _};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use futures_util::StreamExt as _;
 use nix::sys::signal::Signal;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
@@ -13,7 +13,7 @@ use prost::Message as _;
 use tokio::net::UnixStream;
 
 use super::terminal::TerminalRelay;
-use super::{ContainerMount, ContainerSpec, NAMED};
+use super::{ContainerMount, ContainerSpec};
 use crate::args::own_variable;
 use crate::node::link::{self, Frame, Link};
 use crate::node::protocol::{Exit, NodeMessage, SignalTarget};
@@ -49,33 +49,37 @@ fn resolve_mounts(spec: &mut ContainerSpec) -> anyhow::Result<()> {
 /// Connects to the container's server, which is started if necessary.
 async fn connect(mut spec: ContainerSpec) -> anyhow::Result<UnixStream> {
     let supervisor = own_variable(SOCKET_VARIABLE).context("only srun starts this command")?;
-    let socket = spec.socket(&supervisor);
-    if let Ok(stream) = link::connect_locally(&socket) {
+    if !spec.is_named()
+        && let Ok(stream) = link::connect_locally(&spec.socket(&supervisor))
+    {
         return Ok(stream);
     }
-    ensure!(
-        !spec.image.is_empty(),
-        "this job has no container named {}; add --container-image",
-        spec.name.strip_prefix(NAMED).unwrap_or_default()
-    );
     resolve_mounts(&mut spec)?;
-    let (mut supervisor, image) = (Link::to_local(&supervisor)?, spec.image.clone());
-    (supervisor.send(NodeMessage::StartContainer(Box::new(spec)))).await;
-    let answer = match tokio::time::timeout(NOTICE_AFTER, supervisor.receive()).await {
+    let mut link = Link::to_local(&supervisor)?;
+    (link.send(NodeMessage::StartContainer(Box::new(spec.clone())))).await;
+    let answer = match tokio::time::timeout(NOTICE_AFTER, link.receive()).await {
         Ok(answer) => answer,
         Err(_slow) => {
             if own_variable("SLURM_PROCID").is_none_or(|rank| rank == "0") {
-                say(&format!("importing the image {image}"));
+                say("importing the image");
             }
-            supervisor.receive().await
+            link.receive().await
         }
     };
-    if let Some(NodeMessage::Refused(reason)) = answer.map(|frame| frame.message) {
-        bail!("cannot start the image {image}: {reason}");
+    match answer.map(|frame| frame.message) {
+        Some(NodeMessage::ContainerRuns { name, is_renewed }) => {
+            spec.name = name;
+            if is_renewed {
+                say(
+                    "warning: the named container starts again from its image, because it lacks a mount or a setting of this step",
+                );
+            }
+        }
+        Some(NodeMessage::Refused(reason)) => bail!(reason),
+        _ => bail!("the job's supervisor does not respond"),
     }
-    link::await_locally(&socket)
-        .await
-        .context("the container has ended at once")
+    let stream = link::await_locally(&spec.socket(&supervisor)).await;
+    stream.context("the container has ended at once")
 }
 
 /// The number of its step's tasks on this node.

@@ -175,15 +175,20 @@ impl ContainerServer {
     ) -> Result<(i32, TaskEnd), (String, io::Error)> {
         let mut words = payload.arguments();
         let name = words.first().cloned().unwrap_or_default();
-        let failed = |error| (name.display().to_string(), error);
+        let subject = if spec.is_script {
+            "bad interpreter".into()
+        } else {
+            name
+        };
+        let failed = |error| (subject.display().to_string(), error);
         if spec.is_script {
             words.splice(..1, [write_script(&payload.script).map_err(failed)?]);
         }
         let directory = self.image.directory(spec, &payload.directory);
         if spec.has_entrypoint {
             words.splice(..0, self.image.enroot_entrypoint(&directory));
+            words.splice(..0, self.entrypoint.iter().cloned());
         }
-        words.splice(..0, self.entrypoint.iter().cloned());
         let entered = directory.join(".").metadata();
         entered.map_err(|it| {
             (

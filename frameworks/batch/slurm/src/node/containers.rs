@@ -14,18 +14,42 @@ use crate::container::ContainerSpec;
 
 type SharedStart = Rc<OnceCell<Result<(), String>>>;
 
-/// The requests in progress, by the container's name. The tasks of a step share one.
 #[derive(Debug, Default)]
-pub(super) struct ContainerStarts(RefCell<BTreeMap<String, SharedStart>>);
+pub(super) struct NodeContainers {
+    /// The requests in progress, by the container's name. The tasks of a step share one.
+    starts: RefCell<BTreeMap<String, SharedStart>>,
+    /// The containers that each `--container-name` has stood for.
+    named: RefCell<BTreeMap<String, Vec<ContainerSpec>>>,
+}
 
-impl ContainerStarts {
-    /// Returns once the container runs.
-    pub(super) async fn start(&self, spec: &ContainerSpec) -> Result<(), String> {
-        let start = Rc::clone(self.0.borrow_mut().entry(spec.name.clone()).or_default());
-        let request = async || request(spec).await.map_err(|error| format!("{error:#}"));
+impl NodeContainers {
+    /// Waits until a container for `wanted` runs. Returns its name, and whether it replaces another.
+    pub(super) async fn start(&self, wanted: &ContainerSpec) -> Result<(String, bool), String> {
+        let earlier = self.named.borrow().get(&wanted.name).cloned();
+        let earlier = earlier.unwrap_or_default();
+        let spec = wanted.after(&earlier).map_err(|it| it.to_string())?;
+        let start = Rc::clone(
+            self.starts
+                .borrow_mut()
+                .entry(spec.name.clone())
+                .or_default(),
+        );
+        let request = async || {
+            let failed = |error| format!("cannot start the image {}: {error:#}", spec.image);
+            request(&spec).await.map_err(failed)
+        };
         let result = start.get_or_init(request).await.clone();
-        self.0.borrow_mut().remove(&spec.name);
-        result
+        self.starts.borrow_mut().remove(&spec.name);
+        result?;
+        if wanted.is_named() {
+            let mut named = self.named.borrow_mut();
+            let all = named.entry(wanted.name.clone()).or_default();
+            if !all.iter().any(|it| it.name == spec.name) {
+                all.push(spec.clone());
+                return Ok((spec.name, !earlier.is_empty()));
+            }
+        }
+        Ok((spec.name, false))
     }
 }
 

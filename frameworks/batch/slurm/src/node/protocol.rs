@@ -107,8 +107,13 @@ pub(crate) enum NodeMessage {
     Release(Exit),
     /// Request to the first node: the job's new time limit, in seconds.
     TimeLimit(Option<u32>),
-    /// Request: the connection closes once the container runs.
+    /// Request: answered with [`Self::ContainerRuns`].
     StartContainer(Box<ContainerSpec>),
+    ContainerRuns {
+        name: String,
+        /// It replaces a container with the same `--container-name`.
+        is_renewed: bool,
+    },
     /// Request to a container: runs one of this many tasks. The data is a payload.
     Contain(Box<ContainerSpec>, u32),
     Refused(String),

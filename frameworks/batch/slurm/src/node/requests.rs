@@ -32,9 +32,11 @@ pub(super) async fn serve(node: Rc<Node>, mut link: Link) {
             node.changed.notify_waiters();
         }
         NodeMessage::StartContainer(spec) => {
-            if let Err(reason) = node.containers.start(&spec).await {
-                link.send(NodeMessage::Refused(reason)).await;
-            }
+            let answer = match node.containers.start(&spec).await {
+                Ok((name, is_renewed)) => NodeMessage::ContainerRuns { name, is_renewed },
+                Err(reason) => NodeMessage::Refused(reason),
+            };
+            link.send(answer).await;
         }
         NodeMessage::Hold => hold(&node, &mut link).await,
         NodeMessage::Release(exit) => {

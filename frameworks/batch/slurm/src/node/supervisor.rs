@@ -20,7 +20,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::children::{self, Children};
-use super::containers::ContainerStarts;
+use super::containers::NodeContainers;
 use super::ledger::StepLedger;
 use super::link::{self, Frame, JobTls, Link};
 use super::protocol::{Exit, NodeMessage, SignalTarget};
@@ -58,7 +58,7 @@ pub(super) struct Node {
     /// Seconds. `scontrol update` can change it.
     pub(super) time_limit: Cell<Option<u32>>,
     pub(super) reports: StepReports,
-    pub(super) containers: ContainerStarts,
+    pub(super) containers: NodeContainers,
     pub(super) n_holders: Cell<u32>,
     /// Set when the client of an allocation ends it.
     pub(super) released: Cell<Option<Exit>>,
@@ -202,7 +202,7 @@ async fn supervise() -> anyhow::Result<Exit> {
         steps: RefCell::default(),
         task_pids: RefCell::default(),
         reports: StepReports::default(),
-        containers: ContainerStarts::default(),
+        containers: NodeContainers::default(),
         n_holders: Cell::new(0),
         released: Cell::new(None),
         is_ready: Cell::new(false),
