@@ -62,6 +62,21 @@ pub(super) fn boot_id() -> String {
         .unwrap_or_default()
 }
 
+/// The first kernel setting below `proc_sys` that keeps ordinary users from creating user
+/// namespaces, as `name=value`.
+pub(super) fn user_namespace_restriction(proc_sys: &Path) -> Option<String> {
+    // Only the first is in every kernel. Debian adds the second, and Ubuntu also the third.
+    const RESTRICTIONS: [(&str, &str); 3] = [
+        ("user.max_user_namespaces", "0"),
+        ("kernel.unprivileged_userns_clone", "0"),
+        ("kernel.apparmor_restrict_unprivileged_userns", "1"),
+    ];
+    RESTRICTIONS.into_iter().find_map(|(name, restrictive)| {
+        let value = fs::read_to_string(proc_sys.join(name.replace('.', "/"))).ok()?;
+        (value.trim() == restrictive).then(|| format!("{name}={restrictive}"))
+    })
+}
+
 /// The base environment of every task.
 ///
 /// It has the agent's search path with this program's directory appended, so that tasks can run it,
@@ -87,4 +102,25 @@ pub(super) fn environment() -> Vec<(String, String)> {
         }
     }
     environment
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_the_setting_that_restricts_user_namespaces() {
+        let proc_sys = tempfile::tempdir().unwrap();
+        fs::create_dir(proc_sys.path().join("kernel")).unwrap();
+        let after = |file: &str, value: &str| {
+            fs::write(proc_sys.path().join("kernel").join(file), value).unwrap();
+            user_namespace_restriction(proc_sys.path())
+        };
+        assert_eq!(after("unprivileged_userns_clone", "1\n"), None);
+        assert_eq!(after("apparmor_restrict_unprivileged_userns", "0\n"), None);
+        assert_eq!(
+            after("unprivileged_userns_clone", "0\n").as_deref(),
+            Some("kernel.unprivileged_userns_clone=0")
+        );
+    }
 }

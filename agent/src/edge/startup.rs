@@ -290,6 +290,9 @@ impl AgentStartup {
                 .unwrap_or_else(|join_error| Err(io::Error::other(join_error)));
             opened.map_err(unusable(work_dir))?
         };
+        if self.options.allows_user_namespaces {
+            warn_if_user_namespaces_are_restricted();
+        }
         let container_settings = ContainerizerSettings {
             launcher: config.launcher.clone(),
             isolation: config.isolation.clone(),
@@ -524,6 +527,16 @@ fn report_sandboxes(
         }
         store
     })
+}
+
+/// A task learns only that the operation is not permitted, exactly as it would without the flag.
+fn warn_if_user_namespaces_are_restricted() {
+    if let Some(setting) = detect::user_namespace_restriction(Path::new("/proc/sys")) {
+        tracing::warn!(
+            "--allow-user-namespaces is set, but the kernel setting {setting} restricts user \
+             namespaces: change it with sysctl if tasks need them"
+        );
+    }
 }
 
 /// The agent's `host:port` in the Mesos APIs.
