@@ -34,8 +34,8 @@ if [ -z "$program" ]; then
     need "${cross}gcc" "gcc-${machine/_/-}-linux-gnu"
     config=(--config "target.$target.linker='${cross}gcc'")
     if [ ! -d "$(rustc --print target-libdir --target "$target")" ]; then
-        [ -z "$emulator" ] || { echo "$0: needs Rust for $target; run \`rustup target add $target\`" >&2; exit 1; }
-        sysroot=$(bash packaging/musl-sysroot.sh)
+        need "${cross}g++" "g++${cross:+-${machine/_/-}-linux-gnu}, or run \`rustup target add $target\`"
+        sysroot=$(bash packaging/musl-sysroot.sh "$machine")
         config+=(--config "target.$target.rustflags=['--sysroot=$sysroot']")
     fi
     env "CC_${target//-/_}=$cc" cargo build --release --locked --bin allot --target "$target" "${config[@]}"
