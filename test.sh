@@ -220,6 +220,7 @@ check_release() {
     release_step 'static binary on a bare kernel' bash packaging/check.sh
     release_step 'package under systemd' bash packaging/systemd.sh
     release_step 'Ansible role and Heat template' bash packaging/systemd.sh --ansible
+    release_step 'NFS, LDAP, RDMA and AppArmor' bash packaging/systemd.sh --site
     release_step '1,025 simulator seeds' all_seeds
     release_step 'soak with faults' soak faults
     release_step 'every fault of every disk' soak site --sick-disks --seeds 30

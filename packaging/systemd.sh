@@ -5,6 +5,7 @@
 #   bash packaging/systemd.sh --cluster [DEB [OLD]]  three containers, which are lost in turn
 #   bash packaging/systemd.sh --restore [DEB]        three containers, which are restored on three others
 #   bash packaging/systemd.sh --ansible [DEB]        containers that Ansible, and then Heat's engine, set up
+#   bash packaging/systemd.sh --site [DEB]           two virtual machines with NFS, LDAP, RDMA and AppArmor
 #
 # DEB defaults to the package that packaging/build.sh wrote. With OLD, an earlier package, a fourth
 # container is upgraded from it.
@@ -15,6 +16,7 @@ set -euo pipefail
 is_cluster=false cluster_checks=cluster
 [ "${1:-}" != --restore ] || { is_cluster=true cluster_checks=restore; shift; }
 [ "${1:-}" != --ansible ] || { is_cluster=true cluster_checks=ansible; shift; }
+[ "${1:-}" != --site ] || { is_cluster=true cluster_checks=site; shift; }
 [ "${1:-}" != --cluster ] || { is_cluster=true; shift; }
 deb=${1:+$(realpath "$1")} old=${2:+$(realpath "$2")}
 $is_cluster || [ -z "$old" ] || { echo "$0: a second package needs --cluster" >&2; exit 2; }
@@ -26,7 +28,9 @@ need mmdebstrap mmdebstrap
 if $is_cluster; then
     need ip iproute2
     need jq jq
-else
+fi
+[ $cluster_checks != site ] || need ssh openssh-client
+if ! $is_cluster || [ $cluster_checks = site ]; then
     need qemu-system-x86_64 qemu-system-x86
     need mke2fs e2fsprogs
 fi
@@ -42,6 +46,12 @@ trap 'rm -rf "$work"' EXIT
 suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
 packages=systemd,systemd-sysv,dbus,libpam-systemd,kmod,procps,iproute2,jq,passwd,login
 [ $cluster_checks != ansible ] || packages+=,openssh-server,ansible-core,python3-apt,curl
+if [ $cluster_checks = site ]; then
+    # Debian's cloud kernel has no Soft-RoCE.
+    packages+=,linux-image-$arch,initramfs-tools,zstd,udev,openssh-server,apparmor,busybox-static,squashfs-tools
+    packages+=,nfs-kernel-server,autofs,slapd,sssd-ldap,libnss-sss,libpam-sss
+    packages+=,rdma-core,ibverbs-providers,ibverbs-utils,rdmacm-utils
+fi
 debian=$cache/$suite-$(cksum <<< "$packages" | cut -d' ' -f1).tar
 if [ ! -e "$debian" ]; then
     # shellcheck disable=SC2016 # apt expands it
