@@ -173,6 +173,14 @@ explains_user_namespaces() {
     on two sysctl kernel.unprivileged_userns_clone=0
 }
 
+# --- The doctor ----------------------------------------------------------------------------
+# The machines have no GPU. Each has one RDMA device, which is tested on the host and in the image.
+doctor_passes() {
+    on user1@one allot doctor --test-nodes --test-image /data/images/busybox --output json | tee "$work/doctor"
+    prints '["GPU skipped"]' jq -c 'map(select(.status != "ok") | "\(.check) \(.status)") | unique' "$work/doctor"
+    prints 4 jq 'map(select(.check == "RDMA")) | length' "$work/doctor"
+}
+
 # --- Reboots -------------------------------------------------------------------------------
 # `boot_late MACHINE`: its components wait first for the accounts, and then for the home directories.
 boot_late() {
@@ -237,6 +245,7 @@ check 'two ranks connect through rdma_cm, and read and write remote memory' \
     exchanges 'ping data: rdma-ping-9' 'rping -s -C 10 -v' 'rping -c -C 10 -vV -a'
 check 'an AppArmor profile confines a program in a job' profile_applies
 check 'a job runs in an image on NFS' runs_an_image
+check 'allot doctor passes both nodes, and skips their GPUs' doctor_passes
 check '--allow-user-namespaces names the kernel setting that defeats it' explains_user_namespaces
 check 'no job is held or lost when the agent reboots, and accounts and mounts come late' reboots two
 check 'its shutdown ended the job in time to unmount NFS' unmounted_cleanly two
