@@ -72,7 +72,8 @@ fn steps_and_scripts_run_in_images() {
     let script =
         "sbatch -WQ -o out --container-image ../enroot.sqsh --wrap 'echo $COLOUR'; cat out";
     assert_eq!(host.user(script).unwrap(), "of the image\n");
-    let gpus = "srun -n2 --gpus-per-task=1 --container-image ../enroot.sqsh printenv CUDA_VISIBLE_DEVICES | sort";
+    let gpus = "srun -n2 --gpus-per-task=1 --container-image ../enroot.sqsh \
+        sh -c 'echo $CUDA_VISIBLE_DEVICES' | sort";
     assert_eq!(host.user(gpus).unwrap(), "0\n1\n");
     let keys = "mkfifo keys; exec 3<> keys; echo 'test -t 0 && echo $COLOUR $-; exit' >&3
         script -qec 'srun --pty --container-image ../enroot.sqsh sh' /dev/null < keys";
