@@ -53,7 +53,7 @@ pub(crate) async fn run(ctx: &CliContext, args: DoctorArgs) -> anyhow::Result<Ex
         None => doctor::diagnose(ctx, allotment_agent::firewall_advice).await,
         Some(nodes) => {
             anyhow::ensure!(
-                cfg!(feature = "slurm"),
+                crate::parts::is_compiled("slurm"),
                 "--test-nodes needs srun; use a build with the feature `slurm`"
             );
             doctor::test_nodes(ctx, nodes, &args.test_image).await?

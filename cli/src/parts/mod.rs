@@ -147,6 +147,11 @@ pub(crate) fn compiled() -> impl Iterator<Item = &'static PartCode> {
     PARTS.iter().filter_map(|part| part.code)
 }
 
+/// Whether this build has the part with this feature.
+pub(crate) fn is_compiled(feature: &str) -> bool {
+    (PARTS.iter()).any(|part| part.feature == feature && part.code.is_some())
+}
+
 /// The names of the shipped frameworks that this build leaves out.
 pub(crate) fn absent_frameworks() -> impl Iterator<Item = &'static str> {
     let absent = PARTS.iter().filter(|part| part.code.is_none());
