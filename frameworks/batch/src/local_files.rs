@@ -1,6 +1,6 @@
 //! This machine's view of job files: its identity, and the submit machines whose files it sees.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,6 +10,7 @@ use prost::Message as _;
 
 use crate::core::submit_machine::{ClusterPaths, DirectoryIdentity, SubmitMachine};
 use crate::owner::act_as;
+use crate::store::backlog::LogBacklog;
 
 /// The `statfs` types of file systems that several machines mount.
 const NETWORK_FILE_SYSTEMS: [u32; 17] = [
@@ -63,19 +64,12 @@ pub fn boot_id() -> String {
     id.unwrap_or_default().trim().to_owned()
 }
 
-/// Event-log text that waits for a machine.
-#[derive(Debug, Clone)]
-pub(crate) struct WaitingLogs {
-    pub(crate) machine: SubmitMachine,
-    /// Whether the machine could probably write some of it. It is false if it has tried and failed.
-    pub(crate) is_deliverable: bool,
-}
-
 /// What the leader, its store and its request handlers know about the reachability of files.
 #[derive(Debug)]
 pub struct LocalFiles {
     /// This machine, without directories.
     pub(crate) machine: SubmitMachine,
+    pub(crate) backlog: LogBacklog,
     state: Mutex<LocalFilesState>,
 }
 
@@ -83,7 +77,6 @@ pub struct LocalFiles {
 #[derive(Debug, Default)]
 struct LocalFilesState {
     shared: BTreeSet<Vec<u8>>,
-    waiting_logs: BTreeMap<Vec<u8>, WaitingLogs>,
     has_replicas: bool,
 }
 
@@ -96,8 +89,12 @@ impl LocalFiles {
             boot: boot_id(),
             ..SubmitMachine::default()
         };
-        let state = Mutex::default();
-        Self { machine, state }
+        let (backlog, state) = Default::default();
+        Self {
+            machine,
+            backlog,
+            state,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, LocalFilesState> {
@@ -125,6 +122,15 @@ impl LocalFiles {
         if self.sees(machine) {
             return true;
         }
+        let are_shared = self.shares_directories(machine);
+        if are_shared {
+            self.assume_visible(machine);
+        }
+        are_shared
+    }
+
+    /// Whether this machine has the same directories as `machine`, and its programs. It may block.
+    pub(crate) fn shares_directories(&self, machine: &SubmitMachine) -> bool {
         let is_shared = |own: &DirectoryIdentity| {
             let seen = identify(Path::new(&own.path));
             seen.is_some_and(|seen| machine.is_shared(own, &self.machine.boot, &seen))
@@ -134,11 +140,17 @@ impl LocalFiles {
                 && machine.directories.iter().all(is_shared)
                 && machine.programs.iter().all(|it| Path::new(it).exists()))
         });
-        let are_shared = are_shared.unwrap_or(false);
-        if are_shared {
-            self.assume_visible(machine);
-        }
-        are_shared
+        are_shared.unwrap_or(false)
+    }
+
+    /// Whether the directories of `machine` can be on a file system that is declared to be shared,
+    /// whose type may be unknown. It may block.
+    pub(crate) fn may_share_directories(machine: &SubmitMachine) -> bool {
+        let may_be_shared = |own: &DirectoryIdentity| {
+            own.is_network || identify(Path::new(&own.path)).is_some_and(|it| it.inode == own.inode)
+        };
+        let check = || Ok(machine.directories.iter().all(may_be_shared));
+        act_as(machine.user.as_ref(), check).unwrap_or(false)
     }
 
     /// Whether all directories of `machine` exist here, even if they are other directories. It may
@@ -158,23 +170,6 @@ impl LocalFiles {
         shared.insert(machine.encode_to_vec());
     }
 
-    /// The machines that event-log text waits for.
-    pub(crate) fn waiting_logs(&self) -> Vec<WaitingLogs> {
-        self.state().waiting_logs.values().cloned().collect()
-    }
-
-    /// Adds text that waits for a machine.
-    pub(crate) fn add_waiting_logs(&self, logs: &WaitingLogs) {
-        self.state().add_waiting_logs(logs);
-    }
-
-    /// Replaces the text that waits for machines.
-    pub(crate) fn set_waiting_logs<'a>(&self, all: impl Iterator<Item = &'a WaitingLogs>) {
-        let mut state = self.state();
-        state.waiting_logs.clear();
-        all.for_each(|logs| state.add_waiting_logs(logs));
-    }
-
     /// Whether another replica may take over.
     pub(crate) fn has_replicas(&self) -> bool {
         self.state().has_replicas
@@ -182,12 +177,5 @@ impl LocalFiles {
 
     pub(crate) fn set_has_replicas(&self, has_replicas: bool) {
         self.state().has_replicas = has_replicas;
-    }
-}
-
-impl LocalFilesState {
-    fn add_waiting_logs(&mut self, logs: &WaitingLogs) {
-        let known = self.waiting_logs.entry(logs.machine.encode_to_vec());
-        known.or_insert_with(|| logs.clone()).is_deliverable |= logs.is_deliverable;
     }
 }

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 /// [`SubmitMachine`](crate::core::submit_machine::SubmitMachine).
 pub const ORIGIN_HEADER: &str = "allot-origin-bin";
 /// Response metadata of `SubmitJobs`: the events are not in the event log yet, because the leader
-/// does not see the submitter's files.
+/// cannot reach the submitter's machine.
 pub const DEFERRED_HEADER: &str = "allot-events-deferred";
 /// Request metadata of `ReserveClusters`: the ids only serve to repeat the submission after a
 /// takeover. A queue without replicas reserves none, and responds with [`NO_RESERVATION`].
@@ -23,6 +23,11 @@ pub const UID_HEADER: &str = "allot-uid";
 pub(crate) const NO_RESERVATION: u32 = 0;
 /// Error metadata: the submission was prepared with an earlier leader, and must start again.
 const EXPIRED_HEADER: &str = "allot-submission-expired";
+
+/// Error metadata of `SubmitJobs`: the queue cannot reach the inputs. The reservation stays valid.
+pub(crate) const UPLOAD_HEADER: &str = "allot-upload-inputs";
+/// Response metadata of `SubmitJobs`: a cluster is spooled although the user did not ask for that.
+pub(crate) const SPOOLED_HEADER: &str = "allot-spooled";
 
 /// The attributes with which `EditJobs` relocates clusters.
 const RELOCATE_TO: &str = "AllotRelocateTo";

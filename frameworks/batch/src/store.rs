@@ -8,11 +8,12 @@
 //! until the write succeeds.
 //!
 //! - `load`: recovers the queue, if this version supports its format.
-//! - `logs`: event log files. `remote_logs`: those on other machines.
+//! - `logs`: event log files. `remote_logs`: those on other machines. `backlog`: their unsent text.
 //! - `reader`: history queries. `lookup`: those of Slurm's commands.
 
+pub(crate) mod backlog;
 mod load;
-mod logs;
+pub(crate) mod logs;
 mod lookup;
 mod reader;
 mod remote_logs;
@@ -435,7 +436,6 @@ impl QueueStore {
                                 text,
                                 offset: 0,
                                 machine: machine.cloned(),
-                                has_failed: false,
                             }),
                         }
                     }
@@ -476,10 +476,11 @@ impl QueueStore {
         if let Some(unwritten) = self.unwritten.get_mut(&row.log_key()) {
             return unwritten.push_back(sequence);
         }
-        if self.remote.defer(row) {
-            self.unwritten
-                .insert(row.log_key(), VecDeque::from([sequence]));
+        if self.remote.extend_backlog(&row.log_key(), sequence) {
             return;
+        }
+        if self.remote.is_remote(row) {
+            return self.defer(row, VecDeque::from([sequence]), sequence);
         }
         match self.logs.append(row) {
             Ok(()) => self.mark_written(sequence, row),
@@ -502,7 +503,7 @@ impl QueueStore {
 
     /// Whether any event-log text is waiting for a retry.
     pub fn has_unwritten_logs(&self) -> bool {
-        !self.unwritten.is_empty()
+        !self.unwritten.is_empty() || self.remote.has_backlog()
     }
 
     /// Retries the event-log writes that failed.
@@ -510,22 +511,20 @@ impl QueueStore {
     /// # Errors
     /// [`QueueStoreError`] if the database fails. A log that is still not writable is not an error.
     pub fn retry_unwritten_logs(&mut self) -> Result<(), QueueStoreError> {
-        let mut failed = Vec::new();
         for (path, mut sequences) in std::mem::take(&mut self.unwritten) {
             // A deferred text has no offset. It comes after the previous one, so the search for it
             // need not start at the beginning of the file.
-            let (must_wait, mut previous_end) = (self.remote.still_waits(&path), 0);
-            while let Some(sequence) = sequences.front().copied().filter(|_| !must_wait) {
+            let mut previous_end = 0;
+            while let Some(sequence) = sequences.front().copied() {
                 if let Some(mut row) = self.outbox_row(sequence)? {
-                    if self.remote.defer(&row) {
+                    if self.remote.is_remote(&row) {
+                        self.defer(&row, std::mem::take(&mut sequences), self.next_text);
                         break;
                     }
                     if row.offset == UNKNOWN_OFFSET {
                         row.offset = previous_end;
                     }
                     let Ok(end) = restore_text(&row) else {
-                        let is_new = row.machine.is_some() && !row.has_failed;
-                        failed.extend(is_new.then_some((sequence, row)));
                         break;
                     };
                     previous_end = end;
@@ -539,7 +538,7 @@ impl QueueStore {
                 self.unwritten.insert(path, sequences);
             }
         }
-        self.finish_retry(failed)
+        self.finish_retry()
     }
 
     fn outbox_row(&self, sequence: u64) -> Result<Option<OutboxText>, QueueStoreError> {
@@ -720,7 +719,7 @@ impl QueueStore {
             if let Some(waiting) = self.unwritten.get_mut(&row.log_key()) {
                 waiting.push_back(sequence);
                 unwritten.insert(sequence);
-            } else if self.remote.defer(&row) {
+            } else if self.remote.is_remote(&row) {
                 self.unwritten
                     .insert(row.log_key(), VecDeque::from([sequence]));
                 unwritten.insert(sequence);

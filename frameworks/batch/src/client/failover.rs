@@ -17,12 +17,13 @@ use tonic::metadata::{BinaryMetadataValue, MetadataValue};
 use tonic::{Code, Request};
 
 use super::{BatchClientError, BatchConnection, CommandOutput, Connect};
+use crate::core::outside_machine::has_files;
 use crate::core::submit_machine::{ClusterPaths, SubmitMachine};
 use crate::job_options::array::ArrayIndices;
 use crate::local_files::{boot_id, identify_all};
 use crate::protocol::{
-    ARRAY_HEADER, DEFERRED_HEADER, NO_RESERVATION, OPTIONAL_HEADER, ORIGIN_HEADER, is_expired,
-    is_interrupted,
+    ARRAY_HEADER, DEFERRED_HEADER, NO_RESERVATION, OPTIONAL_HEADER, ORIGIN_HEADER, SPOOLED_HEADER,
+    UPLOAD_HEADER, is_expired, is_interrupted,
 };
 use crate::submit::spec;
 
@@ -33,7 +34,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const CONNECT_ATTEMPTS: u32 = 3;
 /// The size limit of the machine's description, well below HTTP/2's limit for metadata.
 const ORIGIN_BYTES_MAX: usize = 4096;
-/// How long a submission waits for its events: more than the turns of two busy machines.
+/// How long a submission waits for its events: enough for its machine's replica to restart.
 const EVENTS_TIMEOUT: Duration = Duration::from_secs(90);
 /// After this long, the user is told about that wait.
 const EVENTS_NOTE_AFTER: Duration = Duration::from_secs(5);
@@ -120,7 +121,7 @@ impl Reservation {
 }
 
 /// Reserves ids, lets `prepare` build the clusters, and submits them exactly once, even if
-/// the leader changes meanwhile.
+/// the leader changes meanwhile. It uploads their inputs if the queue asks for them.
 pub(super) async fn submit_once(
     queue: &dyn Connect,
     output: &dyn CommandOutput,
@@ -132,6 +133,7 @@ pub(super) async fn submit_once(
 ) -> anyhow::Result<Vec<SubmittedCluster>> {
     let mut batch = queue.connect_for_retries().await?;
     let (mut reconnection, mut sent) = (Reconnection::default(), None::<PreparedSubmission>);
+    let (mut must_upload, mut latest_ids, mut unused_ids) = (false, None, None);
     loop {
         let attempt = async {
             if let Some(earlier) = &sent
@@ -142,9 +144,24 @@ pub(super) async fn submit_once(
             let submission = match sent.take() {
                 Some(earlier) if !earlier.is_expired => earlier,
                 _ => {
-                    let reserved = batch.client.reserve_clusters(reservation.request()).await;
-                    let reserved = reserved.map_err(|status| batch.call_error(&status))?;
-                    PreparedSubmission::new(prepare(&mut batch, reserved.into_inner()).await?)?
+                    let mut reserved = match unused_ids.take() {
+                        Some(reserved) => reserved,
+                        None => {
+                            let reserved =
+                                batch.client.reserve_clusters(reservation.request()).await;
+                            reserved
+                                .map_err(|status| batch.call_error(&status))?
+                                .into_inner()
+                        }
+                    };
+                    latest_ids = Some(reserved);
+                    // An upload needs the input files of each job.
+                    reserved.takes_tables.take_if(|_| must_upload);
+                    let mut clusters = prepare(&mut batch, reserved).await?;
+                    for cluster in clusters.iter_mut().filter(|_| must_upload) {
+                        super::spool::send_if_needed(&mut batch, cluster).await?;
+                    }
+                    PreparedSubmission::new(clusters)?
                 }
             };
             sent.insert(submission).send(&mut batch, output).await
@@ -154,6 +171,12 @@ pub(super) async fn submit_once(
             Err(error) => error,
         };
         let failure = batch.take_failure();
+        if !must_upload
+            && (failure.as_ref()).is_some_and(|it| it.metadata().contains_key(UPLOAD_HEADER))
+        {
+            (must_upload, unused_ids, sent) = (true, latest_ids, None);
+            continue;
+        }
         let can_repeat = failure.is_some_and(|it| is_interrupted(&it) || is_expired(&it))
             && (sent.as_ref()).is_none_or(|sent| sent.first_id() != NO_RESERVATION);
         if !can_repeat {
@@ -231,6 +254,16 @@ impl PreparedSubmission {
                 {
                     log.wait(output).await;
                 }
+                if response.metadata().contains_key(SPOOLED_HEADER)
+                    && self.clusters.iter().any(has_files)
+                    && let Some(first) = response.get_ref().clusters.first()
+                {
+                    output.note(&format!(
+                        "the queue does not see this machine's files, so output and events wait in \
+                         the cluster for `allot job fetch {}`",
+                        first.cluster
+                    ));
+                }
                 Ok(response.into_inner().clusters)
             }
             Err(status) if status.code() == Code::AlreadyExists => Ok(self.submitted()),
@@ -283,8 +316,8 @@ impl AwaitedLog {
             }
             if start.elapsed() >= EVENTS_NOTE_AFTER && !std::mem::replace(&mut has_noted, true) {
                 output.note(&format!(
-                    "cluster {cluster} is submitted; waiting for the queue to move to this machine \
-                     and write {path}"
+                    "cluster {cluster} is submitted; waiting for the queue's replica on this \
+                     machine to write {path}"
                 ));
             }
             tokio::time::sleep(RETRY_PAUSE).await;

@@ -11,8 +11,10 @@ use allotment_proto::allot::{
 use anyhow::Context as _;
 
 use super::BatchConnection;
+use crate::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection};
 use crate::core::{job::n_nodes, spool};
 use crate::file_chunks::{self, CHUNK_BYTES_MAX, FileChunks};
+use crate::job_options::array::ArrayIndices;
 use crate::submit::spec;
 use crate::table::{ROWS_FILE, ROWS_SPOOL};
 
@@ -22,11 +24,27 @@ const CHUNKS_PER_CALL_MAX: usize = 200;
 /// The local input paths of all jobs in a cluster.
 fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
+    let mut procs: Box<dyn Iterator<Item = u32>> = match ArrayIndices::of(&cluster.template) {
+        Some(array) => Box::new(Vec::from_iter(array.iter()).into_iter()),
+        None => Box::new(0..),
+    };
     for proc_range in &cluster.procs {
-        let job = spec::of_proc(&cluster.template, proc_range.changes.as_ref(), 0);
-        for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
-            paths.extend(spool::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take));
+        let changes = proc_range.changes.as_ref();
+        let inputs_of = |proc| {
+            let (job, mut paths) = (spec::of_proc(&cluster.template, changes, proc), Vec::new());
+            for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
+                paths.extend(
+                    spool::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take),
+                );
+            }
+            paths
+        };
+        let mut procs = Vec::from_iter(procs.by_ref().take(proc_range.count as usize));
+        // Usually no input contains the job's number.
+        if procs.len() > 1 && inputs_of(0) == inputs_of(1) {
+            procs.truncate(1);
         }
+        paths.extend(procs.into_iter().flat_map(inputs_of));
     }
     paths
 }
@@ -37,7 +55,28 @@ pub(super) async fn send(
     batch: &mut BatchConnection,
     cluster: &mut ClusterSubmission,
 ) -> anyhow::Result<()> {
-    let spool = cluster.cluster().to_string();
+    send_as(batch, cluster.cluster().to_string(), cluster).await
+}
+
+/// Uploads the input files of a cluster, if it has any, for a queue that cannot reach this machine.
+pub(super) async fn send_if_needed(
+    batch: &mut BatchConnection,
+    cluster: &mut ClusterSubmission,
+) -> anyhow::Result<()> {
+    if cluster.template.spool.is_none()
+        && let Err(OutsideRejection::NeedsUpload(_)) = outside_machine::admit(cluster, false)
+    {
+        let spool = format!("{AUTOMATIC_SPOOL}{}", uuid::Uuid::new_v4().simple());
+        send_as(batch, spool, cluster).await?;
+    }
+    Ok(())
+}
+
+async fn send_as(
+    batch: &mut BatchConnection,
+    spool: String,
+    cluster: &mut ClusterSubmission,
+) -> anyhow::Result<()> {
     let mut all = inputs(cluster).into_iter().flat_map(|path| {
         FileChunks::new(&path, &path)
             .map(move |piece| piece.with_context(|| format!("cannot read {path}")))

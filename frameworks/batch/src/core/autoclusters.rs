@@ -60,7 +60,7 @@ impl Autoclusters {
     /// Returns a job's size, including its account and autocluster, and its priority.
     pub(super) fn size_and_priority(
         &mut self,
-        (id, cluster): (u32, &JobCluster),
+        (id, cluster, is_remote): (u32, &JobCluster, bool),
         proc: u32,
         edits: Option<&JobSpec>,
         default_memory_mib: u64,
@@ -90,7 +90,10 @@ impl Autoclusters {
             let merged = edits.map(|edits| spec::overlay(&submitted, edits));
             let merged = merged.unwrap_or(submitted);
             let shares = shares(&merged, id);
-            let ad = requirements_ad(&merged, cluster, size, self.domain.as_deref());
+            let mut ad = requirements_ad(&merged, cluster, size, self.domain.as_deref());
+            if let Some(machine) = cluster.machine.as_ref().filter(|_| is_remote) {
+                super::sharing::bind_to_host(&mut ad, &machine.host);
+            }
             size.autocluster = self.number(ad, shares, custom_resources(&merged), charge);
         }
         (size, priority)

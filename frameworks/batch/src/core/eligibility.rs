@@ -8,6 +8,7 @@ use allotment_framework_sdk::demand::AgentGroup;
 use allotment_types::{AgentId, Timestamp};
 
 use super::QueueCore;
+use super::autoclusters::MatchCache;
 use super::job::JobSize;
 
 /// Requirements can depend on the time, so they are evaluated again after this long.
@@ -45,6 +46,22 @@ impl Eligibility {
 }
 
 impl QueueCore {
+    /// Whether the queue's limits admit such a job, and an empty agent would fit it.
+    pub(crate) fn could_start(&self, now: Timestamp, size: JobSize) -> bool {
+        let agents = &self.scheduler.plan().agents;
+        let requested = self.autoclusters.resources(size);
+        let fits_some_agent = || {
+            agents.values().any(|agent| {
+                let total = &agent.resources;
+                let mut amounts = requested.scalars();
+                amounts.all(|(name, amount)| total.scalar(name) >= amount)
+                    && MatchCache::new(self.ad_environment(now), agent, total.clone(), true, false)
+                        .meets(&self.autoclusters, size.autocluster)
+            })
+        };
+        self.fair_share_rank(now, size).is_some() && (agents.is_empty() || fits_some_agent())
+    }
+
     /// Finds the agents of those sizes that have none yet. Each agent's ad is built once for all.
     pub(super) fn match_agents(&mut self, sizes: impl IntoIterator<Item = JobSize>) {
         let agents = Arc::clone(&self.scheduler.plan().agents);

@@ -293,7 +293,11 @@ impl QueueCore {
             let mut edits = spec::overlay(&job.edits.clone().unwrap_or_default(), &changes);
             edits.reset = changes.reset;
             let size_and_priority = self.autoclusters.size_and_priority(
-                (key.cluster, cluster),
+                (
+                    key.cluster,
+                    cluster,
+                    self.remote.clusters.contains(&key.cluster),
+                ),
                 key.proc,
                 Some(&edits),
                 default,

@@ -410,7 +410,7 @@ pub struct ActiveRun {
     pub eviction: Option<Eviction>,
     /// Its CPU time and peak memory so far, and when they were measured.
     pub usage: Option<(RunExit, Timestamp)>,
-    /// An earlier leader launched it, so its input URLs are invalid.
+    /// Its input URLs are invalid: an earlier leader launched it, or its submit machine was lost.
     pub is_inherited: bool,
     /// It was sent ahead, so the master may return it.
     pub is_sent_ahead: bool,

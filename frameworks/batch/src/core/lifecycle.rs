@@ -206,7 +206,7 @@ impl QueueCore {
                 self.lose_run(
                     now,
                     key,
-                    "the queue was restarted before its input was fetched",
+                    "the queue was restarted, or lost the submit machine, before its input was fetched",
                 );
             }
             RunUpdate::Hold {

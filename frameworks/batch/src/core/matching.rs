@@ -78,9 +78,6 @@ impl QueueCore {
                 largest.clone_from(offer);
             }
         }
-        if self.remote.is_draining {
-            return;
-        }
         self.schedule_parallel_jobs(now, offers);
         self.place_single_jobs(now, offers);
     }
@@ -293,12 +290,12 @@ impl QueueCore {
         if cluster.template.spool.is_some() {
             spool::redirect_inputs(&mut spec, &access.inputs());
         }
-        // A job that names no files may start without its machine, but not in a directory here that
-        // has the path of its own.
-        let is_local = !self.remote.clusters.contains(&key.cluster);
-        let shares_files = is_local && self.shares_files(offer);
-        let sees_files = shares_files
-            || (is_local && super::sharing::is_on_own_site(&spec, offer, &self.settings.hostname));
+        // The leader's machine may have other files under the paths of a remote cluster.
+        let (host, shares_files) = match self.remote_machine(key.cluster) {
+            Some(machine) => (&machine.host, offer.hostname == machine.host),
+            None => (&self.settings.hostname, self.shares_files(offer)),
+        };
+        let sees_files = shares_files || super::sharing::is_on_own_site(&spec, offer, host);
         let has_supervisor = cluster.partition.is_some();
         let direct = match has_supervisor {
             true => DirectFileAccess::ALL,

@@ -37,7 +37,7 @@
 //! - [`output_transfer`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`];
 //!   [`spool`]: files in the queue's own directory, and the permissions used for other files.
 //! - [`submit_machine`]: the machine with a cluster's files; [`remote_files`]: jobs that wait for it;
-//!   [`handover`]: when the queue moves there.
+//!   `outside_machine`: submissions from a machine without a replica.
 //!
 //! It uses no clock, socket, file or database. Its invariants:
 //! - a job is recorded complete once, and its event-log text is part of the same durable step;
@@ -65,6 +65,7 @@ pub mod eviction;
 pub mod factory;
 pub mod framework;
 mod gang;
+#[doc(hidden)]
 pub mod handover;
 pub mod idle;
 pub(crate) mod java;
@@ -84,6 +85,7 @@ mod nodes;
 mod offer_remainder;
 mod order;
 pub mod output_transfer;
+pub(crate) mod outside_machine;
 mod owners;
 mod packing;
 pub mod plugins;
@@ -227,7 +229,8 @@ pub enum QueueInput {
     },
     /// The leader sees the files that these clusters have on another machine.
     FilesFound(Vec<(u32, Arc<SubmitMachine>)>),
-    /// Stops launches before a handover, or resumes them.
+    /// It has no effect. Release 0.2.0 has it.
+    #[doc(hidden)]
     Drain(bool),
     /// A transfer with [`OutputRoute::Keep`] has stored this task's output in the spool.
     OutputKept(TaskId),
@@ -336,9 +339,9 @@ pub enum JobAction {
 }
 
 /// Why output was not transferred.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum OutputTransferError {
-    /// A file on the queue's machine cannot be written.
+    /// A destination cannot be written.
     Write {
         /// The file's path.
         path: String,
@@ -488,14 +491,14 @@ pub enum OutputRoute {
     Direct,
     /// From the agent to destinations in this directory.
     Spool(String),
-    /// From the agent into this directory, because the destinations are on another machine.
+    /// From the agent to another machine, or into this directory if that is disconnected.
     Keep(String),
     /// From the kept output in this directory to the user's files.
     Deliver(String),
 }
 
 /// One file to transfer.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct TransferFile {
     /// Its path in the sandbox.
     pub name: String,
@@ -667,7 +670,7 @@ impl QueueCore {
             QueueInput::ReserveArray { ticket, n_jobs } => self.on_reserve_array(ticket, n_jobs),
             QueueInput::Relocate { ticket, moves } => self.on_relocate(ticket, moves),
             QueueInput::FilesFound(found) => self.on_files_found(&found),
-            QueueInput::Drain(is_draining) => self.on_drain(is_draining),
+            QueueInput::Drain(_) => {}
             QueueInput::OutputKept(task) => self.on_output_kept(now, &task),
             QueueInput::Act {
                 ticket,

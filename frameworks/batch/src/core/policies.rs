@@ -241,7 +241,11 @@ impl QueueCore {
             return;
         };
         (job.size, job.priority) = self.autoclusters.size_and_priority(
-            (key.cluster, cluster),
+            (
+                key.cluster,
+                cluster,
+                self.remote.clusters.contains(&key.cluster),
+            ),
             key.proc,
             Some(&edits),
             default,

@@ -555,7 +555,7 @@ impl QueueCore {
         };
         let n_ended = ended.range(key(0)..=key(u32::MAX)).count();
         self.jobs.reserve(procs.len().saturating_sub(n_ended));
-        if self.remote.clusters.contains(&id) && needs_machine(&cluster) {
+        if self.remote.is_disconnected(id, &cluster) && needs_machine(&cluster) {
             self.idle.park(id);
         }
         let mut variants = BTreeMap::new();
@@ -603,9 +603,12 @@ impl QueueCore {
         proc: u32,
     ) -> BatchJob {
         let default = self.settings.default_memory_mib;
-        let (size, priority) =
-            self.autoclusters
-                .size_and_priority((id, cluster), proc, None, default);
+        let (size, priority) = self.autoclusters.size_and_priority(
+            (id, cluster, self.remote.clusters.contains(&id)),
+            proc,
+            None,
+            default,
+        );
         let mut job = BatchJob::new(size, priority, cluster.submitted);
         if cluster.is_submitted_held(proc) {
             job.state = BatchJobState::Held {
@@ -626,9 +629,12 @@ impl QueueCore {
     ) {
         if let Some(edits) = job.edits.as_deref() {
             let default = self.settings.default_memory_mib;
-            (job.size, job.priority) =
-                self.autoclusters
-                    .size_and_priority((id, cluster), proc, Some(edits), default);
+            (job.size, job.priority) = self.autoclusters.size_and_priority(
+                (id, cluster, self.remote.clusters.contains(&id)),
+                proc,
+                Some(edits),
+                default,
+            );
         }
     }
 

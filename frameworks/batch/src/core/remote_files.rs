@@ -1,6 +1,7 @@
 //! Clusters whose files are *remote*: on a machine that the leader does not see.
 //!
-//! Their idle jobs are *parked*: they stay idle, but are neither matched nor reported as demand.
+//! The leader reaches them through that machine's replica. While the replica is *disconnected*,
+//! their idle jobs are *parked*: they stay idle, but are neither matched nor reported as demand.
 //! The output of a run that ends meanwhile is *kept* in the spool. The job then holds no task, and
 //! completes when the output is *delivered*.
 
@@ -28,8 +29,16 @@ pub(super) struct RemoteFiles {
     pub(super) clusters: BTreeSet<u32>,
     /// The runs whose output waits for delivery.
     pub(super) kept: BTreeMap<TaskId, JobKey>,
-    /// No job is launched, because another replica is about to take over.
-    pub(super) is_draining: bool,
+    /// The machines whose replicas serve their files.
+    connected: Vec<SubmitMachine>,
+}
+
+impl RemoteFiles {
+    /// Whether the leader can reach the files of a cluster in no way.
+    pub(super) fn is_disconnected(&self, id: u32, cluster: &JobCluster) -> bool {
+        let is_connected = |machine| self.connected.iter().any(|it| it.is_same(machine));
+        self.clusters.contains(&id) && !cluster.machine.as_deref().is_some_and(is_connected)
+    }
 }
 
 /// Whether the jobs of a cluster, as submitted, need their submit machine to start.
@@ -70,7 +79,40 @@ impl QueueCore {
             BatchJobState::Running(running) => running.kept == KeptOutput::Complete,
             BatchJobState::Held { .. } => false,
         };
-        waits.then_some(machine)
+        (waits && self.is_disconnected(key.cluster)).then_some(machine)
+    }
+
+    /// The jobs that wait for a machine.
+    pub(crate) fn awaiting_jobs(&self) -> impl Iterator<Item = (JobKey, &Arc<SubmitMachine>)> {
+        let jobs = self.disconnected_clusters().flat_map(|id| self.jobs_of(id));
+        jobs.filter_map(|key| Some((key, self.awaited_machine(key)?)))
+    }
+
+    fn is_disconnected(&self, id: u32) -> bool {
+        (self.clusters.get(&id)).is_some_and(|cluster| self.remote.is_disconnected(id, cluster))
+    }
+
+    fn disconnected_clusters(&self) -> impl Iterator<Item = u32> {
+        (self.remote.clusters.iter().copied()).filter(|id| self.is_disconnected(*id))
+    }
+
+    /// Sets the machines whose replicas serve their files. The next step returns the effects.
+    pub fn set_connected_machines(&mut self, machines: Vec<SubmitMachine>) {
+        let before = BTreeSet::from_iter(self.disconnected_clusters());
+        self.remote.connected = machines;
+        let after = BTreeSet::from_iter(self.disconnected_clusters());
+        for id in before.symmetric_difference(&after) {
+            self.on_reachability_changed(*id);
+        }
+    }
+
+    /// Notes that a run has lost its input with its submit machine. Its failure will requeue the job
+    /// instead of holding it.
+    pub fn on_input_interrupted(&mut self, task: &TaskId) {
+        let job = self.tasks.get(task).and_then(|key| self.jobs.get_mut(key));
+        if let Some(running) = job.and_then(BatchJob::running_mut) {
+            running.is_inherited = true;
+        }
     }
 
     /// Idle jobs that wait for their files.
@@ -112,16 +154,53 @@ impl QueueCore {
     }
 
     fn set_remote(&mut self, id: u32, is_remote: bool) {
-        if is_remote {
-            self.remote.clusters.insert(id);
-        } else if self.remote.clusters.remove(&id) {
-            self.jobs_of(id)
-                .filter(|key| self.is_undelivered(*key))
-                .collect::<Vec<_>>()
-                .into_iter()
-                .for_each(|key| self.deliver(key));
+        match is_remote {
+            true => self.remote.clusters.insert(id),
+            false => self.remote.clusters.remove(&id),
+        };
+        self.update_autoclusters(id);
+        self.on_reachability_changed(id);
+    }
+
+    fn on_reachability_changed(&mut self, id: u32) {
+        for key in Vec::from_iter(self.jobs_of(id).filter(|key| self.is_undelivered(*key))) {
+            self.deliver(key);
         }
         self.update_parking(id);
+    }
+
+    /// Regroups the jobs whose requirements depend on where their files are.
+    fn update_autoclusters(&mut self, id: u32) {
+        let Some(cluster) = self.clusters.get(&id) else {
+            return;
+        };
+        let (is_remote, mut numbers) = (self.remote.clusters.contains(&id), BTreeMap::new());
+        for key in Vec::from_iter(self.jobs_of(id)) {
+            let Some(job) = self
+                .jobs
+                .get_mut(&key)
+                .filter(|job| job.size.autocluster != 0)
+            else {
+                continue;
+            };
+            let number = *numbers.entry(job.size).or_insert_with(|| {
+                let (edits, memory_mib) = (job.edits.as_deref(), self.settings.default_memory_mib);
+                let (size, _) = (self.autoclusters).size_and_priority(
+                    (id, cluster, is_remote),
+                    key.proc,
+                    edits,
+                    memory_mib,
+                );
+                size.autocluster
+            });
+            let before = job.size;
+            job.size.autocluster = number;
+            if job.size != before && job.state == BatchJobState::Idle {
+                (self.idle).remove(before, job.priority, cluster.submitted, key);
+                (self.idle).insert(job.size, job.priority, cluster.submitted, key);
+                self.scheduler.wake();
+            }
+        }
     }
 
     /// Parks or unparks the idle jobs of a cluster, after its location or its jobs have changed.
@@ -131,7 +210,7 @@ impl QueueCore {
         };
         let jobs = || self.jobs.of_cluster(id, 0);
         let mut edits = jobs().filter_map(|(_, job)| job.edits.as_deref());
-        let must_wait = self.remote.clusters.contains(&id)
+        let must_wait = self.remote.is_disconnected(id, cluster)
             && (needs_machine(cluster) || edits.any(|it| names_files(&cluster.template, it)));
         if must_wait == self.idle.is_parked(id) {
             return;
@@ -200,11 +279,12 @@ impl QueueCore {
         true
     }
 
-    /// Starts the delivery of a job's kept output, unless its files are remote.
+    /// Starts the delivery of a job's kept output, unless its machine is disconnected. The edge
+    /// ignores a delivery that is in progress already.
     fn deliver(&mut self, key: JobKey) {
         let running = self.jobs.get(&key).and_then(BatchJob::running);
         if let Some((running, access)) = running.zip(self.access(key))
-            && !self.remote.clusters.contains(&key.cluster)
+            && !self.is_disconnected(key.cluster)
         {
             let transfer = OutputTransfer {
                 job: key,

@@ -1,11 +1,14 @@
 //! Whether a run uses the submitter's files directly or gets copies in its sandbox.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
+use allotment_classads::{AdValue, ClassAd};
 use allotment_framework_sdk::Offer;
 use allotment_proto::allot::{FileTransfer, JobSpec};
 use allotment_proto::pools;
 use allotment_types::AttributeValue;
+use regex::{NoExpand, Regex};
 
 use super::job::file_transfer;
 use super::launch::base_name;
@@ -77,7 +80,7 @@ pub(crate) fn is_temporary(path: &Path) -> bool {
         .any(|item| path.starts_with(item))
 }
 
-/// Whether the agent is a Slurm job that was submitted from the queue's host, and so sees the job's
+/// Whether the agent is a Slurm job that was submitted from `hostname`, and so sees the job's
 /// files. Slurm assumes a shared file system, apart from each node's temporary directories.
 pub(super) fn is_on_own_site(spec: &JobSpec, offer: &Offer, hostname: &str) -> bool {
     let is_own = |host: &str| host.split('.').next() == hostname.split('.').next();
@@ -97,6 +100,22 @@ pub(super) fn is_on_own_site(spec: &JobSpec, offer: &Offer, hostname: &str) -> b
         .any(|path| is_temporary(Path::new(path)))
 }
 
+static SHARES_FILES: LazyLock<Option<Regex>> =
+    LazyLock::new(|| Regex::new(r"(?i-u)\b(TARGET\.)?SharesFiles\b").ok());
+
+/// Lets `SharesFiles` mean the agents on `host`. In a machine's ad it means those of the leader.
+pub(super) fn bind_to_host(ad: &mut ClassAd, host: &str) {
+    let is_on_host = format!("(TARGET.Machine =?= {})", AdValue::Text(host.into()));
+    for (name, expression) in ad.clone().iter() {
+        let text = expression.to_string();
+        if let Some(pattern) = SHARES_FILES.as_ref().filter(|it| it.is_match(&text))
+            && let Ok(bound) = pattern.replace_all(&text, NoExpand(&is_on_host)).parse()
+        {
+            ad.insert(name, bound);
+        }
+    }
+}
+
 impl FileSharing {
     /// Whether an agent is in the queue's domain, if both declare one.
     pub(super) fn has_agent(&self, offer: &Offer) -> Option<bool> {
@@ -112,7 +131,7 @@ impl FileSharing {
     }
 
     /// Decides which files a run on `offer` accesses directly. `is_near` is whether the agent is on
-    /// the queue's machine or Slurm site.
+    /// the submit machine or its Slurm site.
     pub(super) fn direct_access(
         &self,
         spec: &JobSpec,

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use allotment_framework_sdk::Uri;
 use allotment_proto::allot::{FileTransfer, JobSpec, JobUser};
 use allotment_types::TaskId;
 
@@ -114,6 +115,11 @@ pub fn inputs(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
         .chain(program)
         .chain(&mut spec.input)
         .filter(|path| path.starts_with('/'))
+}
+
+/// Whether an input is a job's executable or its standard input, and so cannot be a directory.
+pub(crate) fn is_single_file(uri: &Uri) -> bool {
+    uri.executable || uri.output_file.as_deref() == Some(super::launch::STDIN)
 }
 
 /// Redirects a spooled job's input paths into `directory`.

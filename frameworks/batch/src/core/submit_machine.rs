@@ -149,14 +149,14 @@ pub(super) fn names_files(template: &JobSpec, spec: &JobSpec) -> bool {
         || files(spec).next().is_some()
 }
 
-fn program<'a>(template: &JobSpec, spec: &'a JobSpec) -> Option<&'a str> {
+pub(super) fn program<'a>(template: &JobSpec, spec: &'a JobSpec) -> Option<&'a str> {
     let is_transferred = spec.transfer_executable.or(template.transfer_executable) != Some(false);
     let path = spec.executable.as_deref();
     path.filter(|path| is_transferred && path.starts_with('/'))
 }
 
 /// The files that a job reads or writes, except for its executable.
-fn files(spec: &JobSpec) -> impl Iterator<Item = &String> {
+pub(super) fn files(spec: &JobSpec) -> impl Iterator<Item = &String> {
     let single = [
         &spec.input,
         &spec.output,

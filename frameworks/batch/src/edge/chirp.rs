@@ -5,7 +5,7 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use allotment_framework_sdk::Call;
@@ -13,21 +13,21 @@ use allotment_framework_sdk::runtime;
 use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
 use allotment_framework_sdk::security::Credentials;
 use allotment_proto::allot::chirp_request::Operation;
-use allotment_proto::allot::{ChirpFile, ChirpRequest, JobSpec, JobUser};
+use allotment_proto::allot::{ChirpRequest, JobSpec};
 use allotment_security::credentials::Material;
 use allotment_types::TaskId;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use bytes::Bytes;
 use ring::hmac;
-use rustix::fs::OFlags;
 use tonic::Status;
 
 use super::QueueRequest;
-use super::serve::{QueueServer, blocking};
+use super::serve::QueueServer;
+use super::submit_files::operations::{FileOperation, FileWrite};
 use crate::core::chirp::{self, Chirp};
+use crate::core::job::JobKey;
 use crate::core::job_ad;
-use crate::file_chunks::CHUNK_BYTES_MAX;
-use crate::owner;
 
 /// The variable with the queue's URL, the task id and the token, separated by spaces.
 pub const CHIRP_VARIABLE: &str = "_CONDOR_CHIRP_QUEUE";
@@ -127,15 +127,12 @@ impl QueueServer {
                  want_io_proxy = true",
             ));
         }
-        if let Operation::Read(_) | Operation::Write(_) | Operation::Remove(_) = operation
-            && let Some(host) = self.unseen_machine(key).await?
-        {
-            return Err(Status::failed_precondition(format!(
-                "the job's files are on machine {host}, and the queue now runs on {}; try again \
-                 later, or use file transfer",
-                self.local.machine.host
-            )));
-        }
+        let absolute = |path: &str| {
+            Path::new(spec.initial_dir())
+                .join(path)
+                .display()
+                .to_string()
+        };
         let change = match operation {
             Operation::GetAttribute(name) => {
                 let ad = job_ad::from_view(&job, runtime::now().as_secs_f64());
@@ -145,79 +142,52 @@ impl QueueServer {
             Operation::SetAttribute(attribute) => Chirp::Set(attribute),
             Operation::Log(text) => Chirp::Log(text),
             Operation::Read(file) => {
-                return on_file(spec, file.path.clone(), move |user, path| {
-                    read(user, path, &file)
-                })
-                .await;
+                let (path, offset) = (absolute(&file.path), file.offset());
+                let read = FileOperation::Read {
+                    path: path.clone(),
+                    offset,
+                };
+                return self.on_file((key, &spec), &path, read, Bytes::new()).await;
             }
             Operation::Write(file) => {
-                return on_file(spec, file.path.clone(), move |user, path| {
-                    write(user, path, &file)
-                })
-                .await;
+                let path = absolute(&file.path);
+                let write = FileOperation::Write(FileWrite {
+                    path: path.clone(),
+                    offset: file.offset(),
+                    flags: file.flags().to_owned(),
+                    mode: file.mode,
+                });
+                return self
+                    .on_file((key, &spec), &path, write, file.data.unwrap_or_default())
+                    .await;
             }
             Operation::Remove(path) => {
-                let remove = |user: Option<&JobUser>, path: &Path| {
-                    owner::act_as(user, || std::fs::remove_file(path)).map(|()| Vec::new())
-                };
-                return on_file(spec, path, remove).await;
+                let path = absolute(&path);
+                let remove = FileOperation::Remove { path: path.clone() };
+                return self
+                    .on_file((key, &spec), &path, remove, Bytes::new())
+                    .await;
             }
         };
         self.send_request(QueueRequest::Chirp(task, change)).await?;
         Ok(Vec::new())
     }
-}
 
-/// Does `work` on a path that is relative to the job's initial directory.
-async fn on_file(
-    spec: JobSpec,
-    path: String,
-    work: impl FnOnce(Option<&JobUser>, &Path) -> io::Result<Vec<u8>> + Send + 'static,
-) -> Result<Vec<u8>, Status> {
-    if spec.spool.is_some() {
-        return Err(Status::failed_precondition(
-            "a spooled job cannot reach the files of its submit machine; use file transfer",
-        ));
-    }
-    blocking(move || {
-        let path = Path::new(spec.initial_dir()).join(path);
-        work(spec.user.as_ref(), &path)
-            .map_err(|error| Status::failed_precondition(format!("{}: {error}", path.display())))
-    })
-    .await
-}
-
-fn read(user: Option<&JobUser>, path: &Path, part: &ChirpFile) -> io::Result<Vec<u8>> {
-    let mut data = vec![0; CHUNK_BYTES_MAX];
-    let length = owner::read(user, path)?.read_at(&mut data, part.offset())?;
-    data.truncate(length);
-    Ok(data)
-}
-
-fn write(user: Option<&JobUser>, path: &Path, part: &ChirpFile) -> io::Result<Vec<u8>> {
-    let mut flags = OFlags::WRONLY;
-    for letter in part.flags().chars() {
-        flags |= match letter {
-            'r' | 'w' => OFlags::empty(),
-            'c' => OFlags::CREATE,
-            't' => OFlags::TRUNC,
-            'a' => OFlags::APPEND,
-            'x' => OFlags::EXCL,
-            _ => {
-                return Err(io::Error::other(
-                    "the mode may contain only the letters w, c, t, a and x",
-                ));
-            }
-        };
-    }
-    let is_new = owner::act_as(user, || Ok(!path.exists()))?;
-    let file = owner::require_regular_file(user, owner::open(user, path, flags)?)?;
-    owner::act_as(user, || {
-        if let Some(mode) = part.mode.filter(|_| is_new) {
-            file.set_permissions(std::fs::Permissions::from_mode(mode & 0o777))?;
+    /// Performs an operation on `path`, on the job's submit machine.
+    async fn on_file(
+        &self,
+        (key, spec): (JobKey, &JobSpec),
+        path: &str,
+        operation: FileOperation,
+        data: Bytes,
+    ) -> Result<Vec<u8>, Status> {
+        if spec.spool.is_some() {
+            return Err(Status::failed_precondition(
+                "a spooled job cannot reach the files of its submit machine; use file transfer",
+            ));
         }
-        // With O_APPEND, Linux ignores the offset.
-        file.write_all_at(part.data(), part.offset())
-    })?;
-    Ok(Vec::new())
+        let mut session = self.file_host_of(key).await?.open_as(spec.user.clone());
+        let result = session.call(operation, data).await.map(Vec::from);
+        result.map_err(|error| Status::failed_precondition(format!("{path}: {error}")))
+    }
 }

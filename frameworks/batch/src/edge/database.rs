@@ -16,7 +16,7 @@ use crate::store::{DATABASE_FILE, HistoryReader, QueueStore, QueueStoreError};
 use crate::table::ROWS_SPOOL;
 
 /// The retry interval for event logs that could not be written.
-const LOG_RETRY: Duration = Duration::from_secs(2);
+pub(super) const LOG_RETRY: Duration = Duration::from_secs(2);
 
 /// The queue's state. The rest of the directory, such as credentials, belongs to one process.
 pub(super) const LAYOUT: DirectoryLayout = DirectoryLayout::files(|path| {

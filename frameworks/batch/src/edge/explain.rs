@@ -40,7 +40,7 @@ impl QueueServer {
             Some((Arc::clone(machine), is_stuck))
         });
         if let Some((machine, is_stuck)) = awaited.await? {
-            let mut lines = self.explain_wait(&job, &machine, is_stuck);
+            let mut lines = self.explain_wait(&job, &machine);
             let diagnose = move |core: &QueueCore| JobDiagnosis::for_job(core, key);
             if is_stuck && let Some(facts) = self.inspect(diagnose).await? {
                 let mut idle = job.clone();
@@ -61,44 +61,25 @@ impl QueueServer {
         Ok(WhyJobResponse { job, lines })
     }
 
-    /// Explains a job that waits for the machine with its files. `is_stuck`: it could not start
-    /// there either.
-    fn explain_wait(&self, job: &JobView, machine: &SubmitMachine, is_stuck: bool) -> Vec<String> {
+    /// Explains a job that waits for the machine with its files.
+    fn explain_wait(&self, job: &JobView, machine: &SubmitMachine) -> Vec<String> {
         let (host, here) = (&machine.host, &self.local.machine.host);
         let cause = match job.state.as_str() {
             "idle" => format!("its files are on machine {host}"),
             _ => format!("it has run, and its output is kept for machine {host}"),
         };
-        let mut lines = vec![format!(
-            "{cause}; the queue runs on {here} and does not see that machine's files"
-        )];
-        if !self
-            .handover_candidates()
-            .iter()
-            .any(|it| it.is_on(machine))
-        {
-            lines.extend([
-                format!(
-                    "it continues by itself when the queue's replica on {host} is back (see `allot \
-                     status`), or when {here} mounts the same directories"
-                ),
-                format!(
-                    "if {host} is lost permanently, recreate {} and the job's files on {here} and \
-                     run `allot job relocate {} --to {here}`, or remove the job",
-                    job.initial_dir, job.cluster
-                ),
-            ]);
-        } else if is_stuck {
-            lines.push(format!(
-                "the queue moves to {host} when the job fits an agent and its limits"
-            ));
-        } else {
-            lines.push(format!(
-                "the queue moves to {host} by itself, after the jobs of {here} have had their \
-                 turn; `allot replica lead batch {host}` moves it now"
-            ));
-        }
-        lines
+        vec![
+            format!("{cause}; the queue runs on {here} and has no connection to that machine"),
+            format!(
+                "it continues by itself when the queue's replica on {host} is back \
+                 (see `allot status`), or when {here} mounts the same directories"
+            ),
+            format!(
+                "if {host} is lost permanently, recreate {} and the job's files on {here} and \
+                 run `allot job relocate {} --to {here}`, or remove the job",
+                job.initial_dir, job.cluster
+            ),
+        ]
     }
 
     pub(super) async fn explain(&self, query: Query) -> Result<Vec<Explanation>, Status> {

@@ -91,7 +91,13 @@ pub(super) async fn serve_input(
     Leader { state: server, .. }: Leader<BatchQueueService>,
     UrlPath((token, index)): UrlPath<(String, String)>,
 ) -> axum::response::Response {
-    let input = server.spool.find(&token, &index);
+    let grant = server.spool.find(&token, &index);
+    if let Some(grant) = &grant
+        && let Some(machine) = &grant.machine
+    {
+        return super::submit_files::inputs::relay(&server, machine, grant.clone()).await;
+    }
+    let input = grant.map(|grant| (grant.input, grant.user));
     if let Some((ServedInput::File(path) | ServedInput::Archive(path, _), _)) = &input
         && path.starts_with(&server.spool_dir)
     {

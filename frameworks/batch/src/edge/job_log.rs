@@ -1,21 +1,29 @@
-//! Streams a job's standard output or error, from its sandbox or from its local file.
+//! Streams a job's standard output or error, from its sandbox or from its file on the submit machine.
 
 use std::time::Duration;
 
 use allotment_framework_sdk::sandbox::{SandboxesError, Window};
 use allotment_proto::allot;
 use allotment_types::{AgentId, TaskId};
+use bytes::Bytes;
 use futures_util::StreamExt as _;
-use tokio::io::AsyncReadExt as _;
 use tonic::Status;
 
-use super::http::{CHUNK_BYTES, Streamed, async_stream, open};
+use super::http::{Streamed, async_stream};
 use super::serve::QueueServer;
+use super::submit_files::FileSession;
 use crate::core::job::JobKey;
 use crate::core::spool::{JobFileAccess, rebase_path};
 
 /// How often a followed file is checked for new data.
 const POLL: Duration = Duration::from_millis(200);
+
+/// A file whose first chunk has been read.
+struct OpenedOutput {
+    session: FileSession,
+    path: String,
+    first: Bytes,
+}
 
 impl QueueServer {
     pub(super) async fn job_log(
@@ -40,20 +48,13 @@ impl QueueServer {
         };
         let task = TaskId::parse(task).map_err(|error| Status::internal(error.to_string()))?;
         let agent = AgentId::parse(agent).map_err(|error| Status::internal(error.to_string()))?;
-        let elsewhere = self.unseen_machine(key).await?.map(|host| {
-            Status::failed_precondition(format!(
-                "the output of job {key} is in {path} on machine {host}, which the queue does not \
-                 see; read it there"
-            ))
-        });
         if self.writes_directly(key, request.stderr).await? {
-            elsewhere.map_or(Ok(()), Err)?;
             let followed_task = (request.follow && unfinished).then_some(task);
-            let mut opened = self.open_transferred(&job, path).await;
+            let mut opened = self.open_transferred(&job, path).await?;
             // The run may be about to create it.
             while opened.is_none() && self.is_run_active(followed_task.clone()).await {
                 tokio::time::sleep(POLL).await;
-                opened = self.open_transferred(&job, path).await;
+                opened = self.open_transferred(&job, path).await?;
             }
             let opened = opened.ok_or_else(|| {
                 Status::unavailable(format!("job {key} writes to {path}, which cannot be read"))
@@ -88,13 +89,10 @@ impl QueueServer {
                 Ok(Box::pin(chunks))
             }
             // The sandbox is deleted or unreachable, so fall back to the transferred file.
-            Err(error) => {
-                elsewhere.filter(|_| !path.is_empty()).map_or(Ok(()), Err)?;
-                match self.open_transferred(&job, path).await {
-                    Some(opened) => Ok(self.tail(opened, None)),
-                    None => Err(Status::unavailable(error.to_string())),
-                }
-            }
+            Err(error) => match self.open_transferred(&job, path).await? {
+                Some(opened) => Ok(self.tail(opened, None)),
+                None => Err(Status::unavailable(error.to_string())),
+            },
         }
     }
 
@@ -124,16 +122,15 @@ impl QueueServer {
     /// Streams a file, and keeps following it while the run `followed_task` is active.
     fn tail(
         &self,
-        file: std::fs::File,
+        mut file: OpenedOutput,
         mut followed_task: Option<TaskId>,
     ) -> Streamed<allot::SandboxChunk> {
-        let (server, mut file) = (self.clone(), tokio::fs::File::from_std(file));
+        let server = self.clone();
         async_stream(move |out| async move {
-            let mut offset = 0;
+            let (mut offset, mut read) = (0, Ok(file.first));
             while !out.is_closed() {
-                let mut piece = bytes::BytesMut::with_capacity(CHUNK_BYTES);
-                match file.read_buf(&mut piece).await {
-                    Ok(0) => {
+                match read {
+                    Ok(data) if data.is_empty() => {
                         if followed_task.is_none() {
                             return;
                         }
@@ -143,13 +140,13 @@ impl QueueServer {
                             followed_task = None;
                         }
                     }
-                    Ok(length) => {
+                    Ok(data) => {
                         let chunk = allot::SandboxChunk {
                             offset,
-                            data: piece.freeze(),
+                            data,
                             ..Default::default()
                         };
-                        offset += length as u64;
+                        offset += chunk.data.len() as u64;
                         let _gone = out.send(Ok(chunk)).await;
                     }
                     Err(error) => {
@@ -158,26 +155,36 @@ impl QueueServer {
                         return;
                     }
                 }
+                read = file.session.read(&file.path, offset).await;
             }
         })
     }
 
-    /// Opens the transferred output of a job at `path`, as the job's owner.
-    async fn open_transferred(&self, job: &allot::JobView, path: &str) -> Option<std::fs::File> {
-        let (key, spec) = (
-            JobKey {
-                cluster: job.cluster,
-                proc: job.proc,
-            },
-            job.spec.as_ref()?,
-        );
+    /// Opens the transferred output of a job at `path`, as the job's owner. `None` if it cannot be
+    /// read, and an error if its machine is disconnected.
+    async fn open_transferred(
+        &self,
+        job: &allot::JobView,
+        path: &str,
+    ) -> Result<Option<OpenedOutput>, Status> {
+        let Some(spec) = job.spec.as_ref().filter(|_| !path.is_empty()) else {
+            return Ok(None);
+        };
+        let key = JobKey {
+            cluster: job.cluster,
+            proc: job.proc,
+        };
         let access = JobFileAccess::for_cluster(&self.spool_dir, key.cluster, spec);
         let path = match spec.spool {
             Some(_) => rebase_path(&access.outputs(key), path),
             None => path.to_owned(),
         };
-        open(access.user_for(&path).cloned(), path.into())
-            .await
-            .ok()
+        let mut session = self.file_host_of(key).await?.open(access);
+        let first = session.read(&path, 0).await.ok();
+        Ok(first.map(|first| OpenedOutput {
+            session,
+            path,
+            first,
+        }))
     }
 }

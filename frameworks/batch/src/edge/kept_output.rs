@@ -9,8 +9,10 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-use super::output_files::OutputFiles;
-use super::transfer::TransferManifest;
+use super::submit_files::FileHost;
+use super::submit_files::operations::{FileError, OutputStep};
+use super::submit_files::output::OutputWriter;
+use super::transfer::{TransferManifest, run_blocking};
 use crate::core::checkpoints::FILES;
 use crate::core::{OutputTransfer, OutputTransferError, TransferFile};
 
@@ -138,27 +140,36 @@ fn read_manifests(directory: &str) -> io::Result<Vec<(PathBuf, KeptManifest)>> {
 }
 
 /// Writes the output that is kept in `directory` to its destinations, with the result that a direct
-/// transfer would have had. It blocks, and can be repeated.
-pub(super) fn deliver(
+/// transfer would have had. It can be repeated.
+pub(super) async fn deliver(
     request: &OutputTransfer,
-    directory: &str,
-) -> Result<(), OutputTransferError> {
-    let manifests = read_manifests(directory)
-        .map_err(|error| OutputTransferError::Gone(format!("cannot read {directory}: {error}")))?;
+    directory: String,
+    host: &FileHost,
+) -> Result<(), FileError> {
+    let manifests = run_blocking(move || {
+        read_manifests(&directory)
+            .map_err(|error| OutputTransferError::Gone(format!("cannot read {directory}: {error}")))
+    });
     let mut problems = Vec::new();
-    for (path, manifest) in manifests {
-        let mut output = OutputFiles::new(request.task.as_str(), request.access.clone());
+    for (path, manifest) in manifests.await.map_err(FileError::Output)? {
+        let mut output = OutputWriter::new(host, request);
         for remapped in &manifest.remapped {
-            output.create_parents(&remapped.into())?;
+            output
+                .push(OutputStep::CreateParents(remapped.into()))
+                .await?;
         }
         for directory in &manifest.directories {
-            output.create_directory(&directory.into())?;
+            output
+                .push(OutputStep::CreateDirectory(directory.into()))
+                .await?;
         }
         for (index, file) in manifest.files.iter().enumerate() {
-            output.start_file(&file.into())?;
-            output.append_spooled(&path.join(FILES).join(index.to_string()))?;
+            output.push(OutputStep::StartFile(file.into())).await?;
+            output
+                .append_spooled(path.join(FILES).join(index.to_string()))
+                .await?;
         }
-        output.commit()?;
+        output.push(OutputStep::Commit).await?;
         if let Some(error) = manifest.upload_error {
             let input = false;
             problems.insert(0, OutputTransferError::Plugin { input, error });
@@ -167,5 +178,9 @@ pub(super) fn deliver(
             problems.push(OutputTransferError::Missing(manifest.missing));
         }
     }
-    problems.into_iter().next().map_or(Ok(()), Err)
+    problems
+        .into_iter()
+        .next()
+        .map(FileError::Output)
+        .map_or(Ok(()), Err)
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,14 +15,19 @@ use super::permissions::QueueCaller;
 use super::serve::{QueueServer, blocking};
 use super::{QueueRequest, spool_dir};
 use crate::core::job::JobKey;
+use crate::core::outside_machine::is_spooled_automatically;
 use crate::core::spool::JobFileAccess;
 use crate::core::{QueueCore, job_ad};
+use crate::job_options::policy_text;
 use crate::store::HistoryJob;
 use allotment_framework_sdk::runtime;
 
 /// The cleanup interval. It only delays freeing disk space, because commands evaluate the
 /// expressions themselves.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
+
+/// How often jobs without output are looked for.
+const DISMISSAL_INTERVAL: Duration = Duration::from_secs(2);
 
 fn spools(jobs: &[HistoryJob]) -> impl Iterator<Item = String> {
     jobs.iter()
@@ -134,6 +140,44 @@ impl QueueServer {
         }
     }
 
+    /// Removes the completed jobs that were spooled automatically and have left nothing to fetch.
+    pub(crate) async fn run_dismissal(&self) -> Infallible {
+        let mut since = 0;
+        loop {
+            tokio::time::sleep(DISMISSAL_INTERVAL).await;
+            match self.dismiss_empty(since).await {
+                Ok(next) => since = next,
+                Err(status) => tracing::debug!(error = status.message(), "cannot dismiss jobs"),
+            }
+        }
+    }
+
+    /// Examines the history from the sequence number `since`, and returns the next one.
+    async fn dismiss_empty(&self, since: u64) -> Result<u64, Status> {
+        let request = ListHistoryRequest {
+            left: Some(true),
+            since: Some(since),
+            ..ListHistoryRequest::default()
+        };
+        let root = self.spool_dir.clone();
+        let is_empty = move |HistoryJob { key, cluster, .. }: &HistoryJob| {
+            let outputs =
+                JobFileAccess::for_cluster(&root, key.cluster, &cluster.template).outputs(*key);
+            is_spooled_automatically(&cluster.template)
+                && cluster.log(key.proc).is_none()
+                && policy_text(&cluster.template, "LeaveJobInQueue").is_none()
+                && Path::new(&outputs).try_exists().is_ok_and(|exists| !exists)
+        };
+        let found = self.read_history(move |reader| {
+            let (mut jobs, _) = reader.history(&request, usize::MAX)?;
+            let next = jobs.first().map_or(since, |latest| latest.end.sequence + 1);
+            jobs.retain(is_empty);
+            Ok((jobs, next))
+        });
+        let (empty, next) = found.await?;
+        self.dismiss(&empty).await.map(|()| next)
+    }
+
     /// The output of a spooled job.
     pub(super) async fn output(
         &self,
@@ -150,6 +194,11 @@ impl QueueServer {
             .pop()
             .filter(|history_job| history_job.cluster.template.spool.is_some());
         let Some(HistoryJob { cluster, .. }) = found else {
+            // It may have been dismissed since the caller listed it.
+            let ended = self.read_history(move |reader| reader.show(key)).await?;
+            if ended.is_some_and(|job| is_spooled_automatically(&job.cluster.template)) {
+                return Ok(Box::pin(tokio_stream::empty()));
+            }
             return Err(Status::not_found(format!(
                 "the queue has no stored output for job {key}: it has not completed, was \
                  removed, or was submitted without -spool"

@@ -9,7 +9,7 @@
 //! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
 //!   local files.
 //! - `submit_machines`: the location of each cluster's files; `kept_output`: output that waits for
-//!   another machine; `handover`: moves the queue there.
+//!   another machine; `submit_files`: access to that machine; `relocation`: a change of machine.
 //! - [`spool`]: serves input files to remote agents.
 //! - [`spool_dir`]: spooled files of remote submitters; [`left_in_queue`]: completed jobs that are
 //!   left in the queue.
@@ -26,7 +26,6 @@ mod database;
 mod dependencies;
 mod explain;
 mod groups;
-mod handover;
 mod http;
 mod job_log;
 mod kept_output;
@@ -36,6 +35,7 @@ mod out_of_memory;
 mod output_files;
 mod output_paths;
 pub(crate) mod permissions;
+mod relocation;
 mod routes;
 mod schedules;
 pub(crate) mod serve;
@@ -44,6 +44,7 @@ mod slurm_jobs;
 pub(crate) mod spool;
 pub(crate) mod spool_dir;
 mod spool_space;
+mod submit_files;
 mod submit_machines;
 mod summaries;
 mod time_limits;

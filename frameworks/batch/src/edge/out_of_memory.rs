@@ -1,16 +1,14 @@
 //! Says in the log of a batch script that it was killed for its memory. Its supervisor cannot, because
 //! the kernel kills that too.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use rustix::fs::OFlags;
 
-use super::serve::{QueueServer, blocking};
+use super::serve::QueueServer;
+use super::submit_files::operations::{FileOperation, FileWrite};
 use crate::core::FinishedJob;
 use crate::core::job::JobKey;
-use crate::owner;
 use crate::summary::JobPhase;
 
 /// Those who wait for the job should find the line, but a hung file system must not stop the queue.
@@ -40,13 +38,14 @@ impl QueueServer {
             "slurmstepd: error: Detected 1 oom-kill event(s) in StepId={id}.batch. Some of your \
              processes may have been killed by the cgroup out-of-memory handler.\n"
         );
-        let append = move || {
-            // The file is not created, because this machine may not share the job's directory.
-            let user = job.cluster.template.user.as_ref();
-            let file = owner::open(user, view.error.as_ref(), OFlags::WRONLY | OFlags::APPEND)?;
-            let mut file = owner::require_regular_file(user, file)?;
-            owner::act_as(user, || file.write_all(line.as_bytes()))
-        };
-        blocking(move || Ok(append())).await.ok()?.ok()
+        // The file is not created, because the agent may not share the job's directory.
+        let append = FileOperation::Write(FileWrite {
+            path: view.error,
+            flags: "a".to_owned(),
+            ..FileWrite::default()
+        });
+        let host = self.file_host_of(key).await.ok()?;
+        let mut session = host.open_as(job.cluster.template.user.clone());
+        session.call(append, line.into()).await.ok().map(drop)
     }
 }

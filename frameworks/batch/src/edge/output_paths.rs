@@ -15,10 +15,7 @@ pub(super) enum OutputPathError {
     EventLog { path: String, error: io::Error },
     #[error("{path} is a directory; specify a file")]
     IsDirectory { path: PathBuf },
-    #[error(
-        "directory {directory} for {path} not found; create it first, or submit with -spool \
-         from another machine"
-    )]
+    #[error("directory {directory} for {path} not found; create it first")]
     MissingDirectory { directory: PathBuf, path: PathBuf },
     #[error(transparent)]
     ActAsOwner(io::Error),

@@ -11,6 +11,7 @@ use tonic::codegen::Service as _;
 
 use super::http::{not_found, serve_input};
 use super::service::BatchQueueService;
+use super::submit_files::links;
 use crate::summary::SUMMARIZE_PATH;
 
 /// The methods whose calls go to the audit log even if they are allowed.
@@ -67,6 +68,13 @@ pub(super) fn declare(routes: Routes<BatchQueueService>) -> Routes<BatchQueueSer
             Access::PerObject,
             post(super::command_jobs::submit),
         )
+        .route(
+            "/v1/awaited-machines",
+            Access::PerObject,
+            get(super::submit_machines::awaited),
+        )
+        // A standby must not forward it, because it would read the endless body first.
+        .local(links::LINK_PATH, Access::PerObject, any(links::grpc))
         .route("/spool/{token}/{at}", Access::Token, get(serve_input))
         .fallback(Access::Public, any(not_found))
 }

@@ -11,7 +11,6 @@ use allotment_proto::allot::JobSelection;
 use allotment_proto::allot::batch_server::Batch;
 use futures_util::StreamExt as _;
 use tokio::sync::{Mutex, mpsc};
-use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
@@ -20,10 +19,12 @@ use super::dag_status::DagStatusCache;
 use super::http::{Streamed, async_stream};
 use super::permissions::{self, QueueAccessRules, QueueCaller};
 use super::spool_space::{SpoolSpace, on_disk};
+use super::submit_files::links::ReplicaLinks;
 use super::transfer::SandboxAccess;
 use super::waiters::{WaitSelectionCounts, Waiters};
 use super::{QueueRequest, output_paths, spool_dir, submit_machines, time_limits};
 use crate::core::job::JobKey;
+use crate::core::outside_machine::is_spooled_automatically;
 use crate::core::remote_files::FileLocation;
 use crate::core::schedules::ScheduleRejection;
 use crate::core::submit_machine::SubmitMachine;
@@ -55,8 +56,9 @@ pub(crate) struct QueueServer {
     pub(crate) directory: ReplicatedDirectory,
     pub(crate) space: Arc<SpoolSpace>,
     pub(crate) local: Arc<LocalFiles>,
-    /// When a submitter last uploaded files. A handover would make it start again.
-    pub(crate) uploaded_at: Arc<Mutex<Option<Instant>>>,
+    pub(crate) links: Arc<ReplicaLinks>,
+    /// Whether a shared file system is declared.
+    pub(crate) has_domain: bool,
     pub(crate) dag_statuses: Arc<Mutex<DagStatusCache>>,
     /// Held while finished jobs return to the queue.
     pub(crate) requeues: Arc<Mutex<()>>,
@@ -179,7 +181,7 @@ impl QueueServer {
     }
 
     /// Restricts a selection to the jobs that the caller may change.
-    async fn own_selection(
+    pub(super) async fn own_selection(
         &self,
         caller: &QueueCaller,
         selection: JobSelection,
@@ -200,12 +202,12 @@ impl QueueServer {
     ) -> Result<(allot::SubmitJobsRequest, Vec<FileLocation>), Status> {
         self.assign_groups(&caller, &mut request).await?;
         let server = self.clone();
-        blocking(move || {
+        let (request, locations) = blocking(move || {
             caller.authorize_submission(&mut request)?;
             spool_dir::take_rows(&server.spool_dir, &caller, &mut request)?;
             let (group, mut locations) = (server.directory.group(), Vec::new());
-            for cluster in &request.clusters {
-                let location = server.locate(group.as_ref(), origin.as_ref(), cluster);
+            for cluster in &mut request.clusters {
+                let location = server.locate(group.as_ref(), origin.as_ref(), cluster)?;
                 if !location.is_remote {
                     let checked = output_paths::check(cluster);
                     checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
@@ -214,7 +216,13 @@ impl QueueServer {
             }
             Ok((request, locations))
         })
-        .await
+        .await?;
+        for (cluster, location) in request.clusters.iter().zip(&locations) {
+            if let Some(machine) = location.machine.as_ref().filter(|_| location.is_remote) {
+                self.check_remote_paths(machine, cluster).await?;
+            }
+        }
+        Ok((request, locations))
     }
 
     /// Authorizes a submission and queues its jobs.
@@ -232,7 +240,9 @@ impl QueueServer {
         for spool in &spools {
             self.mirror(&Path::new(&self.spool_dir).join(spool)).await?;
         }
-        let is_deferred = locations.iter().any(|location| location.is_remote);
+        let remote = locations.iter().find(|location| location.is_remote);
+        let remote = remote.and_then(|location| location.machine.clone().map(Arc::new));
+        let is_spooled = (request.clusters.iter()).any(|it| is_spooled_automatically(&it.template));
         let (request, failures) = self.resolve_dependencies(request).await?;
         let request = QueueRequest::SubmitFrom(request, locations, failures);
         match self.send_request(request).await? {
@@ -244,9 +254,14 @@ impl QueueServer {
                 };
                 auth.inspect(|auth| auth.about(permissions::describe_selection(&submitted)));
                 let mut response = Response::new(allot::SubmitJobsResponse { clusters });
-                if is_deferred {
-                    let metadata = response.metadata_mut();
-                    metadata.insert(DEFERRED_HEADER, MetadataValue::from_static("1"));
+                let is_deferred = !self.await_events(Vec::from_iter(remote)).await;
+                for (header, is_set) in [
+                    (DEFERRED_HEADER, is_deferred),
+                    (protocol::SPOOLED_HEADER, is_spooled),
+                ] {
+                    if is_set {
+                        (response.metadata_mut()).insert(header, MetadataValue::from_static("1"));
+                    }
                 }
                 Ok(response)
             }
@@ -454,6 +469,7 @@ impl Batch for QueueServer {
             .await?
             .check_permission(Right::View)?;
         let selection = request.into_inner().selection;
+        let machines = self.remote_machines_of(&selection).await?;
         let (events, received) = mpsc::channel(WAIT_LAG_MAX);
         let server = self.clone();
         let register = move |(found, remaining)| {
@@ -490,6 +506,7 @@ impl Batch for QueueServer {
         };
         let mut remaining = (counts.total - counts.ended) as usize;
         let mut received = ReceiverStream::new(received);
+        let mut logs_written = Box::pin(self.await_events(machines));
         let stream = async_stream(move |out| async move {
             if out.send(Ok(first)).await.is_err() {
                 return;
@@ -498,6 +515,9 @@ impl Batch for QueueServer {
                 match received.next().await {
                     Some(Ok(event)) => {
                         remaining = remaining.saturating_sub(event.ended.len());
+                        if remaining == 0 {
+                            logs_written.as_mut().await;
+                        }
                         if out.send(Ok(event)).await.is_err() {
                             return;
                         }
@@ -569,10 +589,10 @@ impl Batch for QueueServer {
         });
         let caller = self.authenticate(&request).await?;
         let request = request.into_inner();
-        let selection = self.own_selection(&caller, request.selection).await?;
         if let Some(relocation) = Relocation::from_changes(&request.changes) {
-            return self.relocate(selection, relocation).await;
+            return self.relocate(&caller, request.selection, relocation).await;
         }
+        let selection = self.own_selection(&caller, request.selection).await?;
         if let Some(text) = time_limits::requested(&request.changes) {
             return self
                 .edit_time_limit(&caller, selection, (request.changes, &text))
@@ -631,7 +651,6 @@ impl Batch for QueueServer {
         permissions::set_audit_object(&request, |message| format!("spool {}", message.spool));
         let caller = self.authenticate(&request).await?;
         caller.check_permission(Right::Run)?;
-        *self.uploaded_at.lock().await = Some(Instant::now());
         self.store_upload(&caller, request.into_inner()).await?;
         Ok(Response::new(allot::SpoolFilesResponse {}))
     }

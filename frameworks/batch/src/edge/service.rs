@@ -22,6 +22,7 @@ use super::transfer::{OutputTransfers, SandboxAccess};
 use super::{routes, spool_dir, submit_machines};
 use crate::config::{BatchConfig, FAILOVER_TIMEOUT};
 use crate::core::sharing::FileSharing;
+use crate::core::submit_machine::SubmitMachine;
 use crate::core::{OutputTransfer, QueueCore, QueueEffect, QueueInput, QueueReply, QueueSettings};
 use crate::local_files::LocalFiles;
 use crate::store::QueueStore;
@@ -115,6 +116,15 @@ pub(crate) struct BatchQueueService {
     directory: ReplicatedDirectory,
 }
 
+impl BatchQueueService {
+    /// This machine, unless the leader uses the same data directory.
+    pub(super) fn follower_machine(&self) -> Option<SubmitMachine> {
+        let (id, group) = (self.directory.replica_id(), self.directory.group()?);
+        (group.leader != id && group.members.contains_key(&id))
+            .then(|| LocalFiles::new(&self.config.hostname, &id).machine)
+    }
+}
+
 /// The I/O state that effects act on during one leadership term.
 pub(crate) struct QueueIo {
     server: QueueServer,
@@ -127,6 +137,7 @@ impl Drop for QueueIo {
     /// Ends the streams of waiting callers, even while a request still holds the server.
     fn drop(&mut self) {
         *self.server.waiters() = Default::default();
+        self.server.links.close();
     }
 }
 
@@ -143,6 +154,10 @@ impl Service for BatchQueueService {
 
     fn routes(routes: Routes<Self>) -> Routes<Self> {
         routes::declare(routes)
+    }
+
+    async fn run_in_background(process: Arc<Process<Self>>, _: axum::Router) {
+        super::submit_files::replica::serve_leaders(&process).await;
     }
 
     fn directory(&self) -> Option<&ReplicatedDirectory> {
@@ -192,7 +207,8 @@ impl Service for BatchQueueService {
         let server = QueueServer {
             local,
             space: Arc::new(space),
-            uploaded_at: Arc::default(),
+            links: Arc::default(),
+            has_domain: config.file_system_domain.is_some(),
             handle: term.handle.clone(),
             reader: term.storage.reader.clone(),
             agents: agents.clone(),
@@ -219,7 +235,9 @@ impl Service for BatchQueueService {
             tokio::select! {
                 never = background.run_cleanup() => match never {},
                 never = background.run_file_checks() => match never {},
-                never = background.run_handover() => match never {},
+                never = background.run_link_reports() => match never {},
+                never = background.run_event_forwarding() => match never {},
+                never = background.run_dismissal() => match never {},
                 never = background.run_usage_polling() => match never {},
                 never = background.run_mail() => match never {},
             }
@@ -245,7 +263,12 @@ impl Service for BatchQueueService {
         };
         let edge = QueueIo {
             server: server.clone(),
-            transfers: OutputTransfers::new(agents, term.handle, Arc::clone(&server.space)),
+            transfers: OutputTransfers::new(
+                agents,
+                term.handle,
+                Arc::clone(&server.space),
+                Arc::clone(&server.links),
+            ),
             pending_transfers: Vec::new(),
         };
         Ok((settings, edge, server))
@@ -434,7 +457,7 @@ impl QueueServer {
     /// Adds the input URLs and tokens to the tasks that a call launches.
     fn complete_call(&self, call: &mut sdk::Call, core: &QueueCore) {
         self.agents.set_framework_id(core.framework());
-        self.spool.publish_inputs(call, |task| core.access_of(task));
+        self.spool.publish_inputs(call, core);
         self.tokens.add_to_launch(call, &self.directory);
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! A file is sent as is. A directory, or a file with permissions that HTTP cannot convey, is sent
 //! as an archive that the agent extracts. Directories are sent that way to local agents too.
+//! A launch does not wait for another machine, so an input there is archived unless it must be a file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use allotment_framework_sdk::{Call, Uri};
 use allotment_proto::allot::JobUser;
@@ -16,8 +17,9 @@ use allotment_types::TaskId;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::core::spool::JobFileAccess;
-use crate::core::{ARCHIVE_PREFIX, SPOOL_SCHEME};
+use crate::core::spool::is_single_file;
+use crate::core::submit_machine::SubmitMachine;
+use crate::core::{ARCHIVE_PREFIX, QueueCore, SPOOL_SCHEME};
 use crate::owner::{self, act_as};
 
 /// The number of archive bytes that are sent at a time.
@@ -34,18 +36,50 @@ pub(crate) struct InputFileServer {
 
 #[derive(Debug, Default)]
 struct InputGrants {
-    files: BTreeMap<String, Vec<(ServedInput, Option<JobUser>)>>,
+    files: BTreeMap<String, Vec<InputGrant>>,
     tokens: BTreeMap<TaskId, String>,
 }
 
+/// One input of a run.
+#[derive(Debug, Clone)]
+pub(crate) struct InputGrant {
+    pub(crate) input: ServedInput,
+    pub(crate) task: TaskId,
+    /// The user as whom it is read.
+    pub(crate) user: Option<JobUser>,
+    /// The machine that has it, if the leader does not see it.
+    pub(crate) machine: Option<Arc<SubmitMachine>>,
+}
+
 /// The content behind a URL.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum ServedInput {
     /// A plain file.
     File(PathBuf),
     /// An archive of a file or directory under the given name. `None` archives the directory's
     /// contents.
     Archive(PathBuf, Option<String>),
+}
+
+impl ServedInput {
+    pub(crate) fn path(&self) -> &Path {
+        let (Self::File(path) | Self::Archive(path, _)) = self;
+        path
+    }
+
+    /// Sends the content in chunks. Blocks while the receiver does not read.
+    pub(crate) fn send(&self, user: Option<&JobUser>, out: &mpsc::Sender<io::Result<Bytes>>) {
+        if let Self::Archive(path, name) = self {
+            return send_archive(user, path, name.as_deref(), out);
+        }
+        let sent = owner::read(user, self.path()).and_then(|file| {
+            let mut file = io::BufReader::with_capacity(CHUNK_BYTES, file);
+            io::copy(&mut file, &mut ChannelWriter(out.clone()))
+        });
+        if let Err(error) = sent {
+            let _gone = out.blocking_send(Err(error));
+        }
+    }
 }
 
 impl InputFileServer {
@@ -58,25 +92,31 @@ impl InputFileServer {
     }
 
     /// Replaces the `spool://` URIs of a launch with fetchable URLs.
-    pub(crate) fn publish_inputs(
-        &self,
-        call: &mut Call,
-        access: impl Fn(&TaskId) -> Option<JobFileAccess>,
-    ) {
+    pub(crate) fn publish_inputs(&self, call: &mut Call, core: &QueueCore) {
         let Call::Accept { tasks, .. } = call else {
             return;
         };
         for task in tasks.iter_mut().filter(|task| !task.uris.is_empty()) {
             // The task's job was stopped in the same turn that launched it.
-            let Some(access) = access(&task.id) else {
+            let Some(access) = core.access_of(&task.id) else {
                 continue;
             };
+            let remote = core
+                .job_of(&task.id)
+                .and_then(|key| core.remote_machine(key.cluster));
             let mut items = Vec::new();
             let token = uuid::Uuid::new_v4().simple().to_string();
             for uri in &mut task.uris {
-                let user =
-                    access.user_for(uri.value.strip_prefix(SPOOL_SCHEME).unwrap_or(&uri.value));
-                let Ok(Some(item)) = act_as(user, || Ok(served_input(uri))) else {
+                let path = uri.value.strip_prefix(SPOOL_SCHEME).unwrap_or(&uri.value);
+                let (user, machine) = (
+                    access.user_for(path),
+                    remote.filter(|_| !access.is_in_spool(path)),
+                );
+                let item = match machine {
+                    Some(_) => Ok(remote_input(uri)),
+                    None => act_as(user, || Ok(served_input(uri))),
+                };
+                let Ok(Some(item)) = item else {
                     continue;
                 };
                 let index = items.len();
@@ -89,7 +129,12 @@ impl InputFileServer {
                         format!("{}/spool/{token}/{index}.tar", self.url)
                     }
                 };
-                items.push((item, user.cloned()));
+                items.push(InputGrant {
+                    input: item,
+                    task: task.id.clone(),
+                    user: user.cloned(),
+                    machine: machine.cloned(),
+                });
             }
             if items.is_empty() {
                 continue;
@@ -110,8 +155,8 @@ impl InputFileServer {
         }
     }
 
-    /// The content behind a URL, and the user as whom it is read.
-    pub(crate) fn find(&self, token: &str, index: &str) -> Option<(ServedInput, Option<JobUser>)> {
+    /// The input behind a URL.
+    pub(crate) fn find(&self, token: &str, index: &str) -> Option<InputGrant> {
         let index: usize = index.strip_suffix(".tar").unwrap_or(index).parse().ok()?;
         let granted = self.granted.lock().ok()?;
         granted.files.get(token)?.get(index).cloned()
@@ -138,6 +183,16 @@ fn served_input(uri: &mut Uri) -> Option<ServedInput> {
         return Some(ServedInput::File(PathBuf::from(path)));
     }
     Some(ServedInput::Archive(PathBuf::from(path), name))
+}
+
+/// As [`served_input`], for an input whose type and permissions are unknown.
+fn remote_input(uri: &Uri) -> Option<ServedInput> {
+    let path = uri.value.strip_prefix(SPOOL_SCHEME).unwrap_or(&uri.value);
+    let name = uri.output_file.clone().filter(|_| !path.ends_with('/'));
+    path.starts_with('/').then(|| match is_single_file(uri) {
+        true => ServedInput::File(path.into()),
+        false => ServedInput::Archive(path.into(), name),
+    })
 }
 
 /// Sends an archive in chunks. Blocks while the receiver does not read.

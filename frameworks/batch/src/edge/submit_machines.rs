@@ -1,31 +1,36 @@
 //! Assigns each cluster to the machine that has its files, and notices when remote files become
 //! visible.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::replication::ReplicaGroup;
-use allotment_proto::allot::{ClusterSubmission, JobActionResponse, JobSelection};
+use allotment_framework_sdk::runtime::{Failure, Leader};
+use allotment_framework_sdk::security::{Caller, Right};
+use allotment_proto::allot::{ClusterSubmission, JobUser};
+use axum::{Extension, Json};
 use prost::Message as _;
-use tonic::metadata::MetadataMap;
-use tonic::{Response, Status};
+use serde_json::{Value, json};
+use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::QueueRequest;
+use super::permissions::QueueCaller;
 use super::serve::{QueueServer, blocking};
-use crate::core::job::{JobCluster, JobKey};
+use super::service::BatchQueueService;
+use super::submit_files::FileHost;
+use super::submit_files::operations::{FileError, FileOperation};
+use crate::core::job::JobKey;
+use crate::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection, OutsideSubmission};
 use crate::core::remote_files::FileLocation;
-use crate::core::submit_machine::{ClusterPaths, DirectoryIdentity, SubmitMachine};
-use crate::core::{QueueCore, QueueInput, QueueRejection, StoredQueue};
+use crate::core::submit_machine::{ClusterPaths, SubmitMachine};
+use crate::core::{QueueCore, QueueInput, StoredQueue};
 use crate::local_files::LocalFiles;
-use crate::protocol::{ORIGIN_HEADER, Relocation};
+use crate::protocol::{ORIGIN_HEADER, UPLOAD_HEADER};
 
 /// How often remote files are looked for, in case their file system has been mounted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How often, and how many times, a relocation checks whether the waiting events are written. The
-/// store retries them every two seconds.
-const LOG_POLLS: (Duration, u32) = (Duration::from_millis(100), 50);
 
 /// The submitter's description of its machine. Older clients send none.
 pub(super) fn origin(metadata: &MetadataMap) -> Result<Option<SubmitMachine>, Status> {
@@ -50,72 +55,146 @@ pub(super) fn mark_remote(stored: &mut StoredQueue, local: &LocalFiles) {
 }
 
 /// The id of the replica on `host`.
-fn replica_on<'a>(group: Option<&'a ReplicaGroup>, host: &str) -> Option<&'a String> {
+pub(super) fn replica_on<'a>(group: Option<&'a ReplicaGroup>, host: &str) -> Option<&'a String> {
     let mut members = group?.members.iter();
     members.find_map(|(id, member)| (member.host == host).then_some(id))
 }
 
-/// A cluster that is assigned to another machine.
-struct ClusterToMove {
-    id: u32,
-    /// Its current machine. Clusters from earlier versions have none.
-    machine: Option<Arc<SubmitMachine>>,
-    paths: ClusterPaths,
-    user: Option<allotment_proto::allot::JobUser>,
+/// The record for a cluster whose files are on the machine that `origin` describes.
+fn on_origin(origin: &SubmitMachine, paths: ClusterPaths, user: Option<&JobUser>) -> SubmitMachine {
+    let mut directories = Vec::from_iter(paths.directories.iter().map(|it| origin.identity_of(it)));
+    directories.dedup();
+    SubmitMachine {
+        host: origin.host.clone(),
+        boot: origin.boot.clone(),
+        directories,
+        programs: paths.programs,
+        user: user.cloned(),
+        ..SubmitMachine::default()
+    }
 }
 
-impl ClusterToMove {
-    fn new(id: u32, cluster: &JobCluster) -> Self {
-        Self {
-            id,
-            machine: cluster.machine.clone(),
-            paths: ClusterPaths::of(&cluster.template, cluster.descriptions()),
-            user: cluster.template.user.clone(),
+/// `GET /v1/awaited-machines`: the number of jobs that wait for each machine.
+pub(super) async fn awaited(
+    leader: Leader<BatchQueueService>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<Value>, Failure> {
+    QueueCaller::new(caller, None, &leader.state.rules).check_permission(Right::View)?;
+    let count = |core: &QueueCore| {
+        let mut n_jobs = BTreeMap::<&str, u64>::new();
+        for (_, machine) in core.awaiting_jobs() {
+            *n_jobs.entry(&machine.host).or_default() += 1;
         }
-    }
+        json!({ "jobs": n_jobs })
+    };
+    Ok(Json(leader.handle.peek(count).await?))
 }
 
 impl QueueServer {
-    /// Locates the files of a new cluster. They are on the submitter's machine if that has a
-    /// replica, and otherwise on the leader's. It may block.
+    /// Locates the files of a new cluster: on the submitter's machine if that has a replica, on the
+    /// leader's if the two share them, and otherwise in the spool. It may block.
     pub(super) fn locate(
         &self,
         group: Option<&ReplicaGroup>,
-        origin: Option<&SubmitMachine>,
-        cluster: &ClusterSubmission,
-    ) -> FileLocation {
+        mut origin: Option<&SubmitMachine>,
+        cluster: &mut ClusterSubmission,
+    ) -> Result<FileLocation, Status> {
+        if let Some(outside) = origin.take_if(|it| !self.has_replica(group, it))
+            && cluster.template.spool.is_none()
+            && self.admit_outside(outside, cluster)? == OutsideSubmission::Spooled
+        {
+            // The names that callers can upload to contain a hyphen.
+            let name = format!("{AUTOMATIC_SPOOL}{}", uuid::Uuid::new_v4().simple());
+            cluster.template.spool = Some(name);
+        }
         if cluster.template.spool.is_some() {
-            return FileLocation::default();
+            return Ok(FileLocation::default());
         }
         let paths = ClusterPaths::of_submission(cluster);
-        self.locate_paths(group, origin, paths, cluster.template.user.as_ref())
+        Ok(self.locate_paths(group, origin, paths, cluster.template.user.as_ref()))
     }
 
-    fn locate_paths(
+    /// Whether a submitter is on the machine of a replica, and not only on one with its name.
+    fn has_replica(&self, group: Option<&ReplicaGroup>, origin: &SubmitMachine) -> bool {
+        let mut running = self.links.machines();
+        running.push(self.local.machine.clone());
+        running.retain(|it| it.host == origin.host);
+        let is_same_kernel = |it: &SubmitMachine| {
+            it.boot == origin.boot || it.boot.is_empty() || origin.boot.is_empty()
+        };
+        match running.last() {
+            Some(machine) => is_same_kernel(machine),
+            None => replica_on(group, &origin.host).is_some(),
+        }
+    }
+
+    fn admit_outside(
+        &self,
+        origin: &SubmitMachine,
+        cluster: &ClusterSubmission,
+    ) -> Result<OutsideSubmission, Status> {
+        let paths = ClusterPaths::of_submission(cluster);
+        let machine = on_origin(origin, paths, cluster.template.user.as_ref());
+        if self.local.shares_directories(&machine)
+            || (self.has_domain && LocalFiles::may_share_directories(&machine))
+        {
+            return Ok(OutsideSubmission::Unchanged);
+        }
+        outside_machine::admit(cluster, self.has_domain).map_err(|rejection| {
+            let mut status = Status::invalid_argument(format!(
+                "the queue does not see the files of machine {}, so {rejection}, or submit on {}",
+                origin.host, self.local.machine.host
+            ));
+            if let OutsideRejection::NeedsUpload(_) = rejection {
+                (status.metadata_mut()).insert(UPLOAD_HEADER, MetadataValue::from_static("1"));
+            }
+            status
+        })
+    }
+
+    /// Checks the paths that a remote cluster will write, unless its machine is disconnected.
+    pub(super) async fn check_remote_paths(
+        &self,
+        machine: &SubmitMachine,
+        cluster: &ClusterSubmission,
+    ) -> Result<(), Status> {
+        let host = self.links.to(machine).ok();
+        let Some(host) = host.filter(|_| outside_machine::has_files(cluster)) else {
+            return Ok(());
+        };
+        let mut cluster = cluster.clone();
+        cluster
+            .tables
+            .iter_mut()
+            .for_each(|table| table.rows = None);
+        let mut session = host.open_as(cluster.template.user.take());
+        match session
+            .call(
+                FileOperation::CheckSubmission,
+                cluster.encode_to_vec().into(),
+            )
+            .await
+        {
+            Ok(_) | Err(FileError::Disconnected { .. }) => Ok(()),
+            Err(error) => Err(Status::failed_precondition(error.to_string())),
+        }
+    }
+
+    /// Locates paths on `origin` if that has a replica, and otherwise here. It may block.
+    pub(super) fn locate_paths(
         &self,
         group: Option<&ReplicaGroup>,
         origin: Option<&SubmitMachine>,
         paths: ClusterPaths,
-        user: Option<&allotment_proto::allot::JobUser>,
+        user: Option<&JobUser>,
     ) -> FileLocation {
         let origin = origin.filter(|origin| origin.host != self.local.machine.host);
         let replica = origin.and_then(|origin| replica_on(group, &origin.host));
         let machine = match origin.zip(replica) {
-            Some((origin, replica)) => {
-                let mut directories: Vec<DirectoryIdentity> = (paths.directories.iter())
-                    .map(|path| origin.identity_of(path))
-                    .collect();
-                directories.dedup();
-                SubmitMachine {
-                    host: origin.host.clone(),
-                    replica: replica.clone(),
-                    sole_group: None,
-                    boot: origin.boot.clone(),
-                    directories,
-                    programs: paths.programs,
-                    user: user.cloned(),
-                }
-            }
+            Some((origin, replica)) => SubmitMachine {
+                replica: replica.clone(),
+                ..on_origin(origin, paths, user)
+            },
             None => SubmitMachine {
                 sole_group: (group.filter(|it| it.members.len() == 1)).map(|it| it.id.clone()),
                 ..self.local.describe(paths, user)
@@ -127,8 +206,8 @@ impl QueueServer {
         }
     }
 
-    /// The machine with the files of a job, if this process does not see them.
-    pub(super) async fn unseen_machine(&self, key: JobKey) -> Result<Option<String>, Status> {
+    /// The process that sees the files of a job.
+    pub(super) async fn file_host_of(&self, key: JobKey) -> Result<FileHost, Status> {
         let unfinished = move |core: &QueueCore| Some(core.cluster(key.cluster)?.machine.clone());
         let machine = match self.inspect(unfinished).await? {
             Some(machine) => machine,
@@ -137,132 +216,26 @@ impl QueueServer {
         };
         let local = Arc::clone(&self.local);
         let unseen = move || machine.filter(|machine| !local.check(machine));
-        blocking(move || Ok(unseen().map(|machine| machine.host.clone()))).await
-    }
-
-    /// Declares that the files of the selected clusters are now on another machine.
-    pub(super) async fn relocate(
-        &self,
-        selection: JobSelection,
-        Relocation { from, to }: Relocation,
-    ) -> Result<Response<JobActionResponse>, Status> {
-        let group = self.directory.group();
-        if to != self.local.machine.host && replica_on(group.as_ref(), &to).is_none() {
-            let members = group.iter().flat_map(|group| group.members.values());
-            let hosts: BTreeSet<&str> = members.map(|member| member.host.as_str()).collect();
-            return Err(Status::invalid_argument(format!(
-                "the queue has no replica on {to:?}; choose one of: {}",
-                Vec::from_iter(hosts).join(", ")
-            )));
+        match blocking(move || Ok(unseen())).await? {
+            Some(machine) => (self.links.to(&machine)).map_err(|error| {
+                Status::failed_precondition(format!("cannot reach the files of job {key}: {error}"))
+            }),
+            None => Ok(FileHost::Leader),
         }
-        if let Some(job) = selection.jobs.first() {
-            return Err(Status::invalid_argument(format!(
-                "the jobs of a cluster are relocated together; specify {} instead of {}",
-                job.cluster,
-                JobKey::from(job)
-            )));
-        }
-        let select = move |core: &QueueCore| {
-            let mut ids = selection.clusters.iter();
-            if let Some(id) = ids.find(|id| core.cluster(**id).is_none()) {
-                let rejection = QueueRejection::NoJob(id.to_string());
-                return Err(Status::not_found(rejection.to_string()));
-            }
-            let named: BTreeSet<u32> = selection.clusters.iter().copied().collect();
-            let clusters = core.unfinished_clusters().filter(|(id, cluster)| {
-                let host = cluster.machine.as_ref().map(|machine| &machine.host);
-                (selection.all() || named.contains(id))
-                    && cluster.template.spool.is_none()
-                    && (from.is_none() || from.as_ref() == host)
-            });
-            Ok(Vec::from_iter(
-                clusters.map(|(id, it)| ClusterToMove::new(id, it)),
-            ))
-        };
-        let clusters = self.inspect(select).await??;
-        self.move_clusters(clusters, to).await
-    }
-
-    async fn move_clusters(
-        &self,
-        clusters: Vec<ClusterToMove>,
-        host: String,
-    ) -> Result<Response<JobActionResponse>, Status> {
-        if host == self.local.machine.host {
-            let earlier = || clusters.iter().filter_map(|it| it.machine.as_deref());
-            earlier().for_each(|machine| self.local.assume_visible(machine));
-            // The events that waited for the earlier machine come first.
-            for _ in 0..LOG_POLLS.1 {
-                let waiting = self.local.waiting_logs();
-                if !waiting.iter().any(|logs| self.local.sees(&logs.machine)) {
-                    break;
-                }
-                tokio::time::sleep(LOG_POLLS.0).await;
-            }
-        }
-        let server = self.clone();
-        let moves = blocking(move || {
-            let group = server.directory.group();
-            let target = SubmitMachine {
-                host,
-                ..SubmitMachine::default()
-            };
-            let locate = |it: ClusterToMove| {
-                let (group, user) = (group.as_ref(), it.user.as_ref());
-                let location = server.locate_paths(group, Some(&target), it.paths, user);
-                (it.id, location)
-            };
-            Ok(Vec::from_iter(clusters.into_iter().map(locate)))
-        });
-        self.change_jobs(QueueRequest::Relocate(moves.await?)).await
-    }
-
-    /// Assigns to this machine the clusters of earlier versions, and those that a restored queue
-    /// brought along from its only machine.
-    async fn adopt_clusters(&self) -> Result<(), Status> {
-        let (group, local) = (self.directory.group(), Arc::clone(&self.local));
-        let is_restored = move |machine: &SubmitMachine| {
-            let ids = machine.sole_group.as_ref().zip(group.as_ref());
-            ids.is_some_and(|(earlier, group)| *earlier != group.id)
-                && replica_on(group.as_ref(), &machine.host).is_none()
-                && !local.sees(machine)
-        };
-        let was_restored = is_restored.clone();
-        let select = move |core: &QueueCore| {
-            let clusters = core.unfinished_clusters().filter(|(_, cluster)| {
-                cluster.template.spool.is_none()
-                    && cluster.machine.as_deref().is_none_or(&was_restored)
-            });
-            Vec::from_iter(clusters.map(|(id, it)| ClusterToMove::new(id, it)))
-        };
-        let (mut clusters, local) = (self.inspect(select).await?, Arc::clone(&self.local));
-        let clusters = blocking(move || {
-            clusters.retain(|it| it.machine.as_deref().is_none_or(LocalFiles::has_paths));
-            let logs = local.waiting_logs().into_iter().map(|logs| logs.machine);
-            logs.filter(|machine| is_restored(machine) && LocalFiles::has_paths(machine))
-                .for_each(|machine| local.assume_visible(&machine));
-            Ok(clusters)
-        })
-        .await?;
-        if !clusters.is_empty() {
-            let host = self.local.machine.host.clone();
-            self.move_clusters(clusters, host).await?;
-        }
-        Ok(())
     }
 
     async fn find_shared_files(&self) -> Result<(), Status> {
         let list = |core: &QueueCore| {
             Vec::from_iter(core.remote_clusters().map(|(id, it)| (id, Arc::clone(it))))
         };
-        let (mut remote, logs) = (self.inspect(list).await?, self.local.waiting_logs());
+        let (mut remote, logs) = (self.inspect(list).await?, self.local.backlog.machines());
         if remote.is_empty() && logs.is_empty() {
             return Ok(());
         }
         let local = Arc::clone(&self.local);
         let found = blocking(move || {
-            for logs in logs {
-                local.check(&logs.machine);
+            for machine in logs {
+                local.check(&machine);
             }
             remote.retain(|(_, machine)| local.check(machine));
             Ok(remote)

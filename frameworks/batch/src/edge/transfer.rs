@@ -4,6 +4,8 @@
 //! waits for a disconnected agent, even if it returns at another address, and gives up when the
 //! master declares the agent lost.
 
+mod sandbox;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -12,11 +14,9 @@ use std::time::Duration;
 use allotment_framework_sdk::Cluster;
 use allotment_framework_sdk::runtime::Handle;
 use allotment_framework_sdk::runtime::replication::ReplicatedDirectory;
-use allotment_framework_sdk::sandbox::{SandboxEntry, Sandboxes, SandboxesError, Window};
-use allotment_proto::output_files;
+use allotment_framework_sdk::sandbox::{Sandboxes, SandboxesError};
 use allotment_types::ExponentialBackoff;
 use allotment_types::{FrameworkId, TaskId};
-use futures_util::StreamExt as _;
 use nix::errno::Errno;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
@@ -24,30 +24,30 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::kept_output::{self, KeptManifest};
 use super::output_files::{OutputFiles, make_empty};
 use super::spool_space::{SpoolSpace, on_disk};
+use super::submit_files::FileHost;
+use super::submit_files::links::ReplicaLinks;
+use super::submit_files::operations::{FileError, OutputStep};
+use super::submit_files::output::OutputWriter;
 use crate::core::checkpoints::FILES;
-use crate::core::output_transfer::{self, OutputSelection, WantedOutput};
+use crate::core::output_transfer::{self, OutputSelection};
 use crate::core::{
-    OutputRoute, OutputTransfer, OutputTransferError, QueueCore, QueueInput, TransferFile, plugins,
+    OutputRoute, OutputTransfer, OutputTransferError, QueueCore, QueueInput, TransferFile,
 };
+use sandbox::{ReadTarget, RunSandbox};
 
-/// The maximum number of runs whose output is transferred concurrently.
-const PARALLEL: usize = 16;
-/// The number of attempts to read a file, each resuming where the last one stopped, with a backoff
-/// from 0.1 s to 1.6 s. After that the whole transfer is retried.
-const ATTEMPTS: u32 = 6;
+/// The maximum number of runs whose output is transferred to one machine concurrently.
+pub(super) const PARALLEL: usize = 16;
 /// The delays between attempts to transfer a run's output.
 const RUN_RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(200), Duration::from_secs(15));
-/// The delays between attempts to resume reading a file.
-const FILE_RETRY: ExponentialBackoff =
-    ExponentialBackoff::new(Duration::from_millis(100), Duration::from_millis(1600));
+/// The delay after the loss of a submit machine. The next attempt keeps the output in the spool, so
+/// only deliveries that were in progress repeat it.
+const DISCONNECTED_RETRY: Duration = Duration::from_secs(2);
 /// How long an agent may be unreachable.
 ///
 /// After that, an agent that is connected to the master is assumed to have a wrong address or to be
 /// behind a firewall. An agent that is not connected to the master is considered lost.
 const AGENT_UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The maximum directory depth that is transferred.
-const DEPTH_MAX: usize = 64;
 
 /// The clients and the framework id that are needed to read sandboxes.
 #[derive(Debug, Clone)]
@@ -105,6 +105,7 @@ pub(crate) struct OutputTransfers {
     in_flight: BTreeMap<TaskId, AbortHandle>,
     core: Handle<QueueCore>,
     space: Arc<SpoolSpace>,
+    links: Arc<ReplicaLinks>,
 }
 
 impl OutputTransfers {
@@ -114,8 +115,10 @@ impl OutputTransfers {
         agents: SandboxAccess,
         core: Handle<QueueCore>,
         space: Arc<SpoolSpace>,
+        links: Arc<ReplicaLinks>,
     ) -> Self {
         Self {
+            links,
             space,
             agents,
             slots: Arc::new(Semaphore::new(PARALLEL)),
@@ -128,16 +131,11 @@ impl OutputTransfers {
     /// Starts the output transfers of runs.
     pub(crate) fn start(&mut self, requests: Vec<OutputTransfer>) {
         while self.tasks.try_join_next().is_some() {}
-        let has_only_empty_files = |request: &OutputTransfer| {
+        let is_local = |request: &OutputTransfer| {
             matches!(request.route, OutputRoute::Direct | OutputRoute::Spool(_))
-                && request.checkpoint.is_none()
-                && request.resumed.is_none()
-                && !request.has_plugins
-                && request.wanted.is_none()
-                && request.files.iter().all(|file| file.size == Some(0))
+                && has_only_empty_files(request)
         };
-        let (local, remote): (Vec<_>, Vec<_>) =
-            requests.into_iter().partition(has_only_empty_files);
+        let (local, remote): (Vec<_>, Vec<_>) = requests.into_iter().partition(is_local);
         if !local.is_empty() {
             let spooled = local.iter().filter_map(|request| match &request.route {
                 OutputRoute::Spool(path) => Some(path.clone()),
@@ -175,9 +173,15 @@ impl OutputTransfers {
             });
         }
         for request in remote {
+            // A delivery that is in progress finds its machine by itself.
+            if matches!(request.route, OutputRoute::Deliver(_))
+                && self.in_flight.contains_key(&request.task)
+            {
+                continue;
+            }
             let (core, slots) = (self.core.clone(), Arc::clone(&self.slots));
             let (agents, task) = (self.agents.clone(), request.task.clone());
-            let space = Arc::clone(&self.space);
+            let (space, links) = (Arc::clone(&self.space), Arc::clone(&self.links));
             let in_flight = self.tasks.spawn(async move {
                 let (job, directory) = (request.job, space.directory.clone());
                 let team = match request.route {
@@ -188,8 +192,15 @@ impl OutputTransfers {
                         .unwrap_or_default(),
                 };
                 let spool = SpoolAccount { space, team };
-                let outcome = transfer_with_retries(&request, (&agents, &spool), &slots).await;
-                if let OutputRoute::Spool(path) | OutputRoute::Keep(path) = &request.route {
+                let outcome =
+                    transfer_with_retries(&request, (&agents, &spool), (&core, &links), &slots)
+                        .await;
+                let spooled = match (&request.route, &outcome) {
+                    (OutputRoute::Keep(_), Ok(TransferEnd::Written)) => None,
+                    (OutputRoute::Spool(path) | OutputRoute::Keep(path), _) => Some(path),
+                    (OutputRoute::Direct | OutputRoute::Deliver(_), _) => None,
+                };
+                if let Some(path) = spooled {
                     if let Err(OutputTransferError::Write { .. }) = outcome {
                         directory.test_disk().await;
                     }
@@ -217,6 +228,32 @@ impl OutputTransfers {
     }
 }
 
+/// Whether a transfer needs nothing from the agent.
+fn has_only_empty_files(request: &OutputTransfer) -> bool {
+    request.checkpoint.is_none()
+        && request.resumed.is_none()
+        && !request.has_plugins
+        && request.wanted.is_none()
+        && request.files.iter().all(|file| file.size == Some(0))
+}
+
+/// The process that writes a run's output. `None` while its machine is disconnected.
+async fn destination(
+    request: &OutputTransfer,
+    core: &Handle<QueueCore>,
+    links: &ReplicaLinks,
+) -> Option<FileHost> {
+    if let OutputRoute::Direct | OutputRoute::Spool(_) = request.route {
+        return Some(FileHost::Leader);
+    }
+    let id = request.job.cluster;
+    let machine = core.peek(move |core| core.cluster(id).map(|_| core.remote_machine(id).cloned()));
+    match machine.await.ok()?? {
+        Some(machine) => links.to(&machine).ok(),
+        None => Some(FileHost::Leader),
+    }
+}
+
 /// Copies a directory of the spool to the replicas. It retries until the term ends.
 async fn replicate(directory: &ReplicatedDirectory, path: &str) {
     let mut pause = RUN_RETRY.first;
@@ -233,10 +270,26 @@ enum TransferEnd {
     Kept,
 }
 
-/// The failure of one transfer attempt, either local or at the agent.
+/// The failure of one transfer attempt, in the queue, at the agent or at the destination.
 enum TransferAttemptError {
     Local(OutputTransferError),
     Remote(String, SandboxesError),
+    Disconnected,
+}
+
+impl From<FileError> for TransferAttemptError {
+    fn from(error: FileError) -> Self {
+        match error {
+            FileError::Disconnected { .. } => Self::Disconnected,
+            FileError::Output(problem) => Self::Local(problem),
+            FileError::Io { message, .. } => Self::Local(OutputTransferError::Write {
+                path: "the output".to_owned(),
+                error: message,
+                errno: 0,
+                standard: false,
+            }),
+        }
+    }
 }
 
 impl From<OutputTransferError> for TransferAttemptError {
@@ -250,17 +303,27 @@ impl From<OutputTransferError> for TransferAttemptError {
 async fn transfer_with_retries(
     request: &OutputTransfer,
     (agents, spool): (&SandboxAccess, &SpoolAccount),
+    (core, links): (&Handle<QueueCore>, &ReplicaLinks),
     slots: &Semaphore,
 ) -> Result<TransferEnd, OutputTransferError> {
     let mut pause = RUN_RETRY.first;
     let mut waited = Duration::ZERO;
     loop {
+        let host = destination(request, core, links).await;
+        let slots = match &host {
+            Some(FileHost::Replica(link)) => &link.transfer_slots,
+            Some(FileHost::Leader) | None => slots,
+        };
         let result = match slots.acquire().await {
-            Ok(_slot) => transfer(request, agents, spool).await,
+            Ok(_slot) => transfer(request, agents, spool, host.as_ref()).await,
             Err(_) => return std::future::pending().await,
         };
         let (name, error) = match result {
             Ok(end) => return Ok(end),
+            Err(TransferAttemptError::Disconnected) => {
+                tokio::time::sleep(DISCONNECTED_RETRY).await;
+                continue;
+            }
             Err(TransferAttemptError::Local(problem)) => return Err(problem),
             Err(TransferAttemptError::Remote(_, SandboxesError::Gone(error))) => {
                 return Err(OutputTransferError::Gone(error));
@@ -296,20 +359,26 @@ async fn transfer_with_retries(
     }
 }
 
-/// Transfers all output of a run.
+/// Transfers all output of a run to `host`, or else keeps it.
 async fn transfer(
     request: &OutputTransfer,
     agents: &SandboxAccess,
     spool: &SpoolAccount,
+    host: Option<&FileHost>,
 ) -> Result<TransferEnd, TransferAttemptError> {
     if let OutputRoute::Deliver(directory) = &request.route {
-        let (request, directory, spool) = (request.clone(), directory.clone(), spool.clone());
-        let deliver = move || {
-            spool
-                .check(&request, &[])
-                .and_then(|()| kept_output::deliver(&request, &directory))
-        };
-        run_blocking(deliver).await?;
+        let host = host.ok_or(TransferAttemptError::Disconnected)?;
+        let (checked, spool) = (request.clone(), spool.clone());
+        run_blocking(move || spool.check(&checked, &[])).await?;
+        kept_output::deliver(request, directory.clone(), host).await?;
+        return Ok(TransferEnd::Written);
+    }
+    let mut output = OutputWriter::new(host.unwrap_or(&FileHost::Leader), request);
+    if host.is_some() && has_only_empty_files(request) {
+        for file in &request.files {
+            output.push(OutputStep::MakeEmpty(file.clone())).await?;
+        }
+        output.push(OutputStep::Commit).await?;
         return Ok(TransferEnd::Written);
     }
     let framework = agents.framework.lock().ok().and_then(|id| id.clone());
@@ -398,7 +467,7 @@ async fn transfer(
         }
     }
     let kept = match &request.route {
-        OutputRoute::Keep(directory) => {
+        OutputRoute::Keep(directory) if host.is_none() => {
             let kept = KeptManifest::redirect(&mut manifest, directory, failed.as_ref());
             kept.map(|kept| (directory.clone(), kept))
         }
@@ -413,22 +482,21 @@ async fn transfer(
         let (spool, request, files) = (spool.clone(), request.clone(), manifest.files.clone());
         run_blocking(move || spool.check(&request, &files)).await?;
     }
-    let mut output = OutputFiles::new(request.task.as_str(), request.access.clone());
     let kept_directory = kept.as_ref().map(|(directory, _)| directory);
     if let Some(directory) = request.checkpoint.as_ref().or(kept_directory).cloned() {
         let replicas = spool.space.directory.clone();
-        output = run_blocking(move || {
-            output
-                .recreate_directory(&replicas, &directory, FILES)
-                .map(|()| output)
-        })
-        .await?;
+        let files = OutputFiles::new(request.task.as_str(), request.access.clone());
+        run_blocking(move || files.recreate_directory(&replicas, &directory, FILES)).await?;
     }
     for remapped in &manifest.remapped {
-        output.create_parents(remapped)?;
+        output
+            .push(OutputStep::CreateParents(remapped.clone()))
+            .await?;
     }
     for directory in &manifest.directories {
-        output.create_directory(directory)?;
+        output
+            .push(OutputStep::CreateDirectory(directory.clone()))
+            .await?;
     }
     for file in &manifest.files {
         let earlier = request
@@ -437,21 +505,15 @@ async fn transfer(
             .filter(|_| file.standard)
             .map(|directory| Path::new(directory).join(&file.name))
             .filter(|earlier| earlier.exists());
-        // Use a blocking thread, because the previous file is synced first.
-        let file_to_begin = file.clone();
-        output = run_blocking(move || {
-            output.start_file(&file_to_begin)?;
-            earlier
-                .iter()
-                .try_for_each(|earlier| output.append_spooled(earlier))?;
-            Ok(output)
-        })
-        .await?;
+        output.push(OutputStep::StartFile(file.clone())).await?;
+        if let Some(earlier) = earlier {
+            output.append_spooled(earlier).await?;
+        }
         if file.size != Some(0) {
-            sandbox.read(file, |piece| output.write(piece)).await?;
+            sandbox.read(file, ReadTarget::Output(&mut output)).await?;
         }
     }
-    run_blocking(move || output.commit()).await?;
+    output.push(OutputStep::Commit).await?;
     if let Some((directory, kept)) = kept {
         run_blocking(move || kept.write(&directory)).await?;
         return Ok(TransferEnd::Kept);
@@ -474,221 +536,12 @@ pub(super) struct TransferManifest {
     pub(super) missing: Vec<String>,
 }
 
-fn directory_entry(name: &str, to: &str, mode: u32) -> TransferFile {
-    TransferFile {
-        name: name.to_owned(),
-        size: None,
-        to: to.to_owned(),
-        append: false,
-        standard: false,
-        mode: Some(mode & 0o777),
-    }
-}
-
-async fn run_blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, OutputTransferError> + Send + 'static,
-) -> Result<T, TransferAttemptError> {
+) -> Result<T, OutputTransferError> {
     match tokio::task::spawn_blocking(work).await {
-        Ok(done) => Ok(done?),
+        Ok(done) => done,
         // The process is shutting down.
         Err(_) => std::future::pending().await,
-    }
-}
-
-/// The sandbox of one run.
-struct RunSandbox<'a> {
-    transfer: &'a OutputTransfer,
-    sandboxes: &'a Sandboxes,
-    framework: FrameworkId,
-}
-
-impl RunSandbox<'_> {
-    async fn list(&self, path: &str) -> Result<Vec<SandboxEntry>, TransferAttemptError> {
-        let OutputTransfer { agent, task, .. } = self.transfer;
-        let listed = self.sandboxes.list(agent, &self.framework, task, path);
-        listed.await.map_err(|error| match error {
-            // The agent has deleted the sandbox.
-            SandboxesError::NotFound(error) if path.is_empty() => {
-                TransferAttemptError::Local(OutputTransferError::Gone(error))
-            }
-            error => TransferAttemptError::Remote(format!("the listing of \"{path}\""), error),
-        })
-    }
-
-    /// Whether a name resolves to a regular file within the sandbox.
-    async fn has_file(&self, name: &str) -> Result<bool, TransferAttemptError> {
-        let OutputTransfer { agent, task, .. } = self.transfer;
-        let empty_window = Window {
-            length: Some(0),
-            ..Window::default()
-        };
-        match (self
-            .sandboxes
-            .read(agent, &self.framework, task, name, empty_window))
-        .await
-        {
-            Ok(_) => Ok(true),
-            Err(SandboxesError::NotFound(_) | SandboxesError::Refused(_)) => Ok(false),
-            Err(error) => Err(TransferAttemptError::Remote(name.to_owned(), error)),
-        }
-    }
-
-    /// Reads the error of a failed plugin, if there is one.
-    async fn plugin_error(&self) -> Result<Option<OutputTransferError>, TransferAttemptError> {
-        const MESSAGE_BYTES_MAX: usize = 1000;
-        if !self.transfer.has_plugins {
-            return Ok(None);
-        }
-        let entries = self.list("").await?;
-        let Some(entry) = entries
-            .iter()
-            .find(|entry| entry.name == plugins::ERROR_FILE)
-        else {
-            return Ok(None);
-        };
-        let mut message: Vec<u8> = Vec::new();
-        let on_chunk = |piece: &[u8]| {
-            message.extend(piece.iter().take(MESSAGE_BYTES_MAX - message.len()));
-            Ok(())
-        };
-        self.read(
-            &TransferFile::from_entry(entry, entry.name.clone(), ""),
-            on_chunk,
-        )
-        .await?;
-        let message = String::from_utf8_lossy(&message);
-        let (direction, error) = message.split_once(' ').unwrap_or_default();
-        Ok(Some(OutputTransferError::Plugin {
-            input: direction == "in",
-            error: error.trim().replace('\n', "; "),
-        }))
-    }
-
-    /// Looks up an explicitly named file or directory.
-    async fn add_named_output(
-        &self,
-        name: &str,
-        wanted: &WantedOutput,
-        manifest: &mut TransferManifest,
-    ) -> Result<(), TransferAttemptError> {
-        let path = name.trim_end_matches('/');
-        let (parent, last) = path.rsplit_once('/').unwrap_or(("", path));
-        let listed = match self.list(parent).await {
-            Err(TransferAttemptError::Remote(
-                _,
-                SandboxesError::NotFound(_) | SandboxesError::Refused(_),
-            )) => Vec::new(),
-            listed => listed?,
-        };
-        let Some(entry) = listed.iter().find(|entry| entry.name == last) else {
-            manifest.missing.push(name.to_owned());
-            return Ok(());
-        };
-        let mut to = wanted.directory.clone();
-        if wanted.preserve_paths {
-            for part in parent.split_terminator('/') {
-                to = format!("{to}/{part}");
-                manifest.directories.push(directory_entry("", &to, 0o755));
-            }
-        }
-        if !entry.directory {
-            manifest
-                .files
-                .push(TransferFile::from_entry(entry, path.to_owned(), &to));
-            return Ok(());
-        }
-        if !name.ends_with('/') || wanted.preserve_paths {
-            to = format!("{to}/{last}");
-            manifest
-                .directories
-                .push(directory_entry(path, &to, entry.mode));
-        }
-        self.walk(path, to, manifest).await
-    }
-
-    /// Collects everything below a directory.
-    async fn walk(
-        &self,
-        path: &str,
-        destination: String,
-        manifest: &mut TransferManifest,
-    ) -> Result<(), TransferAttemptError> {
-        let mut pending = vec![(path.to_owned(), destination, 0)];
-        while let Some((path, destination, depth)) = pending.pop() {
-            let entries = self.list(&path).await?;
-            for entry in entries
-                .into_iter()
-                .filter(|entry| output_transfer::is_plain_name(&entry.name))
-            {
-                let below = format!("{path}/{}", entry.name);
-                if entry.directory && depth < DEPTH_MAX {
-                    let to = format!("{destination}/{}", entry.name);
-                    manifest
-                        .directories
-                        .push(directory_entry(&below, &to, entry.mode));
-                    pending.push((below, to, depth + 1));
-                } else if entry.file.is_some() {
-                    manifest
-                        .files
-                        .push(TransferFile::from_entry(&entry, below, &destination));
-                } else {
-                    let task = &self.transfer.task;
-                    tracing::warn!(%task, path = below, "only files and directories can be transferred");
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads a file, resuming at the last offset after an interruption.
-    async fn read(
-        &self,
-        file: &TransferFile,
-        mut on_chunk: impl FnMut(&[u8]) -> Result<(), OutputTransferError>,
-    ) -> Result<(), TransferAttemptError> {
-        let OutputTransfer { agent, task, .. } = self.transfer;
-        let mut offset = 0;
-        let mut pause = FILE_RETRY.first;
-        let mut attempt = 1;
-        loop {
-            let window = Window {
-                offset,
-                length: None,
-                follow: false,
-            };
-            // Without the prefix, `stdout` means the stream and not the job's own file.
-            let is_ambiguous = !file.standard && output_files::is_stream(&file.name);
-            let path = format!("{}{}", if is_ambiguous { "./" } else { "" }, file.name);
-            let reading = self
-                .sandboxes
-                .read(agent, &self.framework, task, &path, window);
-            let error = match reading.await {
-                Ok(mut pieces) => loop {
-                    match pieces.next().await {
-                        // Chunks of a few dozen KiB only go to the page cache, so they do not need
-                        // a blocking thread.
-                        Some(Ok(piece)) => {
-                            on_chunk(&piece)?;
-                            offset += piece.len() as u64;
-                        }
-                        Some(Err(error)) => break error,
-                        None => return Ok(()),
-                    }
-                },
-                Err(error) => error,
-            };
-            match error {
-                SandboxesError::Away(_) if attempt < ATTEMPTS => {
-                    tokio::time::sleep(pause).await;
-                    pause = FILE_RETRY.after(pause);
-                    attempt += 1;
-                }
-                // The job deleted its own output, or the whole sandbox is gone.
-                SandboxesError::NotFound(_) if file.standard => {
-                    return self.list("").await.map(drop);
-                }
-                error => return Err(TransferAttemptError::Remote(file.name.clone(), error)),
-            }
-        }
     }
 }

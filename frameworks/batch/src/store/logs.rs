@@ -33,9 +33,7 @@ pub(super) struct OutboxText {
     /// The machine that has the file. `None` means any.
     #[prost(message, optional, tag = "5")]
     pub(super) machine: Option<SubmitMachine>,
-    /// That machine has failed to write it.
-    #[prost(bool, tag = "6")]
-    pub(super) has_failed: bool,
+    // Release 0.2.0 uses tag 6.
 }
 
 impl OutboxText {
@@ -129,6 +127,52 @@ impl EventLogFiles {
             }
         }
         failed
+    }
+}
+
+/// A text on its way to the machine with its log.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct ForwardedText {
+    pub(super) text: String,
+    /// Set if it may have been written before: at this offset, or at [`UNKNOWN_OFFSET`].
+    pub(super) earlier_offset: Option<u64>,
+}
+
+/// Writes and syncs the texts that a log does not contain yet. Those with an offset come first.
+pub(crate) fn write_forwarded(
+    user: Option<&JobUser>,
+    path: &str,
+    texts: Vec<ForwardedText>,
+) -> std::io::Result<()> {
+    let row = |text, offset| OutboxText {
+        path: path.to_owned(),
+        user: user.cloned(),
+        text,
+        offset,
+        machine: None,
+    };
+    // A device such as `/dev/null` cannot be synced.
+    let is_device = |error: &std::io::Error| error.kind() == std::io::ErrorKind::InvalidInput;
+    let (mut new, mut end) = (row(String::new(), 0), 0);
+    for ForwardedText {
+        text,
+        earlier_offset,
+    } in texts
+    {
+        match earlier_offset.map(|it| if it == UNKNOWN_OFFSET { end } else { it }) {
+            None => new.text += &text,
+            Some(offset) => match restore_text(&row(text, offset)) {
+                Err(error) if is_device(&error) => {}
+                restored => end = restored?,
+            },
+        }
+    }
+    let mut files = EventLogFiles::default();
+    new.offset = files.length(&new);
+    files.append(&new)?;
+    match files.open(&new)?.sync_data() {
+        Err(error) if is_device(&error) => Ok(()),
+        synced => synced,
     }
 }
 

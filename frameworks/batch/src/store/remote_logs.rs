@@ -1,21 +1,25 @@
-//! Event logs on a machine that the leader does not see. Their text stays in the outbox, so it is
-//! never written to a file with the same path on another machine.
+//! Event logs on a machine that the leader does not see. Their text stays in the outbox until that
+//! machine has written it, and never goes to a file with the same path on another machine.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use prost::Message as _;
+use allotment_proto::allot::JobUser;
+use redb::ReadableDatabase as _;
 
-use super::logs::OutboxText;
-use super::{OUTBOX, OUTBOX_BYTES_MAX, QueueStore, QueueStoreError, WRITE, database_error};
-use crate::local_files::{LocalFiles, WaitingLogs};
+use super::backlog::LogBatch;
+use super::logs::{ForwardedText, OutboxText};
+use super::{
+    HistoryReader, OUTBOX, OUTBOX_BYTES_MAX, QueueStore, QueueStoreError, READ, database_error,
+    decode,
+};
+use crate::file_chunks::CHUNK_BYTES_MAX;
+use crate::local_files::LocalFiles;
 
 #[derive(Debug, Default)]
 pub(super) struct RemoteLogs {
     /// Until it is set, every submit machine counts as remote.
     local: Option<Arc<LocalFiles>>,
-    /// The logs that wait for their machine, by key.
-    waiting: BTreeMap<String, WaitingLogs>,
 }
 
 impl RemoteLogs {
@@ -24,30 +28,44 @@ impl RemoteLogs {
         machine.is_some_and(|machine| local.is_none_or(|local| !local.sees(machine)))
     }
 
-    /// If `row`, the first unwritten text of its log, must wait, records that and returns true.
-    pub(super) fn defer(&mut self, row: &OutboxText) -> bool {
-        let Some(machine) = row.machine.as_ref().filter(|_| self.is_remote(row)) else {
-            return false;
-        };
-        let logs = WaitingLogs {
-            machine: machine.clone(),
-            is_deliverable: !row.has_failed,
-        };
-        if let Some(local) = &self.local {
-            local.add_waiting_logs(&logs);
-        }
-        self.waiting.insert(row.log_key(), logs);
-        true
+    /// Adds a text to the backlog of its log, and returns whether there is one.
+    pub(super) fn extend_backlog(&self, key: &str, sequence: u64) -> bool {
+        (self.local.as_ref()).is_some_and(|local| local.backlog.extend(key, sequence))
     }
 
-    /// Whether a log that was deferred must go on waiting. It needs no read of the outbox.
-    pub(super) fn still_waits(&mut self, key: &str) -> bool {
-        let found = self.waiting.get(key).zip(self.local.as_ref());
-        let waits = found.is_some_and(|(logs, local)| !local.sees(&logs.machine));
-        if !waits {
-            self.waiting.remove(key);
+    pub(super) fn has_backlog(&self) -> bool {
+        (self.local.as_ref()).is_some_and(|local| !local.backlog.is_empty())
+    }
+}
+
+/// Consecutive texts of one log.
+#[derive(Debug, Default)]
+pub(crate) struct LogTexts {
+    pub(crate) path: String,
+    pub(crate) user: Option<JobUser>,
+    pub(crate) texts: Vec<ForwardedText>,
+}
+
+impl HistoryReader {
+    /// Reads the first texts of a batch, up to about one chunk.
+    pub(crate) fn texts_of(&self, batch: &LogBatch) -> Result<LogTexts, QueueStoreError> {
+        let txn = self.db.begin_read().map_err(database_error(READ))?;
+        let outbox = txn.open_table(OUTBOX).map_err(database_error(READ))?;
+        let (mut log, mut len) = (LogTexts::default(), 0);
+        for sequence in &batch.sequences {
+            let row = outbox.get(sequence).map_err(database_error(READ))?;
+            let Some(row) = row.filter(|_| len < CHUNK_BYTES_MAX) else {
+                break;
+            };
+            let row: OutboxText = decode("log text", row.value())?;
+            len += row.text.len();
+            (log.path, log.user) = (row.path, row.user);
+            log.texts.push(ForwardedText {
+                text: row.text,
+                earlier_offset: (*sequence < batch.first_unsent).then_some(row.offset),
+            });
         }
-        waits
+        Ok(log)
     }
 }
 
@@ -62,8 +80,28 @@ impl QueueStore {
         self.clear_outbox()
     }
 
+    /// Leaves the texts of a remote log, starting with `first`, to the edge.
+    pub(super) fn defer(
+        &mut self,
+        first: &OutboxText,
+        sequences: VecDeque<u64>,
+        first_unsent: u64,
+    ) {
+        let key = first.log_key();
+        if let Some((local, machine)) = self.remote.local.as_ref().zip(first.machine.clone()) {
+            // A failed sync can return earlier texts of a log that has a backlog.
+            let mut sequences = sequences;
+            sequences.retain(|sequence| !local.backlog.extend(&key, *sequence));
+            if !sequences.is_empty() {
+                local.backlog.insert(key, machine, sequences, first_unsent);
+            }
+        } else {
+            self.unwritten.insert(key, sequences);
+        }
+    }
+
     /// Whether written text should leave the outbox soon. Another leader cannot tell it from
-    /// unwritten text, and would hand the queue back for it.
+    /// unwritten text, and would keep it for as long as this machine is down.
     pub(crate) fn has_text_to_clear(&self) -> bool {
         let local = self.remote.local.as_ref();
         !self.unsynced.is_empty() && local.is_some_and(|local| local.has_replicas())
@@ -78,29 +116,15 @@ impl QueueStore {
         self.commit(Vec::new())
     }
 
-    /// Completes a retry. `failed` has the first text of each log that is newly known to be
-    /// unwritable on its own machine. They are marked, so that the queue does not move for them.
-    pub(super) fn finish_retry(
-        &mut self,
-        failed: Vec<(u64, OutboxText)>,
-    ) -> Result<(), QueueStoreError> {
-        if let Some(local) = &self.remote.local {
-            local.set_waiting_logs(self.remote.waiting.values());
+    /// Completes a retry: removes the written text from the outbox, if that is due.
+    pub(super) fn finish_retry(&mut self) -> Result<(), QueueStoreError> {
+        let written = (self.remote.local.as_ref()).map(|local| local.backlog.take_written());
+        if let Some(written) = written.filter(|it| !it.is_empty()) {
+            // They are synced already, and belong to no file of this store.
+            self.unsynced.insert(String::new(), written);
+        } else if !self.has_text_to_clear() {
+            return Ok(());
         }
-        if !failed.is_empty() {
-            let txn = self.db.begin_write().map_err(database_error(WRITE))?;
-            let mut outbox = txn.open_table(OUTBOX).map_err(database_error(WRITE))?;
-            for (sequence, mut row) in failed {
-                row.has_failed = true;
-                let bytes = row.encode_to_vec();
-                (outbox.insert(sequence, bytes.as_slice())).map_err(database_error(WRITE))?;
-            }
-            drop(outbox);
-            self.committer.commit(txn).map_err(database_error(WRITE))?;
-        }
-        match self.has_text_to_clear() {
-            true => self.clear_outbox(),
-            false => Ok(()),
-        }
+        self.clear_outbox()
     }
 }

@@ -208,7 +208,7 @@ fn a_parallel_job_is_delivered_after_its_last_node_even_if_only_one_node_was_kep
 }
 
 #[test]
-fn a_relocation_is_durable_and_a_drain_only_delays_launches() {
+fn a_relocation_is_durable() {
     let (directory, mut queue) = (tempfile::tempdir().unwrap(), submitted(spec(), 1, true));
     let moves = vec![(1, location("here", false))];
     queue.step(QueueInput::Relocate { ticket: 1, moves });
@@ -225,9 +225,64 @@ fn a_relocation_is_durable_and_a_drain_only_delays_launches() {
             .host,
         "here"
     );
-    assert!(queue.step(QueueInput::Drain(true)).offer(ROOM).is_empty());
-    assert_eq!(queue.step(QueueInput::Drain(false)).offer(ROOM).len(), 1);
-    assert!(queue.core.leader_work(queue.now).oldest_transfer.is_some());
+    assert_eq!(queue.offer(ROOM).len(), 1);
+}
+
+fn connect(queue: &mut TestQueue, hosts: &[&str]) {
+    let machines = hosts.iter().copied().map(machine).collect();
+    queue.core.set_connected_machines(machines);
+    queue.step(QueueInput::Tick);
+}
+
+#[test]
+fn jobs_start_while_their_machine_is_connected_and_its_loss_holds_none() {
+    let mut queue = submitted(with_output(), 2, true);
+    connect(&mut queue, &["other"]);
+    assert!(queue.offer(ROOM).is_empty());
+    connect(&mut queue, &["other", "far"]);
+    let tasks = queue.offer(ROOM);
+    let (fetching, ended) = (&tasks[0].id, &tasks[1].id);
+
+    connect(&mut queue, &[]);
+    queue.core.on_input_interrupted(fetching);
+    queue.step(QueueInput::FailedStep(fetching.clone(), LaunchStep::Fetch));
+    queue.update(Update {
+        reason: Some(Reason::ContainerLaunchFailed),
+        ..update(fetching, TaskState::TaskFailed)
+    });
+    assert_eq!(queue.update(exited(ended, 0)).transfers().len(), 1);
+    queue.step(QueueInput::OutputKept(ended.clone()));
+    assert!(queue.transfers().is_empty() && queue.offer(ROOM).is_empty());
+    assert_eq!(awaited(&queue), (true, true));
+
+    connect(&mut queue, &["far"]);
+    assert!(matches!(
+        queue.transfers()[0].route,
+        OutputRoute::Deliver(_)
+    ));
+    assert_eq!(
+        (awaited(&queue), queue.offer(ROOM).len()),
+        ((false, false), 1)
+    );
+}
+
+#[test]
+fn the_leaders_agent_shares_the_files_of_a_job_only_once_they_are_found() {
+    for requirements in [
+        "SharesFiles",
+        "target.sharesfiles",
+        "TARGET.FileSystemDomain == MY.FileSystemDomain",
+    ] {
+        let template = JobSpec {
+            requirements: Some(requirements.to_owned()),
+            ..spec()
+        };
+        let mut queue = submitted(template, 1, true);
+        connect(&mut queue, &["far"]);
+        assert!(queue.offer(ROOM).is_empty(), "{requirements}");
+        queue.step(QueueInput::FilesFound(vec![(1, Arc::new(machine("far")))]));
+        assert_eq!(queue.offer(ROOM).len(), 1, "{requirements}");
+    }
 }
 
 #[test]

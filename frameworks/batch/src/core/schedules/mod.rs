@@ -4,7 +4,9 @@
 //! one run, whichever replica leads.
 //!
 //! - this file: requests and runs. `record`: the persisted form. `view`: lists and explanations.
+//! - `location`: relocation.
 
+mod location;
 mod record;
 mod view;
 
@@ -302,6 +304,10 @@ impl QueueCore {
         }
         let mut job = active.stored.job.clone();
         name.clone_into(&mut job.batch_name);
+        // Each run has its own spool directory, which is deleted with it.
+        if let Some(spool) = &mut job.template.spool {
+            *spool = format!("{spool}-{}", self.next_cluster);
+        }
         let variables = [
             ("ALLOT_SCHEDULE", name.to_owned()),
             ("ALLOT_SCHEDULED_TIME", due.utc()),
