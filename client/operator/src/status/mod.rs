@@ -3,6 +3,7 @@
 //! - `report`: the result, and the rule for machine failures.
 //! - `masters`, `frameworks`, `kubernetes`, `agents`: assess one kind of component, purely.
 //! - `probe`: finds a framework's processes, and asks them.
+//! - `submit_machines`: the machines that jobs wait for.
 //!
 //! Everything needs only the permission `view`. Requests run concurrently and have short timeouts,
 //! because the command matters most while machines are dead.
@@ -13,6 +14,7 @@ mod kubernetes;
 mod masters;
 mod probe;
 mod report;
+mod submit_machines;
 
 use std::time::Duration;
 
@@ -164,6 +166,13 @@ async fn framework_components(
         .iter()
         .filter(|it| it.name != kubernetes::NAME && (it.is_shipped() || it.is_replicated()));
     let mut components: Vec<_> = shown.map(|it| frameworks::assess(it, agents)).collect();
+    if let Some(leader) = named("batch").and_then(probe::FrameworkFacts::leader)
+        && let Some(batch) = components.iter_mut().find(|it| it.name == "batch")
+    {
+        batch
+            .problems
+            .extend(submit_machines::problems(&leader.url).await);
+    }
     if let Some(framework) = named(kubernetes::NAME) {
         let services = named("services").and_then(probe::FrameworkFacts::leader);
         let apps = kubernetes::apps(services.map(|it| it.url.as_str())).await;
