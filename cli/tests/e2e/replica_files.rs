@@ -1,6 +1,11 @@
 //! A replicated queue on machines that share no files. Each machine is a mount and a UTS namespace,
 //! with its own directory under one path.
 
+mod followers;
+mod ledger;
+mod outside;
+mod site;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -181,7 +186,7 @@ fn job(root: &Path, name: &str, script: &str, more: &str) -> String {
 
 #[test]
 #[ignore = "needs root and iproute2"]
-fn jobs_follow_their_files_through_handovers_and_the_loss_of_their_machine() {
+fn jobs_keep_their_files_through_the_loss_of_their_machine() {
     let directory = temp_dir();
     let root = directory.path();
     let _master = start_master(root);
@@ -196,7 +201,7 @@ fn jobs_follow_their_files_through_handovers_and_the_loss_of_their_machine() {
     let has_started = |name: &str| root.join("starts").join(name).exists().then_some(());
     let gate = |name: &str| format!("until [ -e {}/{name} ]; do sleep 0.1; done", text(root));
 
-    // The queue comes to the submitter, although the leader has an input with the same path.
+    // The job gets the submitter's input, although the leader has an input with the same path.
     a.write("data", "of a\n");
     b.write("data", "of b\n");
     let script = format!(
@@ -242,9 +247,10 @@ fn jobs_follow_their_files_through_handovers_and_the_loss_of_their_machine() {
     eventually("there is a checkpoint", || {
         (c.run("condor_q 3 -af NumCkpts").stdout == "1\n").then_some(())
     });
+    b.run("allot replica lead batch b").ok();
     let mut wait = ComponentProcess::start_command(c.command("allot job wait 1 2 3 4"));
 
-    // Machine b is lost.
+    // Machine b is lost while it leads.
     replica_b.kill_9();
     agent_b.kill_9();
     c.run("allot job run --wait -- /bin/true").ok();
