@@ -8,6 +8,7 @@ use std::path::Path;
 use allotment_proto::allot::{ClusterSubmission, FileTransfer, JobSpec, JobUser};
 
 use super::job::file_transfer;
+use super::sharing::is_temporary;
 use crate::job_options::slurm::SlurmJob;
 use crate::submit::spec::{NODE_PLACEHOLDER, PROC_PLACEHOLDER};
 use crate::table::MARK;
@@ -135,9 +136,17 @@ impl ClusterPaths {
             {
                 add(&mut paths.programs, program);
             }
+            if let Some(program) = program(template, spec).filter(|it| is_personal(it.as_ref())) {
+                add(&mut paths.directories, fixed_parent(program));
+            }
         }
         paths
     }
+}
+
+/// Whether a program is a user's own, so that another machine's of the same path may differ.
+fn is_personal(program: &Path) -> bool {
+    is_temporary(program) || program.starts_with("/home") || program.starts_with("/root")
 }
 
 /// Whether a job with these changes to its template names files of its submit machine. Any other
@@ -237,5 +246,10 @@ mod tests {
         let paths = ClusterPaths::of(&template, [&changes].into_iter());
         assert_eq!(paths.directories, ["/nfs/run", "/", "/tmp"]);
         assert_eq!(paths.programs, ["/bin/sh"]);
+        let own = JobSpec {
+            executable: text("/home/me/a.out"),
+            ..JobSpec::default()
+        };
+        assert_eq!(ClusterPaths::of(&own, [].iter()).directories, ["/home/me"]);
     }
 }
