@@ -1,8 +1,9 @@
-//! The replicated batch queue: [`takeover`] after the loss of a machine, the job [`rate`], and the
-//! [`catch_up`] of a new replica.
+//! The replicated batch queue: [`takeover`] after the loss of a machine, the job [`rate`], the
+//! [`catch_up`] of a new replica, and several [`submit_machines`].
 
 mod catch_up;
 mod rate;
+mod submit_machines;
 mod takeover;
 
 use std::path::Path;
@@ -22,6 +23,8 @@ pub(crate) enum ReplicasBenchCommand {
     Rate(rate::RateBenchArgs),
     /// Measure how soon a new replica of a large queue is in sync, while the queue serves
     CatchUp(catch_up::CatchUpBenchArgs),
+    /// Compare jobs from three machines that share no files with jobs from the leader's; needs root
+    SubmitMachines(submit_machines::SubmitMachinesBenchArgs),
 }
 
 /// Runs one part.
@@ -30,6 +33,7 @@ pub(crate) fn measure(allot: &Path, part: &ReplicasBenchCommand) -> anyhow::Resu
         ReplicasBenchCommand::Takeover(args) => takeover::measure(allot, args)?,
         ReplicasBenchCommand::Rate(args) => rate::measure(allot, args)?,
         ReplicasBenchCommand::CatchUp(args) => catch_up::measure(allot, args)?,
+        ReplicasBenchCommand::SubmitMachines(args) => submit_machines::measure(allot, args)?,
     });
     Ok(())
 }

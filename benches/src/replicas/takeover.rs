@@ -14,7 +14,7 @@ use crate::queue::row;
 use crate::report::{BenchFigure, clock, ms, note, percentile};
 
 const SUBMIT: &str = "allot job run --cpus 0.1 --mem 32 -- /bin/true";
-/// These jobs use no file of their submit machine, which would draw the leadership back to it.
+/// These jobs use no file of their submit machine, so they do not wait for it.
 const ROWS_FILE: &str = "executable = /bin/echo\ntransfer_executable = false\nshould_transfer_files = yes\n\
                          request_cpus = 64\narguments = $(name) $(rest)\nqueue name, rest from list\n";
 /// The number of queued jobs in one submission.
@@ -49,7 +49,7 @@ pub(super) fn measure(allot: &Path, args: &TakeoverBenchArgs) -> anyhow::Result<
     measured.with_context(|| cluster.logs())
 }
 
-fn start(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
+pub(super) fn start(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
     cluster.start_masters_with(NAMES.len(), "")?;
     for name in NAMES {
         cluster.start_agent(name, "")?;
