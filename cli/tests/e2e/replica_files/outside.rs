@@ -22,7 +22,7 @@ fn a_machine_without_a_replica_spools_unless_it_shares_the_directory() {
     login.run("condor_transfer_data 1 3").ok();
     assert_eq!(login.read("empty") + &login.read("tick"), "tick\n");
 
-    // So many jobs are sent as one description with a placeholder.
+    // So many jobs are first sent as a table, but the upload needs the input of each.
     (0..1000).for_each(|n| login.write(&format!("in{n}"), &n.to_string()));
     let many =
         "executable = /bin/cat\ninput = in$(Process)\noutput = out\nhold = true\nqueue 1000\n";

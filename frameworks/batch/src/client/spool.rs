@@ -14,7 +14,6 @@ use super::BatchConnection;
 use crate::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection};
 use crate::core::{job::n_nodes, spool};
 use crate::file_chunks::{self, CHUNK_BYTES_MAX, FileChunks};
-use crate::job_options::array::ArrayIndices;
 use crate::submit::spec;
 use crate::table::{ROWS_FILE, ROWS_SPOOL};
 
@@ -24,27 +23,11 @@ const CHUNKS_PER_CALL_MAX: usize = 200;
 /// The local input paths of all jobs in a cluster.
 fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
-    let mut procs: Box<dyn Iterator<Item = u32>> = match ArrayIndices::of(&cluster.template) {
-        Some(array) => Box::new(Vec::from_iter(array.iter()).into_iter()),
-        None => Box::new(0..),
-    };
     for proc_range in &cluster.procs {
-        let changes = proc_range.changes.as_ref();
-        let inputs_of = |proc| {
-            let (job, mut paths) = (spec::of_proc(&cluster.template, changes, proc), Vec::new());
-            for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
-                paths.extend(
-                    spool::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take),
-                );
-            }
-            paths
-        };
-        let mut procs = Vec::from_iter(procs.by_ref().take(proc_range.count as usize));
-        // Usually no input contains the job's number.
-        if procs.len() > 1 && inputs_of(0) == inputs_of(1) {
-            procs.truncate(1);
+        let job = spec::of_proc(&cluster.template, proc_range.changes.as_ref(), 0);
+        for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
+            paths.extend(spool::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take));
         }
-        paths.extend(procs.into_iter().flat_map(inputs_of));
     }
     paths
 }
