@@ -4,13 +4,14 @@
 //! - [`account`]: fair-share accounts. [`dag`]: DAG workflows.
 //! - [`schedule`]: jobs at recurring times. [`limit`]: the limits of users.
 //! - [`list`]: clusters, jobs and the history.
-//! - [`follow`]: waiting for jobs and reading their output.
+//! - [`follow`]: waiting for jobs. [`mod@logs`]: their output.
 
 mod account;
 mod dag;
 mod follow;
 mod limit;
 mod list;
+mod logs;
 mod schedule;
 mod submit;
 
@@ -27,8 +28,8 @@ use crate::output::{self, WatchArgs};
 use crate::queue::{StdioOutput, connect};
 use crate::task_io::logs::LogArgs;
 
-pub(crate) use self::follow::logs;
 pub(crate) use self::list::work;
+pub(crate) use self::logs::logs;
 pub(crate) use self::schedule::{logs as schedule_logs, work as schedule_work};
 
 /// Arguments of `allot job`.
@@ -123,9 +124,12 @@ enum JobCommand {
         /// Stream new output until the job finishes
         #[arg(long, short)]
         follow: bool,
-        /// Print stderr instead of stdout
+        /// Print only stderr, on stdout
         #[arg(long)]
         stderr: bool,
+        /// Print only stdout [default: stdout on stdout, and stderr on stderr]
+        #[arg(long, conflicts_with = "stderr")]
+        stdout: bool,
     },
     /// List fair-share accounts, or change an account's priority factor or quota
     ///
@@ -184,7 +188,8 @@ pub(crate) async fn run(ctx: &CliContext, args: JobArgs) -> anyhow::Result<ExitC
             job,
             follow,
             stderr,
-        } => follow::logs(ctx, &job, LogArgs::new(follow, stderr)).await,
+            stdout,
+        } => logs(ctx, &job, LogArgs::new(follow, stderr).with_stdout(stdout)).await,
         JobCommand::Account(args) => account::run(ctx, args).await,
         JobCommand::Limit { command } => {
             limit::run(ctx, command).await?;

@@ -1,5 +1,7 @@
 //! The connection and the terminal that the batch crate's commands are given.
 
+mod causes;
+pub(crate) mod failures;
 pub(crate) mod schedules;
 
 use std::io::IsTerminal as _;

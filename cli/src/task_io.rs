@@ -21,8 +21,9 @@ pub(crate) use terminal::window;
 use crate::output;
 use crate::rpc::{self, PeerComponent};
 
-/// Streams one file of the task's sandbox to stdout.
-pub(crate) async fn logs(task: &TaskView, file: &str, follow: bool) -> anyhow::Result<()> {
+/// Streams one log of a task unchanged.
+async fn copy_log(task: &TaskView, args: logs::LogArgs) -> anyhow::Result<()> {
+    let (file, follow) = (args.stream(), args.follow);
     let channel = rpc::connect(PeerComponent::Agent, &task.agent_url).await?;
     let refused =
         |status: tonic::Status| rpc::call_error(PeerComponent::Agent, &task.agent_url, &status);
@@ -47,7 +48,7 @@ pub(crate) async fn logs(task: &TaskView, file: &str, follow: bool) -> anyhow::R
                  could be read"
             ));
         }
-        output::bytes(&chunk.data)?;
+        args.write(&chunk.data)?;
     }
     Ok(())
 }

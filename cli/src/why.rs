@@ -7,12 +7,13 @@
 use std::process::ExitCode;
 
 use allotment_operator::why::{why_app, why_job};
-use allotment_proto::allot::{WhyRequest, WhyResponse};
+use allotment_proto::allot::{JobId, JobSelection, WhyRequest, WhyResponse};
 
 use crate::context::CliContext;
 use crate::exit::CliError;
 use crate::explanations::{self, print_explanation};
 use crate::output;
+use crate::queue::{self, failures};
 
 /// Arguments of `allot why`.
 #[derive(Debug, clap::Args)]
@@ -66,13 +67,69 @@ pub(crate) async fn run(ctx: &CliContext, args: &WhyArgs) -> anyhow::Result<Exit
             &answer.lines,
         )?;
     } else if let Some(job_id) = job(subject) {
-        let (job_id, answer) = why_job(ctx, job_id).await?;
-        let title = format!("job {}.{}", job_id.cluster, job_id.proc);
-        print_explanation(ctx.output, &title, &answer, &answer.lines)?;
+        why_jobs(ctx, job_id).await?;
     } else {
         why_anything(ctx, subject).await?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Explains one job, or a cluster by its first waiting job and by the causes of its failures.
+async fn why_jobs(ctx: &CliContext, (cluster, proc): (u32, Option<u32>)) -> anyhow::Result<()> {
+    let explained = match why_job(ctx, (cluster, proc)).await {
+        Err(error)
+            if proc.is_none() && matches!(error.downcast_ref(), Some(CliError::NotFound(_))) =>
+        {
+            None
+        }
+        explained => Some(explained?),
+    };
+    let mut selection = JobSelection::default();
+    match proc {
+        Some(proc) => selection.jobs.push(JobId { cluster, proc }),
+        None => selection.clusters.push(cluster),
+    }
+    let is_active = explained
+        .as_ref()
+        .is_some_and(|(_, it)| it.job.ended_at.is_none() && it.job.hold_code.is_none());
+    let found = if proc.is_some() && is_active {
+        failures::JobFailures::default()
+    } else {
+        failures::gather(&queue::connect(ctx).await?, &selection).await
+    };
+    let is_finished_array = explained.is_none() && found.n_finished > 1;
+    let (id, mut answer) = match (explained, found.example) {
+        (Some(explained), _) => explained,
+        (None, Some(id)) => why_job(ctx, (id.cluster, Some(id.proc))).await?,
+        (None, None) => {
+            return Err(CliError::NotFound(format!(
+                "cluster {cluster} not found in the queue or the history; see `allot job history`"
+            ))
+            .into());
+        }
+    };
+    let mut title = format!("job {}.{}", id.cluster, id.proc);
+    if is_finished_array {
+        title = format!("cluster {cluster}");
+        answer.lines = vec![format!(
+            "{} job(s) finished, {} failed",
+            found.n_finished, found.n_failed
+        )];
+    }
+    // The queue states the exit code only of a finished job.
+    let job = &answer.job;
+    let is_described = job.ended_at.is_some()
+        || (job.hold_code.is_some() && job.exit_code.or(job.exit_signal).is_none());
+    answer
+        .lines
+        .extend(if is_described && found.n_finished + found.n_held == 1 {
+            found.report.stderr_lines()
+        } else {
+            found.report.lines()
+        });
+    let mut result = serde_json::json!(answer);
+    result["failures"] = serde_json::json!(found.report);
+    print_explanation(ctx.output, &title, &result, &answer.lines)
 }
 
 /// Explains a subject of unknown kind. The framework that it names is asked first, because a role

@@ -1,47 +1,68 @@
-//! Waits for jobs, and reads their output.
+//! Waits for jobs, and explains their failures.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_batch::client::failover::Reconnection;
 use allotment_batch::client::summaries::resuming;
-use allotment_batch::client::{BatchConnection, Connect as _, parse_job};
-use allotment_proto::allot::{JobSelection, ListJobsRequest, ReadJobLogRequest, WaitJobsRequest};
+use allotment_batch::client::{BatchConnection, Connect as _};
+use allotment_proto::allot::{JobSelection, ListJobsRequest, WaitJobsRequest};
 use serde_json::{Value, json};
 
-use super::{connect, selection};
+use super::selection;
 use crate::context::CliContext;
 use crate::output;
-use crate::task_io::logs::LogArgs;
-use crate::task_io::untimed::UntimedLog;
+use crate::queue::failures;
 
 /// If no job ends for this long, the command checks whether any still can.
 const HELD_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// What a wait does when only held jobs remain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WhenHeld {
+    /// A policy in the submit file, or another script, may release them.
+    KeepWaiting,
+    Fail,
+}
 
 pub(super) async fn wait(ctx: &CliContext, jobs: &[String]) -> anyhow::Result<ExitCode> {
     let request = WaitJobsRequest {
         selection: selection(jobs)?,
     };
-    until_ended(ctx, request, json!({})).await
+    until_ended(ctx, request, WhenHeld::KeepWaiting, json!({})).await
 }
 
 /// Waits until all jobs have ended; exit code 1 when one of them did not succeed. The wait
-/// continues at the next leader. In JSON, the counts are added to `result`.
+/// continues at the next leader. In JSON, the counts and the failures are added to `result`.
 pub(super) async fn until_ended(
     ctx: &CliContext,
     request: WaitJobsRequest,
+    when_held: WhenHeld,
     mut result: Value,
 ) -> anyhow::Result<ExitCode> {
     let mut batch = ctx.connect_for_retries().await?;
     let (total, ended, failed) = resuming(ctx, &mut batch, async |batch, reconnection| {
-        follow_leader(batch, request.clone(), reconnection).await
+        follow_leader(batch, request.clone(), when_held, reconnection).await
     })
     .await?;
     (result["total"], result["finished"], result["failed"]) =
         (total.into(), ended.into(), failed.into());
-    let message = format!("{ended} of {total} job(s) finished, {failed} failed");
+    let mut message = format!("{ended} of {total} job(s) finished, {failed} failed");
+    let held = total.saturating_sub(ended);
+    if held > 0 {
+        message += &format!(", {held} held");
+        result["held"] = held.into();
+    }
+    let has_succeeded = failed + held == 0;
+    if !has_succeeded {
+        let report = failures::gather(&batch, &request.selection).await.report;
+        for line in report.lines() {
+            output::status_line(&line);
+        }
+        result["failures"] = json!(report);
+    }
     output::done(ctx.output, result, &message)?;
-    Ok(if failed == 0 {
+    Ok(if has_succeeded {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -53,6 +74,7 @@ pub(super) async fn until_ended(
 async fn follow_leader(
     batch: &mut BatchConnection,
     request: WaitJobsRequest,
+    when_held: WhenHeld,
     reconnection: &mut Reconnection,
 ) -> anyhow::Result<(u64, u64, u64)> {
     let selection = request.selection.clone();
@@ -60,12 +82,19 @@ async fn follow_leader(
     let mut events = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     *reconnection = Reconnection::default();
     let (mut total, mut ended, mut failed) = (0u64, 0u64, 0u64);
-    let mut last_printed = String::new();
+    let mut last_printed = Vec::new();
     loop {
         let Ok(next) = tokio::time::timeout(HELD_CHECK_INTERVAL, events.message()).await else {
             let held = only_held(batch, &selection).await?;
+            if when_held == WhenHeld::Fail
+                && let Some(advice) = held.first()
+            {
+                // The report of the failures has the reasons.
+                output::status_line(advice);
+                break;
+            }
             if !held.is_empty() && held != last_printed {
-                output::error_bytes(held.as_bytes());
+                output::status_line(&held.join("\n"));
             }
             last_printed = held;
             continue;
@@ -95,12 +124,11 @@ async fn follow_leader(
     Ok((total, ended, failed))
 }
 
-/// The message to print if all awaited jobs are held, so that the wait would never end; otherwise
-/// an empty string.
+/// If all awaited jobs are held: a line of advice, and the reasons of the first ones.
 async fn only_held(
     batch: &mut BatchConnection,
     selection: &JobSelection,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<Vec<String>> {
     const NAMED: usize = 3;
     let mut request = ListJobsRequest {
         selection: Some(selection.clone()),
@@ -111,54 +139,25 @@ async fn only_held(
     let answer = batch.client.list_jobs(request.clone()).await;
     let active = answer.map_err(|s| batch.call_error(&s))?.into_inner().jobs;
     if !active.is_empty() {
-        return Ok(String::new());
+        return Ok(Vec::new());
     }
     request.states = vec!["held".to_owned()];
     request.limit = None;
     let answer = batch.client.list_jobs(request).await;
     let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let Some(first) = page.jobs.first() else {
-        return Ok(String::new());
+        return Ok(Vec::new());
     };
     let more = if page.more { " or more" } else { "" };
-    let mut text = format!(
+    let mut lines = vec![format!(
         "only held jobs remain ({}{more}); release them with `allot job release {}`, or remove \
-         them with `allot job rm`\n",
+         them with `allot job rm`",
         page.jobs.len(),
         first.cluster
-    );
+    )];
     for job in page.jobs.iter().take(NAMED) {
         let reason = job.reason.as_deref().unwrap_or("no reason was given");
-        text += &format!("job {}.{}: {reason}\n", job.cluster, job.proc);
+        lines.push(format!("job {}.{}: {reason}", job.cluster, job.proc));
     }
-    Ok(text)
-}
-
-pub(crate) async fn logs(ctx: &CliContext, job: &str, args: LogArgs) -> anyhow::Result<ExitCode> {
-    let job = parse_job(job)?;
-    let source = ("job", format!("{}.{}", job.cluster, job.proc));
-    let mut log = UntimedLog::new(args, ctx.output, source)?;
-    let mut batch = connect(ctx).await?;
-    let mut read = async |follow: bool, sink: &mut dyn FnMut(&[u8]) -> anyhow::Result<()>| {
-        let request = ReadJobLogRequest {
-            job,
-            stderr: args.stderr,
-            follow,
-        };
-        let answer = batch.client.read_job_log(request).await;
-        let mut chunks = answer.map_err(|s| batch.call_error(&s))?.into_inner();
-        while let Some(chunk) = chunks.message().await.map_err(|s| batch.call_error(&s))? {
-            sink(&chunk.data)?;
-        }
-        anyhow::Ok(())
-    };
-    if log.has_tail() {
-        read(false, &mut |bytes| {
-            log.count(bytes);
-            Ok(())
-        })
-        .await?;
-    }
-    read(args.follow, &mut |bytes| log.print(bytes)).await?;
-    log.finish().map(|()| ExitCode::SUCCESS)
+    Ok(lines)
 }

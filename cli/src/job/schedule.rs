@@ -85,9 +85,12 @@ enum ScheduleCommand {
         /// Stream new output until the job finishes
         #[arg(long, short)]
         follow: bool,
-        /// Print stderr instead of stdout
+        /// Print only stderr, on stdout
         #[arg(long)]
         stderr: bool,
+        /// Print only stdout [default: stdout on stdout, and stderr on stderr]
+        #[arg(long, conflicts_with = "stderr")]
+        stdout: bool,
     },
 }
 
@@ -210,8 +213,14 @@ pub(super) async fn run(ctx: &CliContext, args: JobScheduleArgs) -> anyhow::Resu
             schedule,
             follow,
             stderr,
+            stdout,
         } => {
-            return logs(ctx, &schedule.name, LogArgs::new(follow, stderr)).await;
+            return logs(
+                ctx,
+                &schedule.name,
+                LogArgs::new(follow, stderr).with_stdout(stdout),
+            )
+            .await;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -18,6 +18,7 @@ use anyhow::Context as _;
 use serde_json::json;
 
 use super::StdioOutput;
+use super::follow::{WhenHeld, until_ended};
 use super::schedule::{self, ScheduleFlags};
 use crate::amount;
 use crate::context::CliContext;
@@ -84,6 +85,9 @@ pub(super) struct JobRunArgs {
     log: Option<PathBuf>,
     #[command(flatten)]
     wait: WaitArgs<false>,
+    /// Wait, and stream the output of the jobs, one job after the other
+    #[arg(long, short, conflicts_with_all = ["no_wait", "schedule"])]
+    follow: bool,
     /// Validate the flags and count the jobs without submitting them
     #[arg(long)]
     dry_run: bool,
@@ -109,7 +113,11 @@ pub(super) async fn submit(ctx: &CliContext, args: JobSubmitArgs) -> anyhow::Res
         return report_valid(ctx, preview.jobs() as u64, preview.clusters.len());
     }
     let accepted = submit_file(ctx, &StdioOutput, &source, preview).await?;
-    report_submitted(ctx, &accepted, args.wait.waits()).await
+    let wait = args
+        .wait
+        .waits()
+        .then_some(SubmissionWait::Quiet(WhenHeld::KeepWaiting));
+    report_submitted(ctx, &accepted, wait).await
 }
 
 pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<ExitCode> {
@@ -176,7 +184,14 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     }
     cluster.batch_name = args.name;
     let accepted = submit_cluster(ctx, &StdioOutput, &cluster).await?;
-    report_submitted(ctx, &accepted, args.wait.waits()).await
+    let wait = if args.follow {
+        Some(SubmissionWait::WithOutput)
+    } else {
+        args.wait
+            .waits()
+            .then_some(SubmissionWait::Quiet(WhenHeld::Fail))
+    };
+    report_submitted(ctx, &accepted, wait).await
 }
 
 /// Fails if the queue is too old for a job's options, or would not run it in `role`.
@@ -198,11 +213,18 @@ fn report_valid(ctx: &CliContext, jobs: u64, clusters: usize) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
+/// How a command waits for the jobs that it has submitted.
+#[derive(Debug, Clone, Copy)]
+enum SubmissionWait {
+    Quiet(WhenHeld),
+    WithOutput,
+}
+
 /// Prints what `condor_submit` prints, or one object after any wait.
 async fn report_submitted(
     ctx: &CliContext,
     accepted: &[SubmittedCluster],
-    waits: bool,
+    wait: Option<SubmissionWait>,
 ) -> anyhow::Result<ExitCode> {
     let lines = accepted
         .iter()
@@ -211,14 +233,23 @@ async fn report_submitted(
     let clusters = Vec::from_iter(accepted.iter().map(|it| it.cluster));
     let n_jobs: u64 = accepted.iter().map(|it| u64::from(it.jobs)).sum();
     let result = json!({ "cluster": clusters.first(), "clusters": clusters, "jobs": n_jobs });
-    if !waits {
+    let Some(wait) = wait else {
         output::done(ctx.output, result, &message)?;
         return Ok(ExitCode::SUCCESS);
-    }
+    };
     output::line(&message)?;
+    let when_held = match wait {
+        SubmissionWait::Quiet(when_held) => when_held,
+        SubmissionWait::WithOutput => {
+            for cluster in &clusters {
+                Box::pin(super::logs::follow_cluster(ctx, *cluster)).await?;
+            }
+            WhenHeld::Fail
+        }
+    };
     let mut request = WaitJobsRequest::default();
     request.selection.clusters = clusters;
-    super::follow::until_ended(ctx, request, result).await
+    until_ended(ctx, request, when_held, result).await
 }
 
 /// A size as in a submit file, or as in the other commands.

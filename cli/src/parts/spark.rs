@@ -68,10 +68,10 @@ pub(crate) enum SparkCommand {
         /// Stream new output until the process exits
         #[arg(long, short)]
         follow: bool,
-        /// Print stderr, which contains Spark's log [default for executors]
+        /// Print only stderr, which contains Spark's log, on stdout [default for executors]
         #[arg(long, conflicts_with = "stdout")]
         stderr: bool,
-        /// Print stdout [default for drivers]
+        /// Print only stdout [default for drivers: stdout on stdout, and stderr on stderr]
         #[arg(long)]
         stdout: bool,
     },
@@ -110,14 +110,9 @@ pub(crate) async fn run(ctx: &CliContext, command: SparkCommand) -> anyhow::Resu
             stdout,
         } => {
             let app = find(ctx, &named.application).await?;
-            print_log(
-                ctx,
-                &app,
-                executor.as_deref(),
-                stdout,
-                LogArgs::new(follow, stderr),
-            )
-            .await?;
+            let (pod, task) = log_source(&app, executor.as_deref())?;
+            let stderr = stderr || (pod.id != "driver" && !stdout);
+            print_log(ctx, task, LogArgs::new(follow, stderr).with_stdout(stdout)).await?;
         }
         SparkCommand::Wait(args) => return Ok(exit::of_command(wait::run(ctx, &args).await)),
         SparkCommand::Rm(named) => {
@@ -142,18 +137,9 @@ pub(crate) async fn run(ctx: &CliContext, command: SparkCommand) -> anyhow::Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints a pod's log: by default stdout of the driver, or stderr of an executor.
-async fn print_log(
-    ctx: &CliContext,
-    app: &AppView,
-    executor: Option<&str>,
-    wants_stdout: bool,
-    mut args: LogArgs,
-) -> anyhow::Result<()> {
-    let (pod, id) = log_source(app, executor)?;
-    args.stderr |= pod.id != "driver" && !wants_stdout;
+async fn print_log(ctx: &CliContext, task: &str, args: LogArgs) -> anyhow::Result<()> {
     print_task_log(
-        &allotment_operator::task::find(ctx, id).await?,
+        &allotment_operator::task::find(ctx, task).await?,
         args,
         ctx.output,
     )
@@ -162,7 +148,8 @@ async fn print_log(
 
 /// The output of an application, for `allot logs`.
 pub(crate) async fn logs(ctx: &CliContext, application: &str, args: LogArgs) -> anyhow::Result<()> {
-    print_log(ctx, &find(ctx, application).await?, None, false, args).await
+    let app = find(ctx, application).await?;
+    print_log(ctx, log_source(&app, None)?.1, args).await
 }
 
 /// The applications, for `allot ps`.

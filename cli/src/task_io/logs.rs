@@ -30,9 +30,15 @@ pub(crate) struct LogArgs {
     /// Stream new output
     #[arg(long, short)]
     pub(crate) follow: bool,
-    /// Print stderr instead of stdout
+    /// Print only stderr, on stdout
     #[arg(long)]
     pub(crate) stderr: bool,
+    /// Print only stdout [default: stdout on stdout, and stderr on stderr]
+    #[arg(long, conflicts_with = "stderr")]
+    pub(crate) stdout: bool,
+    /// Whether this is the stderr that is printed beside stdout.
+    #[arg(skip)]
+    pub(super) is_additional: bool,
     /// Start at this UTC date (2026-11-01), time (2026-11-01T08:00+01:00) or age (10m, 7d)
     #[arg(long, value_name = "TIME", value_parser = |text: &str| values::time(text, jiff::Timestamp::now()))]
     pub(super) since: Option<u64>,
@@ -50,13 +56,60 @@ impl LogArgs {
         Self {
             follow,
             stderr,
+            stdout: false,
+            is_additional: false,
             since: None,
             tail: None,
             timestamps: false,
         }
     }
 
-    fn stream(self) -> &'static str {
+    /// Sets `--stdout`.
+    pub(crate) const fn with_stdout(self, stdout: bool) -> Self {
+        Self { stdout, ..self }
+    }
+
+    /// The arguments for stderr, if both streams are printed.
+    fn additional(self) -> Option<Self> {
+        (!self.stdout && !self.stderr).then_some(Self {
+            stderr: true,
+            is_additional: true,
+            ..self
+        })
+    }
+
+    /// Calls `print` for each selected stream: concurrently to follow them, and otherwise with
+    /// stderr last, where an error message is seen. If only stderr is missing, that is noted.
+    pub(crate) async fn for_each_stream(
+        self,
+        print: impl AsyncFn(Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let first = Box::pin(print(self));
+        let Some(second) = self.additional().map(|args| Box::pin(print(args))) else {
+            return first.await;
+        };
+        let second = if self.follow {
+            tokio::try_join!(first, async { Ok(second.await) })?.1
+        } else {
+            first.await?;
+            second.await
+        };
+        if let Err(error) = second {
+            output::note(&format!("stderr is missing: {error:#}"));
+        }
+        Ok(())
+    }
+
+    /// Writes a piece of the log to the stream of this program where it belongs.
+    pub(crate) fn write(self, bytes: &[u8]) -> anyhow::Result<()> {
+        if self.is_additional {
+            output::error_bytes(bytes);
+            return Ok(());
+        }
+        output::bytes(bytes)
+    }
+
+    pub(super) fn stream(self) -> &'static str {
         if self.stderr { "stderr" } else { "stdout" }
     }
 
@@ -277,15 +330,16 @@ impl LogMerger {
         }
     }
 
-    /// As `docker logs`, unless the arguments ask for stderr alone.
+    /// As `docker logs`, unless the arguments ask for one stream.
     pub(crate) fn with_both_streams(mut self) -> Self {
-        self.has_both_streams = !self.args.stderr;
+        self.has_both_streams = self.args.additional().is_some();
         self
     }
 
     fn args_of(&self, (_, is_additional): LogSource) -> LogArgs {
         LogArgs {
             stderr: self.args.stderr || is_additional,
+            is_additional,
             ..self.args
         }
     }
@@ -370,7 +424,7 @@ impl LogMerger {
         time: Option<Timestamp>,
         bytes: &[u8],
     ) -> anyhow::Result<()> {
-        let (index, is_additional) = source;
+        let (index, _) = source;
         let prefix = (self.tasks.len() > 1).then(|| format!("{index}| "));
         let lines = format_lines(
             &self.tasks[index],
@@ -378,11 +432,7 @@ impl LogMerger {
             prefix,
             (time, bytes),
         )?;
-        if is_additional {
-            output::error_bytes(&lines);
-            return Ok(());
-        }
-        output::bytes(&lines)
+        self.args_of(source).write(&lines)
     }
 }
 
@@ -466,7 +516,7 @@ pub(crate) async fn print_task_logs(
     args: LogArgs,
     format: OutputFormat,
 ) -> anyhow::Result<()> {
-    let mut merger = LogMerger::new(args, format);
+    let mut merger = LogMerger::new(args, format).with_both_streams();
     merger.add(tasks).await?;
     merger.follow().await?;
     anyhow::ensure!(
@@ -482,15 +532,20 @@ pub(crate) async fn print_task_log(
     args: LogArgs,
     format: OutputFormat,
 ) -> anyhow::Result<()> {
+    args.for_each_stream(async |args| print_stream(task, args, format).await)
+        .await
+}
+
+async fn print_stream(task: &TaskView, args: LogArgs, format: OutputFormat) -> anyhow::Result<()> {
     if format == OutputFormat::Table && !args.timestamps && args.start() == LogStart::default() {
-        return super::logs(task, args.stream(), args.follow).await;
+        return super::copy_log(task, args).await;
     }
     let in_lines = format != OutputFormat::Table || args.timestamps;
     let mut reader = LogReader::spawn(task.clone(), args, in_lines);
     while let Some(event) = reader.recv().await {
         match event {
             ReaderEvent::Lines((time, bytes)) => {
-                output::bytes(&format_lines(task, (args, format), None, (time, &bytes))?)?
+                args.write(&format_lines(task, (args, format), None, (time, &bytes))?)?
             }
             ReaderEvent::Failed(error) => return Err(error),
             ReaderEvent::CaughtUp => {}

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::logs::{LINE_LEN_MAX, LogArgs, write_record};
 use crate::exit::CliError;
-use crate::output::{self, OutputFormat};
+use crate::output::OutputFormat;
 
 #[derive(Debug)]
 pub(crate) struct UntimedLog {
@@ -12,6 +12,8 @@ pub(crate) struct UntimedLog {
     format: OutputFormat,
     /// The kind and name of the work.
     source: (&'static str, String),
+    /// `None` if one log has both streams.
+    stream: Option<&'static str>,
     /// The lines that were counted and are not yet passed, and whether the last has no line break.
     counted: (u64, bool),
     partial: Vec<u8>,
@@ -33,9 +35,16 @@ impl UntimedLog {
             args,
             format,
             source,
+            stream: None,
             counted: (0, false),
             partial: Vec::new(),
         })
+    }
+
+    /// Names the stream in JSON and YAML.
+    pub(crate) fn with_stream_name(mut self) -> Self {
+        self.stream = Some(self.args.stream());
+        self
     }
 
     /// Whether the log so far must be [counted](Self::count) before it is printed.
@@ -66,7 +75,7 @@ impl UntimedLog {
     pub(crate) fn print(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         let bytes = self.after_omitted(bytes);
         if self.format == OutputFormat::Table {
-            return output::bytes(bytes);
+            return self.args.write(bytes);
         }
         let mut records = Vec::new();
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
@@ -74,12 +83,15 @@ impl UntimedLog {
             if piece.ends_with(b"\n") || self.partial.len() > LINE_LEN_MAX {
                 let line = std::mem::take(&mut self.partial);
                 let text = String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(&line));
-                let record = json!({ self.source.0: self.source.1, "text": text });
+                let mut record = json!({ self.source.0: self.source.1, "text": text });
+                if let Some(stream) = self.stream {
+                    record["stream"] = stream.into();
+                }
                 write_record(&mut records, self.format, &record)?;
                 records.push(b'\n');
             }
         }
-        output::bytes(&records)
+        self.args.write(&records)
     }
 
     /// Prints a last line that has no line break.

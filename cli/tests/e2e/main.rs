@@ -36,6 +36,7 @@ mod holes;
 mod htcondor;
 mod images;
 mod ingress;
+mod job_failures;
 mod jobs;
 mod kubernetes;
 mod local;

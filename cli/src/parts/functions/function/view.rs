@@ -124,9 +124,9 @@ pub(super) async fn logs(
     name: &str,
     args: LogArgs,
 ) -> anyhow::Result<()> {
-    if args.stderr {
+    if args.stderr || args.stdout {
         return Err(usage(
-            "a function has one log for stdout and stderr; omit --stderr",
+            "a function has one log for stdout and stderr; omit --stderr and --stdout",
         ));
     }
     let (mut log, mut after) = (

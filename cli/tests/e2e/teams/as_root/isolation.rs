@@ -265,6 +265,25 @@ fn jobs_and_runs_are_their_owners_and_count_for_the_team() {
     let exec = ["task", "exec", id, "--", "id", "-un"];
     assert_eq!(site.by(OWNER, &exec).ok(), "daemon\n");
     rejected(&site.by(OTHER, &["job", "logs", "1.0"]), "own jobs only");
+    let fails = "echo private >&2; exit 3";
+    site.by(
+        OWNER,
+        &[
+            "job",
+            "run",
+            "--cpus=0.1",
+            "--wait",
+            "--",
+            "/bin/sh",
+            "-c",
+            fails,
+        ],
+    );
+    for user in [OWNER, OTHER] {
+        let why = site.by(user, &["why", "2"]).ok();
+        assert!(why.contains("code 3"), "{why}");
+        assert_eq!(why.contains("private"), user == OWNER, "{why}");
+    }
     // Cluster-wide `run` reads logs, but a command in the job would have its owner's files.
     site.cluster.by_admin(&["user", "grant", OTHER, "run"]).ok();
     output(&site, OTHER, &task);
