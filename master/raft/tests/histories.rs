@@ -176,3 +176,15 @@ fn a_removed_leader_continues_until_the_others_learn_of_it() {
     assert_ne!(group.leader().unwrap(), old);
     group.expect_agreement();
 }
+
+#[test]
+fn the_last_voter_keeps_its_lease_if_a_request_was_outstanding_at_the_removal() {
+    let mut group = RaftTestGroup::new(2, 1);
+    group.run(RaftFaultRates::none(), 5);
+    group.remove(2);
+    group.tick_unheard(1, 3);
+    group.run(RaftFaultRates::none(), 5);
+    group.leave(2);
+    group.run(RaftFaultRates::none(), 40);
+    assert_eq!(group.leader(), Some(1));
+}

@@ -50,6 +50,9 @@ impl RaftMember {
                 let until = if alone {
                     self.lease.expiry_from(now)
                 } else {
+                    // raft-rs now answers the outstanding requests. Their lease would replace this
+                    // one and expire, because a sole voter requests no other.
+                    self.lease.reset();
                     Timestamp::MAX
                 };
                 out.push(RaftEffect::Lease(until));

@@ -282,6 +282,16 @@ impl RaftTestGroup {
             .collect()
     }
 
+    /// Advances time for one member, and loses the messages that it sends meanwhile.
+    pub(crate) fn tick_unheard(&mut self, id: u64, ticks: u32) {
+        let earlier = std::mem::take(&mut self.network);
+        for _ in 0..ticks {
+            self.now = self.now + TICK;
+            self.input(id, RaftMemberInput::Tick);
+        }
+        self.network = earlier;
+    }
+
     /// Partitions this member from all others, in both directions.
     pub(crate) fn cut_off(&mut self, id: u64) {
         for other in self
