@@ -1,0 +1,122 @@
+//! The archive of a task's results.
+//!
+//! It has the bytes `ARS1`, and then for each entry the length of its header, the header and its
+//! data. A CRC-32 follows each of the last two. An empty header ends the archive, so a truncated one
+//! is noticed. Unlike tar's, a header says which version of the file the task had started from.
+
+use std::io::{self, Read, Write};
+
+use prost::Message as _;
+
+use crate::digest::read_chunks;
+use crate::files::is_enclosed;
+
+pub(crate) const MAGIC: [u8; 4] = *b"ARS1";
+/// A header has two paths and the digests of one file of a project.
+const HEADER_LEN_MAX: u32 = 64 << 10;
+
+/// Something that a task has created, changed or deleted.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ResultHeader {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) path: Vec<u8>,
+    /// Its type and permissions, or 0 if it was deleted.
+    #[prost(uint32, tag = "2")]
+    pub(crate) mode: u32,
+    #[prost(uint64, tag = "3")]
+    pub(crate) len: u64,
+    /// A link's target.
+    #[prost(bytes = "vec", tag = "4")]
+    pub(crate) target: Vec<u8>,
+    /// Its contents in the manifest, if it was there.
+    #[prost(bytes = "vec", optional, tag = "5")]
+    pub(crate) base: Option<Vec<u8>>,
+    /// Why it does not come back.
+    #[prost(string, optional, tag = "6")]
+    pub(crate) skipped: Option<String>,
+}
+
+fn damaged() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the archive of results is damaged",
+    )
+}
+
+fn read_number(archive: &mut dyn Read) -> io::Result<u32> {
+    let mut bytes = [0; 4];
+    archive
+        .read_exact(&mut bytes)
+        .map(|()| u32::from_le_bytes(bytes))
+}
+
+/// Reads the start of an archive, and returns whether there is one.
+pub(crate) fn read_start(archive: &mut dyn Read) -> io::Result<bool> {
+    let mut start = Vec::new();
+    match archive.take(MAGIC.len() as u64).read_to_end(&mut start)? {
+        0 => Ok(false),
+        _ if start == MAGIC => Ok(true),
+        _ => Err(damaged()),
+    }
+}
+
+pub(crate) fn write_entry(
+    archive: &mut dyn Write,
+    header: &ResultHeader,
+    data: &mut dyn Read,
+) -> io::Result<()> {
+    const BUFFER_LEN: u64 = 256 << 10;
+    let (mut bytes, mut checksum) = (header.encode_to_vec(), crc32fast::Hasher::new());
+    archive.write_all(
+        &u32::try_from(bytes.len())
+            .map_err(io::Error::other)?
+            .to_le_bytes(),
+    )?;
+    archive.write_all(&bytes)?;
+    archive.write_all(&crc32fast::hash(&bytes).to_le_bytes())?;
+    let mut left = header.len;
+    while left > 0 {
+        bytes.resize(left.min(BUFFER_LEN).try_into().unwrap_or_default(), 0);
+        data.read_exact(&mut bytes)?;
+        checksum.update(&bytes);
+        archive.write_all(&bytes)?;
+        left -= bytes.len() as u64;
+    }
+    archive.write_all(&checksum.finalize().to_le_bytes())
+}
+
+impl ResultHeader {
+    /// `None` at the end of the archive.
+    pub(crate) fn read(archive: &mut dyn Read) -> io::Result<Option<Self>> {
+        let mut bytes = vec![0; read_number(archive)?.min(HEADER_LEN_MAX) as usize];
+        archive.read_exact(&mut bytes)?;
+        if read_number(archive)? != crc32fast::hash(&bytes) {
+            return Err(damaged());
+        }
+        if bytes.is_empty() {
+            // A block of zeros looks like the end, but more bytes follow it.
+            let is_end = read_number(archive)? == 0 && archive.read(&mut [0])? == 0;
+            return is_end.then_some(None).ok_or_else(damaged);
+        }
+        let header = Self::decode(bytes.as_slice()).ok();
+        header
+            .filter(|it| is_enclosed(&it.path))
+            .map(Some)
+            .ok_or_else(damaged)
+    }
+
+    /// Copies and checks the data that follows this header, and returns the digests of its chunks.
+    pub(crate) fn copy_data(
+        &self,
+        archive: &mut dyn Read,
+        to: &mut dyn Write,
+    ) -> io::Result<Vec<u8>> {
+        let mut checksum = crc32fast::Hasher::new();
+        let digests = read_chunks(&mut *archive, self.len, |chunk| {
+            checksum.update(chunk);
+            to.write_all(chunk)
+        })?;
+        let is_intact = read_number(archive)? == checksum.finalize();
+        is_intact.then_some(digests).ok_or_else(damaged)
+    }
+}

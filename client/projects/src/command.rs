@@ -1,0 +1,97 @@
+//! Finds the local files that a command names.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
+
+use crate::files::{as_path, split};
+
+/// Programs whose first operand is a script. A version may follow the name, as in `python3.12`.
+const INTERPRETERS: [&str; 16] = [
+    "Rscript", "bash", "dash", "java", "julia", "lua", "node", "perl", "php", "pypy", "pytest",
+    "python", "ruby", "sh", "torchrun", "zsh",
+];
+
+/// The texts in a command's words that may be paths: each word, the words of a line for the shell,
+/// and the value of an option or redirection.
+pub fn mentioned(words: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
+    let mut found = BTreeSet::new();
+    for (at, word) in words.iter().enumerate() {
+        let tokens = shlex::bytes::split(word).unwrap_or_default();
+        let parts = tokens
+            .iter()
+            .flat_map(|it| it.split(|byte| b"<>|;&()=".contains(byte)));
+        let value = word.splitn(2, |byte| *byte == b'=').nth(1);
+        // A program without a slash comes from the agent's PATH.
+        let is_program = |it: &[u8]| {
+            at == 0 && !it.contains(&b'/') && tokens.first().is_some_and(|first| first == it)
+        };
+        let all = parts
+            .chain(tokens.iter().map(Vec::as_slice))
+            .chain([&word[..]])
+            .chain(value);
+        found.extend(all.filter(|it| !is_program(it)).map(<[u8]>::to_owned));
+    }
+    found
+}
+
+/// What a command names in a directory.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct NamedPaths {
+    /// The files and directories that exist, relative to that directory.
+    pub paths: BTreeSet<PathBuf>,
+    /// Whether the command runs one of them, and so cannot work without it.
+    pub has_program: bool,
+    /// A file that it names through `..`.
+    pub outside: Option<PathBuf>,
+}
+
+impl NamedPaths {
+    pub fn find(directory: &Path, words: &[Vec<u8>]) -> Self {
+        let existing = |text: &Vec<u8>| {
+            let parts = as_path(text).components();
+            let path: PathBuf = parts.filter(|it| *it != Component::CurDir).collect();
+            let is_below = (path.components()).all(|it| matches!(it, Component::Normal(_)));
+            (is_below && path.file_name().is_some() && directory.join(&path).exists())
+                .then_some(path)
+        };
+        let (texts, programs) = (mentioned(words), programs(words));
+        let mut paths = BTreeSet::from_iter(programs.iter().filter_map(existing));
+        let has_program = !paths.is_empty();
+        paths.extend(texts.iter().filter_map(existing));
+        let outside = (texts.iter().map(|it| as_path(it)))
+            .find(|it| it.starts_with("..") && directory.join(it).is_file());
+        Self {
+            paths,
+            has_program,
+            outside: outside.map(Path::to_owned),
+        }
+    }
+}
+
+fn is_interpreter(word: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(split(word).1);
+    INTERPRETERS.contains(&name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.'))
+}
+
+/// The paths that a command would run, if they exist: its program, scripts and Python modules.
+fn programs(words: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let mut found = Vec::from_iter(words.first().filter(|it| it.contains(&b'/')).cloned());
+    // The last option since an interpreter, while its script is still to come.
+    let mut option: Option<&[u8]> = None;
+    for word in words {
+        match option.take() {
+            Some(_) if word.starts_with(b"-") => option = Some(word),
+            Some(b"-c" | b"-ec" | b"-lc") => {
+                found.extend(programs(&shlex::bytes::split(word).unwrap_or_default()));
+            }
+            Some(b"-m") => {
+                let package = word.split(|byte| *byte == b'.').next().unwrap_or_default();
+                found.extend([package.to_owned(), [package, b".py"].concat()]);
+            }
+            Some(_) => found.push(word.clone()),
+            None => option = is_interpreter(word).then_some(&[]),
+        }
+    }
+    found
+}

@@ -1,0 +1,128 @@
+//! Relative paths as bytes, and file access that follows no symbolic link.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat};
+
+/// What the kernel changes whenever a file is written or replaced.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct FileStamp {
+    #[prost(uint32, tag = "1")]
+    pub(crate) mode: u32,
+    #[prost(uint64, tag = "2")]
+    pub(crate) inode: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) len: u64,
+    #[prost(int64, tag = "4")]
+    pub(crate) modified_ns: i64,
+    #[prost(int64, tag = "5")]
+    pub(crate) changed_ns: i64,
+}
+
+pub(crate) const SECOND_NS: i64 = 1_000_000_000;
+
+impl From<Stat> for FileStamp {
+    fn from(stat: Stat) -> Self {
+        let time = |seconds: i64, nanos: i128| {
+            let time = i128::from(seconds) * i128::from(SECOND_NS) + nanos;
+            time.try_into().unwrap_or_default()
+        };
+        Self {
+            mode: stat.st_mode,
+            inode: stat.st_ino,
+            len: stat.st_size.unsigned_abs(),
+            modified_ns: time(stat.st_mtime, stat.st_mtime_nsec.into()),
+            changed_ns: time(stat.st_ctime, stat.st_ctime_nsec.into()),
+        }
+    }
+}
+
+impl FileStamp {
+    pub(crate) fn of(file: &File) -> io::Result<Self> {
+        Ok(rustix::fs::fstat(file)?.into())
+    }
+
+    /// The stamp of a directory's entry, if it exists.
+    pub(crate) fn at(directory: &File, name: &[u8]) -> io::Result<Option<Self>> {
+        match rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) {
+            Err(rustix::io::Errno::NOENT) => Ok(None),
+            stat => Ok(Some(stat?.into())),
+        }
+    }
+
+    pub(crate) const fn kind(&self) -> FileType {
+        FileType::from_raw_mode(self.mode)
+    }
+}
+
+pub(crate) fn as_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+pub(crate) fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
+    match directory {
+        [] => name.to_owned(),
+        _ => [directory, b"/", name].concat(),
+    }
+}
+
+/// A path's directory, which is empty at the top, and its last name.
+pub(crate) fn split(path: &[u8]) -> (&[u8], &[u8]) {
+    match path.iter().rposition(|byte| *byte == b'/') {
+        Some(at) => (&path[..at], &path[at + 1..]),
+        None => (&[], path),
+    }
+}
+
+pub(crate) fn names(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    path.split(|byte| *byte == b'/')
+}
+
+/// Whether a path is relative, and has neither `.` nor `..`.
+pub(crate) fn is_enclosed(path: &[u8]) -> bool {
+    !path.contains(&0) && names(path).all(|name| !matches!(name, b"" | b"." | b".."))
+}
+
+/// Opens one entry of a directory. It never waits for a pipe.
+pub(crate) fn open_entry(directory: &File, name: &[u8], flags: OFlags) -> io::Result<File> {
+    let flags = flags | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
+    Ok(rustix::fs::openat(directory, name, flags, Mode::empty())?.into())
+}
+
+/// Creates a file that does not exist yet.
+pub(crate) fn create_entry(directory: &File, name: &[u8], mode: u32) -> io::Result<File> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(directory, name, flags, permissions(mode))?.into())
+}
+
+pub(crate) const fn permissions(mode: u32) -> Mode {
+    Mode::from_raw_mode(mode & 0o777)
+}
+
+/// Opens a directory below `root`, or `root` itself for an empty path.
+pub(crate) fn open_directory(root: &File, path: &[u8]) -> io::Result<File> {
+    let path = if path.is_empty() { b"." } else { path };
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    match rustix::fs::openat2(root, path, flags, Mode::empty(), resolve) {
+        Err(rustix::io::Errno::NOSYS) => {
+            names(path).try_fold(root.try_clone()?, |it, name| open_entry(&it, name, flags))
+        }
+        opened => Ok(opened?.into()),
+    }
+}
+
+pub(crate) fn read_link(directory: &File, name: &[u8]) -> io::Result<Vec<u8>> {
+    Ok(rustix::fs::readlinkat(directory, name, Vec::new())?.into_bytes())
+}
+
+/// The names in a directory, read as they are needed.
+pub(crate) fn list(directory: &File) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+    let entries = rustix::fs::Dir::read_from(directory)?;
+    let names = entries.map(|entry| Ok(entry?.file_name().to_bytes().to_owned()));
+    Ok(names.filter(|name: &io::Result<Vec<u8>>| !matches!(name.as_deref(), Ok(b"." | b".."))))
+}
