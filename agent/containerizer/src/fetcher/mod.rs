@@ -4,6 +4,7 @@
 //! - [`download`]: `http(s)`, over the connections of [`client`], which image pulls use too.
 //!   [`trust`] verifies servers.
 //! - [`cache`]: one download for many tasks. [`extract`]: archives.
+//! - [`projects`]: the snapshots of users' directories.
 //!
 //! A failed fetch fails the launch with the URI and the reason, and leaves no partial file.
 
@@ -14,6 +15,7 @@ mod download;
 mod error;
 mod extract;
 mod local;
+mod projects;
 mod trust;
 
 use std::fs::File;
@@ -36,6 +38,7 @@ use destination::{PartialFetchFile, base_name, output_name};
 use error::FetchFileError;
 pub(crate) use error::FetchUrisError;
 use extract::{ArchiveFormat, ExtractionLimits};
+pub(crate) use projects::{ProjectFetchError, Projects};
 
 /// The uid, gid and supplementary groups to fetch as.
 pub(crate) type FetchUser = (u32, u32, Vec<u32>);
@@ -72,6 +75,7 @@ impl Default for FetcherSettings {
 pub struct Fetcher {
     settings: FetcherSettings,
     cache: Arc<FetchCache>,
+    pub(crate) projects: Arc<Projects>,
     web: DownloadClient,
     /// One count for each task that has URIs.
     pub fetches: OutcomeCounters,
@@ -90,6 +94,10 @@ impl Fetcher {
         Ok(Self {
             cache: Arc::new(FetchCache::new(
                 &work_dir.join("fetch"),
+                settings.cache_size,
+            )?),
+            projects: Arc::new(Projects::new(
+                work_dir.join("project-cache"),
                 settings.cache_size,
             )?),
             web: web(settings.clone(), cluster),

@@ -214,7 +214,7 @@ pub(in super::super) fn failure_message(
                     "; the image lacks this file, or the interpreter in its first line"
                 }
                 Errno::ENOENT => {
-                    "; install it on the agent, ship it as a URI, or check its name and the \
+                    "; install it on the agent, send it with the task, or check its name and the \
                      interpreter in its first line"
                 }
                 Errno::EACCES => "; make it executable (chmod +x, or `executable` of its URI)",

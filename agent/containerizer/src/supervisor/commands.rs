@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use allotment_images::run_options::signal_number;
+use allotment_projects::task::GRANT_VARIABLE;
 use allotment_proto::output_files;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
@@ -29,7 +30,9 @@ use super::sessions::send_session_event;
 use super::staging::needs_provisioning;
 use super::user::ContainerUser;
 use super::volume_owner::VolumeUse;
-use super::{LauncherSupervisor, devices, encode_request, named_volumes, nested, rootless};
+use super::{
+    LauncherSupervisor, devices, encode_request, named_volumes, nested, project, rootless,
+};
 use crate::isolation::Isolator;
 use crate::spec::image::SANDBOX;
 use crate::spec::{ContainerId, ContainerLaunch, ContainerOutcome};
@@ -256,6 +259,7 @@ impl LauncherSupervisor {
                                 sandbox_fd,
                             });
                             let is_plain = prepared.launch.uris.is_empty()
+                                && project::grant_of(&prepared.launch).is_none()
                                 && !needs_provisioning(&prepared.launch)
                                 && VolumeUse::for_launch(&prepared.launch, &work_dir).is_empty();
                             if is_plain {
@@ -415,7 +419,18 @@ impl LauncherSupervisor {
             }
             None => host_env(launch, user, sandbox),
         };
-        env.retain(|entry| !entry.starts_with(output_files::HIDE_VARIABLE));
+        let internal = [output_files::HIDE_VARIABLE, GRANT_VARIABLE];
+        env.retain(|entry| !internal.iter().any(|name| entry.starts_with(name)));
+        let working_dir = match (image, project::grant_of(launch)) {
+            (Some(image), _) => Some(image.record.working_dir.clone()),
+            (None, Some(grant)) => {
+                let directory = grant?.working_dir();
+                env.retain(|entry| !entry.starts_with("PWD="));
+                env.push(format!("PWD={}/{directory}", sandbox.display()));
+                Some(directory)
+            }
+            (None, None) => None,
+        };
         let requested = launch.image.as_deref();
         let image_program =
             requested.and_then(|requested| Some((requested, requested.arguments.as_ref()?)));
@@ -477,7 +492,7 @@ impl LauncherSupervisor {
             network: false,
             n_shared: 0,
             hostname: provided.and_then(|provided| provided.hostname.clone()),
-            working_dir: image.map(|image| image.record.working_dir.clone()),
+            working_dir,
             stop_signal: image.map_or(0, |image| {
                 let requested = requested.and_then(|requested| requested.stop_signal);
                 let named = || signal_number(&image.record.process.stop_signal);

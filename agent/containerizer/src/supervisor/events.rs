@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use allotment_proto::allot;
 use tokio::io::AsyncReadExt;
@@ -18,6 +19,7 @@ use super::containers::LiveContainers;
 use super::exec::{SessionEvent, code_or_signal};
 use super::launch_error::LaunchError;
 use super::sandbox::{disk_is_full, summarize_sandbox};
+use crate::fetcher::Projects;
 use crate::spec::{ContainerEvent, ContainerId, ContainerOutcome, OutOfMemory};
 
 /// A terminated container with its outcome and sandbox.
@@ -44,7 +46,8 @@ impl LauncherSupervisor {
                     Err(error) => return error.to_string(),
                 }
             }
-            send_inputs(self.inputs.clone(), inputs, ended).await;
+            let projects = Arc::clone(&self.settings.fetcher.projects);
+            send_inputs(self.inputs.clone(), projects, inputs, ended).await;
             match socket.read(&mut buffer).await {
                 Ok(0) => return "it closed its socket".to_owned(),
                 Ok(n) => inbox.extend(buffer.get(..n).unwrap_or_default()),
@@ -163,6 +166,7 @@ impl LauncherSupervisor {
         let inputs = self.inputs.clone();
         tokio::spawn(send_inputs(
             inputs,
+            Arc::clone(&self.settings.fetcher.projects),
             Vec::new(),
             vec![(container, outcome, sandbox)],
         ));
@@ -194,49 +198,59 @@ fn exit_outcome(ended: &messages::ContainerExited) -> ContainerOutcome {
 /// that did both.
 async fn send_inputs(
     inputs: ContainerEventSender,
+    projects: Arc<Projects>,
     started: Vec<ContainerEvent>,
     ended: Vec<TerminatedContainer>,
 ) {
-    let exits = if ended.is_empty() {
-        Vec::new()
+    let (exits, with_projects) = if ended.is_empty() {
+        Default::default()
     } else {
-        exit_inputs(ended).await
+        let projects = Arc::clone(&projects);
+        let exits = spawn_blocking(move || exit_inputs(ended, &projects));
+        exits.await.unwrap_or_default()
     };
     for input in started.into_iter().chain(exits) {
         inputs.send(input).await;
     }
+    for ended in with_projects {
+        tokio::spawn(super::project::report_exit(
+            Arc::clone(&projects),
+            inputs.clone(),
+            ended,
+        ));
+    }
 }
 
-async fn exit_inputs(ended: Vec<TerminatedContainer>) -> Vec<ContainerEvent> {
-    let inputs = spawn_blocking(move || {
-        ended
-            .into_iter()
-            .flat_map(|(container, mut outcome, sandbox)| {
-                let mut message = None;
-                if let ContainerOutcome::Exited {
-                    exit, disk_full, ..
-                } = &mut outcome
-                {
-                    *disk_full = exit.code != Some(0) && disk_is_full(&sandbox);
-                    // Only the tasks of groups can have one, and their sandboxes are nested.
-                    if sandbox
-                        .parent()
-                        .is_some_and(|it| it.ends_with(super::sandbox::CONTAINERS))
-                    {
-                        message = super::exit_message::read(&sandbox, exit.code != Some(0));
-                    }
-                }
-                let message = message.map(|message| ContainerEvent::ExitMessage {
-                    container: container.clone(),
-                    message,
-                });
-                message.into_iter().chain([ContainerEvent::Ended {
-                    container,
-                    outcome,
-                    sandbox: summarize_sandbox(&sandbox),
-                }])
-            })
-            .collect::<Vec<ContainerEvent>>()
-    });
-    inputs.await.unwrap_or_default()
+/// The inputs for these exits, and the containers whose projects must be collected first. Blocks.
+fn exit_inputs(
+    ended: Vec<TerminatedContainer>,
+    projects: &Projects,
+) -> (Vec<ContainerEvent>, Vec<TerminatedContainer>) {
+    let (mut inputs, mut with_projects) = (Vec::new(), Vec::new());
+    for (container, mut outcome, sandbox) in ended {
+        if let ContainerOutcome::Exited {
+            exit, disk_full, ..
+        } = &mut outcome
+        {
+            *disk_full = exit.code != Some(0) && disk_is_full(&sandbox);
+            // Only the tasks of groups can have one, and their sandboxes are nested.
+            if (sandbox.parent()).is_some_and(|it| it.ends_with(super::sandbox::CONTAINERS))
+                && let Some(message) = super::exit_message::read(&sandbox, exit.code != Some(0))
+            {
+                let container = container.clone();
+                inputs.push(ContainerEvent::ExitMessage { container, message });
+            }
+        }
+        if projects.is_in(&sandbox) {
+            with_projects.push((container, outcome, sandbox));
+        } else {
+            let sandbox = summarize_sandbox(&sandbox);
+            inputs.push(ContainerEvent::Ended {
+                container,
+                outcome,
+                sandbox,
+            });
+        }
+    }
+    (inputs, with_projects)
 }

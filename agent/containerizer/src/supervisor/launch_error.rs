@@ -12,7 +12,7 @@ use super::error::{
     DeviceGrantError, HostUserError, ImageProvisionError, NetworkProvisionError,
     SandboxCreateError, VolumeProvisionError,
 };
-use crate::fetcher::FetchUrisError;
+use crate::fetcher::{FetchUrisError, ProjectFetchError};
 use crate::spec::ContainerOutcome;
 use crate::spec::confinement::ConfinementError;
 
@@ -24,6 +24,8 @@ pub(crate) enum LaunchError {
     /// A URI could not be downloaded or unpacked.
     #[error(transparent)]
     Fetch(Box<FetchUrisError>),
+    #[error(transparent)]
+    Project(#[from] ProjectFetchError),
     /// The image could not be pulled, unpacked or mounted.
     #[error(transparent)]
     Image(#[from] ImageProvisionError),
@@ -72,7 +74,7 @@ pub(crate) enum LaunchError {
 impl LaunchError {
     const fn step(&self) -> LaunchStep {
         match self {
-            Self::Fetch(_) => LaunchStep::Fetch,
+            Self::Fetch(_) | Self::Project(_) => LaunchStep::Fetch,
             Self::Image(_) => LaunchStep::Image,
             Self::Launcher { step, .. } => *step,
             _ => LaunchStep::Other,

@@ -25,7 +25,7 @@
 //! - `permissions`: access to the work directory; `volume_owner`: the owner of a persistent volume.
 //! - `volume_transfer`: export and import, as a `volume_archive` and under a `volume_seal`.
 //! - `sandbox`: created before a container starts and inspected after it exits. `disk`: measures
-//!   sandboxes.
+//!   sandboxes. `project`: the user's directory in one.
 //!
 //! A launch has up to three steps here. *Preparing* creates the sandbox. *Staging* is the slow
 //! work: fetching files, provisioning, and setting the owners of volumes. Then the launch request
@@ -62,6 +62,7 @@ mod path_image;
 mod permissions;
 mod plugin_discovery;
 pub(super) mod process;
+mod project;
 pub mod provision;
 mod root_directory;
 mod rootless;

@@ -11,9 +11,10 @@ use super::launch_error::LaunchError;
 use super::rootless::is_rootless;
 use super::user::ContainerUser;
 use super::volume_owner::{VolumeUse, chown_tree};
-use super::{LauncherSupervisor, sandbox_login};
+use super::{LauncherSupervisor, project, sandbox_login};
 use crate::isolation::Isolator;
 use crate::spec::ContainerLaunch;
+use crate::spec::image::SANDBOX;
 
 impl LauncherSupervisor {
     /// Stages a container in a separate task, which sends the result to the command queue.
@@ -84,6 +85,10 @@ impl LauncherSupervisor {
                 {
                     crate::clock::next_file_time().await;
                 }
+                let project = project::grant_of(launch).transpose()?;
+                if let Some((image, grant)) = launch.image.as_mut().zip(project.as_ref()) {
+                    image.working_dir = Some(format!("{SANDBOX}/{}", grant.working_dir()));
+                }
                 let mut provided = None;
                 if let Some(provisioner) = provisioner {
                     let fetched_by = user.host_credentials();
@@ -94,6 +99,12 @@ impl LauncherSupervisor {
                     if fetched_by.is_none() && !launch.uris.is_empty() {
                         chown_fetched_files(&sandbox, user).await?;
                     }
+                }
+                // This follows the image, whose user owns the files.
+                if let Some(grant) = &project {
+                    fetcher
+                        .fetch_project(grant, &sandbox, user.host_credentials())
+                        .await?;
                 }
                 for volume in volumes {
                     let (owners, container, user) =

@@ -1,0 +1,205 @@
+//! Gives tasks their projects, and collects their results.
+//!
+//! A checkout moves into a sandbox with one rename, and back into the [`cache`] when the task has
+//! ended. [`download`] fetches what the cache lacks.
+
+mod cache;
+mod download;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use allotment_images::remove::remove_all;
+use allotment_projects::checkout::Checkout;
+use allotment_projects::manifest::{MANIFEST_LEN_MAX, Manifest};
+use allotment_projects::task::{MANIFEST_FILE, PROJECT_DIRECTORY, ProjectGrant};
+use tokio::task::spawn_blocking;
+
+use self::cache::{CacheKey, OwnerCache, ProjectCache};
+pub(crate) use self::download::ProjectFetchError;
+use super::{FetchUser, Fetcher, as_user};
+
+/// One attempt may meet a checkout that cannot be reused, and the next a damaged chunk.
+const ATTEMPTS: u32 = 3;
+
+/// The checkout of a running task.
+#[derive(Debug)]
+struct LentCheckout {
+    key: CacheKey,
+    user: Option<FetchUser>,
+    checkout: Checkout,
+    has_results: bool,
+}
+
+/// The projects of one agent.
+#[derive(Debug)]
+pub(crate) struct Projects {
+    cache: ProjectCache,
+    /// The keys are the paths of sandboxes.
+    lent: Mutex<BTreeMap<PathBuf, LentCheckout>>,
+}
+
+/// Opens a file that a task could have replaced with a link or a pipe.
+fn open_in(sandbox: &Path, name: &str, flags: i32) -> io::Result<File> {
+    let flags = flags | libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    (File::options().read(true).custom_flags(flags)).open(sandbox.join(name))
+}
+
+impl Fetcher {
+    /// Puts a snapshot into a sandbox, owned by `user`.
+    pub(crate) async fn fetch_project(
+        &self,
+        grant: &ProjectGrant,
+        sandbox: &Path,
+        user: Option<FetchUser>,
+    ) -> Result<(), ProjectFetchError> {
+        let key = (
+            user.as_ref().map(|(uid, gid, _)| (*uid, *gid)),
+            grant.cache_key.clone(),
+        );
+        let (owner, mut attempt) = (self.projects.cache.owner(&key)?, 1);
+        loop {
+            let manifest = download::fetch(self, grant, &owner).await?;
+            let mut lent = LentCheckout {
+                key: key.clone(),
+                user: user.clone(),
+                checkout: Checkout::new(manifest),
+                has_results: grant.has_results,
+            };
+            let (projects, source, path) = (
+                Arc::clone(&self.projects),
+                Arc::clone(&owner),
+                sandbox.to_owned(),
+            );
+            let check_out = move || {
+                let done = projects.check_out(&mut lent, &source, &path, attempt == 1);
+                if done.is_err() {
+                    remove_all(&path.join(PROJECT_DIRECTORY))?;
+                }
+                done.map(|()| lent)
+            };
+            match spawn_blocking(check_out).await.map_err(io::Error::from)? {
+                Ok(lent) => {
+                    self.projects.lent().insert(sandbox.to_owned(), lent);
+                    return Ok(());
+                }
+                Err(error) if attempt == ATTEMPTS => return Err(error.into()),
+                Err(error) => tracing::info!(%error, "cannot check out a project; trying again"),
+            }
+            owner.forget_manifests();
+            attempt += 1;
+        }
+    }
+}
+
+impl Projects {
+    /// Starts with an empty cache of at most `size_max` bytes in `directory`.
+    pub(super) fn new(directory: PathBuf, size_max: u64) -> io::Result<Self> {
+        Ok(Self {
+            cache: ProjectCache::new(directory, size_max)?,
+            lent: Mutex::default(),
+        })
+    }
+
+    fn lent(&self) -> MutexGuard<'_, BTreeMap<PathBuf, LentCheckout>> {
+        self.lent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn check_out(
+        &self,
+        lent: &mut LentCheckout,
+        owner: &OwnerCache,
+        sandbox: &Path,
+        may_reuse: bool,
+    ) -> io::Result<()> {
+        let (manifest, path) = (
+            Arc::clone(lent.checkout.manifest()),
+            sandbox.join(PROJECT_DIRECTORY),
+        );
+        let idle = may_reuse.then(|| self.cache.take(&lent.key, &manifest, &path));
+        match idle.flatten() {
+            Some(checkout) => lent.checkout = checkout,
+            None => fs::create_dir(&path)?,
+        }
+        let root = open_in(sandbox, PROJECT_DIRECTORY, libc::O_DIRECTORY)?;
+        if let Some((uid, gid, _)) = lent.user {
+            fchown(&root, Some(uid), Some(gid))?;
+        }
+        // Only root acts as another user, and only the agent may open its packs.
+        let agent = lent.user.as_ref().map(|_| (0, 0, Vec::new()));
+        let open = |pack: &Path| as_user(agent.as_ref(), || File::open(pack));
+        let read = |digest| {
+            owner
+                .packs
+                .read_with(digest, &open)
+                .map_err(io::Error::other)
+        };
+        as_user(lent.user.as_ref(), || {
+            lent.checkout.update(&root, &manifest, &read)
+        })?;
+        if lent.has_results {
+            // After a restart, the agent finds the results by comparing the files with this.
+            let path = sandbox.join(MANIFEST_FILE);
+            let _from_an_earlier_attempt = fs::remove_file(&path);
+            File::create_new(path)?.write_all(manifest.encoded())?;
+        }
+        Ok(())
+    }
+
+    /// Whether a sandbox needs [`Self::collect`]. Blocks.
+    pub(crate) fn is_in(&self, sandbox: &Path) -> bool {
+        let is_lent = self.lent().contains_key(sandbox);
+        is_lent || sandbox.is_absolute() && sandbox.join(MANIFEST_FILE).is_file()
+    }
+
+    /// Leaves the checkout in the sandbox of a task whose processes may still use it.
+    pub(crate) fn abandon(&self, sandbox: &Path) {
+        self.lent().remove(sandbox);
+    }
+
+    /// Writes the results of a task that has ended, and takes back its checkout. After an error the
+    /// files and the manifest stay in the sandbox. Blocks.
+    pub(crate) fn collect(&self, sandbox: &Path) -> io::Result<()> {
+        let lent = self.lent().remove(sandbox);
+        let (root, directory) = (
+            open_in(sandbox, PROJECT_DIRECTORY, libc::O_DIRECTORY)?,
+            File::open(sandbox)?,
+        );
+        let (key, user, mut checkout, has_results) = match lent {
+            Some(it) => (Some(it.key), it.user, it.checkout, it.has_results),
+            None => (None, owner_of(&directory)?, recover(sandbox)?, true),
+        };
+        if has_results {
+            as_user(user.as_ref(), || checkout.write_results(&root, &directory))?;
+        }
+        let _removed_by_the_task = fs::remove_file(sandbox.join(MANIFEST_FILE));
+        let path = sandbox.join(PROJECT_DIRECTORY);
+        let is_clean = as_user(user.as_ref(), || checkout.clean(&root)).is_ok();
+        if (key.filter(|_| is_clean))
+            .is_none_or(|key| self.cache.put(key, checkout, &path).is_err())
+        {
+            let _deleted_with_the_sandbox = remove_all(&path);
+        }
+        self.cache.trim();
+        Ok(())
+    }
+}
+
+/// The host user of a sandbox, unless that is the agent's own.
+fn owner_of(sandbox: &File) -> io::Result<Option<FetchUser>> {
+    let metadata = sandbox.metadata()?;
+    let is_other = metadata.uid() != nix::unistd::geteuid().as_raw();
+    Ok(is_other.then(|| (metadata.uid(), metadata.gid(), Vec::new())))
+}
+
+/// The checkout of a task that an earlier process of the agent has started.
+fn recover(sandbox: &Path) -> io::Result<Checkout> {
+    let (file, mut bytes) = (open_in(sandbox, MANIFEST_FILE, 0)?, Vec::new());
+    file.take(MANIFEST_LEN_MAX as u64).read_to_end(&mut bytes)?;
+    let manifest = Manifest::decode(bytes).map_err(io::Error::other)?;
+    Ok(Checkout::new(Arc::new(manifest)))
+}
