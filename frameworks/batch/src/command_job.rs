@@ -12,6 +12,7 @@ use allotment_types::Fixed;
 use serde::{Deserialize, Serialize};
 
 use crate::job_options;
+use crate::project::{self, JobProject};
 use crate::submit::spec;
 
 /// A command with its resources and files. Paths are absolute.
@@ -32,7 +33,7 @@ pub struct CommandJob {
     pub gpus: Option<f64>,
     /// Environment variables.
     pub env: BTreeMap<String, String>,
-    /// Files to download into the sandbox.
+    /// Files to download into the sandbox, or its [project](JobProject::to_uri).
     pub uris: Vec<String>,
     /// How often a failed job is repeated.
     pub retries: Option<u32>,
@@ -122,11 +123,12 @@ impl CommandJob {
     ///
     /// # Errors
     /// An amount is out of range.
-    pub fn into_submission(self, owner: String) -> Result<ClusterSubmission, CommandJobError> {
+    pub fn into_submission(mut self, owner: String) -> Result<ClusterSubmission, CommandJobError> {
         if let Some(cpus) = self.cpus.filter(|cpus| !(0.001..=1e6).contains(cpus)) {
             return Err(CommandJobError::Cpus(cpus));
         }
         let cpus = self.cpus.and_then(|cpus| Fixed::from_f64(cpus).ok());
+        let project = self.uris.pop_if(|it| JobProject::from_uri(it).is_some());
         let mut words = self.command.into_iter();
         let variables = self.env.into_iter();
         let variables = Vec::from_iter(variables.map(|(name, value)| JobVariable { name, value }));
@@ -157,6 +159,10 @@ impl CommandJob {
         };
         if let Some(seconds) = self.time_limit {
             job_options::set(&mut template, job_options::TIME_LIMIT, seconds);
+        }
+        if let Some(uri) = project {
+            job_options::set(&mut template, project::POLICY, uri);
+            template.set_file_transfer(FileTransfer::Yes);
         }
         match self.workdir {
             Some(path) if template.container.is_some() => {

@@ -6,6 +6,7 @@
 //! - [`core`]: the queue as a pure state machine.
 //! - [`job_options`]: arrays, dependencies, time limits and Slurm's settings. [`summary`]: long lists.
 //! - `slurm_api`: the other calls of Slurm's commands.
+//! - [`project`]: a job that runs in a snapshot of its user's directory.
 //! - [`dag`]: DAGMan-compatible workflows.
 //! - [`store`]: persistent state and event logs.
 //! - [`config`]: the settings.
@@ -26,6 +27,7 @@ pub mod file_chunks;
 pub mod job_options;
 pub mod local_files;
 mod owner;
+pub mod project;
 pub mod protocol;
 pub mod schedule_api;
 mod slurm_api;

@@ -255,12 +255,13 @@ impl PreparedSubmission {
                     log.wait(output).await;
                 }
                 if response.metadata().contains_key(SPOOLED_HEADER)
-                    && self.clusters.iter().any(has_files)
+                    && (self.clusters.iter())
+                        .any(|it| has_files(it) || crate::project::is_in(&it.template))
                     && let Some(first) = response.get_ref().clusters.first()
                 {
                     output.note(&format!(
                         "the queue does not see this machine's files, so output and events wait in \
-                         the cluster for `allot job fetch {}`",
+                         the cluster for --wait or `allot job fetch {}`",
                         first.cluster
                     ));
                 }

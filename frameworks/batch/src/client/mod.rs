@@ -6,6 +6,7 @@
 //!   queue.
 //! - [`failover`]: calls that continue at the next leader. [`summaries`]: long lists, and waiting.
 //! - [`interactive`]: signals and shells of interactive jobs. [`history`]: requests for replays.
+//! - [`projects`]: uploads snapshots. [`fetch`]: downloads the output that waits in the queue.
 //! - [`account`]: fair-share accounts. `ids`: job ids. `files`: text files.
 //! - `slurm_jobs`: steps, mail and the requeue of finished jobs.
 //! - `output`: the destination of command output ([`CommandOutput`]).
@@ -15,11 +16,13 @@
 
 pub mod account;
 pub mod failover;
+pub mod fetch;
 pub(crate) mod files;
 pub mod history;
 mod ids;
 pub mod interactive;
 mod output;
+pub mod projects;
 mod slurm_jobs;
 pub(crate) mod spool;
 pub mod submit;

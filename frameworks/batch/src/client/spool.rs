@@ -1,6 +1,7 @@
 //! File transfer to and from a queue that does not share this machine's file system.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use super::BatchConnection;
 use crate::core::outside_machine::{self, AUTOMATIC_SPOOL, OutsideRejection};
 use crate::core::{job::n_nodes, spool};
 use crate::file_chunks::{self, CHUNK_BYTES_MAX, FileChunks};
+use crate::project::ResultsArchive;
 use crate::submit::spec;
 use crate::table::{ROWS_FILE, ROWS_SPOOL};
 
@@ -153,7 +155,7 @@ fn write_chunk(piece: &FilePiece, job: JobId) -> io::Result<()> {
             .create(path);
     }
     if piece.events() {
-        let mut log = std::fs::File::options()
+        let mut log = File::options()
             .read(true)
             .append(true)
             .create(true)
@@ -175,6 +177,14 @@ fn write_chunk(piece: &FilePiece, job: JobId) -> io::Result<()> {
     }
     let temporary = target.with_file_name(format!(".{}.{}.part", job.cluster, job.proc));
     if file_chunks::write(piece, &temporary)? {
+        if let Some(archive) = ResultsArchive::at(path) {
+            let (file, root) = (
+                File::open(&temporary)?,
+                File::open(path.with_file_name(""))?,
+            );
+            std::fs::remove_file(temporary)?;
+            return archive.unpack(file, &root).map_err(io::Error::other);
+        }
         std::fs::rename(temporary, target)?;
     }
     Ok(())

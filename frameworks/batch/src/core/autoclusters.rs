@@ -31,6 +31,8 @@ const RETAINED_MIN: usize = 256;
 
 /// Marks the ad of jobs that only agents with [`features::JOB_NODE`] can run.
 const NEEDS_SUPERVISOR: &str = "NeedsSupervisor";
+/// Marks the ad of jobs that have a project.
+const NEEDS_PROJECTS: &str = "NeedsProjects";
 
 /// The known autoclusters.
 #[derive(Debug, Default)]
@@ -227,6 +229,9 @@ fn requirements_ad(
     if cluster.partition.is_some() {
         ad.insert(NEEDS_SUPERVISOR, AdExpression::Literal(AdValue::Bool(true)));
     }
+    if crate::project::is_in(&cluster.template) {
+        ad.insert(NEEDS_PROJECTS, AdExpression::Literal(AdValue::Bool(true)));
+    }
     if policy_text(spec, SLURM_NODES).is_some() {
         ad.insert(SIZED_AT_START, AdExpression::Literal(AdValue::Bool(true)));
     }
@@ -374,7 +379,13 @@ impl<'a> MatchCache<'a> {
     /// The same, without remembering the result.
     pub(super) fn evaluate(&self, autoclusters: &Autoclusters, number: u32) -> bool {
         autoclusters.get(number).is_none_or(|job| {
+            // Such a job would have no ad without its project, and the machine's is costly to build.
+            if job.get(NEEDS_PROJECTS).is_some() && job.iter().nth(1).is_none() {
+                return super::projects::is_supported_by(self.offer);
+            }
             (job.get(NEEDS_SUPERVISOR).is_none() || self.offer.has_feature(features::JOB_NODE))
+                && (job.get(NEEDS_PROJECTS).is_none()
+                    || super::projects::is_supported_by(self.offer))
                 && matches(job, self.ad(), &self.environment)
         })
     }

@@ -188,6 +188,7 @@ impl JobCluster {
             spec.requirements.is_some() || spec.rank.is_some() || shares
         };
         self.partition.is_some()
+            || crate::project::is_in(&self.template)
             || has_constraints(&self.template)
             || self.changes(proc).is_some_and(has_constraints)
     }

@@ -386,6 +386,16 @@ impl QueueCore {
                     format!("cannot write {path}: {error}; make it writable and release the job");
                 self.hold_and_acknowledge(now, key, code, errno, &reason);
             }
+            Err(OutputTransferError::Fetch { name, error })
+                if name == allotment_projects::task::RESULTS_FILE =>
+            {
+                let reason = format!(
+                    "cannot transfer its results from the agent, which needs as much free disk as \
+                     they take to pack them: {error}; copy them from its sandbox, or release the job \
+                     to run it again"
+                );
+                self.hold_and_acknowledge(now, key, codes::TRANSFER_OUTPUT, 0, &reason);
+            }
             Err(OutputTransferError::Fetch { name, error }) => {
                 let reason = format!(
                     "cannot transfer {name} from the agent: {error}; release the job to run \

@@ -90,6 +90,7 @@ mod owners;
 mod packing;
 pub mod plugins;
 mod policies;
+mod projects;
 mod racks;
 pub mod record;
 pub mod remote_files;

@@ -114,7 +114,16 @@ impl QueueCore {
         if let Some(directory) = &checkpoint {
             spec = checkpoints::checkpoint_spec(directory, spec);
         }
-        let (files, wanted) = plan_transfer(&spec, sandbox);
+        let (mut files, mut wanted) = plan_transfer(&spec, sandbox);
+        if crate::project::is_in(&cluster.template) && spec.transfer_output.is_none() {
+            files.extend(super::projects::results_file(
+                key,
+                cluster,
+                spec.initial_dir(),
+                sandbox,
+            ));
+            wanted = None;
+        }
         let wanted = wanted.filter(|_| !spec.output_on_success() || is_success(&spec, exit));
         let has_plugins = spec.plugins.is_some();
         let route = if let Some(directory) = &checkpoint {

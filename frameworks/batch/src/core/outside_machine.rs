@@ -10,6 +10,8 @@ use crate::job_options::slurm::SlurmJob;
 
 /// The beginning of the name of a spool that the user did not ask for.
 pub(crate) const AUTOMATIC_SPOOL: &str = "auto";
+/// The policy that names the machine of such a cluster, to which its output belongs.
+pub(crate) const SUBMIT_HOST: &str = "SpooledFromHost";
 
 /// How the queue accepts a cluster from an outside machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -87,8 +87,7 @@ impl ChirpTokens {
                 let name = CHIRP_REPLICAS_VARIABLE.to_owned();
                 task.env.insert(name, replicas.clone());
             }
-            let token = hmac::sign(&self.key, task.id.as_str().as_bytes());
-            let token = BASE64_URL_SAFE_NO_PAD.encode(token);
+            let token = self.sign(task.id.as_str());
             let value = format!("{} {} {token}", self.url, task.id);
             task.env.insert(CHIRP_VARIABLE.to_owned(), value);
             task.env
@@ -96,9 +95,19 @@ impl ChirpTokens {
         }
     }
 
+    /// The token for a text, which is the same on every replica.
+    pub(super) fn sign(&self, text: &str) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode(hmac::sign(&self.key, text.as_bytes()))
+    }
+
+    pub(super) fn is_signed(&self, text: &str, token: &str) -> bool {
+        let token = BASE64_URL_SAFE_NO_PAD.decode(token);
+        token.is_ok_and(|it| hmac::verify(&self.key, text.as_bytes(), &it).is_ok())
+    }
+
     fn verify(&self, request: &ChirpRequest) -> Option<TaskId> {
-        let token = BASE64_URL_SAFE_NO_PAD.decode(&request.token).ok()?;
-        hmac::verify(&self.key, request.task_id.as_bytes(), &token).ok()?;
+        self.is_signed(&request.task_id, &request.token)
+            .then_some(())?;
         TaskId::parse(&request.task_id).ok()
     }
 }

@@ -11,6 +11,7 @@ use allotment_framework_sdk::runtime::replication::{DirectoryLayout, ReplicatedD
 use allotment_framework_sdk::runtime::{Storage, StorageContext, StorageError};
 use anyhow::{Context as _, anyhow};
 
+use super::projects::store::{MANIFESTS, PACKS};
 use crate::core::{QueueRecord, StoredQueue};
 use crate::store::{DATABASE_FILE, HistoryReader, QueueStore, QueueStoreError};
 use crate::table::ROWS_SPOOL;
@@ -26,13 +27,16 @@ pub(super) const LAYOUT: DirectoryLayout = DirectoryLayout::files(|path| {
 .with_database(DATABASE_FILE)
 .with_write_once(is_write_once);
 
-/// The settings, and the spooled inputs, outputs, checkpoints and event logs, but not their drafts.
+/// The settings, and the spooled inputs, outputs, checkpoints, projects and event logs, but not their
+/// drafts.
 fn is_write_once(path: &Path) -> bool {
     let mut names = path.iter().skip(1).map(|name| name.to_string_lossy());
     match (names.next().as_deref(), names.next().as_deref()) {
         (_, None) => true,
         (Some(directory), Some("in")) => !directory.starts_with(ROWS_SPOOL),
-        (_, Some("checkpoints" | "kept" | "out")) => path.extension().is_none_or(|it| it != "part"),
+        (_, Some("checkpoints" | "kept" | "out" | PACKS | MANIFESTS)) => {
+            path.extension().is_none_or(|it| it != "part")
+        }
         _ => false,
     }
 }

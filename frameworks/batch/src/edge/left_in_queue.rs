@@ -184,18 +184,21 @@ impl QueueServer {
         caller: &QueueCaller,
         key: JobKey,
     ) -> Result<Streamed<FilePiece>, Status> {
-        let selection = JobSelection {
-            jobs: vec![key.into()],
-            ..JobSelection::default()
+        let ended = self.read_history(move |reader| reader.show(key)).await?;
+        // A search without the job's position would make fetching an array quadratic.
+        let sequence = ended.as_ref().map(|job| job.end.sequence);
+        let request = ListHistoryRequest {
+            left: Some(true),
+            since: sequence,
+            before: Some(sequence.map_or(0, |it| it + 1)),
+            ..ListHistoryRequest::default()
         };
-        let found = self
-            .left_in_queue(Some(selection))
-            .await?
-            .pop()
-            .filter(|history_job| history_job.cluster.template.spool.is_some());
+        let (mut left, _) = self
+            .read_history(move |reader| reader.history(&request, 1))
+            .await?;
+        let found = left.pop_if(|job| job.key == key && job.cluster.template.spool.is_some());
         let Some(HistoryJob { cluster, .. }) = found else {
             // It may have been dismissed since the caller listed it.
-            let ended = self.read_history(move |reader| reader.show(key)).await?;
             if ended.is_some_and(|job| is_spooled_automatically(&job.cluster.template)) {
                 return Ok(Box::pin(tokio_stream::empty()));
             }

@@ -15,6 +15,7 @@
 //!   left in the queue.
 //! - [`job_log`]: a job's output; [`usage`]: its resource usage; [`chirp`]: its requests.
 //! - `time_limits`: tells agents of a new one. `out_of_memory`: the last line of a killed script.
+//! - `projects`: the snapshots of users' directories.
 //! - [`dag_status`]: the progress of DAGs.
 //! - [`permissions`]: access control for jobs.
 //! - [`waiters`]: callers that wait for jobs to end; [`why`]: human-readable explanations.
@@ -35,6 +36,7 @@ mod out_of_memory;
 mod output_files;
 mod output_paths;
 pub(crate) mod permissions;
+mod projects;
 mod relocation;
 mod routes;
 mod schedules;

@@ -17,6 +17,7 @@ use rustix::fs::OFlags;
 use crate::core::spool::JobFileAccess;
 use crate::core::{OutputTransferError, TransferFile};
 use crate::owner::{self, act_as};
+use crate::project::ResultsArchive;
 
 /// The files of one run.
 #[derive(Debug)]
@@ -37,6 +38,31 @@ struct PendingOutputFile {
     destination: PathBuf,
     file: TransferFile,
     user: Option<JobUser>,
+}
+
+impl PendingOutputFile {
+    /// Delivers the results of a project, instead of their archive.
+    fn unpack(&self, archive: ResultsArchive) -> Result<(), OutputTransferError> {
+        let (user, root) = (
+            self.user.as_ref(),
+            Path::new(&self.file.to).with_file_name(""),
+        );
+        let unpacked = owner::read(user, &self.path).and_then(|file| {
+            let directory = owner::open(user, &root, OFlags::DIRECTORY)?;
+            act_as(user, || Ok(archive.unpack(file, &directory)))
+        });
+        let unpacked = unpacked.map_err(|error| write_error(&self.file, &error))?;
+        unpacked.map_err(|failed| {
+            let to = root.join(failed.path).display().to_string();
+            write_error(
+                &TransferFile {
+                    to,
+                    ..self.file.clone()
+                },
+                &failed.error,
+            )
+        })
+    }
 }
 
 impl Drop for PendingOutputFile {
@@ -147,6 +173,12 @@ impl OutputFiles {
         self.finish_file()?;
         let mut touched = BTreeMap::new();
         for pending in &self.written {
+            if let Some(archive) = ResultsArchive::at(pending.file.to.as_ref())
+                && !self.access.is_in_spool(&pending.file.to)
+            {
+                pending.unpack(archive)?;
+                continue;
+            }
             act_as(pending.user.as_ref(), || {
                 fs::rename(&pending.path, &pending.destination)
             })

@@ -41,6 +41,7 @@ const OTHER_METHODS: [&str; 12] = [
 ];
 
 pub(super) fn declare(routes: Routes<BatchQueueService>) -> Routes<BatchQueueService> {
+    let routes = super::projects::routes::declare(routes);
     let changes = MUTATING_METHODS.map(|method| (method, Access::PerObject, Audit::Always));
     let others = OTHER_METHODS.map(|method| (method, Access::PerObject, Audit::IfDenied));
     let chirp = ("Chirp", Access::Token, Audit::IfDenied);

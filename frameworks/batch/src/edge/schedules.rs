@@ -143,6 +143,7 @@ async fn put(leader: QueueLeader, call: ScheduleCall, body: Bytes) -> ScheduleRe
         SubmitJobsRequest { clusters },
     );
     let (mut request, mut locations) = prepared.await.map_err(without_retry)?;
+    let _pinned = leader.state.pin_snapshots(&request.clusters).await?;
     let location = locations.pop().unwrap_or_default();
     let schedule = Box::new(StoredSchedule {
         expression: definition.expression.trim().to_owned(),

@@ -46,6 +46,7 @@ pub(crate) struct QueueServer {
     pub(crate) agents: SandboxAccess,
     pub(crate) credentials: Credentials,
     pub(crate) spool: Arc<InputFileServer>,
+    pub(crate) projects: Arc<super::projects::ProjectService>,
     pub(crate) tokens: Arc<super::chirp::ChirpTokens>,
     pub(crate) waiters: Arc<std::sync::Mutex<Waiters>>,
     pub(crate) default_memory_mib: u64,
@@ -235,6 +236,7 @@ impl QueueServer {
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
         let prepared = self.prepare_submission(caller, origin, request);
         let (request, locations) = prepared.await?;
+        let _pinned = self.pin_snapshots(&request.clusters).await?;
         let spools = (request.clusters.iter()).filter_map(|cluster| cluster.template.spool.clone());
         let spools = Vec::from_iter(spools);
         for spool in &spools {

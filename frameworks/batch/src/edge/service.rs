@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use super::chirp::ChirpTokens;
 use super::database::{self, QueueDatabase, QueueDatabaseLocation};
 use super::permissions::{QueueAccessRules, QueueCaller};
+use super::projects::{ProjectCounters, ProjectService};
 use super::serve::QueueServer;
 use super::spool::InputFileServer;
 use super::spool_space::SpoolSpace;
@@ -101,6 +102,7 @@ pub fn start_with_spool_limit(
             history_max: config.history_max,
         };
         let service = BatchQueueService {
+            project_counters: Arc::default(),
             config,
             team_spool_limit,
             directory,
@@ -112,6 +114,7 @@ pub fn start_with_spool_limit(
 #[derive(Debug)]
 pub(crate) struct BatchQueueService {
     config: BatchConfig,
+    project_counters: Arc<ProjectCounters>,
     team_spool_limit: Option<u64>,
     directory: ReplicatedDirectory,
 }
@@ -215,6 +218,10 @@ impl Service for BatchQueueService {
             credentials: config.credentials.clone(),
             spool: Arc::new(InputFileServer::new(spool_url)),
             tokens: Arc::new(tokens.with_context(unwritable)?),
+            projects: Arc::new(ProjectService::new(
+                process.url.clone(),
+                Arc::clone(&self.project_counters),
+            )),
             waiters: Arc::default(),
             default_memory_mib: config.default_memory_mib,
             spool_dir: spool_dir.clone(),
@@ -240,6 +247,7 @@ impl Service for BatchQueueService {
                 never = background.run_dismissal() => match never {},
                 never = background.run_usage_polling() => match never {},
                 never = background.run_mail() => match never {},
+                never = background.run_project_collection() => match never {},
             }
         });
         let settings = QueueSettings {
@@ -345,7 +353,7 @@ impl Service for BatchQueueService {
         };
         let (counts, (mails_sent, mails_failed)) = (core.counts(), core.mail_counts());
         let held = core.len().saturating_sub(core.idle() + core.running());
-        vec![
+        let mut metrics = vec![
             Metric::gauge("jobs_idle", "Idle jobs waiting for an offer", core.idle()),
             Metric::gauge(
                 "jobs_running",
@@ -444,7 +452,9 @@ impl Service for BatchQueueService {
                 "Runs lost since the process started",
                 counts.lost,
             ),
-        ]
+        ];
+        metrics.extend(self.project_counters.metrics());
+        metrics
     }
 
     /// A task's id starts with its job's cluster.
@@ -459,6 +469,7 @@ impl QueueServer {
         self.agents.set_framework_id(core.framework());
         self.spool.publish_inputs(call, core);
         self.tokens.add_to_launch(call, &self.directory);
+        self.grant_projects(call, core);
     }
 }
 

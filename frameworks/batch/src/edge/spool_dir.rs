@@ -82,7 +82,9 @@ pub(super) fn sweep(
                 .metadata()
                 .is_ok_and(|metadata| metadata.mtime() < cutoff.cast_signed())
         };
-        let is_used = used.contains(directory) || directory == DAGS_DIRECTORY;
+        let is_used = used.contains(directory)
+            || directory == DAGS_DIRECTORY
+            || directory.starts_with(super::projects::DIRECTORY_PREFIX);
         if !is_used && (finished.contains(directory) || is_old()) {
             discard(replicas, &entry.path());
             removed.push(entry.path());

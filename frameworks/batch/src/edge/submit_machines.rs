@@ -99,6 +99,7 @@ impl QueueServer {
         mut origin: Option<&SubmitMachine>,
         cluster: &mut ClusterSubmission,
     ) -> Result<FileLocation, Status> {
+        let host = origin.map(|it| it.host.as_str());
         if let Some(outside) = origin.take_if(|it| !self.has_replica(group, it))
             && cluster.template.spool.is_none()
             && self.admit_outside(outside, cluster)? == OutsideSubmission::Spooled
@@ -106,6 +107,11 @@ impl QueueServer {
             // The names that callers can upload to contain a hyphen.
             let name = format!("{AUTOMATIC_SPOOL}{}", uuid::Uuid::new_v4().simple());
             cluster.template.spool = Some(name);
+        }
+        if let Some(host) =
+            host.filter(|_| outside_machine::is_spooled_automatically(&cluster.template))
+        {
+            crate::job_options::set(&mut cluster.template, outside_machine::SUBMIT_HOST, host);
         }
         if cluster.template.spool.is_some() {
             return Ok(FileLocation::default());

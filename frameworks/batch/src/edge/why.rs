@@ -77,7 +77,7 @@ impl JobDiagnosis {
             n_leaving: core.n_leaving_during(allotment_framework_sdk::runtime::now(), job.size),
             n_agents: core.n_agents(),
             n_refusing: core.n_refusing_user(job.size),
-            n_outdated: core.n_without_supervisor(key),
+            n_outdated: core.n_without_supervisor(key) + core.n_without_projects(key),
             has_pools: core.has_pools(),
             is_over_quota: core.is_over_quota(job.size),
             usage_limits: core.explain_usage_limits(key),
@@ -203,7 +203,7 @@ impl JobDiagnosis {
         }
         if self.n_outdated > 0 {
             lines.push(format!(
-                "{} of the agents and pools are too old for Slurm's commands; upgrade them",
+                "{} of the agents and pools are too old for Slurm's commands or for projects; upgrade them",
                 self.n_outdated
             ));
         }

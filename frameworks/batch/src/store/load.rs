@@ -12,13 +12,15 @@ use crate::core::deferral::has_start_time;
 use crate::core::record::{
     QueueRecord, StoredCluster, StoredEnd, StoredJob, StoredQueue, StoredRun,
 };
-use crate::job_options;
+use crate::{job_options, project};
 
 /// The latest format that this version supports.
 ///
 /// It is incremented whenever an earlier version would misread what a later one wrote. New record
 /// fields do not require that, unless ignoring them changes what runs.
-pub(super) const FORMAT: u32 = 9;
+pub(super) const FORMAT: u32 = 10;
+/// Versions up to this format would run a job without its project, and delete the snapshots.
+const FORMAT_JOB_OPTIONS: u32 = 9;
 /// Versions up to this format would ignore a job's array, dependencies and time limit, and could not
 /// run a Slurm script.
 const FORMAT_START_TIMES: u32 = 8;
@@ -58,7 +60,10 @@ pub(super) fn format_of(record: &QueueRecord) -> u32 {
     match record {
         QueueRecord::Cluster(_, cluster) => format_of_cluster(cluster),
         QueueRecord::Factory(..) => FORMAT_TABLES,
-        QueueRecord::Schedule(_, Some(it)) if job_options::has_any(&it.job.template) => FORMAT,
+        QueueRecord::Schedule(_, Some(it)) if project::is_in(&it.job.template) => FORMAT,
+        QueueRecord::Schedule(_, Some(it)) if job_options::has_any(&it.job.template) => {
+            FORMAT_JOB_OPTIONS
+        }
         QueueRecord::Schedule(..) => FORMAT_START_TIMES,
         QueueRecord::Job(_, job) if job.edits.as_ref().is_some_and(has_start_time) => {
             FORMAT_START_TIMES
@@ -89,8 +94,10 @@ fn format_of_cluster(cluster: &StoredCluster) -> u32 {
     };
     let needs_tables_format = |spec: &&JobSpec| spec.java.is_some() || spec.output_on_evict();
     let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
-    if cluster.template.as_ref().is_some_and(job_options::has_any) {
+    if cluster.template.as_ref().is_some_and(project::is_in) {
         FORMAT
+    } else if cluster.template.as_ref().is_some_and(job_options::has_any) {
+        FORMAT_JOB_OPTIONS
     } else if all.iter().copied().chain(patterns).any(has_start_time) {
         FORMAT_START_TIMES
     } else if all

@@ -103,7 +103,7 @@ fn a_queue_of_a_later_format_is_refused_and_left_as_it_is() {
     assert_eq!(stored_format(directory.path()), Some(1));
     let db = redb::Database::open(directory.path().join("queue.redb")).unwrap();
     let later = db.begin_write().unwrap();
-    let later_one = 10_u32.to_be_bytes();
+    let later_one = 11_u32.to_be_bytes();
     later
         .open_table(META)
         .unwrap()
@@ -115,10 +115,10 @@ fn a_queue_of_a_later_format_is_refused_and_left_as_it_is() {
     let refused = QueueStore::open(directory.path(), 5)
         .unwrap_err()
         .to_string();
-    for part in ["has format 10", "up to format 9", "start the version that"] {
+    for part in ["has format 11", "up to format 10", "start the version that"] {
         assert!(refused.contains(part), "{refused}");
     }
-    assert_eq!(stored_format(directory.path()), Some(10));
+    assert_eq!(stored_format(directory.path()), Some(11));
 }
 
 #[test]

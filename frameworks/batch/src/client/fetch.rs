@@ -1,0 +1,164 @@
+//! Downloads the output that waits in the queue, and then removes it there.
+
+use std::collections::BTreeSet;
+use std::io::BufRead as _;
+use std::path::{Path, PathBuf};
+
+use allotment_proto::allot::{JobActionRequest, JobId, JobSelection, ListHistoryRequest};
+
+use super::summaries::resuming;
+use super::{BatchConnection, Connect, spool};
+use crate::core::outside_machine::{SUBMIT_HOST, is_spooled_automatically};
+use crate::job_options;
+use crate::project::NOTES_PREFIX;
+
+/// This many jobs are removed with one call. After an interruption they are fetched again.
+const REMOVAL_BATCH: usize = 500;
+/// How many notes of a cluster are returned. With more, their file stays.
+const NOTES_MAX: usize = 10;
+
+/// Whose output is fetched. A path means a file of the submit machine, so the default is that one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FetchScope {
+    /// The jobs of this machine that were submitted without `-spool`.
+    Automatic,
+    /// Also those with `-spool`.
+    ThisHost,
+    /// Also those of other machines.
+    AnyHost,
+}
+
+/// What a fetch has done.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct FetchReport {
+    pub n_jobs: usize,
+    /// Each cluster that was fetched, with its directory.
+    pub clusters: BTreeSet<(u32, PathBuf)>,
+    /// The machines of the jobs that were skipped.
+    pub other_hosts: BTreeSet<String>,
+    /// The error for a job of another user.
+    pub denied: Option<anyhow::Error>,
+}
+
+/// Fetches the output of the selected jobs that have finished, oldest first.
+pub async fn fetch(
+    queue: &dyn Connect,
+    batch: &mut BatchConnection,
+    selection: &JobSelection,
+    scope: FetchScope,
+) -> anyhow::Result<FetchReport> {
+    let (mut report, mut denied) = (FetchReport::default(), BTreeSet::new());
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    let waiting = resuming(queue, batch, async |batch, _| list(batch, selection).await).await?;
+    for jobs in waiting.chunks(REMOVAL_BATCH) {
+        let mut removal = JobActionRequest::default();
+        for job in jobs {
+            match (&job.host, scope) {
+                _ if denied.contains(&job.id.cluster) => continue,
+                (_, FetchScope::Automatic) if !job.is_automatic => continue,
+                (Some(other), FetchScope::Automatic | FetchScope::ThisHost) if **other != *host => {
+                    report.other_hosts.insert(other.clone());
+                    continue;
+                }
+                _ => {}
+            }
+            let fetched = resuming(queue, batch, async |batch, _| {
+                spool::fetch(batch, job.id).await
+            });
+            if let Some(status) = fetched.await? {
+                denied.insert(job.id.cluster);
+                report.denied = Some(batch.call_error(&status));
+                batch.take_failure();
+                continue;
+            }
+            report
+                .clusters
+                .insert((job.id.cluster, job.directory.clone()));
+            removal.selection.jobs.push(job.id);
+        }
+        report.n_jobs += removal.selection.jobs.len();
+        remove(queue, batch, removal).await?;
+    }
+    Ok(report)
+}
+
+async fn remove(
+    queue: &dyn Connect,
+    batch: &mut BatchConnection,
+    mut removal: JobActionRequest,
+) -> anyhow::Result<()> {
+    while !removal.selection.jobs.is_empty() {
+        let Err(status) = batch.client.remove_jobs(removal.clone()).await else {
+            break;
+        };
+        // The queue removes jobs without output by itself, and one unknown job fails the call.
+        let left = resuming(queue, batch, async |batch, _| {
+            list(batch, &removal.selection).await
+        })
+        .await?;
+        if left.len() == removal.selection.jobs.len() && !crate::protocol::is_interrupted(&status) {
+            return Err(batch.call_error(&status));
+        }
+        removal.selection.jobs = left.iter().map(|it| it.id).collect();
+    }
+    Ok(())
+}
+
+/// A finished job whose output is in the spool.
+struct SpooledJob {
+    id: JobId,
+    host: Option<String>,
+    is_automatic: bool,
+    directory: PathBuf,
+}
+
+async fn list(
+    batch: &mut BatchConnection,
+    selection: &JobSelection,
+) -> anyhow::Result<Vec<SpooledJob>> {
+    let mut request = ListHistoryRequest {
+        selection: Some(selection.clone()),
+        left: Some(true),
+        whole: Some(true),
+        ..ListHistoryRequest::default()
+    };
+    let mut jobs = Vec::new();
+    loop {
+        let page = batch.client.list_history(request.clone()).await;
+        let page = page.map_err(|it| batch.call_error(&it))?.into_inner();
+        jobs.extend(page.jobs.into_iter().filter_map(|job| {
+            let spec = job.spec.filter(|it| it.spool.is_some())?;
+            Some(SpooledJob {
+                id: JobId {
+                    cluster: job.cluster,
+                    proc: job.proc,
+                },
+                is_automatic: is_spooled_automatically(&spec),
+                host: job_options::get(&spec, SUBMIT_HOST),
+                directory: spec.initial_dir().into(),
+            })
+        }));
+        if !page.more {
+            jobs.reverse();
+            return Ok(jobs);
+        }
+        request.before = page.next_before;
+    }
+}
+
+/// Takes the notes that a cluster's deliveries have left in a project's directory.
+pub fn take_notes(directory: &Path, cluster: u32) -> Vec<String> {
+    let path = directory.join(format!("{NOTES_PREFIX}{cluster}"));
+    let Ok(file) = crate::owner::read(None, &path) else {
+        return Vec::new();
+    };
+    let mut lines = std::io::BufReader::new(file).lines().map_while(Result::ok);
+    let mut notes = Vec::from_iter(lines.by_ref().take(NOTES_MAX));
+    match lines.count() {
+        0 => drop(std::fs::remove_file(path)),
+        n => notes.push(format!("{} has {n} more notes", path.display())),
+    }
+    notes
+}

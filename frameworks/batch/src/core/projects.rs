@@ -1,0 +1,75 @@
+//! The snapshots that jobs need, the agents that can run them, and the transfer of their results.
+
+use std::collections::BTreeSet;
+
+use allotment_framework_sdk::Offer;
+use allotment_projects::digest::Digest;
+use allotment_projects::task::{self, PLATFORM_ATTRIBUTE, RESULTS_FILE};
+use allotment_proto::allot::SandboxSummary;
+use allotment_types::TaskId;
+
+use super::job::{JobCluster, JobKey};
+use super::{QueueCore, TransferFile};
+use crate::project::{self, JobProject, ProjectResults, ResultsArchive};
+
+pub(super) fn is_supported_by(agent: &Offer) -> bool {
+    task::is_supported_by(agent.text_attribute(PLATFORM_ATTRIBUTE))
+}
+
+/// The transfer of a run's results to `directory`, unless it has changed nothing.
+pub(super) fn results_file(
+    job: JobKey,
+    cluster: &JobCluster,
+    directory: &str,
+    sandbox: Option<&SandboxSummary>,
+) -> Option<TransferFile> {
+    let size = match sandbox.map(ProjectResults::of) {
+        Some(ProjectResults::Unchanged) => return None,
+        Some(ProjectResults::Archive(size)) => Some(size),
+        // The transfer of uncollected results fails, which holds the job.
+        Some(ProjectResults::Uncollected) | None => None,
+    };
+    let submitted_ns = match JobProject::of(&cluster.template)?.submitted_ns {
+        0 => cluster.submitted.as_nanos(),
+        time => time,
+    };
+    let name = ResultsArchive { job, submitted_ns }.name();
+    Some(TransferFile {
+        name: RESULTS_FILE.to_owned(),
+        size,
+        to: format!("{}/{name}", directory.trim_end_matches('/')),
+        append: false,
+        // Without a summary, the archive may rightly be missing, as a standard stream may.
+        standard: sandbox.is_none(),
+        mode: Some(0o600),
+    })
+}
+
+impl QueueCore {
+    /// The owner and the project of the job with this active task.
+    pub(crate) fn project_of(&self, task: &TaskId) -> Option<(&str, JobProject)> {
+        let cluster = self.clusters.get(&self.tasks.get(task)?.cluster)?;
+        Some((&cluster.owner, JobProject::of(&cluster.template)?))
+    }
+
+    /// The owner and the id of each snapshot that an unfinished job or a schedule needs.
+    pub(crate) fn snapshots_in_use(&self) -> BTreeSet<(String, Digest)> {
+        let clusters = self.clusters.values().map(|it| (&*it.owner, &it.template));
+        let schedules = self
+            .stored_schedules()
+            .map(|(_, it)| (&*it.job.owner, &it.job.template));
+        (clusters.chain(schedules))
+            .filter_map(|(owner, it)| JobProject::of(it).map(|it| (owner.to_owned(), it.snapshot)))
+            .collect()
+    }
+
+    /// How many agents and pools are too old for a job's project.
+    pub(crate) fn n_without_projects(&self, key: JobKey) -> usize {
+        let has_project =
+            (self.clusters.get(&key.cluster)).is_some_and(|it| project::is_in(&it.template));
+        let agents = self.scheduler.plan().agents.values();
+        agents
+            .filter(|it| has_project && !is_supported_by(it))
+            .count()
+    }
+}
