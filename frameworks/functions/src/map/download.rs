@@ -74,6 +74,11 @@ impl Downloads {
         }
     }
 
+    /// Also keeps the files that have changed since this earlier time, in nanoseconds.
+    pub fn keep_changes_since(&mut self, time: u64) {
+        self.started = self.started.min(time.into());
+    }
+
     /// Writes the files in a command's result, and returns the rest of it. Those of an `is_whole`
     /// result are complete.
     ///

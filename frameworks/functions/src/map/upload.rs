@@ -7,6 +7,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use allotment_projects::command::mentioned;
+use allotment_projects::manifest::Manifest;
 use anyhow::Context as _;
 use bytes::Bytes;
 use nix::libc::S_IFDIR;
@@ -36,29 +38,6 @@ pub enum NotSent {
     LargeDirectory(PathBuf),
     #[error("{} is not sent: {}", .0.display(), .1)]
     Unreadable(PathBuf, std::io::Error),
-}
-
-/// The texts in a command's words that may be paths: each word, the words of a line for the shell,
-/// and the value of an option or redirection.
-fn mentioned(words: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
-    let mut found = BTreeSet::new();
-    for (at, word) in words.iter().enumerate() {
-        let tokens = shlex::bytes::split(word).unwrap_or_default();
-        let parts = tokens
-            .iter()
-            .flat_map(|it| it.split(|byte| b"<>|;&()=".contains(byte)));
-        let value = word.splitn(2, |byte| *byte == b'=').nth(1);
-        // A program without a slash comes from the agent's PATH.
-        let is_program = |it: &[u8]| {
-            at == 0 && !it.contains(&b'/') && tokens.first().is_some_and(|first| first == it)
-        };
-        let all = parts
-            .chain(tokens.iter().map(Vec::as_slice))
-            .chain([&word[..]])
-            .chain(value);
-        found.extend(all.filter(|it| !is_program(it)).map(<[u8]>::to_owned));
-    }
-    found
 }
 
 /// The size of a directory's contents, if they fit into `room`.
@@ -92,6 +71,8 @@ pub struct Uploads {
     fixed: BTreeSet<Vec<u8>>,
     /// The directories of those, which an archive would lack if they are empty.
     directories: Vec<JobFile>,
+    /// The project, and the directory in it where the commands start.
+    project: Option<(Manifest, PathBuf)>,
     /// What was left out. The caller takes these.
     pub omissions: Vec<NotSent>,
 }
@@ -105,6 +86,22 @@ fn directory(path: &Path) -> JobFile {
 }
 
 impl Uploads {
+    /// For commands that also have a project, and run in its directory `start`.
+    pub fn with_project(manifest: Manifest, start: PathBuf) -> Self {
+        let project = Some((manifest, start));
+        Self {
+            project,
+            ..Self::default()
+        }
+    }
+
+    /// Whether the workers have this path even if it is not sent here.
+    fn is_in_project(&self, path: &Path) -> bool {
+        (self.project.as_ref()).is_some_and(|(manifest, start)| {
+            enclosed(&start.join(path)).is_some_and(|it| manifest.has_contents_of(&it))
+        })
+    }
+
     /// A path below this directory, and its metadata if it exists. The parent of a missing one goes
     /// into `files`, because a command that writes there needs it.
     fn find(&mut self, text: &[u8], files: &mut Vec<JobFile>) -> Option<(PathBuf, fs::Metadata)> {
@@ -114,8 +111,7 @@ impl Uploads {
         }
         let Some(path) = enclosed(written) else {
             self.omissions.extend(
-                written
-                    .is_file()
+                (written.is_file() && !self.is_in_project(written))
                     .then(|| NotSent::Outside(written.to_owned())),
             );
             return None;
@@ -146,6 +142,10 @@ impl Uploads {
                         .iter()
                         .filter_map(|it| enclosed(it))
                         .any(|it| path.starts_with(it)) => {}
+                // A small one is sent in any case, for agents that are too old for projects.
+                Some((path, _))
+                    if self.is_in_project(&path)
+                        && tree_len(&path, PAYLOAD_LEN_MAX as u64).is_none() => {}
                 Some((path, metadata)) if metadata.is_dir() => {
                     directories.push(directory(&path));
                     match tree_len(&path, PAYLOAD_LEN_MAX as u64) {
@@ -199,6 +199,7 @@ impl Uploads {
                     room -= len;
                     self.add_tree(&path, &mut spec.files);
                 }
+                None if self.is_in_project(&path) => {}
                 None if metadata.is_dir() => {
                     spec.files.push(directory(&path));
                     self.omissions.push(NotSent::LargeDirectory(path));

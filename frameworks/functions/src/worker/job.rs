@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::calls::WorkerCalls;
 use super::runtime::RuntimeProcessGroup;
 use super::workspace::Workspace;
-use super::{MAP_DIRECTORY, WorkerProgram};
+use super::{MAP_DIRECTORY, MAP_PROJECT_START, WorkerProgram};
 use crate::job::{JobExit, JobFile, JobOutput, JobRecord, JobSpec};
 use crate::link::{BATCH_LEN, CallOutcome};
 
@@ -98,6 +98,7 @@ fn spawn(spec: &JobSpec, directory: &Path) -> io::Result<RuntimeProcessGroup> {
         .args(spec.is_shell.then_some("-c"))
         .args(words)
         .current_dir(directory)
+        .env("PWD", directory)
         .env("PARALLEL_SEQ", spec.number.to_string())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
@@ -203,7 +204,10 @@ pub(super) fn start(
     let host = nix::unistd::gethostname().unwrap_or_default();
     let mut runner = JobRunner {
         shared: std::env::var_os(MAP_DIRECTORY).map(PathBuf::from),
-        workspace: Workspace::new(program.root.clone().unwrap_or_default()),
+        workspace: Workspace::new(
+            program.root.clone().unwrap_or_default(),
+            std::env::var_os(MAP_PROJECT_START).map(PathBuf::from),
+        ),
         timeout: Duration::from_secs(program.settings.timeout_secs.into()),
         host: host.to_string_lossy().into_owned(),
         buffers: [vec![0; READ_LEN], vec![0; READ_LEN]],

@@ -4,7 +4,8 @@
 //!
 //! - `calls`: the current batch. `supervisor`: timeouts, restarts and reports. `output`: the log.
 //! - `runtime`: Lambda's Runtime API and its client's process. `siblings`: calls to other functions.
-//! - `job`: the commands of a map. `workspace`: their directory. `command`: those of earlier clients.
+//! - `job`: the commands of a map. `workspace`: their directory, and `watch`: its changes.
+//!   `command`: those of earlier clients.
 //! - `client.py`, `client.js`: clients of that API, for agents without AWS's own.
 
 mod calls;
@@ -14,6 +15,7 @@ mod output;
 mod runtime;
 mod siblings;
 mod supervisor;
+mod watch;
 mod workspace;
 
 use std::ffi::OsString;
@@ -31,6 +33,8 @@ pub(crate) use self::runtime::describe;
 pub const COMMAND: &str = "function-worker";
 /// The variable that makes the command of a map run in this directory of the agent.
 pub const MAP_DIRECTORY: &str = "ALLOT_MAP_DIRECTORY";
+/// The variable that makes the commands of a map start in this directory of the worker's project.
+pub const MAP_PROJECT_START: &str = "ALLOT_MAP_PROJECT_START";
 /// The variable that holds the [`WorkerSettings`].
 pub(crate) const SETTINGS_VARIABLE: &str = "ALLOT_FUNCTION_WORKER";
 /// The name of the fetched code in the sandbox.
