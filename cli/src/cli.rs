@@ -106,6 +106,8 @@ pub(crate) enum AllotCommand {
     ///
     /// Example: `allot ingress enable --node edge1`
     Ingress(ingress::IngressArgs),
+    /// Inspect the directories that are sent with commands, and their snapshots
+    Project(crate::project::ProjectArgs),
     /// Manage the container images cached on nodes
     Image(image::ImageArgs),
     /// List, back up, move and delete volumes
@@ -376,6 +378,7 @@ pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
         AllotCommand::Node(args) => node::run(&ctx, args).boxed_local(),
         AllotCommand::Network(args) => network::run(&ctx, args).boxed_local(),
         AllotCommand::Ingress(args) => ingress::run(&ctx, args).boxed_local(),
+        AllotCommand::Project(args) => crate::project::run(&ctx, args).boxed_local(),
         AllotCommand::Image(args) => image::run(&ctx, args).boxed_local(),
         AllotCommand::Volume(args) => volume::run(&ctx, args).boxed_local(),
         AllotCommand::Framework(args) => framework::run(&ctx, args).boxed_local(),

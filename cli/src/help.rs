@@ -16,6 +16,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "run",
             "app",
             "job",
+            "project",
             "function",
             "map",
             "kubernetes",

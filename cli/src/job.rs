@@ -3,11 +3,13 @@
 //! - [`submit`]: submit files and single commands, parsed on the client.
 //! - [`account`]: fair-share accounts. [`dag`]: DAG workflows.
 //! - [`schedule`]: jobs at recurring times. [`limit`]: the limits of users.
+//! - [`fetch`]: output that waits in the cluster.
 //! - [`list`]: clusters, jobs and the history.
 //! - [`follow`]: waiting for jobs. [`mod@logs`]: their output.
 
 mod account;
 mod dag;
+mod fetch;
 mod follow;
 mod limit;
 mod list;
@@ -115,6 +117,12 @@ enum JobCommand {
         #[arg(required = true)]
         jobs: Vec<String>,
     },
+    /// Download the output of finished jobs that waits in the cluster, and delete it there
+    ///
+    /// Output waits if the queue cannot reach the files of the machine on which you have submitted.
+    ///
+    /// Example: `allot job fetch 12`
+    Fetch(fetch::JobFetchArgs),
     /// Print the output of a job
     ///
     /// Example: `allot job logs 12.3 --follow`
@@ -183,6 +191,7 @@ pub(crate) async fn run(ctx: &CliContext, args: JobArgs) -> anyhow::Result<ExitC
         JobCommand::Relocate { clusters, from, to } => {
             relocate(ctx, clusters, &Relocation { from, to }).await
         }
+        JobCommand::Fetch(args) => fetch::run(ctx, args).await,
         JobCommand::Wait { jobs } => follow::wait(ctx, &jobs).await,
         JobCommand::Logs {
             job,
@@ -291,7 +300,7 @@ async fn relocate(
         &result,
         &[(
             "relocated",
-            format!("{changed} cluster(s) to {}", relocation.to).into(),
+            format!("{changed} cluster(s) and schedule(s) to {}", relocation.to).into(),
         )],
     )?;
     Ok(ExitCode::SUCCESS)

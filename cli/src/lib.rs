@@ -54,6 +54,7 @@ mod network;
 mod node;
 mod output;
 mod parts;
+mod project;
 mod ps;
 mod queue;
 mod reference;

@@ -2,6 +2,7 @@
 
 mod causes;
 pub(crate) mod failures;
+pub(crate) mod project;
 pub(crate) mod schedules;
 
 use std::io::IsTerminal as _;

@@ -1,10 +1,11 @@
 //! `allot run`: runs one task, streams its output and returns its exit code.
 //!
 //! - `task`: builds the task from the command line; `container`: its container.
-//! - [`streams`]: streams the task's output; `terminal`: interactive input.
+//! - [`streams`]: streams the task's output; `terminal`: interactive input; `results`: its files.
 //! - [`allotment_run`]: the framework that places the task.
 
 mod container;
+mod results;
 mod streams;
 mod task;
 mod terminal;
@@ -17,6 +18,7 @@ use allotment_framework_sdk::scheduling::{RunTime, Workload as _};
 use allotment_framework_sdk::tasks::AgentFilter;
 use allotment_framework_sdk::{Capability, Config, Event, Sandboxes, Scheduler, Update, runtime};
 use allotment_operator::message::split_detail;
+use allotment_projects::task::GRANT_VARIABLE;
 use allotment_proto::allot::AttachStart;
 use allotment_proto::limits::MaxRunTime;
 use allotment_run::defaults;
@@ -30,6 +32,7 @@ use crate::amount;
 use crate::context::CliContext;
 use crate::exit::{self, CliError};
 use crate::output::{self, LaunchProgress, status_line as note};
+use crate::queue::project::{self, SentProject};
 use crate::workload::WorkloadFlags;
 use streams::OutputCopier;
 use terminal::TerminalAttachment;
@@ -69,6 +72,7 @@ The command gets no input unless you pass --interactive, or pass --tty and attac
 
 Examples:
   allot run --cpus 0.5 -- /bin/echo hello
+  allot run --mem 4g -- python3 train.py
   allot run --image nginx:1.27 -p 8080:80
   allot run -it --image debian -- bash")]
 pub(crate) struct RunArgs {
@@ -130,7 +134,17 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     let run_time = (args.workload.run_time()).map_or(RunTime::Unknown, RunTime::AtMost);
     let filter = AgentFilter::new(&args.workload.constraint)?;
     let time_limit = args.workload.time;
-    let (task, ports) = task::read(args)?;
+    let (image, workdir) = (
+        args.container.image.as_deref(),
+        args.container.workdir.as_deref(),
+    );
+    let request = args.workload.project(&args.command, image, workdir)?;
+    let (mut task, ports) = task::read(args)?;
+    let mut project = project::send(ctx, request).await?;
+    if let Some(SentProject { grant, .. }) = &mut project {
+        grant.has_results = true;
+        task.env.insert(GRANT_VARIABLE.to_owned(), grant.encode());
+    }
     let (own_role, account) = defaults::role_and_account(ctx).await;
     let role = role.unwrap_or(own_role);
     // With an image, `--user` names a user of the image, which the host need not have.
@@ -159,9 +173,12 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
         n_failed_masters: 0,
         last_notice: String::new(),
     };
-    let ended = job.run_until_ended(&mut signals).await;
+    let ended = tokio::select! {
+        ended = job.run_until_ended(&mut signals) => ended,
+        never = project::keep_stored(ctx, project.as_ref()) => match never {},
+    };
     let code = match ended {
-        Ok(()) => job.finish().await,
+        Ok(()) => job.finish(project.as_ref(), &mut signals).await,
         Err(error) => Err(error),
     };
     // Whatever the outcome, remove everything of this run from the cluster.
@@ -392,8 +409,12 @@ impl RunSession<'_> {
         }
     }
 
-    /// Copies the remaining output and returns the exit code.
-    async fn finish(&mut self) -> anyhow::Result<u8> {
+    /// Copies the remaining output and the results, and returns the exit code.
+    async fn finish(
+        &mut self,
+        project: Option<&SentProject>,
+        signals: &mut RunSignals,
+    ) -> anyhow::Result<u8> {
         let RunStage::Ended { agent_url, update } = self.once.stage() else {
             return Ok(self.signalled.unwrap_or(INTERRUPTED));
         };
@@ -410,11 +431,18 @@ impl RunSession<'_> {
         {
             self.start_streams(agent_url);
         }
-        if let Some(streams) = self.streams.take()
-            && !silent
-        {
-            streams.finish(summary).await?;
+        let copied = match self.streams.take().filter(|_| !silent) {
+            Some(streams) => streams.finish(summary).await,
+            None => Ok(()),
+        };
+        let location = self.once.agent().zip(self.scheduler.framework());
+        if let Some((project, location)) = project.zip(location) {
+            tokio::select! {
+                fetched = results::fetch(self.ctx, project, location, &update) => fetched?,
+                code = signals.next() => return Ok(code),
+            }
         }
+        copied?;
         // If this is lost, the teardown ends the task's updates too.
         let acknowledgement = Vec::from_iter(update.acknowledgement());
         let _unsent = self.scheduler.call_all(acknowledgement).await;

@@ -5,11 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use allotment_framework_sdk::wants::{Constraint, Predicate, Selector};
+use allotment_projects::choice::ProjectRequest;
 use allotment_types::{Fixed, Role};
 
 use crate::exit::CliError;
+use crate::queue::project::ProjectFlags;
 
-/// Where and how long a command runs, and with which variables.
+/// Where and how long a command runs, and with which variables and files.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WorkloadFlags {
     /// Request this many GPUs, or a fraction of one such as 0.25 [default: none]
@@ -42,9 +44,30 @@ pub(crate) struct WorkloadFlags {
     /// Read environment variables from a file, one K=V per line; --env overrides them (repeatable)
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     env_file: Vec<PathBuf>,
+
+    #[command(flatten)]
+    project: ProjectFlags,
 }
 
 impl WorkloadFlags {
+    /// Describes the project of a command. With `--workdir`, its paths mean the files there.
+    pub(crate) fn project(
+        &self,
+        words: &[String],
+        image: Option<&str>,
+        workdir: Option<&str>,
+    ) -> anyhow::Result<Option<ProjectRequest>> {
+        if workdir.is_some() && self.project.project.is_some() {
+            let text = "--project and --workdir both say where the command starts; omit one";
+            return Err(CliError::Usage(text.to_owned()).into());
+        }
+        let mut request = self.project.request(words)?.filter(|_| workdir.is_none());
+        if let Some(request) = &mut request {
+            request.has_own_files = image.is_some();
+        }
+        Ok(request)
+    }
+
     pub(crate) fn run_time(&self) -> Option<Duration> {
         self.run_time.or(self.time)
     }

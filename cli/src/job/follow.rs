@@ -61,6 +61,12 @@ pub(super) async fn until_ended(
         }
         result["failures"] = json!(report);
     }
+    Box::pin(super::fetch::after_wait(
+        ctx,
+        &mut batch,
+        &request.selection,
+    ))
+    .await?;
     output::done(ctx.output, result, &message)?;
     Ok(if has_succeeded {
         ExitCode::SUCCESS

@@ -149,6 +149,14 @@ pub(super) async fn show(ctx: &CliContext, job: &str) -> anyhow::Result<ExitCode
     if let Some(gpus) = gpus.filter(|gpus| !gpus.is_zero()) {
         requests += &format!(", {gpus} gpus");
     }
+    let mut directory = job.initial_dir.clone();
+    if let Some(project) = job
+        .spec
+        .as_deref()
+        .and_then(allotment_batch::project::JobProject::of)
+    {
+        directory += &format!(" (snapshot {:.12})", project.snapshot);
+    }
     output::one(
         ctx.output,
         &job,
@@ -167,7 +175,7 @@ pub(super) async fn show(ctx: &CliContext, job: &str) -> anyhow::Result<ExitCode
             ("image", or_dash(job.image.as_deref().unwrap_or(""))),
             ("requests", requests.into()),
             ("priority", job.priority.to_string().into()),
-            ("directory", job.initial_dir.as_str().into()),
+            ("directory", directory.into()),
             ("input", or_dash(&job.input)),
             ("output", or_dash(&job.output)),
             ("error", or_dash(&job.error)),

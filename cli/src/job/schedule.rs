@@ -107,6 +107,9 @@ fn default_name(definition: &ScheduleDefinition) -> String {
         .filter(char::is_ascii_alphanumeric);
     let program =
         Some(String::from_iter(program.take(40))).filter(|it| it.starts_with(char::is_alphabetic));
+    // The only URI is the project, and a new version of that replaces the schedule too.
+    let mut definition = definition.clone();
+    definition.job.uris.clear();
     let identity = json!([allotment_operator::host::user(), definition]).to_string();
     let hash = hex::encode(digest(&SHA256, identity.as_bytes()));
     format!("{}-{hash:.8}", program.as_deref().unwrap_or("job"))

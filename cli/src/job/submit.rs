@@ -10,6 +10,7 @@ use allotment_batch::command_job::{self, CommandJob};
 use allotment_batch::job_options::array::ArrayRequest;
 use allotment_batch::job_options::dependency::Dependencies;
 use allotment_batch::job_options::{self, DEPENDENCIES, REMOVE_IF_UNSATISFIABLE};
+use allotment_batch::project::JobProject;
 use allotment_batch::submit::spec::PROC_PLACEHOLDER;
 use allotment_batch::submit::{self, SubmissionForm};
 use allotment_proto::allot::{SubmittedCluster, WaitJobsRequest};
@@ -25,6 +26,7 @@ use crate::context::CliContext;
 use crate::conventions::WaitArgs;
 use crate::exit::CliError;
 use crate::output;
+use crate::queue::project;
 use crate::workload::{self, WorkloadFlags};
 
 /// Arguments of `allot job add`.
@@ -54,7 +56,7 @@ pub(super) struct JobRunArgs {
     #[arg(long, value_name = "NAME", value_parser = workload::image)]
     image: Option<String>,
     /// Start in this directory of the image, or else of the agent, and transfer no files back from
-    /// the latter [default: the sandbox, whose new files are copied here]
+    /// the latter [default: the project or the sandbox, whose new files are copied here]
     #[arg(long, value_name = "DIR")]
     workdir: Option<String>,
     /// Submit one job for each index, such as 1-100, 0-90:10 or 1-100%8 for eight at a time. The index
@@ -93,7 +95,7 @@ pub(super) struct JobRunArgs {
     dry_run: bool,
     #[command(flatten)]
     schedule: ScheduleFlags,
-    /// Program and its arguments; the program must be installed on the agent or in the image
+    /// Program and its arguments; the program must be in the project, on the agent or in the image
     #[arg(required_unless_present = "image", trailing_var_arg = true)]
     command: Vec<String>,
 }
@@ -124,6 +126,8 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     let directory = std::env::current_dir().context("cannot determine the current directory")?;
     let absolute = |path: Option<PathBuf>| path.map(|p| text(&directory.join(p)));
     let (owner, flags) = (allotment_operator::host::user(), &args.workload);
+    let named = first_command(&args.command, args.array.as_ref());
+    let request = flags.project(&named, args.image.as_deref(), args.workdir.as_deref())?;
     let workdir = args.workdir.as_deref();
     let workdir = workdir.map(|it| workload::directory(it, args.image.is_some()));
     let seconds = |time: Duration| u32::try_from(time.as_secs().max(1)).unwrap_or(u32::MAX);
@@ -159,18 +163,31 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
         }
         (job.env).insert("ALLOT_ARRAY_INDEX".to_owned(), PROC_PLACEHOLDER.to_owned());
     }
-    let cluster = job.clone().into_submission(owner);
-    let mut cluster = cluster.map_err(|error| CliError::Usage(format!("--{error}")))?;
-    if let Some(array) = args.array {
-        array.apply(&mut cluster);
-        cluster.template.numbered = Some(true);
-    }
-    if let Some(all) = args.dependency {
-        job_options::set(&mut cluster.template, DEPENDENCIES, all.to_string());
-        job_options::set(&mut cluster.template, REMOVE_IF_UNSATISFIABLE, true);
-    }
+    let describe = |job: &CommandJob| {
+        let cluster = job.clone().into_submission(owner.clone());
+        let mut cluster = cluster.map_err(|error| CliError::Usage(format!("--{error}")))?;
+        if let Some(array) = &args.array {
+            array.apply(&mut cluster);
+            cluster.template.numbered = Some(true);
+        }
+        if let Some(all) = &args.dependency {
+            job_options::set(&mut cluster.template, DEPENDENCIES, all.to_string());
+            job_options::set(&mut cluster.template, REMOVE_IF_UNSATISFIABLE, true);
+        }
+        anyhow::Ok(cluster)
+    };
+    let mut cluster = describe(&job)?;
     if role.is_some() || job_options::has_any(&cluster.template) {
         check_queue(ctx, role).await?;
+    }
+    if args.dry_run {
+        request.as_ref().map(project::choose).transpose()?;
+    } else if let Some(sent) = project::send(ctx, request).await? {
+        let submitted_ns = (args.schedule.schedule.as_ref()).map_or(sent.submitted_ns, |_| 0);
+        let project = JobProject::new(sent.snapshot.manifest.id(), submitted_ns, sent.grant.start);
+        job.uris.push(project.to_uri());
+        job.directory = Some(text(&sent.snapshot.root));
+        cluster = describe(&job)?;
     }
     if args.schedule.schedule.is_some() {
         return schedule::create(ctx, args.name, args.schedule, job, args.dry_run).await;
@@ -191,7 +208,18 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
             .waits()
             .then_some(SubmissionWait::Quiet(WhenHeld::Fail))
     };
-    report_submitted(ctx, &accepted, wait).await
+    let code = report_submitted(ctx, &accepted, wait).await;
+    // A wait looks for notes only around the current directory.
+    for (root, submitted) in job.directory.iter().zip(&accepted) {
+        super::fetch::print_notes_in(root.as_ref(), submitted.cluster);
+    }
+    code
+}
+
+/// The command of an array's first job.
+fn first_command(words: &[String], array: Option<&ArrayRequest>) -> Vec<String> {
+    let index = array.map_or_else(|| "%a".to_owned(), |it| it.indices.bounds().0.to_string());
+    words.iter().map(|it| it.replace("%a", &index)).collect()
 }
 
 /// Fails if the queue is too old for a job's options, or would not run it in `role`.

@@ -45,10 +45,10 @@ pub(super) struct ContainerFlags {
     #[arg(long, value_name = "NAME")]
     hostname: Option<String>,
 
-    /// Start the command in this directory of the image, or else of the agent [default: the image's
-    /// working directory, or the sandbox]
+    /// Start the command in this directory of the image, or else of the agent [default: the project,
+    /// the image's working directory, or the sandbox]
     #[arg(long, short_alias = 'w', value_name = "DIR")]
-    workdir: Option<String>,
+    pub(super) workdir: Option<String>,
 
     /// Override the image's entrypoint; CMD becomes its arguments
     #[arg(long, value_name = "PROGRAM", requires = "image")]

@@ -13,7 +13,8 @@ use allotment_framework_sdk::scheduling::{
     Waiting, Workload,
 };
 use allotment_framework_sdk::tasks::AgentFilter;
-use allotment_framework_sdk::{Task, Update};
+use allotment_framework_sdk::{Offer, Task, Update};
+use allotment_projects::task::{GRANT_VARIABLE, PLATFORM_ATTRIBUTE, is_supported_by};
 use allotment_proto::limits::{MaxRunTime, RunTimeExceeded};
 use allotment_proto::policy;
 use allotment_types::{AgentId, Role, TaskId};
@@ -90,7 +91,7 @@ impl SingleTaskScheduler {
     #[must_use]
     pub fn with_limits(self, filter: AgentFilter, time_limit: Option<Duration>) -> Self {
         let mut options = SchedulingOptions::new(self.scheduler.role().clone());
-        options.watch_agents = !filter.is_empty();
+        options.watch_agents = !filter.is_empty() || self.has_project();
         Self {
             scheduler: OfferScheduler::new(options),
             filter,
@@ -99,11 +100,27 @@ impl SingleTaskScheduler {
         }
     }
 
-    /// The agents that meet the task's constraints, if it has any.
+    fn has_project(&self) -> bool {
+        self.task.env.contains_key(GRANT_VARIABLE)
+    }
+
+    fn accepts(&self, agent: &Offer) -> bool {
+        self.filter.accepts(agent)
+            && (!self.has_project() || is_supported_by(agent.text_attribute(PLATFORM_ATTRIBUTE)))
+    }
+
+    /// Whether an agent meets the task's constraints, but is too old for its project.
+    pub(crate) fn has_outdated_agent(&self) -> bool {
+        let mut agents = self.scheduler.plan().agents.values();
+        agents.any(|it| self.filter.accepts(it) && !self.accepts(it))
+    }
+
+    /// The agents that can run the task, if it has constraints or some are too old.
     pub fn eligible_agents(&self) -> Option<BTreeSet<AgentId>> {
         let agents = self.scheduler.plan().agents.values();
-        let accepted = agents.filter(|agent| self.filter.accepts(agent));
-        (!self.filter.is_empty()).then(|| accepted.map(|it| it.agent.clone()).collect())
+        let accepted = agents.filter(|agent| self.accepts(agent));
+        (!self.filter.is_empty() || self.has_outdated_agent())
+            .then(|| accepted.map(|it| it.agent.clone()).collect())
     }
 
     pub fn stage(&self) -> &RunStage {
@@ -254,7 +271,7 @@ impl Workload for SingleTaskScheduler {
         offers.fill(|offer| {
             if self.is_waiting()
                 && offer.stays_for(run_time)
-                && self.filter.accepts(offer)
+                && self.accepts(offer)
                 && let Some((task, reached)) = ports::fit(&self.task, &self.ports, offer)
             {
                 let mut task = TaskBuilder::from(task)
@@ -290,7 +307,9 @@ impl Workload for SingleTaskScheduler {
             {
                 self.scheduler.all_demand_changed()
             }
-            _ if !self.filter.is_empty() => self.scheduler.all_demand_changed(),
+            _ if !self.filter.is_empty() || self.has_project() => {
+                self.scheduler.all_demand_changed()
+            }
             _ => {}
         }
     }

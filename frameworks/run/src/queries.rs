@@ -40,9 +40,16 @@ pub async fn reasons(
         if let Some(eligible) = once.eligible_agents().filter(|_| !agents.is_empty()) {
             agents.retain(|agent| agent.id.parse().is_ok_and(|id| eligible.contains(&id)));
             if agents.is_empty() {
+                let cause = match once.has_outdated_agent() {
+                    true => {
+                        "the agents are too old for projects; upgrade them, or pass --no-project"
+                    }
+                    false => {
+                        "no agent meets --constraint; `allot node show` lists an agent's attributes"
+                    }
+                };
                 return Ok(format!(
-                    "waiting for an offer of {}: no agent meets --constraint; `allot node show` \
-                     lists an agent's attributes",
+                    "waiting for an offer of {}: {cause}",
                     waiting::amounts(query)
                 ));
             }

@@ -18,7 +18,8 @@ use allotment_functions::definition::{Code, Definition, JOB_RUNTIME};
 use allotment_functions::link::LinkError;
 use allotment_functions::map::MapRun;
 use allotment_functions::map::joblog::FinishedItems;
-use allotment_functions::worker::MAP_DIRECTORY;
+use allotment_functions::worker::{MAP_DIRECTORY, MAP_PROJECT_START};
+use allotment_projects::task::GRANT_VARIABLE;
 use allotment_security::Credentials;
 use hyper::{Method, StatusCode};
 use tokio::sync::oneshot;
@@ -30,6 +31,7 @@ use crate::context::CliContext;
 use crate::exit::{CliError, usage};
 use crate::output::{self, OutputFormat};
 use crate::parts::functions::client::api::FunctionsApi;
+use crate::queue::project::{SentProject, keep_stored};
 use crate::signals;
 
 /// The exit code that a shell reports after Ctrl-C.
@@ -44,7 +46,11 @@ fn invalid(error: anyhow::Error) -> anyhow::Error {
 }
 
 /// The temporary function for a command or for `--code`, and its archive.
-fn temporary(args: &MapArgs, inputs: &mut MapInputs) -> anyhow::Result<(Definition, Vec<u8>)> {
+fn temporary(
+    args: &MapArgs,
+    inputs: &mut MapInputs,
+    project: Option<&SentProject>,
+) -> anyhow::Result<(Definition, Vec<u8>)> {
     let mut definition = Definition {
         cpus: Some(1.0),
         memory_mib: 512,
@@ -67,6 +73,12 @@ fn temporary(args: &MapArgs, inputs: &mut MapInputs) -> anyhow::Result<(Definiti
     definition.code = Code::Zip(archive::hash(&archive));
     JOB_RUNTIME.clone_into(&mut definition.runtime);
     definition.handler = inputs.summary();
+    if let Some(SentProject { grant, .. }) = project {
+        definition.environment.extend([
+            (GRANT_VARIABLE.to_owned(), grant.encode()),
+            (MAP_PROJECT_START.to_owned(), format!("./{}", grant.start)),
+        ]);
+    }
     if args.shared {
         let directory = std::env::current_dir()?.display().to_string();
         definition
@@ -141,11 +153,15 @@ pub(crate) async fn run(ctx: &CliContext, args: MapArgs) -> anyhow::Result<ExitC
             .print_commands(ctx.output)
             .map(|()| ExitCode::SUCCESS);
     }
+    let project = inputs.send_project(ctx, &args).await?;
     let temporary = (args.function.is_none())
-        .then(|| temporary(&args, &mut inputs))
+        .then(|| temporary(&args, &mut inputs, project.as_ref()))
         .transpose()?;
     let api = FunctionsApi::find(ctx).await?;
-    let (results, finished) = MapResults::new(ctx, &args, &inputs).map_err(invalid)?;
+    let (mut results, finished) = MapResults::new(ctx, &args, &inputs).map_err(invalid)?;
+    if let Some(project) = &project {
+        results.downloads.keep_changes_since(project.submitted_ns);
+    }
     let (name, n_slots) = match (&args.function, temporary) {
         (None, Some((definition, archive))) => {
             let name = format!("map-{}", allotment_security::authority::random_hex(6)?);
@@ -159,7 +175,10 @@ pub(crate) async fn run(ctx: &CliContext, args: MapArgs) -> anyhow::Result<ExitC
         (name, _) => (name.clone().unwrap_or_default(), args.jobs()),
     };
     let in_flight_max = n_slots.map_or(usize::MAX, |it| it as usize);
-    let ended = drive((name.clone(), in_flight_max), (inputs, finished), results).await;
+    let ended = tokio::select! {
+        ended = drive((name.clone(), in_flight_max), (inputs, finished), results) => ended,
+        never = keep_stored(ctx, project.as_ref()) => match never {},
+    };
     if args.function.is_none() {
         let remove = async {
             FunctionsApi::find(ctx)

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use allotment_functions::map::halt::HaltPolicy;
 
+use super::pattern::InputSyntax;
 use crate::parts::functions::client::settings::FunctionSettingsArgs;
+use crate::queue::project::ProjectFlags;
 
 const INPUTS: &str = "Inputs";
 const COMMANDS: &str = "Commands";
@@ -14,6 +16,8 @@ const FUNCTION: [&str; 2] = ["function", "code"];
 
 /// Arguments of `allot map`.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("project", |arg| arg.conflicts_with_all(["function", "code", "shared"]).help_heading(COMMANDS)))]
+#[command(mut_arg("no_project", |arg| arg.help_heading(COMMANDS)))]
 pub(crate) struct MapArgs {
     /// Command to run for each input, which replaces `{}` or is appended. `::: INPUT...` or
     /// `:::: FILE...` may follow
@@ -30,10 +34,16 @@ pub(crate) struct MapArgs {
     jobs: Option<u32>,
     #[command(flatten)]
     pub(super) settings: FunctionSettingsArgs,
+    #[command(flatten)]
+    pub(super) project: ProjectFlags,
 
     /// Take the files that match these patterns as inputs [default: the lines of stdin]
     #[arg(long, short, value_name = "PATTERN", num_args = 1.., help_heading = INPUTS)]
     pub(super) input: Vec<PathBuf>,
+    /// Read each --input only as a pattern, or only as a file's name [default: either, and it is an
+    /// error if that makes a difference]
+    #[arg(long, value_name = "SYNTAX", requires = "input", help_heading = INPUTS)]
+    pub(super) input_as: Option<InputSyntax>,
     /// Take the lines of this file as inputs, like `:::: FILE` (repeatable)
     #[arg(long, short, value_name = "FILE", help_heading = INPUTS)]
     pub(super) arg_file: Vec<PathBuf>,

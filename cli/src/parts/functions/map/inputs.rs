@@ -25,7 +25,9 @@ use tokio::sync::mpsc;
 
 use super::MapArgs;
 use super::progress::{LimitedNotes, show_total};
+use crate::context::CliContext;
 use crate::output::{self, OutputFormat};
+use crate::queue::project::{self, SentProject};
 
 /// Linux allows 128 KiB for one argument, and the shell gets the whole line as one.
 const LINE_LEN_MAX: f64 = 100_000.0;
@@ -166,10 +168,7 @@ fn needs_shell(words: &[Vec<u8>]) -> bool {
 impl MapInputs {
     /// Lists and checks the files before anything runs.
     pub(super) fn find(args: &MapArgs) -> anyhow::Result<Self> {
-        let mut files = Vec::new();
-        for pattern in &args.input {
-            files.extend(super::pattern::expand(pattern)?);
-        }
+        let mut files = super::pattern::expand_all(&args.input, args.input_as)?;
         files.iter().try_for_each(|path| check_file(path, args))?;
         let mut sources = Sources::default();
         sources.delimiter = args.delimiter.or_else(|| args.null.then_some(0));
@@ -290,6 +289,28 @@ impl MapInputs {
         })
     }
 
+    /// Sends the project of a command.
+    pub(super) async fn send_project(
+        &mut self,
+        ctx: &CliContext,
+        args: &MapArgs,
+    ) -> anyhow::Result<Option<SentProject>> {
+        let request = args.project.request(&self.words)?;
+        let Some(mut request) = request.filter(|_| !args.is_function() && !args.shared) else {
+            return Ok(None);
+        };
+        // The archive has the named files in any case, and says which ones it lacks.
+        (request.has_own_files, request.named.outside) = (true, None);
+        let current = request.current.clone();
+        let sent = project::send(ctx, Some(request)).await?;
+        if let Some(SentProject { snapshot, .. }) = &sent
+            && let Ok(start) = current.strip_prefix(&snapshot.root)
+        {
+            self.uploads = Uploads::with_project(snapshot.manifest.clone(), start.to_owned());
+        }
+        Ok(sent)
+    }
+
     /// Packs the files that the command names, and those of `--send`.
     pub(super) fn pack(&mut self, args: &MapArgs) -> anyhow::Result<Vec<u8>> {
         if args.shared {
@@ -302,6 +323,8 @@ impl MapInputs {
             .is_some_and(|it| !it.is_shell() && it.has_fixed_program());
         let program = self.words.first().filter(|_| is_fixed).filter(is_own);
         let program = program.map(|it| PathBuf::from(OsString::from_vec(it.clone())));
+        // The program of another project is not in this directory.
+        let program = program.filter(|_| args.project.project.is_none());
         self.uploads.pack(
             &self.words,
             &Vec::from_iter(program.into_iter().chain(args.send.clone())),

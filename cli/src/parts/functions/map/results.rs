@@ -52,7 +52,7 @@ pub(super) struct MapResults {
     ctx: CliContext,
     pub(super) progress: MapProgress,
     printer: ResultPrinter,
-    downloads: Downloads,
+    pub(super) downloads: Downloads,
     notes: LimitedNotes<DownloadNote>,
     joblog: Option<JobLog>,
     /// Since when the job log has had changes that are not on disk.

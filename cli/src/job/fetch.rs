@@ -1,0 +1,121 @@
+//! `allot job fetch`, and the same step at the end of a wait.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use allotment_batch::client::fetch::{FetchReport, FetchScope, fetch, take_notes};
+use allotment_batch::client::{BatchConnection, Connect as _};
+use allotment_proto::allot::{JobSelection, WaitJobsRequest};
+use serde_json::json;
+
+use crate::context::CliContext;
+use crate::exit::usage;
+use crate::output;
+
+/// Arguments of `allot job fetch`.
+#[derive(Debug, clap::Args)]
+pub(super) struct JobFetchArgs {
+    /// Job ids, as CLUSTER or CLUSTER.PROC [default: all your jobs]
+    jobs: Vec<String>,
+    /// Also fetch the jobs that you have submitted on other machines, to the same paths on this one
+    #[arg(long)]
+    any_host: bool,
+}
+
+pub(super) async fn run(ctx: &CliContext, args: JobFetchArgs) -> anyhow::Result<ExitCode> {
+    let mut selection = super::selection(&args.jobs)?;
+    selection.all = Some(args.jobs.is_empty());
+    let scope = if args.any_host {
+        FetchScope::AnyHost
+    } else {
+        FetchScope::ThisHost
+    };
+    let mut batch = ctx.connect_for_retries().await?;
+    let n_unfinished = match selection.all() {
+        true => None,
+        false => Some(count_unfinished(&mut batch, &selection).await?),
+    };
+    let report = fetch(ctx, &mut batch, &selection, scope).await?;
+    print_notes(&report, &selection);
+    if let Some(error) = (other_hosts(&report).map(usage)).or(report.denied)
+        && !selection.all()
+    {
+        return Err(error);
+    }
+    let mut message = format!("fetched the output of {} job(s)", report.n_jobs);
+    if let Some(n @ 1..) = n_unfinished {
+        message +=
+            &format!("; {n} have not finished, and `allot job wait` fetches them when they have");
+    }
+    output::done(
+        ctx.output,
+        json!({ "fetched": report.n_jobs, "unfinished": n_unfinished }),
+        &message,
+    )?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The first event of a wait has the counts, and the call fails for an unknown job.
+async fn count_unfinished(
+    batch: &mut BatchConnection,
+    selection: &JobSelection,
+) -> anyhow::Result<u32> {
+    let selection = selection.clone();
+    let first = async {
+        batch
+            .client
+            .wait_jobs(WaitJobsRequest { selection })
+            .await?
+            .into_inner()
+            .message()
+            .await
+    };
+    let first = first
+        .await
+        .map_err(|it| batch.call_error(&it))?
+        .unwrap_or_default();
+    Ok(first.total().saturating_sub(first.ended_before()))
+}
+
+/// Fetches the output of awaited jobs, if the queue could not write it to this machine itself.
+pub(super) async fn after_wait(
+    ctx: &CliContext,
+    batch: &mut BatchConnection,
+    selection: &JobSelection,
+) -> anyhow::Result<()> {
+    let report = fetch(ctx, batch, selection, FetchScope::Automatic).await?;
+    print_notes(&report, selection);
+    other_hosts(&report).inspect(|it| output::note(it));
+    Ok(())
+}
+
+fn other_hosts(report: &FetchReport) -> Option<String> {
+    let host = report.other_hosts.first()?;
+    Some(format!(
+        "the output waits for machine {host}, where the jobs were submitted; run `allot job fetch` \
+         there, or here with --any-host"
+    ))
+}
+
+fn print_notes(report: &FetchReport, selection: &JobSelection) {
+    // The queue may have delivered the results itself, to a project around the current directory.
+    let (mut places, current) = (
+        report.clusters.clone(),
+        std::env::current_dir().unwrap_or_default(),
+    );
+    let named = selection.jobs.iter().map(|it| &it.cluster);
+    for cluster in BTreeSet::from_iter(named.chain(&selection.clusters)) {
+        places.extend(current.ancestors().map(|it| (*cluster, PathBuf::from(it))));
+    }
+    for (cluster, directory) in places {
+        print_notes_in(&directory, cluster);
+    }
+}
+
+/// Prints what a cluster's deliveries have noted in its project.
+pub(super) fn print_notes_in(directory: &Path, cluster: u32) {
+    for note in take_notes(directory, cluster) {
+        output::note(&note);
+    }
+}

@@ -1,0 +1,192 @@
+//! Sends a command's project to the queue, for `allot run`, `allot job run` and `allot map`.
+
+use std::convert::Infallible;
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use allotment_batch::client::projects::upload;
+use allotment_projects::choice::{ProjectChoice, ProjectRequest};
+use allotment_projects::command::NamedPaths;
+use allotment_projects::format_size;
+use allotment_projects::omission::OmissionCause;
+use allotment_projects::selection::{ProjectError, Selection};
+use allotment_projects::snapshot::Snapshot;
+use allotment_projects::task::ProjectGrant;
+use allotment_security::accounts;
+
+use crate::context::CliContext;
+use crate::exit::usage;
+use crate::output::{self, LaunchProgress};
+
+/// How often a project is read if its files change while it is sent.
+const ATTEMPTS: u32 = 3;
+/// How many of the omitted paths the summary names.
+const OMITTED_MAX: usize = 4;
+/// The queue keeps a snapshot for a day.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Which directory goes with a command.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct ProjectFlags {
+    /// Send a snapshot of this directory, run the command in it, and bring back the files that it
+    /// writes [default: the current directory, if the command names one of its files]
+    #[arg(long, value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
+    pub(crate) project: Option<PathBuf>,
+
+    /// Send no directory, even if the command names one of its files
+    #[arg(long, conflicts_with = "project")]
+    pub(crate) no_project: bool,
+}
+
+impl ProjectFlags {
+    /// Describes a command, unless it runs without a project.
+    pub(crate) fn request(
+        &self,
+        words: &[impl AsRef<[u8]>],
+    ) -> anyhow::Result<Option<ProjectRequest>> {
+        let mut request = ProjectRequest::default();
+        request.current = match std::env::current_dir() {
+            Ok(current) if !self.no_project => current,
+            Err(error) if self.project.is_some() => {
+                return Err(usage(format!(
+                    "--project needs the current directory: {error}"
+                )));
+            }
+            _ => return Ok(None),
+        };
+        let words = Vec::from_iter(words.iter().map(|it| it.as_ref().to_owned()));
+        request.named = NamedPaths::find(&request.current, &words);
+        request.directory.clone_from(&self.project);
+        if !request.named.paths.is_empty() {
+            let account = accounts::by_name(&accounts::current_user()).ok().flatten();
+            request.homes.extend(account.map(|it| it.home.into()));
+            request.homes.extend(std::env::home_dir());
+        }
+        Ok(Some(request))
+    }
+}
+
+/// Lists the files that go with a command, and says why if that is not its whole directory.
+pub(crate) fn choose(request: &ProjectRequest) -> anyhow::Result<ProjectChoice> {
+    let choice = request.choose().map_err(usage)?;
+    if let Some(note) = &choice.note {
+        output::note(&note.to_string());
+    }
+    Ok(choice)
+}
+
+/// Reads the files that have changed since the last command in this project.
+pub(crate) fn take_snapshot(selection: Selection) -> anyhow::Result<Snapshot> {
+    let cache = std::env::var_os("XDG_CACHE_HOME")
+        .map(PathBuf::from)
+        .filter(|it| it.is_absolute());
+    let cache = cache.or_else(|| {
+        Some(
+            std::env::home_dir()
+                .filter(|it| it.is_dir())?
+                .join(".cache"),
+        )
+    });
+    let cache = cache.map(|it| it.join("allotment/projects"));
+    Snapshot::take(selection, cache.as_deref()).map_err(usage)
+}
+
+/// A project that the queue has stored.
+#[derive(Debug)]
+pub(crate) struct SentProject {
+    pub(crate) snapshot: Snapshot,
+    pub(crate) grant: ProjectGrant,
+    /// When its files were listed.
+    pub(crate) submitted_ns: u64,
+}
+
+/// Sends a command's project, if it has one. A command that may work without one gets a note
+/// instead of an error.
+pub(crate) async fn send(
+    ctx: &CliContext,
+    request: Option<ProjectRequest>,
+) -> anyhow::Result<Option<SentProject>> {
+    let Some(request) = request else {
+        return Ok(None);
+    };
+    let mut attempt = 1;
+    loop {
+        let error = match send_once(ctx, &request).await {
+            Ok(sent) => return Ok(sent),
+            Err(error) => error,
+        };
+        match error.downcast_ref() {
+            Some(ProjectError::Changed(_)) if attempt < ATTEMPTS => attempt += 1,
+            _ if request.is_required() => return Err(error.context("cannot send the project")),
+            _ => {
+                output::note(&format!("the command runs without its project: {error:#}"));
+                return Ok(None);
+            }
+        }
+    }
+}
+
+async fn send_once(
+    ctx: &CliContext,
+    request: &ProjectRequest,
+) -> anyhow::Result<Option<SentProject>> {
+    let submitted_ns = allotment_framework_sdk::runtime::now().as_nanos();
+    let ProjectChoice {
+        selection: Some(selection),
+        start,
+        ..
+    } = choose(request)?
+    else {
+        return Ok(None);
+    };
+    let snapshot = take_snapshot(selection)?;
+    let (mut progress, mut sent_len) = (LaunchProgress::default(), 0);
+    let mut on_progress = |len| {
+        sent_len = len;
+        if std::io::stderr().is_terminal() {
+            progress.show(&format!("sending the project: {}", format_size(len)));
+        }
+    };
+    let grant = upload(ctx, &snapshot, &mut on_progress).await;
+    progress.finish();
+    let mut grant = grant?;
+    grant.start = start.to_string_lossy().into_owned();
+    output::status_line(&output::sanitize(&summary(&snapshot, sent_len)));
+    Ok(Some(SentProject {
+        snapshot,
+        grant,
+        submitted_ns,
+    }))
+}
+
+fn summary(snapshot: &Snapshot, sent_len: u64) -> String {
+    let mut line = format!(
+        "sent project {}: {} file(s), {} ({} new)",
+        snapshot.root.display(),
+        snapshot.manifest.n_files(),
+        format_size(snapshot.manifest.total_len()),
+        format_size(sent_len)
+    );
+    let mut omitted = Vec::from_iter(&snapshot.omitted);
+    omitted.retain(|(_, cause)| **cause != OmissionCause::Internal);
+    omitted.sort_by_key(|(path, cause)| (**cause, path.iter().count()));
+    for (n, (path, cause)) in omitted.iter().take(OMITTED_MAX).enumerate() {
+        let separator = if n == 0 { "; left out" } else { "," };
+        line += &format!("{separator} {} ({cause})", path.display());
+    }
+    if omitted.len() > OMITTED_MAX {
+        line += " and more; see `allot project show`";
+    }
+    line
+}
+
+/// Keeps a snapshot stored while this process waits or starts workers, which the queue cannot see.
+pub(crate) async fn keep_stored(ctx: &CliContext, project: Option<&SentProject>) -> Infallible {
+    loop {
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
+        if let Some(project) = project {
+            let _tried_again = upload(ctx, &project.snapshot, &mut |_| {}).await;
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Brings the files that the command has written back into its project.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::time::Duration;
+
+use allotment_batch::project::ProjectResults;
+use allotment_framework_sdk::sandbox::{SandboxesError, Window};
+use allotment_framework_sdk::{Sandboxes, Update};
+use allotment_projects::delivery::{ResultOrigin, deliver};
+use allotment_projects::format_size;
+use allotment_projects::task::{PROJECT_DIRECTORY, RESULTS_FILE};
+use allotment_types::{AgentId, FrameworkId, TaskId};
+use anyhow::{Context as _, bail};
+use bytes::{Buf as _, Bytes};
+use futures_util::StreamExt as _;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::context::CliContext;
+use crate::output;
+use crate::queue::project::SentProject;
+
+/// How long an agent may be away in the middle of a transfer.
+const OUTAGE_MAX: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The download waits while this many pieces are not written.
+const PIECES_MAX: usize = 4;
+
+/// Delivers the results of a task that has ended with `update`.
+pub(super) async fn fetch(
+    ctx: &CliContext,
+    project: &SentProject,
+    (agent, framework): (&AgentId, &FrameworkId),
+    update: &Update,
+) -> anyhow::Result<()> {
+    let task = &update.task;
+    match update.sandbox.as_ref().map(ProjectResults::of) {
+        _ if update.exit.is_none() => return Ok(()),
+        Some(ProjectResults::Unchanged) => return Ok(()),
+        Some(ProjectResults::Uncollected) => bail!(
+            "the agent could not pack the command's files, which needs as much free disk as they \
+             take; they are in the directory `{PROJECT_DIRECTORY}` of the sandbox of task {task}"
+        ),
+        _ => {}
+    }
+    let root = &project.snapshot.root;
+    let failed = || {
+        format!(
+            "cannot bring the files of task {task} back to {}",
+            root.display()
+        )
+    };
+    let directory = File::open(root).with_context(failed)?;
+    let origin = ResultOrigin::new(format!("run{}", std::process::id()), project.submitted_ns);
+    let (sender, pieces) = mpsc::channel(PIECES_MAX);
+    let mut archive = PieceReader(pieces, Bytes::new());
+    let delivery = tokio::task::spawn_blocking(move || deliver(&mut archive, &directory, &origin));
+    let downloaded = download(
+        &Sandboxes::new(&ctx.masters)?,
+        (agent, framework, task),
+        sender,
+    )
+    .await;
+    let delivered = delivery.await?;
+    match downloaded {
+        Err(SandboxesError::NotFound(_)) if update.sandbox.is_none() => {}
+        downloaded => downloaded.with_context(failed)?,
+    }
+    let report = delivered.with_context(failed)?;
+    report
+        .notes
+        .iter()
+        .for_each(|it| output::note(&it.to_string()));
+    if report.n_files > 0 {
+        output::status_line(&format!(
+            "received {} file(s), {}",
+            report.n_files,
+            format_size(report.len)
+        ));
+    }
+    Ok(())
+}
+
+/// Sends the archive's pieces until it ends or their receiver stops, and resumes after an outage.
+async fn download(
+    sandboxes: &Sandboxes,
+    (agent, framework, task): (&AgentId, &FrameworkId, &TaskId),
+    sender: mpsc::Sender<Bytes>,
+) -> Result<(), SandboxesError> {
+    let (mut window, mut heard) = (Window::default(), Instant::now());
+    loop {
+        let read = async {
+            let mut pieces = sandboxes
+                .read(agent, framework, task, RESULTS_FILE, window)
+                .await?;
+            while let Some(piece) = pieces.next().await.transpose()? {
+                window.offset += piece.len() as u64;
+                if sender.send(piece).await.is_err() {
+                    break;
+                }
+                heard = Instant::now();
+            }
+            Ok::<_, SandboxesError>(())
+        };
+        match read.await {
+            Err(error) if error.is_temporary() && heard.elapsed() < OUTAGE_MAX => {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// The downloaded pieces, and the rest of the current one.
+struct PieceReader(mpsc::Receiver<Bytes>, Bytes);
+
+impl Read for PieceReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.1.is_empty()
+            && let Some(piece) = self.0.blocking_recv()
+        {
+            self.1 = piece;
+        }
+        (&mut self.1).reader().read(buffer)
+    }
+}
