@@ -17,7 +17,7 @@
 //! - [`network`]: load balancing, and requests during updates and drains.
 //! - [`peers`]: Allotment compared with `xargs`, HyperQueue and Nomad.
 //! - [`pools`]: how soon a pool grows, and many jobs on pools under failures.
-//! - [`queue`]: the batch queue at scale.
+//! - [`queue`]: the batch queue at scale. [`projects`]: the cost of sending a directory.
 //! - [`replicas`]: the replicated queue's takeover, job rate and catch-up.
 //! - [`schedules`]: how late scheduled jobs start. [`autoscale`]: how soon an app follows its load.
 //! - [`contention`]: backfill, a full cluster and oversubscription.
@@ -49,6 +49,7 @@ mod masters;
 mod network;
 mod peers;
 mod pools;
+mod projects;
 mod queue;
 mod replicas;
 mod report;
@@ -109,6 +110,8 @@ enum BenchCommand {
     Slurm(peers::slurm::SlurmBenchArgs),
     /// The batch queue at size: a million jobs, `condor_q`, matching, short jobs, a DAG
     Queue(queue::QueueBenchArgs),
+    /// Projects: submitting again after an edit, an array, and the memory for a large result
+    Projects(projects::ProjectsBenchArgs),
     /// How late the jobs of 10,000 schedules start
     Schedules(schedules::SchedulesBenchArgs),
     /// How soon an app follows a tenfold load; needs python3
@@ -200,6 +203,7 @@ fn main() -> anyhow::Result<()> {
         BenchCommand::Peers(args) => peers::measure(&allot, &args),
         BenchCommand::Slurm(args) => peers::slurm::measure(&allot, &args),
         BenchCommand::Queue(args) => queue::measure(&allot, &args),
+        BenchCommand::Projects(args) => projects::measure(&allot, &args),
         BenchCommand::Schedules(args) => schedules::measure(&allot, &args),
         BenchCommand::Autoscale(args) => autoscale::measure(&allot, &args),
         BenchCommand::Replicas(part) => replicas::measure(&allot, &part),

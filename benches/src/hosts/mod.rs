@@ -164,10 +164,15 @@ impl ThreeHostCluster {
     /// Starts a host's agent with additional flags, and waits until it is registered. It joins the
     /// cluster the first time. Containers may mount the directory `shared`.
     pub fn start_agent(&self, name: &str, flags: &str) -> anyhow::Result<()> {
+        self.start_agent_with(name, "cpus:4;mem:8192", flags)
+    }
+
+    /// Like [`Self::start_agent`], with these cores and this memory.
+    pub fn start_agent_with(&self, name: &str, size: &str, flags: &str) -> anyhow::Result<()> {
         let host = self.host(name);
         let command = format!(
             "allot agent --ip 0.0.0.0 --work-dir $HOME/agent --host-path-volumes $PWD/shared \
-             --resources 'cpus:4;mem:8192;disk:8192;ports:[31000-31999]' {REGISTRY_FLAGS} {flags}"
+             --resources '{size};disk:8192;ports:[31000-31999]' {REGISTRY_FLAGS} {flags}"
         );
         if self.path(name).join("agent").exists() {
             host.start_unit("allot-agent", &command)?;

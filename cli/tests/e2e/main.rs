@@ -54,6 +54,7 @@ mod page;
 mod pods;
 mod policies;
 mod pools;
+mod projects;
 mod providers;
 mod reference;
 mod regions;

@@ -46,7 +46,7 @@ pub(crate) fn home_with_examples() -> tempfile::TempDir {
 pub(crate) fn follow(page: &str, start: &str, home: &Path) {
     let mut cluster = ComponentProcess::start_command(in_new_network(start, home));
     cluster.ready("functions");
-    let mut n_commands = 0;
+    let (mut n_commands, mut directory) = (0, home.to_owned());
     let parts: Vec<_> = page.split("```").collect();
     for pair in parts.chunks_exact(2) {
         let (language, block) = pair[1].split_once('\n').unwrap();
@@ -60,7 +60,8 @@ pub(crate) fn follow(page: &str, start: &str, home: &Path) {
         }
         for step in format!("\n{block}").split("\n$ ").skip(1) {
             let (line, shown) = step.split_once('\n').unwrap_or((step, ""));
-            let printed = finish(&mut in_network_of(&cluster, line, home));
+            let printed = finish(in_network_of(&cluster, line, home).current_dir(&directory));
+            directory.extend(line.strip_prefix("cd ").filter(|it| !it.contains(' ')));
             assert!(
                 printed.code == 0 && matches(shown, &printed.stdout),
                 "$ {line}\nthe page shows:\n{shown}\nbut it exited with {} and printed:\n{}{}",

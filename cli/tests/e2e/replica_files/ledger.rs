@@ -1,5 +1,7 @@
 //! Generated submissions and replica losses. A ledger says what each machine's files must contain.
 
+#![expect(clippy::print_stdout, reason = "a failure shows the generated steps")]
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Machine;
@@ -123,7 +125,6 @@ fn run_seed(seed: u64) {
             .run(&format!("allot job wait {}", ledger.clusters.join(" ")))
             .ok();
     }
-    site.machines[3].run("condor_transfer_data -all").ok();
     for (ledger, machine) in ledgers.iter().zip(&site.machines) {
         ledger.check(machine);
     }

@@ -14,7 +14,8 @@ fn a_machine_without_a_replica_spools_unless_it_shares_the_directory() {
         .run("allot job run --name yearly --schedule @yearly --stdout tick -- /bin/echo tick")
         .ok();
     login.run("allot job schedule run yearly").ok();
-    login.run("allot job wait 1 2 3").ok();
+    // A wait on another machine leaves the output in the queue.
+    a.run("allot job wait 1 2 3").ok();
     eventually("only the jobs with output are left", || {
         let left = login.run("condor_q -af ClusterId").ok();
         (left == "1\n3\n").then_some(())
@@ -30,7 +31,6 @@ fn a_machine_without_a_replica_spools_unless_it_shares_the_directory() {
     login.run("condor_submit many.sub").ok();
     login.run("allot job release 4.999").ok();
     login.run("allot job wait 4.999").ok();
-    login.run("condor_transfer_data 4.999").ok();
     assert_eq!(login.read("out"), "999");
 
     login.write("work.dag", "JOB one many.sub\n");

@@ -1,0 +1,143 @@
+//! A new user's first day, on a laptop outside a secured cluster of three unequal hosts.
+
+use std::path::Path;
+
+use allotment_benches::hosts::ReplicatedFramework::{Batch, Functions};
+use allotment_benches::hosts::{NAMES, TOOLS, ThreeHostCluster};
+
+use crate::common::require_root;
+
+/// Accounts that every Debian system has.
+const USER: &str = "daemon";
+const STRANGER: &str = "bin";
+const STUDY: &str = r#"mkdir -p data; echo 7 > data/factor; echo results/ > .gitignore
+echo 'def factor(): return int(open("data/factor").read())' > helper.py
+echo 'import helper, os, sys
+os.makedirs("results", exist_ok=True)
+print(helper.fatcor() * int(sys.argv[1]), file=open("results/" + sys.argv[1], "w"))' > train.py"#;
+
+/// A script that runs as `user` in their project.
+fn by(user: &str, script: &str) -> String {
+    format!(
+        "unset ALLOT_MASTER ALLOT_CREDENTIALS; export HOME=$PWD/homes/{user}; cd $HOME/study
+         setpriv --reuid {user} --regid {user} --clear-groups sh -ec '{}'",
+        script.replace('\'', r"'\''")
+    )
+}
+
+fn start() -> anyhow::Result<ThreeHostCluster> {
+    let site = ThreeHostCluster::boot(Path::new(env!("CARGO_BIN_EXE_allot")), &[TOOLS])?;
+    site.start_masters(3)?;
+    for (name, cores) in NAMES.into_iter().zip([1, 2, 5]) {
+        site.start_agent_with(name, &format!("cpus:{cores};mem:4096"), "")?;
+        site.start_framework(name, Batch, "--replica --multi-user")?;
+    }
+    site.start_framework("three", Functions, "")?;
+    site.wait_for_replicas(Batch)?;
+    // The hosts have the same paths as the laptop, but not its files.
+    let homes =
+        format!("for u in {USER} {STRANGER}; do install -d -o $u homes/$u homes/$u/study; done");
+    (site.outside).ok(&format!("{homes}; mount -t tmpfs laptop homes; {homes}"))?;
+    for (team, user) in [("alpha", USER), ("beta", STRANGER)] {
+        let token = site
+            .outside
+            .ok(&format!("allot team add {team} {user} | cut -d ' ' -f 2"))?;
+        site.outside
+            .ok(&by(user, &format!("allot login {token}{STUDY}")))?;
+    }
+    Ok(site)
+}
+
+fn first_day(site: &mut ThreeHostCluster) -> anyhow::Result<()> {
+    let (laptop, me) = (&site.outside, |script: &str| by(USER, script));
+    for command in [
+        "allot run -- python3 train.py 1",
+        "allot job run --wait -- python3 train.py 1",
+    ] {
+        laptop.fails(&me(command), "no attribute 'fatcor'")?;
+    }
+    laptop.says(&me("allot logs 1"), "Traceback")?;
+    laptop.says(&me("allot why 1"), "no attribute 'fatcor'")?;
+    laptop.ok(&me(
+        "sed -i s/fatcor/factor/ train.py; allot run -- python3 train.py 101",
+    ))?;
+    laptop.ok(&me("allot map python3 train.py ::: 102"))?;
+    laptop.ok(&me(&format!(
+        "allot job run --wait --image {TOOLS} -- sh -c 'cat data/factor > results/image'"
+    )))?;
+    laptop.says(&me("cat results/*; rm -r results"), "707\n714\n7\n")?;
+
+    // A job that fills the largest agent outlives that agent's process.
+    let gate = site.path("shared/gate");
+    let slow = format!(
+        "echo $$ >> data/factor; touch {0}-reached; until [ -e {0} ]; do sleep 0.2; done",
+        gate.display()
+    );
+    laptop.ok(&me(&format!("allot job run --cpus 5 -- sh -c '{slow}'")))?;
+    laptop.until("ls shared/gate-reached")?;
+    site.host("three")
+        .ok("systemctl kill --signal=KILL allot-agent; systemctl start allot-agent")?;
+    site.wait_for_agent("three")?;
+    laptop.says(
+        &me("allot job run --array 1-100 --dependency afterok:3 -- python3 train.py %a"),
+        "cluster 4",
+    )?;
+    laptop.ok(&me("allot job hold 4; echo 8 > data/factor"))?;
+    laptop.ok("touch shared/gate")?;
+    laptop.says(
+        &me("allot job wait 3"),
+        "the command's version is data/factor.~3.0~",
+    )?;
+
+    laptop.says(&by(STRANGER, "allot project prune"), "0 snapshot(s)")?;
+    laptop.says(&by(STRANGER, "allot project list -o json"), "[]")?;
+
+    // The array runs without the machine that took its snapshot, and its results survive a reboot.
+    let leader = site.leader_of(Batch)?;
+    site.power_off(leader);
+    site.outside.until(&me("allot job release 4"))?;
+    site.power_on(leader)?.start_all_units()?;
+    for n in [25, 50, 75, 100] {
+        (site.outside).until(&me(&format!(
+            "[ $(allot job history 4 --limit 100 | grep -c '^4[.]') -ge {n} ]"
+        )))?;
+    }
+    site.wait_for_replicas(Batch)?;
+    site.reboot()?;
+    site.wait_for_replicas(Batch)?;
+    let laptop = &site.outside;
+    laptop.fails(&by(STRANGER, "allot job fetch 4"), "own jobs")?;
+    site.host("two")
+        .fails("allot job fetch 4", "waits for machine outside")?;
+    laptop.says(&me("allot job fetch 4"), "100 job(s)")?;
+    laptop.ok(&me(
+        r#"[ "$(sort -n results/*)" = "$(seq 7 7 700)" -a $(cat data/factor) = 8 ]"#,
+    ))?;
+    laptop.says(&me("allot job fetch 4"), " 0 job(s)")?;
+    laptop.fails(&me("allot job fetch 99"), "not found")?;
+    site.host("one")
+        .ok(r#"[ -z "$(find homes -type f)" ]"#)
+        .map(drop)
+}
+
+/// Each replica's machine submits from a private directory, several projects at once.
+fn from_replicas(site: &ThreeHostCluster) -> anyhow::Result<()> {
+    let script = "mkdir -p own; mount -t tmpfs own own; cd own
+        for n in 1 2 3; do
+            mkdir $n; echo $(hostname) $n > $n/in
+            allot job run --project $n --wait -- sh -c 'mkdir d; cp in d/out' &
+        done
+        wait; for n in 1 2 3; do cmp $n/in $n/d/out; done";
+    site.hosts
+        .iter()
+        .try_for_each(|host| host.ok(script).map(drop))
+}
+
+#[test]
+#[ignore = "needs root, python3, iproute2 and docker-registry"]
+fn a_user_on_a_laptop_fixes_a_bug_runs_100_variants_and_later_has_all_results() {
+    require_root();
+    let mut site = start().unwrap();
+    first_day(&mut site).unwrap();
+    from_replicas(&site).unwrap();
+}
