@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use allotment_batch::job_options::slurm::NodeLaunch;
 use anyhow::{Context as _, ensure};
+use elf::ElfStream;
+use elf::endian::AnyEndian;
 use futures_util::StreamExt as _;
 use tokio::process::Command;
 
@@ -23,8 +24,6 @@ use crate::variables::{GPU_VARIABLES, NODE_VARIABLE};
 
 /// The name of Open MPI's library since version 3. MPICH's has another number.
 const LIBRARY: &[u8] = b"libmpi.so.40\0";
-/// The libraries of a program are named near its start.
-const SEARCHED_BYTES: u64 = 4 << 20;
 
 /// The value of `--mpi`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,12 +50,16 @@ fn is_linked_with_open_mpi(command: &StepCommand, search: &OsStr) -> Option<bool
     let found = find_all(name, search)
         .next()
         .filter(|_| !name.as_encoded_bytes().contains(&b'/'));
-    let (file, mut start) = (
-        std::fs::File::open(found.unwrap_or(local)).ok()?,
-        Vec::new(),
-    );
-    file.take(SEARCHED_BYTES).read_to_end(&mut start).ok()?;
-    Some(start.starts_with(b"\x7fELF") && memchr::memmem::find(&start, LIBRARY).is_some())
+    needs_library(&found.unwrap_or(local), LIBRARY)
+}
+
+/// Searches only the dynamic linker's strings. A program may have the name in its data, as this one does.
+fn needs_library(program: &Path, library: &[u8]) -> Option<bool> {
+    let file = std::fs::File::open(program).ok()?;
+    let mut file = ElfStream::<AnyEndian, _>::open_stream(file).ok()?;
+    let header = *file.section_header_by_name(".dynstr").ok()??;
+    let (strings, _compression) = file.section_data(&header).ok()?;
+    Some(memchr::memmem::find(strings, library).is_some())
 }
 
 /// Open MPI's launcher. Debian's `mpirun` may be MPICH's instead.
@@ -198,5 +201,18 @@ pub(super) async fn run(mut launcher: Command, first_node: &mut Link) -> anyhow:
             },
         };
         crate::node::children::send(pid, signal);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_library_name_in_a_programs_data_is_not_a_dependency() {
+        let program = Path::new("/proc/self/exe");
+        assert_eq!(needs_library(program, LIBRARY), Some(false));
+        assert_eq!(needs_library(program, b"libc.so.6\0"), Some(true));
+        assert_eq!(needs_library(Path::new("/etc/passwd"), LIBRARY), None);
     }
 }
