@@ -57,10 +57,12 @@ impl fmt::Display for OmissionCause {
     }
 }
 
-/// Whether a file or directory travels in neither direction.
+/// Whether a file or directory travels in neither direction. The output of other jobs may be
+/// arriving in hidden `.part` files.
 pub(crate) fn is_internal(name: &[u8]) -> bool {
     matches!(name, b".git" | b".hg" | b".svn" | b"__pycache__")
         || name.starts_with(TEMPORARY_PREFIX.as_bytes())
+        || name.starts_with(b".") && name.ends_with(b".part")
 }
 
 pub(crate) fn has_secret_name(name: &[u8]) -> bool {

@@ -115,7 +115,7 @@ fn secrets_and_environments_are_sent_only_if_they_are_included_by_name() {
     shell(
         &site.user,
         "mkdir -p .git any conda/conda-meta sub; mkfifo pipe; ln -s ../outside data
-        touch .git/HEAD any/pyvenv.cfg conda/x .env sub/.env.local .env.example sub/id_rsa
+        touch .1.0.part .git/HEAD any/pyvenv.cfg conda/x .env sub/.env.local .env.example sub/id_rsa
         echo '!*' > .allotignore; sleep 0.05",
     );
     let harmless = [".allotignore", ".env.example", "parser.py"];

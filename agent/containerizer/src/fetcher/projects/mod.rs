@@ -153,7 +153,7 @@ impl Projects {
     /// Whether a sandbox needs [`Self::collect`]. Blocks.
     pub(crate) fn is_in(&self, sandbox: &Path) -> bool {
         let is_lent = self.lent().contains_key(sandbox);
-        is_lent || sandbox.is_absolute() && sandbox.join(MANIFEST_FILE).is_file()
+        is_lent || sandbox.is_absolute() && sandbox.join(MANIFEST_FILE).symlink_metadata().is_ok()
     }
 
     /// Leaves the checkout in the sandbox of a task whose processes may still use it.
