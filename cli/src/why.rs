@@ -6,6 +6,7 @@
 
 use std::process::ExitCode;
 
+use allotment_batch::client::fetch;
 use allotment_operator::why::{why_app, why_job};
 use allotment_proto::allot::{JobId, JobSelection, WhyRequest, WhyResponse};
 
@@ -92,10 +93,11 @@ async fn why_jobs(ctx: &CliContext, (cluster, proc): (u32, Option<u32>)) -> anyh
     let is_active = explained
         .as_ref()
         .is_some_and(|(_, it)| it.job.ended_at.is_none() && it.job.hold_code.is_none());
+    let mut batch = queue::connect(ctx).await?;
     let found = if proc.is_some() && is_active {
         failures::JobFailures::default()
     } else {
-        failures::gather(&queue::connect(ctx).await?, &selection).await
+        failures::gather(&batch, &selection).await
     };
     let is_finished_array = explained.is_none() && found.n_finished > 1;
     let (id, mut answer) = match (explained, found.example) {
@@ -127,6 +129,11 @@ async fn why_jobs(ctx: &CliContext, (cluster, proc): (u32, Option<u32>)) -> anyh
         } else {
             found.report.lines()
         });
+    if found.n_finished > 0 && fetch::is_waiting(&mut batch, &selection).await {
+        answer.lines.push(format!(
+            "output waits in the cluster; run `allot job fetch {cluster}` where you submitted it"
+        ));
+    }
     let mut result = serde_json::json!(answer);
     result["failures"] = serde_json::json!(found.report);
     print_explanation(ctx.output, &title, &result, &answer.lines)

@@ -109,6 +109,7 @@ fn first_day(site: &mut ThreeHostCluster) -> anyhow::Result<()> {
     laptop.fails(&by(STRANGER, "allot job fetch 4"), "own jobs")?;
     site.host("two")
         .fails("allot job fetch 4", "waits for machine outside")?;
+    laptop.says(&me("allot why 4"), "allot job fetch 4")?;
     laptop.says(&me("allot job fetch 4"), "100 job(s)")?;
     laptop.ok(&me(
         r#"[ "$(sort -n results/*)" = "$(seq 7 7 700)" -a $(cat data/factor) = 8 ]"#,

@@ -106,6 +106,26 @@ async fn remove(
     Ok(())
 }
 
+/// Whether the spool has output of the selected jobs.
+pub async fn is_waiting(batch: &mut BatchConnection, selection: &JobSelection) -> bool {
+    let request = ListHistoryRequest {
+        limit: Some(1),
+        ..left_in_queue(selection)
+    };
+    let page = batch.client.list_history(request).await;
+    let mut jobs = page.into_iter().flat_map(|it| it.into_inner().jobs);
+    jobs.any(|job| job.spec.is_some_and(|it| it.spool.is_some()))
+}
+
+fn left_in_queue(selection: &JobSelection) -> ListHistoryRequest {
+    ListHistoryRequest {
+        selection: Some(selection.clone()),
+        left: Some(true),
+        whole: Some(true),
+        ..ListHistoryRequest::default()
+    }
+}
+
 /// A finished job whose output is in the spool.
 struct SpooledJob {
     id: JobId,
@@ -118,13 +138,7 @@ async fn list(
     batch: &mut BatchConnection,
     selection: &JobSelection,
 ) -> anyhow::Result<Vec<SpooledJob>> {
-    let mut request = ListHistoryRequest {
-        selection: Some(selection.clone()),
-        left: Some(true),
-        whole: Some(true),
-        ..ListHistoryRequest::default()
-    };
-    let mut jobs = Vec::new();
+    let (mut request, mut jobs) = (left_in_queue(selection), Vec::new());
     loop {
         let page = batch.client.list_history(request.clone()).await;
         let page = page.map_err(|it| batch.call_error(&it))?.into_inner();
