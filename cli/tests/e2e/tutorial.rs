@@ -25,7 +25,11 @@ fn the_tutorial_prints_what_it_shows() {
     let page = std::fs::read_to_string(format!("{ROOT}/docs/tutorial.md")).unwrap();
     let (_, rest) = page.split_once("```sh\n").unwrap();
     let (start, steps) = rest.split_once("\n```").unwrap();
-    follow(steps, start, temp_dir().path());
+    // A version manager's wrapper for Python takes longer than the rest of each of the 100 jobs.
+    let home = temp_dir();
+    std::fs::create_dir(home.path().join("bin")).unwrap();
+    std::os::unix::fs::symlink("/usr/bin/python3", home.path().join("bin/python3")).unwrap();
+    follow(steps, start, home.path());
 }
 
 /// A reader's directory. It has a copy of the examples, because jobs write beside their input.
