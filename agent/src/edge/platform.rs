@@ -56,8 +56,12 @@ pub fn assumed_attributes() -> Vec<mesos::Attribute> {
 /// Describes this host, whose tasks get the search path `path`.
 pub(super) fn describe(path: &str, runs_images: bool) -> String {
     let arch = std::env::consts::ARCH;
-    let (projects, version) = allotment_projects::task::PLATFORM_FACT;
-    let mut facts = vec![("arch", arch.to_owned()), (projects, version.to_owned())];
+    let mut facts = vec![("arch", arch.to_owned())];
+    let supported = [
+        allotment_projects::task::PLATFORM_FACT,
+        allotment_projects::cache::PLATFORM_FACT,
+    ];
+    facts.extend(supported.map(|(name, version)| (name, version.to_owned())));
     facts.extend(distribution(Path::new("/")).map(|name| ("os", name)));
     if arch == "x86_64" {
         facts.extend(cpu_flags().iter().flat_map(|flags| processor(flags)));

@@ -6,10 +6,12 @@
 //!   goes with it. [`selection`] lists the files, without the [`omission`]s and what `ignore_files`
 //!   exclude. [`snapshot`] reads them into a [`manifest`] of [`digest`]s.
 //! - The queue and the agents store the contents in [`packs`]. A [`task`] says where to get them.
-//! - An agent provides a [`checkout`], and writes its changes to an `archive`.
+//! - An agent provides a [`checkout`], and writes its changes to an `archive`. It keeps a
+//!   project's Python environment in a [`cache`].
 //! - [`delivery`] unpacks that into the user's directory. `files` has the shared system calls.
 
 mod archive;
+pub mod cache;
 pub mod checkout;
 pub mod choice;
 pub mod command;

@@ -19,8 +19,12 @@ pub const RESULTS_FILE: &str = ".allot.results";
 
 /// Whether an agent with this [`PLATFORM_ATTRIBUTE`] provides projects.
 pub fn is_supported_by(platform: Option<&str>) -> bool {
+    has_fact(platform, PLATFORM_FACT)
+}
+
+pub(crate) fn has_fact(platform: Option<&str>, fact: (&str, &str)) -> bool {
     let mut facts = platform.unwrap_or_default().split(',');
-    facts.any(|it| it.split_once('=') == Some(PLATFORM_FACT))
+    facts.any(|it| it.split_once('=') == Some(fact))
 }
 
 /// Whether a command can start in this directory of its project. The top is the empty path.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use allotment_images::run_options::signal_number;
+use allotment_projects::cache::DYNAMIC_ACCOUNT_VARIABLE;
 use allotment_projects::task::GRANT_VARIABLE;
 use allotment_proto::output_files;
 use tokio::net::unix::OwnedWriteHalf;
@@ -28,10 +29,11 @@ use super::rootless::is_rootless;
 use super::sandbox::make_sandbox;
 use super::sessions::send_session_event;
 use super::staging::needs_provisioning;
-use super::user::ContainerUser;
+use super::user::{ContainerUser, dynamic_name};
 use super::volume_owner::VolumeUse;
 use super::{
     LauncherSupervisor, devices, encode_request, named_volumes, nested, project, rootless,
+    user_cache,
 };
 use crate::isolation::Isolator;
 use crate::spec::image::SANDBOX;
@@ -217,6 +219,7 @@ impl LauncherSupervisor {
                         launch.user.clone(),
                         launch.image.is_some(),
                         launch.nested.is_some(),
+                        allows_dynamic_account(&launch),
                     );
                     let find = || host_user(&launch, switch_user, &work_dir).map_err(Arc::new);
                     let user = users.entry(key).or_insert_with(find).clone();
@@ -228,6 +231,8 @@ impl LauncherSupervisor {
                             shared_devices.as_ref(),
                         )?;
                         named_volumes::resolve(&mut launch, &work_dir, &user)?;
+                        user_cache::provide(&mut launch, &work_dir, &user)
+                            .map_err(|error| LaunchError::UserCache { error })?;
                         if can_mount && user.switch_to.is_some() && !launch.volumes.is_empty() {
                             // A symlink would need permission to traverse the directory of all
                             // volumes.
@@ -447,6 +452,7 @@ impl LauncherSupervisor {
                 .wrap_in_shell((program, argv), &launch.environment),
             None => (program, argv),
         };
+        let (program, argv) = user_cache::in_environment(launch, (program, argv));
         Ok(messages::LaunchRequest {
             id,
             name: launch.container.as_str().to_owned(),
@@ -632,7 +638,12 @@ fn host_user(
 ) -> Result<ContainerUser, HostUserError> {
     let name = launch.user.as_deref();
     if launch.image.is_none() {
-        let user = ContainerUser::find(name, switch_user)?;
+        let user = match ContainerUser::find(name, switch_user) {
+            Err(HostUserError::UnknownUser { name }) if allows_dynamic_account(launch) => {
+                ContainerUser::find(Some(&dynamic_name(&name)), switch_user)?
+            }
+            found => found?,
+        };
         user.write_account_files(work_dir)?;
         return Ok(user);
     }
@@ -641,6 +652,13 @@ fn host_user(
         Err(_) if launch.nested.is_some() => ContainerUser::find(None, switch_user),
         found => found,
     }
+}
+
+fn allows_dynamic_account(launch: &ContainerLaunch) -> bool {
+    launch
+        .environment
+        .iter()
+        .any(|(name, _)| name == DYNAMIC_ACCOUNT_VARIABLE)
 }
 
 fn check_host_pid(launch: &ContainerLaunch, is_allowed: bool) -> Result<(), LaunchError> {

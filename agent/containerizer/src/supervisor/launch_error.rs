@@ -21,6 +21,8 @@ use crate::spec::confinement::ConfinementError;
 pub(crate) enum LaunchError {
     #[error("cannot create the file for the exit message: {error}; free space on the agent's disk")]
     ExitMessageFile { error: std::io::Error },
+    #[error("cannot create the host user's cache: {error}; free space on the agent's disk")]
+    UserCache { error: io::Error },
     /// A URI could not be downloaded or unpacked.
     #[error(transparent)]
     Fetch(Box<FetchUrisError>),

@@ -25,7 +25,7 @@
 //! - `permissions`: access to the work directory; `volume_owner`: the owner of a persistent volume.
 //! - `volume_transfer`: export and import, as a `volume_archive` and under a `volume_seal`.
 //! - `sandbox`: created before a container starts and inspected after it exits. `disk`: measures
-//!   sandboxes. `project`: the user's directory in one.
+//!   sandboxes. `project`: the user's directory in one. `user_cache`: what tasks keep for later ones.
 //!
 //! A launch has up to three steps here. *Preparing* creates the sandbox. *Staging* is the slow
 //! work: fetching files, provisioning, and setting the owners of volumes. Then the launch request
@@ -73,6 +73,7 @@ pub mod shared_networks;
 mod staging;
 mod terminal;
 mod user;
+mod user_cache;
 pub mod volume_adoption;
 mod volume_archive;
 mod volume_owner;
@@ -164,6 +165,7 @@ impl LauncherSupervisor {
                     reason = self.write_requests(write, &mut commands) => LauncherStopReason::Lost(reason),
                     reason = self.read_events(read, inbox) => LauncherStopReason::Lost(reason),
                     () = self.watch_disks() => LauncherStopReason::Stop,
+                    never = user_cache::sweep_periodically(&self.settings.work_dir) => match never {},
                 }
             };
             let reason = match stop_reason {

@@ -32,6 +32,11 @@ pub(crate) struct ContainerUser {
     pub(super) is_dynamic: bool,
 }
 
+/// The dynamic account of a user whom this host does not know.
+pub(super) fn dynamic_name(user: &str) -> String {
+    format!("{}_{user}", accounts::DYNAMIC_PREFIX)
+}
+
 impl ContainerUser {
     /// The user of a program in an image. Without root, this is the agent's own user, which appears
     /// with the given ids.
@@ -104,7 +109,7 @@ impl ContainerUser {
                 })
             }
             Err(_) => match look_up(user)? {
-                None => look_up(&format!("{}_{user}", accounts::DYNAMIC_PREFIX))?,
+                None => look_up(&dynamic_name(user))?,
                 found => found,
             },
         };
