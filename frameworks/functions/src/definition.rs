@@ -2,6 +2,7 @@
 
 mod error;
 mod name;
+mod options;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::error::FunctionDefinitionError;
 pub use self::name::{arn, check_name, parse_reference, qualified_name, short_name};
+pub use self::options::{OPTIONS_TAG, WorkerOptions, WorkerOptionsError};
 use crate::trigger::Trigger;
 
 /// The largest payload of a synchronous call, and the largest result. Lambda's limit.
@@ -21,6 +23,8 @@ pub const EVENT_LEN_MAX: usize = 1024 * 1024;
 pub const DEFINITION_LEN_MAX: usize = 256 * 1024;
 /// The runtime of `allot map COMMAND`. Each item has its own command line.
 pub const JOB_RUNTIME: &str = "allot.job";
+/// The runtime of a Python [executor](crate::executor). Its handler only describes the caller.
+pub const PYTHON_RUNTIME: &str = "allot.python";
 /// The runtime of the commands of earlier clients. Its handler is the command, as a JSON array.
 pub const COMMAND_RUNTIME: &str = "allot.command";
 /// The tag that names a function's stack. The functions of a stack and role can call each other.
@@ -220,7 +224,7 @@ impl Definition {
     pub(crate) fn needs_host_tmp(&self) -> bool {
         let is_in_tmp = |it: &Trigger| matches!(it, Trigger::Directory { path, .. } if Path::new(path).starts_with("/tmp"));
         self.host_tmp
-            || [COMMAND_RUNTIME, JOB_RUNTIME].contains(&self.runtime.as_str())
+            || [COMMAND_RUNTIME, JOB_RUNTIME, PYTHON_RUNTIME].contains(&self.runtime.as_str())
             || self.triggers.iter().any(is_in_tmp)
     }
 
@@ -290,7 +294,10 @@ impl Definition {
             if RESERVED.contains(&name.as_str()) {
                 return Err(FunctionDefinitionError::ReservedVariable { name: name.clone() });
             }
-            len += name.len() + value.len();
+            // It has the caller's search paths, which environment modules make long.
+            if name != crate::executor::origin::ORIGIN_VARIABLE {
+                len += name.len() + value.len();
+            }
         }
         if len > ENVIRONMENT_LEN_MAX {
             return Err(FunctionDefinitionError::EnvironmentTooLarge { len });

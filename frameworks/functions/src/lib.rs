@@ -6,7 +6,7 @@
 //! - [`core`]: all decisions. `gateway`: HTTP requests as events. Both are pure.
 //! - `edge`: the routes and the data directory. [`s3`]: the client for buckets.
 //! - [`worker`]: the program in each task. [`map`]: the client of a map. [`link`]: their streams.
-//!   [`job`]: the commands of a map in those streams.
+//!   [`job`]: the commands of a map in those streams. [`executor`]: the calls of Python.
 
 // The simulator compiles the model in `cluster_tests` too, so it names this crate.
 #[cfg(test)]
@@ -20,6 +20,7 @@ pub mod core;
 pub mod definition;
 pub mod detect;
 mod edge;
+pub mod executor;
 mod gateway;
 pub mod job;
 pub mod link;

@@ -33,7 +33,8 @@ pub struct LinkFrame {
     /// Results. A worker sends them in the order of its batch.
     #[prost(message, repeated, tag = "2")]
     pub outcomes: Vec<CallOutcome>,
-    /// From a worker: how many items at the end of its batch it will not start.
+    /// From a worker: how many items at the end of its batch it will not start. From an executor:
+    /// how many calls it has yet to send.
     #[prost(uint64, tag = "3")]
     pub returned: u64,
     /// From a worker: how long the outcomes took together.
@@ -45,7 +46,8 @@ pub struct LinkFrame {
     /// From a worker: its runtime has started.
     #[prost(bool, tag = "6")]
     pub is_ready: bool,
-    /// From a worker: it was asked to stop, and starts nothing more.
+    /// From a worker: it was asked to stop, and starts nothing more. To an executor's worker: it
+    /// must make way.
     #[prost(bool, tag = "7")]
     pub is_leaving: bool,
     /// Why the worker or the map cannot continue.
@@ -113,7 +115,7 @@ pub struct MapFunctionStatus {
     /// Its running workers.
     #[prost(uint64, tag = "1")]
     pub workers: u64,
-    /// Why it has none.
+    /// Why it has none, or why an executor's calls wait.
     #[prost(string, optional, tag = "2")]
     pub problem: Option<String>,
 }
@@ -255,7 +257,7 @@ pub enum LinkError {
 /// The client's end.
 #[derive(Debug)]
 pub(crate) struct FunctionLink {
-    sender: mpsc::Sender<Bytes>,
+    pub(crate) sender: mpsc::Sender<Bytes>,
     pub(crate) frames: Frames,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::definition::{COMMAND_RUNTIME, JOB_RUNTIME};
+use crate::definition::{COMMAND_RUNTIME, JOB_RUNTIME, PYTHON_RUNTIME};
 
 /// How workers start a runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub enum Runtime {
     Bootstrap,
     /// The archive's file that the handler names.
     Executable,
-    /// The commands of a map.
+    /// The commands of a map, or the calls of an executor.
     MapJob,
     /// The command of a map of an earlier client.
     MapCommand,
@@ -52,7 +52,7 @@ fn built_in(name: &str) -> Option<Runtime> {
     match name {
         "provided" | "provided.al2" | "provided.al2023" => Some(Runtime::Bootstrap),
         "go1.x" => Some(Runtime::Executable),
-        JOB_RUNTIME => Some(Runtime::MapJob),
+        JOB_RUNTIME | PYTHON_RUNTIME => Some(Runtime::MapJob),
         COMMAND_RUNTIME => Some(Runtime::MapCommand),
         _ if name == "python3" || name.strip_prefix("python3.").is_some_and(is_number) => {
             Some(Runtime::Python(name.to_owned()))

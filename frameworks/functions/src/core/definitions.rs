@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use allotment_framework_sdk::Role;
 use allotment_framework_sdk::runtime::Failure;
+use allotment_framework_sdk::tasks::AgentFilter;
 use http::StatusCode;
 
 use super::function::{FunctionState, StoredFunction};
 use super::{FunctionsCore, FunctionsEffect, WatchedListing};
-use crate::definition::{Definition, STACK_TAG, arn, qualified_name, short_name};
+use crate::definition::{
+    Definition, OPTIONS_TAG, STACK_TAG, WorkerOptions, arn, qualified_name, short_name,
+};
 use crate::gateway::RouteMatch;
 use crate::trigger::{Http, Trigger};
 
@@ -71,7 +74,9 @@ fn has_same_workers(a: &StoredFunction, b: &StoredFunction) -> bool {
     !b.is_image()
         && a.host_user == b.host_user
         && old.environment == new.environment
-        && old.tags.get(STACK_TAG) == new.tags.get(STACK_TAG)
+        && [STACK_TAG, OPTIONS_TAG]
+            .iter()
+            .all(|tag| old.tags.get(*tag) == new.tags.get(*tag))
         && (program(old), limits(old)) == (program(new), limits(new))
 }
 
@@ -242,6 +247,9 @@ impl FunctionsCore {
         }
         if let Some((function, shared)) = self.touch(name) {
             let previous = std::mem::replace(&mut function.stored, Arc::clone(&stored));
+            // An earlier version has accepted any text in this tag.
+            function.options = WorkerOptions::of(&stored.definition).unwrap_or_default();
+            function.filter = AgentFilter::new(&function.options.constraints)?;
             if !has_same_workers(&previous, &stored) {
                 function.replace_workers();
             }

@@ -59,6 +59,10 @@ pub(super) struct OpenMap {
     outcomes: Vec<CallOutcome>,
     unread_len: usize,
     status_at: Timestamp,
+    /// The number of workers in the last status.
+    n_workers_reported: u64,
+    /// The calls that the client of an executor has yet to send.
+    pub(super) backlog: usize,
     /// Its client wants only the outcomes of the items that have started.
     is_draining: bool,
 }
@@ -196,7 +200,15 @@ impl FunctionState {
         self.close_maps(&outcome.summary(), shared);
     }
 
-    pub(super) fn open_map(&mut self, id: u64, now: Timestamp) -> Result<(), Failure> {
+    pub(super) fn open_map(
+        &mut self,
+        id: u64,
+        shared: &mut FunctionsSharedState,
+    ) -> Result<(), Failure> {
+        // A laptop that has changed its network cannot close its last link, whose calls hold workers.
+        if self.definition().is_executor() {
+            self.close_maps("the executor has opened another link", shared);
+        }
         if self.maps.len() >= MAPS_MAX {
             return Err(throttled(&format!(
                 "the function has {MAPS_MAX} maps; wait for one to end"
@@ -207,8 +219,10 @@ impl FunctionState {
             open: (0, 0),
             outcomes: Vec::new(),
             unread_len: 0,
+            n_workers_reported: 0,
+            backlog: 0,
             is_draining: false,
-            status_at: now + STATUS_EVERY,
+            status_at: shared.now + STATUS_EVERY,
         };
         self.maps.insert(id, map);
         Ok(())
@@ -217,12 +231,18 @@ impl FunctionState {
     pub(super) fn on_items(
         &mut self,
         id: u64,
-        frame: LinkFrame,
+        mut frame: LinkFrame,
         shared: &mut FunctionsSharedState,
     ) {
+        let mut backlog = 0;
+        if self.definition().is_executor() {
+            self.forward_replies(id, &mut frame.items, shared);
+            backlog = u32::try_from(frame.returned).unwrap_or(u32::MAX) as usize;
+        }
         let Some(map) = self.maps.get_mut(&id) else {
             return;
         };
+        map.backlog = backlog;
         map.is_draining |= frame.is_draining;
         for CallItem {
             index,
@@ -303,14 +323,20 @@ impl FunctionState {
 
     /// Sends each map its new outcomes, and its status when that is due. Returns the next such time.
     pub(super) fn send_statuses(&mut self, shared: &mut FunctionsSharedState) -> Option<Timestamp> {
+        let n_workers = || self.workers.values().filter(|it| it.is_serving()).count() as u64;
+        let is_executor = self.definition().is_executor();
+        // An executor sends calls only for the workers that it knows of.
+        for map in self.maps.values_mut().filter(|_| is_executor) {
+            let workers = n_workers();
+            if std::mem::replace(&mut map.n_workers_reported, workers) != workers {
+                map.status_at = shared.now;
+            }
+        }
         let is_due = self.maps.values().any(|map| map.status_at <= shared.now);
         let status = is_due.then(|| {
-            let workers = self
-                .workers
-                .values()
-                .filter(|it| it.phase == WorkerPhase::Ready)
-                .count() as u64;
-            let problem = (workers == 0 && self.n_waiting() > 0).then(|| self.wait_reason(shared));
+            let workers = n_workers();
+            let is_explained = (workers == 0 || is_executor) && self.n_waiting() > 0;
+            let problem = is_explained.then(|| self.wait_reason(shared));
             MapFunctionStatus { workers, problem }
         });
         for (id, map) in &mut self.maps {
@@ -354,7 +380,7 @@ impl FunctionState {
 
     /// Gives work to idle workers, the most recently used first, so that the others time out.
     pub(super) fn dispatch(&mut self, shared: &mut FunctionsSharedState) {
-        if self.n_waiting() == 0 {
+        if self.n_startable() == 0 {
             return;
         }
         let idle = self

@@ -25,6 +25,7 @@ struct FunctionProblem {
 #[derive(Debug, Default)]
 pub(crate) struct FunctionsStats {
     pub(crate) functions: usize,
+    pub(crate) executors: usize,
     pub(crate) apis_without_port: usize,
     pub(crate) workers: usize,
     pub(crate) waiting: usize,
@@ -39,21 +40,27 @@ impl FunctionState {
         if let Some(yields) = self.explain_yields() {
             return yields;
         }
+        let mut workers = self.workers.values();
+        if let Some(worker) = workers.find(|it| it.phase == WorkerPhase::Starting) {
+            let work = match self.definition().has_python_environment() && worker.is_running {
+                true => ", and builds its Python environment unless the agent has it",
+                false => "",
+            };
+            return format!("a worker is starting on {}{work}", worker.hostname);
+        }
         if let Some(limit) = self
             .definition()
             .workers_max
             .filter(|it| self.workers.len() >= *it as usize)
         {
+            let setting = if self.definition().is_executor() {
+                "max_workers"
+            } else {
+                "--max-workers"
+            };
             return format!(
-                "function {name} is at its limit of {limit} workers; raise it with --max-workers"
+                "function {name} is at its limit of {limit} workers; raise it with {setting}"
             );
-        }
-        if let Some(worker) = self
-            .workers
-            .values()
-            .find(|worker| worker.phase == WorkerPhase::Starting)
-        {
-            return format!("a worker is starting on {}", worker.hostname);
         }
         if !shared.scheduler.is_connected() {
             return "no master is reachable, so no worker can start; see `allot master check`"
@@ -77,7 +84,7 @@ impl FunctionState {
             Some(reason)
                 if reason.kind == "no-agent"
                     && !shared.scheduler.plan().agents.is_empty()
-                    && shared.capable_agents().next().is_none() =>
+                    && self.capable_agents(shared).next().is_none() =>
             {
                 "no agent is new enough to run functions; upgrade the agents".to_owned()
             }
@@ -192,7 +199,7 @@ impl FunctionState {
     }
 
     fn view(&self, shared: &FunctionsSharedState, caller: &Caller) -> FunctionView {
-        let is_member = caller.can(Right::Run, Object::Role(self.role.as_str()));
+        let is_member = self.stored.shows_details_to(caller);
         let mut definition = self.definition().clone();
         if !is_member {
             definition.environment.clear();
@@ -249,9 +256,7 @@ impl FunctionsCore {
         let subject = query.subject.as_deref();
         let name = subject.map(|subject| subject.strip_prefix("function/").unwrap_or(subject));
         let explain = |function: &FunctionState| {
-            let is_member = query
-                .caller
-                .can(Right::Run, Object::Role(function.role.as_str()));
+            let is_member = function.stored.shows_details_to(&query.caller);
             let problem = function.problem(&self.shared, is_member).or_else(|| {
                 let (state, headline) = match function.workers.len() {
                     0 => (
@@ -310,6 +315,7 @@ impl FunctionsCore {
         let sum = |count: fn(&FunctionState) -> usize| self.functions.values().map(count).sum();
         FunctionsStats {
             functions: self.functions.len(),
+            executors: sum(|function| function.definition().is_executor().into()),
             apis_without_port: (self.shared.origins.values())
                 .filter(|it| it.problem.is_some())
                 .count(),

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_framework_sdk::security::{Caller, Object, Right};
+use allotment_framework_sdk::tasks::AgentFilter;
 use allotment_framework_sdk::{AgentId, Role, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +16,7 @@ use super::scaling::Scaling;
 use super::triggers::FunctionTriggers;
 use super::workers::{StartFailures, Worker};
 use super::yielding::Handover;
-use crate::definition::{Code, Definition, qualified_name};
+use crate::definition::{Code, Definition, WorkerOptions, qualified_name};
 
 /// How long a temporary function outlives its last map, whose client may be reconnecting.
 const TEMPORARY_FOR: Duration = Duration::from_secs(60);
@@ -42,6 +44,17 @@ impl StoredFunction {
         matches!(self.definition.code, Code::Image { .. })
     }
 
+    /// Whether it is another user's executor. A call would run code as that user, and a change could
+    /// make that user unpickle anything.
+    pub(crate) fn is_closed_to(&self, caller: &Caller) -> bool {
+        self.definition.is_executor() && self.owner.as_deref() != caller.name()
+    }
+
+    /// Whether the caller may see its variables and its errors.
+    pub(super) fn shows_details_to(&self, caller: &Caller) -> bool {
+        caller.can(Right::Run, Object::Role(self.role())) && !self.is_closed_to(caller)
+    }
+
     /// The name that means this function for every caller.
     pub(crate) fn reference(&self) -> String {
         qualified_name(&self.name, self.role())
@@ -56,6 +69,8 @@ impl StoredFunction {
 pub(super) struct FunctionState {
     pub(super) stored: Arc<StoredFunction>,
     pub(super) role: Role,
+    pub(super) options: WorkerOptions,
+    pub(super) filter: AgentFilter,
     pub(super) calls: WaitingCalls,
     pub(super) events: FunctionEventQueue,
     pub(super) maps: BTreeMap<u64, OpenMap>,
@@ -81,6 +96,8 @@ impl FunctionState {
         Self {
             stored,
             role,
+            options: WorkerOptions::default(),
+            filter: AgentFilter::default(),
             calls: WaitingCalls::default(),
             events: FunctionEventQueue::default(),
             maps: BTreeMap::new(),
@@ -110,8 +127,13 @@ impl FunctionState {
         format!("function/{}/{kind}/{rest}", self.name())
     }
 
-    /// The calls, events and map items that a free worker could start.
+    /// The work that waits here or at the client of an executor.
     pub(super) fn n_waiting(&self) -> usize {
+        self.n_startable() + self.maps.values().map(|it| it.backlog).sum::<usize>()
+    }
+
+    /// The calls, events and map items that a free worker could start.
+    pub(super) fn n_startable(&self) -> usize {
         let items: usize = self.maps.values().map(OpenMap::n_startable).sum();
         self.calls.queue.len() + self.events.ready.len() + items
     }
@@ -128,17 +150,14 @@ impl FunctionState {
         let triggers = self.run_triggers(shared);
         self.make_way(shared);
         self.expire_workers(shared);
+        self.notify_retiring(shared);
         let events = self.advance_events(shared);
         self.dispatch(shared);
         self.resume_streams(shared);
         self.throttle(shared);
         let scaling = self.scale(shared.now);
         let maps = self.send_statuses(shared);
-        let workers = self
-            .workers
-            .values()
-            .filter_map(|it| it.deadline(shared))
-            .min();
+        let workers = self.workers.values().filter_map(|it| it.deadline()).min();
         let deadlines = [
             triggers,
             events,

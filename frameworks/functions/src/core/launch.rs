@@ -9,6 +9,7 @@ use allotment_framework_sdk::proto::mesos::{Parameter, container_info};
 use allotment_framework_sdk::proto::usage::OWNER_LABEL;
 use allotment_framework_sdk::scheduling::{OpenOffer, TaskBuilder};
 use allotment_framework_sdk::{Command, Offer, ResourceName, Resources, TaskId, Uri};
+use allotment_projects::cache::{CACHE_VARIABLE, DYNAMIC_ACCOUNT_VARIABLE};
 use ring::hmac;
 
 use super::function::{FunctionState, StoredFunction};
@@ -23,6 +24,10 @@ use crate::worker::{self, WorkerClientKind};
 const WRAPPER_MIB: u32 = 16;
 /// The longest that a preemption or drain waits for a running call.
 const GRACE_MAX: Duration = Duration::from_secs(30);
+/// The timeout of a call that has none: a year.
+const UNTIMED_SECS: u32 = 365 * 86_400;
+/// How long a worker may build its Python environment, which can compile packages.
+const BUILD_TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// Signs the paths at which workers connect and agents fetch code. The key lasts for one term.
 #[derive(Debug, Clone)]
@@ -129,9 +134,16 @@ impl FunctionState {
             definition.worker_cpus(),
             definition.memory_mib + WRAPPER_MIB,
         );
-        format!("cpus:{cpus:.3};mem:{mem}")
+        format!("cpus:{cpus:.3};mem:{mem};gpus:{:.3}", self.options.gpus)
             .parse()
             .unwrap_or(Resources::EMPTY)
+    }
+
+    fn timeout_secs(&self) -> u32 {
+        match self.options.is_untimed {
+            true => UNTIMED_SECS,
+            false => self.definition().timeout_secs,
+        }
     }
 
     /// A caller who waits for the first worker comes before the role's batch jobs.
@@ -176,8 +188,18 @@ impl FunctionState {
                     WorkerClientKind::Own,
                 )
             }
-            // The wrapper needs a command, but runs those of the items instead.
-            Runtime::MapJob => (exec(&definition.handler, &[]), WorkerClientKind::Job),
+            // The wrapper runs this command only to enter a Python environment.
+            Runtime::MapJob => {
+                let (program, client) = match definition.is_executor() {
+                    true => ("python", WorkerClientKind::Executor),
+                    false if definition.has_python_environment() => ("env", WorkerClientKind::Job),
+                    false => (definition.handler.as_str(), WorkerClientKind::Job),
+                };
+                match &self.options.image {
+                    Some(image) => (in_image(image, &[program.to_owned()], &[], None), client),
+                    None => (exec(program, &[]), client),
+                }
+            }
             Runtime::MapCommand => {
                 let words: Vec<String> =
                     serde_json::from_str(&definition.handler).unwrap_or_default();
@@ -226,7 +248,7 @@ impl FunctionState {
                 .sign(&format!("/v1/function-workers/{task}")),
             authorities: settings.authorities.clone(),
             function: name.to_owned(),
-            timeout_secs: definition.timeout_secs,
+            timeout_secs: self.timeout_secs(),
             memory_mib: definition.memory_mib,
             has_archive: matches!(definition.code, Code::Zip(_)),
             client,
@@ -260,6 +282,12 @@ impl FunctionState {
         let mut env: BTreeMap<_, _> = defaults
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
+        if definition.is_executor() {
+            env.extend(
+                [CACHE_VARIABLE, DYNAMIC_ACCOUNT_VARIABLE]
+                    .map(|it| (it.to_owned(), "1".to_owned())),
+            );
+        }
         env.extend(definition.environment.clone());
         env.insert(
             worker::SETTINGS_VARIABLE.to_owned(),
@@ -291,7 +319,7 @@ impl FunctionState {
             shared.random.u64(..1 << 48)
         ))
         .ok()?;
-        let timeout = Duration::from_secs(self.definition().timeout_secs.into());
+        let timeout = Duration::from_secs(self.timeout_secs().into());
         let mut task = TaskBuilder::new(self.resources(), command)
             .id(id.clone())
             .name(format!("function {}", self.name()))
@@ -316,6 +344,10 @@ impl FunctionState {
             task = task.label(OWNER_LABEL, owner);
         }
         offer.launch(task);
+        let idle_timeout = self
+            .options
+            .idle_millis
+            .map_or(Duration::MAX, |it| Duration::from_millis(it.into()));
         let worker = Worker {
             agent: offer.agent.clone(),
             hostname: offer.hostname.clone(),
@@ -324,12 +356,19 @@ impl FunctionState {
             yield_cause: None,
             was_used: false,
             is_paused: false,
+            n_replies_allowed: 0,
+            is_notified: false,
             unreachable_since: None,
             is_running: false,
             batch: VecDeque::new(),
             launched: shared.now,
             since: shared.now,
             timeout,
+            start_timeout: match self.definition().needs_user_cache() {
+                true => BUILD_TIME_MAX,
+                false => worker::INIT_TIME + timeout * 2,
+            },
+            idle_timeout: idle_timeout.min(shared.settings.idle_timeout),
         };
         self.workers.insert(id, worker);
         self.scaling.wanted -= 1;

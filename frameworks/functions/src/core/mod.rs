@@ -4,13 +4,14 @@
 //! - `dispatch`: calls and maps, and their batches. `events`: the durable queue.
 //! - `workers`: a worker's lifecycle. `launch`: its task. `scaling`: the number of workers.
 //!   `placement`: their agents.
-//! - `yielding`: when workers make way for other work.
+//! - `yielding`: when workers make way for other work. `executors`: the maps of Python.
 //! - `names`: the function that a name means. `origins`, `ingress`: the addresses of HTTP APIs.
 //! - `triggers`: schedules, directories and buckets. `explain`: views and `allot why`.
 
 mod definitions;
 mod dispatch;
 mod events;
+mod executors;
 mod explain;
 mod function;
 mod ingress;
@@ -381,7 +382,7 @@ impl FunctionsCore {
                     }
                     (Some((function, shared)), FunctionAction::Connect(peer)) => match peer {
                         LinkPeer::Worker(task) => function.on_connected(&task),
-                        LinkPeer::Map { id: map, .. } => function.open_map(map, shared.now),
+                        LinkPeer::Map { id: map, .. } => function.open_map(map, shared),
                     },
                     (Some((function, shared)), FunctionAction::RetryFailed) => {
                         function.retry_failed(shared);

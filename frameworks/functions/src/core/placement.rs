@@ -10,20 +10,14 @@ use allotment_framework_sdk::scheduling::{
     VacateRequest, Waiting, Workload,
 };
 use allotment_framework_sdk::{AgentId, Offer, Role, TaskId};
+use allotment_projects::cache;
+use allotment_projects::task::PLATFORM_ATTRIBUTE;
 use allotment_routes::publisher::is_for_routes;
 
 use super::function::FunctionState;
 use super::{FRAMEWORK_KEY, FunctionsCore, FunctionsSharedState};
 
 impl FunctionsSharedState {
-    /// The running agents that can run workers.
-    pub(super) fn capable_agents(&self) -> impl Iterator<Item = &AgentId> {
-        let agents = self.scheduler.plan().agents.iter();
-        agents
-            .filter(|(id, agent)| !is_model(id.as_str()) && agent.has_feature(WRAPPER))
-            .map(|(id, _)| id)
-    }
-
     /// Records a function's current demand for workers. `before` is its previous demand.
     pub(super) fn on_wanted(&mut self, function: &FunctionState, before: usize) {
         let names = self.wanting.entry(function.role.clone()).or_default();
@@ -41,11 +35,38 @@ impl FunctionsSharedState {
 }
 
 impl FunctionState {
+    fn is_new_enough(&self, agent: &Offer) -> bool {
+        agent.has_feature(WRAPPER)
+            && (!self.definition().needs_user_cache()
+                || cache::is_supported_by(agent.text_attribute(PLATFORM_ATTRIBUTE)))
+    }
+
+    /// The running agents that are new enough for its workers.
+    pub(super) fn capable_agents<'a>(
+        &'a self,
+        shared: &'a FunctionsSharedState,
+    ) -> impl Iterator<Item = &'a Offer> {
+        let agents = shared.scheduler.plan().agents.values().map(|it| &**it);
+        agents.filter(|it| !is_model(it.agent.as_str()) && self.is_new_enough(it))
+    }
+
     fn may_use(&self, agent: &Offer) -> bool {
         let mut host_user = self.stored.host_user.iter();
-        agent.has_feature(WRAPPER)
+        self.is_new_enough(agent)
+            && self.filter.accepts(agent)
             && host_user.all(|user| agent.accepts_user(user))
             && !self.start_failures.agents.contains(&agent.agent)
+    }
+
+    /// Whether a worker could run on an agent where none has failed to start.
+    pub(super) fn has_untried_agent(&self, shared: &FunctionsSharedState) -> bool {
+        let needed = self.resources();
+        self.capable_agents(shared).any(|agent| {
+            self.may_use(agent)
+                && needed
+                    .scalars()
+                    .all(|(name, amount)| agent.resources.scalar(name) >= amount)
+        })
     }
 }
 
@@ -142,7 +163,12 @@ impl FunctionsCore {
             .take(scheduler.entries_needed())
             .map(|function| {
                 let mut shape = Shape::new(function.resources());
-                if has_limited_agents || !function.start_failures.agents.is_empty() {
+                let is_selective =
+                    !function.filter.is_empty() || function.definition().needs_user_cache();
+                if has_limited_agents
+                    || !function.start_failures.agents.is_empty()
+                    || is_selective && agents.values().any(|it| !function.may_use(it))
+                {
                     let usable = agents.iter().filter(|(_, agent)| function.may_use(agent));
                     shape.eligible = Some(AgentGroup::only(usable.map(|(id, _)| id.clone())));
                 }

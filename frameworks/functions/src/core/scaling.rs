@@ -46,7 +46,7 @@ impl Scaling {
 impl FunctionState {
     /// Decides how many more workers are wanted. Returns when to decide again.
     pub(super) fn scale(&mut self, now: Timestamp) -> Option<Timestamp> {
-        let waiting = self.n_waiting();
+        let waiting = self.n_unserved(now);
         let is_paused = self
             .start_failures
             .paused_until

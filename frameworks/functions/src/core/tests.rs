@@ -1,5 +1,7 @@
 //! The core on virtual time, with the test as the master, the workers and the disk.
 
+mod executors;
+
 use allotment_framework_sdk::proto::features;
 use allotment_framework_sdk::types::Attribute;
 use allotment_framework_sdk::{AttributeValue, Event, Offer};
@@ -16,6 +18,8 @@ struct FunctionsCoreHarness {
     workers: BTreeMap<TaskId, Vec<CallItem>>,
     responses: Vec<FunctionsResponse>,
     scans: Vec<ListingRequest>,
+    /// The frames for maps, and those that reach an executor's worker during a call.
+    messages: Vec<LinkFrame>,
 }
 
 fn load(now: Timestamp, disk: &BTreeMap<String, Vec<u8>>) -> FunctionsCore {
@@ -45,6 +49,7 @@ impl FunctionsCoreHarness {
             workers: BTreeMap::new(),
             responses: Vec::new(),
             scans: Vec::new(),
+            messages: Vec::new(),
         };
         site.crash();
         site.define("f", triggers);
@@ -61,6 +66,10 @@ impl FunctionsCoreHarness {
             triggers,
             ..Definition::default()
         };
+        self.install(name, definition);
+    }
+
+    fn install(&mut self, name: &str, definition: Definition) {
         let function = StoredFunction {
             name: name.into(),
             id: 0,
@@ -104,9 +113,15 @@ impl FunctionsCoreHarness {
                 FunctionsEffect::Call(Call::Kill { task, .. }, _) => {
                     drop(self.workers.remove(&task))
                 }
-                FunctionsEffect::Send(LinkPeer::Worker(task), frame) => {
+                FunctionsEffect::Send(LinkPeer::Worker(task), frame)
+                    if frame
+                        .items
+                        .iter()
+                        .any(|it| it.request_id != crate::executor::REPLY_ID) =>
+                {
                     assert_eq!(self.workers.insert(task, frame.items), Some(Vec::new()));
                 }
+                FunctionsEffect::Send(_, frame) => self.messages.push(frame),
                 FunctionsEffect::Respond(_, response) => self.responses.push(response),
                 FunctionsEffect::Scan(scan) => self.scans.push(scan),
                 _ => {}
@@ -172,10 +187,16 @@ impl FunctionsCoreHarness {
             resources: format!("cpus:{};mem:4096", 4 - self.workers.len())
                 .parse()
                 .unwrap(),
-            attributes: vec![Attribute {
-                name: features::ATTRIBUTE.into(),
-                value,
-            }],
+            attributes: vec![
+                Attribute {
+                    name: features::ATTRIBUTE.into(),
+                    value,
+                },
+                Attribute {
+                    name: "allot.platform".into(),
+                    value: AttributeValue::Text("caches=1".into()),
+                },
+            ],
             domain: None,
             unavailability: None,
         }])));

@@ -54,6 +54,11 @@ pub(super) struct Worker {
     pub(super) was_used: bool,
     /// It has sent a part of a result, and waits until the map has room for the next.
     pub(super) is_paused: bool,
+    /// Each part of a result can ask for a reply, and the reply to a lost attempt may arrive first.
+    /// Any further one is dropped, so that a client cannot fill its queue.
+    pub(super) n_replies_allowed: u8,
+    /// It knows that it is retiring.
+    pub(super) is_notified: bool,
     /// Since when its agent has been unreachable.
     pub(super) unreachable_since: Option<Timestamp>,
     /// Its task is running, so it must soon be ready.
@@ -64,6 +69,9 @@ pub(super) struct Worker {
     pub(super) since: Timestamp,
     /// The timeout of the definition that it runs.
     pub(super) timeout: Duration,
+    /// How long it may take to become ready, and how long it stays without work.
+    pub(super) start_timeout: Duration,
+    pub(super) idle_timeout: Duration,
 }
 
 /// Recent workers that ended before they were ready.
@@ -100,7 +108,7 @@ impl Worker {
         self.phase == WorkerPhase::Ready && matches!(origin, Some(CallOrigin::Call { .. }))
     }
 
-    pub(super) fn deadline(&self, shared: &FunctionsSharedState) -> Option<Timestamp> {
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
         let hung = self.since + INIT_TIME + self.timeout * 2 + SLACK;
         match self.phase {
             WorkerPhase::Disconnected { .. } => Some(self.since + CAUSE_WAIT),
@@ -109,8 +117,10 @@ impl Worker {
                 Some((self.unreachable_since).map_or(hung, |at| hung.min(at + UNREACHABLE_WAIT)))
             }
             _ if self.is_retiring => Some(self.since),
-            WorkerPhase::Starting => self.is_running.then_some(hung),
-            WorkerPhase::Ready => Some(self.since + shared.settings.idle_timeout),
+            WorkerPhase::Starting => self
+                .is_running
+                .then(|| self.since + self.start_timeout + SLACK),
+            WorkerPhase::Ready => Some(self.since + self.idle_timeout),
         }
     }
 }
@@ -164,6 +174,7 @@ impl FunctionState {
                 n_done += usize::from(!worker.batch.is_empty());
                 done.extend(worker.batch.pop_front().map(|job| (job, outcome)));
             } else if !std::mem::replace(&mut worker.is_paused, true) {
+                worker.n_replies_allowed = 2;
                 done.extend(worker.batch.front().map(|job| (job.clone(), outcome)));
             }
         }
@@ -221,12 +232,11 @@ impl FunctionState {
         {
             self.start_failures = StartFailures::default();
         }
-        let avoided = &mut self.start_failures.agents;
-        if !avoided.is_empty()
+        if !self.start_failures.agents.is_empty()
             && self.workers.is_empty()
-            && shared.capable_agents().all(|it| avoided.contains(it))
+            && !self.has_untried_agent(shared)
         {
-            avoided.clear();
+            self.start_failures.agents.clear();
         }
         if let Some(limit) = self.definition().workers_max {
             let staying = self
@@ -237,10 +247,10 @@ impl FunctionState {
                 .skip(limit as usize)
                 .for_each(|worker| worker.is_retiring = true);
         }
-        let has_work = self.n_waiting() > 0;
+        let has_work = self.n_startable() > 0;
         let due = self.workers.iter().filter(|(_, worker)| {
             let is_needed = has_work && worker.is_available();
-            !is_needed && worker.deadline(shared).is_some_and(|at| at <= shared.now)
+            !is_needed && worker.deadline().is_some_and(|at| at <= shared.now)
         });
         let due: Vec<_> = due
             .map(|(task, worker)| {
@@ -341,15 +351,12 @@ impl FunctionState {
         let failures = &mut self.start_failures;
         failures.agents.insert(worker.agent);
         failures.last = Some((shared.now, message.clone()));
-        let has_hope = failures.agents.len() < START_FAILURES_MAX
-            && shared
-                .capable_agents()
-                .any(|agent| !failures.agents.contains(agent));
+        let has_hope = failures.agents.len() < START_FAILURES_MAX && self.has_untried_agent(shared);
         if has_hope || !self.workers.is_empty() {
             return;
         }
-        failures.agents.clear();
-        failures.paused_until = Some(shared.now + START_PAUSE);
+        self.start_failures.agents.clear();
+        self.start_failures.paused_until = Some(shared.now + START_PAUSE);
         self.fail_waiting(&CallOutcome::error(kind, &message), shared);
     }
 

@@ -22,7 +22,8 @@ use crate::core::{
     not_found, watch_key,
 };
 use crate::definition::{
-    Code, DEFINITION_LEN_MAX, Definition, FunctionView, parse_reference, qualified_name, short_name,
+    Code, DEFINITION_LEN_MAX, Definition, FunctionView, WorkerOptions, parse_reference,
+    qualified_name, short_name,
 };
 use crate::link::CallOutcome;
 use crate::trigger::Trigger;
@@ -81,6 +82,25 @@ impl FunctionsApiCall {
         name: &str,
         right: Right,
     ) -> Result<Arc<StoredFunction>, Failure> {
+        let function = self.find_in_role(name, right).await?;
+        if right != Right::View {
+            self.check_owner(&function)?;
+        }
+        Ok(function)
+    }
+
+    fn check_owner(&self, function: &StoredFunction) -> Result<(), Failure> {
+        if !function.is_closed_to(&self.caller) {
+            return Ok(());
+        }
+        let reason = format!(
+            "function {} is another user's Python executor; you can only view or delete it",
+            function.name
+        );
+        Err(Failure::new(StatusCode::FORBIDDEN, reason))
+    }
+
+    async fn find_in_role(&self, name: &str, right: Right) -> Result<Arc<StoredFunction>, Failure> {
         let candidates = self.candidates(name).await?;
         if let Some(function) = choose(&candidates, &self.caller, right)? {
             return Ok(function);
@@ -99,7 +119,10 @@ impl FunctionsApiCall {
         name: &str,
         action: FunctionAction,
     ) -> Result<CallOutcome, Failure> {
-        let function = self.find(name, Right::Run).await?;
+        let function = match action {
+            FunctionAction::Remove => self.find_in_role(name, Right::Run).await?,
+            _ => self.find(name, Right::Run).await?,
+        };
         self.leader
             .handle
             .ask(FunctionsRequest::On(function, action))
@@ -175,6 +198,7 @@ impl FunctionsApiCall {
         mut definition: Definition,
         previous: Option<Arc<StoredFunction>>,
     ) -> Result<FunctionView, Failure> {
+        previous.iter().try_for_each(|it| self.check_owner(it))?;
         let previous_role = previous
             .as_ref()
             .map(|previous| self.role(Some(previous.role())))
@@ -197,6 +221,11 @@ impl FunctionsApiCall {
             return Err(Failure::invalid(format!(
                 "the definition is larger than {DEFINITION_LEN_MAX} bytes; shorten it"
             )));
+        }
+        let options = WorkerOptions::of(&definition).map_err(Failure::invalid)?;
+        if let Some(account) = &options.host_user {
+            let allowed = self.caller.may_run_as(account);
+            allowed.map_err(|reason| Failure::denied(&self.caller, &reason))?;
         }
         self.check_framework(&role).await?;
         let config = &self.process.service.config;
@@ -244,7 +273,7 @@ impl FunctionsApiCall {
             revision: 0,
             definition,
             owner: self.caller.name().map(str::to_owned),
-            host_user: (!is_trusted).then_some(team),
+            host_user: options.host_user.or_else(|| (!is_trusted).then_some(team)),
             modified_millis: 0,
             code_len,
         });

@@ -89,6 +89,9 @@ async fn show(
 struct DefineFunctionQuery {
     #[serde(default)]
     create: bool,
+    /// Earlier versions reject this parameter, whereas they would ignore the options' tag.
+    #[serde(default, rename = "worker_options")]
+    _has_worker_options: bool,
 }
 
 async fn define(
@@ -186,18 +189,33 @@ async fn delete_failed(
         .map(|_| StatusCode::NO_CONTENT)
 }
 
+#[derive(Deserialize)]
+struct MapQuery {
+    /// The client unpickles the results, so they must come from its own workers.
+    #[serde(default)]
+    executor: bool,
+}
+
 /// A standby cannot forward a stream in both directions, so it redirects.
 async fn map(
     State(process): State<Arc<FunctionsProcess>>,
-    Path(name): Path<String>,
+    (Path(name), Query(query)): (Path<String>, Query<MapQuery>),
     request: Request,
 ) -> Result<Response, LambdaApiError> {
     let (mut head, body) = request.into_parts();
     if let Location::There(leader) = process.locate().await? {
-        return Ok(Redirect::temporary(&format!("{leader}{}", head.uri.path())).into_response());
+        let path = head.uri.path_and_query().map_or("", |it| it.as_str());
+        return Ok(Redirect::temporary(&format!("{leader}{path}")).into_response());
     }
     let visit = FunctionsApiCall::from_request_parts(&mut head, &process).await?;
     let function = visit.find(&name, Right::Run).await?;
+    if query.executor != function.definition.is_executor() {
+        let reason = format!(
+            "function {name} has the runtime {}, which this client cannot call",
+            function.definition.runtime
+        );
+        return Err(Failure::invalid(reason).into());
+    }
     let peer = LinkPeer::Map {
         function: function.name.clone(),
         id: uuid::Uuid::new_v4().as_u64_pair().1,

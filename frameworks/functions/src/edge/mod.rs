@@ -272,6 +272,11 @@ impl Service for Functions {
             ),
             Metric::gauge("functions", "Functions", stats.functions),
             Metric::gauge(
+                "executors",
+                "Python executors, which also count as functions",
+                stats.executors,
+            ),
+            Metric::gauge(
                 "apis_without_port",
                 "HTTP APIs whose own port is not open",
                 stats.apis_without_port,

@@ -105,7 +105,7 @@ impl ResultBody {
         self.parts.push(ResultPart::Disk(extent));
     }
 
-    pub(super) fn push_to_disk(
+    pub(crate) fn push_to_disk(
         &mut self,
         part: &[u8],
         spool: &mut Spool,

@@ -2,6 +2,7 @@
 //!
 //! It deletes nothing, and keeps both versions where one would replace a result of the same map.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -42,6 +43,8 @@ pub struct Downloads {
     /// Files are on disk before their command counts as finished.
     is_durable: bool,
     spool: Spool,
+    /// The number that has written each file, and the file's change time then.
+    writers: Option<BTreeMap<PathBuf, (u64, i128)>>,
     /// The caller takes these.
     pub notes: Vec<DownloadNote>,
 }
@@ -62,6 +65,10 @@ fn is_same(a: &Path, b: &Path) -> io::Result<bool> {
     }
 }
 
+fn change_time(file: &fs::Metadata) -> i128 {
+    i128::from(file.ctime()) * 1_000_000_000 + i128::from(file.ctime_nsec())
+}
+
 impl Downloads {
     /// For a map that starts now.
     pub fn new(directory: PathBuf, is_durable: bool) -> Self {
@@ -70,6 +77,7 @@ impl Downloads {
             started: allotment_framework_sdk::runtime::now().as_nanos().into(),
             is_durable,
             spool: Spool::default(),
+            writers: None,
             notes: Vec::new(),
         }
     }
@@ -77,6 +85,11 @@ impl Downloads {
     /// Also keeps the files that have changed since this earlier time, in nanoseconds.
     pub fn keep_changes_since(&mut self, time: u64) {
         self.started = self.started.min(time.into());
+    }
+
+    /// Lets a result replace an unedited one with its own number, which then stands for a worker.
+    pub(crate) fn replace_own_versions(&mut self) {
+        self.writers = Some(BTreeMap::new());
     }
 
     /// Writes the files in a command's result, and returns the rest of it. Those of an `is_whole`
@@ -169,9 +182,9 @@ impl Downloads {
     ) -> io::Result<()> {
         let mut target = self.directory.join(path);
         if let Ok(existing) = target.symlink_metadata() {
-            let changed =
-                i128::from(existing.ctime()) * 1_000_000_000 + i128::from(existing.ctime_nsec());
-            let is_new = changed >= self.started;
+            let changed = change_time(&existing);
+            let writer = self.writers.as_ref().and_then(|it| it.get(&target));
+            let is_new = changed >= self.started && writer != Some(&(number, changed));
             if (is_new || !is_success || existing.is_dir())
                 && !is_same(&target, draft.path()).unwrap_or(false)
             {
@@ -189,7 +202,10 @@ impl Downloads {
         if self.is_durable {
             draft.as_file().sync_all()?;
         }
-        draft.persist(&target)?;
+        let file = draft.persist(&target)?;
+        if let Some(writers) = &mut self.writers {
+            writers.insert(target.clone(), (number, change_time(&file.metadata()?)));
+        }
         match target.parent().filter(|_| self.is_durable) {
             Some(parent) => File::open(parent)?.sync_all(),
             None => Ok(()),

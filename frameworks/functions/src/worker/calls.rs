@@ -20,6 +20,7 @@ pub(super) struct WorkerCalls {
     pub(super) arrived: Notify,
     /// Wakes the supervisor.
     pub(super) changed: Notify,
+    replied: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -38,6 +39,10 @@ pub(super) struct WorkerBatch {
     pub(super) init_error: Option<CallOutcome>,
     /// When the runtime last finished a call.
     pub(super) finished: Option<Instant>,
+    /// The answers of an executor's client to the current call.
+    replies: VecDeque<Bytes>,
+    /// The output of an executor's calls that the supervisor has yet to log.
+    pub(super) log: Vec<u8>,
     /// Numbers the items of maps, which have no request id.
     serial: u64,
 }
@@ -67,6 +72,7 @@ impl WorkerBatch {
             None if self.queue.pop_front().is_none() => return,
             None => {}
         }
+        self.replies.clear();
         self.finished = Some(now);
         self.outcomes_len += outcome.len();
         self.outcomes.push(outcome);
@@ -146,6 +152,33 @@ impl WorkerCalls {
             ..CallOutcome::default()
         });
         batch.is_paused = true;
+        self.changed.notify_one();
+    }
+
+    pub(super) fn on_reply(&self, reply: CallItem) {
+        let mut batch = self.lock();
+        if batch
+            .current
+            .as_ref()
+            .is_some_and(|it| it.item.index == reply.index)
+        {
+            batch.replies.push_back(reply.payload);
+            self.replied.notify_one();
+        }
+    }
+
+    /// Cancel safe.
+    pub(super) async fn next_reply(&self) -> Bytes {
+        loop {
+            if let Some(reply) = self.lock().replies.pop_front() {
+                return reply;
+            }
+            self.replied.notified().await;
+        }
+    }
+
+    pub(super) fn log(&self, text: &[u8]) {
+        self.lock().log.extend_from_slice(text);
         self.changed.notify_one();
     }
 

@@ -1,6 +1,6 @@
 //! Runs each command of a map in a clean directory, and sends back its output and its files.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::now;
+use allotment_projects::cache::ENVIRONMENT_VARIABLE;
 use bytes::Bytes;
 use nix::libc::{S_IFREG, SIGKILL};
 use prost::Message as _;
@@ -18,9 +19,9 @@ use tokio::process::Command;
 use tokio::time::Instant;
 
 use super::calls::WorkerCalls;
-use super::runtime::RuntimeProcessGroup;
+use super::runtime::{RuntimeProcessGroup, start_failure};
 use super::workspace::Workspace;
-use super::{MAP_DIRECTORY, MAP_PROJECT_START, WorkerProgram};
+use super::{MAP_DIRECTORY, MAP_PROJECT_START, SETTINGS_VARIABLE, WorkerProgram};
 use crate::job::{JobExit, JobFile, JobOutput, JobRecord, JobSpec};
 use crate::link::{BATCH_LEN, CallOutcome};
 
@@ -58,44 +59,66 @@ impl JobResultStream<'_> {
             self.calls.send_part(self.id, part).await;
         }
     }
+}
 
-    async fn add_file(&mut self, directory: &Path, file: JobFile) -> io::Result<()> {
-        let path = directory.join(OsStr::from_bytes(&file.path));
-        let source = file.is(S_IFREG).then(|| std::fs::File::open(&path));
-        let source = source.transpose().map_err(|error| {
-            let name = String::from_utf8_lossy(&file.path);
-            io::Error::other(format!("cannot read the output file {name}: {error}"))
-        })?;
-        self.add(|it| it.file = Some(file)).await;
-        while let Some(source) = &source {
-            let mut data = Vec::new();
-            if source.take(BATCH_LEN as u64).read_to_end(&mut data)? == 0 {
-                break;
-            }
-            self.add(|it| it.data = data.into()).await;
+/// The records that carry a changed file: its description, and then its data.
+pub(super) fn file_records(
+    directory: &Path,
+    file: JobFile,
+) -> io::Result<impl Iterator<Item = io::Result<JobRecord>> + use<>> {
+    let name = Path::new(OsStr::from_bytes(&file.path));
+    let source = file
+        .is(S_IFREG)
+        .then(|| std::fs::File::open(directory.join(name)));
+    let source = source.transpose().map_err(|error| {
+        io::Error::other(format!(
+            "cannot read the output file {}: {error}",
+            name.display()
+        ))
+    })?;
+    let pieces = std::iter::from_fn(move || {
+        let mut data = Vec::new();
+        match source
+            .as_ref()?
+            .take(BATCH_LEN as u64)
+            .read_to_end(&mut data)
+        {
+            Ok(0) => None,
+            read => Some(read.map(|_| JobRecord {
+                data: data.into(),
+                ..JobRecord::default()
+            })),
         }
-        Ok(())
-    }
+    });
+    let first = JobRecord {
+        file: Some(file),
+        ..JobRecord::default()
+    };
+    Ok(std::iter::once(Ok(first)).chain(pieces))
 }
 
 struct JobRunner {
     /// With `--shared`, the user's own directory.
     shared: Option<PathBuf>,
     workspace: Workspace,
+    /// The words that run a command in the map's Python environment, if it has one.
+    prefix: Vec<OsString>,
     timeout: Duration,
     host: String,
     buffers: [Vec<u8>; 2],
 }
 
-fn spawn(spec: &JobSpec, directory: &Path) -> io::Result<RuntimeProcessGroup> {
-    let mut words = spec.words.iter().map(|word| OsStr::from_bytes(word));
-    let mut command = match spec.is_shell {
-        true if Path::new("/bin/bash").exists() => Command::new("/bin/bash"),
-        true => Command::new("/bin/sh"),
-        false => Command::new(words.next().unwrap_or_default()),
+fn spawn(prefix: &[OsString], spec: &JobSpec, directory: &Path) -> io::Result<RuntimeProcessGroup> {
+    let shell: &[&str] = match spec.is_shell {
+        true if Path::new("/bin/bash").exists() => &["/bin/bash", "-c"],
+        true => &["/bin/sh", "-c"],
+        false => &[],
     };
+    let mut words = (prefix.iter().map(OsString::as_os_str))
+        .chain(shell.iter().map(OsStr::new))
+        .chain(spec.words.iter().map(|word| OsStr::from_bytes(word)));
+    let mut command = Command::new(words.next().unwrap_or_default());
     command
-        .args(spec.is_shell.then_some("-c"))
         .args(words)
         .current_dir(directory)
         .env("PWD", directory)
@@ -119,7 +142,7 @@ impl JobRunner {
                 Some(directory) => directory.clone(),
                 None => self.workspace.prepare(&spec.files)?,
             };
-            io::Result::Ok((spawn(&spec, &directory)?, spec, directory))
+            io::Result::Ok((spawn(&self.prefix, &spec, &directory)?, spec, directory))
         };
         let (group, spec, directory) = match start() {
             Ok(started) => started,
@@ -129,7 +152,10 @@ impl JobRunner {
             let exit = self.wait(group, stream).await?;
             if self.shared.is_none() && !is_killed(&exit) {
                 for file in self.workspace.changes(&spec.returned)? {
-                    stream.add_file(&directory, file).await?;
+                    for record in file_records(&directory, file)? {
+                        let record = record?;
+                        stream.add(|it| *it = record).await;
+                    }
                 }
             }
             io::Result::Ok(exit)
@@ -203,6 +229,8 @@ pub(super) fn start(
 ) -> impl Future<Output = io::Result<ExitStatus>> + use<> {
     let host = nix::unistd::gethostname().unwrap_or_default();
     let mut runner = JobRunner {
+        prefix: std::env::var_os(ENVIRONMENT_VARIABLE)
+            .map_or_else(Vec::new, |_| program.argv.clone()),
         shared: std::env::var_os(MAP_DIRECTORY).map(PathBuf::from),
         workspace: Workspace::new(
             program.root.clone().unwrap_or_default(),
@@ -214,6 +242,18 @@ pub(super) fn start(
     };
     let calls = Arc::clone(calls);
     async move {
+        // The environment is built before the first command, whose timeout must not include that.
+        if let Some((shell, words)) = runner.prefix.split_first() {
+            let mut build = Command::new(shell);
+            let built = build
+                .args(words)
+                .env_remove(SETTINGS_VARIABLE)
+                .output()
+                .await?;
+            if !built.status.success() {
+                return Err(start_failure(built.status, &built.stderr));
+            }
+        }
         loop {
             let call = calls.next("").await;
             let mut stream = JobResultStream {

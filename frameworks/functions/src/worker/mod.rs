@@ -5,13 +5,14 @@
 //! - `calls`: the current batch. `supervisor`: timeouts, restarts and reports. `output`: the log.
 //! - `runtime`: Lambda's Runtime API and its client's process. `siblings`: calls to other functions.
 //! - `job`: the commands of a map. `workspace`: their directory, and `watch`: its changes.
-//!   `command`: those of earlier clients.
+//!   `command`: those of earlier clients. `python`: the calls of an executor.
 //! - `client.py`, `client.js`: clients of that API, for agents without AWS's own.
 
 mod calls;
 mod command;
 mod job;
 mod output;
+mod python;
 mod runtime;
 mod siblings;
 mod supervisor;
@@ -78,11 +79,18 @@ pub(crate) enum WorkerClientKind {
     Command,
     /// Each call has its own command.
     Job,
+    /// The calls are those of a Python executor.
+    Executor,
 }
 
 impl WorkerClientKind {
     pub(crate) const fn runs_commands(self) -> bool {
-        matches!(self, Self::Command | Self::Job)
+        matches!(self, Self::Command | Self::Job | Self::Executor)
+    }
+
+    /// Whether it enforces the timeout itself, and may build an environment before its first call.
+    const fn times_itself(self) -> bool {
+        matches!(self, Self::Job | Self::Executor)
     }
 }
 
@@ -137,7 +145,7 @@ fn prepare(mut argv: Vec<OsString>) -> anyhow::Result<WorkerProgram> {
     let client = match settings.client {
         WorkerClientKind::Python => Some(("client.py", include_str!("client.py"))),
         WorkerClientKind::Node => Some(("client.cjs", include_str!("client.js"))),
-        WorkerClientKind::Own | WorkerClientKind::Command | WorkerClientKind::Job => None,
+        _ => None,
     };
     if let Some((name, text)) = client {
         std::fs::write(sandbox.join(name), text).context("cannot write to the sandbox")?;

@@ -64,7 +64,7 @@ impl RuntimeOutput {
         self.add(format!("{text}\n").as_bytes());
     }
 
-    fn add(&mut self, bytes: &[u8]) {
+    pub(super) fn add(&mut self, bytes: &[u8]) {
         self.unsent.extend_from_slice(bytes);
         if self.unsent.len() > REPORT_LEN_MAX {
             self.write();

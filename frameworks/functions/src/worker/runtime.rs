@@ -37,9 +37,13 @@ pub(super) struct RuntimeProcessGroup {
 
 impl RuntimeProcessGroup {
     pub(super) fn spawn(command: &mut Command) -> io::Result<Self> {
+        Self::spawn_with_input(command, Stdio::null())
+    }
+
+    pub(super) fn spawn_with_input(command: &mut Command, input: Stdio) -> io::Result<Self> {
         let child = command
             .env_remove(SETTINGS_VARIABLE)
-            .stdin(Stdio::null())
+            .stdin(input)
             .process_group(0)
             .spawn();
         let child = child.map_err(|error| explain(error, command.as_std()))?;
@@ -102,6 +106,15 @@ pub(crate) fn describe(status: ExitStatus) -> String {
         Some(number) => format!("signal: {}", name(number)),
         None => format!("exit status {}", status.code().unwrap_or_default()),
     }
+}
+
+/// Explains by the end of its output why Python or its environment is not ready.
+pub(super) fn start_failure(status: ExitStatus, printed: &[u8]) -> io::Error {
+    /// The framework keeps 1,000 characters of a message, together with its own words.
+    const QUOTED_LEN: usize = 800;
+    let end = String::from_utf8_lossy(&printed[printed.len().saturating_sub(QUOTED_LEN)..]);
+    let words = Vec::from_iter(end.split_whitespace()).join(" ");
+    io::Error::other(format!("{words} ({})", describe(status)))
 }
 
 /// The runtime's command in the code's directory.

@@ -14,7 +14,10 @@ use tokio::time::Instant;
 
 use super::calls::WorkerCalls;
 use super::output::RuntimeOutput;
-use super::{INIT_TIME, WorkerClientKind, WorkerProgram, command, job, runtime, timeout_message};
+use super::{
+    INIT_TIME, WorkerClientKind, WorkerProgram, command, job, python, runtime, timeout_message,
+};
+use crate::executor::REPLY_ID;
 use crate::link::{BATCH_LEN, CallItem, CallOutcome, FunctionLink, LinkFrame};
 
 /// How often a busy worker checks its timeout and sends its log.
@@ -78,10 +81,14 @@ pub(super) async fn run(program: WorkerProgram) -> anyhow::Result<u8> {
         let exit = async { Some(worker.runtime.as_mut()?.await) };
         tokio::select! {
             biased;
-            _ = terminate.recv() => (worker.is_leaving, worker.report.is_leaving) = (true, true),
+            _ = terminate.recv() => worker.leave(),
             () = worker.calls.changed.notified() => {}
             frame = link.frames.next() => match frame {
                 Some(frame) if frame.may_continue => worker.calls.resume(),
+                Some(frame) if frame.is_leaving => worker.leave(),
+                Some(frame) if frame.items.first().is_some_and(|it| it.request_id == REPLY_ID) => {
+                    frame.items.into_iter().for_each(|it| worker.calls.on_reply(it));
+                }
                 Some(frame) => worker.on_batch(frame.items),
                 None => return Ok(0),
             },
@@ -100,15 +107,31 @@ impl WorkerSupervisor {
         Duration::from_secs(self.program.settings.timeout_secs.into())
     }
 
+    fn leave(&mut self) {
+        (self.is_leaving, self.report.is_leaving) = (true, true);
+        if self.program.settings.client == WorkerClientKind::Executor {
+            let _only_a_hint = std::fs::File::create(python::notice_file(&self.program));
+        }
+    }
+
+    fn fail_to_start(&mut self, message: String) {
+        self.output.line(&message);
+        (self.report.error, self.exit_code) = (Some(message), Some(1));
+    }
+
     fn start_runtime(&mut self) {
         let mut batch = self.calls.lock();
         (batch.has_polled, batch.has_served, batch.init_error) = (false, false, None);
+        drop(batch);
         self.since = Instant::now();
         let started = match self.program.settings.client {
             WorkerClientKind::Command => {
                 Ok(command::start(&self.program, &self.calls).boxed_local())
             }
             WorkerClientKind::Job => Ok(job::start(&self.program, &self.calls).boxed_local()),
+            WorkerClientKind::Executor => {
+                Ok(python::start(&self.program, &self.calls).boxed_local())
+            }
             _ => runtime::start(&self.program, &self.calls, &self.output.writer)
                 .map(|it| it.boxed_local()),
         };
@@ -120,13 +143,10 @@ impl WorkerSupervisor {
                     WorkerClientKind::Python | WorkerClientKind::Node => {
                         "install it on the agents, or choose another runtime"
                     }
-                    WorkerClientKind::Own | WorkerClientKind::Command | WorkerClientKind::Job => {
-                        "check that it exists, is executable and suits the agent"
-                    }
+                    _ => "check that it exists, is executable and suits the agent",
                 };
                 let message = format!("cannot run {}: {error}; {fix}", name.display());
-                self.output.line(&message);
-                (self.report.error, self.exit_code) = (Some(message), Some(1));
+                self.fail_to_start(message);
             }
         }
     }
@@ -179,6 +199,12 @@ impl WorkerSupervisor {
             let batch = self.calls.lock();
             (batch.current.is_some(), batch.has_served)
         };
+        if let Err(error) = &status
+            && !self.is_announced
+            && self.program.settings.client.times_itself()
+        {
+            return self.fail_to_start(error.to_string());
+        }
         let signal = status.as_ref().ok().and_then(|status| status.signal());
         if signal == Some(Signal::SIGKILL as i32) || self.is_leaving && signal.is_some() {
             // Only the agent knows whether it was the memory limit, and reports that when the task
@@ -203,12 +229,9 @@ impl WorkerSupervisor {
     fn check_timeout(&mut self) {
         let batch = self.calls.lock();
         let deadline = match &batch.current {
-            // A job enforces its own timeout, and a large result waits for its reader.
-            Some(it)
-                if it.sent_len > 0 || self.program.settings.client == WorkerClientKind::Job =>
-            {
-                return;
-            }
+            _ if self.program.settings.client.times_itself() => return,
+            // A large result waits for its reader.
+            Some(it) if it.sent_len > 0 => return,
             Some(current) => current.started + self.timeout(),
             None if batch.queue.is_empty() && self.is_announced => return,
             None => {
@@ -227,6 +250,7 @@ impl WorkerSupervisor {
     /// results.
     fn take_report(&mut self, is_periodic_check: bool) -> Option<LinkFrame> {
         let mut batch = self.calls.lock();
+        self.output.add(&std::mem::take(&mut batch.log));
         // A runtime that failed to start is ready too: calls then get its error.
         if !self.is_announced
             && self.exit_code.is_none()

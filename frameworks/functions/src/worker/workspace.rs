@@ -14,7 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use allotment_framework_sdk::runtime::now;
 use allotment_projects::task::PROJECT_DIRECTORY;
-use nix::libc::{S_IFDIR, S_IFMT};
+use nix::libc::{S_IFDIR, S_IFMT, S_IFREG};
 use walkdir::WalkDir;
 
 use super::watch::DirectoryWatcher;
@@ -118,6 +118,41 @@ impl Workspace {
             watcher: None,
             left: None,
         }
+    }
+
+    /// For the calls of an executor, which keep their files in `directory` from one to the next.
+    pub(super) fn in_place(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            ..Self::new(PathBuf::new(), None)
+        }
+    }
+
+    /// What has changed since the last time. The first time, that is everything.
+    pub(super) fn keep_changes(&mut self) -> io::Result<Vec<JobFile>> {
+        let changes = self.changes(&[])?;
+        let (scopes, left) = self.left.take().unwrap_or_default();
+        if self.code.is_empty() {
+            self.watcher = DirectoryWatcher::new();
+        }
+        let outdated = Vec::from_iter(within(&self.code, &scopes).map(|(path, _)| path.clone()));
+        for path in outdated {
+            self.code.remove(&path);
+        }
+        for (path, it) in left {
+            if is_directory(&it) {
+                self.watcher
+                    .take_if(|watcher| !watcher.add(&self.directory, &path));
+            } else if it.0 & S_IFMT == S_IFREG && it.3.unsigned_abs() + 1 > now().as_millis() / 1000
+            {
+                let file = File::open(self.directory.join(&path))?;
+                set_past_time(&file, u64::MAX)?;
+                self.code.insert(path, stamp(&file.metadata()?));
+                continue;
+            }
+            self.code.insert(path, it);
+        }
+        Ok(changes)
     }
 
     /// Undoes what the last command has done. `None` if that is not possible.

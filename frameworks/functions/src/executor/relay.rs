@@ -1,0 +1,267 @@
+//! Relays between a Python executor and the framework, and writes the files that calls return.
+//!
+//! Python keeps each call until it has a result, and sends it again after a broken link.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use allotment_framework_sdk::security::Credentials;
+use bytes::{Buf as _, Bytes, BytesMut};
+use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::mpsc;
+
+use super::REPLY_ID;
+use super::record::{self, RecordReader};
+use crate::link::{
+    BATCH_LEN, CallItem, CallOutcome, FunctionLink, LinkError, LinkFrame, SILENCE_MAX,
+};
+use crate::map::body::{ResultBody, Spool};
+use crate::map::download::{DownloadNote, Downloads};
+
+/// Why the relay has stopped.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RelayEnd {
+    #[error("the Python process has closed its executor")]
+    CallerGone(#[from] io::Error),
+    #[error("the connection to the functions framework broke")]
+    LinkBroken,
+    /// The framework has ended the map for this reason.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// An open link to an executor's function.
+#[derive(Debug)]
+pub struct ExecutorLink(FunctionLink);
+
+impl ExecutorLink {
+    /// # Errors
+    /// The framework is unavailable, or the function is not an executor of the caller.
+    pub async fn open(credentials: &Credentials, url: &str, name: &str) -> Result<Self, LinkError> {
+        let path = format!("/v1/functions/{name}/map?executor=true");
+        FunctionLink::open(credentials, url, &path).await.map(Self)
+    }
+}
+
+/// The connection to the Python process.
+#[derive(Debug)]
+pub struct ExecutorRelay {
+    reader: RecordReader<OwnedReadHalf>,
+    writer: OwnedWriteHalf,
+    /// The records that are not written yet.
+    unwritten: BytesMut,
+    /// How many new links Python has yet to confirm. Until then, its records are for earlier ones.
+    n_unconfirmed: u64,
+}
+
+/// The files of the calls that are finishing.
+#[derive(Debug)]
+pub struct ReturnedFiles {
+    downloads: Downloads,
+    incomplete: BTreeMap<u64, anyhow::Result<ResultBody>>,
+    spool: Spool,
+}
+
+impl ExecutorRelay {
+    /// Also returns the executor's settings, which are its first record.
+    ///
+    /// # Errors
+    /// Python has closed the socket.
+    pub async fn accept(socket: UnixStream) -> io::Result<(Self, Bytes)> {
+        let (reader, writer) = socket.into_split();
+        let mut reader = RecordReader::new(reader);
+        let (_, settings) = reader.next().await?;
+        let relay = Self {
+            reader,
+            writer,
+            unwritten: BytesMut::new(),
+            n_unconfirmed: 0,
+        };
+        Ok((relay, settings))
+    }
+
+    /// Tells Python why it has no link, and returns only when Python is gone. Cancel safe.
+    pub async fn report_outage(&mut self, problem: &str) -> io::Result<()> {
+        put_status(&mut self.unwritten, 0, Some(problem));
+        let mut discard = async || -> io::Result<()> {
+            loop {
+                if self.reader.next().await?.0 == record::CONNECTED {
+                    self.n_unconfirmed = self.n_unconfirmed.saturating_sub(1);
+                }
+            }
+        };
+        let written = self.writer.write_all_buf(&mut self.unwritten);
+        futures_util::future::try_join(written, discard())
+            .await
+            .map(|((), ())| ())
+    }
+
+    /// Relays until either side ends. `greeting` tells Python about the new link.
+    ///
+    /// The two directions run independently, because Python does not read while it writes.
+    pub async fn run(
+        &mut self,
+        link: ExecutorLink,
+        greeting: &str,
+        files: &mut ReturnedFiles,
+    ) -> RelayEnd {
+        let FunctionLink { sender, mut frames } = link.0;
+        record::put(&mut self.unwritten, record::CONNECTED, greeting.as_bytes());
+        self.n_unconfirmed += 1;
+        let receive = async {
+            loop {
+                self.writer.write_all_buf(&mut self.unwritten).await?;
+                let Ok(Some(frame)) = tokio::time::timeout(SILENCE_MAX, frames.next()).await else {
+                    return Ok(RelayEnd::LinkBroken);
+                };
+                if let Some(error) = frame.error {
+                    return Ok(RelayEnd::Failed(error));
+                }
+                if let Some(status) = frame.status {
+                    put_status(
+                        &mut self.unwritten,
+                        status.workers,
+                        status.problem.as_deref(),
+                    );
+                }
+                for outcome in frame.outcomes {
+                    files.on_outcome(outcome, &mut self.unwritten);
+                }
+            }
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = receive => ended,
+            ended = send(&mut self.reader, &mut self.n_unconfirmed, sender) => ended,
+        };
+        ended.unwrap_or_else(RelayEnd::from)
+    }
+}
+
+fn put_status(out: &mut BytesMut, workers: u64, problem: Option<&str>) {
+    record::put(
+        out,
+        record::STATUS,
+        json!([workers, problem]).to_string().as_bytes(),
+    );
+}
+
+/// Returns only when Python is gone. The other direction learns why a link has ended.
+async fn send(
+    reader: &mut RecordReader<OwnedReadHalf>,
+    n_unconfirmed: &mut u64,
+    sender: mpsc::Sender<Bytes>,
+) -> io::Result<RelayEnd> {
+    let mut frame = LinkFrame::default();
+    loop {
+        let (mut next, mut len) = (Some(reader.next().await?), 0);
+        while let Some((kind, mut payload)) = next {
+            let number = payload.try_get_u64()?;
+            len += payload.len();
+            match kind {
+                record::CONNECTED => *n_unconfirmed = n_unconfirmed.saturating_sub(1),
+                _ if *n_unconfirmed > 0 => {}
+                record::BACKLOG => frame.returned = number,
+                _ => frame.items.push(CallItem {
+                    index: number,
+                    payload,
+                    request_id: if kind == record::REPLY { REPLY_ID } else { "" }.to_owned(),
+                    may_stream: true,
+                    ..CallItem::default()
+                }),
+            }
+            next = (len < BATCH_LEN).then(|| reader.try_next()).flatten();
+        }
+        let _ended = sender.send(frame.to_bytes()).await;
+        frame.items.clear();
+    }
+}
+
+impl ReturnedFiles {
+    /// Writes below `directory`, and keeps what the user has changed there since `started_ns`.
+    pub fn new(directory: PathBuf, started_ns: u64) -> Self {
+        let mut downloads = Downloads::new(directory, true);
+        downloads.keep_changes_since(started_ns);
+        downloads.replace_own_versions();
+        Self {
+            downloads,
+            incomplete: BTreeMap::new(),
+            spool: Spool::default(),
+        }
+    }
+
+    /// Takes the files out of a part of a result, and adds the rest to `out`.
+    fn on_outcome(&mut self, mut outcome: CallOutcome, out: &mut BytesMut) {
+        let head = [outcome.index, outcome.offset].map(u64::to_be_bytes);
+        record::put(out, record::OUTCOME, head.as_flattened());
+        if outcome.offset == 0 || outcome.is_error {
+            self.incomplete.remove(&outcome.index);
+        }
+        if outcome.is_error {
+            return record::put(out, record::FAILED, &outcome.payload);
+        }
+        while let Some((kind, mut data)) = record::take(&mut outcome.payload) {
+            match kind {
+                record::FILE => self.add(outcome.index, &data),
+                record::FILES_END => {
+                    let worker = data.try_get_u64().unwrap_or_default();
+                    if let Err(error) = self.deliver(outcome.index, worker, out) {
+                        let failure =
+                            CallOutcome::error("Command.LostOutput", &format!("{error:#}"));
+                        return record::put(out, record::FAILED, &failure.payload);
+                    }
+                }
+                _ => record::put(out, kind, &data),
+            }
+        }
+    }
+
+    fn add(&mut self, call: u64, part: &[u8]) {
+        let body = self
+            .incomplete
+            .entry(call)
+            .or_insert_with(|| Ok(ResultBody::default()));
+        if let Ok(parts) = body
+            && let Err(error) = parts.push_to_disk(part, &mut self.spool)
+        {
+            *body = Err(error.into());
+        }
+    }
+
+    fn deliver(&mut self, call: u64, worker: u64, out: &mut BytesMut) -> anyhow::Result<()> {
+        let body = self
+            .incomplete
+            .remove(&call)
+            .transpose()?
+            .unwrap_or_default();
+        self.downloads.extract(body, (worker, true), true)?;
+        for note in self.downloads.notes.drain(..) {
+            let text = match note {
+                DownloadNote::Conflict(path, other) | DownloadNote::Failed(path, other) => format!(
+                    "you or another worker also wrote {}, so this worker's version is {}",
+                    path.display(),
+                    other.display()
+                ),
+                DownloadNote::NotDeleted(path) => {
+                    format!(
+                        "a call deleted its copy of {}, and yours stays",
+                        path.display()
+                    )
+                }
+                DownloadNote::Skipped(path) => {
+                    format!(
+                        "the link or special file {} does not come back",
+                        path.display()
+                    )
+                }
+            };
+            record::put(out, record::NOTE, text.as_bytes());
+        }
+        Ok(())
+    }
+}
