@@ -101,7 +101,7 @@ pub(crate) async fn run(ctx: &CliContext, args: ProjectArgs) -> anyhow::Result<E
 fn show(format: OutputFormat, directory: PathBuf) -> anyhow::Result<()> {
     let flags = ProjectFlags {
         project: Some(directory),
-        no_project: false,
+        ..ProjectFlags::default()
     };
     let choice = flags.request(&[""; 0])?.as_ref().map(choose).transpose()?;
     let snapshot = take_snapshot(

@@ -241,7 +241,7 @@ pub(crate) async fn logs(
         WorkKind::App => return app::logs(ctx, &name, log).await,
         WorkKind::Job => return job::logs(ctx, &name, log).await,
         WorkKind::Schedule => return job::schedule_logs(ctx, &name, log).await,
-        WorkKind::Function | WorkKind::Map | WorkKind::Spark | WorkKind::Pod => {
+        WorkKind::Function | WorkKind::Map | WorkKind::Python | WorkKind::Spark | WorkKind::Pod => {
             for part in PARTS.iter().filter(|part| part.work_kinds.contains(&kind)) {
                 let code = part.code(&format!("`allot logs {}`", kind.name()))?;
                 if let Some(work) = code.work {

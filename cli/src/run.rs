@@ -139,8 +139,11 @@ async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
         args.container.workdir.as_deref(),
     );
     let request = args.workload.project(&args.command, image, workdir)?;
+    let (project_flags, image) = (args.workload.project.clone(), image.map(str::to_owned));
     let (mut task, ports) = task::read(args)?;
     let mut project = project::send(ctx, request).await?;
+    task.env
+        .extend(project_flags.python_variable(project.as_ref(), image.as_deref())?);
     if let Some(SentProject { grant, .. }) = &mut project {
         grant.has_results = true;
         task.env.insert(GRANT_VARIABLE.to_owned(), grant.encode());

@@ -14,6 +14,7 @@ pub(crate) enum WorkKind {
     Schedule,
     Function,
     Map,
+    Python,
     Spark,
     Pod,
     Run,

@@ -46,7 +46,7 @@ pub(crate) struct WorkloadFlags {
     env_file: Vec<PathBuf>,
 
     #[command(flatten)]
-    project: ProjectFlags,
+    pub(crate) project: ProjectFlags,
 }
 
 impl WorkloadFlags {
@@ -85,7 +85,7 @@ pub(crate) fn time_limit(text: &str) -> Result<Duration, &'static str> {
     limit.ok_or("use a time of 1s or more with its unit, such as 90s, 20m or 2h")
 }
 
-fn constraint(text: &str) -> Result<Constraint, &'static str> {
+pub(crate) fn constraint(text: &str) -> Result<Constraint, &'static str> {
     let (name, predicate) = match (text.split_once('='), text.strip_prefix('!')) {
         (Some((name, value)), _) => {
             let value = value.strip_prefix('=').unwrap_or(value).trim().to_owned();

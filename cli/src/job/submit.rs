@@ -180,9 +180,18 @@ pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<Ex
     if role.is_some() || job_options::has_any(&cluster.template) {
         check_queue(ctx, role).await?;
     }
+    let mut sent = None;
     if args.dry_run {
         request.as_ref().map(project::choose).transpose()?;
-    } else if let Some(sent) = project::send(ctx, request).await? {
+    } else {
+        sent = project::send(ctx, request).await?;
+        job.env.extend(
+            flags
+                .project
+                .python_variable(sent.as_ref(), job.image.as_deref())?,
+        );
+    }
+    if let Some(sent) = sent {
         let submitted_ns = (args.schedule.schedule.as_ref()).map_or(sent.submitted_ns, |_| 0);
         let project = JobProject::new(sent.snapshot.manifest.id(), submitted_ns, sent.grant.start);
         job.uris.push(project.to_uri());

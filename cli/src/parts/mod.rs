@@ -56,7 +56,7 @@ pub(crate) static PARTS: [OptionalPart; 7] = [
         is_shipped_framework: true,
         commands: &["function", "map"],
         internal_command: Some("function-worker"),
-        work_kinds: &[WorkKind::Function, WorkKind::Map],
+        work_kinds: &[WorkKind::Function, WorkKind::Map, WorkKind::Python],
     ),
     part!(kubernetes, "kubernetes", commands: &["kubernetes"], work_kinds: &[WorkKind::Pod]),
     part!(stacks, "stacks", commands: &["stack"]),

@@ -15,6 +15,7 @@ use allotment_projects::snapshot::Snapshot;
 use allotment_projects::task::ProjectGrant;
 use allotment_security::accounts;
 
+use super::python_environment::PythonEnvironment;
 use crate::context::CliContext;
 use crate::exit::usage;
 use crate::output::{self, LaunchProgress};
@@ -27,7 +28,7 @@ const OMITTED_MAX: usize = 4;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Which directory goes with a command.
-#[derive(Debug, Default, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct ProjectFlags {
     /// Send a snapshot of this directory, run the command in it, and bring back the files that it
     /// writes [default: the current directory, if the command names one of its files]
@@ -37,6 +38,11 @@ pub(crate) struct ProjectFlags {
     /// Send no directory, even if the command names one of its files
     #[arg(long, conflicts_with = "project")]
     pub(crate) no_project: bool,
+
+    /// Run the command in the Python environment of this uv.lock or requirements file, which each
+    /// agent builds once with uv [default: the agent's own Python]
+    #[arg(long, value_name = "FILE", conflicts_with = "no_project", value_hint = clap::ValueHint::FilePath)]
+    pub(crate) python_env: Option<PathBuf>,
 }
 
 impl ProjectFlags {
@@ -58,13 +64,47 @@ impl ProjectFlags {
         let words = Vec::from_iter(words.iter().map(|it| it.as_ref().to_owned()));
         request.named = NamedPaths::find(&request.current, &words);
         request.directory.clone_from(&self.project);
+        if let Some(file) = &self.python_env {
+            let environment = PythonEnvironment::read(&request.current, file)?;
+            request
+                .named
+                .paths
+                .extend(environment.inputs_in(&request.current));
+        }
         if !request.named.paths.is_empty() {
-            let account = accounts::by_name(&accounts::current_user()).ok().flatten();
-            request.homes.extend(account.map(|it| it.home.into()));
-            request.homes.extend(std::env::home_dir());
+            request.homes = homes();
         }
         Ok(Some(request))
     }
+
+    /// The variable that gives a command the environment of `--python-env`.
+    pub(crate) fn python_variable(
+        &self,
+        sent: Option<&SentProject>,
+        image: Option<&str>,
+    ) -> anyhow::Result<Option<(String, String)>> {
+        let Some(file) = &self.python_env else {
+            return Ok(None);
+        };
+        let sent = sent.ok_or_else(|| {
+            usage(format!(
+                "--python-env {} needs a project with that file; name one with --project",
+                file.display()
+            ))
+        })?;
+        let environment = PythonEnvironment::read(&std::env::current_dir()?, file)?;
+        environment.variable(&sent.snapshot, "", image).map(Some)
+    }
+}
+
+/// The user's home directories, which are never sent whole.
+pub(crate) fn homes() -> Vec<PathBuf> {
+    let account = accounts::by_name(&accounts::current_user()).ok().flatten();
+    account
+        .map(|it| it.home.into())
+        .into_iter()
+        .chain(std::env::home_dir())
+        .collect()
 }
 
 /// Lists the files that go with a command, and says why if that is not its whole directory.

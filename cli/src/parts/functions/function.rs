@@ -1,10 +1,11 @@
 //! `allot function`: Lambda handlers on warm workers.
 //!
-//! - `deploy`, `invoke`: those commands. `view`: listings, logs and failed events.
+//! - `deploy`, `invoke`, `executor`: those commands. `view`: listings, logs and failed events.
 //!
 //! The requests and flags that `allot map` shares are in `crate::parts::functions::client`.
 
 mod deploy;
+mod executor;
 mod invoke;
 mod view;
 
@@ -79,6 +80,9 @@ enum FunctionCommand {
     ///
     /// Example: `allot function rm hello`
     Rm(FunctionNameArg),
+    /// Relay the calls of Python's `allotment.Executor`, which starts this command
+    #[command(hide = true)]
+    Executor(Box<executor::ExecutorArgs>),
 }
 
 #[derive(Debug, clap::Args)]
@@ -93,6 +97,7 @@ pub(crate) async fn run(ctx: &CliContext, args: FunctionArgs) -> anyhow::Result<
     let api = FunctionsApi::find(ctx).await?;
     match args.command {
         FunctionCommand::Deploy(args) => deploy::run(ctx, &api, *args).await?,
+        FunctionCommand::Executor(args) => executor::run(ctx, &api, *args).await?,
         FunctionCommand::Invoke(args) => invoke::run(ctx, &api, args).await?,
         FunctionCommand::Logs { named, follow } => {
             view::logs(ctx, &api, &named.function, LogArgs::new(follow, false)).await?

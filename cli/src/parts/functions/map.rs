@@ -18,10 +18,9 @@ use allotment_functions::definition::{Code, Definition, JOB_RUNTIME};
 use allotment_functions::link::LinkError;
 use allotment_functions::map::MapRun;
 use allotment_functions::map::joblog::FinishedItems;
-use allotment_functions::worker::{MAP_DIRECTORY, MAP_PROJECT_START};
-use allotment_projects::task::GRANT_VARIABLE;
+use allotment_functions::worker::MAP_DIRECTORY;
 use allotment_security::Credentials;
-use hyper::{Method, StatusCode};
+use hyper::StatusCode;
 use tokio::sync::oneshot;
 
 pub(crate) use self::args::MapArgs;
@@ -29,8 +28,9 @@ use self::inputs::MapInputs;
 use self::results::{MapEnd, MapResults};
 use crate::context::CliContext;
 use crate::exit::{CliError, usage};
-use crate::output::{self, OutputFormat};
+use crate::output::OutputFormat;
 use crate::parts::functions::client::api::FunctionsApi;
+use crate::parts::functions::client::settings::add_project;
 use crate::queue::project::{SentProject, keep_stored};
 use crate::signals;
 
@@ -38,8 +38,6 @@ use crate::signals;
 const INTERRUPTED: u8 = 130;
 /// How long an interrupted map may print its finished results. Its reader may have stopped.
 const PRINT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The framework also deletes a temporary function by itself, so the command need not wait long.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn invalid(error: anyhow::Error) -> anyhow::Error {
     usage(format!("{error:#}"))
@@ -60,6 +58,11 @@ fn temporary(
         ..Definition::default()
     };
     args.settings.apply(&mut definition)?;
+    let image = args.placement.image.as_deref();
+    definition
+        .environment
+        .extend(args.project.python_variable(project, image)?);
+    args.placement.options().apply(&mut definition);
     if definition.workers_max == Some(0) {
         return Err(usage(
             "a map cannot run with --max-workers 0; use 1 or more",
@@ -73,11 +76,8 @@ fn temporary(
     definition.code = Code::Zip(archive::hash(&archive));
     JOB_RUNTIME.clone_into(&mut definition.runtime);
     definition.handler = inputs.summary();
-    if let Some(SentProject { grant, .. }) = project {
-        definition.environment.extend([
-            (GRANT_VARIABLE.to_owned(), grant.encode()),
-            (MAP_PROJECT_START.to_owned(), format!("./{}", grant.start)),
-        ]);
+    if let Some(project) = project {
+        add_project(&mut definition, project);
     }
     if args.shared {
         let directory = std::env::current_dir()?.display().to_string();
@@ -180,20 +180,7 @@ pub(crate) async fn run(ctx: &CliContext, args: MapArgs) -> anyhow::Result<ExitC
         never = keep_stored(ctx, project.as_ref()) => match never {},
     };
     if args.function.is_none() {
-        let remove = async {
-            FunctionsApi::find(ctx)
-                .await?
-                .request(Method::DELETE, &name, None)
-                .await
-        };
-        if !matches!(
-            tokio::time::timeout(CLEANUP_TIMEOUT, remove).await,
-            Ok(Ok(_))
-        ) {
-            output::note(&format!(
-                "the temporary function {name} will be deleted later"
-            ));
-        }
+        FunctionsApi::delete_temporary(ctx, &name).await;
     }
     ended
 }

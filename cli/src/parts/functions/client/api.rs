@@ -1,14 +1,19 @@
 //! Requests to the functions framework.
 
-use allotment_functions::definition::{Definition, FunctionView};
+use std::time::Duration;
+
+use allotment_functions::definition::{Definition, FunctionView, OPTIONS_TAG};
 use bytes::Bytes;
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
 use crate::context::CliContext;
-use crate::discover;
 use crate::http::{self, RestResponse};
 use crate::rpc::PeerComponent;
+use crate::{discover, output};
+
+/// The framework also deletes a temporary function by itself, so the command need not wait long.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct FunctionsApi {
@@ -68,9 +73,48 @@ impl FunctionsApi {
             .ok()?;
         }
         let body = serde_json::to_vec(definition)?.into();
-        self.request(Method::PUT, &format!("{name}?create={is_new}"), Some(body))
-            .await?
-            .ok()?
-            .json()
+        let has_options = definition.tags.contains_key(OPTIONS_TAG);
+        let options = if has_options {
+            "&worker_options=true"
+        } else {
+            ""
+        };
+        let response = self
+            .request(
+                Method::PUT,
+                &format!("{name}?create={is_new}{options}"),
+                Some(body),
+            )
+            .await?;
+        // Only the rejection of an unknown parameter is not JSON.
+        if has_options
+            && response.status == StatusCode::BAD_REQUEST
+            && response.json::<serde_json::Value>().is_err()
+        {
+            anyhow::bail!(
+                "the functions framework at {} is too old for executors, and for maps with images, \
+                 GPUs, constraints or Python environments; upgrade it",
+                self.url
+            );
+        }
+        response.ok()?.json()
+    }
+
+    /// Deletes the function of a map or an executor that has ended.
+    pub(crate) async fn delete_temporary(ctx: &CliContext, name: &str) {
+        let delete = async {
+            Self::find(ctx)
+                .await?
+                .request(Method::DELETE, name, None)
+                .await
+        };
+        if !matches!(
+            tokio::time::timeout(CLEANUP_TIMEOUT, delete).await,
+            Ok(Ok(_))
+        ) {
+            output::note(&format!(
+                "the temporary function {name} will be deleted later"
+            ));
+        }
     }
 }

@@ -3,11 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use allotment_functions::definition::{Code, Definition};
+use allotment_functions::worker::MAP_PROJECT_START;
 use allotment_functions::{archive, detect};
+use allotment_projects::task::GRANT_VARIABLE;
 use allotment_types::{Fixed, Role};
 
 use crate::components::duration;
 use crate::exit::usage;
+use crate::queue::project::SentProject;
 use crate::{amount, output};
 
 #[derive(Debug, clap::Args)]
@@ -59,6 +62,14 @@ pub(crate) fn seconds(text: &str) -> Result<u32, String> {
         time.and_then(|time| time.as_secs().try_into().ok())
             .ok_or_else(|| "use whole seconds, such as 30s or 5m".to_owned())
     })
+}
+
+/// Gives the workers of a map or an executor their project.
+pub(crate) fn add_project(definition: &mut Definition, SentProject { grant, .. }: &SentProject) {
+    definition.environment.extend([
+        (GRANT_VARIABLE.to_owned(), grant.encode()),
+        (MAP_PROJECT_START.to_owned(), format!("./{}", grant.start)),
+    ]);
 }
 
 impl FunctionSettingsArgs {

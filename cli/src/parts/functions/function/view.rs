@@ -152,7 +152,9 @@ pub(super) async fn logs(
 }
 
 pub(super) fn work_item(view: &FunctionView, has_unique_name: bool) -> WorkItem {
-    let kind = if view.definition.temporary {
+    let kind = if view.definition.is_executor() {
+        WorkKind::Python
+    } else if view.definition.temporary {
         WorkKind::Map
     } else {
         WorkKind::Function

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use allotment_functions::map::halt::HaltPolicy;
 
 use super::pattern::InputSyntax;
+use crate::parts::functions::client::placement::WorkerPlacementArgs;
 use crate::parts::functions::client::settings::FunctionSettingsArgs;
 use crate::queue::project::ProjectFlags;
 
@@ -18,13 +19,15 @@ const FUNCTION: [&str; 2] = ["function", "code"];
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("project", |arg| arg.conflicts_with_all(["function", "code", "shared"]).help_heading(COMMANDS)))]
 #[command(mut_arg("no_project", |arg| arg.help_heading(COMMANDS)))]
+#[command(mut_arg("python_env", |arg| arg.conflicts_with_all(["function", "code", "shared"]).help_heading(COMMANDS)))]
+#[command(mut_arg("image", |arg| arg.conflicts_with_all(["function", "code", "shared"]).help_heading(COMMANDS)))]
 pub(crate) struct MapArgs {
     /// Command to run for each input, which replaces `{}` or is appended. `::: INPUT...` or
     /// `:::: FILE...` may follow
     #[arg(trailing_var_arg = true, value_name = "CMD")]
     pub(super) command: Vec<OsString>,
     /// Call this deployed function, with its own settings
-    #[arg(long, value_name = "NAME", value_parser = crate::parts::functions::client::name, conflicts_with_all = ["code", "FunctionSettingsArgs"])]
+    #[arg(long, value_name = "NAME", value_parser = crate::parts::functions::client::name, conflicts_with_all = ["code", "FunctionSettingsArgs", "WorkerPlacementArgs"])]
     pub(super) function: Option<String>,
     /// Call the handler in this file, directory or zip archive, without deploying it first
     #[arg(long, value_name = "PATH")]
@@ -34,6 +37,8 @@ pub(crate) struct MapArgs {
     jobs: Option<u32>,
     #[command(flatten)]
     pub(super) settings: FunctionSettingsArgs,
+    #[command(flatten)]
+    pub(super) placement: WorkerPlacementArgs,
     #[command(flatten)]
     pub(super) project: ProjectFlags,
 
