@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sysconfig
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -30,12 +31,19 @@ class Output:
         return self.stdout
 
 
-def run(command: str, *arguments: str, stdin: str = "", env: Mapping[str, str] | None = None) -> Output:
-    """Run a command such as `condor_q` to its end."""
+def find_program() -> str:
+    """Return the path of `allot`. The wheel's is found even if its environment is not activated."""
     name = os.environ.get("ALLOT_PROGRAM") or "allot"
-    program = shutil.which(name)
+    scripts = [sysconfig.get_path("scripts"), sysconfig.get_path("scripts", "posix_user")]
+    program = shutil.which(name, path=os.pathsep.join([*os.get_exec_path(), *scripts]))
     if program is None:
         raise CommandError(f"cannot find the program {name!r}: add it to PATH, or set ALLOT_PROGRAM to its path")
+    return program
+
+
+def run(command: str, *arguments: str, stdin: str = "", env: Mapping[str, str] | None = None) -> Output:
+    """Run a command such as `condor_q` to its end."""
+    program = find_program()
     # Encoded here, because the binary reads UTF-8 whatever the locale is.
     argv = [word.encode() for word in (command, *arguments)]
     try:
