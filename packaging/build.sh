@@ -1,20 +1,22 @@
 #!/usr/bin/env bash
-# Makes what people install, in target/packages: one static program, a .deb, a .tar.gz and a container
-# image.
+# Makes what people install, in target/packages: one static program, a .deb, a .tar.gz, a Python wheel
+# and a container image.
 #
 #   bash packaging/build.sh                    builds the program, too; needs musl-gcc (musl-tools)
 #   bash packaging/build.sh --machine aarch64  for another kind of machine; docs/reference/operations.md has the tools
 #   bash packaging/build.sh --program FILE     packs a program that was built before
 #   bash packaging/build.sh --out DIR          puts everything elsewhere
+#   bash packaging/build.sh --no-wheel         leaves out the wheel, which needs pip and a package index
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-out=target/packages program='' compression=xz level=6 machine=$(uname -m)
+out=target/packages program='' compression=xz level=6 has_wheel=true machine=$(uname -m)
 while [ $# -gt 0 ]; do
     case $1 in
         --program) program=$2; shift 2;;
         --machine) machine=$2; shift 2;;
         --out) out=$2; shift 2;;
+        --no-wheel) has_wheel=false; shift;;
         --fast) compression=gzip level=1; shift;;
         *) echo "packaging/build.sh: unknown argument $1; see the usage at the top of this script" >&2; exit 2;;
     esac
@@ -22,6 +24,10 @@ done
 
 # --- The program ---------------------------------------------------------------------------
 . packaging/machine.sh
+if $has_wheel && ! python3 -m pip --version &> /dev/null; then
+    echo "packaging/build.sh: the wheel needs pip; install python3-pip, or pass --no-wheel" >&2
+    exit 1
+fi
 if [ -z "$program" ]; then
     target=$machine-unknown-linux-musl
     if [ -z "$emulator" ]; then
@@ -119,5 +125,8 @@ printf '{"schemaVersion":2,"manifests":[{"mediaType":"%s",%s,"annotations":{"org
     "$manifest" "$described" "$version" > "$image/index.json"
 echo '{"imageLayoutVersion":"1.0.0"}' > "$image/oci-layout"
 tar -C "$image" -cf "$out/$name.oci.tar" .
+
+# --- allotment-VERSION-py3-none-PLATFORM.whl -------------------------------------------------
+! $has_wheel || bash packaging/wheel.sh "$allot" "$machine" "$out"
 
 ls -lh "$out" | awk 'NR > 1 { print $5, $9 }'

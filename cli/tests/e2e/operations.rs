@@ -107,7 +107,13 @@ fn package(directory: &Path) -> PathBuf {
             env!("CARGO_MANIFEST_DIR"),
             "/../packaging/build.sh"
         ))
-        .args(["--fast", "--program", env!("CARGO_BIN_EXE_allot"), "--out"])
+        .args([
+            "--fast",
+            "--no-wheel",
+            "--program",
+            env!("CARGO_BIN_EXE_allot"),
+            "--out",
+        ])
         .arg(&out);
     finish(&mut build).ok();
     let made = std::fs::read_dir(&out)
