@@ -159,10 +159,11 @@ lint_python() {
     "$tools/bin/ruff" check --quiet --no-cache . || return
     set -- "$tools/bin/mypy" --strict --cache-dir="$target/mypy"
     "$@" .ci/*.py || return
-    for directory in .ci/api benches/src cli/tests/docker cli/tests/htcondor cli/tests/mesos examples/python \
-        frameworks/batch/python/src frameworks/functions/src/worker; do
+    for directory in .ci/api cli/tests/docker cli/tests/htcondor cli/tests/mesos examples/python \
+        frameworks/functions/src/worker; do
         "$@" "$directory" || return
     done
+    "$@" --config-file client/python/pyproject.toml client/python/{src,hatch_build.py} benches/src || return
     "$@" --ignore-missing-imports examples/functions examples/stacks
 }
 
@@ -218,6 +219,7 @@ check_release() {
     release_step 'build the packages' \
         env ALLOT_BUILD_COMMIT="$(git rev-parse --short=12 HEAD 2> /dev/null)" bash packaging/build.sh || return
     release_step 'static binary on a bare kernel' bash packaging/check.sh
+    release_step 'wheel in a new environment' bash packaging/check-wheel.sh
     release_step 'package under systemd' bash packaging/systemd.sh
     release_step 'Ansible role and Heat template' bash packaging/systemd.sh --ansible
     release_step 'NFS, LDAP, RDMA and AppArmor' bash packaging/systemd.sh --site

@@ -50,6 +50,7 @@ fi
 
 # python3-venv: the htcondor wheel, which reads our event logs and expands submit files.
 # python3-http-parser: pymesos, which therefore runs on the system's Python.
+# libpython3.N-testsuite: CPython's tests of executors.
 # util-linux: setpriv, to run the plain-process tests without root.
 # iproute2: `ip`, for tests on a network of namespaces.
 # nftables, containernetworking-plugins, iptables: to look at containers' networks from outside,
@@ -74,6 +75,8 @@ fi
 need=()
 /usr/bin/python3 -c 'import venv, ensurepip' 2>/dev/null || need+=(python3 python3-venv)
 /usr/bin/python3 -c 'import http_parser' 2>/dev/null || need+=(python3-http-parser)
+compgen -G '/usr/lib/python3*/test/test_concurrent_futures*' >/dev/null ||
+    need+=("lib$(basename "$(realpath /usr/bin/python3)")-testsuite")
 command -v setpriv >/dev/null || need+=(util-linux)
 command -v ip >/dev/null || need+=(iproute2)
 command -v nft >/dev/null || need+=(nftables)
@@ -190,6 +193,14 @@ fill_workflows() {
     "$1/bin/pip" install --quiet $2
 }
 
+# What the Python executor's users have. The agents of its tests install from `wheels` themselves.
+fill_python() {
+    /usr/bin/python3 -m venv "$1"
+    # shellcheck disable=SC2086
+    "$1/bin/pip" download --quiet --only-binary :all: --dest "$1/wheels" $2
+    "$1/bin/pip" install --quiet --no-index "$1"/wheels/*
+}
+
 # Debian has no OpenTelemetry collector. This wheel is the program's own release.
 fill_rotel() {
     "$cache/aws/bin/pip" install --quiet --no-compile --no-deps --target "$1" "rotel==$2"
@@ -228,6 +239,8 @@ cached templates 'tosca-parser==2.15.0 aws-sam-translator==1.115.0'
 cached aws 'awscli==1.45.11 boto3==1.43.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
 cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0 fastapi==0.170.1 flask==3.1.2 apig-wsgi==2.20.0'
 cached workflows 'snakemake==9.27.2 snakemake-executor-plugin-slurm==2.8.0 submitit==1.5.4 dask-jobqueue==0.9.0'
+cached python 'cloudpickle==3.1.3 cryptography==51.0.1 dask[dataframe,distributed]==2026.11.0 ipython==9.19.1
+    joblib==1.6.0 optuna==5.1.0 ray==2.61.0 scikit-learn==1.9.1 tqdm==4.70.2 uv==0.14.0'
 cached rotel 0.0.1a15
 if command -v micromamba >/dev/null; then
     cached apptainer 1.4.5

@@ -110,16 +110,26 @@ END
     config='"Entrypoint": ["runtime"], "Cmd": ["default"], "Env": ["PATH=/bin", "RELEASE='${1##*:}'"]'
 }
 
-# The system's Python, with the packages and the handler in the directory $LAMBDA_CODE.
-image_python() {
+# The system's Python, and the program $UV if that is set. Its entrypoint must not be used.
+image_cpython() {
     local version
     version=$(basename "$(realpath /usr/bin/python3)")
-    programs /usr/bin/python3
+    programs /usr/bin/python3 env flock mkdir mv rm sync touch
+    tar --create --exclude=__pycache__ --exclude='config-*' --exclude=test --directory / "usr/lib/$version" |
+        tar --extract --directory "$root"
+    if [ -n "${UV:-}" ]; then
+        programs "$UV"
+        mv "$root$UV" "$root/bin/uv"
+    fi
+    config='"Entrypoint": ["/missing"]'
+}
+
+# The same, with the packages and the handler in the directory $LAMBDA_CODE.
+image_python() {
+    image_cpython
     mkdir -p "$root/var"
     cp --recursive "$LAMBDA_CODE" "$root/var/task"
     ldd "$LAMBDA_CODE"/*.so | grep -o ' /[^ ]*' | xargs cp --dereference --parents --no-clobber --target-directory "$root"
-    tar --create --exclude=__pycache__ --exclude='config-*' --exclude=test --directory / "usr/lib/$version" |
-        tar --extract --directory "$root"
     config='"Entrypoint": ["/usr/bin/python3", "-m", "awslambdaric"], "Cmd": ["app.handler"], "WorkingDir": "/var/task"'
 }
 

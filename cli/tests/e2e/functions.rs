@@ -12,7 +12,7 @@ use crate::tutorial::{follow, quoted_after};
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Where `.ci/install.sh` puts its tools.
-fn tools() -> PathBuf {
+pub(crate) fn tools() -> PathBuf {
     allotment_benches::sites::cached("wheels")
         .unwrap()
         .with_file_name("")

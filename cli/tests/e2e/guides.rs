@@ -8,9 +8,10 @@ const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 const START: &str = "Run `allot local";
 
 /// The guides that other tests run, because they need more tools or hosts.
-const ELSEWHERE: [&str; 5] = [
+const ELSEWHERE: [&str; 6] = [
     "autoscaling",
     "functions",
+    "python_executor",
     "service_discovery",
     "stacks",
     "tutorial",

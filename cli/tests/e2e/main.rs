@@ -56,6 +56,7 @@ mod policies;
 mod pools;
 mod projects;
 mod providers;
+mod python_executor;
 mod reference;
 mod regions;
 mod released;

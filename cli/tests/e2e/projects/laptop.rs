@@ -8,8 +8,8 @@ use allotment_benches::hosts::{NAMES, TOOLS, ThreeHostCluster};
 use crate::common::require_root;
 
 /// Accounts that every Debian system has.
-const USER: &str = "daemon";
-const STRANGER: &str = "bin";
+pub(crate) const USER: &str = "daemon";
+pub(crate) const STRANGER: &str = "bin";
 const STUDY: &str = r#"mkdir -p data; echo 7 > data/factor; echo results/ > .gitignore
 echo 'def factor(): return int(open("data/factor").read())' > helper.py
 echo 'import helper, os, sys
@@ -17,7 +17,7 @@ os.makedirs("results", exist_ok=True)
 print(helper.fatcor() * int(sys.argv[1]), file=open("results/" + sys.argv[1], "w"))' > train.py"#;
 
 /// A script that runs as `user` in their project.
-fn by(user: &str, script: &str) -> String {
+pub(crate) fn by(user: &str, script: &str) -> String {
     format!(
         "unset ALLOT_MASTER ALLOT_CREDENTIALS; export HOME=$PWD/homes/{user}; cd $HOME/study
          setpriv --reuid {user} --regid {user} --clear-groups sh -ec '{}'",
@@ -34,6 +34,12 @@ fn start() -> anyhow::Result<ThreeHostCluster> {
     }
     site.start_framework("three", Functions, "")?;
     site.wait_for_replicas(Batch)?;
+    add_users(&site, STUDY)?;
+    Ok(site)
+}
+
+/// Logs both users in on the laptop, and runs `script` as each.
+pub(crate) fn add_users(site: &ThreeHostCluster, script: &str) -> anyhow::Result<()> {
     // The hosts have the same paths as the laptop, but not its files.
     let homes =
         format!("for u in {USER} {STRANGER}; do install -d -o $u homes/$u homes/$u/study; done");
@@ -43,9 +49,9 @@ fn start() -> anyhow::Result<ThreeHostCluster> {
             .outside
             .ok(&format!("allot team add {team} {user} | cut -d ' ' -f 2"))?;
         site.outside
-            .ok(&by(user, &format!("allot login {token}{STUDY}")))?;
+            .ok(&by(user, &format!("allot login {token}{script}")))?;
     }
-    Ok(site)
+    Ok(())
 }
 
 fn first_day(site: &mut ThreeHostCluster) -> anyhow::Result<()> {

@@ -1,6 +1,6 @@
 //! Projects with real processes: on one machine here, and from a laptop in [`laptop`].
 
-mod laptop;
+pub(crate) mod laptop;
 
 use std::fs;
 use std::path::{Path, PathBuf};
