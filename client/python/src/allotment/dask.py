@@ -29,6 +29,7 @@ from ._errors import ClusterError, WorkerLostError
 from ._executor import Executor
 
 POLL_SECONDS = 0.2
+RETRY_SECONDS = 30
 log = logging.getLogger("allotment")
 
 
@@ -69,9 +70,10 @@ class _WorkerSlot(ProcessInterface):
             except WorkerLostError as error:
                 log.warning("allotment: replacing a Dask worker, because %s", error)
             except Exception as error:
-                log.error("allotment: a Dask worker for %s cannot start", self._scheduler, exc_info=error)
+                if not self._owner.failure:
+                    log.error("allotment: a Dask worker for %s cannot start", self._scheduler, exc_info=error)
                 self._owner.failure = error
-                return
+                await asyncio.sleep(RETRY_SECONDS)
             await asyncio.sleep(1)
 
     async def close(self) -> None:
@@ -156,6 +158,7 @@ class AllotmentCluster(SpecCluster):
     def _update_worker_status(self, op: str, msg: Any) -> None:
         """`SpecCluster` would close the slot of a worker that is gone, but here it waits for new room."""
         for worker in msg["workers"].values() if op == "add" else ():
+            self.failure = None
             if worker["name"] not in self.worker_spec and str(worker["name"]).startswith(self.executor.name):
                 self.loop.add_callback(self._remove_worker, worker["name"])
         Cluster._update_worker_status(self, op, msg)
