@@ -2,6 +2,7 @@
 
 import importlib
 import logging
+import os
 import pkgutil
 import re
 from concurrent import futures
@@ -41,7 +42,7 @@ def in_child(run):
     def run_with_ours(flag, script):
         start = "import test_cpython; test_cpython.install(); from concurrent.futures import"
         assert "from concurrent.futures import ProcessPoolExecutor" in script
-        return run(flag, script.replace("from concurrent.futures import", start), __isolated=False)
+        return run(flag, script.replace("from concurrent.futures import", start), PYTHONPATH=os.environ["PYTHONPATH"])
 
     return run_with_ours
 
