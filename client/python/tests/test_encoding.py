@@ -1,9 +1,12 @@
 """Generated calls arrive as they do through one plain pickle, and their shared parts are fetched once."""
 
+import ctypes
 import functools
 import os
 import pickle
 import random
+import shutil
+import subprocess
 import tempfile
 import unittest
 from unittest import mock
@@ -13,6 +16,8 @@ import pandas
 from allotment._encoding import OBJECT_LEN_MIN, CallEncoder
 from allotment._objects import ObjectCache
 from support import Node, random_value, shape
+
+CLONE_NEWNS = 0x20000
 
 
 class Encoding(unittest.TestCase):
@@ -71,3 +76,12 @@ class Encoding(unittest.TestCase):
                 data = [os.urandom(400_000) for _ in range(3)]
                 self.assertTrue(self.send(data) == data)
                 self.assertLessEqual(sum(it.stat().st_size for it in os.scandir(self.directory)), 1_000_000)
+
+    def test_an_object_that_does_not_fit_leaves_the_disk_usable(self):
+        self.assertEqual(ctypes.CDLL(None).unshare(CLONE_NEWNS), 0)
+        subprocess.check_call(["mount", "--make-rprivate", "/"])
+        subprocess.check_call(["mount", "-t", "tmpfs", "-o", "size=1m", "small", self.directory])
+        self.addCleanup(subprocess.check_call, ["umount", self.directory])
+        self.assertRaisesRegex(OSError, "2000000 bytes .* No space", self.send, bytes(2_000_000))
+        self.assertEqual((self.fetched, shutil.disk_usage(self.directory).used), (0, 0))
+        self.assertEqual(len(self.send(bytes(300_000))), 300_000)

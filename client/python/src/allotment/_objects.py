@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import functools
 import io
@@ -85,17 +86,32 @@ class ObjectCache:
         try:
             # One worker downloads, and the others wait. If it is lost, the next one continues its file.
             fcntl.flock(file, fcntl.LOCK_EX)
-            self._make_room(length - file.seek(0, os.SEEK_END), path)
-            while file.tell() < length:
-                file.write(self._fetch(digest, file.tell()))
+            if file.seek(0, os.SEEK_END) < length:
+                self._download(file, digest, length)
             os.utime(file.fileno())
             fcntl.flock(file, fcntl.LOCK_UN)
         except OSError as error:
             file.close()
             cause = f"cannot store an argument of {length} bytes on {os.uname().nodename}: {error.strerror}"
-            raise OSError(error.errno, cause) from None
+            raise OSError(error.errno, f"{cause}; free space there, or avoid it with constraints") from None
         file.seek(0)
         return file
+
+    def _download(self, file: io.FileIO, digest: bytes, length: int) -> None:
+        """An object that does not fit must not leave the agent with a full disk."""
+        try:
+            self._make_room(length - file.tell(), str(file.name))
+            if length - file.tell() > self._free_len():
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            while file.tell() < length:
+                file.write(self._fetch(digest, file.tell()))
+        except OSError:
+            file.truncate(0)
+            raise
+
+    def _free_len(self) -> int:
+        disk = os.statvfs(self._directory)
+        return disk.f_bavail * disk.f_frsize
 
     def _make_room(self, length: int, kept: str) -> None:
         """Delete the least recently used objects beyond the limit, or beyond half of the room on the disk."""
@@ -104,8 +120,8 @@ class ObjectCache:
             return
         try:
             entries = sorted((it.stat().st_mtime, it.stat().st_size, it.path) for it in os.scandir(self._directory))
-            used, disk = sum(size for _, size, _ in entries), os.statvfs(self._directory)
-            limit = min(CACHE_LEN_MAX, (used + disk.f_bavail * disk.f_frsize) // 2)
+            used = sum(size for _, size, _ in entries)
+            limit = min(CACHE_LEN_MAX, (used + self._free_len()) // 2)
             # A listing for each object would take quadratic time.
             self._allowance = limit // 64
             for _, size, path in entries:
