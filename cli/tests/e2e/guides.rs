@@ -54,7 +54,6 @@ guides!(
     health_checks,
     ingress,
     job_policies,
-    laboratory,
     logs,
     map,
     migrating_from_htcondor,
@@ -70,6 +69,7 @@ guides!(
     secrets,
     services,
     sharing,
+    simulator,
     slurm,
     usage_limits,
     volumes
