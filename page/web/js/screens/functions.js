@@ -30,7 +30,11 @@ export const FUNCTIONS = {
       (one) => [
         link("function", { id: one.id }, one.name),
         " ",
-        h("span", { class: "quiet" }, one.runtime === "allot.python" ? "Python executor" : one.is_map ? "map" : one.runtime),
+        h(
+          "span",
+          { class: "quiet" },
+          one.runtime === "allot.python" ? "Python executor" : one.is_map ? "map" : one.runtime,
+        ),
         h("p", {}, prose(one.problem ?? "")),
       ],
     ],
