@@ -5,10 +5,13 @@ import random
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from allotment._checkpoint import Checkpoint
+from allotment._fingerprint import Fingerprints
 from cluster import DEADLINE
 from support import use_local_cluster
 
@@ -76,6 +79,19 @@ class Resuming(unittest.TestCase):
             files = {name: text.replace(*edit) for name, text in FILES.items()}
             self.assertNotEqual(files, FILES)
             self.assertEqual(self.n_computed(files), 5 if edit in relevant else 0, edit)
+
+    def test_a_module_that_is_edited_after_the_start_is_not_remembered_as_its_new_version(self):
+        def call():
+            import edited
+
+            return edited
+
+        running, path = Fingerprints(), self.directory / "edited.py"
+        path.touch()
+        os.utime(path, (0, time.time()))
+        with mock.patch("sys.path", [str(self.directory), *sys.path]):
+            self.assertNotEqual(running.of(call), Fingerprints().of(call))
+            self.assertEqual(Fingerprints().of(call), Fingerprints().of(call))
 
     def test_damage_costs_only_the_results_that_it_touches(self):
         rng, written = random.Random(1), Checkpoint(self.directory)

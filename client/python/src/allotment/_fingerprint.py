@@ -9,8 +9,10 @@ import dis
 import functools
 import hashlib
 import importlib.util
+import os
 import pickle
 import sys
+import time
 import types
 from pathlib import Path
 from typing import Any
@@ -54,7 +56,7 @@ def _find_source(name: str) -> Path | None:
     return next((it for stem in stems for it in (stem / "__init__.py", Path(f"{stem}.py")) if it.is_file()), None)
 
 
-def _describe_module(name: str) -> bytes:
+def _describe_module(started: float, name: str) -> bytes:
     """Hash the source of a user's module, and of the user's other modules that it imports."""
     sources, unread = dict[str, bytes](), [name]
     while unread:
@@ -62,6 +64,9 @@ def _describe_module(name: str) -> bytes:
             continue
         path, parent = _find_source(name), name.rpartition(".")[0]
         sources[name] = path.read_bytes() if path else b""
+        # Workers may have the module from before this edit, so no later run can trust their results.
+        if path and started < path.stat().st_mtime <= time.time():
+            return os.urandom(32)
         unread.append(parent)
         if path and path.suffix == ".py":
             package = name if path.stem == "__init__" else parent
@@ -87,7 +92,7 @@ class Fingerprints:
     """An executor's workers keep the modules that they have imported, so each is read once."""
 
     def __init__(self) -> None:
-        self.of_module = functools.cache(_describe_module)
+        self.of_module = functools.cache(functools.partial(_describe_module, time.time()))
 
     def of(self, value: object) -> bytes:
         return hashlib.sha256(_Walk(self).describe(value)).digest()
