@@ -152,6 +152,12 @@ impl PythonProcess {
                     }
                 },
                 status = self.group.child.wait() => {
+                    // The exit can be noticed before the result that preceded it.
+                    if let Some(reader) = &mut self.reader
+                        && let Ok(Ok((kind, data))) = tokio::time::timeout(EXIT_TIME, reader.next()).await
+                    {
+                        return Ok(PythonEvent::Record(kind, data));
+                    }
                     self.drain_output();
                     return status.map(PythonEvent::Exited);
                 }
