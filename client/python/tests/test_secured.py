@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -18,6 +19,7 @@ pool = Executor(mem=128, env={"TOKEN": "s3cret"})
 calls = [pool.submit(time.sleep, 0.2) for _ in range(5000)]
 print(pool.name, flush=True)
 input()
+calls[0].exception()
 pool.shutdown(cancel_futures=True)
 print({repr(it.exception()) for it in calls if not it.cancelled()})
 """
@@ -51,6 +53,19 @@ class Secured(FunctionsTest):
         second, _ = self.hold(self.beta)
         eventually("the teams have equal shares", lambda: len(self.workers("alpha")) == len(self.workers("beta")) == 2)
         self.assertEqual([it.communicate("\n", DEADLINE)[0] for it in (first, second)], ["{'None'}\n"] * 2)
+
+    def test_a_suspended_caller_continues_after_two_restarts_of_the_framework(self):
+        process, name = self.hold(self.alpha)
+        eventually("its calls run", self.workers)
+        process.send_signal(signal.SIGSTOP)
+        for _ in range(2):
+            self.cluster.kill("functions")
+            self.start_framework()
+            sockets = ["ss", "-Htn", "state", "established", "dport", "7090"]
+            eventually("the relay is back", lambda: not self.workers() and subprocess.check_output(sockets))
+        process.send_signal(signal.SIGCONT)
+        eventually("its calls run again", lambda: self.alpha.show(name)["workers"])
+        self.assertEqual(process.communicate("\n", DEADLINE)[0], "{'None'}\n")
 
     def test_only_its_owner_uses_an_executor(self):
         process, name = self.hold(self.alpha)

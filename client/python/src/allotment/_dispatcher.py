@@ -231,7 +231,8 @@ class Dispatcher(threading.Thread):
         elif kind == records.STATUS:
             self._on_status(*json.loads(data))
         elif kind == records.CONNECTED:
-            self._unsent = [record(records.CONNECTED, NUMBER.pack(0))]
+            # The relay counts the confirmations, and drops whatever precedes the last one.
+            self._unsent.append(record(records.CONNECTED, NUMBER.pack(0)))
             self._reported_backlog = 0
             for call in self._running.values():
                 self._queue(call)

@@ -162,6 +162,7 @@ class CallEncoder:
 
     def __init__(self) -> None:
         self._by_sample: weakref.WeakValueDictionary[tuple[int, bytes], LargeObject] = weakref.WeakValueDictionary()
+        self._by_digest: weakref.WeakValueDictionary[bytes, LargeObject] = weakref.WeakValueDictionary()
         self._recent: set[int] = set()
 
     def store(self, data: bytes | memoryview) -> LargeObject:
@@ -169,7 +170,8 @@ class CallEncoder:
         sample = len(data), bytes(data[:: len(data) // 512 | 1])
         known = self._by_sample.get(sample)
         if known is None or not (known.data is data or known.data.startswith(data)):
-            known = self._by_sample[sample] = LargeObject(bytes(data))
+            new = LargeObject(bytes(data))
+            known = self._by_sample[sample] = self._by_digest.setdefault(new.digest, new)
         return known
 
     def prefix(self, function: object) -> PickleStream:

@@ -105,7 +105,9 @@ class Executor(futures.Executor):
         initialization = initializer, tuple(initargs)
         encoded_initialization = self._encoder.encode(initialization)
         self._checkpoint = None if checkpoint is None else Checkpoint(checkpoint)
-        self._context = self._checkpoint and self._fingerprints.of((initialization, image, sorted(env.items())))
+        # Two copies of a study may use the same name for a checkpoint, and the same relative paths for other data.
+        context = initialization, image, sorted(env.items()), os.getcwd()
+        self._context = self._checkpoint and self._fingerprints.of(context)
         flags = {
             **{"cpus": cpus, "mem": mem, "gpus": gpus, "role": role, "image": image, "master": master},
             "constraint": [constraints] if isinstance(constraints, str) else list(constraints),
