@@ -269,7 +269,7 @@ class Calls(unittest.TestCase):
         ]:
             with self.subTest(option), contextlib.chdir(self.directory), self.assertRaisesRegex(ValueError, str(value)):
                 Executor(**{option: value})
-        self.assertRaisesRegex(ClusterError, "127.0.0.1:1", Executor, master="127.0.0.1:1")
+        self.assertRaisesRegex(ClusterError, "(?s)Executor.local.*127.0.0.1:1", Executor, master="127.0.0.1:1")
 
 
 class LargeValues(unittest.TestCase):

@@ -18,6 +18,7 @@ from . import _records as records
 from ._errors import ClusterError
 
 USAGE_EXIT_CODE = 2
+UNREACHABLE_EXIT_CODE = 4
 
 # The shell stops the cluster when its stdin ends, which also happens if the caller is killed.
 _LOCAL_SCRIPT = """
@@ -69,6 +70,8 @@ class ChildProcess:
 
     def _start_error(self) -> Exception:
         message = self.stop()
+        if self._process.returncode == UNREACHABLE_EXIT_CODE:
+            message = f"cannot reach the cluster; set master, or start one with Executor.local()\n{message}"
         return (ValueError if self._process.returncode == USAGE_EXIT_CODE else ClusterError)(message)
 
 
