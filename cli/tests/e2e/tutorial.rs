@@ -1,13 +1,26 @@
-//! Executes the README's quick start and `docs/tutorial.md`, and compares the output they show.
+//! Executes the README's examples and `docs/tutorial.md`, and compares the output they show.
 //!
 //! Each page runs in its own network namespace, so its commands use the default ports unchanged.
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 use crate::common::{self, ComponentProcess, finish, processes_in, temp_dir};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+#[test]
+#[ignore = "needs user namespaces and iproute2"]
+fn two_teams_share_a_cluster_as_the_readme_shows() {
+    let readme = std::fs::read_to_string(format!("{ROOT}/README.md")).unwrap();
+    let (first_screen, _) = readme.split_once("\n## ").unwrap();
+    let start = quoted_after(first_screen, "started with ");
+    // The guarantees allow only one division of the cores, and no job ends during the test.
+    // The queue rejects a submission until it has heard of the new role.
+    let polled = ["allot job run", "allot role list", "allot why"];
+    follow_and_poll(first_screen, start, temp_dir().path(), &polled);
+}
 
 #[test]
 #[ignore = "needs user namespaces and iproute2"]
@@ -48,6 +61,11 @@ pub(crate) fn home_with_examples() -> tempfile::TempDir {
 ///
 /// A `console` block is executed. Any other block is a file if the text before it says "Save this as".
 pub(crate) fn follow(page: &str, start: &str, home: &Path) {
+    follow_and_poll(page, start, home, &[]);
+}
+
+/// Like [`follow`], but repeats a command that starts with one of `polled` until its output matches.
+fn follow_and_poll(page: &str, start: &str, home: &Path, polled: &[&str]) {
     let mut cluster = ComponentProcess::start_command(in_new_network(start, home));
     cluster.ready("functions");
     let (mut n_commands, mut directory) = (0, home.to_owned());
@@ -64,7 +82,16 @@ pub(crate) fn follow(page: &str, start: &str, home: &Path) {
         }
         for step in format!("\n{block}").split("\n$ ").skip(1) {
             let (line, shown) = step.split_once('\n').unwrap_or((step, ""));
-            let printed = finish(in_network_of(&cluster, line, home).current_dir(&directory));
+            let is_polled = polled.iter().any(|prefix| line.starts_with(prefix));
+            let began = Instant::now();
+            let printed = loop {
+                let printed = finish(in_network_of(&cluster, line, home).current_dir(&directory));
+                let may_repeat = is_polled && began.elapsed() < common::DEADLINE;
+                if !may_repeat || matches(shown, &printed.stdout) {
+                    break printed;
+                }
+                allotment_benches::back_off(began);
+            };
             directory.extend(line.strip_prefix("cd ").filter(|it| !it.contains(' ')));
             assert!(
                 printed.code == 0 && matches(shown, &printed.stdout),
