@@ -61,6 +61,10 @@ pub mod wants;
 mod warning;
 mod wire;
 
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/offer-scheduling.md")]
+struct OfferSchedulingGuide;
+
 pub use allotment_proto as proto;
 pub use allotment_types as types;
 

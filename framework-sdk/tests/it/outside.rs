@@ -1,4 +1,5 @@
-//! The guide's `Cargo.toml`, unchanged, builds its examples outside of this checkout.
+//! The guide's `Cargo.toml`, unchanged, builds its examples outside of this checkout, and the guides
+//! quote those examples correctly.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,6 +10,22 @@ const GUIDE: &str = include_str!("../../../docs/writing-a-framework.md");
 fn cargo_toml() -> &'static str {
     let (_, block) = GUIDE.split_once("```toml\n").unwrap();
     block.split_once("```").unwrap().0
+}
+
+#[test]
+fn the_rust_blocks_of_the_guides_are_excerpts_of_their_examples() {
+    let sdk_guide = include_str!("../../../docs/sdk.md");
+    let mapreduce = include_str!("../../../examples/frameworks/mapreduce.rs");
+    let sweep = include_str!("../../../examples/frameworks/sweep.rs");
+    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    for (guide, example) in [(GUIDE, mapreduce), (sdk_guide, sweep)] {
+        assert!(guide.contains("```rust\n"));
+        for rest in guide.split("```rust\n").skip(1) {
+            let (block, _) = rest.split_once("```").unwrap();
+            let is_excerpt = words(example).contains(&words(block));
+            assert!(is_excerpt, "the example lacks:\n{block}");
+        }
+    }
 }
 
 #[test]
