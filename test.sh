@@ -6,16 +6,17 @@
 #   bash test.sh --ci        Adds the lints and all tests of our own processes, and the slow groups
 #                            that are due. Needs root on Debian or Ubuntu, and installs its tools.
 #   bash test.sh --full      Runs all slow groups.
-#   bash test.sh --release   Adds the packages under systemd, all simulator seeds, and the soaks.
+#   bash test.sh --release   Adds the packages under systemd, an upgrade, all simulator seeds, and the soaks.
 #
 # ALLOT_TEST_STEPS=REGEX runs only the steps whose names match.
+# ALLOT_TEST_LAST_RELEASE=/PATH names a binary of the last release, which --release otherwise builds.
 set -uo pipefail
 cd "$(dirname "$0")" || exit
 
 case $#:${1:-} in
     0:) tier=quick;;
     1:--ci | 1:--full | 1:--release) tier=${1#--};;
-    1:-h | 1:--help) sed -n '2,11s/^# \?//p' test.sh; exit;;
+    1:-h | 1:--help) sed -n '2,12s/^# \?//p' test.sh; exit;;
     *) echo "test.sh: unknown arguments \"$*\"; pass nothing, --ci, --full or --release" >&2; exit 2;;
 esac
 if [ $tier != quick ] && [ "$(id -u)" != 0 ]; then
@@ -167,6 +168,8 @@ lint_python() {
     "$@" --ignore-missing-imports examples/functions examples/stacks
 }
 
+lint_workflows() { PATH=$tools/actionlint/bin:$PATH actionlint .github/workflows/*.yml; }
+
 lint_rust() {
     cargo clippy --workspace --all-targets --features allotment-agent/benchmarks --quiet -- -D warnings
 }
@@ -186,6 +189,7 @@ beside_the_build() {
     step 'download Spark' bash frameworks/spark/tests/wheel.sh
     step 'web UI lints and types' lint_page
     step 'Python lints and types' lint_python
+    step 'GitHub workflow' lint_workflows
     step 'scripts of CI' python3 -m unittest discover --start-directory .ci/tests
     step 'Rust version and shared features' python3 .ci/manifests.py
     step 'licences, bans and sources' cargo deny --log-level error check licenses bans sources
@@ -218,9 +222,12 @@ soak() { cargo run --quiet --package allotment-benches -- --allot "$packaged" "$
 check_release() {
     release_step 'build the packages' \
         env ALLOT_BUILD_COMMIT="$(git rev-parse --short=12 HEAD 2> /dev/null)" bash packaging/build.sh || return
+    release_step 'checksums of the packages' env -C target/packages sha256sum --check --strict SHA256SUMS
     release_step 'static binary on a bare kernel' bash packaging/check.sh
     release_step 'wheel in a new environment' bash packaging/check-wheel.sh
     release_step 'package under systemd' bash packaging/systemd.sh
+    release_step 'RPM under systemd' bash packaging/systemd.sh --rpm
+    release_step 'rolling upgrade and restore' bash packaging/upgrade.sh "${ALLOT_TEST_LAST_RELEASE:-}" "$packaged"
     release_step 'Ansible role and Heat template' bash packaging/systemd.sh --ansible
     release_step 'NFS, LDAP, RDMA and AppArmor' bash packaging/systemd.sh --site
     release_step '1,025 simulator seeds' all_seeds
@@ -270,5 +277,4 @@ collect
 group_step 'cgroup v2 in a virtual machine' bash agent/tests/cgroup2/run.sh
 check_release
 skip 'security advisories' 'needs the internet; run `cargo deny check advisories`'
-skip 'rolling upgrade' 'builds the last release; run `bash packaging/upgrade.sh`'
 finish

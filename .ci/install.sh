@@ -71,7 +71,7 @@ fi
 # strace: counts the system calls of a job.
 # parallel: compared with `allot map`.
 # python3-heat, python3-zunclient, ansible-core: Heat's engine, which our reader is compared with, and the role.
-# musl-tools, g++, e2fsprogs: the packages, and their virtual machine.
+# musl-tools, g++, rpm, jq, e2fsprogs: the packages, and their virtual machine.
 need=()
 /usr/bin/python3 -c 'import venv, ensurepip' 2>/dev/null || need+=(python3 python3-venv)
 /usr/bin/python3 -c 'import http_parser' 2>/dev/null || need+=(python3-http-parser)
@@ -130,6 +130,8 @@ command -v parallel >/dev/null || need+=(parallel)
 command -v ansible-playbook >/dev/null || need+=(ansible-core)
 command -v musl-gcc >/dev/null || need+=(musl-tools)
 command -v g++ >/dev/null || need+=(g++)
+command -v rpmbuild >/dev/null || need+=(rpm)
+command -v jq >/dev/null || need+=(jq)
 command -v mke2fs >/dev/null || need+=(e2fsprogs)
 if [ ${#need[@]} -gt 0 ]; then
     if ! command -v apt-get >/dev/null; then
@@ -212,6 +214,13 @@ fill_apptainer() {
     micromamba create --quiet --yes --prefix "$1" --channel conda-forge "apptainer=$2" >/dev/null
 }
 
+# Debian 12 has no actionlint. It passes a workflow's scripts to shellcheck.
+fill_actionlint() {
+    rmdir "$1"
+    # shellcheck disable=SC2086
+    micromamba create --quiet --yes --prefix "$1" --channel conda-forge $2 >/dev/null
+}
+
 # Debian 12 has neither cargo-deny nor nextest.
 cargo_subcommand() {
     if command -v micromamba >/dev/null; then
@@ -244,6 +253,7 @@ cached python 'cloudpickle==3.1.3 cryptography==51.0.1 dask[dataframe,distribute
 cached rotel 0.0.1a15
 if command -v micromamba >/dev/null; then
     cached apptainer 1.4.5
+    cached actionlint 'actionlint=1.7.12 shellcheck=0.11.0'
 else
-    echo "the test with Apptainer will fail; install micromamba" >&2
+    echo "the test with Apptainer and the lint of the workflow will fail; install micromamba" >&2
 fi

@@ -1,22 +1,26 @@
 #!/usr/bin/env bash
-# Makes what people install, in target/packages: one static program, a .deb, a .tar.gz, a Python wheel
-# and a container image.
+# Makes what people install, in target/packages: one static program, a .deb, an RPM, a .tar.gz,
+# a Python wheel, a container image and their checksums.
 #
 #   bash packaging/build.sh                    builds the program, too; needs musl-gcc (musl-tools)
 #   bash packaging/build.sh --machine aarch64  for another kind of machine; docs/reference/operations.md has the tools
 #   bash packaging/build.sh --program FILE     packs a program that was built before
 #   bash packaging/build.sh --out DIR          puts everything elsewhere
 #   bash packaging/build.sh --no-wheel         leaves out the wheel, which needs pip and a package index
+#   bash packaging/build.sh --no-rpm           leaves out the RPM, which needs rpmbuild
+#   bash packaging/build.sh --fast             compresses less
 set -euo pipefail
+umask 022
 cd "$(dirname "$0")/.."
 
-out=target/packages program='' compression=xz level=6 has_wheel=true machine=$(uname -m)
+out=target/packages program='' compression=xz level=6 has_wheel=true has_rpm=true machine=$(uname -m)
 while [ $# -gt 0 ]; do
     case $1 in
         --program) program=$2; shift 2;;
         --machine) machine=$2; shift 2;;
         --out) out=$2; shift 2;;
         --no-wheel) has_wheel=false; shift;;
+        --no-rpm) has_rpm=false; shift;;
         --fast) compression=gzip level=1; shift;;
         *) echo "packaging/build.sh: unknown argument $1; see the usage at the top of this script" >&2; exit 2;;
     esac
@@ -28,6 +32,7 @@ if $has_wheel && ! python3 -m pip --version &> /dev/null; then
     echo "packaging/build.sh: the wheel needs pip; install python3-pip, or pass --no-wheel" >&2
     exit 1
 fi
+! $has_rpm || need rpmbuild 'rpm, or pass --no-rpm'
 if [ -z "$program" ]; then
     target=$machine-unknown-linux-musl
     if [ -z "$emulator" ]; then
@@ -70,6 +75,13 @@ install -m 644 examples/*.{json,sub,sh} "$root/usr/share/doc/allot/examples"
 install -D -m 644 -t "$root/usr/share/allot/monitoring" packaging/monitoring/*
 install -m 644 LICENSE "$root/usr/share/doc/allot/copyright"
 
+# Both packages run these scripts, which take dpkg's arguments.
+mkdir "$work/scripts"
+frameworks=$(basename --multiple frameworks/*/allot-*.service | xargs)
+for script in postinst prerm postrm; do
+    sed "s/@FRAMEWORKS@/$frameworks/" "packaging/scripts/$script" > "$work/scripts/$script"
+done
+
 # --- allot_VERSION_ARCH.deb ----------------------------------------------------------------
 mkdir "$root/DEBIAN"
 cat > "$root/DEBIAN/control" << END
@@ -86,9 +98,20 @@ Description: Many frameworks, one cluster
  Marathon's API and HTCondor's submit files. \`allot setup\` creates a cluster or
  joins a machine to one.
 END
-install -m 755 packaging/debian/* "$root/DEBIAN"
+install -m 755 "$work"/scripts/* "$root/DEBIAN"
 dpkg-deb --root-owner-group -Z"$compression" -z"$level" --build "$root" "$out/allot_${version}_$arch.deb" > /dev/null
 rm -r "$root/DEBIAN"
+
+# --- allot-VERSION-1.MACHINE.rpm -----------------------------------------------------------
+if $has_rpm; then
+    # A single percent sign would start a macro.
+    sed -i 's/%/%%/g' "$work"/scripts/*
+    rpmbuild -bb --quiet --target "$machine-linux" --dbpath "$work/rpm/database" \
+        --define "_topdir $work/rpm" --define "_sourcedir $work" --define "_tmppath $work" \
+        --define "allot_version ${version//-/\~}" --define "_binary_payload w$level.${compression:0:2}dio" \
+        packaging/allot.spec > /dev/null
+    mv "$work"/rpm/RPMS/*/*.rpm "$out"
+fi
 
 # --- allot-VERSION-MACHINE.tar.gz ----------------------------------------------------------
 name=allot-$version-$machine
@@ -128,5 +151,9 @@ tar -C "$image" -cf "$out/$name.oci.tar" .
 
 # --- allotment-VERSION-py3-none-PLATFORM.whl -------------------------------------------------
 ! $has_wheel || bash packaging/wheel.sh "$allot" "$machine" "$out"
+
+# --- SHA256SUMS ----------------------------------------------------------------------------
+# It lists every package in the directory, so that builds for several architectures share one file.
+(cd "$out" && shopt -s nullglob && sha256sum allot*.{deb,rpm,tar.gz,oci.tar,whl} > SHA256SUMS)
 
 ls -lh "$out" | awk 'NR > 1 { print $5, $9 }'

@@ -3,6 +3,8 @@
 #
 # The caller runs in its own network, mount and PID namespaces, and sets $work to an empty directory.
 # A machine's files outlive `power_off`, including writes that were never synced.
+# If $work/home exists, the machines share it as /home. If $work/MACHINE/data exists, it is that
+# machine's /var/lib/allot, because container images do not work on the overlay of its root.
 
 declare -A address=([one]=1 [two]=2 [three]=3 [four]=4)
 
@@ -30,6 +32,8 @@ start_systemd() {
     local name=$1 root=$2/root node
     mount -t overlay overlay -o "lowerdir=$2/../debian,upperdir=$2/disk,workdir=$2/overlay" "$root"
     cd "$root" || return
+    [ ! -d "$2/../home" ] || mount --bind "$2/../home" home
+    [ ! -d "$2/data" ] || mount --bind --mkdir "$2/data" var/lib/allot
     mount -t proc proc proc
     mount --bind proc/sys proc/sys
     mount --bind proc/sys/net proc/sys/net

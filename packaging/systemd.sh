@@ -1,25 +1,27 @@
 #!/usr/bin/env bash
-# Tests the Debian package under systemd and cgroup v2.
+# Tests the packages under systemd and cgroup v2.
 #
 #   bash packaging/systemd.sh [DEB]                  one virtual machine without a network
 #   bash packaging/systemd.sh --cluster [DEB [OLD]]  three containers, which are lost in turn
 #   bash packaging/systemd.sh --restore [DEB]        three containers, which are restored on three others
 #   bash packaging/systemd.sh --ansible [DEB]        containers that Ansible, and then Heat's engine, set up
 #   bash packaging/systemd.sh --site [DEB]           two virtual machines with NFS, LDAP, RDMA and AppArmor
+#   bash packaging/systemd.sh --upgrade DEB OLD      three containers with work in every framework; see upgrade.sh
+#   bash packaging/systemd.sh --rpm [RPM]            one container, in which rpm and dnf install the RPM
 #
-# DEB defaults to the package that packaging/build.sh wrote. With OLD, an earlier package, a fourth
-# container is upgraded from it.
+# DEB and RPM default to the packages that packaging/build.sh wrote. OLD is an earlier package, from
+# which --cluster upgrades a fourth container.
 #
 # Needs root on x86_64 Debian. The checks are in the other systemd-*.sh. The guests' root file system
 # is built from this machine's apt sources and cached in target/systemd, next to the logs of the last run.
 set -euo pipefail
 is_cluster=false cluster_checks=cluster
-[ "${1:-}" != --restore ] || { is_cluster=true cluster_checks=restore; shift; }
-[ "${1:-}" != --ansible ] || { is_cluster=true cluster_checks=ansible; shift; }
-[ "${1:-}" != --site ] || { is_cluster=true cluster_checks=site; shift; }
-[ "${1:-}" != --cluster ] || { is_cluster=true; shift; }
-deb=${1:+$(realpath "$1")} old=${2:+$(realpath "$2")}
+case ${1:-} in
+    --cluster | --restore | --ansible | --site | --upgrade | --rpm) is_cluster=true cluster_checks=${1#--}; shift;;
+esac
+package=${1:+$(realpath "$1")} old=${2:+$(realpath "$2")}
 $is_cluster || [ -z "$old" ] || { echo "$0: a second package needs --cluster" >&2; exit 2; }
+[ "$cluster_checks" != upgrade ] || [ -f "$old" ] || { echo "$0: --upgrade needs a new and an old package" >&2; exit 2; }
 cd "$(dirname "$0")/.."
 machine=x86_64
 . packaging/machine.sh
@@ -29,13 +31,14 @@ if $is_cluster; then
     need ip iproute2
     need jq jq
 fi
-[ $cluster_checks != site ] || need ssh openssh-client
-if ! $is_cluster || [ $cluster_checks = site ]; then
+[ "$cluster_checks" != site ] || need ssh openssh-client
+if ! $is_cluster || [ "$cluster_checks" = site ]; then
     need qemu-system-x86_64 qemu-system-x86
     need mke2fs e2fsprogs
 fi
-deb=${deb:-target/packages/allot_${version}_$arch.deb}
-[ -f "$deb" ] || { echo "$0: no package at $deb; run packaging/build.sh" >&2; exit 1; }
+[ "$cluster_checks" != rpm ] || package=${package:-target/packages/allot-${version//-/\~}-1.$machine.rpm}
+package=${package:-target/packages/allot_${version}_$arch.deb}
+[ -f "$package" ] || { echo "$0: no package at $package; run packaging/build.sh" >&2; exit 1; }
 
 cache=${CARGO_TARGET_DIR:-target}/systemd
 mkdir -p "$cache"
@@ -45,8 +48,10 @@ trap 'rm -rf "$work"' EXIT
 # --- Debian, cached ------------------------------------------------------------------------
 suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
 packages=systemd,systemd-sysv,dbus,libpam-systemd,kmod,procps,iproute2,jq,passwd,login
-[ $cluster_checks != ansible ] || packages+=,openssh-server,ansible-core,python3-apt,curl
-if [ $cluster_checks = site ]; then
+[ "$cluster_checks" != ansible ] || packages+=,openssh-server,ansible-core,python3-apt,curl
+[ "$cluster_checks" != rpm ] || packages+=,rpm,dnf,ansible-core
+[ "$cluster_checks" != upgrade ] || packages+=,python3,default-jre-headless
+if [ "$cluster_checks" = site ]; then
     # Debian's cloud kernel has no Soft-RoCE.
     packages+=,linux-image-$arch,initramfs-tools,zstd,udev,openssh-server,apparmor,busybox-static,squashfs-tools
     packages+=,nfs-kernel-server,autofs,slapd,sssd-ldap,libnss-sss,libpam-sss
@@ -63,7 +68,7 @@ if [ ! -e "$debian" ]; then
 fi
 if $is_cluster; then
     unshare --net --mount --pid --fork --mount-proc --kill-child \
-        bash "packaging/systemd-$cluster_checks.sh" "$work" "$debian" "$cache" "$deb" "$old"
+        bash "packaging/systemd-$cluster_checks.sh" "$work" "$debian" "$cache" "$package" "$old"
     exit
 fi
 if [ ! -e "$cache/kernel" ]; then
@@ -84,7 +89,7 @@ chroot "$root" depmod "${modules##*/}"
 echo one > "$root/etc/hostname"
 printf '127.0.0.1 localhost\n127.0.1.1 one\n' > "$root/etc/hosts"
 rm -f "$root/etc/resolv.conf" "$root/etc/apt/sources.list"
-cp "$deb" "$root/root/allot.deb"
+cp "$package" "$root/root/allot.deb"
 cp packaging/{checks,systemd-guest}.sh "$root/root"
 # The kernel's command line sets $boot. Serial port 1 carries the results, and port 2 the journal.
 cat > "$root/etc/systemd/system/checks.service" << 'END'

@@ -1,14 +1,28 @@
 #!/usr/bin/env bash
-# Tests the rolling upgrade of docs/upgrades.md on a secured cluster with three masters.
+# Tests the rolling upgrade of docs/upgrades.md from the last release, in two parts:
+#
+#   --components   restarts one process at a time, under old and new leaders (upgrade-cluster.sh)
+#   --machines     upgrades the package on three machines with work in every framework, and restores
+#                  their backup on three others (systemd-upgrade.sh)
+#
+# Both run unless the first argument selects one. An empty OLD or NEW is built.
 #
 #   bash packaging/upgrade.sh            builds the last release from git, and the checkout
 #   bash packaging/upgrade.sh OLD        takes the old binary, and builds the checkout
 #   bash packaging/upgrade.sh OLD NEW    builds nothing
 #
-# Needs root. The checks are in upgrade-cluster.sh, which runs in its own network, PID and mount
-# namespaces. If one fails, the components' logs are copied to target/upgrade/logs.
+# Needs root on x86_64 Debian, and the tools of .ci/install.sh. Each part runs in its own network, PID
+# and mount namespaces. After a failure, the logs are in target/upgrade/logs or target/systemd/upgrade.
 set -euo pipefail
-release=a24cf5cb
+release=d03e755d
+part=both
+case ${1:-} in
+    --components | --machines) part=${1#--}; shift;;
+esac
+for program; do
+    [ -z "$program" ] || [ -x "$program" ] ||
+        { echo "$0: $program is not a program; see the usage at the top of this script" >&2; exit 2; }
+done
 old=${1:+$(realpath "$1")} new=${2:+$(realpath "$2")}
 cd "$(dirname "$0")/.."
 machine=$(uname -m)
@@ -18,14 +32,20 @@ need jq jq
 need curl curl
 need ip iproute2
 need pgrep procps
+if [ "$part" != components ]; then
+    need docker-registry docker-registry
+    need skopeo skopeo
+    need busybox busybox-static
+    export ALLOT_TEST_KUBERNETES=${ALLOT_TEST_KUBERNETES:-${XDG_CACHE_HOME:-$HOME/.cache}/allotment/kubernetes/bin}
+    need "$ALLOT_TEST_KUBERNETES/kube-apiserver" 'it with .ci/install.sh, or set ALLOT_TEST_KUBERNETES'
+fi
 
 target=${CARGO_TARGET_DIR:-target}
 cache=$target/upgrade
-mkdir -p "$cache"
+mkdir -p "$cache/$release"
+git archive "$release" | tar -x -C "$cache/$release"
 if [ -z "$old" ]; then
-    mkdir -p "$cache/$release"
-    git archive "$release" | tar -x -C "$cache/$release"
-    (cd "$cache/$release" && cargo build --locked --bin allot --target-dir target)
+    (cd "$cache/$release" && CARGO_INCREMENTAL=0 ALLOT_BUILD_COMMIT=$release cargo build --locked --bin allot --target-dir target)
     old=$cache/$release/target/debug/allot
 fi
 if [ -z "$new" ]; then
@@ -55,7 +75,7 @@ clean_up() {
         find /sys/fs/cgroup/{,*/}allotment{,-revocable}/"$name" -depth -type d -delete 2> /dev/null || true
     done < "$work/cgroups"
     rm -rf "$cache/logs"
-    if [ "$status" != 0 ]; then
+    if [ "$status" != 0 ] && [ "$part" != machines ]; then
         cp -r "$work/logs" "$cache/logs"
         echo "the logs are in $cache/logs" >&2
     fi
@@ -72,10 +92,19 @@ trap 'exit 130' INT TERM
 install -m 755 "$old" "$work/old/allot"
 install -m 755 "$new" "$work/new/allot"
 
-env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME="$work/root" \
-    unshare --net --pid --mount-proc --kill-child bash packaging/upgrade-cluster.sh "$work" &
-cluster=$!
+echo "from $("$old" --version) to $("$new" --version)"
 status=0
-wait "$cluster" || status=$?
-cluster=''
+if [ "$part" != machines ]; then
+    env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME="$work/root" \
+        unshare --net --pid --mount-proc --kill-child bash packaging/upgrade-cluster.sh "$work" &
+    cluster=$!
+    wait "$cluster" || status=$?
+    cluster=''
+fi
+if [ "$part" != components ]; then
+    # The old package gets the units and maintainer scripts of its own release.
+    bash "$cache/$release/packaging/build.sh" --fast --program "$work/old/allot" --out "$work/old" > /dev/null
+    bash packaging/build.sh --fast --no-wheel --no-rpm --program "$work/new/allot" --out "$work/new" > /dev/null
+    bash packaging/systemd.sh --upgrade "$work"/new/*.deb "$work"/old/*.deb || status=$?
+fi
 exit "$status"

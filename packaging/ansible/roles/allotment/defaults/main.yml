@@ -1,4 +1,4 @@
-# Required: the .deb or .tar.gz of packaging/build.sh, as a file on the control node or as a URL.
+# Required: the .deb, .rpm or .tar.gz of packaging/build.sh, as a file on the control node or as a URL.
 allotment_package: ""
 # For a URL, such as sha256:DIGEST.
 allotment_package_checksum: ""

@@ -36,8 +36,18 @@
       register: allotment_deb
       when: allotment_file is search('\\.deb$')
 
+    - name: Install the RPM, which restarts the components
+      ansible.builtin.dnf:
+        name: "{{ allotment_file }}"
+        # The package is not signed. Repositories are disabled so that nothing else is installed unchecked.
+        disable_gpg_check: true
+        disablerepo: "*"
+        lock_timeout: 300
+      register: allotment_rpm
+      when: allotment_file is search('\\.rpm$')
+
     - name: Install the program from the archive
-      when: allotment_file is not search('\\.deb$')
+      when: allotment_file is search('\\.tar\\.gz$')
       block:
         - name: Look for an earlier program
           ansible.builtin.stat:
@@ -63,7 +73,7 @@
 
 - name: Note whether the program is new
   ansible.builtin.set_fact:
-    allotment_installed: {changed: "{{ allotment_deb is changed or allotment_program is changed }}"}
+    allotment_installed: {changed: "{{ allotment_deb is changed or allotment_rpm is changed or allotment_program is changed }}"}
 
 - name: Run the new program
   ansible.builtin.meta: flush_handlers

@@ -1,7 +1,7 @@
 - name: Check the package's name
   ansible.builtin.assert:
-    that: allotment_package is search('\\.(deb|tar\\.gz)(\\?|$)')
-    fail_msg: allotment_package is "{{ allotment_package }}"; set it to a .deb or .tar.gz, as a file or a URL
+    that: allotment_package is search('\\.(deb|rpm|tar\\.gz)(\\?|$)')
+    fail_msg: allotment_package is "{{ allotment_package }}"; set it to a .deb, .rpm or .tar.gz, as a file or a URL
     quiet: true
 
 - name: Check the components
