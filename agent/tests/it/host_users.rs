@@ -205,6 +205,37 @@ async fn a_root_image_works_as_usual_for_an_ordinary_user() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
+async fn only_a_privileged_container_of_root_changes_kernel_settings() {
+    needs_root();
+    let image = image().await;
+    // The host's setting is only opened. The one that is changed belongs to the IPC namespace.
+    let line = "(: >> /proc/sys/vm/max_map_count) && echo 9000 > /proc/sys/kernel/msgmax && \
+                cat /proc/sys/kernel/msgmax || echo denied";
+    let privileged = [("privileged", "true")];
+    for (allowed, user, options, expected) in [
+        ("default,SYS_ADMIN", "root", privileged, "9000\n"),
+        (
+            "default,SYS_ADMIN",
+            "root",
+            [("cap-add", "ALL")],
+            "denied\n",
+        ),
+        ("default,SYS_ADMIN", A, privileged, "denied\n"),
+        ("default,NET_ADMIN", "root", privileged, "denied\n"),
+    ] {
+        let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
+            chmod(config.work_dir.parent().unwrap(), 0o755);
+            config.isolators.bounding_capabilities = allowed.parse().unwrap();
+        })
+        .await;
+        let task = in_image(&image, &options, of(user, shell("t", line)));
+        assert_eq!(output(&mut c, task).await, expected, "{allowed} {user}");
+        c.agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn host_files_are_accessed_as_the_host_user() {
     needs_root();
     let (image, mut c) = (image().await, cluster(TestIsolation::Isolated).await);

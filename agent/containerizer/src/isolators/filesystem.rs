@@ -129,6 +129,16 @@ impl Isolate for Filesystem {
     }
 }
 
+/// Whether a container has asked for `privileged`, and the operator lets it administer the host. It
+/// could make `/proc/sys` writable by itself.
+pub(super) fn is_privileged(launch: &LaunchRequest, hardening: &Hardening) -> bool {
+    let has_asked = (launch.confinement.as_ref()).is_some_and(|it| {
+        it.seccomp_unconfined && it.added_capabilities == allotment_images::run_options::UNLIMITED
+    });
+    let is_on_host = launch.id_map.is_none() && launch.rootless.is_none();
+    has_asked && is_on_host && hardening.capabilities.is_some() && !hardening.denies_sys_admin()
+}
+
 /// Moves this process into a new mount namespace with a `/proc` for its current PID namespace.
 pub(in super::super) fn remount_proc() -> Result<(), Errno> {
     unshare(CloneFlags::CLONE_NEWNS)?;

@@ -279,6 +279,9 @@ impl ActiveIsolators {
             }
         }
         self.reject_unsupported_requests(launch)?;
+        if let Some(mounts) = &mut spec.mounts {
+            mounts.protect_proc &= !filesystem::is_privileged(launch, &spec.hardening);
+        }
         Ok(spec)
     }
 
