@@ -10,6 +10,7 @@ import unittest
 from pathlib import Path
 
 import yaml
+import yaql_calls
 
 ROOT = Path(__file__).parents[3]
 TEMPLATES = Path(__file__).parent / "templates/heat"
@@ -65,6 +66,25 @@ class Reader(unittest.TestCase):
         self.assertEqual(ours.stderr, "")
         self.assertEqual({name: json.loads(it) for name, it in json.loads(ours.stdout)["outputs"].items()}, theirs)
 
+    def test_generated_yaql_calls_give_the_same_values(self):
+        expected = yaql_calls.generate(seed=int(os.environ.get("ALLOT_SEED", "1")), per_signature=80)
+        self.assertGreater(len(expected), 1500)
+
+        def differences(calls):
+            outputs = {"all": {"value": [{"yaql": {"expression": it, "data": 1}} for it in calls]}}
+            with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
+                print(json.dumps({"heat_template_version": "rocky", "outputs": outputs}), file=file, flush=True)
+                ours = plan(file.name)
+            if ours.returncode == 0:
+                values = zip(calls, json.loads(json.loads(ours.stdout)["outputs"]["all"]), strict=True)
+                return [(call, it) for call, it in values if it != without_nulls(expected[call])]
+            half = len(calls) // 2
+            return differences(calls[:half]) + differences(calls[half:]) if half else [(calls[0], "rejected")]
+
+        # The manual says that a list is not turned into a string. The package prints a Python tuple.
+        found = [it for it in differences(list(expected)) if it[1] != "rejected" or "(" not in str(expected[it[0]])]
+        self.assertEqual("".join(f"{call}: {it!r}, not {expected[call]!r}\n" for call, it in found), "")
+
     def test_the_same_parameters_are_rejected(self):
         wrong = {"number": [0, 3, 12, "two"], "flag": ["maybe"], "names": ["a,b,c,d"], "tree": ["{"]}
         wrong |= {"size": ["Large"], "code": ["a1", "ab1x", "Xab1"], "unknown": [1]}
@@ -119,7 +139,7 @@ class ClusterTemplate(unittest.TestCase):
 
     def test_it_is_valid(self):
         self.assertNotIn("Error", heat.validate(CLUSTER))
-        self.assertRegex(plan(CLUSTER).stderr, r"node.yaml.*OS::Nova::Server is not supported.*Allot::Pool")
+        self.assertRegex(plan(CLUSTER).stderr, r"node.yaml.*OS::Nova::Server is not supported.*Heat itself.*cluster.yaml")
         playbook = ["ansible-playbook", "--syntax-check", "--inventory=inventory.ini", "site.yml"]
         checked = subprocess.run(
             playbook, cwd=ROOT / "packaging/ansible", capture_output=True, env={"LC_ALL": "C.UTF-8", "PATH": "/usr/bin"}

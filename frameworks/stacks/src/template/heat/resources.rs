@@ -17,7 +17,7 @@ use crate::template::{RESOURCES_MAX, native};
 
 /// Of templates and groups. Heat's default is 5.
 const DEPTH_MAX: usize = 10;
-const USE_A_POOL: &str = "Allotment provisions no servers, networks or volumes; get machines from an Allot::Pool with the provider openstack, and run software as OS::Zun::Container or Allot::App";
+const USE_A_POOL: &str = "Allotment provisions no servers, networks or volumes; deploy this template with Heat itself (`openstack stack create`). For machines that run Allotment, give Heat our packaging/heat/cluster.yaml, or use an Allot::Pool with the provider openstack";
 const MACHINE_SERVICES: [&str; 6] = [
     "OS::Nova::",
     "OS::Neutron::",

@@ -7,7 +7,7 @@ use regex::Regex;
 use serde_json::Value::{self, Array, Bool, Null, Number, Object, String as Text};
 use serde_json::json;
 
-use super::VALUE_WEIGHT;
+use super::{VALUE_WEIGHT, strings};
 
 /// What compiling a regular expression counts as.
 const REGEX_WEIGHT: usize = 16 * 1024;
@@ -33,10 +33,14 @@ pub(super) fn compare(a: &Value, b: &Value) -> Option<Ordering> {
 }
 
 fn is_equal(a: &Value, b: &Value) -> bool {
+    // Python's booleans are numbers.
+    if let (Bool(flag), Number(number)) | (Number(number), Bool(flag)) = (a, b) {
+        return number.as_f64() == Some(f64::from(*flag));
+    }
     a == b || a.is_f64() != b.is_f64() && compare(a, b) == Some(Ordering::Equal)
 }
 
-fn text_of(value: &Value) -> Option<String> {
+pub(super) fn text_of(value: &Value) -> Option<String> {
     match value {
         Text(text) => Some(text.clone()),
         Array(_) | Object(_) => None,
@@ -126,12 +130,16 @@ fn operator(name: &str, arguments: &[Value]) -> Option<Value> {
 fn of_collection(name: &str, arguments: &[Value]) -> Option<Value> {
     Some(match (name, arguments) {
         ("len" | "count", [Array(items)]) => items.len().into(),
-        ("first", [Array(items), default @ ..]) => {
+        ("first", [Array(items), default @ ..]) if default.len() < 2 => {
             items.first().or_else(|| default.first())?.clone()
         }
-        ("last", [Array(items), default @ ..]) => items.last().or_else(|| default.first())?.clone(),
-        ("max" | "min", [Array(items)]) => of_scalars(name, items)?,
-        ("sum", [Array(items), initial @ ..]) => {
+        ("last", [Array(items), default @ ..]) if default.len() < 2 => {
+            items.last().or_else(|| default.first())?.clone()
+        }
+        ("max" | "min", [Array(items), initial @ ..]) if initial.len() < 2 => {
+            extreme(name, &[initial, items].concat())?
+        }
+        ("sum", [Array(items), initial @ ..]) if initial.len() < 2 => {
             let mut all = initial.iter().chain(items).cloned();
             let first = all.next()?;
             all.try_fold(first, |sum, item| match (sum, item) {
@@ -150,7 +158,29 @@ fn of_collection(name: &str, arguments: &[Value]) -> Option<Value> {
         ("take" | "limit", [Array(items), count]) => {
             items.iter().take(size(count)?).cloned().collect()
         }
-        ("zip", [Array(a), Array(b)]) => a.iter().zip(b).map(|it| json!(it)).collect(),
+        ("zip", lists) => {
+            let lengths = lists.iter().map(|it| it.as_array().map(Vec::len));
+            (0..lengths.min()??)
+                .map(|at| Value::from_iter(lists.iter().map(|it| it[at].clone())))
+                .collect()
+        }
+        ("replace", [items @ Array(_), position, new]) => of_collection(
+            name,
+            &[items.clone(), position.clone(), new.clone(), 1.into()],
+        )?,
+        ("replace", [Array(items), position, new, count]) => {
+            let (start, count, mut new) = (position.as_i64()?, count.as_i64()?, Some(new));
+            let is_replaced =
+                |at: i64| at >= start && (count < 0 || at < start.saturating_add(count));
+            let kept = items.iter().zip(0..).filter_map(|(it, at)| {
+                if is_replaced(at) {
+                    new.take()
+                } else {
+                    Some(it)
+                }
+            });
+            kept.cloned().collect()
+        }
         ("indexOf", [Array(items), item]) => items
             .iter()
             .position(|it| is_equal(it, item))
@@ -158,12 +188,16 @@ fn of_collection(name: &str, arguments: &[Value]) -> Option<Value> {
         ("concat", [Array(_) | Text(_), ..]) => of_collection("sum", &[arguments.into()])?,
         ("len", [Object(map)]) => map.len().into(),
         ("[]", [Object(map), Text(key), default]) => map.get(key).unwrap_or(default).clone(),
-        ("get", [Object(map), Text(key), default @ ..]) => map
-            .get(key)
-            .or_else(|| default.first())
-            .cloned()
-            .unwrap_or_default(),
-        ("containsKey", [Object(map), Text(key)]) => map.contains_key(key).into(),
+        ("get", [Object(map), key, default @ ..]) if default.len() < 2 => {
+            let found = text_of(key).and_then(|key| map.get(&key));
+            found
+                .or_else(|| default.first())
+                .cloned()
+                .unwrap_or_default()
+        }
+        ("containsKey", [Object(map), key]) => text_of(key)
+            .is_some_and(|key| map.contains_key(&key))
+            .into(),
         ("keys", [Object(map)]) => map.keys().cloned().collect(),
         ("values", [Object(map)]) => map.values().cloned().collect(),
         ("items", [Object(map)]) => map.iter().map(|it| json!(it)).collect(),
@@ -171,31 +205,31 @@ fn of_collection(name: &str, arguments: &[Value]) -> Option<Value> {
     })
 }
 
+/// The result of `max` or `min`.
+fn extreme(name: &str, items: &[Value]) -> Option<Value> {
+    let wanted = if name == "max" {
+        Ordering::Greater
+    } else {
+        Ordering::Less
+    };
+    let (first, rest) = items.split_first()?;
+    let choose = |best, it| {
+        Some(if compare(it, best)? == wanted {
+            it
+        } else {
+            best
+        })
+    };
+    rest.iter().try_fold(first, choose).cloned()
+}
+
 fn of_scalars(name: &str, arguments: &[Value]) -> Option<Value> {
     Some(match (name, arguments) {
-        ("max" | "min", [first, rest @ ..]) if !first.is_array() => {
-            let wanted = if name == "max" {
-                Ordering::Greater
-            } else {
-                Ordering::Less
-            };
-            let choose = |best, it| {
-                Some(if compare(it, best)? == wanted {
-                    it
-                } else {
-                    best
-                })
-            };
-            rest.iter().try_fold(first, choose)?.clone()
-        }
-        ("coalesce", all) => all
-            .iter()
-            .find(|it| !it.is_null())
-            .cloned()
-            .unwrap_or_default(),
+        ("max" | "min", [first, ..]) if !first.is_array() => extreme(name, arguments)?,
         ("bool", [value]) => is_true(value).into(),
         ("str", [value]) => text_of(value)?.into(),
-        ("int", [Null]) => 0.into(),
+        ("int", [value @ (Null | Bool(_))]) => u8::from(is_true(value)).into(),
+        ("float", [value @ (Null | Bool(_))]) => f64::from(is_true(value)).into(),
         ("int", [Text(text)]) => text.trim().parse::<i64>().ok()?.into(),
         ("int", [Number(number)]) => number
             .to_string()
@@ -214,22 +248,6 @@ fn of_scalars(name: &str, arguments: &[Value]) -> Option<Value> {
         ("isList", [value]) => value.is_array().into(),
         ("isDict", [value]) => value.is_object().into(),
         ("isString", [value]) => value.is_string().into(),
-        ("isEmpty", [Null]) => true.into(),
-        ("isEmpty", [Text(text)]) => text.trim().is_empty().into(),
-        ("len", [Text(text)]) => text.chars().count().into(),
-        ("toUpper", [Text(text)]) => text.to_uppercase().into(),
-        ("toLower", [Text(text)]) => text.to_lowercase().into(),
-        ("trim", [Text(text)]) => text.trim().into(),
-        ("startsWith", [Text(text), Text(part)]) => text.starts_with(part).into(),
-        ("endsWith", [Text(text), Text(part)]) => text.ends_with(part).into(),
-        ("split", [Text(text)]) => text.split_whitespace().collect(),
-        ("split", [Text(text), Text(separator)]) if !separator.is_empty() => {
-            text.split(separator).collect()
-        }
-        ("substring", [Text(text), start, len @ ..]) => {
-            let len = len.first().map_or(Some(usize::MAX), size)?;
-            String::from_iter(text.chars().skip(size(start)?).take(len)).into()
-        }
         _ => return None,
     })
 }
@@ -243,10 +261,22 @@ pub(super) fn call(
     let allow = |count: usize, each: usize| afford(count.saturating_mul(each)).then_some(());
     Some(match (name, arguments) {
         ("range", [end]) => call(name, &[0.into(), end.clone()], afford)?,
-        ("range", [start, end]) => {
-            let range = start.as_i64()?..end.as_i64()?;
-            allow(range.size_hint().0, VALUE_WEIGHT)?;
-            range.collect()
+        ("range", [start, end]) => call(name, &[start.clone(), end.clone(), 1.into()], afford)?,
+        ("range", [start, end, step]) => {
+            let (start, end, step) = (start.as_i64()?, end.as_i64()?, step.as_i64()?);
+            let is_before_end = move |at: &i64| end.cmp(at) == step.cmp(&0);
+            let count = start.abs_diff(end).checked_div(step.unsigned_abs())?;
+            allow(
+                if is_before_end(&start) {
+                    count.try_into().ok()?
+                } else {
+                    0
+                },
+                VALUE_WEIGHT,
+            )?;
+            std::iter::successors(Some(start), |at| at.checked_add(step))
+                .take_while(is_before_end)
+                .collect()
         }
         ("join", [Array(items), Text(separator)] | [Text(separator), Array(items)]) => {
             allow(items.len(), separator.len())?;
@@ -257,15 +287,25 @@ pub(super) fn call(
                 .join(separator)
                 .into()
         }
-        ("replace", [Text(text), Text(old), Text(new)]) => {
+        ("replace", [Text(text), Text(old), Text(new), count @ ..]) => {
             allow(text.matches(old).count(), new.len())?;
-            text.replace(old, new).into()
+            text.replacen(old, new, strings::limit(count)?).into()
         }
+        ("replace", [text @ Text(_), Object(replacements), count @ ..]) => replacements
+            .iter()
+            .try_fold(text.clone(), |text, (old, new)| {
+                allow(1, text.as_str()?.len())?;
+                call(
+                    name,
+                    &[&[text, old.clone().into(), text_of(new)?.into()], count].concat(),
+                    afford,
+                )
+            })?,
         ("=~" | "!~" | "matches", [Text(text), Text(pattern)]) => {
             allow(1, REGEX_WEIGHT)?;
             (Regex::new(pattern).ok()?.is_match(text) != (name == "!~")).into()
         }
-        _ => [operator, of_collection, of_scalars]
+        _ => [operator, of_collection, of_scalars, strings::call]
             .into_iter()
             .find_map(|it| it(name, arguments))?,
     })

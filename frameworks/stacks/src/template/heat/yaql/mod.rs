@@ -1,16 +1,19 @@
 //! The query language of Heat's `yaql`, with the functions that templates commonly use. Pure.
 //!
-//! `parse` has the grammar, and `library` the functions whose arguments are plain values.
+//! `parse` has the grammar, and `keywords` orders named arguments. `library` and `strings` have the
+//! functions whose arguments are plain values.
 
+mod keywords;
 mod library;
 mod parse;
+mod strings;
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use self::library::{compare, is_true};
+use self::library::{compare, is_true, text_of};
 use self::parse::Expression;
 
 /// The size of a value without its text and its items.
@@ -92,8 +95,7 @@ fn place<'a>(expression: &Expression<'_>, variables: &Variables<'a>) -> Option<&
 
 /// Whether YAQL computes this list lazily, so that `list()` takes its items.
 fn is_iterator(expression: &Expression<'_>, variables: &Variables<'_>) -> bool {
-    const LAZY: &str =
-        ". concat distinct flatten limit range reverse select selectMany skip take where zip";
+    const LAZY: &str = ". concat distinct flatten join limit range replace reverse select selectMany skip take where zip";
     matches!(expression, Expression::Call(name, _) if LAZY.split(' ').any(|it| it == *name))
         && place(expression, variables).is_none()
 }
@@ -146,6 +148,25 @@ impl Evaluator<'_> {
                 }
                 Ok(all.into())
             }
+            ("coalesce", choices) => choices
+                .iter()
+                .map(value)
+                .find(|it| !matches!(it, Ok(Value::Null)))
+                .unwrap_or(Ok(Value::Null)),
+            ("join", [left, right, predicate, selector]) => {
+                let (Value::Array(left), Value::Array(right)) = (value(left)?, value(right)?)
+                else {
+                    return Err(wrong());
+                };
+                let mut joined = Vec::new();
+                for (a, b) in left.iter().flat_map(|a| right.iter().map(move |b| (a, b))) {
+                    let variables = [variables, &[("1", a), ("2", b)]].concat();
+                    if is_true(&self.value(predicate, &variables)?) {
+                        joined.push(self.value(selector, &variables)?);
+                    }
+                }
+                Ok(joined.into())
+            }
             ("switch", cases) => {
                 for case in cases {
                     let [condition, result] = pair(case).ok_or_else(wrong)?;
@@ -156,14 +177,19 @@ impl Evaluator<'_> {
                 Ok(Value::Null)
             }
             ("->", [Expression::Call("let", bindings), body]) => {
-                let bind = |binding| match pair(binding) {
+                let bind = |(binding, position): (_, usize)| match pair(binding) {
                     Some([Expression::Constant(Value::String(name)), it]) => {
-                        Ok((name.as_str(), value(it)?))
+                        Ok((name.clone(), value(it)?))
                     }
-                    _ => Err(YaqlError::Call("let".to_owned())),
+                    Some(_) => Err(YaqlError::Call("let".to_owned())),
+                    None => Ok((position.to_string(), value(binding)?)),
                 };
-                let bound = bindings.iter().map(bind).collect::<Result<Vec<_>, _>>()?;
-                let bound = bound.iter().map(|(name, it)| (*name, it));
+                let bound = bindings
+                    .iter()
+                    .zip(1..)
+                    .map(bind)
+                    .collect::<Result<Vec<_>, _>>()?;
+                let bound = bound.iter().map(|(name, it)| (name.as_str(), it));
                 self.value(
                     body,
                     &Vec::from_iter(variables.iter().copied().chain(bound)),
@@ -188,7 +214,7 @@ impl Evaluator<'_> {
                 match (name, lambdas.len()) {
                     ("any", 0) => Ok((!items.is_empty()).into()),
                     ("toDict", 1 | 2) => {
-                        let entry = |(key, it): (Value, _)| Some((key.as_str()?.to_owned(), it));
+                        let entry = |(key, it): (Value, _)| Some((text_of(&key)?, it));
                         apply(0)?
                             .into_iter()
                             .zip(apply(1)?)
@@ -233,7 +259,7 @@ fn query(name: &str, results: Vec<Value>, items: Vec<Value>) -> Option<Value> {
             let first = pairs.iter().map(|(it, _)| it).find(|it| !it.is_null());
             let is_comparable =
                 |(it, _): &(Value, _)| first.is_none_or(|first| compare(first, it).is_some());
-            pairs.iter().all(is_comparable).then_some(())?;
+            (pairs.len() < 2 || pairs.iter().all(is_comparable)).then_some(())?;
             let order = |a: &Value, b: &Value| compare(a, b).unwrap_or(Ordering::Equal);
             match name {
                 "orderBy" => pairs.sort_by(|a, b| order(&a.0, &b.0)),

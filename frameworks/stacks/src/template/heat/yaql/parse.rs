@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::YaqlError;
+use super::{YaqlError, keywords};
 
 /// Bounds the depth of the tree, and with it the recursion.
 const TERMS_MAX: usize = 200;
@@ -30,7 +30,7 @@ const INFIX: [(&str, u8); 18] = [
 const NOT: u8 = 5;
 const SIGN: u8 = 10;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) enum Expression<'a> {
     Constant(Value),
     /// Without its `$`.
@@ -124,7 +124,7 @@ impl<'a> Parser<'a> {
                 let name = self.take_while(is_in_word);
                 let call = match self.take("(") {
                     _ if name.is_empty() => return Err(self.unexpected()),
-                    true => Expression::Call(name, self.arguments(vec![left], ")")?),
+                    true => keywords::call(name, self.arguments(vec![left], ")")?),
                     false => Expression::Call(".", vec![left, Expression::Constant(name.into())]),
                 };
                 match is_optional {
@@ -150,7 +150,10 @@ impl<'a> Parser<'a> {
             if all.len() > n_before && !self.take(",") {
                 return Err(self.unexpected());
             }
-            all.push(self.expression(0)?);
+            all.push(match self.rest.trim_start().starts_with(',') {
+                true => self.count().map(|()| keywords::SKIPPED)?,
+                false => self.expression(0)?,
+            });
         }
         Ok(all)
     }
@@ -187,7 +190,7 @@ impl<'a> Parser<'a> {
                     .map_err(|_| YaqlError::Syntax(start.to_owned()))?
             }
             _ if self.take("(") => {
-                return Ok(Expression::Call(word, self.arguments(Vec::new(), ")")?));
+                return Ok(keywords::call(word, self.arguments(Vec::new(), ")")?));
             }
             _ => word.into(),
         }))
