@@ -49,7 +49,7 @@ pub(super) fn probes_events_and_qos(
     member.prints(&score("redirecting"), "1000")?;
     member.prints(&score("burstable"), "875")?;
     member.ok("kubectl delete pod burstable --timeout=60s")?;
-    let reasons = "kubectl get events --field-selector involvedObject.name=burstable -o custom-columns=:reason --no-headers | grep -v FailedScheduling | sort";
+    let reasons = "kubectl get events --field-selector involvedObject.name=burstable -o custom-columns=:reason --no-headers | sort";
     member.awaits(reasons, "Killing\nPulled\nScheduled\nStarted")
 }
 

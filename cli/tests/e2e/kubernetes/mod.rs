@@ -54,7 +54,8 @@ const CONCURRENT: [(&str, KubernetesCase); 22] = [
 const N_THREADS: usize = 3;
 
 /// They disturb the whole cluster, and leave it working.
-const EXCLUSIVE: [(&str, KubernetesCase); 8] = [
+const EXCLUSIVE: [(&str, KubernetesCase); 9] = [
+    ("burst", workloads::burst),
     ("full", workloads::beside_batch_jobs),
     ("drain", workloads::drain),
     ("move-claim", chart::move_the_claim),

@@ -30,6 +30,25 @@ pub(super) fn start_shop(member: &UserShell<'_>) -> anyhow::Result<()> {
         .try_for_each(|it| member.rolls_out(it))
 }
 
+/// Pods of several sizes that all fit are created at once.
+pub(super) fn burst(_: &KubernetesTestCluster, member: &UserShell<'_>) -> anyhow::Result<()> {
+    let pod = |n: u32| {
+        let requests =
+            serde_json::json!({"cpu": format!("{}m", 20 + n % 4 * 10), "memory": "32Mi"});
+        serde_json::json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("p{n}")},
+            "spec": {"containers": [{"name": "main", "image": "nginx:1.27", "resources": {"requests": requests}}]},
+        })
+    };
+    let pods = String::from_iter((0..30).map(|n| pod(n).to_string()));
+    member.ok(&format!("echo '{pods}' | kubectl create -f -"))?;
+    member.until("kubectl wait pods --all --for=condition=Ready --timeout=30s")?;
+    member.prints(
+        "kubectl get events --field-selector reason=FailedScheduling --no-headers",
+        "",
+    )
+}
+
 pub(super) fn beside_batch_jobs(
     site: &KubernetesTestCluster,
     member: &UserShell<'_>,

@@ -260,3 +260,18 @@ fn no_pod_runs_twice_and_nothing_leaks_under_random_faults() {
         site.assert_converges(secs(180));
     }
 }
+
+#[test]
+fn a_pod_is_told_which_host_port_no_agent_offers() {
+    let mut site = KubernetesCoreCluster::new(1, 2);
+    let pod = site.add_pod("eng", |pod| {
+        let ports = [31000, 8080].map(|port| json!({ "containerPort": port, "hostPort": port }));
+        pod["spec"]["containers"][0]["ports"] = json!(ports);
+    });
+    site.run_for(secs(2));
+    let message = site.api().pods[&pod]["status"]["conditions"][0]["message"].to_string();
+    assert!(
+        message.contains("host port 8080, which no agent") && !message.contains("less"),
+        "{message}"
+    );
+}

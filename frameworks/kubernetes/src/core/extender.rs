@@ -18,9 +18,12 @@ use super::{
 };
 use crate::spec::{fingerprint, node, spec_of, volumes};
 
-/// How long a filter call waits for an offer. The scheduler handles one pod at a time, so this
-/// delays other pods, but only once for each kind of pod that cannot start.
-const FILTER_WAIT: Duration = Duration::from_millis(200);
+/// How long a filter call waits for an offer, unless the master says why none comes. A refusal is a
+/// `FailedScheduling` warning, so a pod that fits must outlast a busy master and other frameworks.
+const FILTER_WAIT: Duration = Duration::from_secs(5);
+/// The same behind so many kinds of pod that the master may not hear of this one. The
+/// scheduler handles one pod at a time.
+const FILTER_WAIT_BEHIND_OTHERS: Duration = Duration::from_millis(200);
 /// How long a call waits for the watch to show its pod, and a bind call for an offer.
 const CALL_WAIT: Duration = Duration::from_secs(2);
 /// A pod that the scheduler does not bring back in this time fails one of its own filters.
@@ -98,12 +101,19 @@ impl KubernetesCore {
         }
         let mut eligible = self.models_for(state);
         eligible.extend(safe.into_iter().cloned());
+        let others =
+            (self.queue.entries.values()).filter(|it| Some(&it.role) == state.role.as_ref());
+        let wait = if others.count() < self.scheduler.entries_needed() {
+            FILTER_WAIT
+        } else {
+            FILTER_WAIT_BEHIND_OTHERS
+        };
         self.enqueue(
             uid,
             eligible,
             PodSchedulingStep::Filtering {
                 request: call.id,
-                until: self.now + FILTER_WAIT,
+                until: self.now + wait,
             },
         );
     }

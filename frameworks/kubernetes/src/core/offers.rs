@@ -21,6 +21,9 @@ const HOLD: Duration = Duration::from_secs(3);
 const HOLD_FOR_EXPECTED: Duration = Duration::from_millis(200);
 /// How long a pod that is ready to launch waits for the others in its offer.
 const BATCH_WAIT: Duration = Duration::from_millis(100);
+/// How long a filter call waits for the previous pod's bind call. Otherwise both could be sent to
+/// the last room on a node.
+const CHOICE_WAIT: Duration = Duration::from_millis(100);
 
 /// The part of an offer that is set aside for one pod.
 #[derive(Debug)]
@@ -47,6 +50,8 @@ struct PodHeldOffer {
 #[derive(Debug, Default)]
 pub(super) struct PodOffers {
     held: BTreeMap<OfferId, PodHeldOffer>,
+    /// The latest pod that passed the filter, and when.
+    last_passed: Option<(PodUid, Timestamp)>,
 }
 
 impl KubernetesCore {
@@ -238,6 +243,11 @@ impl KubernetesCore {
             match step {
                 PodSchedulingStep::Filtering { request: id, .. } if room > 0 => {
                     room -= 1;
+                    if let Some(until) = self.awaited_choice() {
+                        self.schedule(until, KubernetesSyncWork::Offers);
+                        continue;
+                    }
+                    self.offers.last_passed = Some((uid.clone(), self.now));
                     self.pass(uid, *id, nodes.clone());
                 }
                 PodSchedulingStep::Filtering { .. } => self.refuse_or_wait(uid, is_hopeless),
@@ -252,6 +262,18 @@ impl KubernetesCore {
         }
     }
 
+    /// Until when filter calls wait, if the previous pod has no room set aside yet.
+    fn awaited_choice(&self) -> Option<Timestamp> {
+        let (uid, at) = self.offers.last_passed.as_ref()?;
+        let ticket = self.pods.get(uid)?.ticket.as_ref()?;
+        let is_open = matches!(
+            ticket.step,
+            PodSchedulingStep::Passed(_) | PodSchedulingStep::Binding { .. }
+        );
+        Some(*at + CHOICE_WAIT)
+            .filter(|until| is_open && ticket.offer.is_none() && self.now < *until)
+    }
+
     /// Looks for room for a pod whose node is chosen. Returns whether it is such a pod.
     fn serve_placed(&mut self, uid: &PodUid, key: &str, step: &PodSchedulingStep) -> bool {
         let node = match step {
@@ -264,6 +286,8 @@ impl KubernetesCore {
             && let PodSchedulingStep::Binding { node, .. } = step
         {
             self.write_binding(uid, node);
+            // A filter call of an earlier entry may have waited for this.
+            self.mark(KubernetesSyncWork::Offers);
         }
         true
     }

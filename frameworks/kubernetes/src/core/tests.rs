@@ -249,7 +249,9 @@ fn one_offer_lets_one_of_two_pods_through_and_the_next_wakes_the_other() {
         (world.response(3), world.n_launches()),
         (Some(&ExtenderResponse::Bound), 1)
     );
-    world.wait(200);
+    world.wait(4000);
+    assert_eq!(world.response(2), None, "the master has given no reason");
+    world.wait(1000);
     assert!(
         matches!(world.response(2), Some(ExtenderResponse::Refused(reason)) if reason.contains("role eng"))
     );

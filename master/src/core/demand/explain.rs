@@ -102,6 +102,13 @@ impl ClusterDemand {
                 ),
                 format!("{add_agent}, or stop some of those tasks"),
             ),
+            WaitCause::TooLarge if let Some(port) = unoffered_port(view, waiting) => (
+                "too-large",
+                format!("it needs host port {port}, which no agent that it may use offers"),
+                format!(
+                    "use a port that agents offer (31000 to 32000 by default), or add {port} to `ports` in an agent's --resources"
+                ),
+            ),
             WaitCause::TooLarge => (
                 "too-large",
                 format!(
@@ -385,6 +392,23 @@ pub(super) fn describe_needs(waiting: &WaitingUnits) -> String {
         )
     });
     shapes.collect::<Vec<_>>().join(" and ")
+}
+
+/// A port that an entry names, and that none of its agents has.
+fn unoffered_port(view: PlanningView<'_>, waiting: &WaitingUnits) -> Option<u64> {
+    waiting.shapes.iter().find_map(|shape| {
+        let is_eligible =
+            |id| (shape.eligible.as_ref()).is_none_or(|it| it.group_of.contains_key(id));
+        let mut missing = shape.resources.ports();
+        for agent in view.cluster.agents.values() {
+            if missing.is_empty() {
+                break;
+            } else if is_eligible(&agent.id) {
+                missing = missing.difference(&agent.total.ports());
+            }
+        }
+        missing.numbers().next()
+    })
 }
 
 /// The command that sets a whole quota.
