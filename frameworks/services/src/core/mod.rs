@@ -11,6 +11,7 @@
 //!
 //! The public modules of these directories are re-exported here by their own names.
 
+mod agenda;
 mod api;
 mod definitions;
 mod deployments;
@@ -374,10 +375,11 @@ pub struct ServicesCore {
     now: Timestamp,
     framework: Option<FrameworkId>,
     connection: MasterConnectionState,
-    apps: BTreeMap<AppId, AppState>,
+    apps: agenda::TrackedApps<AppState>,
+    agenda: agenda::Agenda,
     /// Every definition that is still needed, by app and version.
     history: BTreeMap<AppId, BTreeMap<AppVersion, Arc<AppDefinition>>>,
-    instances: BTreeMap<AppId, BTreeMap<InstanceId, AppInstance>>,
+    instances: agenda::TrackedApps<BTreeMap<InstanceId, AppInstance>>,
     /// Instances that are scaled away but still have persistent data.
     parked: BTreeMap<AppId, BTreeMap<InstanceId, ParkedInstance>>,
     /// What instances keep from task to task, also while they are parked.
@@ -451,9 +453,10 @@ impl ServicesCore {
             now: Timestamp::ZERO,
             framework: None,
             connection: MasterConnectionState::Disconnected { reason },
-            apps: BTreeMap::new(),
+            apps: agenda::TrackedApps::new(),
+            agenda: agenda::Agenda::default(),
             history: BTreeMap::new(),
-            instances: BTreeMap::new(),
+            instances: agenda::TrackedApps::new(),
             parked: BTreeMap::new(),
             holdings: BTreeMap::new(),
             data_records: BTreeMap::new(),
@@ -533,6 +536,7 @@ impl ServicesCore {
         self.publish_routes();
         let calls = self.scheduler.take_calls();
         self.emit(calls);
+        self.update_agenda();
         std::mem::take(&mut self.out)
     }
 

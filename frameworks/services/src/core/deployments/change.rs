@@ -152,7 +152,7 @@ impl ServicesCore {
         groups: &GroupChanges,
     ) -> Result<Layers, ServicesResponse> {
         let mut declared = Dependencies::default();
-        for (id, state) in &self.apps {
+        for (id, state) in self.apps.iter() {
             declared.apps.insert(id, &state.spec.dependencies);
         }
         for (id, target) in effective {

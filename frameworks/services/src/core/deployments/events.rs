@@ -363,13 +363,19 @@ impl ServicesCore {
             .iter()
             .filter(|(_, watch)| due(watch.wake_at));
         self.dirty.extend(watched.map(|(app, _)| app.clone()));
-        let woken = self.apps.iter().filter(|(_, it)| due(it.policy.wake_at));
-        self.dirty.extend(woken.map(|(app, _)| app.clone()));
+        let due_apps = self.due_apps(now);
+        let mut has_delay_ended = false;
         let mut probes = Vec::new();
         let mut kills = Vec::new();
         let mut no_longer_waiting = Vec::new();
-        for (app, instances) in &mut self.instances {
-            for instance in instances.values_mut() {
+        for app in &due_apps {
+            if let Some(state) = self.apps.get_mut(app) {
+                self.dirty
+                    .extend(due(state.policy.wake_at).then(|| app.clone()));
+                has_delay_ended |= state.backoff.take_end(now);
+            }
+            let instances = self.instances.get_mut(app).into_iter();
+            for instance in instances.flat_map(|it| it.values_mut()) {
                 let key = || (app.clone(), instance.id.clone());
                 if due(instance.inactive_at()) || due(instance.overdue_at()) {
                     self.dirty.insert(app.clone());
@@ -404,46 +410,39 @@ impl ServicesCore {
         for (app, id) in kills {
             self.kill_task(now, &app, &id);
         }
-        self.check_balances(now);
+        self.check_balances(now, &due_apps);
         // When a launch delay ends, offers must be revived past any filters.
-        if self.delays_ended(now) {
+        if has_delay_ended {
             self.scheduler.wake();
         }
-    }
-
-    /// Whether a launch delay has ended since the last call.
-    fn delays_ended(&mut self, now: Timestamp) -> bool {
-        let mut ended = false;
-        for state in self.apps.values_mut() {
-            ended |= state.backoff.take_end(now);
-        }
-        ended
     }
 
     /// When [`crate::core::ServicesInput::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let is_connected = self.connection == MasterConnectionState::Connected;
-        let mut next = self.scheduler.next_deadline();
+        let of_master = [self.revive_at, self.cleanup_offers_until]
+            .into_iter()
+            .filter(|_| is_connected);
+        let watches = self.rollback_watches.values().map(|watch| watch.wake_at);
+        let others = [self.scheduler.next_deadline(), self.first_app_deadline()];
+        of_master.chain(watches).chain(others).flatten().min()
+    }
+
+    /// When one app or its instances need a tick.
+    pub(in crate::core) fn deadline_of(&self, app: &AppId) -> Option<Timestamp> {
+        let is_connected = self.connection == MasterConnectionState::Connected;
+        let mut next = None;
         let mut include = |deadline: Option<Timestamp>| {
             next = [next, deadline].into_iter().flatten().min();
         };
-        include(self.revive_at.filter(|_| is_connected));
-        include(self.cleanup_offers_until.filter(|_| is_connected));
-        for watch in self.rollback_watches.values() {
-            include(watch.wake_at);
-        }
-        for state in self.apps.values() {
+        if let Some(state) = self.apps.get(app) {
             include(state.balance.check_at);
             include(state.policy.wake_at);
             if state.offer_stats.since.is_some() {
                 include(state.backoff.pending_end());
             }
         }
-        for instance in self
-            .instances
-            .values()
-            .flat_map(|instances| instances.values())
-        {
+        for instance in self.instances_of(app) {
             let Some(task) = &instance.task else {
                 continue;
             };

@@ -143,8 +143,9 @@ impl ServicesCore {
     }
 
     /// Updates the warnings that are due for a check, and starts moves.
-    pub(in crate::core) fn check_balances(&mut self, now: Timestamp) {
-        let due = self.apps.values_mut().filter_map(|state| {
+    pub(in crate::core) fn check_balances(&mut self, now: Timestamp, apps: &BTreeSet<AppId>) {
+        let due = apps.iter().filter_map(|app| {
+            let state = self.apps.get_mut(app)?;
             state.balance.check_at.take_if(|at| *at <= now)?;
             Some(Arc::clone(&state.spec))
         });

@@ -142,11 +142,10 @@ impl ServicesCore {
 
     /// The instances that could be launched now, by app.
     fn launchable(&self, now: Timestamp) -> VecDeque<(AppId, Vec<InstanceId>)> {
-        self.apps
-            .iter()
-            .filter(|(_, state)| state.offer_stats.since.is_some() && state.resolving_tag.is_none())
-            .filter(|(_, state)| state.backoff.until(now).is_none())
-            .map(|(app, _)| {
+        self.apps_wanting_offers()
+            .filter(|state| state.backoff.until(now).is_none())
+            .map(|state| {
+                let app = &state.spec.id;
                 let waiting = self.instances_of(app).filter(|i| i.task.is_none());
                 (app.clone(), waiting.map(|i| i.id.clone()).collect())
             })

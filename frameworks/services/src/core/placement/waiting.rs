@@ -40,12 +40,9 @@ impl ServicesCore {
     /// The apps with a waiting instance. Those in a launch delay count too, or the master would give
     /// their room away.
     fn apps_that_wait(&self) -> impl Iterator<Item = &AppState> {
-        let waits = move |state: &&AppState| {
-            state.offer_stats.since.is_some()
-                && state.resolving_tag.is_none()
-                && self.instances_of(&state.spec.id).any(|i| i.task.is_none())
-        };
-        self.apps.values().filter(waits)
+        let waits =
+            move |state: &&AppState| self.instances_of(&state.spec.id).any(|i| i.task.is_none());
+        self.apps_wanting_offers().filter(waits)
     }
 
     /// Whether an instance of the app has lost its task, so that room is kept for it.

@@ -85,7 +85,7 @@ impl ServicesCore {
 
     /// Handles a change of the agents.
     pub(in crate::core) fn reconsider_global_apps(&mut self) {
-        for (app, state) in &mut self.apps {
+        for (app, state) in self.apps.iter_mut() {
             if state.policy.global.agents.take().is_some() {
                 self.dirty.insert(app.clone());
             }
