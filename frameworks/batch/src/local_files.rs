@@ -13,7 +13,7 @@ use crate::owner::act_as;
 use crate::store::backlog::LogBacklog;
 
 /// The `statfs` types of file systems that several machines mount.
-const NETWORK_FILE_SYSTEMS: [u32; 17] = [
+pub const NETWORK_FILE_SYSTEMS: [u32; 17] = [
     0x0000_6969, // NFS
     0x0000_517b, // SMB
     0xff53_4d42, // CIFS

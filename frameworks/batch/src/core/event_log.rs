@@ -137,12 +137,13 @@ pub enum JobLogEvent<'a> {
 }
 
 /// Adds a job's notes to the submit event at the end of `text`. A DAG node's name replaces the first.
-fn add_notes(text: &mut String, spec: &allotment_proto::allot::JobSpec, is_node: bool) {
-    for name in ["SubmitEventNotes", "SubmitEventUserNotes"]
-        .iter()
-        .skip(is_node.into())
-    {
-        if let Some(note) = super::job::text_attribute(spec, name) {
+fn add_notes(text: &mut String, (cluster, proc): (&super::job::JobCluster, u32), is_node: bool) {
+    const NOTES: [&str; 2] = ["SubmitEventNotes", "SubmitEventUserNotes"];
+    let Some(spec) = cluster.attributes(proc, &NOTES) else {
+        return;
+    };
+    for name in NOTES.iter().skip(is_node.into()) {
+        if let Some(note) = super::job::text_attribute(&spec, name) {
             text.insert_str(
                 text.len() - "...\n".len(),
                 &format!("    {}\n", single_line(&note)),
@@ -212,7 +213,7 @@ impl QueueCore {
         let write = |text: &mut String| {
             write(text, now, zone, key, event);
             if let JobLogEvent::Submitted { node, .. } = event {
-                add_notes(text, &cluster.spec(key.proc), node.is_some());
+                add_notes(text, (cluster, key.proc), node.is_some());
             }
         };
         for path in paths.into_iter().flatten() {

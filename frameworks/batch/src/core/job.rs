@@ -126,11 +126,34 @@ impl JobCluster {
 
     /// The whole description of job `proc`.
     pub fn spec(&self, proc: u32) -> JobSpec {
-        let mut spec = spec::of_proc(&self.template, self.changes(proc), proc);
+        self.filled(&self.template, self.changes(proc), proc)
+    }
+
+    fn filled(&self, template: &JobSpec, changes: Option<&JobSpec>, proc: u32) -> JobSpec {
+        let mut spec = spec::of_proc(template, changes, proc);
         if let Some(row) = self.row(proc) {
             table::fill_spec(&mut spec, &row.words());
         }
         spec
+    }
+
+    /// [`Self::spec`] with only the attributes, if one may have such a name. It copies no environment.
+    pub(super) fn attributes(&self, proc: u32, names: &[&str]) -> Option<JobSpec> {
+        let has_one = |spec: &JobSpec| {
+            let mut attributes = spec.attributes.iter().flat_map(|list| &list.items);
+            attributes.any(|it| names.iter().any(|name| it.name.eq_ignore_ascii_case(name)))
+        };
+        let changes = self.changes(proc);
+        if !has_one(&self.template) && !changes.is_some_and(has_one) {
+            return None;
+        }
+        let narrow = |spec: &JobSpec| JobSpec {
+            attributes: spec.attributes.clone(),
+            reset: spec.reset.clone(),
+            numbered: spec.numbered,
+            ..JobSpec::default()
+        };
+        Some(self.filled(&narrow(&self.template), changes.map(narrow).as_ref(), proc))
     }
 
     /// The event log of job `proc`, if it has one.
