@@ -1,6 +1,6 @@
 //! Quota arithmetic on a hypothetical state of the cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use allotment_allocator::Quota;
 use allotment_types::{Fixed, ResourceName, Resources, Role};
@@ -26,8 +26,8 @@ pub(in crate::core::demand) struct QuotaLedger<'a> {
     pub(in crate::core::demand) quotas: &'a BTreeMap<Role, Quota>,
     /// The consumption of each role with a quota, including its descendants.
     used: BTreeMap<Role, Resources>,
-    /// The roles that consume less than their guarantee of some resource.
-    unmet: BTreeSet<&'a Role>,
+    /// The quota and consumption of each role that is below its guarantee of some resource.
+    unmet: BTreeMap<&'a Role, (&'a Quota, Resources)>,
     /// `free` less `promised` is available. Promises may exceed what is free.
     pub(in crate::core::demand) free: Resources,
     promised: Resources,
@@ -44,7 +44,9 @@ impl<'a> QuotaLedger<'a> {
             .map(|role| (role.clone(), consumed(role)))
             .collect();
         let unmet = quotas.iter().zip(used.values());
-        let unmet = unmet.filter_map(|((role, quota), used)| is_unmet(quota, used).then_some(role));
+        let unmet = unmet
+            .filter(|((_, quota), used)| is_unmet(quota, used))
+            .map(|((role, quota), used)| (role, (quota, used.clone())));
         Self {
             quotas,
             unmet: unmet.collect(),
@@ -83,7 +85,7 @@ impl<'a> QuotaLedger<'a> {
             {
                 change(used, amounts);
                 if is_unmet(quota, used) {
-                    self.unmet.insert(node);
+                    self.unmet.insert(node, (quota, used.clone()));
                 } else {
                     self.unmet.remove(node);
                 }
@@ -148,13 +150,13 @@ impl<'a> QuotaLedger<'a> {
         counts: impl Fn(&Role) -> bool,
     ) -> Result<(), QuotaBlock> {
         for (name, more) in charge.minus(credit).scalars() {
-            let (before, _) = self.required(name, role, Fixed::ZERO, &counts);
+            let before = || self.required(name, role, Fixed::ZERO, &counts).0;
             let (after, guaranteed) = self.required(name, role, more, &counts);
             let needed = after.saturating_add(more);
             let short = needed
                 .saturating_add(self.promised.scalar(name))
                 .saturating_sub(self.free.scalar(name));
-            if let Some(guaranteed) = guaranteed.filter(|_| needed > before && !short.is_zero()) {
+            if let Some(guaranteed) = guaranteed.filter(|_| !short.is_zero() && needed > before()) {
                 return Err(QuotaBlock::Guarantees {
                     role: guaranteed.clone(),
                     name: name.clone(),
@@ -177,8 +179,7 @@ impl<'a> QuotaLedger<'a> {
         let mut below: BTreeMap<Option<Role>, Fixed> = BTreeMap::new();
         let mut neediest = (Fixed::ZERO, None);
         // In reverse order a role comes before its ancestors.
-        for node in self.unmet.iter().rev().copied() {
-            let (quota, used) = (&self.quotas[node], &self.used[node]);
+        for (&node, (quota, used)) in self.unmet.iter().rev() {
             let used = used.scalar(name).saturating_add(if is_within(role, node) {
                 more
             } else {
@@ -196,7 +197,7 @@ impl<'a> QuotaLedger<'a> {
             if !need.is_zero() {
                 let parent = node
                     .path()
-                    .filter(|above| above != node && self.unmet.contains(above))
+                    .filter(|above| above != node && self.unmet.contains_key(above))
                     .max();
                 let sum = below.entry(parent).or_default();
                 *sum = sum.saturating_add(need);
