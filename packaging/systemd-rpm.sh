@@ -93,7 +93,6 @@ playbook() {
 ansible_installs() {
     printf '%s\n' '[allotment_masters]' 'one allotment_package=/root/allot.rpm' '[allotment_agents]' \
         > "$(path_on one /test/ansible/inventory.ini)"
-    on one rm -r /etc/allot /var/lib/allot
     playbook
     on one rpm --verify allot
     eventually on one allot run --cpus 0.1 --mem 32 -- true

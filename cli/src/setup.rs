@@ -358,6 +358,12 @@ async fn create_cluster(plan: &SetupPlan, masters: &[String]) -> anyhow::Result<
     let material = admin.material().unwrap_or_default();
     certificates::log_in(&material)?;
     admin.use_for_process();
+    // After a reinstallation, the credentials exist before the master serves.
+    let urls = Vec::from_iter(masters.iter().map(|master| base_url(master)));
+    let has_others = plan.roles.iter().any(|unit| *unit != SetupUnit::Master);
+    while has_others && rpc::leader(&urls).await.is_err() && started_at.elapsed() < START_TIMEOUT {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     let cluster = certificates::authorities(&material);
     for unit in plan.roles.iter().filter(|unit| **unit != SetupUnit::Master) {
         if certificates::renew(*unit, &plan.name, &cluster)

@@ -110,6 +110,7 @@ fn package(directory: &Path) -> PathBuf {
         .args([
             "--fast",
             "--no-wheel",
+            "--no-rpm",
             "--program",
             env!("CARGO_BIN_EXE_allot"),
             "--out",
@@ -335,7 +336,7 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     });
     machines.on("one", "allot app rm /sleep").ok();
     for name in ["one", "two"] {
-        let end = "systemctl kill --kill-whom=main --signal=SIGUSR1 allot-agent";
+        let end = "systemctl kill --kill-who=main --signal=SIGUSR1 allot-agent";
         machines.on(name, end).ok();
     }
     restore_under_another_name(&machines);
@@ -357,7 +358,7 @@ fn restore_under_another_name(machines: &InstallTestMachines) {
     eventually("the app runs on the new agent", || {
         (machines.list("task", "TASK_RUNNING", "id").len() == 2).then_some(())
     });
-    let end = "systemctl kill --kill-whom=main --signal=SIGUSR1 allot-agent";
+    let end = "systemctl kill --kill-who=main --signal=SIGUSR1 allot-agent";
     machines.on("three", end).ok();
 }
 
