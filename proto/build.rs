@@ -166,6 +166,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "GroupRequest",
         "MeasureRequest",
         "Measurement",
+        "NetworkInterest",
         "NextRun",
         "SetMaxRunTimeRequest",
         "SetUserLimitRequest",

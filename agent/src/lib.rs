@@ -19,6 +19,7 @@ mod validation;
 
 pub use allotment_containerizer::{ProvisionSettings, VolumePluginPaths};
 pub use allotment_ingress::proxy_main as ingress_main;
+pub use allotment_network::set_whole_table_max;
 pub use allotment_network::{Subnet, firewall_advice, standby_main};
 pub use allotment_proto::attributes::{self, Attributes};
 pub use config::{

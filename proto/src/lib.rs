@@ -71,6 +71,7 @@ pub mod json;
 pub mod limits;
 pub mod network;
 pub mod output_files;
+pub mod partial_table;
 pub mod plan;
 pub mod policy;
 pub mod pools;

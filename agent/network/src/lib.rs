@@ -44,6 +44,7 @@ pub mod subnet;
 mod table;
 
 pub use cluster::{ChangedServices, ServiceEndpoints, ServiceInstance, standby_main};
+pub use cluster::{InterestChanges, set_whole_table_max};
 pub use error::{ContainerNetworkError, HostPortError};
 pub use group_firewall::{FirewallError, check_firewall};
 pub use kernel::firewall_advice;

@@ -110,6 +110,7 @@ impl Networks {
             agent.install_firewalls_later();
             if agent.cluster.is_some() {
                 tokio::spawn(NetworkManager::upkeep(Arc::downgrade(&agent)));
+                tokio::spawn(NetworkManager::track_uses(Arc::downgrade(&agent)));
             }
             Ok(Self { agent })
         })
@@ -211,6 +212,11 @@ impl Networks {
     /// network.
     pub fn reports(&self) -> Option<watch::Receiver<NetworkReport>> {
         Some(self.agent.cluster.as_ref()?.report.subscribe())
+    }
+
+    /// The endpoints that this host uses, for a new session. `None` outside the cluster network.
+    pub fn interest(&self) -> Option<crate::InterestChanges> {
+        Some(self.agent.cluster.as_ref()?.interest.changes())
     }
 
     /// Applies whole updates of the endpoint table, and returns when they are in effect.

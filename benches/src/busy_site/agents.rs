@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use allotment_proto::allot::{NetworkReport, UsageAccount, UsageAmounts, UsageLine, UsageReport};
+use allotment_proto::allot::{
+    NetworkInterest, NetworkReport, UsageAccount, UsageAmounts, UsageLine, UsageReport,
+};
 use allotment_proto::usage::HOUR;
 use allotment_proto::{convert, mesos};
 use bytes::Bytes;
@@ -19,6 +21,7 @@ use crate::report::clock;
 #[derive(Debug)]
 pub(super) struct SiteAgents {
     url: String,
+    pub(super) interests: Vec<Option<NetworkInterest>>,
     books: Mutex<SiteBooks>,
 }
 
@@ -38,8 +41,6 @@ pub(super) struct SiteBooks {
     pub(super) n_instances_ended: usize,
     /// The times from freed room to the next launch.
     latencies: Vec<Duration>,
-    /// The tables of the first and the last agent.
-    pub(super) tables: [TableCopy; 2],
     pub(super) n_table_bytes: usize,
     /// The first decision that was wrong.
     pub(super) violation: Option<String>,
@@ -53,6 +54,8 @@ struct AgentBooks {
     usage: BTreeMap<(usize, bool), AccountUsage>,
     /// When jobs were told to finish, if nothing was launched since.
     freed_at: Option<Instant>,
+    /// `None` until its first message. Only the first agent keeps a whole table current.
+    table: Option<TableCopy>,
     revision: u64,
     n_reports_sent: u64,
     n_reports_recorded: u64,
@@ -97,7 +100,11 @@ impl SiteAgents {
             ..SiteBooks::default()
         };
         let books = Mutex::new(books);
-        Self { url, books }
+        Self {
+            url,
+            interests: Vec::new(),
+            books,
+        }
     }
 
     pub(super) fn books(&self) -> MutexGuard<'_, SiteBooks> {
@@ -200,10 +207,21 @@ impl SiteBooks {
         self.latencies.clone()
     }
 
-    /// The number of agents that have applied the latest revision of the table that any has.
-    pub(super) fn n_current(&self) -> usize {
-        let latest = self.agents.iter().map(|it| it.revision).max().unwrap_or(0);
-        (self.agents.iter().filter(|it| it.revision == latest.max(1))).count()
+    /// The copy of the whole table.
+    pub(super) fn table(&self) -> Option<&TableCopy> {
+        self.agents[0].table.as_ref()
+    }
+
+    /// The number of agents that have applied every change, and can reach the apps that they use.
+    pub(super) fn n_current(&self, n_apps: usize) -> usize {
+        let common = self.table().map_or(0, |it| it.common_revision);
+        let is_current = |it: &&AgentBooks| match &it.table {
+            Some(own) if own.is_partial => {
+                it.revision >= common && own.n_ready_backends() == table::SERVICES_USED.min(n_apps)
+            }
+            _ => it.revision >= self.agents[0].revision.max(1),
+        };
+        self.agents.iter().filter(is_current).count()
     }
 
     /// An agent's next report, for the usage of one `interval` up to `now` in Unix time. `None` if
@@ -269,14 +287,16 @@ impl FleetObserver for SiteAgents {
         table::network_report(agent)
     }
 
+    fn network_interest(&self, agent: usize) -> Option<NetworkInterest> {
+        self.interests.get(agent)?.clone()
+    }
+
     fn on_network_update(&self, agent: usize, message: &Bytes, applied: Option<u64>) {
         let books = &mut *self.books();
         books.n_table_bytes += message.len();
-        let witnesses = [0, books.agents.len() - 1]
-            .into_iter()
-            .zip(&mut books.tables);
-        for (_, table) in witnesses.filter(|(witness, _)| *witness == agent) {
-            table.apply(message);
+        let table = &mut books.agents[agent].table;
+        if agent == 0 || table.as_ref().is_none_or(|it| it.is_partial) {
+            table.get_or_insert_default().apply(message);
         }
         if let Some(revision) = applied {
             books.agents[agent].revision = revision;

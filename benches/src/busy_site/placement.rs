@@ -22,6 +22,7 @@ pub(super) fn measure(context: &MastersBenchContext<'_>) -> anyhow::Result<Vec<B
         // One more core each has room for the jobs that equal clusters round up to.
         cores_per_agent: n_jobs.div_ceil(n_agents) + 1,
         n_jobs,
+        n_apps: 0,
         do_limits_bind: false,
     };
     let site = Site::start(context, size)?;

@@ -31,6 +31,7 @@ pub(super) struct SiteSize {
     pub(super) n_agents: usize,
     pub(super) cores_per_agent: usize,
     pub(super) n_jobs: usize,
+    pub(super) n_apps: usize,
     /// Whether some teams have a limit below an equal share.
     pub(super) do_limits_bind: bool,
 }
@@ -106,12 +107,9 @@ impl<'a> Site<'a> {
         let queue = framework("batch", &flags)?;
 
         let url = serve_usage(context, &masters)?;
-        let agents = Arc::new(SiteAgents::new(
-            url,
-            size.n_agents,
-            size.cores_per_agent,
-            &limits,
-        ));
+        let mut agents = SiteAgents::new(url, size.n_agents, size.cores_per_agent, &limits);
+        agents.interests = super::table::interests(teams, size.n_agents, size.n_apps);
+        let agents = Arc::new(agents);
         let (cores, memory) = (size.cores_per_agent, size.cores_per_agent * 4096);
         let resources = format!("cpus:{cores};mem:{memory};disk:1000000;ports:[31000-32000]");
         let observer: Arc<dyn FleetObserver> = agents.clone();
@@ -145,12 +143,11 @@ impl<'a> Site<'a> {
             n_agents + n_apps,
             || {
                 let books = self.agents.books();
-                let n_rows = books.tables.iter().map(|it| it.n_peers() + it.n_served());
-                Ok(n_rows.min().unwrap_or(0))
+                Ok(books.table().map_or(0, |it| it.n_peers() + it.n_served()))
             },
         )?;
         wait_for("agents with a current table", n_agents, || {
-            Ok(self.agents.books().n_current())
+            Ok(self.agents.books().n_current(n_apps))
         })
     }
 

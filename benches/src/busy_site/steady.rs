@@ -28,6 +28,8 @@ const WARM_UP: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(super) struct SteadyResults {
     description: String,
+    /// From the request that creates the services until every agent has them.
+    first_table: Duration,
     launches: Vec<Duration>,
     /// The same, while one `allot why` follows the other.
     launches_during_whys: Vec<Duration>,
@@ -55,14 +57,17 @@ pub(super) fn measure(
         cores_per_agent: CORES_PER_AGENT,
         // Enough to fill the cluster, and to replace the jobs that end.
         n_jobs: n_waiting + n_cores,
+        n_apps,
         do_limits_bind: true,
     };
     let site = Site::start(context, size)?;
     let apps = Vec::from_iter((0..n_apps).map(|app| site.teams.app(app, 0)));
+    let begun = clock();
     for some in apps.chunks(APPS_PER_REQUEST) {
         site.ask_services(AppsRequest::put_all(), &some.into())?;
     }
     site.wait_for_tables(n_apps)?;
+    let first_table = begun.elapsed();
     wait_for_deployments(&site)?;
     let clusters @ (cluster_len, n_clusters) = site.submit(MIXED_WIDTHS)?;
     wait_for("cores in use", n_cores * FULL_PERCENT / 100, || {
@@ -126,6 +131,7 @@ pub(super) fn measure(
             site.teams.len,
             site.teams.n_shapes()
         ),
+        first_table,
         launches,
         launches_during_whys,
         whys,
@@ -139,7 +145,7 @@ fn wait_for_names(site: &Site<'_>) -> anyhow::Result<()> {
     let mut n_before = None;
     wait_for("table complete", 1, || {
         std::thread::sleep(WARM_UP);
-        let n_endpoints = Some(site.agents.books().tables[0].n_endpoints());
+        let n_endpoints = site.agents.books().table().map(|it| it.n_endpoints());
         Ok((std::mem::replace(&mut n_before, n_endpoints) == n_endpoints).into())
     })
 }
@@ -254,9 +260,17 @@ impl SteadyResults {
     /// The figures, with CPU and memory relative to those at a `tenth` of the size.
     pub(super) fn figures(&self, tenth: Option<&Self>) -> Vec<BenchFigure> {
         let used = format!("{:.1} % of the cores in use", self.used_percent);
-        let mut figures = vec![BenchFigure::new(&self.description, used, "", "")];
+        let mut figures = vec![
+            BenchFigure::new(&self.description, used, "", ""),
+            BenchFigure::new(
+                "all services created, until every agent has them",
+                format!("{:.1?}", self.first_table),
+                "20 s",
+                "",
+            ),
+        ];
         for (what, times, target) in [
-            ("freed room to the next launch", &self.launches, "250 ms"),
+            ("freed room to the next launch", &self.launches, "150 ms"),
             (
                 "the same during `allot why`",
                 &self.launches_during_whys,

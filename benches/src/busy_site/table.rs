@@ -1,14 +1,26 @@
-//! The endpoint table as the agents receive it. All acknowledge it, and two keep a copy to check it.
+//! The endpoint table as the agents receive it. The first agent keeps a copy of the whole table, and
+//! each agent with a partial one keeps its own endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_proto::allot::master_message::Message as MasterMessageKind;
-use allotment_proto::allot::{Ipv4Range, MasterMessage, NetworkReport, NetworkUpdate};
+use allotment_proto::allot::{
+    Ipv4Range, MasterMessage, NetworkInterest, NetworkReport, NetworkUpdate,
+};
+use allotment_proto::partial_table::{PARTIAL_RECORD, Topic, WHOLE_TABLE_MAX};
 use prost::Message as _;
+
+use super::teams::Teams;
+
+/// How many services the tasks of each agent call.
+pub(super) const SERVICES_USED: usize = 10;
 
 /// The rows that the benchmark checks.
 #[derive(Debug, Default)]
 pub(super) struct TableCopy {
+    pub(super) is_partial: bool,
+    /// The latest revision that changed peers or services, which every agent gets.
+    pub(super) common_revision: u64,
     peers: BTreeSet<String>,
     /// The virtual IP of each service.
     vips: BTreeMap<String, u32>,
@@ -17,7 +29,7 @@ pub(super) struct TableCopy {
 }
 
 impl TableCopy {
-    /// Applies an encoded `MasterMessage`.
+    /// Applies an encoded `MasterMessage`, except for compressed rows.
     pub(super) fn apply(&mut self, message: &[u8]) {
         if let Ok(MasterMessage {
             message: Some(MasterMessageKind::Network(update)),
@@ -31,6 +43,10 @@ impl TableCopy {
     fn apply_update(&mut self, update: NetworkUpdate) {
         if update.reset() {
             *self = Self::default();
+        }
+        self.is_partial |= update.records.iter().any(|it| it.name == PARTIAL_RECORD);
+        if !update.peers.is_empty() || !update.services.is_empty() {
+            self.common_revision = update.revision;
         }
         for id in &update.removed_peers {
             self.peers.remove(id);
@@ -64,6 +80,13 @@ impl TableCopy {
         self.backends.len()
     }
 
+    pub(super) fn n_ready_backends(&self) -> usize {
+        self.backends
+            .values()
+            .filter(|vips| !vips.is_empty())
+            .count()
+    }
+
     /// The services whose virtual IP has exactly one ready backend.
     pub(super) fn n_served(&self) -> usize {
         let mut n_backends: BTreeMap<u32, usize> = BTreeMap::new();
@@ -73,6 +96,26 @@ impl TableCopy {
         let vips = self.vips.values();
         vips.filter(|vip| n_backends.get(vip) == Some(&1)).count()
     }
+}
+
+/// What each agent asks for: one service that all use, and others spread over the cluster. The first
+/// agent gets the whole table, as an ingress node would.
+pub(super) fn interests(
+    teams: Teams,
+    n_agents: usize,
+    n_apps: usize,
+) -> Vec<Option<NetworkInterest>> {
+    let interest = |agent: usize| {
+        let others = (0..).map(|n| 1 + (agent * SERVICES_USED + n) % (n_apps - 1));
+        let apps = [0]
+            .into_iter()
+            .chain(others)
+            .take(SERVICES_USED.min(n_apps));
+        let mut interest = NetworkInterest::default();
+        interest.added = Vec::from_iter(apps.map(|app| Topic::name(&teams.tasks_name(app)).into()));
+        (agent > 0 && n_agents > WHOLE_TABLE_MAX as usize).then_some(interest)
+    };
+    (0..n_agents).map(interest).collect()
 }
 
 /// The report of an agent that has its own machine, subnet and tunnel. Nothing connects to these

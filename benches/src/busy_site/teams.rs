@@ -77,6 +77,14 @@ impl Teams {
         format!("/{}/app{app}", Self::name(app % self.len))
     }
 
+    /// The DNS name of an app's instances.
+    pub(super) fn tasks_name(self, app: usize) -> String {
+        format!(
+            "tasks.app{app}.{}.services.allot",
+            Self::name(app % self.len)
+        )
+    }
+
     /// An app of one instance. Its port gives it a virtual IP. An update starts the new instance before it stops
     /// the old one, so it needs room on the full cluster.
     pub(super) fn app(self, app: usize, release: usize) -> Value {

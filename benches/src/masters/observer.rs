@@ -20,6 +20,8 @@ pub(crate) trait FleetObserver: Send + Sync {
     fn url(&self) -> &str;
     /// The report with which an agent that has registered subscribes to the endpoint table.
     fn network_report(&self, agent: usize) -> allot::NetworkReport;
+    /// The endpoints that it asks for before that. `None` gets it the whole table.
+    fn network_interest(&self, agent: usize) -> Option<allot::NetworkInterest>;
     /// An encoded `MasterMessage` with part of the table. `applied` is set if it completes a revision.
     fn on_network_update(&self, agent: usize, message: &Bytes, applied: Option<u64>);
     fn on_launch(&self, agent: usize, framework: &str, tasks: &[mesos::TaskInfo]);

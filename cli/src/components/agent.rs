@@ -226,6 +226,10 @@ struct ProvisioningFlags {
     /// Stay out of the cluster network: no tunnel, names, virtual IPs or published ports here
     #[arg(long, conflicts_with = "network_address")]
     no_cluster_network: bool,
+    /// Keep every endpoint of the cluster while it has at most this many agents; in a larger one,
+    /// fetch each service's on first use
+    #[arg(long, value_name = "AGENTS", default_value_t = allotment_proto::partial_table::WHOLE_TABLE_MAX, conflicts_with = "no_cluster_network")]
+    whole_table_max: u32,
     /// Read CNI network configurations from this directory [default: none]
     #[arg(long, value_name = "DIR")]
     network_cni_config_dir: Option<PathBuf>,
@@ -248,6 +252,7 @@ impl ProvisioningFlags {
         set(&mut settings.images_max, self.images_max);
         set(&mut settings.network_pool, self.network_pool);
         settings.network_address = self.network_address;
+        allotment_agent::set_whole_table_max(self.whole_table_max);
         settings.cluster_network = !self.no_cluster_network;
         settings.volume_plugins.dirs = self.volume_plugins_dir;
         set(

@@ -58,6 +58,17 @@ impl SharedNetworkUpdate {
         let encoded = message.encode_to_vec().into();
         Self { update, encoded }
     }
+
+    /// For agents with a partial table, which all read compressed updates.
+    pub(super) fn compressed(update: allot::NetworkUpdate) -> Self {
+        match allotment_proto::partial_table::ExtendedMasterMessage::compressed(&update) {
+            Ok(message) => Self {
+                update,
+                encoded: message.encode_to_vec().into(),
+            },
+            Err(_out_of_memory) => Self::new(update),
+        }
+    }
 }
 
 /// Collects the outcome of a step; also holds what belongs to every step: the time, the ring of

@@ -59,6 +59,8 @@ pub(super) enum CoreLoopEvent {
     Agent(ConnId, PeerOutbox<OutgoingAgentMessage>),
     /// An input for the core.
     Input(Box<MasterInput>),
+    /// An agent has changed the endpoints that it follows.
+    NetworkInterest(ConnId, allot::NetworkInterest),
     /// A request and the channel for its reply.
     Request(MasterRequest, oneshot::Sender<CoreReplyResult>),
     /// An operator subscribes to cluster events.
@@ -81,6 +83,12 @@ pub(super) enum CoreLoopEvent {
     ),
     /// A shutdown request, acknowledged after every stream is closed.
     Stop(oneshot::Sender<()>),
+}
+
+impl From<MasterInput> for CoreLoopEvent {
+    fn from(input: MasterInput) -> Self {
+        Self::Input(Box::new(input))
+    }
 }
 
 #[derive(Debug)]
@@ -433,6 +441,9 @@ impl CoreLoop {
                 }
                 leadership.core.step_buffered(time, *input);
             }
+            CoreLoopEvent::NetworkInterest(conn, interest) => {
+                leadership.core.on_network_interest(conn, &interest)
+            }
             CoreLoopEvent::Request(request, answer) => {
                 self.submit_request(time, request, PendingReply::Answer(answer))
             }
@@ -463,6 +474,7 @@ impl CoreLoop {
                     timings: self.timings.clone(),
                     activity: leadership.core.activity().clone(),
                     offered: leadership.core.offered_scalars(),
+                    partial_tables: leadership.core.n_partial_tables() as u64,
                     proposals_queued: self.proposals.n_uncommitted() as u64,
                 });
             }
@@ -662,6 +674,7 @@ fn reject_not_leader(event: CoreLoopEvent) {
         CoreLoopEvent::Request(_, _)
         | CoreLoopEvent::Observe { .. }
         | CoreLoopEvent::Input(_)
+        | CoreLoopEvent::NetworkInterest(..)
         | CoreLoopEvent::Statistics(_)
         | CoreLoopEvent::PreviewRoutes(..)
         | CoreLoopEvent::Stop(_) => {}

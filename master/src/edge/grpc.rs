@@ -8,6 +8,7 @@ use std::time::Duration;
 use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::operator_server::OperatorServer;
 use allotment_proto::allot::store_server::StoreServer;
+use allotment_proto::partial_table::ExtendedAgentMessage;
 use allotment_proto::session::{HEIR, LOST, OF_CLUSTER, SPREAD, TERM};
 use allotment_proto::{MESSAGE_LEN_MAX, allot};
 use allotment_security::{Caller, Object, PrincipalKind, Right};
@@ -201,7 +202,7 @@ impl CoreService {
     }
 
     /// Reads from a peer until either side closes the stream or the peer's access is revoked.
-    pub(super) fn spawn_reader<T: Send + 'static, F: Future<Output = MasterInput> + Send>(
+    pub(super) fn spawn_reader<T: Send + 'static, F: Future<Output: Into<CoreLoopEvent>> + Send>(
         &self,
         mut from: Streaming<T>,
         (mut dropped, revoked): (
@@ -233,7 +234,7 @@ impl CoreService {
                     }
                 };
                 let input = to_input(message);
-                let event = CoreLoopEvent::Input(Box::new(input.await));
+                let event = input.await.into();
                 if events.send(event).await.is_err() {
                     return;
                 }
@@ -268,7 +269,7 @@ impl CoreService {
     /// Serves `Agent.Connect`.
     pub(super) async fn connect_agent(
         &self,
-        request: GrpcRequest<Streaming<allot::AgentMessage>>,
+        request: GrpcRequest<Streaming<ExtendedAgentMessage>>,
     ) -> Result<Response<OutboxStream<OutgoingAgentMessage>>, Status> {
         self.wait_for_leadership(request.metadata()).await?;
         self.check_term(request.metadata())?;
@@ -284,11 +285,17 @@ impl CoreService {
             _ => caller.may(Right::Run, Object::Something),
         };
         let revoked = async move { call.until_revoked(is_admitted).await };
-        let to_input = move |mut message: allot::AgentMessage| {
+        let to_input = move |received: ExtendedAgentMessage| {
+            if let Some(interest) = received.interest {
+                return std::future::ready(CoreLoopEvent::NetworkInterest(conn, interest));
+            }
+            let mut message = allot::AgentMessage {
+                message: received.message,
+            };
             if let Some(AgentMessageKind::Register(register)) = &mut message.message {
                 register.agent.certificate.clone_from(&certificate);
             }
-            std::future::ready(MasterInput::AgentMessage { conn, message })
+            std::future::ready(MasterInput::AgentMessage { conn, message }.into())
         };
         let closed = MasterInput::AgentClosed { conn };
         self.spawn_reader(request.into_inner(), (dropped, revoked), to_input, closed);

@@ -23,6 +23,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 use super::access::{AccessService, sign_in};
+use super::driver::CoreLoopEvent;
+use super::driver::query_loop;
 use super::grpc::CoreService;
 use super::health_metrics::HealthMetrics;
 use super::masters::MastersService;
@@ -142,6 +144,14 @@ async fn metrics(State(health): State<HealthMetrics>, visitor: HttpVisitor) -> R
     // requires.
     role_metrics::register(&mut registry, &roles);
     register_cluster_gauges(&mut registry, &snapshot);
+    if let Some(statistics) = query_loop(&service.events, CoreLoopEvent::Statistics).await {
+        let help = "Agents that receive only the endpoints that they use";
+        registry.register(
+            "master_network_agents_partial",
+            help,
+            ConstGauge::new(number(statistics.partial_tables)),
+        );
+    }
     register_resource_gauges(&mut registry, &snapshot);
     register_counters(&mut registry, &snapshot.counters);
     health.register_cluster(&mut registry).await;

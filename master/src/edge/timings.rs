@@ -91,6 +91,7 @@ pub(super) struct Statistics {
     pub(super) offered: BTreeMap<String, f64>,
     /// Proposals that are not committed yet.
     pub(super) proposals_queued: u64,
+    pub(super) partial_tables: u64,
 }
 
 #[cfg(test)]

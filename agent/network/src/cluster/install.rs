@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use allotment_proto::allot::NetworkReport;
+use allotment_proto::partial_table::Topic;
 use tracing::{info, warn};
 
 use super::ClusterNetworkState;
@@ -217,6 +218,7 @@ fn balance(
     let frame = BalancerTableLayout {
         subnet: local_subnet,
         vip_ranges: vip_ranges(table),
+        tracks_vips: super::interest::is_tracked(table),
         tunnel_port: host.routing.tunnel.map(|(tunnel, _)| tunnel.port),
         dns: host.dns.iter().flat_map(|dns| dns.ports.clone()).collect(),
     };
@@ -287,10 +289,14 @@ fn changes(
             }
             BalancerFrontend::AllPorts(_) | BalancerFrontend::Port { .. } => true,
         };
-        let vip = frontend
-            .vip()
-            .map(|vip| (BalancerSetMember::Vip(vip), table.has_vip(vip)));
-        changes.members.extend(vip);
+        if let Some(vip) = frontend.vip() {
+            let exists = table.has_vip(vip);
+            let is_missing = exists && !table.has_topic(Topic::address(vip));
+            changes.members.extend([
+                (BalancerSetMember::Vip(vip), exists),
+                (BalancerSetMember::Unfetched(vip), is_missing),
+            ]);
+        }
         let backends = is_served.then(|| table.backends(frontend));
         let backends = backends.into_iter().flatten();
         let backends = backends.filter_map(|backend| match (backend == name_server, frontend) {

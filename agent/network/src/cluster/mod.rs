@@ -4,10 +4,12 @@
 //! - `table`: the rows and the backends derived from them; pure. `journal`: its copy on disk.
 //! - `install`: applies the table to the host, through `routes` and `published`.
 //! - `dns`: the name server, with the zones of `names`. `probe`: checks the tunnel.
+//! - `interest`: the endpoints that this host uses.
 //! - `services`: a copy of the table for the ingress.
 
 mod dns;
 mod install;
+mod interest;
 mod journal;
 mod names;
 mod probe;
@@ -24,10 +26,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Duration;
 
 use allotment_proto::allot::{NetworkReport, NetworkUpdate};
+use allotment_proto::partial_table::Topic;
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 pub use dns::standby_main;
 use install::{ClusterNetworkComponent, InstalledHostNetwork};
+use interest::HostInterest;
+pub use interest::{InterestChanges, set_whole_table_max};
 use journal::EndpointJournal;
 use probe::TunnelProber;
 pub use services::{ChangedServices, ServiceEndpoints, ServiceInstance};
@@ -62,6 +68,7 @@ pub(crate) struct ClusterNetworkState {
     recorded: Option<Subnet>,
     installed: Mutex<InstalledHostNetwork>,
     table: RwLock<LocalEndpointTable>,
+    pub(crate) interest: HostInterest,
     offer: Mutex<ContainerNetworkDefaults>,
     /// A framework has declared services.
     has_zones: AtomicBool,
@@ -101,6 +108,7 @@ impl ClusterNetworkState {
             installed: Mutex::new(InstalledHostNetwork::new(EndpointJournal::new(directory))),
             assigned: watch::Sender::new(assigned(&table)),
             has_zones: AtomicBool::new(!table.zones().is_empty()),
+            interest: HostInterest::new(&table),
             table: RwLock::new(table),
             offer: Mutex::default(),
             report: watch::Sender::new(report),
@@ -200,6 +208,7 @@ impl ClusterNetworkState {
         let has_zones = !table.zones().is_empty();
         self.has_zones.store(has_zones, Ordering::Relaxed);
         self.install(agent, host, &table, &touched);
+        self.interest.on_installed(&table);
         self.record(host, &encoded, &table);
     }
 
@@ -296,6 +305,12 @@ impl dns::DnsDataSource for Weak<NetworkManager> {
         {
             read(&cluster.table());
         }
+    }
+
+    fn fetch(&self, topics: Vec<Topic>) -> Option<BoxFuture<'static, bool>> {
+        Some(Box::pin(
+            self.upgrade()?.cluster.as_ref()?.interest.fetch(topics),
+        ))
     }
 
     fn search_of(&self, client: IpAddr) -> Vec<String> {

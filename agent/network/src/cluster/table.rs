@@ -10,6 +10,7 @@ use allotment_proto::allot::{
     Ipv4Range, NetworkEndpoint, NetworkFrontend, NetworkPeer, NetworkRecord, NetworkService,
     NetworkSettings, NetworkUpdate,
 };
+use allotment_proto::partial_table::{PARTIAL_RECORD, Topic, is_common};
 
 use super::names::Parents;
 use crate::request::Protocol;
@@ -132,6 +133,8 @@ pub(crate) struct LocalEndpointTable {
     pub(super) endpoints: BTreeMap<String, NetworkEndpoint>,
     pub(super) services: BTreeMap<String, NetworkService>,
     pub(super) records: BTreeMap<String, NetworkRecord>,
+    /// The topics that the records of a partial table confirm.
+    pub(super) topics: BTreeSet<Topic>,
     stale_peers: BTreeSet<String>,
     stale_endpoints: BTreeSet<String>,
     by_agent: EndpointTableIndex<String>,
@@ -156,7 +159,7 @@ impl LocalEndpointTable {
             self.stale_peers = self.peers.keys().cloned().collect();
             self.stale_endpoints = self.endpoints.keys().cloned().collect();
             for name in std::mem::take(&mut self.records).keys() {
-                self.parents.set(name, false);
+                self.index_record(name, false, touched);
             }
             for name in Vec::from_iter(self.services.keys().cloned()) {
                 self.put_service(&name, None, touched);
@@ -165,12 +168,12 @@ impl LocalEndpointTable {
         self.settings = update.settings.or_else(|| self.settings.take());
         for name in &update.removed_records {
             if self.records.remove(name).is_some() {
-                self.parents.set(name, false);
+                self.index_record(name, false, touched);
             }
         }
         for record in update.records {
             if !self.records.contains_key(&record.name) {
-                self.parents.set(&record.name, true);
+                self.index_record(&record.name, true, touched);
             }
             self.records.insert(record.name.clone(), record);
         }
@@ -200,6 +203,26 @@ impl LocalEndpointTable {
                 self.put_peer(&id, None, touched);
             }
         }
+    }
+
+    fn index_record(&mut self, name: &str, is_present: bool, touched: &mut EndpointTableChanges) {
+        let Some(topic) = Topic::of_record(name) else {
+            return self.parents.set(name, is_present);
+        };
+        match is_present {
+            true => self.topics.insert(topic),
+            false => self.topics.remove(&topic),
+        };
+        (touched.frontends).extend(topic.as_address().map(BalancerFrontend::AllPorts));
+    }
+
+    pub(super) fn is_partial(&self) -> bool {
+        self.records.contains_key(PARTIAL_RECORD)
+    }
+
+    /// Whether it has all endpoints of a topic.
+    pub(super) fn has_topic(&self, topic: Topic) -> bool {
+        !self.is_partial() || self.topics.contains(&topic)
     }
 
     fn put_service(
@@ -256,6 +279,11 @@ impl LocalEndpointTable {
         new: Option<&NetworkEndpoint>,
         to: &mut EndpointTableChanges,
     ) {
+        // A row also leaves a partial table while its container and its connections go on.
+        if self.is_partial() && !is_common(old) && !Topic::all_of(old).any(|it| self.has_topic(it))
+        {
+            return;
+        }
         if old.ready() && !new.is_some_and(NetworkEndpoint::ready) {
             let may_be_udp = |front: &NetworkFrontend| front.is_udp() || front.port == 0;
             let backends = old.backends.iter().filter(|one| may_be_udp(&one.frontend));

@@ -8,10 +8,12 @@ use std::net::Ipv4Addr;
 use allotment_proto::allot::{
     NetworkEndpoint, NetworkPeer, NetworkRecord, NetworkSrv, NetworkUpdate,
 };
+use allotment_proto::partial_table::{PARTIAL_RECORD, Topic};
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
 
 use super::dns::answer::{DnsQueryClient, DnsQueryDecision, decide, with_addresses};
+use super::dns::needs;
 use super::journal::{self, EndpointJournal};
 use super::table::{BalancerFrontend, EndpointTableChanges, LocalEndpointTable};
 use crate::request::Protocol;
@@ -384,4 +386,81 @@ fn the_journal_rebuilds_the_table_and_every_changed_frontend_is_touched() {
         journal.append(&encoded, &table).unwrap();
         assert_eq!(journal::read(directory.path()).snapshot(), table.snapshot());
     }
+}
+
+/// Makes a table partial, with the rows of `topics`. Returns the changes.
+fn narrow(table: &mut LocalEndpointTable, topics: &[Topic]) -> EndpointTableChanges {
+    let names = topics
+        .iter()
+        .map(|it| it.record())
+        .chain([PARTIAL_RECORD.to_owned()]);
+    let rows = table.endpoints.values();
+    let unused = rows.filter(|row| !Topic::all_of(row).any(|it| topics.contains(&it)));
+    let update = NetworkUpdate {
+        records: Vec::from_iter(names.map(|name| NetworkRecord {
+            name,
+            ..Default::default()
+        })),
+        removed_endpoints: unused.map(|row| row.id.clone()).collect(),
+        ..NetworkUpdate::default()
+    };
+    let mut touched = EndpointTableChanges::default();
+    table.apply(update, &mut touched);
+    touched
+}
+
+#[test]
+fn a_partial_table_with_what_a_query_needs_answers_as_the_whole_one() {
+    let whole = || table([web(2, 2), web(3, 2)]);
+    let search = ["shop.f.allot", "f.allot"].map(str::to_owned);
+    let mut n_fetched = 0;
+    for prefix in ["", "tasks.", "ALL.", "_web._tcp.", "2.2."] {
+        for rest in [
+            "web",
+            "web.shop.f.allot",
+            "db.local",
+            "example.com",
+            "web.f.mesos",
+            "web-2-2.f.mesos",
+            "f.mesos",
+            "213.10.in-addr.arpa",
+        ] {
+            for kind in [RecordType::A, RecordType::SRV, RecordType::PTR] {
+                let (name, mut partial) = (format!("{prefix}{rest}."), whole());
+                let mut query = Message::new(0, MessageType::Query, OpCode::Query);
+                query.add_query(Query::query(Name::from_ascii(&name).unwrap(), kind));
+                let needs = needs::of_query(&table([]), &query, &search);
+                let expected = ask(&whole(), &name, kind);
+                assert!(expected != "forwarded" || needs.is_none(), "{name} waits");
+                let topics = needs.filter(|it| it.decide_answer).map(|it| it.topics);
+                narrow(&mut partial, &topics.unwrap_or_default());
+                n_fetched += partial.endpoints.len();
+                // A partial table cannot know that a name without records has others below it.
+                let expected = if name == "f.mesos." {
+                    "NXDomain"
+                } else {
+                    &expected
+                };
+                assert_eq!(ask(&partial, &name, kind), expected, "{name} {kind}");
+            }
+        }
+    }
+    assert!(n_fetched > 30, "{n_fetched}");
+}
+
+#[test]
+fn a_row_that_is_no_longer_followed_keeps_its_connections() {
+    let address = Ipv4Addr::new(10, 213, 2, 2);
+    let row = endpoint(address, &[on_vip(VIP, 0)]);
+    let touched = narrow(&mut table([row.clone()]), &[]);
+    assert!(touched.exited.is_empty() && touched.withdrawn.is_empty());
+
+    let mut following = table([row.clone()]);
+    let mut touched = narrow(&mut following, &[Topic::address(VIP)]);
+    let exit = NetworkUpdate {
+        removed_endpoints: vec![row.id],
+        ..NetworkUpdate::default()
+    };
+    following.apply(exit, &mut touched);
+    assert_eq!(touched.exited, [address].into());
 }

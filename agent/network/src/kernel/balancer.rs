@@ -24,7 +24,7 @@ use super::netlink::NetlinkRequest;
 use super::nft::{
     Element, NftChainHook, NftExpression, NftExpression::*, NftFieldType, NftOperation,
     PacketField, Register::*, chain, element_lists, empty_chain, message, plain_chain, port,
-    remove_set, replace_table, rule, table, transaction, typed_set,
+    recent_addresses, remove_set, replace_table, rule, table, transaction, typed_set,
 };
 use super::tunnel;
 use crate::cluster::table::BalancerFrontend;
@@ -37,6 +37,8 @@ use crate::subnet::Subnet;
 const EMPTY_MAPS_MAX: usize = 16;
 
 const VIPS: &str = "vips";
+const UNFETCHED: &str = "unfetched";
+pub(super) const USED: &str = "used";
 const PORTS: &str = "ports";
 const PEERS: &str = "peers";
 const ITSELF: &str = "itself";
@@ -46,6 +48,8 @@ const ITSELF: &str = "itself";
 pub(crate) struct BalancerTableLayout {
     pub(crate) subnet: Subnet,
     pub(crate) vip_ranges: Vec<Subnet>,
+    /// Whether packets to virtual IPs are noted in the set [`USED`].
+    pub(crate) tracks_vips: bool,
     pub(crate) tunnel_port: Option<u16>,
     /// The ports on the gateway's address on which the DNS server listens.
     pub(crate) dns: Vec<(Protocol, u16)>,
@@ -55,6 +59,8 @@ pub(crate) struct BalancerTableLayout {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BalancerSetMember {
     Vip(Ipv4Addr),
+    /// A virtual IP whose backends a partial table may lack.
+    Unfetched(Ipv4Addr),
     Port(Protocol, u16),
     /// The host address of an agent that may use the tunnel.
     Peer(Ipv4Addr),
@@ -172,6 +178,7 @@ impl BalancerSetMember {
     fn element(self) -> (&'static str, Element) {
         let (set, key) = match self {
             Self::Vip(address) => (VIPS, vec![address.octets()]),
+            Self::Unfetched(address) => (UNFETCHED, vec![address.octets()]),
             Self::Peer(address) => (PEERS, vec![address.octets()]),
             Self::Port(protocol, number) => (PORTS, vec![field(protocol), port(number)]),
         };
@@ -263,6 +270,7 @@ fn fixed_part(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<Net
     let mut messages = replace_table(name);
     messages.extend([
         typed_set(name, VIPS, &[NftFieldType::Address], None),
+        typed_set(name, UNFETCHED, &[NftFieldType::Address], None),
         typed_set(name, PEERS, &[NftFieldType::Address], None),
         typed_set(
             name,
@@ -288,7 +296,7 @@ fn fixed_part(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<Net
         ITSELF,
         &pairs,
     ));
-    let chains = [
+    let mut chains = vec![
         ("spoofing", "filter", 0, -300, vec![drop_spoofed(names)]),
         ("prerouting", "nat", 0, -101, redirect(Some(names), frame)),
         ("output", "nat", 3, -101, redirect(None, frame)),
@@ -297,6 +305,13 @@ fn fixed_part(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<Net
         ("forward", "filter", 2, 0, filter_forward(frame)),
         ("refuse", "filter", 3, 0, refuse(&to_vip())),
     ];
+    if frame.tracks_vips {
+        messages.push(recent_addresses(name, USED));
+        // These come before the translation, so they see every packet of a long connection.
+        let track = || vec![[to_vip(), vec![Remember(USED)]].concat()];
+        chains.push(("track_prerouting", "filter", 0, -299, track()));
+        chains.push(("track_output", "filter", 3, -299, track()));
+    }
     for (hooked, kind, number, priority, rules) in chains {
         let hook = NftChainHook {
             kind,
@@ -385,6 +400,8 @@ fn redirect(links: Option<&AgentNetworkNames>, frame: &BalancerTableLayout) -> V
     rules.extend([
         balance(FrontendKind::Port),
         balance(FrontendKind::AllPorts),
+        // The backends arrive before the client repeats its packet.
+        [&to_service[..], &[IsIn(UNFETCHED.into()), Drop]].concat(),
         [
             to_published_port(PacketField::DestinationPort),
             // Packets of 127.0.0.0/8 cannot leave the host, so the agent's proxy serves them.

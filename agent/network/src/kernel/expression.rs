@@ -58,6 +58,8 @@ pub(super) enum NftExpression {
     /// Matches if the set contains the concatenation of the loaded registers.
     IsIn(Cow<'static, str>),
     IsNotIn(Cow<'static, str>),
+    /// Adds the loaded value to a set, or renews its timeout.
+    Remember(&'static str),
     /// Replaces the registers' fields by their value in the map.
     LookUp(Cow<'static, str>),
     /// Sends the packet to the address and port in the registers.
@@ -117,6 +119,14 @@ impl NftExpression {
             Self::IsNotIn(set) => {
                 const INVERTED: u32 = 1;
                 expression("lookup", look_up(set).number(LOOKUP_FLAGS, INVERTED))
+            }
+            Self::Remember(set) => {
+                const UPDATE: u32 = 1;
+                let update = NetlinkAttributes::default()
+                    .text(DYNSET_SET_NAME, set)
+                    .number(DYNSET_OP, UPDATE)
+                    .number(DYNSET_SREG_KEY, FIRST);
+                expression("dynset", update)
             }
             Self::LookUp(map) => expression("lookup", look_up(map).number(LOOKUP_DREG, FIRST)),
             Self::Redirect => {

@@ -254,6 +254,11 @@ impl Netfilter {
         })
     }
 
+    /// The virtual IPs that got a packet in the last seconds.
+    pub(crate) fn used_vips(&mut self, names: &AgentNetworkNames) -> Result<Vec<Ipv4Addr>, Errno> {
+        self.with_socket(|socket| nft::addresses_in(socket, &names.balancer(), balancer::USED))
+    }
+
     pub(crate) fn has_balancer(&mut self, names: &AgentNetworkNames) -> Result<bool, Errno> {
         self.has_table(balancer::table_query(names))
     }

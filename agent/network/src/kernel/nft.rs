@@ -2,9 +2,11 @@
 //!
 //! `nft --debug=netlink list ruleset` shows the expressions that rules are made of.
 
-use super::attributes::NetlinkAttributes;
+use std::net::Ipv4Addr;
+
+use super::attributes::{NetlinkAttributes, each, find};
 pub(super) use super::expression::{NftExpression, PacketField, Register};
-use super::netlink::{ACK, CREATE, NetlinkRequest, REQUEST};
+use super::netlink::{ACK, CREATE, NetlinkRequest, NetlinkSocket, REQUEST};
 use super::numbers::*;
 
 /// An operation on a table or its contents.
@@ -22,6 +24,7 @@ pub(super) enum NftOperation {
     NewSet = 9,
     DeleteSet = 11,
     NewElements = 12,
+    GetElements = 13,
     DeleteElements = 14,
 }
 
@@ -164,18 +167,49 @@ pub(super) fn typed_set(
 ) -> NetlinkRequest {
     const MAP: u32 = 8;
     let flags = if value.is_some() { MAP } else { 0 };
+    let mut set = set_attributes(table, name, key, flags);
+    if let Some((kind, length)) = value.map(joined) {
+        set = set.number(SET_DATA_TYPE, kind).number(SET_DATA_LEN, length);
+    }
+    message(NftOperation::NewSet, &set)
+}
+
+fn set_attributes(table: &str, name: &str, key: &[NftFieldType], flags: u32) -> NetlinkAttributes {
     let (kind, length) = joined(key);
-    let mut set = self::table(table)
+    self::table(table)
         .text(SET_NAME, name)
         .number(SET_FLAGS, flags)
         .number(SET_KEY_TYPE, kind)
         .number(SET_KEY_LEN, length)
         // Required, although rules and elements refer to sets by name.
-        .number(SET_ID, crc32fast::hash(name.as_bytes()));
-    if let Some((kind, length)) = value.map(joined) {
-        set = set.number(SET_DATA_TYPE, kind).number(SET_DATA_LEN, length);
-    }
-    message(NftOperation::NewSet, &set)
+        .number(SET_ID, crc32fast::hash(name.as_bytes()))
+}
+
+/// A set that rules add addresses to. Each stays for five seconds.
+pub(super) fn recent_addresses(table: &str, name: &str) -> NetlinkRequest {
+    const TIMEOUT_AND_DYNAMIC: u32 = 0x10 | 0x20;
+    let set = set_attributes(table, name, &[NftFieldType::Address], TIMEOUT_AND_DYNAMIC);
+    message(
+        NftOperation::NewSet,
+        &set.bytes(SET_TIMEOUT, &5000_u64.to_be_bytes()),
+    )
+}
+
+/// Reads a set of addresses.
+pub(super) fn addresses_in(
+    socket: &mut NetlinkSocket,
+    table: &str,
+    set: &str,
+) -> nix::Result<Vec<Ipv4Addr>> {
+    let query = self::table(table).text(SET_ELEM_LIST_SET, set);
+    let replies = socket.list_all(message(NftOperation::GetElements, &query))?;
+    let lists = (replies.iter()).filter_map(|reply| find(reply.get(4..)?, SET_ELEM_LIST_ELEMENTS));
+    let keys = lists
+        .flat_map(each)
+        .filter_map(|(_, it)| find(find(it, SET_ELEM_KEY)?, DATA_VALUE));
+    Ok(keys
+        .filter_map(|key| Some(Ipv4Addr::from(*key.first_chunk::<4>()?)))
+        .collect())
 }
 
 pub(super) fn remove_set(table: &str, name: &str) -> NetlinkRequest {

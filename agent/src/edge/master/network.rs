@@ -3,6 +3,7 @@
 use allotment_containerizer::supervisor::provision::Provisioner;
 use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::{AgentMessage, NetworkApplied, NetworkUpdate};
+use allotment_proto::partial_table::ExtendedAgentMessage;
 use tokio::sync::mpsc;
 
 /// Updates that may wait to be applied; with more, the agent stops reading from the master.
@@ -13,15 +14,21 @@ pub(super) const UPDATE_QUEUE_LEN: usize = 256;
 pub(super) async fn follow(
     provisioner: Provisioner,
     mut updates: mpsc::Receiver<NetworkUpdate>,
-    outgoing: mpsc::WeakSender<AgentMessage>,
+    outgoing: mpsc::WeakSender<ExtendedAgentMessage>,
 ) -> Option<()> {
     let networks = provisioner.opened_networks()?;
     let mut reports = networks.reports()?;
+    let mut interest = networks.interest()?;
     reports.mark_changed();
     let mut received = Vec::new();
     loop {
         let outgoing_message = tokio::select! {
             biased;
+            // The first one must precede the report, which would get the whole table.
+            change = interest.next() => {
+                outgoing.upgrade()?.send(change?.into()).await.ok()?;
+                continue;
+            }
             changed = reports.changed() => {
                 changed.ok()?;
                 AgentMessageKind::Network(reports.borrow_and_update().clone())
@@ -37,7 +44,7 @@ pub(super) async fn follow(
         };
         let message = Some(outgoing_message);
         let sender = outgoing.upgrade()?;
-        sender.send(AgentMessage { message }).await.ok()?;
+        sender.send(AgentMessage { message }.into()).await.ok()?;
     }
 }
 

@@ -91,7 +91,20 @@ impl<'a> ClosedGroupMember<'a> {
 #[test]
 #[ignore = "needs root, docker-registry, skopeo and nginx"]
 fn a_closed_group_admits_its_own_team_and_published_ports_only() {
-    let cluster = start_cluster_on(&CLIENT_HOSTS, &["nginx:1.27"]);
+    close_and_open("");
+}
+
+#[test]
+#[ignore = "needs root, docker-registry, skopeo and nginx"]
+fn a_group_closes_with_partial_tables_too() {
+    close_and_open(super::partial::PARTIAL);
+}
+
+fn close_and_open(agent_flags: &str) {
+    let cluster = start_cluster_on(&[], &["nginx:1.27"]);
+    for host in CLIENT_HOSTS {
+        cluster.start_agent(host, agent_flags).unwrap();
+    }
     let owner = ClosedGroupMember::add(&cluster, "alpha", "daemon");
     let other = ClosedGroupMember::add(&cluster, "beta", "nobody");
     let mut web = app_on("/alpha/web", &["one"], "nginx:1.27");

@@ -12,6 +12,7 @@ mod feedback;
 mod guide;
 mod names;
 mod page;
+mod partial;
 mod probe;
 mod rootless;
 mod traefik;

@@ -1,6 +1,7 @@
 //! A task's row in the endpoint table: its names, SRV records and backends.
 
 use allotment_proto::allot::{NetworkBackend, NetworkEndpoint, NetworkSrv};
+pub(super) use allotment_proto::partial_table::stable_hash as hash;
 
 use super::super::tasks::task::MasterTask;
 use super::labels::{self, FrontendPort, NAME_LEN_MAX, TASKS};
@@ -186,11 +187,4 @@ fn add_srv(row: &mut NetworkEndpoint, port: &TaskNetworkPort, bases: &[(&str, &s
 /// The name, unless it is too long for DNS.
 pub(super) fn valid_dns_name(name: String) -> Option<String> {
     (name.len() <= NAME_LEN_MAX && labels::is_dns_name(&name)).then_some(name)
-}
-
-/// FNV-1a, which is the same on every master and in every version.
-pub(super) fn hash(text: &str) -> u64 {
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
 }

@@ -1,21 +1,20 @@
 //! Sends the table to subscribed agents, and delays kills until those have applied a withdrawal.
 //!
-//! A *batch* has the changes since the previous one, and goes to every subscriber. A *flush* sends it
-//! to a limited number of them, so a large cluster takes several flushes, and gets fewer and larger
-//! batches.
+//! A *batch* has the changes since the previous one, and goes to every subscriber whose table it
+//! changes. A *flush* sends it to a limited number of them, so a large cluster takes several flushes,
+//! and gets fewer and larger batches.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
-use super::super::io::ConnId;
 use super::super::output::SharedNetworkUpdate;
 use super::super::tables::ClusterTables;
 use super::MasterNetworkState;
+use super::subscribers::Subscribers;
 use super::table::MasterEndpointTable;
 use super::{NetworkAction, NetworkTaskKey, range_to_wire};
 
@@ -23,8 +22,8 @@ use super::{NetworkAction, NetworkTaskKey, range_to_wire};
 const FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 /// The most agents that one flush sends a batch to: 10,000 messages a second.
 const RECIPIENTS_MAX: usize = 100;
-/// The bytes after which a flush sends to no further agent. Batches and snapshots each have this
-/// budget.
+/// The bytes after which a flush sends to no further agent. Batches, snapshots and new topics each
+/// have this budget.
 const FLUSH_BUDGET: usize = 4 * 1024 * 1024;
 /// Flushes pause while agents have not acknowledged this many bytes, which bounds the leader's
 /// queues. Bytes count for at most the given time, so that a stuck agent does not stop the others.
@@ -38,38 +37,24 @@ const KILL_DELAY_MAX: Duration = Duration::from_secs(1);
 pub(super) struct NetworkTableFeed {
     revision: u64,
     flushed_at: Timestamp,
-    subscribers: BTreeMap<AgentId, Subscriber>,
-    /// The subscribers by their applied revision.
-    progress: BTreeSet<(u64, AgentId)>,
-    /// Subscribers that wait for their snapshot.
-    awaiting_snapshot: BTreeSet<AgentId>,
+    pub(super) subscribers: Subscribers,
     /// Subscribers whose settings have changed.
     reconfigured: BTreeSet<AgentId>,
     /// The batch that some subscribers have not been sent yet.
     batch: Option<UnsentBatch>,
     /// The table as it was at some time since the latest batch was taken. It is kept while
     /// subscribers wait for it.
-    snapshot: Option<SharedUpdates>,
+    snapshot: Option<SharedParts>,
     in_flight: VecDeque<SentBytes>,
     /// Delayed kills by revision and time limit, which grow together.
     kills: BTreeSet<(u64, Timestamp, NetworkTaskKey)>,
 }
 
 #[derive(Debug)]
-struct Subscriber {
-    conn: ConnId,
-    sent: u64,
-    applied: u64,
-}
-
-#[derive(Debug)]
 struct UnsentBatch {
-    updates: SharedUpdates,
-    /// Otherwise it has no changes, and only carries the settings of the `reconfigured`.
-    is_for_all: bool,
+    parts: SharedParts,
     reconfigured: BTreeSet<AgentId>,
-    /// The last subscriber that a flush has passed.
-    after: Bound<AgentId>,
+    recipients: BTreeSet<AgentId>,
 }
 
 /// The bytes of one flush. Its last recipient's acknowledgement stands for all of them.
@@ -81,98 +66,89 @@ struct SentBytes {
     revision: u64,
 }
 
-/// An agent that a flush sends to, and whether it gets its settings too.
-type Recipient = (AgentId, ConnId, bool);
-
-/// The messages of one revision, and their bytes.
-#[derive(Debug)]
-struct SharedUpdates {
-    parts: Vec<Arc<SharedNetworkUpdate>>,
-    len: usize,
+/// The messages of one revision that several agents get.
+#[derive(Debug, Default)]
+struct SharedParts {
+    whole: Vec<Arc<SharedNetworkUpdate>>,
+    /// Those for partial tables, which follow each agent's own.
+    common: Vec<Arc<SharedNetworkUpdate>>,
 }
 
-impl SharedUpdates {
-    fn new(updates: Vec<allot::NetworkUpdate>) -> Self {
-        let parts = updates.into_iter().map(SharedNetworkUpdate::new);
-        let parts = Vec::from_iter(parts.map(Arc::new));
-        let len = parts.iter().map(|part| part.encoded.len()).sum();
-        Self { parts, len }
-    }
+fn share(
+    updates: Vec<allot::NetworkUpdate>,
+    encode: fn(allot::NetworkUpdate) -> SharedNetworkUpdate,
+) -> Vec<Arc<SharedNetworkUpdate>> {
+    updates.into_iter().map(encode).map(Arc::new).collect()
 }
 
 impl NetworkTableFeed {
-    /// Returns whether the agent is new.
-    pub(super) fn subscribe(&mut self, id: &AgentId, conn: ConnId) -> bool {
-        if self.subscribers.contains_key(id) {
-            return false;
-        }
-        let (sent, applied) = (0, 0);
-        self.subscribers.insert(
-            id.clone(),
-            Subscriber {
-                conn,
-                sent,
-                applied,
-            },
-        );
-        self.progress.insert((applied, id.clone()));
-        self.awaiting_snapshot.insert(id.clone())
-    }
-
     pub(super) fn unsubscribe(&mut self, id: &AgentId) {
-        if let Some(subscriber) = self.subscribers.remove(id) {
-            self.progress.remove(&(subscriber.applied, id.clone()));
-            self.awaiting_snapshot.remove(id);
-            self.reconfigured.remove(id);
-        }
+        self.subscribers.remove(id);
+        self.reconfigured.remove(id);
         // Without subscribers the table tracks no changes.
-        if self.subscribers.is_empty() {
+        if self.subscribers.all.is_empty() {
             (self.batch, self.snapshot) = (None, None);
         }
     }
 
+    /// See [`Subscribers::try_partial`].
+    pub(super) fn try_partial(
+        &mut self,
+        id: &AgentId,
+        n_agents: usize,
+        table: &MasterEndpointTable,
+    ) {
+        // A new index would not know the rows of an older snapshot.
+        if let Some(snapshot) = &mut self.snapshot
+            && self.subscribers.partial.len() == 0
+        {
+            snapshot.common.clear();
+        }
+        self.subscribers.try_partial(id, n_agents, table);
+    }
+
     pub(super) fn reconfigure(&mut self, id: &AgentId) {
-        if self.subscribers.contains_key(id) {
+        if self.subscribers.all.contains_key(id) {
             self.reconfigured.insert(id.clone());
         }
     }
 
     pub(super) fn reconfigure_all(&mut self) {
-        self.reconfigured.extend(self.subscribers.keys().cloned());
+        self.reconfigured
+            .extend(self.subscribers.all.keys().cloned());
     }
 
     pub(super) fn n_subscribers(&self) -> usize {
-        self.subscribers.len()
+        self.subscribers.all.len()
     }
 
     /// Whether an agent has applied all updates. `None` if it is not subscribed.
     pub(super) fn is_current(&self, id: &AgentId) -> Option<bool> {
-        let subscriber = self.subscribers.get(id)?;
-        let is_for_all = self.batch.as_ref().is_some_and(|batch| batch.is_for_all);
-        let needed = if is_for_all { self.revision } else { 1 };
-        Some(subscriber.sent >= needed && subscriber.applied == subscriber.sent)
+        let is_awaiting = self
+            .batch
+            .as_ref()
+            .is_some_and(|it| it.recipients.contains(id));
+        Some(self.subscribers.all.get(id)?.owed.is_none() && !is_awaiting)
     }
 
     /// The revision that will carry a change made `now`, and how long a kill waits for it.
     pub(super) fn withdrawal(&self, now: Timestamp) -> (u64, Timestamp) {
         // The batch that is being sent comes first.
-        let n_flushes = 2 * (self.subscribers.len().saturating_sub(1) / RECIPIENTS_MAX);
+        let n_flushes = 2 * (self.n_subscribers().saturating_sub(1) / RECIPIENTS_MAX);
         let sending = FLUSH_INTERVAL * u32::try_from(n_flushes).unwrap_or(u32::MAX);
         (self.revision + 1, now + sending + KILL_DELAY_MAX)
     }
 
     fn is_pending(&self, (revision, until): (u64, Timestamp), now: Timestamp) -> bool {
-        now < until
-            && self
-                .progress
-                .first()
-                .is_some_and(|(applied, _)| *applied < revision)
+        let is_unsent = revision + u64::from(self.batch.is_some()) > self.revision;
+        now < until && self.n_subscribers() > 0 && (is_unsent || self.subscribers.is_owed(revision))
     }
 
     pub(super) fn next_flush(&self, table: &MasterEndpointTable) -> Option<Timestamp> {
         let has_work = table.has_changes()
             || self.batch.is_some()
-            || !self.awaiting_snapshot.is_empty()
+            || !self.subscribers.awaiting_snapshot.is_empty()
+            || !self.subscribers.awaiting_topics.is_empty()
             || !self.reconfigured.is_empty();
         has_work.then(|| self.flushed_at + FLUSH_INTERVAL)
     }
@@ -183,58 +159,52 @@ impl NetworkTableFeed {
 
     /// Whether agents keep up with what they were sent.
     fn may_send(&mut self, now: Timestamp) -> bool {
-        let subscribers = &self.subscribers;
         self.in_flight.retain(|sent| {
-            let last = subscribers.get(&sent.last);
-            now < sent.at + IN_FLIGHT_FOR && last.is_some_and(|it| it.applied < sent.revision)
+            let owed = self.subscribers.all.get(&sent.last).and_then(|it| it.owed);
+            now < sent.at + IN_FLIGHT_FOR && owed.is_some_and(|owed| owed <= sent.revision)
         });
         self.in_flight.iter().map(|sent| sent.len).sum::<usize>() < IN_FLIGHT_MAX
     }
 
     /// Takes the table's changes as the next batch, unless one is still being sent.
     fn start_batch(&mut self, table: &mut MasterEndpointTable) {
-        let is_for_all = table.has_changes();
-        let is_needed = is_for_all || !self.reconfigured.is_empty() || self.snapshot.is_none();
+        let is_needed =
+            table.has_changes() || !self.reconfigured.is_empty() || self.snapshot.is_none();
         if self.batch.is_some() || !is_needed {
             return;
         }
         self.revision += 1;
         self.snapshot = None;
+        let (subscribers, mut parts) = (&mut self.subscribers, SharedParts::default());
+        let mut recipients = self.reconfigured.clone();
+        if table.has_changes() && !subscribers.with_whole_table.is_empty() {
+            parts.whole = share(
+                table.changes(self.revision, &|_| true),
+                SharedNetworkUpdate::new,
+            );
+            recipients.append(&mut subscribers.with_whole_table.clone());
+        }
+        if subscribers.partial.len() > 0 {
+            let (mut affected, common) = subscribers.partial.note_changes(table);
+            if table.has_changes_besides_endpoints() || !common.is_empty() {
+                let updates = table.changes(self.revision, &|id| common.contains(id));
+                parts.common = share(updates, SharedNetworkUpdate::compressed);
+                affected = subscribers.all.keys().cloned().collect();
+            }
+            recipients.append(&mut affected);
+        }
+        table.clear_changes();
+        let reconfigured = std::mem::take(&mut self.reconfigured);
         self.batch = Some(UnsentBatch {
-            updates: SharedUpdates::new(table.take_changes(self.revision)),
-            is_for_all,
-            reconfigured: std::mem::take(&mut self.reconfigured),
-            after: Bound::Unbounded,
+            parts,
+            reconfigured,
+            recipients,
         });
-    }
-
-    /// The next recipients of the batch, and whether they are the last ones.
-    fn batch_recipients(&self, batch: &UnsentBatch) -> (Vec<Recipient>, bool) {
-        let remaining = (self.subscribers).range((batch.after.as_ref(), Bound::Unbounded));
-        let mut remaining = remaining.filter_map(|(id, subscriber)| {
-            let configure = batch.reconfigured.contains(id);
-            let is_behind = (1..self.revision).contains(&subscriber.sent);
-            (is_behind && (batch.is_for_all || configure))
-                .then(|| (id.clone(), subscriber.conn, configure))
-        });
-        let n_recipients = RECIPIENTS_MAX.min(1 + FLUSH_BUDGET / batch.updates.len.max(1));
-        let recipients = remaining.by_ref().take(n_recipients).collect();
-        (recipients, remaining.next().is_none())
-    }
-
-    /// The next recipients of a snapshot of `len` bytes.
-    fn snapshot_recipients(&mut self, len: usize) -> Vec<Recipient> {
-        let waiting = std::iter::from_fn(|| self.awaiting_snapshot.pop_first());
-        let served = waiting.take(1 + FLUSH_BUDGET / len.max(1));
-        let recipient = |id| Some((self.subscribers.get(&id)?.conn, id));
-        (served.filter_map(recipient))
-            .map(|(conn, id)| (id, conn, true))
-            .collect()
     }
 }
 
 impl MasterNetworkState {
-    /// Sends the current batch and the snapshot to their next recipients, if that is due.
+    /// Sends the current batch, new topics and the snapshot to their next recipients, if that is due.
     pub(in super::super) fn flush_network(&mut self, cluster: ClusterTables<'_>) {
         let now = cluster.now;
         if self.feed.next_flush(&self.table).is_none_or(|at| at > now) {
@@ -245,45 +215,119 @@ impl MasterNetworkState {
             return;
         }
         self.feed.start_batch(&mut self.table);
-        if let Some(mut batch) = self.feed.batch.take() {
-            let (recipients, is_complete) = self.feed.batch_recipients(&batch);
-            self.send_updates(now, &recipients, &batch.updates);
-            if let Some((last, ..)) = recipients.last().filter(|_| !is_complete) {
-                batch.after = Bound::Excluded(last.clone());
-                self.feed.batch = Some(batch);
-            }
-        }
-        let kept = self.feed.snapshot.take();
-        if self.feed.awaiting_snapshot.is_empty() {
-            return;
-        }
-        let updates =
-            kept.unwrap_or_else(|| SharedUpdates::new(self.table.snapshot(self.feed.revision)));
-        let recipients = self.feed.snapshot_recipients(updates.len);
-        self.send_updates(now, &recipients, &updates);
-        self.feed.snapshot = (!self.feed.awaiting_snapshot.is_empty()).then_some(updates);
+        self.send_batch(now);
+        self.send_within_budget(now, usize::MAX, |this| {
+            let id = this.feed.subscribers.awaiting_topics.pop_first()?;
+            let revision = this.feed.subscribers.all.get(&id)?.sent;
+            Some((
+                this.send_update(&id, revision, &SharedParts::default(), false),
+                id,
+            ))
+        });
+        self.send_snapshots(now);
     }
 
-    /// Sends updates of the current revision to each recipient.
-    fn send_updates(&mut self, now: Timestamp, recipients: &[Recipient], updates: &SharedUpdates) {
-        let revision = self.feed.revision;
-        for (id, conn, configure) in recipients {
-            let mut settings = configure.then(|| Box::new(self.settings_for(id)));
-            for part in &updates.parts {
-                let send = NetworkAction::SendUpdate(*conn, Arc::clone(part), settings.take());
-                self.actions.push_back(send);
-            }
-            if let Some(subscriber) = self.feed.subscribers.get_mut(id) {
-                subscriber.sent = revision;
-            }
-        }
-        let sent = recipients.last().map(|(last, ..)| SentBytes {
-            at: now,
-            len: updates.len * recipients.len(),
-            last: last.clone(),
-            revision,
+    fn send_batch(&mut self, now: Timestamp) {
+        let (Some(mut batch), revision) = (self.feed.batch.take(), self.feed.revision) else {
+            return;
+        };
+        self.send_within_budget(now, RECIPIENTS_MAX, |this| {
+            let subscribers = &this.feed.subscribers.all;
+            // A snapshot includes the batch.
+            let is_behind = |id: &AgentId| {
+                subscribers
+                    .get(id)
+                    .is_some_and(|it| (1..revision).contains(&it.sent))
+            };
+            let id = std::iter::from_fn(|| batch.recipients.pop_first()).find(is_behind)?;
+            let configure = batch.reconfigured.contains(&id);
+            Some((this.send_update(&id, revision, &batch.parts, configure), id))
         });
-        self.feed.in_flight.extend(sent);
+        self.feed.batch = Some(batch).filter(|batch| !batch.recipients.is_empty());
+    }
+
+    fn send_snapshots(&mut self, now: Timestamp) {
+        let (mut parts, revision) = (
+            self.feed.snapshot.take().unwrap_or_default(),
+            self.feed.revision,
+        );
+        self.send_within_budget(now, usize::MAX, |this| {
+            let id = this.feed.subscribers.awaiting_snapshot.pop_first()?;
+            let (partial, table) = (&this.feed.subscribers.partial, &this.table);
+            if partial.contains(&id) && parts.common.is_empty() {
+                let updates = table.snapshot(revision, false, &|id| partial.is_common(id));
+                parts.common = share(updates, SharedNetworkUpdate::compressed);
+            } else if !partial.contains(&id) && parts.whole.is_empty() {
+                parts.whole = share(
+                    table.snapshot(revision, true, &|_| true),
+                    SharedNetworkUpdate::new,
+                );
+            }
+            Some((this.send_update(&id, revision, &parts, true), id))
+        });
+        self.feed.snapshot = (!self.feed.subscribers.awaiting_snapshot.is_empty()).then_some(parts);
+    }
+
+    /// Calls `send_next` at most `n_max` times. It returns the bytes that it sent, and their recipient.
+    fn send_within_budget(
+        &mut self,
+        at: Timestamp,
+        n_max: usize,
+        mut send_next: impl FnMut(&mut Self) -> Option<(usize, AgentId)>,
+    ) {
+        let (mut n, mut len, mut last) = (0, 0, None);
+        while n < n_max
+            && len <= FLUSH_BUDGET
+            && let Some((sent, id)) = send_next(self)
+        {
+            (n, len, last) = (n + 1, len + sent, Some(id));
+        }
+        let revision = self.feed.revision;
+        (self.feed.in_flight).extend(last.map(|last| SentBytes {
+            at,
+            len,
+            last,
+            revision,
+        }));
+    }
+
+    /// Sends an agent its own changes and its kind of the `shared` ones. Returns the bytes.
+    fn send_update(
+        &mut self,
+        id: &AgentId,
+        revision: u64,
+        shared: &SharedParts,
+        configure: bool,
+    ) -> usize {
+        let mut settings = configure.then(|| Box::new(self.settings_for(id)));
+        let subscribers = &mut self.feed.subscribers;
+        let Some((conn, sent)) = subscribers.all.get(id).map(|it| (it.conn, it.sent)) else {
+            return 0;
+        };
+        let shared = match subscribers.partial.contains(id) {
+            true => &shared.common,
+            false => &shared.whole,
+        };
+        let mut own = subscribers
+            .partial
+            .take_own(id, &self.table, revision, sent == 0);
+        match (own.last_mut(), shared.is_empty()) {
+            (Some(last), false) => last.more = Some(true),
+            (None, true) => own.push(allot::NetworkUpdate {
+                revision,
+                ..Default::default()
+            }),
+            _ => {}
+        }
+        subscribers.awaiting_topics.remove(id);
+        subscribers.on_sent(id, revision);
+        let mut len = 0;
+        for part in share(own, SharedNetworkUpdate::new).iter().chain(shared) {
+            len += part.encoded.len();
+            let send = NetworkAction::SendUpdate(conn, Arc::clone(part), settings.take());
+            self.actions.push_back(send);
+        }
+        len
     }
 
     fn settings_for(&self, id: &AgentId) -> allot::NetworkSettings {
@@ -303,13 +347,7 @@ impl MasterNetworkState {
         id: &AgentId,
         revision: u64,
     ) {
-        let feed = &mut self.feed;
-        let Some(subscriber) = feed.subscribers.get_mut(id) else {
-            return;
-        };
-        feed.progress.remove(&(subscriber.applied, id.clone()));
-        subscriber.applied = revision.clamp(subscriber.applied, subscriber.sent);
-        feed.progress.insert((subscriber.applied, id.clone()));
+        self.feed.subscribers.on_applied(id, revision);
         self.send_due_kills(cluster);
     }
 

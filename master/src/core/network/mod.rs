@@ -8,7 +8,8 @@
 //! - `declared`: services whose names, virtual IPs and endpoints a framework chooses itself.
 //! - `ingress`: names and routes that frameworks define, and the agents that serve those routes.
 //! - `subnets`: agents' reports and subnets. `peers`: the handlers for agents.
-//! - `table`: the rows and their changes. `feed`: subscribers, batches and delayed kills.
+//! - `table`: the rows and their changes. `feed`: batches and delayed kills.
+//! - `subscribers`: the agents that get them. `partial`: the endpoints that each of those uses.
 //! - `durable`: the format in the store. `view`: the operator's view, and problems.
 //!
 //! `MasterNetworkState` reads agents, frameworks and tasks through `ClusterTables`, and queues
@@ -43,11 +44,13 @@ mod feed;
 pub(crate) mod ingress;
 mod labels;
 mod member;
+mod partial;
 mod peers;
 mod service;
 mod services;
 mod spec;
 mod subnets;
+mod subscribers;
 mod table;
 mod tasks;
 #[cfg(test)]

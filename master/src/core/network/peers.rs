@@ -101,7 +101,7 @@ impl MasterNetworkState {
         {
             self.announce_agent_problem(cluster, id, problem);
         }
-        if !self.feed.subscribe(id, conn) {
+        if !self.feed.subscribers.add(id, conn) {
             return;
         }
         if let Some(AgentState::Registered { since, .. }) = cluster.agents.get(id).map(|a| a.state)
@@ -116,6 +116,28 @@ impl MasterNetworkState {
             self.add_plain_tasks(cluster);
             self.table.watch(true);
         }
+        self.review_table_kind(cluster, id);
+    }
+
+    /// Changes the endpoints that an agent follows.
+    pub(in super::super) fn on_network_interest(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        id: &AgentId,
+        interest: &allot::NetworkInterest,
+    ) {
+        self.feed.subscribers.on_interest(id, interest);
+        self.review_table_kind(cluster, id);
+    }
+
+    fn review_table_kind(&mut self, cluster: ClusterTables<'_>, id: &AgentId) {
+        if !self.is_ingress_node(id) {
+            self.feed.try_partial(id, cluster.agents.len(), &self.table);
+        }
+    }
+
+    pub(in super::super) fn n_partial_tables(&self) -> usize {
+        self.feed.subscribers.partial.len()
     }
 
     pub(in super::super) fn on_network_report_overdue(&mut self, id: &AgentId) {

@@ -107,6 +107,15 @@ impl MasterEndpointTable {
         self.endpoints.rows.get(id)
     }
 
+    pub(super) fn endpoints(&self) -> impl Iterator<Item = &NetworkEndpoint> {
+        self.endpoints.rows.values()
+    }
+
+    /// The ids that were set or removed since the last batch.
+    pub(super) fn changed_endpoints(&self) -> impl Iterator<Item = &str> {
+        self.endpoints.dirty.iter().map(String::as_str)
+    }
+
     pub(super) fn n_endpoints(&self) -> usize {
         self.endpoints.rows.len()
     }
@@ -156,42 +165,54 @@ impl MasterEndpointTable {
     }
 
     pub(super) fn has_changes(&self) -> bool {
+        self.has_changes_besides_endpoints() || !self.endpoints.dirty.is_empty()
+    }
+
+    pub(super) fn has_changes_besides_endpoints(&self) -> bool {
         self.has_become_complete
-            || !self.endpoints.dirty.is_empty()
             || !self.services.dirty.is_empty()
             || !self.peers.dirty.is_empty()
             || !self.records.dirty.is_empty()
     }
 
-    /// The changes since the last call, in at least one message.
-    pub(super) fn take_changes(&mut self, revision: u64) -> Vec<NetworkUpdate> {
-        let mut chunks = NetworkUpdateChunker::new(revision);
+    /// The changes since [`Self::clear_changes`], with the chosen endpoints, in at least one message.
+    pub(super) fn changes(
+        &self,
+        revision: u64,
+        is_chosen: &dyn Fn(&str) -> bool,
+    ) -> Vec<NetworkUpdate> {
+        let mut chunks = NetworkUpdateChunker::new(revision, false);
+        let removed = self.endpoints.removed().filter(|id| is_chosen(id));
+        let changed = self.endpoints.changed().filter(|row| is_chosen(&row.id));
         chunks.add(self.peers.removed(), |u| &mut u.removed_peers);
-        chunks.add(self.endpoints.removed(), |u| &mut u.removed_endpoints);
+        chunks.add(removed, |u| &mut u.removed_endpoints);
         chunks.add(self.services.removed(), |u| &mut u.removed_services);
         chunks.add(self.records.removed(), |u| &mut u.removed_records);
         chunks.add(self.peers.changed(), |u| &mut u.peers);
-        chunks.add(self.endpoints.changed(), |u| &mut u.endpoints);
+        chunks.add(changed, |u| &mut u.endpoints);
         chunks.add(self.services.changed(), |u| &mut u.services);
         chunks.add(self.records.changed(), |u| &mut u.records);
-        let updates = chunks.finish(self.has_become_complete);
-        self.clear_changes();
-        updates
+        chunks.finish(self.has_become_complete)
     }
 
-    /// The whole table, in at least one message.
-    pub(super) fn snapshot(&self, revision: u64) -> Vec<NetworkUpdate> {
-        let mut chunks = NetworkUpdateChunker::new(revision);
-        chunks.current.reset = Some(true);
+    /// The table with the chosen endpoints, in at least one message.
+    pub(super) fn snapshot(
+        &self,
+        revision: u64,
+        resets: bool,
+        is_chosen: &dyn Fn(&str) -> bool,
+    ) -> Vec<NetworkUpdate> {
+        let mut chunks = NetworkUpdateChunker::new(revision, resets);
+        let endpoints = self.endpoints().filter(|row| is_chosen(&row.id));
         chunks.add(self.departed.iter(), |u| &mut u.removed_peers);
         chunks.add(self.peers.rows.values(), |u| &mut u.peers);
-        chunks.add(self.endpoints.rows.values(), |u| &mut u.endpoints);
+        chunks.add(endpoints, |u| &mut u.endpoints);
         chunks.add(self.services.rows.values(), |u| &mut u.services);
         chunks.add(self.records.rows.values(), |u| &mut u.records);
         chunks.finish(self.is_complete)
     }
 
-    fn clear_changes(&mut self) {
+    pub(super) fn clear_changes(&mut self) {
         self.has_become_complete = false;
         self.peers.dirty.clear();
         self.endpoints.dirty.clear();
@@ -201,32 +222,33 @@ impl MasterEndpointTable {
 }
 
 /// Splits one update into several messages.
-struct NetworkUpdateChunker {
+pub(super) struct NetworkUpdateChunker {
     full: Vec<NetworkUpdate>,
     current: NetworkUpdate,
     len: usize,
 }
 
 impl NetworkUpdateChunker {
-    fn new(revision: u64) -> Self {
+    pub(super) fn new(revision: u64, resets: bool) -> Self {
         Self {
             full: Vec::new(),
             current: NetworkUpdate {
                 revision,
+                reset: resets.then_some(true),
                 ..Default::default()
             },
             len: 0,
         }
     }
 
-    fn add<'a, T: Message + Clone + 'a>(
+    pub(super) fn add<'a, T: Message + Clone + 'a>(
         &mut self,
-        rows: impl Iterator<Item = &'a T>,
+        rows: impl IntoIterator<Item = &'a T>,
         field: fn(&mut NetworkUpdate) -> &mut Vec<T>,
     ) {
         for row in rows {
             if self.len >= CHUNK_LEN {
-                let next = Self::new(self.current.revision).current;
+                let next = Self::new(self.current.revision, false).current;
                 self.current.more = Some(true);
                 self.full.push(std::mem::replace(&mut self.current, next));
                 self.len = 0;
@@ -236,7 +258,7 @@ impl NetworkUpdateChunker {
         }
     }
 
-    fn finish(mut self, is_complete: bool) -> Vec<NetworkUpdate> {
+    pub(super) fn finish(mut self, is_complete: bool) -> Vec<NetworkUpdate> {
         self.current.complete = is_complete.then_some(true);
         self.full.push(self.current);
         self.full

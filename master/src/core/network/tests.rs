@@ -91,7 +91,7 @@ fn a_batch_reaches_many_agents_in_several_flushes_and_later_changes_share_the_ne
     let mut network = subscribed(&cluster);
     for number in 2..=250 {
         let id = AgentId::parse(&format!("a{number}")).unwrap();
-        network.feed.subscribe(&id, ConnId(number));
+        network.feed.subscribers.add(&id, ConnId(number));
     }
     // The number of messages of one flush, and of the records in each.
     let mut flush = |network: &mut MasterNetworkState| {
@@ -128,7 +128,7 @@ fn plain_tasks_are_named_at_a_rate_that_falls_with_the_number_of_agents() {
     let mut network = subscribed(&cluster);
     for number in 2..=5000 {
         let id = AgentId::parse(&format!("a{number}")).unwrap();
-        network.feed.subscribe(&id, ConnId(number));
+        network.feed.subscribers.add(&id, ConnId(number));
     }
     for number in 0..25 {
         let mut info = plain_task();

@@ -1,5 +1,6 @@
 //! Calls the network, and carries out its actions and store commits.
 
+use allotment_proto::allot::NetworkInterest;
 use allotment_routes::wire::ServiceDefinition;
 
 use crate::core::network::{MasterNetworkState, NetworkAction, PROBLEM_EVENT};
@@ -19,6 +20,21 @@ impl MasterCore {
             self.perform_network_action(action);
         }
         result
+    }
+
+    /// An agent has changed the endpoints that it follows. The answer is an effect of the step at
+    /// [`Self::next_deadline`].
+    pub fn on_network_interest(&mut self, conn: ConnId, interest: &NetworkInterest) {
+        if let Some(Some(session)) = self.agent_conns.get(&conn) {
+            let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
+            self.network
+                .on_network_interest(cluster, &session.agent, interest);
+        }
+    }
+
+    /// How many agents get only the endpoints that they use.
+    pub fn n_partial_tables(&self) -> usize {
+        self.network.n_partial_tables()
     }
 
     /// The routes of a definition that would not be published, each with the cause.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use allotment_proto::allot::NetworkEndpoint;
+use allotment_proto::allot::{NetworkEndpoint, NetworkService};
 use allotment_proto::network::ROUND_ROBIN_PREFIX;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV, TXT};
@@ -82,8 +82,7 @@ pub(in crate::cluster) fn decide(
     let ([question], OpCode::Query) = (&query.queries[..], query.metadata.op_code) else {
         return DnsQueryDecision::Forward(query);
     };
-    let name = question.name.to_ascii().to_ascii_lowercase();
-    let name = name.trim_end_matches('.');
+    let name = &*question_name(&query).unwrap_or_default();
     let zone = zone_of(table, name);
     // An app may have the name of a top-level zone, such as `mesos`.
     let is_short = zone.is_none() || !name.contains('.') && question.query_type != RecordType::SOA;
@@ -117,6 +116,26 @@ pub(in crate::cluster) fn decide(
     DnsQueryDecision::Respond(respond(&query, &found, client))
 }
 
+/// The name that a query asks for, as the table spells it.
+pub(super) fn question_name(query: &Message) -> Option<String> {
+    let name = query.queries.first()?.name.to_ascii();
+    Some(name.trim_end_matches('.').to_ascii_lowercase())
+}
+
+/// The targets of the CNAME records that start at a name, in order.
+pub(super) fn aliases_of<'a>(
+    table: &'a LocalEndpointTable,
+    name: &str,
+) -> impl Iterator<Item = &'a String> + use<'a> {
+    let target_of = |name: &str| table.records.get(name)?.alias_of.as_ref();
+    std::iter::successors(target_of(name), move |name| target_of(name)).take(ALIASES_MAX)
+}
+
+pub(super) fn is_round_robin(service: &NetworkService) -> bool {
+    let mut names = service.names.iter();
+    names.any(|alias| alias.strip_prefix(ROUND_ROBIN_PREFIX) == Some(&service.name))
+}
+
 /// The zone of a name that is never forwarded.
 fn zone_of<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<&'a str> {
     let mut zones = table.zones().iter().map(String::as_str).chain(BUILT_IN);
@@ -145,17 +164,10 @@ fn start_of_authority(zone: &str) -> Option<Record> {
 
 /// As [`find`], through aliases. The host's resolver is asked for a target outside the cluster.
 fn follow<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords<'a>> {
-    let target_of = |name: &str| table.records.get(name)?.alias_of.as_ref();
-    let Some(mut target) = target_of(name) else {
+    let Some(target) = aliases_of(table, name).last() else {
         return find(table, name);
     };
-    let mut aliases = vec![target.clone()];
-    while let Some(next) = target_of(target)
-        && aliases.len() < ALIASES_MAX
-    {
-        aliases.push(next.clone());
-        target = next;
-    }
+    let aliases = aliases_of(table, name).cloned().collect();
     let found = match zone_of(table, target).is_some() {
         true => find(table, target).unwrap_or_default(),
         false => FoundDnsRecords {
@@ -168,7 +180,7 @@ fn follow<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecor
 
 /// The full names that a short one may stand for. A name with dots is looked up in the client's
 /// own group alone, so that no other team's app can take the place of a public name.
-fn expansions(name: &str, search: &[String]) -> impl Iterator<Item = String> {
+pub(super) fn expansions(name: &str, search: &[String]) -> impl Iterator<Item = String> {
     let has_dots = name.strip_prefix(TASKS).unwrap_or(name).contains('.');
     let n_domains = match has_dots {
         true if name
@@ -253,10 +265,7 @@ fn round_robin_addresses(table: &LocalEndpointTable, name: &String) -> Vec<Ipv4A
     let services = table.services_by_name.keys(name);
     let chosen = services
         .filter_map(|id| table.services.get(id))
-        .find(|row| {
-            let mut names = row.names.iter();
-            names.any(|alias| alias.strip_prefix(ROUND_ROBIN_PREFIX) == Some(&row.name))
-        });
+        .find(|row| is_round_robin(row));
     let Some(service) = chosen else {
         return Vec::new();
     };

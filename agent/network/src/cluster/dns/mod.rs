@@ -6,6 +6,7 @@
 
 pub(super) mod answer;
 mod kubernetes;
+pub(super) mod needs;
 mod reverse;
 mod server;
 mod standby;

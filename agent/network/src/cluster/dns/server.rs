@@ -8,9 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_proto::partial_table::Topic;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use hickory_proto::op::ResponseCode;
+use hickory_proto::op::{Message, ResponseCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -18,7 +20,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::answer::{self, DnsQueryClient, DnsQueryDecision};
+use super::needs;
 use super::standby::StandbyDnsProcess;
+use crate::cluster::interest::is_tracked;
 use crate::cluster::table::LocalEndpointTable;
 use crate::ports::AbortOnDropTask;
 use crate::request::Protocol;
@@ -31,6 +35,8 @@ const WAITING_MAX: usize = 512;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// After this long, the next name server is asked as well.
 const HEAD_START: Duration = Duration::from_secs(1);
+/// How long a query waits for the master to send endpoints. Most clients wait five seconds.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 const DATAGRAM_MAX: usize = 4096;
 
 /// The data from which answers are built.
@@ -40,6 +46,10 @@ pub(in crate::cluster) trait DnsDataSource:
     fn with_table(&self, read: &mut dyn FnMut(&LocalEndpointTable));
     /// The search domains of the container with this address.
     fn search_of(&self, client: IpAddr) -> Vec<String>;
+    /// Asks the master for endpoints. The future tells whether the host has got them.
+    fn fetch(&self, _topics: Vec<Topic>) -> Option<BoxFuture<'static, bool>> {
+        None
+    }
 }
 
 /// The agent's DNS server. Its ports are arbitrary, and nftables redirects port 53 to them, because
@@ -88,6 +98,7 @@ pub(super) fn serve(
         source,
         gateway,
         waiting: Semaphore::new(WAITING_MAX),
+        fetching: Semaphore::new(WAITING_MAX),
     });
     Ok(AbortOnDropTask::new(tokio::spawn(async move {
         tokio::join!(responder.serve_udp(&udp), responder.serve_tcp(&tcp));
@@ -99,6 +110,7 @@ struct Responder {
     source: Arc<dyn DnsDataSource>,
     gateway: Ipv4Addr,
     waiting: Semaphore,
+    fetching: Semaphore,
 }
 
 impl Responder {
@@ -155,12 +167,35 @@ impl Responder {
         }
     }
 
+    /// Waits for the endpoints that a query needs. Returns SERVFAIL if the answer would be wrong.
+    async fn fetch_endpoints(&self, bytes: &[u8], search: &[String]) -> Option<Vec<u8>> {
+        let mut found = None;
+        self.source.with_table(&mut |table| {
+            if is_tracked(table)
+                && let Ok(query) = Message::from_vec(bytes)
+                && let Some(needs) = needs::of_query(table, &query, search)
+            {
+                let has_all = needs.topics.iter().all(|it| table.has_topic(*it));
+                found = Some((query, needs.topics, needs.decide_answer && !has_all));
+            }
+        });
+        let (query, topics, must_fetch) = found?;
+        let is_fetched = match (self.source.fetch(topics), self.fetching.try_acquire()) {
+            (Some(fetched), Ok(_permit)) => timeout(FETCH_TIMEOUT, fetched).await == Ok(true),
+            _ => false,
+        };
+        (must_fetch && !is_fetched).then(|| answer::failure(&query))
+    }
+
     async fn respond(&self, bytes: &[u8], from: SocketAddr, protocol: Protocol) -> Option<Vec<u8>> {
         let client = DnsQueryClient {
             protocol,
             search: &self.source.search_of(from.ip()),
             gateway: self.gateway,
         };
+        if let Some(failure) = self.fetch_endpoints(bytes, client.search).await {
+            return Some(failure);
+        }
         let mut decision = DnsQueryDecision::Ignore;
         self.source
             .with_table(&mut |table| decision = answer::decide(table, bytes, &client));

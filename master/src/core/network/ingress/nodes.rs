@@ -113,6 +113,10 @@ impl MasterNetworkState {
         }
     }
 
+    pub(in super::super) fn is_ingress_node(&self, id: &AgentId) -> bool {
+        self.ingress.nodes.contains_key(id)
+    }
+
     fn node_for(&self, cluster: ClusterTables<'_>, id: &AgentId) -> Option<StoredNode> {
         let (ingress, agent) = (&self.ingress, cluster.agents.get(id)?);
         let groups = ingress
@@ -164,6 +168,8 @@ impl MasterNetworkState {
         if node.is_none() && !self.ingress.nodes.contains_key(id) {
             return;
         }
+        // Its proxy may need any endpoint.
+        self.feed.subscribers.make_whole(id);
         let hosts = node.iter().map(|node| node.address.clone());
         self.table
             .set_record(&node_record(id.as_str()), hosts.collect());

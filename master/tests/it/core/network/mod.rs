@@ -7,6 +7,7 @@ mod ingress;
 mod lifecycles;
 mod names;
 mod owners;
+mod partial;
 mod replica;
 mod site;
 mod table;
