@@ -47,5 +47,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     if profile == Some("debug") && std::env::var("TARGET")?.ends_with("-linux-gnu") {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
+    // See `src/short_copies.rs`.
+    if env!("CARGO_PKG_NAME") == "allotment-cli"
+        && std::env::var("TARGET")? == "x86_64-unknown-linux-musl"
+    {
+        println!("cargo::rustc-link-arg-bins=-Wl,--wrap=memcpy,--wrap=memcmp");
+    }
     Ok(())
 }

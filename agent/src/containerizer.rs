@@ -6,5 +6,6 @@
 #[cfg(feature = "benchmarks")]
 pub use allotment_containerizer::CgroupTrial;
 pub use allotment_containerizer::{
-    LauncherError, launcher_main, restore_wrapped_task, unpack_main,
+    LauncherError, StarterInput, WrapperStarter, launcher_main, launcher_main_with,
+    restore_wrapped_task, unpack_main,
 };

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures_util::FutureExt as _;
 
 use crate::components::shipped;
@@ -49,16 +49,6 @@ pub(crate) type AllotCli = CliWith<AllotCommand>;
 
 #[derive(Debug, Subcommand)]
 enum NoCommand {}
-
-#[derive(Debug, Subcommand)]
-enum RunCommand {
-    Run(run::RunArgs),
-}
-
-#[derive(Debug, Subcommand)]
-enum JobCommand {
-    Job(job::JobArgs),
-}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AllotCommand {
@@ -270,8 +260,10 @@ pub(crate) fn ingress_directory(args: impl Iterator<Item = OsString>) -> Option<
 /// Parses the command line. On a usage error, prints it and exits with 2.
 pub(crate) fn parse() -> AllotCli {
     let words: Vec<OsString> = std::env::args_os().collect();
-    if let Some(cli) = parse_frequent(&words).or_else(|| parse_named(&words)) {
-        return cli;
+    match parse_named(&words) {
+        Ok(cli) => return cli,
+        Err(version) if version.kind() == clap::error::ErrorKind::DisplayVersion => version.exit(),
+        Err(_needs_all_commands) => {}
     }
     let mut command = help::grouped(command());
     let mut matches = command
@@ -288,39 +280,70 @@ pub(crate) fn parse() -> AllotCli {
     parsed.unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
-/// Parses the commands that scripts call for every task. Building the flags of all other commands
-/// would take as long as running a short one. `None` also for help and errors, which need them.
-fn parse_frequent(words: &[OsString]) -> Option<AllotCli> {
-    match words.get(1)?.to_str()? {
-        "run" => parse_only(words, |RunCommand::Run(args)| AllotCommand::Run(args)),
-        "job" => parse_only(words, |JobCommand::Job(args)| AllotCommand::Job(args)),
-        _ => None,
+/// Parses with only the first command that the words name. Building the flags of all others would
+/// take most of a short command's time. Help and errors need them, so those here are incomplete.
+fn parse_named(words: &[OsString]) -> Result<AllotCli, clap::Error> {
+    let named = (words.iter().skip(1)).find_map(|word| command_alone(word.to_str()?));
+    let command = apply_common_settings(CliWith::<NoCommand>::command().subcommands(named));
+    let mut matches = command.try_get_matches_from(words)?;
+    context::keep_to_one_cluster(&mut matches);
+    AllotCli::from_arg_matches_mut(&mut matches)
+}
+
+/// One command of [`AllotCommand`], without its help.
+fn command_alone(name: &str) -> Option<clap::Command> {
+    type AddArguments = fn(clap::Command) -> clap::Command;
+    let commands: &[(&str, AddArguments)] = &[
+        (
+            "master",
+            components::master::MasterComponentArgs::augment_args,
+        ),
+        ("agent", components::agent::AgentArgs::augment_args),
+        ("local", local::LocalArgs::augment_args),
+        ("demo", demo::DemoArgs::augment_args),
+        ("run", run::RunArgs::augment_args),
+        ("app", app::AppArgs::augment_args),
+        ("job", job::JobArgs::augment_args),
+        ("ps", ps::PsArgs::augment_args),
+        ("logs", ps::LogsArgs::augment_args),
+        ("node", node::NodeArgs::augment_args),
+        ("network", network::NetworkArgs::augment_args),
+        ("ingress", ingress::IngressArgs::augment_args),
+        ("project", crate::project::ProjectArgs::augment_args),
+        ("image", image::ImageArgs::augment_args),
+        ("volume", volume::VolumeArgs::augment_args),
+        ("framework", framework::FrameworkArgs::augment_args),
+        ("store", store::StoreArgs::augment_args),
+        ("task", task::TaskArgs::augment_args),
+        ("role", role::RoleArgs::augment_args),
+        ("usage", usage::UsageArgs::augment_args),
+        ("events", events::EventsArgs::augment_args),
+        ("setup", setup::SetupArgs::augment_args),
+        ("replica", replica::ReplicaArgs::augment_args),
+        ("backup", backup::BackupArgs::augment_args),
+        ("login", access::LoginArgs::augment_args),
+        ("user", access::UserArgs::augment_args),
+        ("team", access::team::TeamArgs::augment_args),
+        ("secret", access::secret::SecretArgs::augment_args),
+        ("access-key", access::key::AccessKeyArgs::augment_args),
+        ("audit", access::audit::AuditArgs::augment_args),
+        ("token", access::TokenArgs::augment_args),
+        ("ca", access::CaArgs::augment_args),
+        ("secure", access::SecureArgs::augment_args),
+        ("why", why::WhyArgs::augment_args),
+        ("doctor", doctor::DoctorArgs::augment_args),
+        ("install-condor", aliases::InstallArgs::augment_args),
+        ("serve", serve::ServeArgs::augment_args),
+        ("manual", manual::ManualArgs::augment_args),
+        ("completions", completions::CompletionsArgs::augment_args),
+        ("top", std::convert::identity),
+        ("status", std::convert::identity),
+        ("whoami", std::convert::identity),
+    ];
+    match commands.iter().find(|(known, _)| *known == name) {
+        Some((name, add_arguments)) => Some(add_arguments(clap::Command::new(name))),
+        None => PartInvocation::command_alone(name),
     }
-}
-
-/// Parses with only the first command that the words name. Preparing the others and the root's help
-/// would take most of a short command's time. `None` for help and errors, which need them.
-fn parse_named(words: &[OsString]) -> Option<AllotCli> {
-    let mut all = AllotCli::command();
-    let mut names = words.iter().skip(1);
-    let named = names.find_map(|word| all.find_subcommand_mut(word).map(std::mem::take))?;
-    let command = apply_common_settings(CliWith::<NoCommand>::command().subcommand(named));
-    let mut matches = command.try_get_matches_from(words).ok()?;
-    context::keep_to_one_cluster(&mut matches);
-    AllotCli::from_arg_matches_mut(&mut matches).ok()
-}
-
-fn parse_only<C: Subcommand>(words: &[OsString], widen: fn(C) -> AllotCommand) -> Option<AllotCli> {
-    let command = apply_common_settings(CliWith::<C>::command());
-    let mut matches = command.try_get_matches_from(words).ok()?;
-    context::keep_to_one_cluster(&mut matches);
-    let cli = CliWith::<C>::from_arg_matches_mut(&mut matches).ok()?;
-    Some(AllotCli {
-        connection: cli.connection,
-        wide: cli.wide,
-        log_level: cli.log_level,
-        command: widen(cli.command),
-    })
 }
 
 /// The tree of commands, with the settings that apply to the arguments of all of them.
@@ -440,25 +463,20 @@ mod tests {
     }
 
     #[test]
-    fn frequent_commands_parse_alone_as_in_the_whole_tree() {
-        let alone = |line: &str| {
-            let words: Vec<_> = line.split(' ').map(Into::into).collect();
-            super::parse_frequent(&words).map(|cli| format!("{cli:?}"))
+    fn every_client_command_has_the_same_arguments_alone() {
+        let describe = |it: &clap::Command| {
+            let arguments = Vec::from_iter(it.get_arguments());
+            format!("{arguments:?} {:?}", Vec::from_iter(it.get_subcommands()))
         };
-        for line in [
-            "allot run --cpus 2 --wide -e A=b --master http://127.0.0.1:1 -- echo --help",
-            "allot job list 12 -w 13 -o json --log-level debug",
-        ] {
-            let whole = AllotCli::from_arg_matches(&command().get_matches_from(line.split(' ')));
-            assert_eq!(alone(line), Some(format!("{:?}", whole.unwrap())));
-        }
-        for line in [
-            "allot run --help",
-            "allot run --cpus",
-            "allot job",
-            "allot node list",
-        ] {
-            assert_eq!(alone(line), None, "{line}");
+        for whole in AllotCli::command().get_subcommands() {
+            let name = whole.get_name();
+            match command_alone(name) {
+                Some(alone) => assert!(describe(&alone) == describe(whole), "{name} differs"),
+                None => assert!(
+                    shipped::all_names().any(|it| it == name),
+                    "{name} is missing"
+                ),
+            }
         }
     }
 
@@ -466,13 +484,15 @@ mod tests {
     fn a_named_command_parses_alone_as_in_the_whole_tree() {
         let alone = |line: &str| {
             let words: Vec<_> = line.split(' ').map(Into::into).collect();
-            parse_named(&words).map(|cli| format!("{cli:?}"))
+            parse_named(&words).ok().map(|cli| format!("{cli:?}"))
         };
         for line in [
             "allot node ls --watch 3 --wide",
             "allot -o json --master http://127.0.0.1:1 app delete node",
             "allot --log-level debug run --cpu 2 -- app --help",
-            "allot batch --port 1",
+            "allot run --cpus 2 --wide -e A=b --master http://127.0.0.1:1 -- echo --help",
+            "allot job list 12 -w 13 -o json --log-level debug",
+            "allot agent --port 1",
             "allot status",
         ] {
             let whole = AllotCli::from_arg_matches(&command().get_matches_from(line.split(' ')));
@@ -485,6 +505,8 @@ mod tests {
             "allot help node",
             "allot node --help",
             "allot nod status",
+            "allot run --cpus",
+            "allot job",
         ] {
             assert_eq!(alone(line), None, "{line}");
         }

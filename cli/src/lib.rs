@@ -64,6 +64,9 @@ mod routes;
 mod run;
 mod serve;
 mod setup;
+// It belongs to the binary, which has no tests of its own.
+#[cfg(all(test, target_arch = "x86_64"))]
+mod short_copies;
 mod signals;
 mod status;
 mod store;
@@ -97,7 +100,10 @@ pub fn main() -> ExitCode {
     }
     // The launcher must stay a small single-threaded process, so it returns before any other setup.
     if let Some(socket) = cli::launcher_socket(std::env::args()) {
-        return exit::status(allotment_agent::launcher_main(socket));
+        let starter = parts::compiled().find_map(|part| part.starter);
+        return exit::status(allotment_agent::containerizer::launcher_main_with(
+            socket, starter,
+        ));
     }
     if let Some(words) = cli::layer_to_unpack(std::env::args_os()) {
         return exit::status(allotment_agent::unpack_main(&words));

@@ -1,5 +1,8 @@
 //! The `allot` binary. Its code is in the library.
 
+#[cfg(all(target_arch = "x86_64", target_env = "musl"))]
+mod short_copies;
+
 use std::process::ExitCode;
 
 /// The allocator is replaced because masters and agents create many small messages on several

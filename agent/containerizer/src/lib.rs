@@ -53,7 +53,7 @@ pub use fetcher::{Fetcher, FetcherSettings, Proxies};
 pub use isolation::{Isolation, Isolator, IsolatorSettings, LinuxCapabilities};
 #[cfg(feature = "benchmarks")]
 pub use isolators::CgroupTrial;
-pub use launcher::launcher_main;
+pub use launcher::{launcher_main, launcher_main_with};
 pub use launcher_command::LauncherCommand;
 pub use outcomes::OutcomeCounters;
 pub use provisioning::{ProvisionSettings, VolumePluginPaths};
@@ -61,6 +61,6 @@ pub use sockets::AcceptedConnection;
 pub use statistics::statistics;
 pub use supervisor::host_gpus::count_gpus;
 pub use supervisor::process::LauncherError;
-pub use sys::restore_wrapped_task;
+pub use sys::{StarterInput, WrapperStarter, restore_wrapped_task};
 pub use unpack::unpack_main;
 pub use usage::{ProcessTreeUsage, UsageSampler, host_usage, process_tree_usage};

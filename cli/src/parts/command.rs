@@ -84,6 +84,14 @@ fn part_of(command: &str) -> Option<&'static OptionalPart> {
 #[derive(Debug)]
 pub(crate) struct PartInvocation(pub(crate) Box<dyn PartCommand>);
 
+impl PartInvocation {
+    /// A command of a part in this build. It builds no other part's.
+    pub(crate) fn command_alone(name: &str) -> Option<Command> {
+        let mut root = (part_of(name)?.code?.commands?.augment)(Command::default());
+        root.find_subcommand_mut(name).map(std::mem::take)
+    }
+}
+
 impl FromArgMatches for PartInvocation {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let unknown = || clap::Error::new(ErrorKind::InvalidSubcommand);

@@ -22,6 +22,7 @@ mod stacks;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use allotment_agent::containerizer::WrapperStarter;
 use allotment_operator::failure::left_out;
 use allotment_page::Simulator;
 use futures_util::future::LocalBoxFuture;
@@ -99,6 +100,8 @@ pub(crate) struct PartCode {
     pub(crate) framework: Option<ShippedFramework>,
     /// Runs the internal command with the arguments after its name.
     run_internal: Option<fn(Vec<OsString>) -> ExitCode>,
+    /// The small program that agents run before the internal command.
+    pub(crate) starter: Option<WrapperStarter>,
     /// Runs as the executable of this name.
     run_executable: Option<fn(&'static str) -> ExitCode>,
     pub(crate) work: Option<WorkSource>,
@@ -119,6 +122,7 @@ impl PartCode {
         commands: None,
         framework: None,
         run_internal: None,
+        starter: None,
         run_executable: None,
         work: None,
         simulator: None,

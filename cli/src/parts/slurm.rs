@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use allotment_agent::containerizer::WrapperStarter;
+
 use super::command::{PartCommand, PartCommands};
 use super::{CliFuture, PartCode};
 use crate::aliases::{self, Environment, InstallArgs};
@@ -11,6 +13,10 @@ use crate::queue::StdioOutput;
 pub(super) static CODE: PartCode = PartCode {
     commands: Some(PartCommands::of::<SlurmCommands>()),
     run_internal: Some(|arguments| allotment_slurm::node_main(&arguments).into()),
+    starter: Some(WrapperStarter::new(
+        allotment_slurm::STARTER,
+        allotment_slurm::starter_input,
+    )),
     run_executable: Some(run_tool),
     ..PartCode::EMPTY
 };

@@ -3,10 +3,10 @@
 use std::io::IoSliceMut;
 use std::os::fd::{OwnedFd, RawFd};
 
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recv, recvmsg};
 use prost::Message;
 
-use super::super::protocol::messages::{InitReuseRequest, LaunchRequest, NEXT_LEN_MAX};
+use super::super::protocol::messages::{InitReuseRequest, LaunchRequest};
 use super::super::sys;
 use super::super::sys::CgroupJoinHandle;
 
@@ -26,11 +26,17 @@ pub(super) struct ReceivedLaunch {
 
 /// Waits for the next container. Returns `None` if the init is no longer needed.
 pub(super) fn wait(channel_fd: RawFd) -> Option<ReceivedLaunch> {
-    let mut buffer = vec![0; NEXT_LEN_MAX];
+    // All signals are blocked, so only the launcher's exit interrupts this call.
+    let len = recv(
+        channel_fd,
+        &mut [],
+        MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC,
+    )
+    .ok()?;
+    let mut buffer = vec![0; len];
     let mut control = nix::cmsg_space!([RawFd; PASSED_FDS_MAX]);
     let mut parts = [IoSliceMut::new(&mut buffer)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-    // All signals are blocked, so only the launcher's exit interrupts this call.
     let received = recvmsg::<()>(channel_fd, &mut parts, Some(&mut control), flags).ok()?;
     let mut passed = Vec::with_capacity(PASSED_FDS_MAX);
     for control in received.cmsgs().ok()? {

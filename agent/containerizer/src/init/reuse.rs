@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages::LaunchRequest;
-use super::super::protocol::plan::{startup_steps, task_plan};
+use super::super::protocol::plan::{add_wrapper, startup_steps, task_plan};
 use super::super::sys;
 use super::super::sys::{IpcWatch, SpawnStage};
 use super::next::ReceivedLaunch;
@@ -54,6 +54,7 @@ impl ContainerInit {
             self.mounts = None;
         }
         let user_namespace = self.task.take_user_namespace();
+        let wrapper = self.task.take_wrapper();
         self.task = task_plan(
             &launch,
             cgroup_handles,
@@ -62,6 +63,10 @@ impl ContainerInit {
             hardening,
         )
         .and_then(|task| Ok(task.with_startup(startup_steps(&launch)?)))
+        .and_then(|task| match wrapper {
+            Some(wrapper) => add_wrapper(task, &launch, wrapper),
+            None => Ok(task),
+        })
         .map_err(|_| (SpawnStage::Exec, Errno::EINVAL))?
         .with_user_namespace(user_namespace);
         self.record_in_journal()

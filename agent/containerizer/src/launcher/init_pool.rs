@@ -43,6 +43,7 @@ pub(in super::super) struct InitCompatibilityKey {
     namespaces: CloneFlags,
     mounts: Option<MountLayout>,
     hardening: Hardening,
+    has_wrapper: bool,
     image: Option<ImageInitKey>,
 }
 
@@ -67,15 +68,14 @@ impl InitCompatibilityKey {
             // A task that can change mounts could hide its changes to the root.
             Some(_) => {
                 launch.devices.is_empty()
+                    && launch.wrapper().is_empty()
                     && isolation.hardening.denies_sys_admin()
                     && isolation.namespaces.contains(CloneFlags::CLONE_NEWIPC)
             }
             None => !launch.network && launch.hostname.is_none() && launch.stop_signal == 0,
         };
-        let needs_dedicated_init = !is_supported
-            || launch.n_shared > 0
-            || !launch.wrapper().is_empty()
-            || launch.rootless.is_some();
+        let needs_dedicated_init =
+            !is_supported || launch.n_shared > 0 || launch.rootless.is_some();
         if terminal.is_some()
             || launch.stdin_closes().is_some()
             || launch.pod.is_some()
@@ -93,6 +93,7 @@ impl InitCompatibilityKey {
             namespaces: isolation.namespaces,
             mounts,
             hardening: isolation.hardening.clone(),
+            has_wrapper: !launch.wrapper().is_empty(),
             image: launch.root.as_ref().map(|_| ImageInitKey {
                 id_map: launch.id_map.clone(),
                 working_dir: launch.working_dir.clone(),

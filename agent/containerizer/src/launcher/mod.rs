@@ -95,7 +95,13 @@ pub(super) const TOKEN_RECOVERED: u64 = 1 << 63;
 /// The calling process must do nothing else and must not have started any thread.
 #[must_use]
 pub fn launcher_main(socket_fd: i32) -> i32 {
-    match LauncherProcess::new(socket_fd).and_then(|mut launcher| launcher.run()) {
+    launcher_main_with(socket_fd, None)
+}
+
+/// As [`launcher_main`], with a starter for the wrappers of tasks.
+#[must_use]
+pub fn launcher_main_with(socket_fd: i32, starter: Option<sys::WrapperStarter>) -> i32 {
+    match LauncherProcess::new(socket_fd, starter).and_then(|mut launcher| launcher.run()) {
         Ok(()) => 0,
         Err(error) => {
             // The launcher inherits the agent's standard error, which is the only way left to
@@ -146,7 +152,7 @@ pub(super) struct LauncherProcess {
 }
 
 impl LauncherProcess {
-    fn new(socket_fd: i32) -> io::Result<Self> {
+    fn new(socket_fd: i32, starter: Option<sys::WrapperStarter>) -> io::Result<Self> {
         let _ = prctl::set_name(&CString::new(NAME).unwrap_or_default());
         // Only the agent handles a Ctrl-C on its terminal.
         let _ = setsid();
@@ -215,7 +221,7 @@ impl LauncherProcess {
             by_uuid: BTreeMap::new(),
             by_pid: BTreeMap::new(),
             idle_inits: IdleInitPool::default(),
-            own_program: sys::OwnProgram::open(),
+            own_program: sys::OwnProgram::open(starter),
             unreleased: BTreeMap::new(),
             leftover_groups: Vec::new(),
         })

@@ -231,12 +231,6 @@ impl LauncherProcess {
             std::mem::take(&mut isolation.hardening),
         )?
         .with_startup(startup);
-        if !launch.wrapper().is_empty() {
-            let wrapper = self
-                .wrapper(launch)
-                .map_err(|errno| ContainerSpawnError::Wrapper { errno })?;
-            task = add_wrapper(task, launch, wrapper)?;
-        }
         if let Some(key) = reusable_key
             && let Some(lock) = &self.lock
         {
@@ -255,6 +249,12 @@ impl LauncherProcess {
             if let Some((init, channel)) = self.idle_inits.assign(key, &next, &passed) {
                 return Ok((init, Some(channel)));
             }
+        }
+        if !launch.wrapper().is_empty() {
+            let wrapper = self
+                .wrapper(launch)
+                .map_err(|errno| ContainerSpawnError::Wrapper { errno })?;
+            task = add_wrapper(task, launch, wrapper)?;
         }
         let task = task.with_user_namespace(isolation.open_root(launch)?);
         let (launcher_end, init_end) = key.and_then(|key| InitChannel::new(key, launch)).unzip();

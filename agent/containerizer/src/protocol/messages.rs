@@ -15,7 +15,7 @@ const LEN_MAX: usize = allotment_proto::MESSAGE_LEN_MAX;
 
 /// The largest request for a reused init. A larger one gets a new init, whose memory is freed when
 /// it exits.
-pub(in super::super) const NEXT_LEN_MAX: usize = 16 * 1024;
+pub(in super::super) const NEXT_LEN_MAX: usize = 128 * 1024;
 
 /// The error for a container in which nothing more can be started.
 pub(in super::super) const TASK_EXITING: &str = "the task has exited or is exiting";

@@ -95,12 +95,13 @@ fn c_strings(field: &'static str, list: &[String]) -> Result<Vec<CString>, TaskP
 pub(in super::super) fn add_wrapper(
     task: TaskPlan,
     launch: &LaunchRequest,
-    wrapper: TaskWrapper,
+    mut wrapper: TaskWrapper,
 ) -> Result<TaskPlan, TaskPlanError> {
-    let mut argv = wrapper.command();
-    argv.extend_from_slice(launch.wrapper());
+    let mut argv = launch.wrapper().to_vec();
     argv.push(launch.program.clone());
     argv.extend(launch.argv.iter().skip(1).cloned());
+    wrapper.try_starter(&argv, &launch.env);
+    argv.splice(..0, wrapper.command());
     let env = c_strings("an environment variable", &wrapper.environment(&launch.env))?;
     Ok(task.wrapped(wrapper, c_strings("an argument", &argv)?, env))
 }

@@ -28,6 +28,7 @@ mod ipc;
 mod mounts;
 mod pidfd;
 mod spawn;
+mod starter;
 mod startup;
 mod terminal;
 mod wrapper;
@@ -45,6 +46,7 @@ pub(super) use pidfd::{pidfd_getfd, pidfd_kill, pidfd_open, since_boot, started_
 pub(super) use spawn::{
     CgroupJoinHandle, ChildStack, SpawnStage, TaskCredentials, TaskPlan, TaskStreams, spawn_task,
 };
+pub use starter::{StarterInput, WrapperStarter};
 pub(super) use startup::StartupSteps;
 pub use terminal::WindowSize;
 pub(super) use terminal::{is_terminal, open_terminal, program_side, resize_terminal};

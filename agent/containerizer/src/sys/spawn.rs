@@ -219,7 +219,12 @@ impl TaskPlan {
         }
     }
 
-    /// Its wrapper, until it runs.
+    /// Takes its wrapper, for the next container.
+    pub(in super::super) const fn take_wrapper(&mut self) -> Option<TaskWrapper> {
+        self.wrapper.take()
+    }
+
+    /// Its wrapper.
     pub(in super::super) const fn wrapper(&self) -> Option<&TaskWrapper> {
         self.wrapper.as_ref()
     }
@@ -270,10 +275,10 @@ impl TaskPlan {
             .chain(self.user_namespace.iter().map(AsRawFd::as_raw_fd))
     }
 
-    /// Closes the files of its cgroups and its wrapper, once it runs.
+    /// Closes the files that only its start needed.
     pub(in super::super) fn close_launch_fds(&mut self) {
         self.cgroups = Vec::new();
-        self.wrapper = None;
+        self.wrapper = self.wrapper.take().and_then(TaskWrapper::for_reuse);
     }
 
     /// The paths that are tried, in order.

@@ -7,6 +7,7 @@
 //! A task can reopen those descriptors and `/proc/PID/exe`. They therefore belong to read-only
 //! mounts, or the root of an image could overwrite the host's files (as in runc's CVE-2019-5736).
 
+use std::cell::OnceCell;
 use std::env;
 use std::ffi::{CStr, CString, OsStr, c_char, c_int, c_void};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -18,11 +19,14 @@ use nix::sys::prctl;
 use nix::sys::stat::{Mode, fstat};
 use nix::unistd::geteuid;
 
+use super::starter::{LoadedStarter, WrapperStarter};
 use super::{MountRestriction, clone_tree, close_from, dup_above, move_fd_to, restrict};
 
 /// Marks a wrapper's environment, and starts the names of the task's variables that are hidden
 /// from the loader.
 const WRAPPED: &str = "ALLOT_WRAPPED_";
+/// A wrapper's environment starts with this many variables that its starter does not get.
+const N_OWN_VARIABLES: usize = 2;
 
 /// The files of this program: the executable, and unless it is static the loader and the libraries.
 #[derive(Debug)]
@@ -30,11 +34,13 @@ pub(in super::super) struct OwnProgram {
     files: Vec<OwnedFd>,
     /// Why they are not on read-only mounts, which need `CAP_SYS_ADMIN`.
     unprotected: Option<Errno>,
+    starter: Option<WrapperStarter>,
+    loaded_starter: OnceCell<Option<LoadedStarter>>,
 }
 
 impl OwnProgram {
     /// Opens them. Keep the result: dropping a mount waits for the kernel.
-    pub(in super::super) fn open() -> Result<Self, Errno> {
+    pub(in super::super) fn open(starter: Option<WrapperStarter>) -> Result<Self, Errno> {
         let paths = [c"/proc/self/exe".to_owned()]
             .into_iter()
             .chain(shared_objects());
@@ -48,7 +54,12 @@ impl OwnProgram {
             Ok(mounts) => (mounts, None),
             Err(errno) => (files, Some(errno)),
         };
-        Ok(Self { files, unprotected })
+        Ok(Self {
+            files,
+            unprotected,
+            starter,
+            loaded_starter: OnceCell::new(),
+        })
     }
 
     /// The wrapper of one task.
@@ -62,7 +73,12 @@ impl OwnProgram {
         if let Some(errno) = unprotected.filter(|_| geteuid().is_root()) {
             return Err(errno);
         }
+        let starter = self.starter.filter(|_| !is_in_image);
+        let starter = starter.and_then(|it| self.loaded_starter.get_or_init(|| it.load()).as_ref());
         let mut wrapper = TaskWrapper {
+            is_in_image,
+            starter: starter.map(LoadedStarter::try_clone).transpose()?,
+            starter_input: None,
             files: Vec::new(),
             exposed: Vec::new(),
         };
@@ -115,9 +131,24 @@ pub(in super::super) struct TaskWrapper {
     files: Vec<OwnedFd>,
     /// The indices of those that the task of a rootless agent could write to.
     exposed: Vec<usize>,
+    is_in_image: bool,
+    starter: Option<LoadedStarter>,
+    /// Set if the starter runs first.
+    starter_input: Option<OwnedFd>,
 }
 
 impl TaskWrapper {
+    /// Lets the starter run first, if it can handle this task.
+    pub(in super::super) fn try_starter(&mut self, arguments: &[String], variables: &[String]) {
+        self.starter_input = (self.starter.as_ref()).and_then(|it| it.input(arguments, variables));
+    }
+
+    /// What an init keeps for its next container. None of the host's files stays open in an image.
+    pub(super) fn for_reuse(mut self) -> Option<Self> {
+        self.starter_input = None;
+        (!self.is_in_image).then_some(self)
+    }
+
     /// The arguments that precede the program's own.
     pub(in super::super) fn command(&self) -> Vec<String> {
         let program = match &self.files[..] {
@@ -138,19 +169,18 @@ impl TaskWrapper {
         };
         // Libraries that are already loaded satisfy the program's needs, so none is searched for.
         let libraries: Vec<String> = self.files.iter().skip(2).map(proc_fd_path).collect();
-        let wrapper_variables = [
+        let wrapper_variables: [String; N_OWN_VARIABLES] = [
             format!("{WRAPPED}="),
             format!("LD_PRELOAD={}", libraries.join(":")),
         ];
-        task_variables
-            .iter()
-            .map(hide)
-            .chain(wrapper_variables)
-            .collect()
+        let hidden = task_variables.iter().map(hide);
+        wrapper_variables.into_iter().chain(hidden).collect()
     }
 
     pub(super) fn descriptors(&self) -> impl Iterator<Item = RawFd> {
-        self.files.iter().map(AsRawFd::as_raw_fd)
+        let starter = self.starter.iter().map(|starter| &starter.file);
+        let files = self.files.iter().chain(starter).chain(&self.starter_input);
+        files.map(AsRawFd::as_raw_fd)
     }
 
     /// Moves the exposed files to read-only mounts, once a rootless init has its user namespace.
@@ -178,7 +208,8 @@ impl TaskWrapper {
     /// Executes it; returns with `errno` set if that fails. Allocates nothing.
     ///
     /// # Safety
-    /// `argv` and `env` are null-terminated arrays of C strings.
+    /// `argv` and `env` are null-terminated arrays of C strings, and `env` is the result of
+    /// [`Self::environment`].
     #[expect(
         unsafe_code,
         reason = "execveat has no safe wrapper that allocates nothing"
@@ -195,6 +226,10 @@ impl TaskWrapper {
                 loader
             }
         };
+        if let Some((starter, input)) = self.starter.as_ref().zip(self.starter_input.as_ref()) {
+            // SAFETY: the array is that long, and the wrapper's descriptors have higher numbers.
+            unsafe { starter.execute([executed, input], env.add(N_OWN_VARIABLES)) };
+        }
         let (fd, flags) = (executed.as_raw_fd(), libc::AT_EMPTY_PATH);
         // SAFETY: the path is a static string, and the caller guarantees that the arrays are valid.
         unsafe { libc::syscall(libc::SYS_execveat, fd, c"".as_ptr(), argv, env, flags) };

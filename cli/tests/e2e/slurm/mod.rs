@@ -4,6 +4,7 @@ mod containers;
 mod hardware;
 mod hosts;
 mod oracle;
+mod starter;
 mod tools;
 
 use std::path::Path;

@@ -4,6 +4,7 @@
 //! - `submit`: turns the options of `sbatch`, `salloc` and `srun` into a job.
 //! - `listing`: jobs and nodes as the other commands print them.
 //! - `node`: the supervisor, which is the first process on each node of a job.
+//!   `starter`: the small program that takes its place until it is needed.
 //! - `step`: `srun` inside a job. `step_records`: steps for `sacct`. `container`: images for steps.
 //! - `payload`: a job's script and variables. `variables`: those that Slurm sets. `ulimits`: its
 //!   resource limits.
@@ -19,6 +20,7 @@ mod listing;
 mod node;
 mod path;
 mod payload;
+mod starter;
 mod step;
 mod step_records;
 mod submit;
@@ -34,17 +36,17 @@ use allotment_batch::condor::{Addresses, CondorPool, PoolConnector};
 use allotment_proto::pools::SITE_SLURM_VARIABLE;
 
 pub use node::main as node_main;
+pub use node::script::starter_input;
+pub use starter::host::COMMANDS;
 
 /// The version that the commands report. They are tested against its behaviour.
 const VERSION: &str = "22.05.8";
 /// The name of the only cluster.
 const CLUSTER_NAME: &str = "allotment";
 
-/// The executable name of each command.
-pub const COMMANDS: &[&str] = &[
-    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "squeue",
-    "srun", "sshare",
-];
+/// The executable file of the program that agents run before [`node_main`], with the result of
+/// [`starter_input`].
+pub static STARTER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/starter"));
 
 /// [`COMMANDS`] as release 0.2.0 has them.
 #[doc(hidden)]

@@ -23,6 +23,9 @@ const UMASK_VARIABLE: &str = "SLURM_UMASK";
 /// Below Linux's limit for one variable.
 const PART_BYTES: usize = 90_000;
 
+/// Gives the value of a variable.
+pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+
 /// A process's variables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Environment(pub(crate) BTreeMap<OsString, OsString>);
@@ -181,9 +184,9 @@ impl Payload {
         Ok(parts.collect())
     }
 
-    pub(crate) fn from_variables(prefix: &str) -> anyhow::Result<Self> {
+    pub(crate) fn from_variables(prefix: &str, variables: Lookup<'_>) -> anyhow::Result<Self> {
         let mut bytes = Vec::new();
-        for part in (0..).map_while(|n| std::env::var(format!("{prefix}{n}")).ok()) {
+        for part in (0..).map_while(|n| variables(&format!("{prefix}{n}"))) {
             BASE64_STANDARD.decode_vec(part, &mut bytes)?;
         }
         Self::decode(&*bytes).context("the job's script and variables cannot be decoded")

@@ -4,10 +4,8 @@ use allotment_batch::job_options::slurm::NodeLaunch;
 
 use crate::hostlist::{compress, repeated};
 use crate::node::ledger::StepPlan;
-use crate::payload::Environment;
+use crate::payload::{Environment, Lookup};
 
-/// The name of the socket on which the supervisor of this node listens.
-pub(crate) const SOCKET_VARIABLE: &str = "ALLOT_JOB_SOCKET";
 /// The index of this node within its job.
 pub(crate) const NODE_VARIABLE: &str = "ALLOT_JOB_NODE";
 pub(crate) const CUDA_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
@@ -119,11 +117,20 @@ impl Environment {
         self.set("SLURM_STEP_NODELIST", compress(&names));
     }
 
-    /// Names the GPUs that the agent has given to this node.
-    pub(crate) fn describe_gpus(&mut self) {
-        self.set_or_remove("ALLOT_GPU_SHARE", std::env::var("ALLOT_GPU_SHARE").ok());
+    /// Describes a node, and names its GPUs. `of_task` has the variables from the agent.
+    pub(crate) fn describe_node(&mut self, launch: &NodeLaunch, of_task: Lookup<'_>) {
+        let own = launch.nodes.get(launch.node as usize);
+        self.set("SLURMD_NODENAME", own.map_or("", |node| &node.name));
+        self.set("SLURM_JOB_USER", &launch.user);
+        self.set_or_remove("SLURM_CPUS_ON_NODE", own.map(|node| node.cpus));
+        self.set_or_remove(
+            "SLURM_GPUS_ON_NODE",
+            own.map(|it| it.gpus).filter(|n| *n > 0),
+        );
+        self.set(NODE_VARIABLE, launch.node);
+        self.set_or_remove("ALLOT_GPU_SHARE", of_task("ALLOT_GPU_SHARE"));
         for (name, of_node) in [GPU_VARIABLES[0], GPU_VARIABLES[2]] {
-            let devices = std::env::var(name).ok();
+            let devices = of_task(name);
             self.set_or_remove(of_node, devices.as_ref());
             if let Some(devices) = devices {
                 self.set(name, devices);

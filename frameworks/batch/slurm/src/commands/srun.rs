@@ -15,9 +15,9 @@ use crate::hostlist::is_same_host;
 use crate::listing::jobs::{self, JobRecord};
 use crate::node::link::Link;
 use crate::payload::{Environment, Payload, STEP_DATA};
+use crate::starter::host::SOCKET_VARIABLE;
 use crate::step::{self, JobAccess, StepCommand};
 use crate::submit::{self, options};
-use crate::variables::SOCKET_VARIABLE;
 use crate::{Invocation, SlurmError, ulimits};
 
 pub(super) async fn run(

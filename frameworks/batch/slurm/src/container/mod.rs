@@ -18,8 +18,6 @@ use std::ffi::OsString;
 
 use serde::{Deserialize, Serialize};
 
-/// The variable with the path of the supervisor's program.
-pub(crate) const PROGRAM_VARIABLE: &str = "ALLOT_JOB_PROGRAM";
 /// Starts the name of a container that lasts as long as its job.
 const NAMED: &str = "name-";
 /// The shell command that becomes a proxy. Its first argument is a [`ContainerSpec`].

@@ -18,8 +18,8 @@ use crate::args::own_variable;
 use crate::node::link::{self, Frame, Link};
 use crate::node::protocol::{Exit, NodeMessage, SignalTarget};
 use crate::payload::{Environment, Payload};
+use crate::starter::host::SOCKET_VARIABLE;
 use crate::step::{say, signal_stream};
-use crate::variables::SOCKET_VARIABLE;
 
 /// A shorter wait for an image needs no message.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);

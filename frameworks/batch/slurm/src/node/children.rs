@@ -46,9 +46,16 @@ impl Children {
 
     /// Starts a process in the group of this one.
     pub(crate) fn spawn_in_own_group(&self, command: &mut Command) -> io::Result<(Child, TaskEnd)> {
-        let (child, (exited, exit)) = (command.spawn()?, oneshot::channel());
-        self.0.borrow_mut().insert(child.id().cast_signed(), exited);
+        let child = command.spawn()?;
+        let exit = self.adopt(child.id().cast_signed());
         Ok((child, exit))
+    }
+
+    /// Waits for a child that has not been reaped yet.
+    pub(super) fn adopt(&self, pid: i32) -> TaskEnd {
+        let (exited, exit) = oneshot::channel();
+        self.0.borrow_mut().insert(pid, exited);
+        exit
     }
 
     /// Reaps the processes that have ended, and returns whether any remain.

@@ -5,7 +5,7 @@
 //! the chosen nodes to start the tasks.
 //!
 //! - `supervisor`: its life, from the start of all nodes to the exit status.
-//! - `script`: starts the batch script. `tasks`: starts the tasks of a step.
+//! - `script`: plans the batch script. `tasks`: starts the tasks of a step.
 //! - `children`: waits for processes and signals them. `requests`: serves connections.
 //! - `reports`: tells the queue of steps. `containers`: asks the agent for their images.
 //! - [`link`]: those connections. [`protocol`]: their messages.
@@ -23,23 +23,15 @@ pub(crate) mod tasks;
 
 use std::ffi::OsString;
 use std::io::Write as _;
-use std::os::unix::process::CommandExt as _;
 
 use anyhow::{Context as _, bail};
 
 use self::link::Link;
 use self::protocol::{Exit, NodeMessage};
 use crate::container;
-
-/// The link in the sandbox to the supervisor's program.
-const PROGRAM_LINK: &str = "./.allot";
-
-/// The name of the socket of the supervisor in this container.
-pub(crate) fn own_socket() -> String {
-    let variable = |name| std::env::var(name).unwrap_or_default();
-    // Agents on one machine share the names, and a cluster's task ids are unique.
-    format!("allot-job-{}", variable("MESOS_TASK_ID"))
-}
+use crate::starter::host::PROGRAM_LINK;
+pub(crate) use crate::starter::host::own_socket;
+use crate::starter::{RESUME, SUPERVISE, sys};
 
 /// A path to this program that is valid in the container, even after an upgrade.
 pub(crate) fn own_program() -> String {
@@ -75,11 +67,7 @@ pub fn main(arguments: &[OsString]) -> u8 {
     match run() {
         Ok(Exit::Code(code)) => code,
         Ok(Exit::Signal(signal)) => {
-            // A new program has none of this one's signal handlers.
-            let script = format!("ulimit -c 0; kill -{signal} $$");
-            let _failed = std::process::Command::new("/bin/sh")
-                .args(["-c", &script])
-                .exec();
+            sys::die_of(signal);
             Exit::Signal(signal).shell_code()
         }
         Err(error) => {
@@ -102,7 +90,10 @@ async fn run_command(arguments: &[OsString]) -> anyhow::Result<Exit> {
     match &words[..] {
         ["contain", spec, _, ..] => container::proxy::run(spec, &arguments[2..]).await,
         ["container", ..] => container::server::run(&arguments[1..]).await,
-        ["supervise"] => supervisor::run().await,
+        [SUPERVISE] => supervisor::run(None).await,
+        [RESUME, pid, age, listener, errors] => {
+            supervisor::run(Some(script::take_over([pid, age, listener, errors])?)).await
+        }
         ["step", rest @ ..] => crate::step::run_from_outside(rest == ["own"])
             .await
             .map(Exit::Code),

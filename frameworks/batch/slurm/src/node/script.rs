@@ -1,24 +1,28 @@
-//! Prepares the batch script: its directory, files and variables.
+//! Plans the batch script for the supervisor or the starter, and takes it over from the starter.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStringExt as _;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use allotment_batch::core::submit_machine::SubmitMachine;
-use allotment_batch::job_options::slurm::NodeFailure;
-use allotment_batch::local_files::{boot_id, identify};
-use nix::unistd::{AccessFlags, User, access, getuid};
+use allotment_batch::core::submit_machine::{DirectoryIdentity, SubmitMachine};
+use allotment_batch::job_options::slurm::{LAUNCH_VARIABLE, NODE_COMMAND, NodeFailure, NodeLaunch};
+use allotment_batch::local_files::{NETWORK_FILE_SYSTEMS, boot_id};
+use nix::unistd::{User, getuid};
 
 use super::protocol::Exit;
 use super::supervisor::{Node, StartError};
 use crate::args::own_variable;
-use crate::payload::{Environment, Payload};
+use crate::payload::{Environment, JOB_DATA, Lookup, Payload};
+use crate::starter::host::DEFAULT_PATH;
+use crate::starter::plan::{ExpectedDirectory, PreparationStep, ScriptPlan};
+use crate::starter::{PROGRAM_FD, RunningScript, SUPERVISE, sys};
 use crate::variables::CUDA_DEVICES;
 
-const FILE_NAME: &str = "slurm_script";
-pub(super) const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+/// The longest description that is planned outside the job's memory limit. A file name pattern can
+/// expand to a multiple of its length.
+const STARTER_LAUNCH_MAX: usize = 4096;
 
 /// Slurm's message and exit code for a program that cannot be executed.
 pub(crate) fn exec_failure(subject: &str, error: &io::Error) -> (String, Exit) {
@@ -28,27 +32,30 @@ pub(crate) fn exec_failure(subject: &str, error: &io::Error) -> (String, Exit) {
     (line, Exit::Code(u8::try_from(errno).unwrap_or(1)))
 }
 
-/// Opens a file for output. Appending keeps the lines of jobs that share it.
-pub(crate) fn open_output(path: &str, appends: bool) -> io::Result<File> {
-    let truncates = if appends { 0 } else { nix::libc::O_TRUNC };
-    OpenOptions::new()
-        .create(true)
-        .append(true)
-        .custom_flags(truncates)
-        .open(path)
-}
-
 /// Whether a directory here is the one that the submitter was in, as far as that can be known.
 pub(crate) fn is_submitters(directory: &str, origin: Option<&SubmitMachine>) -> bool {
+    expected_directory(directory, origin).is_none_or(|it| it.is_at(directory.as_ref()))
+}
+
+fn expected_directory(path: &str, origin: Option<&SubmitMachine>) -> Option<ExpectedDirectory> {
     let host = nix::unistd::gethostname().unwrap_or_default();
-    let Some(origin) = origin.filter(|origin| host != origin.host.as_str()) else {
-        return true;
+    let origin = origin.filter(|origin| host != origin.host.as_str())?;
+    let (own, boot) = (origin.identity_of(path), boot_id());
+    let is_accepted = |flags: &u64| {
+        let seen = DirectoryIdentity {
+            path: String::new(),
+            device: own.device ^ (flags & ExpectedDirectory::OTHER_DEVICE),
+            inode: own.inode ^ (flags & ExpectedDirectory::OTHER_INODE),
+            is_network: flags & ExpectedDirectory::ON_NETWORK != 0,
+        };
+        origin.is_shared(&own, &boot, &seen)
     };
-    let (own, seen) = (
-        origin.identity_of(directory),
-        identify(Path::new(directory)),
-    );
-    seen.is_some_and(|seen| origin.is_shared(&own, &boot_id(), &seen))
+    Some(ExpectedDirectory {
+        device: own.device,
+        inode: own.inode,
+        network_types: NETWORK_FILE_SYSTEMS.map(u64::from).into(),
+        accepted: (0..8).filter(is_accepted).collect(),
+    })
 }
 
 /// The variables of a login shell, or at least those that identify the user.
@@ -80,65 +87,89 @@ fn login_variables() -> Environment {
     variables
 }
 
-/// The script's command, and its error file.
-pub(super) fn prepare(node: &Node, payload: &Payload) -> Result<(Command, File), StartError> {
-    let failed = |failure| move |error| StartError(failure, error);
-    let (launch, values) = (&node.launch, node.launch.file_name_values());
-    let (job, directory) = (&launch.job, &launch.directory);
-    let entered = access(Path::new(directory).join(".").as_path(), AccessFlags::X_OK);
-    entered
-        .map_err(io::Error::from)
-        .map_err(failed(NodeFailure::Directory))?;
-    if !launch.shares_files && !is_submitters(directory, payload.origin.as_ref()) {
-        return Err(StartError(
-            NodeFailure::OtherDirectory,
-            nix::errno::Errno::EXDEV.into(),
-        ));
-    }
-    let input = job
-        .input
-        .as_deref()
-        .filter(|it| *it != "none")
-        .unwrap_or("/dev/null");
-    let input = File::open(values.path(directory, input)).map_err(failed(NodeFailure::Input))?;
+/// `variables` are those that the submitter's replace, and `of_task` has those from the agent.
+fn plan(
+    launch: &NodeLaunch,
+    payload: &Payload,
+    mut variables: Environment,
+    of_task: Lookup<'_>,
+) -> ScriptPlan {
+    let (job, directory, values) = (&launch.job, &launch.directory, launch.file_name_values());
+    let input = job.input.as_deref().filter(|it| *it != "none");
+    let input = values.path(directory, input.unwrap_or("/dev/null"));
     let [output, error] = job.output_paths(directory, &values);
-    let output = open_output(&output, job.appends).map_err(failed(NodeFailure::Output))?;
-    let error = open_output(&error, job.appends).map_err(failed(NodeFailure::Error))?;
-    let written = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o700)
-        .open(FILE_NAME);
-    (written.and_then(|mut file| file.write_all(&payload.script)))
-        .map_err(failed(NodeFailure::Setup))?;
-
-    let mut variables = if payload.logs_in {
-        login_variables()
-    } else {
-        Environment::default()
-    };
-    variables
-        .0
-        .extend(Environment::from_wire(&payload.variables).0);
+    (variables.0).append(&mut Environment::from_wire(&payload.variables).0);
     variables.describe_allocation(launch);
     variables.describe_task(0, &[0], 0);
-    node.describe(&mut variables);
-    variables.set_or_remove("SLURM_JOB_GPUS", own_variable(CUDA_DEVICES));
+    variables.describe_node(launch, of_task);
+    variables.set_or_remove("SLURM_JOB_GPUS", of_task(CUDA_DEVICES));
     variables.set("ENVIRONMENT", "BATCH");
-    variables.set("HOSTNAME", node.name());
-    if variables
-        .get("PWD")
-        .is_none_or(|pwd| Path::new(pwd).canonicalize().ok().as_deref() != Some(directory.as_ref()))
-    {
-        variables.set("PWD", directory);
+    variables.set("HOSTNAME", values.host);
+    let origin = payload.origin.as_ref().filter(|_| !launch.shares_files);
+    ScriptPlan {
+        script: std::ffi::OsString::from_vec(payload.script.clone()),
+        arguments: payload.arguments(),
+        variables: variables.0,
+        directory: directory.into(),
+        expected: expected_directory(directory, origin),
+        streams: [input, output, error].map(Into::into),
+        appends: job.appends,
+        umask: payload.umask,
     }
-    let mut command = crate::ulimits::command(node.sandbox.join(FILE_NAME).into(), &payload.limits);
-    command
-        .args(payload.arguments())
-        .env_clear()
-        .envs(variables.0)
-        .current_dir(directory);
-    command.stdin(input).stdout(output);
-    command.stderr(error.try_clone().map_err(failed(NodeFailure::Setup))?);
-    Ok((command, error))
+}
+
+/// The script's command, and its error file.
+pub(super) fn prepare(node: &Node, payload: &Payload) -> Result<(Command, File), StartError> {
+    let variables = payload.logs_in.then(login_variables).unwrap_or_default();
+    let plan = plan(&node.launch, payload, variables, &own_variable);
+    let prepared = plan.prepare(&node.host, |it| {
+        crate::ulimits::command(it, &payload.limits)
+    });
+    prepared.map_err(|(step, error)| {
+        let failure = match step {
+            PreparationStep::Directory => NodeFailure::Directory,
+            PreparationStep::OtherDirectory => NodeFailure::OtherDirectory,
+            PreparationStep::Input => NodeFailure::Input,
+            PreparationStep::Output => NodeFailure::Output,
+            PreparationStep::Error => NodeFailure::Error,
+            PreparationStep::Script => NodeFailure::Setup,
+        };
+        StartError(failure, error)
+    })
+}
+
+/// The input of [`STARTER`](crate::STARTER) for a wrapper with these arguments and `NAME=value`
+/// pairs. `None` unless it is a supervisor that would only start a script and wait for it.
+pub fn starter_input(arguments: &[String], variables: &[String]) -> Option<Vec<u8>> {
+    if arguments != [NODE_COMMAND, SUPERVISE] {
+        return None;
+    }
+    let pairs = variables.iter().filter_map(|pair| pair.split_once('='));
+    let variables = std::collections::BTreeMap::from_iter(pairs);
+    let of_task = |name: &str| variables.get(name).map(ToString::to_string);
+    let launch = of_task(LAUNCH_VARIABLE).filter(|it| it.len() <= STARTER_LAUNCH_MAX)?;
+    let launch: NodeLaunch = serde_json::from_str(&launch).ok()?;
+    let payload = Payload::from_variables(JOB_DATA, &of_task).ok()?;
+    let needs_supervisor = launch.job.is_allocation
+        || launch.job.warning.is_some()
+        || launch.node > 0
+        || payload.key.is_some()
+        || payload.logs_in
+        || !payload.limits.is_empty();
+    (!needs_supervisor).then(|| plan(&launch, &payload, Environment::default(), &of_task).encode())
+}
+
+/// The script that the starter describes in these arguments, and its age.
+pub(super) fn take_over(
+    [pid, age, listener, errors]: [&str; 4],
+) -> anyhow::Result<(RunningScript, Duration)> {
+    std::mem::forget(sys::adopt(PROGRAM_FD)?);
+    // The kernel has named this process after that descriptor.
+    nix::sys::prctl::set_name(c"allot")?;
+    let script = RunningScript {
+        pid: pid.parse()?,
+        listener: sys::adopt(listener.parse()?)?.into(),
+        errors: sys::adopt(errors.parse()?)?.into(),
+    };
+    Ok((script, Duration::from_millis(age.parse()?)))
 }

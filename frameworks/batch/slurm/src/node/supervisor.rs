@@ -1,11 +1,11 @@
 //! The life of a supervisor: it joins the job's other nodes, runs the script or waits for the end of
 //! an allocation, and stops every process when the job is killed.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::os::unix::net::UnixListener;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,17 +19,18 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::children::{self, Children};
+use super::children::{self, Children, TaskEnd};
 use super::containers::NodeContainers;
 use super::ledger::StepLedger;
-use super::link::{self, Frame, JobTls, Link};
+use super::link::{Frame, JobTls, Link};
 use super::protocol::{Exit, NodeMessage, SignalTarget};
 use super::reports::{self, StepReports};
-use super::{PROGRAM_LINK, own_program, requests, script};
-use crate::container::PROGRAM_VARIABLE;
+use super::{own_program, requests, script};
+use crate::args::own_variable;
 use crate::payload::{Environment, JOB_DATA, Payload};
-use crate::variables::{NODE_VARIABLE, SOCKET_VARIABLE};
-use crate::{path, times};
+use crate::starter::host::JobHost;
+use crate::starter::{RunningScript, sys};
+use crate::times;
 
 /// How long the first node waits for the others.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -68,9 +69,7 @@ pub(super) struct Node {
     pub(super) changed: Notify,
     script_pid: Cell<Option<i32>>,
     has_lost_node: Cell<bool>,
-    commands: OnceCell<Option<PathBuf>>,
-    /// Where this process is. Its user may be unable to reach the sandbox by its path.
-    pub(super) sandbox: PathBuf,
+    pub(super) host: JobHost,
 }
 
 impl Node {
@@ -83,46 +82,8 @@ impl Node {
 
     /// Adds the variables that describe this node to those of a process.
     pub(super) fn describe(&self, variables: &mut Environment) {
-        let own = self.launch.nodes.get(self.launch.node as usize);
-        variables.set(SOCKET_VARIABLE, super::own_socket());
-        variables.set(PROGRAM_VARIABLE, own_program());
-        variables.set("SLURMD_NODENAME", self.name());
-        variables.set("SLURM_JOB_USER", &self.launch.user);
-        variables.set("SLURM_JOB_UID", nix::unistd::getuid());
-        variables.set("SLURM_JOB_GID", nix::unistd::getgid());
-        variables.set_or_remove("SLURM_CPUS_ON_NODE", own.map(|node| node.cpus));
-        variables.set_or_remove(
-            "SLURM_GPUS_ON_NODE",
-            own.map(|it| it.gpus).filter(|n| *n > 0),
-        );
-        variables.set(NODE_VARIABLE, self.launch.node);
-        variables.describe_gpus();
-        if variables
-            .get("TMPDIR")
-            .is_none_or(|path| !std::path::Path::new(path).is_dir())
-        {
-            variables.set("TMPDIR", "/tmp");
-        }
-        let search = variables
-            .get("PATH")
-            .unwrap_or_else(|| script::DEFAULT_PATH.as_ref());
-        if !path::find_all("srun".as_ref(), search)
-            .next()
-            .is_some_and(|it| path::is_allot(&it))
-            && let Some(commands) = self.commands.get_or_init(|| self.install_commands().ok())
-        {
-            let search = [commands.as_os_str(), search].join(":".as_ref());
-            variables.0.insert("PATH".into(), search);
-        }
-    }
-
-    /// Provides the commands where a job's `PATH` lacks them, or has those of a real Slurm first.
-    fn install_commands(&self) -> io::Result<PathBuf> {
-        std::fs::create_dir("bin")?;
-        for tool in crate::COMMANDS {
-            std::os::unix::fs::symlink(own_program(), format!("bin/{tool}"))?;
-        }
-        Ok(self.sandbox.join("bin"))
+        variables.describe_node(&self.launch, &own_variable);
+        self.host.describe(&mut variables.0);
     }
 
     /// Sends a signal. Returns whether the target exists.
@@ -168,8 +129,9 @@ impl Node {
     }
 }
 
-pub(super) async fn run() -> anyhow::Result<Exit> {
-    let result = supervise().await;
+/// `running` is the script that the starter has handed over, with its age.
+pub(super) async fn run(running: Option<(RunningScript, Duration)>) -> anyhow::Result<Exit> {
+    let result = supervise(running).await;
     if let Err(error) = &result {
         let name = match error.downcast_ref::<StartError>() {
             Some(StartError(failure, cause)) => {
@@ -182,17 +144,17 @@ pub(super) async fn run() -> anyhow::Result<Exit> {
     result
 }
 
-async fn supervise() -> anyhow::Result<Exit> {
-    let started = Instant::now();
+async fn supervise(running: Option<(RunningScript, Duration)>) -> anyhow::Result<Exit> {
+    let (running, age) = running.unzip();
+    let started = Instant::now() - age.unwrap_or_default();
     let mut terminated = signal(SignalKind::terminate())?;
     let launch =
         std::env::var(LAUNCH_VARIABLE).context("only the batch framework starts this command")?;
     let (launch, mut payload): (NodeLaunch, _) = (
         serde_json::from_str(&launch)?,
-        Payload::from_variables(JOB_DATA)?,
+        Payload::from_variables(JOB_DATA, &own_variable)?,
     );
     crate::payload::replace_umask(payload.umask);
-    let sandbox = std::env::current_dir().ok().filter(|path| path.exists());
     let node = Rc::new(Node {
         key: payload.key.take(),
         children: Children::default(),
@@ -209,12 +171,22 @@ async fn supervise() -> anyhow::Result<Exit> {
         changed: Notify::new(),
         script_pid: Cell::new(None),
         has_lost_node: Cell::new(false),
-        commands: OnceCell::new(),
-        sandbox: sandbox.unwrap_or_else(|| format!("/proc/{}/cwd", std::process::id()).into()),
+        host: JobHost::new(own_program()),
     });
     let (reaping, errors) = (node.children.watch()?, RefCell::new(None));
+    let running = running.map(|script| {
+        errors.replace(Some(script.errors));
+        node.script_pid.set(Some(script.pid));
+        (script.listener, node.children.adopt(script.pid))
+    });
+    let (listener, script_end) = running.unzip();
+    // The handlers exist now, and get the signals that the starter has left pending.
+    sys::unblock_signals()?;
     let work = async {
-        listen(&node).await?;
+        listen(&node, listener).await?;
+        if let Some(end) = script_end {
+            return await_script(&node, end).await;
+        }
         match (node.launch.node, node.launch.job.is_allocation) {
             (1.., _) => std::future::pending().await,
             (0, true) => hold_allocation(&node).await,
@@ -286,13 +258,13 @@ async fn warn_before_limit(node: &Node, started: Instant) {
 }
 
 /// Serves this node's sockets. The first node then waits for all others.
-async fn listen(node: &Rc<Node>) -> anyhow::Result<()> {
+async fn listen(node: &Rc<Node>, inherited: Option<UnixListener>) -> anyhow::Result<()> {
     let setup = |error| StartError(NodeFailure::Setup, error);
-    let (local, served) = (
-        link::listen_locally(&super::own_socket()).map_err(setup)?,
-        node.clone(),
-    );
-    std::os::unix::fs::symlink(own_program(), PROGRAM_LINK).map_err(setup)?;
+    let local = inherited.map_or_else(|| node.host.listen(), Ok);
+    let local = local
+        .and_then(tokio::net::UnixListener::from_std)
+        .map_err(setup)?;
+    let served = node.clone();
     spawn_local(async move {
         loop {
             match local
@@ -397,7 +369,11 @@ async fn run_script(
     };
     errors.replace(Some(error_file));
     node.script_pid.set(Some(child.id().cast_signed()));
-    let (exit, _) = exit.await?;
+    await_script(node, exit).await
+}
+
+async fn await_script(node: &Node, end: TaskEnd) -> anyhow::Result<Exit> {
+    let (exit, _) = end.await?;
     if exit != Exit::Code(0) && node.key.is_some() {
         sleep(POLL * 5).await;
         if node.has_lost_node.get() {

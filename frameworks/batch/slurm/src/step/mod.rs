@@ -141,7 +141,7 @@ pub(crate) fn check(options: &Options) -> Result<(), SlurmError> {
 /// Runs the step of an `srun` outside the job, which has started this process in its container.
 pub(crate) async fn run_from_outside(owns_job: bool) -> anyhow::Result<u8> {
     let (payload, socket) = (
-        Payload::from_variables(STEP_DATA)?,
+        Payload::from_variables(STEP_DATA, &crate::args::own_variable)?,
         crate::node::own_socket(),
     );
     let link = Link::await_local(&socket).await?;

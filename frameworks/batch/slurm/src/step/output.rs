@@ -10,7 +10,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::StepCommand;
 use crate::node::ledger::StepPlan;
-use crate::node::script::open_output;
+use crate::starter::plan::open_output;
 
 /// A longer line is written in parts.
 const LINE_BYTES_MAX: usize = 1 << 20;
