@@ -28,7 +28,7 @@ pub(crate) struct WorkloadFlags {
     #[arg(long, value_name = "DURATION", value_parser = crate::components::duration)]
     run_time: Option<Duration>,
 
-    /// Run in this role [default: `*`, or your first role if you may not use `*`]
+    /// Run in this role [default: the queue's for a job; otherwise `*`, or your first role if you may not use `*`]
     #[arg(long)]
     pub(crate) role: Option<Role>,
 

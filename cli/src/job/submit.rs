@@ -236,7 +236,7 @@ async fn check_queue(ctx: &CliContext, role: Option<&Role>) -> anyhow::Result<()
     let site = super::connect(ctx).await?.site().await?;
     match role.filter(|role| !site.roles.iter().any(|it| it == role.as_str())) {
         Some(role) => Err(CliError::Usage(format!(
-            "--role {role}: the role is not configured; use one of {}, or create it with `allot team add {role}`",
+            "--role {role}: the role is not configured; use one of {}, or create it with `allot role weight {role} 1` or, on a secured cluster, `allot team add {role}`",
             site.roles.join(", ")
         ))
         .into()),

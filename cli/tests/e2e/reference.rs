@@ -71,7 +71,9 @@ fn every_command_that_takes_arguments_has_an_example() {
     let page = include_str!("../../../docs/reference/cli.md");
     let commands = page.split("\n#").filter(|part| part.contains("\nUsage: "));
     let takes_arguments = |command: &&str| {
-        let mut rows = command.lines().filter(|line| line.starts_with("| `"));
+        let mut rows = command
+            .lines()
+            .filter(|line| line.starts_with("| `") || line.starts_with("As in "));
         rows.any(|row| !row.contains("`--watch")) || command.contains("Its flags are in")
     };
     let commands: Vec<_> = commands.filter(takes_arguments).collect();

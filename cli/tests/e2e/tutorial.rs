@@ -65,6 +65,7 @@ pub(crate) fn follow(page: &str, start: &str, home: &Path) {
 }
 
 /// Like [`follow`], but repeats a command that starts with one of `polled` until its output matches.
+#[expect(clippy::disallowed_methods, reason = "the deadline is in real time")]
 fn follow_and_poll(page: &str, start: &str, home: &Path, polled: &[&str]) {
     let mut cluster = ComponentProcess::start_command(in_new_network(start, home));
     cluster.ready("functions");
