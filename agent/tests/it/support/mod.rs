@@ -72,7 +72,10 @@ impl Agent for AgentService {
         let (said, session) = (self.received.clone(), Arc::clone(&self.session));
         tokio::spawn(async move {
             while let Ok(Some(message)) = messages.message().await {
-                let _ = said.send(message.message.expect("a known message"));
+                // A released master also skips newer messages, such as `NetworkInterest`.
+                if let Some(message) = message.message {
+                    let _ = said.send(message);
+                }
             }
             let mut session = session.lock().expect("no test panicked");
             let this = this.upgrade();
