@@ -87,6 +87,14 @@ fn removals(records: &[JobRecord], is_whole: impl Fn(u32) -> bool) -> Vec<JobSel
     [vec![whole], selections(&parts), selections(&running)].concat()
 }
 
+/// A script can run before the queue hears of its start, so a signal waits for that.
+const START_POLLS: u32 = 100;
+const START_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+
+fn is_starting(job: &JobRecord) -> bool {
+    job.row.phase() == JobPhase::Running && job.row.tasks.is_empty()
+}
+
 pub(super) async fn run(
     invocation: &Invocation<'_>,
     arguments: Vec<OsString>,
@@ -159,16 +167,26 @@ pub(super) async fn run(
             }
         }
     }
-    let mut code = 0;
+    let (mut code, mut starting) = (0, None);
     for (ids, target) in steps {
-        for job in find(&mut batch, &ids)
-            .await?
-            .iter()
-            .filter(|job| !job.row.tasks.is_empty())
-        {
+        let mut found = find(&mut batch, &ids).await?;
+        for _ in 0..START_POLLS {
+            if !found.iter().any(is_starting) {
+                break;
+            }
+            tokio::time::sleep(START_POLL_INTERVAL).await;
+            found = find(&mut batch, &ids).await?;
+        }
+        starting =
+            starting.or_else(|| Some(found.iter().find(|job| is_starting(job))?.cluster().id));
+        for job in found.iter().filter(|job| !job.row.tasks.is_empty()) {
             let message = NodeMessage::Signal(signal.unwrap_or(kill), target);
             code |= u8::from(!allocation::send(&*pool, job, &message).await?);
         }
+    }
+    if let Some(id) = starting {
+        let cause = format!("Job {id} is still starting and got no signal; try again when it runs");
+        return Err(SlurmError::Rejected(cause).into());
     }
     Ok(code)
 }
