@@ -45,7 +45,7 @@ fn scripts_see_and_end_the_same_with_and_without_the_starter() {
             let script = format!(
                 "umask 027; echo input > in; export LD_ODD='a b' TMPDIR=/missing
                 job=$(sbatch -W --parsable -w n2 -t 9 -i in -o out {flag} --wrap '{observe}\n{ending}' || true)
-                while [ -n \"$(squeue -h)\" ]; do sleep 0.1; done
+                while [ -n \"$(squeue -h; pgrep -x allot-starter; pgrep -f '^allot job-node')\" ]; do sleep 0.1; done
                 sed 's/JOB [0-9]* ON n2 CANCELLED AT.*//' out; sacct -nXP -j $job -o State,ExitCode"
             );
             host.user(&script).unwrap()
