@@ -298,8 +298,18 @@ fn fixed_part(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<Net
     ));
     let mut chains = vec![
         ("spoofing", "filter", 0, -300, vec![drop_spoofed(names)]),
-        ("prerouting", "nat", 0, -101, redirect(Some(names), frame)),
-        ("output", "nat", 3, -101, redirect(None, frame)),
+        ("prerouting", "nat", 0, -102, redirect(Some(names), frame)),
+        ("output", "nat", 3, -102, redirect(None, frame)),
+        // If a transaction moves a frontend to another map between two lookups of a packet, the
+        // packet misses both maps. Only another base chain also sees the transaction's new rules.
+        (
+            "prerouting_retry",
+            "nat",
+            0,
+            -101,
+            redirect(Some(names), frame),
+        ),
+        ("output_retry", "nat", 3, -101, redirect(None, frame)),
         ("postrouting", "nat", 4, 99, masquerade(names, frame)),
         ("input", "filter", 1, 0, filter_input(frame)),
         ("forward", "filter", 2, 0, filter_forward(frame)),

@@ -485,3 +485,51 @@ fn problems_are_reported_until_they_are_fixed() {
         one.problems().is_empty() && two.problems().is_empty()
     });
 }
+
+#[test]
+#[ignore = "needs root, iproute2 and nftables"]
+fn every_new_connection_gets_a_backend_while_the_backends_change() {
+    const CHANGES: usize = 300;
+    let cluster = TwoHostCluster::new();
+    let host = &cluster.0[0];
+    let mut rows = [2, 3, 4].map(|number| web(Ipv4Addr::new(10, 213, 2, number)));
+    host.follow(endpoints(rows.clone()));
+    let clients = [
+        ("prerouting", &host.site.client, crate::support::MACHINE),
+        ("output", &host.site.machine, VIP.into()),
+    ];
+    for (hook, from, to) in clients {
+        // A dropped datagram leaves no conntrack entry, so each one is a new connection.
+        host.site.machine.sh(&format!(
+            "nft 'table ip {hook}_count {{ counter missed {{}}; counter balanced {{}}; \
+             chain after_nat {{ type filter hook {hook} priority -50; \
+             ip daddr {to} udp dport 8082 counter name missed drop; \
+             ip daddr 10.213.2.0/24 counter name balanced drop; }}; }}'"
+        ));
+        let socket = from.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+        std::thread::scope(|scope| {
+            let changes = scope.spawn(|| {
+                for change in 0..CHANGES {
+                    // This runs through every set of backends but the empty one.
+                    for (bit, row) in rows.iter_mut().enumerate() {
+                        row.ready = Some((change % 7 + 1) >> bit & 1 == 1);
+                    }
+                    host.follow(endpoints(rows.clone()));
+                }
+            });
+            while !changes.is_finished() {
+                // The rule that drops it makes the call fail.
+                let _ = socket.send_to(&[], (to, 8082));
+            }
+        });
+        let [missed, balanced] = ["missed", "balanced"].map(|name| {
+            host.site
+                .machine
+                .sh(&format!("nft list counter ip {hook}_count {name}"))
+        });
+        assert!(
+            missed.contains("packets 0 ") && !balanced.contains("packets 0 "),
+            "{missed}{balanced}"
+        );
+    }
+}
