@@ -19,6 +19,9 @@ pub(crate) const OPTIONAL_HEADER: &str = "allot-reservation-optional";
 pub(crate) const ARRAY_HEADER: &str = "allot-reservation-array";
 /// Request metadata of `RemoveJobs`: the caller's uid, which `sacct` shows.
 pub const UID_HEADER: &str = "allot-uid";
+
+/// Request metadata of a summary: also list the cancelled jobs whose processes are still ending.
+pub(crate) const COMPLETING_HEADER: &str = "allot-completing";
 /// Cluster ids start at 1.
 pub(crate) const NO_RESERVATION: u32 = 0;
 /// Error metadata: the submission was prepared with an earlier leader, and must start again.

@@ -45,7 +45,7 @@ fn scripts_see_and_end_the_same_with_and_without_the_starter() {
             let script = format!(
                 "umask 027; echo input > in; export LD_ODD='a b' TMPDIR=/missing
                 job=$(sbatch -W --parsable -w n2 -t 9 -i in -o out {flag} --wrap '{observe}\n{ending}' || true)
-                while [ -n \"$(squeue -h; pgrep -x allot-starter; pgrep -f '^allot job-node')\" ]; do sleep 0.1; done
+                while [ -n \"$(squeue -h)\" ]; do sleep 0.1; done
                 sed 's/JOB [0-9]* ON n2 CANCELLED AT.*//' out; sacct -nXP -j $job -o State,ExitCode"
             );
             host.user(&script).unwrap()
@@ -56,4 +56,28 @@ fn scripts_see_and_end_the_same_with_and_without_the_starter() {
         );
         assert_eq!(lazy, eager, "{ending}");
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_cancelled_job_is_completing_until_its_script_has_ended() {
+    let host = site(&[]);
+    let script = "trap \"until [ -e go ]; do sleep 0.1; done; echo saved; exit\" TERM
+        touch started.$SLURM_ARRAY_TASK_ID; sleep 999 & wait";
+    host.user(&format!("sbatch -a 1-2 -o out.%a --wrap '{script}'"))
+        .unwrap();
+    host.until("test -e started.1 -a -e started.2").unwrap();
+    host.user("scancel 1_1; scancel 1_1").unwrap();
+    for (selection, states) in [
+        ("", "1_1 CG\n1_2 R\n"),
+        ("-j 1 -t all", "1_1 CG\n1_2 R\n"),
+        ("-j 1_2", "1_2 R\n"),
+        ("-n other", ""),
+    ] {
+        let listed = host.user(&format!("squeue -h -S i -o '%i %t' {selection}"));
+        assert_eq!(listed.unwrap(), states, "{selection}");
+    }
+    host.user("scancel 1; touch go").unwrap();
+    host.until("[ -z \"$(squeue -h)\" ]").unwrap();
+    assert_eq!(host.user("grep -h saved out.*").unwrap(), "saved\nsaved\n");
 }

@@ -6,7 +6,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::failover::Reconnection;
 use super::{BatchConnection, Connect};
-use crate::protocol::is_interrupted;
+use crate::protocol::{COMPLETING_HEADER, is_interrupted};
 use crate::summary::{
     SUMMARIZE_PATH, SiteSummary, SummaryPage, SummaryRequest, USER_LIMITS_HEADER,
 };
@@ -14,6 +14,21 @@ use crate::summary::{
 impl BatchConnection {
     /// All pages of a summary as one.
     pub async fn summarize(&self, request: SummaryRequest) -> anyhow::Result<SummaryPage> {
+        self.read_summary(Request::new(request)).await
+    }
+
+    /// Like [`Self::summarize`], with a further row for each cancelled Slurm job whose processes are
+    /// still ending. That row is in the phase `Stopping`, and has an end.
+    pub async fn summarize_with_completing(
+        &self,
+        request: SummaryRequest,
+    ) -> anyhow::Result<SummaryPage> {
+        let mut request = Request::new(request);
+        request.metadata_mut().insert(COMPLETING_HEADER, 1.into());
+        self.read_summary(request).await
+    }
+
+    async fn read_summary(&self, request: Request<SummaryRequest>) -> anyhow::Result<SummaryPage> {
         self.read_pages(request).await.map_err(|status| {
             if status.code() != Code::Unimplemented {
                 return self.call_error(&status);
@@ -28,7 +43,10 @@ impl BatchConnection {
 
     /// Whether the queue enforces the limits of users. Release 0.2.0 does not.
     pub async fn enforces_user_limits(&self) -> anyhow::Result<bool> {
-        match self.request_summary(SummaryRequest::default()).await {
+        match self
+            .request_summary(Request::new(SummaryRequest::default()))
+            .await
+        {
             Ok(response) => Ok(response.metadata().contains_key(USER_LIMITS_HEADER)),
             Err(status) if status.code() == Code::Unimplemented => Ok(false),
             Err(status) => Err(self.call_error(&status)),
@@ -37,7 +55,7 @@ impl BatchConnection {
 
     async fn request_summary(
         &self,
-        request: SummaryRequest,
+        request: Request<SummaryRequest>,
     ) -> Result<Response<Streaming<SummaryPage>>, Status> {
         let mut grpc = tonic::client::Grpc::new(self.channel.clone())
             .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX);
@@ -47,11 +65,10 @@ impl BatchConnection {
             PathAndQuery::from_static(SUMMARIZE_PATH),
             tonic_prost::ProstCodec::<SummaryRequest, SummaryPage>::default(),
         );
-        grpc.server_streaming(Request::new(request), path, codec)
-            .await
+        grpc.server_streaming(request, path, codec).await
     }
 
-    async fn read_pages(&self, request: SummaryRequest) -> Result<SummaryPage, Status> {
+    async fn read_pages(&self, request: Request<SummaryRequest>) -> Result<SummaryPage, Status> {
         let response = self.request_summary(request).await?;
         let (mut pages, mut all) = (response.into_inner(), SummaryPage::default());
         while let Some(page) = pages.message().await? {

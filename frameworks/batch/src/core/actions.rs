@@ -136,6 +136,7 @@ impl QueueCore {
     }
 
     fn remove_as(&mut self, now: Timestamp, key: JobKey, reason: &str, uid: Option<u32>) -> bool {
+        self.begin_completing(now, key);
         self.log_eviction(now, key, reason);
         let Some(StoppedJob { acknowledgement }) = self.stop(key, None) else {
             return false;

@@ -96,6 +96,7 @@ impl QueueCore {
     ) {
         let acknowledgement = update.acknowledgement();
         let Some(key) = self.tasks.get(&update.task).copied() else {
+            self.review_completing(&update);
             return self.scheduler.discard_orphan(&update, None);
         };
         if self.take_back(now, key, &update) {

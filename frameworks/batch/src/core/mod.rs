@@ -27,6 +27,7 @@
 //! - [`schedules`]: recurring jobs; `deferral`: jobs with a start time.
 //! - `dependencies`: clusters that wait for other jobs; `slurm`: the jobs of Slurm's commands;
 //!   [`summary`]: jobs in long lists; `mail`: their mails; `rerun`: finished jobs that run again.
+//! - `completing`: cancelled Slurm jobs whose processes are still ending.
 //! - `launch_window`: the limit on launches that have no status update yet.
 //! - `unreachable`: the grace period of runs on unreachable agents.
 //! - `error`: the errors of an invalid job description.
@@ -53,6 +54,7 @@ mod autoclusters;
 mod charges;
 pub mod checkpoints;
 pub mod chirp;
+mod completing;
 pub(crate) mod container;
 pub(crate) mod deferral;
 mod demand;
@@ -579,6 +581,7 @@ pub struct QueueCore {
     deferrals: deferral::JobDeferrals,
     dependencies: dependencies::JobDependencies,
     rack_searches: racks::RackSearches,
+    completing: BTreeMap<TaskId, crate::summary::ClusterSummary>,
     stated_layouts: layouts::StatedLayouts,
     mails: mail::JobMails,
     /// The time of the current step.
@@ -609,6 +612,7 @@ impl QueueCore {
             deferrals: deferral::JobDeferrals::default(),
             dependencies: dependencies::JobDependencies::default(),
             rack_searches: racks::RackSearches::default(),
+            completing: BTreeMap::new(),
             stated_layouts: layouts::StatedLayouts::default(),
             mails: mail::JobMails::new(now),
             now,

@@ -50,10 +50,14 @@ const fn seconds(at: Timestamp) -> u64 {
 }
 
 impl SummaryFilter {
+    pub(super) fn selects(&self, owner: &str, name: &str) -> bool {
+        let is_selected = |all: &BTreeSet<String>, text: &str| all.is_empty() || all.contains(text);
+        is_selected(&self.owners, owner) && is_selected(&self.names, name)
+    }
+
     /// The summary of a cluster without its rows, if its owner and name are selected.
     pub fn describe(&self, id: u32, cluster: &JobCluster) -> Option<ClusterSummary> {
-        let is_selected = |all: &BTreeSet<String>, text: &str| all.is_empty() || all.contains(text);
-        if !is_selected(&self.owners, &cluster.owner) || !is_selected(&self.names, name(cluster)) {
+        if !self.selects(&cluster.owner, name(cluster)) {
             return None;
         }
         let template = &cluster.template;
@@ -256,6 +260,19 @@ impl QueueCore {
             page.extend(summaries.finish());
         }
         (page, None)
+    }
+
+    /// The summary of one unfinished job, with its details.
+    pub(super) fn summarize_job(&self, key: JobKey) -> Option<ClusterSummary> {
+        let (job, cluster) = (self.jobs.get(&key)?, self.clusters.get(&key.cluster)?);
+        let filter = SummaryFilter {
+            details: true,
+            ..SummaryFilter::default()
+        };
+        let mut summaries = ClusterSummaries::new(filter.describe(key.cluster, cluster)?);
+        let row = self.row(key, job, cluster, &mut BTreeMap::new());
+        summaries.of(job.edits.as_deref()).add(key.proc, row);
+        summaries.finish().next()
     }
 
     /// `causes` remembers the cause for each line, and the cluster of its first job.

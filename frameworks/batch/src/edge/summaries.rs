@@ -18,6 +18,7 @@ use super::permissions::{self, QueueCaller};
 use super::serve::QueueServer;
 use super::service::BatchQueueService;
 use crate::core::summary::SummaryFilter;
+use crate::protocol::COMPLETING_HEADER;
 use crate::summary::{ClusterSummary, NodeClass, SiteSummary, SummaryPage, SummaryRequest};
 
 /// The most rows in one message.
@@ -35,7 +36,6 @@ impl ServerStreamingService<SummaryRequest> for SummaryService {
         Box::pin(async move {
             let caller = permissions::authenticate(&request, &server.rules).await?;
             caller.check_permission(Right::View)?;
-            let request = request.into_inner();
             let mut response = Response::new(async_stream(move |out| async move {
                 if let Err(status) = server.send_summaries(&caller, request, &out).await {
                     let _gone = out.send(Err(status)).await;
@@ -90,9 +90,11 @@ impl QueueServer {
     async fn send_summaries(
         &self,
         caller: &QueueCaller,
-        request: SummaryRequest,
+        request: Request<SummaryRequest>,
         out: &PageSender,
     ) -> Result<(), Status> {
+        let lists_completing = request.metadata().contains_key(COMPLETING_HEADER);
+        let request = request.into_inner();
         if request.site {
             let (site, clusters) = (Some(self.site(caller).await?), Vec::new());
             send(out, SummaryPage { clusters, site }).await?;
@@ -115,6 +117,11 @@ impl QueueServer {
             let clusters;
             (clusters, next) = page.await?;
             send_clusters(out, clusters).await?;
+        }
+        if lists_completing {
+            let filter = Arc::clone(&filter);
+            let completing = self.inspect(move |core| core.summarize_completing(&filter));
+            send_clusters(out, completing.await?).await?;
         }
         if let Some(since) = request.ended_since {
             let default_mib = self.default_memory_mib;

@@ -170,7 +170,8 @@ async fn list(invocation: &Invocation<'_>, options: &Options) -> anyhow::Result<
     };
     let must_exist = is_single && request.owners.is_empty() && request.names.is_empty();
     let pool = invocation.pool()?;
-    let mut records = jobs::list(&*pool, &mut pool.connect_for_retries().await?, request).await?;
+    let mut records =
+        jobs::list_with_completing(&*pool, &mut pool.connect_for_retries().await?, request).await?;
     if must_exist && records.is_empty() {
         return Err(
             SlurmError::Verbatim("slurm_load_jobs error: Invalid job id specified".into()).into(),

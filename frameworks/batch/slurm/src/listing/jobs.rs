@@ -99,7 +99,28 @@ pub(crate) async fn list(
     let page = resuming(queue, batch, async |batch, _| {
         batch.summarize(request.clone()).await
     });
-    let (mut clusters, now) = (page.await?.clusters, times::now());
+    Ok(records_of(page.await?.clusters))
+}
+
+/// Like [`list`], but a cancelled job is COMPLETING until its processes have ended.
+pub(crate) async fn list_with_completing(
+    queue: &dyn Connect,
+    batch: &mut BatchConnection,
+    request: SummaryRequest,
+) -> anyhow::Result<Vec<JobRecord>> {
+    let page = resuming(queue, batch, async |batch, _| {
+        batch.summarize_with_completing(request.clone()).await
+    });
+    let mut records = records_of(page.await?.clusters);
+    let key = |job: &JobRecord| (job.cluster().id, job.row.indices.first().copied());
+    let is_completing = |job: &JobRecord| job.row.phase() == JobPhase::Stopping;
+    let completing = BTreeSet::from_iter(records.iter().filter(|it| is_completing(it)).map(key));
+    records.retain(|job| is_completing(job) || !completing.contains(&key(job)));
+    Ok(records)
+}
+
+fn records_of(mut clusters: Vec<ClusterSummary>) -> Vec<JobRecord> {
+    let now = times::now();
     clusters.sort_by_key(|cluster| cluster.id);
     let mut records = Vec::new();
     for summaries in clusters.chunk_by_mut(|a, b| a.id == b.id) {
@@ -129,7 +150,7 @@ pub(crate) async fn list(
         }
         records.append(&mut own);
     }
-    Ok(records)
+    records
 }
 
 /// The recorded steps of each job's last run.
