@@ -163,6 +163,7 @@ impl MasterCore {
             let framework = self.frameworks.get_mut(&framework);
             if let Some(task) = framework.and_then(|f| f.tasks.get_mut(&task)) {
                 task.kill.get_or_insert_with(PendingTaskKill::default);
+                self.demand.on_task_changed(&task.agent);
             }
         }
     }

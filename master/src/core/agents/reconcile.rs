@@ -197,6 +197,7 @@ impl MasterCore {
         if task.state != reported.state {
             task.state = reported.state;
             task.since = now;
+            self.demand.on_task_changed(&task.agent);
         }
         if is_terminal {
             return self.release_task(framework_id, task_id);

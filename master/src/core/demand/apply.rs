@@ -22,6 +22,8 @@ use crate::core::tables::ClusterTables;
 /// in proportion, so that it takes a bounded part of the master's time.
 const WORK_WITHOUT_PAUSE: usize = 4000;
 const PAUSE_PER_WORK: Duration = Duration::from_micros(4);
+/// On a large cluster, room is offered during the pause, and each plan delays those offers.
+const LARGE_PAUSE_PER_WORK: Duration = Duration::from_micros(12);
 /// For this long, declines alone do not cause another plan.
 const PLAN_FRESH_FOR: Duration = Duration::from_millis(100);
 /// An ordinary offer that blocks an earmarked one is rescinded at this age. Younger ones are
@@ -113,8 +115,13 @@ impl ClusterDemand {
             .map_or_else(DemandPlan::default, |snapshot| plan::plan(snapshot, holds));
         self.summary = summary;
         if plan.work > WORK_WITHOUT_PAUSE {
-            self.next_plan = self.next_plan.max(now)
-                + PAUSE_PER_WORK * u32::try_from(plan.work).unwrap_or(u32::MAX);
+            let pause = if self.summary.is_large() {
+                LARGE_PAUSE_PER_WORK
+            } else {
+                PAUSE_PER_WORK
+            };
+            self.next_plan =
+                self.next_plan.max(now) + pause * u32::try_from(plan.work).unwrap_or(u32::MAX);
         }
         let Restrictions {
             agents,

@@ -27,6 +27,22 @@ fn is_any_missing(cluster: ClusterTables<'_>) -> bool {
             .any(|it| matches!(it.state, FrameworkState::Recovered { .. }))
 }
 
+/// Returns allocations to the module without offering them.
+pub(in crate::core) fn give_back(
+    now: Timestamp,
+    allocator: &mut dyn Allocator,
+    allocations: impl IntoIterator<Item = Allocation>,
+) {
+    for allocation in allocations {
+        let grant = Grant {
+            framework: allocation.framework,
+            role: allocation.role,
+            resources: allocation.resources,
+        };
+        allocator.recover(now, &allocation.agent, &grant, Recovery::Rescinded);
+    }
+}
+
 /// The part of the last plan that concerns the following rounds.
 #[derive(Debug, Default)]
 pub(super) struct PendingDivision {
@@ -84,24 +100,7 @@ impl ClusterDemand {
                     .declining
                     .contains(&(it.framework.clone(), it.role.clone()))
         };
-        for Allocation {
-            framework,
-            role,
-            agent,
-            resources,
-        } in allocations.extract_if(.., is_divided)
-        {
-            allocator.recover(
-                now,
-                &agent,
-                &Grant {
-                    framework,
-                    role,
-                    resources,
-                },
-                Recovery::Rescinded,
-            );
-        }
+        give_back(now, allocator, allocations.extract_if(.., is_divided));
         let accumulating = BTreeSet::from_iter(allocator.holes().into_iter().map(|it| it.agent));
         deferred.retain(|hold| {
             hold.claims.iter().all(|claim| {

@@ -61,6 +61,7 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 use super::offers::OfferTracker;
 use super::operator::shares::RoleWeightsAndQuotas;
 use super::tables::ClusterTables;
+pub(super) use division::give_back;
 pub(super) use error::DemandStatementError;
 pub(crate) use kept::stored::NAMESPACE as KEPT_ROOM_NAMESPACE;
 use plan::EntryOutcome;
@@ -216,6 +217,8 @@ struct DemandHold {
     preempted: bool,
     /// It takes the place of kept room.
     is_restart: bool,
+    /// Its unit replaces a running task.
+    is_replacement: bool,
     /// Movable tasks were asked to end for it.
     has_asked: bool,
     /// It lasts for one plan, and so does not keep its place.
@@ -269,6 +272,7 @@ impl DemandHold {
             guaranteed: false,
             preempted: false,
             is_restart: false,
+            is_replacement: false,
             has_asked: false,
             is_transient: false,
             is_used: false,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_proto::mesos::TaskState;
 use allotment_proto::policy::{RunTime, TaskPolicy};
-use allotment_types::{ExecutorId, FrameworkId, Resources, Role};
+use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, Role};
 
 use super::devices::PlanningDevices;
 use super::plan::{
@@ -37,6 +37,11 @@ pub(super) fn takes_offers(view: PlanningView<'_>, id: &FrameworkId, role: &Role
 }
 
 impl ClusterDemand {
+    /// A task on this agent has a new state, or is to be killed.
+    pub(in crate::core) fn on_task_changed(&mut self, agent: &AgentId) {
+        self.summary.invalidate(agent);
+    }
+
     /// The entries that wait in roles that take offers, and the delayed ones.
     pub(super) fn active_entries(
         &self,

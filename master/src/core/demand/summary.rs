@@ -3,21 +3,21 @@
 //! A plan needs totals over all tasks, such as the quota that finite tasks will release. Each agent's
 //! part of them is stored, and is computed again only if its tasks may have changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use allotment_proto::mesos::TaskState;
 use allotment_proto::policy::RunTime;
 use allotment_types::{AgentId, Fixed, FrameworkId, ResourceName, Resources, Role, Timestamp};
 
+use super::LARGE_CLUSTER;
 use super::devices::without_devices;
 use super::plan::HostOccupant;
 use super::snapshot::OccupantSource;
 use super::totals::{Change, OccupantTotals};
 use crate::core::agents::agent::MasterAgent;
 use crate::core::agents::gpus::gpus_of;
-
-/// Reading the state of this many tasks costs about as much as one evaluation of the planner.
-const TASKS_PER_WORK: usize = 16;
+use crate::core::tables::ClusterTables;
+use crate::core::tasks::task::MasterTask;
 
 /// The cores, memory and GPUs of a bundle, over all lots. They rule out most agents at little cost.
 #[derive(Debug, Clone, Copy, Default)]
@@ -113,7 +113,7 @@ pub(super) struct AgentSummary {
 }
 
 impl AgentSummary {
-    fn new<'a>(source: OccupantSource<'a>, agent: &'a MasterAgent, is_settled: bool) -> Self {
+    fn new<'a>(source: OccupantSource<'a>, agent: &'a MasterAgent) -> Self {
         let occupants = source.occupants(agent);
         let mut classes: BTreeMap<OccupantClass<&str>, u32> = BTreeMap::new();
         for occupant in &occupants {
@@ -129,7 +129,9 @@ impl AgentSummary {
             total_amounts: MainAmounts::of(&agent.total),
             idle,
             n_occupants: occupants.len(),
-            is_settled,
+            is_settled: !(agent.tasks.iter())
+                .filter_map(|(framework, id)| source.cluster.task(framework, id))
+                .any(is_unsettled),
             has_movable: occupants.iter().any(|occupant| occupant.is_movable),
             has_reservations: (agent.total.iter()).any(|(_, lot, _)| lot.reserved_for().is_some()),
             classes: (classes.into_iter())
@@ -146,6 +148,10 @@ impl AgentSummary {
     }
 }
 
+fn is_unsettled(task: &MasterTask) -> bool {
+    task.holds_resources && (task.state != TaskState::TaskRunning || task.kill.is_some())
+}
+
 /// The summaries of the agents that take tasks, and their totals.
 #[derive(Debug, Default)]
 pub(super) struct ClusterSummary {
@@ -157,6 +163,30 @@ pub(super) struct ClusterSummary {
 }
 
 impl ClusterSummary {
+    pub(super) const fn is_large(&self) -> bool {
+        self.agents.len() > LARGE_CLUSTER
+    }
+
+    fn index_of(&self, agent: &AgentId) -> Option<usize> {
+        self.agents.binary_search_by(|it| it.id.cmp(agent)).ok()
+    }
+
+    /// Makes the next refresh read the agent's tasks.
+    pub(super) fn invalidate(&mut self, agent: &AgentId) {
+        if let Some(at) = self.index_of(agent) {
+            self.agents[at].is_settled = false;
+        }
+    }
+
+    /// Whether a task changed without a call of [`Self::invalidate`]. It reads every task.
+    fn has_missed_a_change(&self, cluster: ClusterTables<'_>) -> bool {
+        (cluster.frameworks.values())
+            .flat_map(|framework| framework.tasks.values())
+            .filter(|task| is_unsettled(task))
+            .filter_map(|task| self.index_of(&task.agent))
+            .any(|at| self.agents[at].is_settled)
+    }
+
     /// Brings the summaries up to date. Returns their agents in the same order, and the work done.
     pub(super) fn refresh<'a>(
         &mut self,
@@ -170,38 +200,24 @@ impl ClusterSummary {
                 ..Self::default()
             };
         }
-        // A task starts to run or to stop without any change to its agent.
-        let (mut unsettled, mut work) = (BTreeSet::new(), source.cluster.agents.len());
-        for framework in source.cluster.frameworks.values() {
-            work += framework.tasks.len() / TASKS_PER_WORK;
-            let tasks = framework.tasks.values().filter(|task| {
-                task.holds_resources
-                    && (task.state != TaskState::TaskRunning || task.kill.is_some())
-            });
-            unsettled.extend(tasks.map(|task| &task.agent));
-        }
+        let mut work = source.cluster.agents.len();
         let agents = source.cluster.agents.values();
         let agents: Vec<&MasterAgent> = agents.filter(|agent| agent.is_offerable()).collect();
         let before = std::mem::replace(&mut self.agents, Vec::with_capacity(agents.len()));
-        let (mut before, mut unsettled) = (
-            before.into_iter().peekable(),
-            unsettled.into_iter().peekable(),
-        );
+        let mut before = before.into_iter().peekable();
         for agent in &agents {
             while let Some(gone) = before.next_if(|summary| summary.id < agent.id) {
                 self.totals.change(&gone, Change::Remove);
             }
-            while unsettled.next_if(|id| **id < agent.id).is_some() {}
-            let is_settled = unsettled.next_if(|id| **id == agent.id).is_none();
             match before.next_if(|summary| summary.id == agent.id) {
-                Some(known) if is_settled && known.is_settled && known.is_current(agent) => {
+                Some(known) if known.is_settled && known.is_current(agent) => {
                     self.agents.push(known);
                 }
                 outdated => {
                     if let Some(outdated) = outdated {
                         self.totals.change(&outdated, Change::Remove);
                     }
-                    let summary = AgentSummary::new(source, agent, is_settled);
+                    let summary = AgentSummary::new(source, agent);
                     work += 1 + 2 * summary.n_occupants;
                     self.totals.change(&summary, Change::Add);
                     self.agents.push(summary);
@@ -209,6 +225,7 @@ impl ClusterSummary {
             }
         }
         before.for_each(|gone| self.totals.change(&gone, Change::Remove));
+        debug_assert!(!self.has_missed_a_change(source.cluster));
         (agents, work)
     }
 }

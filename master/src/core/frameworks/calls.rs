@@ -273,6 +273,7 @@ impl MasterCore {
             return false;
         };
         task.kill = Some(pending);
+        self.demand.on_task_changed(&task.agent);
         let is_connected = self
             .agents
             .get(&task.agent)

@@ -125,7 +125,7 @@ impl MasterCore {
         self.demand.restrict(&mut *self.allocator);
     }
 
-    /// Replaces those allocations of a round that the planner has divided.
+    /// Replaces those allocations of a round that the planner has divided, or that services need.
     pub(in crate::core) fn enforce_division(
         &mut self,
         allocations: &mut Vec<Allocation>,
@@ -135,6 +135,14 @@ impl MasterCore {
             (self.demand).enforce_division(self.out.now, &mut *self.allocator, allocations)
         {
             self.offer_ready_holds(outgoing, |at| at >= first);
+        }
+        let (ready, diverted) = self
+            .demand
+            .divert_to_services(planning_view!(self), allocations);
+        if !ready.is_empty() {
+            demand::give_back(self.out.now, &mut *self.allocator, diverted);
+            self.offer_ready_holds(outgoing, |at| ready.contains(&at));
+            self.offers.request_round();
         }
     }
 

@@ -157,6 +157,7 @@ impl MasterCore {
         if !task.is_terminal() && task.state != latest {
             task.state = latest;
             task.since = self.out.now;
+            self.demand.on_task_changed(&task.agent);
         }
         if reported_state == TaskState::TaskRunning {
             task.running_at.get_or_insert(task.since);

@@ -281,6 +281,30 @@ fn held_room_is_offered_while_the_planner_pauses() {
 }
 
 #[test]
+fn a_replacement_takes_room_on_any_agent_while_the_planner_pauses() {
+    for (replaces, freed) in [(true, 100), (true, 200), (false, 100)] {
+        let (mut c, dev, agents) = full_large_cluster();
+        // The rival has the lower share, so every ordinary offer goes to it.
+        let rival = c.framework("rival");
+        let update = allot::WaitingTasks {
+            replaces: Vec::from_iter(replaces.then(|| "a5-0".to_owned())),
+            ..entry("cpus:1; mem:32")
+        };
+        send_demand(&mut c, &dev, vec![update]);
+        assert_eq!(offers(&mut c, &dev).len(), 0);
+        let cause = waiting(&mut c).remove(0).cause.unwrap();
+        assert!(!cause.ends_with(&format!("agent a{freed}")), "{cause}");
+        for (number, is_for_update) in [(0, replaces), (1, false)] {
+            let id = format!("a{freed}-{number}");
+            c.transitions(&agents[freed], &dev, &id, TaskState::TaskFinished);
+            let n_offers = [&dev, &rival].map(|fw| offers(&mut c, fw).len());
+            assert_eq!(n_offers, [is_for_update, !is_for_update].map(usize::from));
+        }
+        c.check();
+    }
+}
+
+#[test]
 fn one_plan_explains_a_thousand_entries_on_a_large_cluster() {
     let (mut c, _dev, _agents) = full_large_cluster();
     let frameworks = Vec::from_iter((0..10).map(|team| c.framework(&format!("team{team}"))));

@@ -31,6 +31,8 @@ pub(in crate::core::demand) struct QuotaLedger<'a> {
     /// `free` less `promised` is available. Promises may exceed what is free.
     pub(in crate::core::demand) free: Resources,
     promised: Resources,
+    /// The sum of all guarantees. No headroom is larger.
+    guaranteed: Resources,
 }
 
 impl<'a> QuotaLedger<'a> {
@@ -47,12 +49,17 @@ impl<'a> QuotaLedger<'a> {
         let unmet = unmet
             .filter(|((_, quota), used)| is_unmet(quota, used))
             .map(|((role, quota), used)| (role, (quota, used.clone())));
+        let mut guaranteed = Resources::EMPTY;
+        for (name, amount) in quotas.values().flat_map(|quota| &quota.guarantees) {
+            guaranteed.add(&Resources::EMPTY.with_scalar(name.clone(), *amount));
+        }
         Self {
             quotas,
             unmet: unmet.collect(),
             used,
             free: Resources::EMPTY,
             promised: Resources::EMPTY,
+            guaranteed,
         }
     }
 
@@ -150,6 +157,13 @@ impl<'a> QuotaLedger<'a> {
         counts: impl Fn(&Role) -> bool,
     ) -> Result<(), QuotaBlock> {
         for (name, more) in charge.minus(credit).scalars() {
+            let available = self
+                .free
+                .scalar(name)
+                .saturating_sub(self.promised.scalar(name));
+            if available.saturating_sub(more) >= self.guaranteed.scalar(name) {
+                continue;
+            }
             let before = || self.required(name, role, Fixed::ZERO, &counts).0;
             let (after, guaranteed) = self.required(name, role, more, &counts);
             let needed = after.saturating_add(more);

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use allotment_proto::policy::RunTime;
 use allotment_types::Resources;
+use allotment_types::random::mix;
 
 use super::backfill::BackfillRule;
 use super::budget::could_use;
@@ -14,6 +15,8 @@ use crate::core::demand::{DemandHold, HoldClaim};
 
 /// The most alternate agents of one hold.
 const ALTERNATES_MAX: usize = 2;
+/// While searches take samples, a hold looks for an alternate in one of this many plans.
+const PLANS_PER_ALTERNATE: u64 = 8;
 
 impl<'a> DemandPlanner<'a> {
     /// Handles a unit that quota allows but that fits nowhere now: preempts for it if that is due,
@@ -228,7 +231,9 @@ impl<'a> DemandPlanner<'a> {
     ) {
         hold.alternates
             .retain(|agent| agent != self.hosts[chosen].id);
-        if hold.alternates.len() < ALTERNATES_MAX {
+        let is_due = !self.is_sampling()
+            || mix(self.now.as_nanos() ^ chosen as u64).is_multiple_of(PLANS_PER_ALTERNATE);
+        if is_due && hold.alternates.len() < ALTERNATES_MAX {
             let faster = self.search(item, &[], SearchScope::BestNearby, |candidate| {
                 let host = candidate.host;
                 if candidate.at == chosen

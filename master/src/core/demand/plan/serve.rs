@@ -59,6 +59,7 @@ impl<'a> DemandPlanner<'a> {
         let is_new = previous_hold.is_none();
         let mut hold = previous_hold.unwrap_or_else(|| DemandHold::new(item.id(), self.now));
         hold.guaranteed = item.guarantee.is_some();
+        hold.is_replacement = item.is_replacement();
         let quota_check = self.check_quota(item, &self.ledger);
         let borrows_quota = quota_check.is_err()
             && (self.may_borrow_kept_quota(item) || self.may_borrow_held_quota(item));

@@ -6,7 +6,7 @@ use allotment_types::{Resources, Role};
 use super::backfill::BackfillRule;
 use super::division::ContendedRoom;
 use super::search::PlannedTask;
-use super::{DemandPlanner, PlanningEntry};
+use super::{DemandPlanner, PlanningEntry, QuotaLedger};
 use crate::core::demand::devices::without_devices;
 use crate::core::demand::{DemandHold, HoldClaim, HoldStage};
 
@@ -29,6 +29,16 @@ pub(super) struct PlannedUnit {
     pub(super) offer: StartOffer,
     /// A hold that waits for its own role's tasks only, and needs no headroom.
     pub(super) awaits_limit: bool,
+}
+
+impl PlannedUnit {
+    fn charge_to(&self, ledger: &mut QuotaLedger<'_>) {
+        if self.awaits_limit {
+            ledger.change_used(&self.hold.entry.role, &self.charge, Resources::add);
+        } else {
+            ledger.charge(&self.hold.entry.role, &self.charge);
+        }
+    }
 }
 
 impl<'a> DemandPlanner<'a> {
@@ -95,12 +105,7 @@ impl<'a> DemandPlanner<'a> {
             item.n_planned += 1;
             self.shares.add(item.framework, item.role, &item.size);
         }
-        if unit.awaits_limit {
-            self.ledger
-                .change_used(item.role, &item.charge, Resources::add);
-        } else {
-            self.ledger.charge(item.role, &item.charge);
-        }
+        unit.charge_to(&mut self.ledger);
         if waiting.run_time == RunTime::Unlimited {
             self.permanent.charge(item.role, &item.charge);
         }
@@ -122,7 +127,11 @@ impl<'a> DemandPlanner<'a> {
         if !std::mem::take(&mut self.has_tentative) {
             return;
         }
-        for PlannedUnit { hold, .. } in &self.units[self.n_confirmed..] {
+        for unit @ PlannedUnit { hold, .. } in &self.units[self.n_confirmed..] {
+            // A start is confirmed as soon as it is planned.
+            if hold.stage == HoldStage::Waiting {
+                unit.charge_to(&mut self.confirmed);
+            }
             for agent in hold
                 .claims
                 .iter()
@@ -135,7 +144,6 @@ impl<'a> DemandPlanner<'a> {
             }
         }
         self.n_confirmed = self.units.len();
-        self.confirmed = self.ledger.clone();
     }
 
     /// Writes the confirmed holds into the plan, with the starts that need an earmarked offer.
