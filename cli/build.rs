@@ -1,7 +1,7 @@
 //! Sets `ALLOT_VERSION` to the release, the commit if it is known, and the build profile.
 //! `allot-bench` uses this script too.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Runs git on this checkout's own repository. Unpacked sources may lie inside an unrelated one.
@@ -22,6 +22,14 @@ fn head() -> Option<String> {
         println!("cargo::rerun-if-changed={log}");
     }
     git(&["rev-parse", "--short=12", "HEAD"])
+}
+
+/// The directory with the `ld.lld` of a toolchain from rustup.
+fn bundled_linker() -> Option<PathBuf> {
+    let mut rustc = Command::new(std::env::var_os("RUSTC")?);
+    let output = rustc.args(["--print", "target-libdir"]).output().ok()?;
+    let libraries = String::from_utf8(output.stdout).ok()?;
+    Some(Path::new(libraries.trim()).with_file_name("bin/gcc-ld")).filter(|it| it.is_dir())
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -52,6 +60,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         && std::env::var("TARGET")? == "x86_64-unknown-linux-musl"
     {
         println!("cargo::rustc-link-arg-bins=-Wl,--wrap=memcpy,--wrap=memcmp");
+        // Many crates instantiate the same generic functions, and GNU ld cannot merge them.
+        if let Some(directory) = bundled_linker() {
+            for argument in [
+                &format!("-B{}", directory.display()),
+                "-fuse-ld=lld",
+                "-Wl,--icf=all",
+            ] {
+                println!("cargo::rustc-link-arg-bins={argument}");
+            }
+        }
     }
     Ok(())
 }

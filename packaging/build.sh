@@ -8,12 +8,14 @@
 #   bash packaging/build.sh --out DIR          puts everything elsewhere
 #   bash packaging/build.sh --no-wheel         leaves out the wheel, which needs pip and a package index
 #   bash packaging/build.sh --no-rpm           leaves out the RPM, which needs rpmbuild
+#   bash packaging/build.sh --benchmarks       also builds allot-bench, beside the program
 #   bash packaging/build.sh --fast             compresses less
 set -euo pipefail
 umask 022
 cd "$(dirname "$0")/.."
 
 out=target/packages program='' compression=xz level=6 has_wheel=true has_rpm=true machine=$(uname -m)
+programs=(--package allotment-cli --bin allot)
 while [ $# -gt 0 ]; do
     case $1 in
         --program) program=$2; shift 2;;
@@ -21,6 +23,7 @@ while [ $# -gt 0 ]; do
         --out) out=$2; shift 2;;
         --no-wheel) has_wheel=false; shift;;
         --no-rpm) has_rpm=false; shift;;
+        --benchmarks) programs+=(--package allotment-benches --bin allot-bench); shift;;
         --fast) compression=gzip level=1; shift;;
         *) echo "packaging/build.sh: unknown argument $1; see the usage at the top of this script" >&2; exit 2;;
     esac
@@ -49,7 +52,7 @@ if [ -z "$program" ]; then
         sysroot=$(bash packaging/musl-sysroot.sh "$machine")
         config+=(--config "target.$target.rustflags=['--sysroot=$sysroot']")
     fi
-    env "CC_${target//-/_}=$cc" cargo build --release --locked --bin allot --target "$target" "${config[@]}"
+    env "CC_${target//-/_}=$cc" cargo build --release --locked "${programs[@]}" --target "$target" "${config[@]}"
     program=${CARGO_TARGET_DIR:-target}/$target/release/allot
 fi
 mkdir -p "$out"

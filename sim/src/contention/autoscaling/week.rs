@@ -1,4 +1,4 @@
-//! Machine hours in a week of bursts, on a pool and on a fixed cluster (`docs/benchmarks.md`).
+//! Machine hours in a week of bursts, on a pool and on a fixed cluster (`docs/scheduling-studies.md`).
 //!
 //! The test runs one day. With `ALLOT_WEEK_PLOT=FILE` it runs the week for every setting, prints a
 //! table and writes the plot.
