@@ -15,7 +15,7 @@ umask 022
 cd "$(dirname "$0")/.."
 
 out=target/packages program='' compression=xz level=6 has_wheel=true has_rpm=true machine=$(uname -m)
-programs=(--package allotment-cli --bin allot)
+has_benchmarks=false
 while [ $# -gt 0 ]; do
     case $1 in
         --program) program=$2; shift 2;;
@@ -23,7 +23,7 @@ while [ $# -gt 0 ]; do
         --out) out=$2; shift 2;;
         --no-wheel) has_wheel=false; shift;;
         --no-rpm) has_rpm=false; shift;;
-        --benchmarks) programs+=(--package allotment-benches --bin allot-bench); shift;;
+        --benchmarks) has_benchmarks=true; shift;;
         --fast) compression=gzip level=1; shift;;
         *) echo "packaging/build.sh: unknown argument $1; see the usage at the top of this script" >&2; exit 2;;
     esac
@@ -52,7 +52,13 @@ if [ -z "$program" ]; then
         sysroot=$(bash packaging/musl-sysroot.sh "$machine")
         config+=(--config "target.$target.rustflags=['--sysroot=$sysroot']")
     fi
-    env "CC_${target//-/_}=$cc" cargo build --release --locked "${programs[@]}" --target "$target" "${config[@]}"
+    export "CC_${target//-/_}=$cc"
+    config+=(--release --locked --target "$target")
+    # The CLI's library is the largest crate, and has no hot path. A profile cannot optimise it alone for
+    # size, because the level of its binary also applies to the link-time optimisation of all crates.
+    cargo rustc "${config[@]}" --package allotment-cli --bin allot \
+        --config 'profile.release.package.allotment-cli.opt-level="s"' -- -Copt-level=3
+    ! $has_benchmarks || cargo build "${config[@]}" --package allotment-benches
     program=${CARGO_TARGET_DIR:-target}/$target/release/allot
 fi
 mkdir -p "$out"
