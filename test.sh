@@ -159,7 +159,7 @@ lint_python() {
         { python3 -m venv "$tools" && "$tools/bin/pip" install --quiet ruff==0.13.0 mypy==1.18.1; } || return
     "$tools/bin/ruff" check --quiet --no-cache . || return
     set -- "$tools/bin/mypy" --strict --cache-dir="$target/mypy"
-    "$@" .ci/*.py || return
+    "$@" .ci/*.py benches/publish.py || return
     for directory in .ci/api cli/tests/docker cli/tests/htcondor cli/tests/mesos examples/python \
         frameworks/functions/src/worker; do
         "$@" "$directory" || return
