@@ -341,6 +341,7 @@ impl MasterCore {
             // agents/responsiveness.rs
             MasterTimer::ResponseTimeout(conn, at) => self.on_response_timeout(conn, at),
             // routing/accounting.rs
+            MasterTimer::UsageAcknowledgements => self.acknowledge_usage(),
             MasterTimer::UsageCommit => self.commit_usage(),
             // offers/events.rs
             MasterTimer::OfferSummary(id) => self.on_offer_events_due(&id),

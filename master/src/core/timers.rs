@@ -27,6 +27,8 @@ pub(super) enum MasterTimer {
     AheadExpired(FrameworkId, AgentId),
     /// Usage reports are waiting to be committed.
     UsageCommit,
+    /// Committed usage reports are waiting to be acknowledged.
+    UsageAcknowledgements,
     /// A disconnected or recovering agent's timeout expires.
     AgentTimeout(AgentId),
     /// Missing agents are reviewed.

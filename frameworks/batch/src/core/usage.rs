@@ -17,8 +17,9 @@ const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(5);
 /// The interval starts at the run's age and therefore doubles, because most programs allocate their
 /// memory soon after they start.
 const INTERVAL_MAX: Duration = Duration::from_secs(300);
-/// The maximum sampling interval for jobs with periodic policies.
-const POLICY_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The same for jobs with periodic policies. Rounds begin every 5 s and a sample arrives during its
+/// round, so every second round measures them.
+const POLICY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// The most runs without periodic policies that one round measures, and that it examines. The next
 /// round continues after them, so a very large queue measures each run less often.

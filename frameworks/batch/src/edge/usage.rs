@@ -8,6 +8,7 @@ use allotment_types::{FrameworkId, TaskId};
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
+use tokio::time::{Instant, sleep_until};
 
 use super::serve::QueueServer;
 use crate::core::QueueInput;
@@ -18,6 +19,10 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of concurrent requests.
 const PARALLEL: usize = 64;
+/// A round's requests start in groups that are spread over this time, because launches would wait
+/// behind thousands of responses.
+const SPREAD_OVER: Duration = Duration::from_secs(4);
+const GROUP_LEN: usize = 32;
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// An agent's response to `GET /usage/FRAMEWORK/TASK/history`.
@@ -57,8 +62,10 @@ impl QueueServer {
     pub(crate) async fn run_usage_polling(&self) -> Infallible {
         let agents = &Pool::new(self.credentials.dial(PrincipalKind::Agent).within(TIMEOUT));
         let mut last = None;
+        let mut begun = Instant::now();
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            sleep_until(begun + INTERVAL).await;
+            begun = Instant::now();
             let after = last.take();
             let round = self.inspect(move |core| {
                 let round = core.to_measure(runtime::now(), after.as_ref());
@@ -69,9 +76,12 @@ impl QueueServer {
             };
             last = round.last;
             let mut requests = Vec::new();
-            for (task, url) in round.due {
+            let n_due = round.due.len();
+            for (at, (task, url)) in round.due.into_iter().enumerate() {
+                let delay = SPREAD_OVER.mul_f64((at - at % GROUP_LEN) as f64 / n_due as f64);
                 let framework = &framework;
                 requests.push(async move {
+                    sleep_until(begun + delay).await;
                     let sample =
                         tokio::time::timeout(TIMEOUT, measure(agents, &url, framework, task));
                     sample.await.ok().flatten()

@@ -12,7 +12,7 @@ mod layout;
 mod ledger;
 mod query;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use allotment_proto::allot;
@@ -27,6 +27,9 @@ pub use query::UsageSelection;
 
 /// Reports that arrive within this time share one registry write.
 const COMMIT_DELAY: Duration = Duration::from_secs(1);
+/// A commit is acknowledged in portions, because launches would wait behind thousands of messages.
+const ACKNOWLEDGEMENTS_AT_ONCE: usize = 32;
+const ACKNOWLEDGEMENT_PAUSE: Duration = Duration::from_millis(20);
 /// An agent with tasks reports at least every 30 s; after this long, queries warn about it.
 const REPORT_OVERDUE: Duration = Duration::from_secs(120);
 
@@ -36,6 +39,8 @@ pub(super) struct UsageAccounting {
     ledger: Option<UsageLedger>,
     /// The sequence numbers to acknowledge after the next commit.
     unacknowledged: BTreeMap<ConnId, u64>,
+    /// The reports that are committed and not yet acknowledged, oldest first.
+    committed: VecDeque<(ConnId, u64)>,
     /// Why the last commit failed.
     failure: Option<String>,
 }
@@ -91,10 +96,25 @@ impl UsageAccounting {
         })
     }
 
-    /// Returns the sequence number to acknowledge on each connection.
-    pub(super) fn on_committed(&mut self) -> BTreeMap<ConnId, u64> {
+    /// Queues the acknowledgements. Returns whether the queue was empty, and so has no timer.
+    pub(super) fn on_committed(&mut self) -> bool {
         self.failure = None;
-        std::mem::take(&mut self.unacknowledged)
+        let was_empty = self.committed.is_empty();
+        self.committed
+            .extend(std::mem::take(&mut self.unacknowledged));
+        was_empty
+    }
+
+    /// The connections and sequence numbers to acknowledge now, and when the next ones are due.
+    pub(super) fn take_acknowledgements(
+        &mut self,
+        now: Timestamp,
+    ) -> (Vec<(ConnId, u64)>, Option<Timestamp>) {
+        let n_queued = self.committed.len();
+        // The portion grows with a long queue, so that any rate of reports is served.
+        let n_due = ACKNOWLEDGEMENTS_AT_ONCE.max(n_queued / 32).min(n_queued);
+        let next = (n_due < n_queued).then(|| now + ACKNOWLEDGEMENT_PAUSE);
+        (self.committed.drain(..n_due).collect(), next)
     }
 
     /// Drops the batch, which agents will resend. Returns a message to publish, unless the previous
@@ -177,7 +197,11 @@ mod tests {
                 .take_commit(NOW, &StoreNamespace::new())
                 .is_some()
         );
-        assert_eq!(accounting.on_committed(), BTreeMap::from([(ConnId(1), 2)]));
+        assert!(accounting.on_committed());
+        assert_eq!(
+            accounting.take_acknowledgements(NOW),
+            (vec![(ConnId(1), 2)], None)
+        );
     }
 
     #[test]
@@ -188,7 +212,8 @@ mod tests {
         assert!(accounting.on_commit_refused(&refusal).is_some());
         report(&mut accounting, 1);
         assert_eq!(accounting.on_commit_refused(&refusal), None);
-        assert!(accounting.on_committed().is_empty());
+        accounting.on_committed();
+        assert_eq!(accounting.take_acknowledgements(NOW), (Vec::new(), None));
     }
 
     #[test]

@@ -38,6 +38,9 @@ const FRAMEWORK_RECONNECT_MIN: Duration = Duration::from_secs(75);
 /// With fast detection, the ping interval grows by this much per agent, up to `PING_INTERVAL_MAX`.
 const PING_COST: Duration = Duration::from_micros(500);
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(4);
+/// With more agents than this, the ping interval is divided into as many slots. The number is prime,
+/// so that connections with any regular numbering fill the slots evenly.
+const PING_SLOTS: u32 = 251;
 /// The number of agents that can reregister per second after a leader change without delaying each
 /// other.
 pub(crate) const REREGISTRATIONS_PER_SEC: u32 = 10_000;
@@ -136,6 +139,21 @@ impl MasterCore {
         }
         let fewer = (interval * misses).as_millis() / stretched.as_millis();
         (stretched, u32::try_from(fewer).unwrap_or(misses).max(2))
+    }
+
+    /// The time until the next ping of an agent that has answered the last one.
+    ///
+    /// Agents register in bursts, and every stall of the master merges further timers. Launches would
+    /// wait behind such a burst of pings, so each ping moves toward the slot of its connection. It is
+    /// never late, and at most a quarter of the interval early.
+    pub(super) fn staggered_ping_delay(&self, conn: ConnId, interval: Duration) -> Duration {
+        if self.agent_conns.len() <= PING_SLOTS as usize {
+            return interval;
+        }
+        let slot = (interval / PING_SLOTS).as_nanos() * u128::from(conn.0 % u64::from(PING_SLOTS));
+        let past_slot = (u128::from(self.out.now.as_nanos()) + slot) % interval.as_nanos().max(1);
+        let past_slot = u64::try_from(past_slot).map_or(interval, Duration::from_nanos);
+        interval.saturating_sub(past_slot.min(interval / 4))
     }
 
     /// How long an agent has to reach a new leader before it is suspect. In a large cluster it

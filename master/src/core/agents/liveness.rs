@@ -55,14 +55,20 @@ impl MasterCore {
             self.disconnect_agent(&agent, last_heard);
             return;
         }
+        let has_answered = session.pings_unanswered == 0;
         session.pings_unanswered += 1;
         if session.has_lifetime {
             let agent = session.agent.clone();
             self.announce_end(&agent);
         }
         self.ping(conn);
+        let delay = if has_answered {
+            self.staggered_ping_delay(conn, interval)
+        } else {
+            interval
+        };
         self.timers
-            .set(self.out.now + interval, MasterTimer::Ping(conn));
+            .set(self.out.now + delay, MasterTimer::Ping(conn));
     }
 
     pub(in super::super) fn on_agent_closed(&mut self, conn: ConnId) {

@@ -73,7 +73,9 @@ impl MasterCore {
             Some(Some(session)) => {
                 session.last_heard = now;
                 session.pings_unanswered = 0;
-                session.awaiting_since = None;
+                if let Some(pinged_at) = session.awaiting_since.take() {
+                    self.network.on_round_trip(now.since(pinged_at));
+                }
                 let agent = session.agent.clone();
                 if std::mem::take(&mut session.unresponsive) {
                     self.on_responsive_again(&agent);

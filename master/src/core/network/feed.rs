@@ -22,6 +22,10 @@ use super::{NetworkAction, NetworkTaskKey, range_to_wire};
 const FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 /// The most agents that one flush sends a batch to: 10,000 messages a second.
 const RECIPIENTS_MAX: usize = 100;
+/// A ping that takes longer than this shows that messages queue up. Launches wait in the same queues,
+/// so a flush then has fewer recipients.
+const CONGESTED_ROUND_TRIP: Duration = Duration::from_millis(10);
+const CONGESTED_RECIPIENTS_MAX: usize = 25;
 /// The bytes after which a flush sends to no further agent. Batches, snapshots and new topics each
 /// have this budget.
 const FLUSH_BUDGET: usize = 4 * 1024 * 1024;
@@ -37,6 +41,7 @@ const KILL_DELAY_MAX: Duration = Duration::from_secs(1);
 pub(super) struct NetworkTableFeed {
     revision: u64,
     flushed_at: Timestamp,
+    is_congested: bool,
     pub(super) subscribers: Subscribers,
     /// Subscribers whose settings have changed.
     reconfigured: BTreeSet<AgentId>,
@@ -134,7 +139,7 @@ impl NetworkTableFeed {
     /// The revision that will carry a change made `now`, and how long a kill waits for it.
     pub(super) fn withdrawal(&self, now: Timestamp) -> (u64, Timestamp) {
         // The batch that is being sent comes first.
-        let n_flushes = 2 * (self.n_subscribers().saturating_sub(1) / RECIPIENTS_MAX);
+        let n_flushes = 2 * (self.n_subscribers().saturating_sub(1) / CONGESTED_RECIPIENTS_MAX);
         let sending = FLUSH_INTERVAL * u32::try_from(n_flushes).unwrap_or(u32::MAX);
         (self.revision + 1, now + sending + KILL_DELAY_MAX)
     }
@@ -204,6 +209,11 @@ impl NetworkTableFeed {
 }
 
 impl MasterNetworkState {
+    /// Takes note of the time that an agent needed to answer a ping.
+    pub(in super::super) fn on_round_trip(&mut self, time: Duration) {
+        self.feed.is_congested = time > CONGESTED_ROUND_TRIP;
+    }
+
     /// Sends the current batch, new topics and the snapshot to their next recipients, if that is due.
     pub(in super::super) fn flush_network(&mut self, cluster: ClusterTables<'_>) {
         let now = cluster.now;
@@ -231,7 +241,12 @@ impl MasterNetworkState {
         let (Some(mut batch), revision) = (self.feed.batch.take(), self.feed.revision) else {
             return;
         };
-        self.send_within_budget(now, RECIPIENTS_MAX, |this| {
+        let n_max = if self.feed.is_congested {
+            CONGESTED_RECIPIENTS_MAX
+        } else {
+            RECIPIENTS_MAX
+        };
+        self.send_within_budget(now, n_max, |this| {
             let subscribers = &this.feed.subscribers.all;
             // A snapshot includes the batch.
             let is_behind = |id: &AgentId| {

@@ -114,6 +114,11 @@ fn a_batch_reaches_many_agents_in_several_flushes_and_later_changes_share_the_ne
     for expected in [(100, 2), (100, 2), (50, 2), (0, 0)] {
         assert_eq!(flush(&mut network), expected);
     }
+    network.table.set_record("d", vec!["10.0.0.1".to_owned()]);
+    for (round_trip_ms, n_messages) in [(50, 25), (1, 100), (50, 25), (1, 100), (1, 0)] {
+        network.on_round_trip(Duration::from_millis(round_trip_ms));
+        assert_eq!(flush(&mut network).0, n_messages);
+    }
 }
 
 #[test]

@@ -40,7 +40,17 @@ impl MasterCore {
             }
             return;
         }
-        for (conn, sequence) in self.accounting.on_committed() {
+        if self.accounting.on_committed() {
+            self.acknowledge_usage();
+        }
+    }
+
+    pub(in crate::core) fn acknowledge_usage(&mut self) {
+        let (reports, next) = self.accounting.take_acknowledgements(self.out.now);
+        if let Some(at) = next {
+            self.timers.set(at, MasterTimer::UsageAcknowledgements);
+        }
+        for (conn, sequence) in reports {
             if self.agent_conns.contains_key(&conn) {
                 let recorded = allot::UsageRecorded { sequence };
                 self.out.send_agent(conn, Message::UsageRecorded(recorded));

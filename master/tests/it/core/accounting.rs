@@ -1,7 +1,7 @@
 //! Usage reports are recorded exactly once, summed by period and expired.
 
 use allotment_master::core::accounting::NAMESPACE;
-use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
+use allotment_master::core::{MasterInput, MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot::agent_message::Message as AgentMessageKind;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::allot::{
@@ -261,5 +261,35 @@ fn invalid_queries_are_rejected() {
             matches!(reply, Err(MasterRequestError::Invalid(_))),
             "{reply:?}"
         );
+    }
+}
+
+#[test]
+fn the_usage_reports_of_many_agents_are_acknowledged_in_portions() {
+    let mut c = CoreTestCluster::new();
+    c.checked = false;
+    let all = Vec::from_iter((0..600).map(|i| c.agent(&format!("a{i}"), "cpus:4; mem:1024")));
+    for sequence in 1..=2 {
+        for agent in &all {
+            let report = UsageReport {
+                sequence,
+                ..Default::default()
+            };
+            c.agent_sends(agent, AgentMessageKind::Usage(report));
+        }
+        let mut received = vec![Vec::new(); all.len()];
+        for _ in 0..100 {
+            c.now = c.now + SECOND / 50;
+            c.step(MasterInput::Tick);
+            let mut n_messages = 0;
+            for (agent, received) in all.iter().zip(&mut received) {
+                let messages = c.drain_agent_inbox(agent);
+                n_messages += messages.len();
+                received.extend(messages);
+            }
+            assert!(n_messages <= 64, "{n_messages} at once");
+        }
+        let expected = [Message::UsageRecorded(UsageRecorded { sequence })];
+        assert!(received.iter().all(|it| *it == expected));
     }
 }

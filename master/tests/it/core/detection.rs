@@ -62,6 +62,33 @@ fn count_pings(c: &mut CoreTestCluster, seconds: u32, agent: &TestAgentHandle) -
 }
 
 #[test]
+fn agents_that_register_together_are_pinged_evenly_and_never_late() {
+    let mut c = CoreTestCluster::with_fast_detection();
+    c.checked = false;
+    let all = agents(&mut c, 600);
+    let mut last_pings = vec![0; all.len()];
+    // The ping interval has 15 of these steps.
+    for step in 1..=150 {
+        c.now = c.now + SECOND / 10;
+        c.step(MasterInput::Tick);
+        let mut n_pinged = 0;
+        for (agent, last) in all.iter().zip(&mut last_pings) {
+            assert!(step - *last <= 15);
+            if !c.drain_agent_inbox(agent).is_empty() {
+                assert!(step - *last >= if step > 120 { 15 } else { 11 });
+                (*last, n_pinged) = (step, n_pinged + 1);
+                c.agent_sends(agent, AgentMessageKind::Pong(allot::Pong::default()));
+            }
+        }
+        assert!(
+            step <= 120 || n_pinged <= 60,
+            "{n_pinged} pings at step {step}"
+        );
+    }
+    assert_eq!(missing(&mut c), (0, 0));
+}
+
+#[test]
 fn a_new_leader_of_10_000_agents_gives_them_time_before_it_pings_or_suspects() {
     let mut c = CoreTestCluster::with_fast_detection();
     c.checked = false;
