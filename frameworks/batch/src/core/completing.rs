@@ -42,7 +42,7 @@ impl QueueCore {
     }
 
     /// The selected jobs that are cancelled and still have processes.
-    pub fn summarize_completing(&self, filter: &SummaryFilter) -> Vec<ClusterSummary> {
+    pub(crate) fn summarize_completing(&self, filter: &SummaryFilter) -> Vec<ClusterSummary> {
         let is_named =
             |summary: &ClusterSummary| match filter.jobs.as_ref().map(|it| it.get(&summary.id)) {
                 None | Some(Some(None)) => true,

@@ -85,7 +85,7 @@ impl QueueCore {
         self.gang_offers.offers.clear();
         let previous_job = self.gang_offers.job.take();
         let is_current = |key| previous_job.is_some_and(|(job, _)| job == key);
-        let heads = self.idle.heads().filter(|(size, _)| size.nodes > 0);
+        let heads = self.idle.heads_where(|size| size.nodes > 0);
         let mut heads: Vec<_> = heads
             .filter_map(|(size, position)| {
                 Some((

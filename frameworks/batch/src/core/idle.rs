@@ -191,8 +191,17 @@ impl IdleJobs {
 
     /// The first job of each size.
     pub fn heads(&self) -> impl Iterator<Item = (JobSize, IdleOrderKey)> {
+        self.heads_where(|_| true)
+    }
+
+    /// The first job of each selected size. Reading a head costs more than testing its size.
+    pub(super) fn heads_where(
+        &self,
+        selects: impl Fn(JobSize) -> bool,
+    ) -> impl Iterator<Item = (JobSize, IdleOrderKey)> {
         self.lines
             .iter()
+            .filter(move |(size, _)| selects(**size))
             .filter_map(|(size, line)| Some((*size, *line.first()?)))
     }
 }

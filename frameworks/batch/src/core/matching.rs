@@ -127,8 +127,7 @@ impl QueueCore {
     ) -> Option<(FairShareRank, IdleOrderKey, JobSize)> {
         let heads = self
             .idle
-            .heads()
-            .filter(|(size, _)| size.nodes == 0 && remainder.fits(*size, &self.autoclusters));
+            .heads_where(|size| size.nodes == 0 && remainder.fits(size, &self.autoclusters));
         let mut heads: BinaryHeap<_> = heads
             .filter_map(|(size, position)| {
                 Some(Reverse((self.fair_share_rank(now, size)?, position, size)))

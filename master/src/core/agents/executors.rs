@@ -189,6 +189,7 @@ impl MasterCore {
             let now = self.out.now;
             self.allocator
                 .recover(now, agent_id, &grant, Recovery::Ended);
+            self.demand.on_room_freed(agent_id);
             self.offers.request_round();
             self.trim_revocable(agent_id);
         }

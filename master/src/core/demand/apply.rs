@@ -60,6 +60,28 @@ pub(in crate::core) struct ObstructedHolds {
     agents: BTreeSet<AgentId>,
 }
 
+impl DemandHold {
+    /// Whether its claims would exceed a quota limit, together with the outstanding offers.
+    pub(super) fn exceeds_limit(
+        &self,
+        shares: &RoleWeightsAndQuotas,
+        allocator: &dyn Allocator,
+    ) -> bool {
+        let charge = self.claims.iter().fold(Resources::EMPTY, |sum, claim| {
+            sum.plus(&quota_charge(&claim.resources))
+        });
+        let mut quotas =
+            (self.entry.role.path()).filter_map(|node| shares.quotas.get_key_value(&node));
+        quotas.any(|(node, quota)| {
+            let consumed = allocator.consumed(node);
+            charge.scalars().any(|(name, amount)| {
+                let used = consumed.get(name).copied().unwrap_or_default();
+                (quota.limits.get(name)).is_some_and(|limit| used.saturating_add(amount) > *limit)
+            })
+        })
+    }
+}
+
 impl ClusterDemand {
     /// Whether the last plan still holds after declines of ordinary offers.
     pub(in crate::core) fn is_plan_fresh(&self, now: Timestamp) -> bool {
@@ -76,6 +98,7 @@ impl ClusterDemand {
         let is_due = self.wake_at.is_none();
         if is_due {
             self.planned_at = now;
+            self.freed.clear();
             self.restrictions.unlent =
                 if self.preempt_after.is_some() || self.entries().next().is_some() {
                     self.unlent_roles(view)
@@ -353,27 +376,8 @@ impl ClusterDemand {
             framework, role, ..
         } = &hold.entry;
         let wants_volumes = self.entry_mut(&hold.entry)?.waiting.volumes;
-        let charge = hold.claims.iter().fold(Resources::EMPTY, |sum, claim| {
-            sum.plus(&quota_charge(&claim.resources))
-        });
-        for (node, quota) in role
-            .path()
-            .filter_map(|node| shares.quotas.get_key_value(&node))
-        {
-            let consumed = allocator.consumed(node);
-            let exceeds = |(name, amount)| {
-                quota.limits.get(name).is_some_and(|limit| {
-                    consumed
-                        .get(name)
-                        .copied()
-                        .unwrap_or_default()
-                        .saturating_add(amount)
-                        > *limit
-                })
-            };
-            if charge.scalars().any(exceeds) {
-                return None;
-            }
+        if hold.exceeds_limit(shares, allocator) {
+            return None;
         }
         let mut grants = Vec::new();
         for claim in &hold.claims {

@@ -30,10 +30,24 @@ impl DemandHold {
 }
 
 impl ClusterDemand {
+    /// Lets the next round review the holds on an agent.
+    pub(in crate::core) fn on_room_freed(&mut self, agent: &AgentId) {
+        if self.summary.is_large() && !self.holds.is_empty() {
+            self.freed.insert(agent.clone());
+        }
+    }
+
     /// Makes the holds ready whose room is free, and returns their indexes.
     pub(in crate::core) fn ready_free_holds(&mut self, view: PlanningView<'_>) -> BTreeSet<usize> {
-        let mut ready = BTreeSet::new();
+        let (mut ready, freed) = (BTreeSet::new(), std::mem::take(&mut self.freed));
         for at in 0..self.holds.len() {
+            let hold = &self.holds[at];
+            if self.summary.is_large()
+                && hold.stage == HoldStage::Waiting
+                && !withheld_room(hold).any(|(agent, _)| freed.contains(agent))
+            {
+                continue;
+            }
             let Some(agent) = self.free_room_of(view, at) else {
                 continue;
             };
@@ -67,7 +81,10 @@ impl ClusterDemand {
                 .take(ALLOCATIONS_EXAMINED_MAX)
                 .enumerate())
             .find_map(|(index, it)| Some((index, self.claim_in(view, hold, it)?)));
-            if let Some((index, claim)) = found.filter(|_| self.has_unit_for(hold, &ready)) {
+            let can_start = || {
+                self.has_unit_for(hold, &ready) && !hold.exceeds_limit(view.shares, view.allocator)
+            };
+            if let Some((index, claim)) = found.filter(|_| can_start()) {
                 let allocation = allocations.remove(index);
                 self.make_ready(at, allocation.agent.clone());
                 self.holds[at].claims[0].resources = claim;
@@ -176,6 +193,7 @@ impl ClusterDemand {
     /// Stops withholding the room of a hold that is not offered.
     pub(super) fn release_agents(&mut self, hold: &DemandHold) {
         for (agent, resources) in withheld_room(hold) {
+            self.on_room_freed(agent);
             if let Some(withheld) = self.restrictions.agents.get_mut(agent) {
                 withheld.subtract(&without_devices(resources));
                 if withheld.is_empty() {

@@ -93,6 +93,8 @@ pub(super) struct ClusterDemand {
     frameworks: BTreeMap<FrameworkId, FrameworkDemand>,
     /// Oldest first.
     holds: Vec<DemandHold>,
+    /// On a large cluster, the agents on which room has become free since the holds were reviewed.
+    freed: BTreeSet<AgentId>,
     kept: kept::KeptRooms,
     division: division::PendingDivision,
     /// The movable tasks that the last plan asked to end.

@@ -16,6 +16,9 @@ use crate::core::offers::{OfferBatches, offer_to_wire};
 
 /// The minimum time between two lists of reasons for one framework.
 const REASONS_INTERVAL: Duration = Duration::from_millis(200);
+/// On a large cluster that time grows with the list, because writing and reading it delays launches.
+const PAUSE_PER_REASON: Duration = Duration::from_millis(1);
+const REASONS_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The pause between two comparisons of the catalog with the agents, for each agent.
 const COMPARE_PAUSE: Duration = Duration::from_micros(100);
 /// One update describes agents up to about this many bytes; the next round continues.
@@ -172,7 +175,14 @@ impl ClusterDemand {
         framework_demand.has_current_roles = true;
         if let Some(waits) = waits {
             if waits != PlanWaits::default() {
-                framework_demand.next_reasons = now + REASONS_INTERVAL;
+                let n_costly = if self.summary.is_large() {
+                    waits.reasons.len()
+                } else {
+                    0
+                };
+                let pause = PAUSE_PER_REASON * u32::try_from(n_costly).unwrap_or(u32::MAX);
+                framework_demand.next_reasons =
+                    now + pause.clamp(REASONS_INTERVAL, REASONS_INTERVAL_MAX);
             }
             if waits != framework_demand.waits {
                 framework_demand.waits.clone_from(&waits);

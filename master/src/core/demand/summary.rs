@@ -105,6 +105,7 @@ pub(super) struct AgentSummary {
     pub(super) idle_amounts: MainAmounts,
     pub(super) total_amounts: MainAmounts,
     pub(super) n_occupants: usize,
+    pub(super) latest_launch: Option<Timestamp>,
     /// All its tasks run, and none is stopping.
     pub(super) is_settled: bool,
     pub(super) has_movable: bool,
@@ -129,6 +130,7 @@ impl AgentSummary {
             total_amounts: MainAmounts::of(&agent.total),
             idle,
             n_occupants: occupants.len(),
+            latest_launch: occupants.iter().map(|it| it.launched_at).max(),
             is_settled: !(agent.tasks.iter())
                 .filter_map(|(framework, id)| source.cluster.task(framework, id))
                 .any(is_unsettled),

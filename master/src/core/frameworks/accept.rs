@@ -355,6 +355,7 @@ impl MasterCore {
                 };
                 self.allocator
                     .recover(self.out.now, &offer.agent, &offer.grant, declined);
+                self.demand.on_room_freed(&offer.agent);
                 self.offers.request_round_after_decline();
             }
         }

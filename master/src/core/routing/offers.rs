@@ -150,6 +150,7 @@ impl MasterCore {
             return;
         }
         self.allocator.recover(self.out.now, agent, grant, recovery);
+        self.demand.on_room_freed(agent);
         self.offers.request_round();
     }
 

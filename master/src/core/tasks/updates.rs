@@ -270,6 +270,7 @@ impl MasterCore {
                 let (agent, now) = (&task.agent, self.out.now);
                 self.allocator
                     .recover(now, agent, &released, Recovery::Ended);
+                self.demand.on_room_freed(agent);
                 self.offers.request_round();
                 if released.resources.has_revocable_cpus() {
                     let agent = agent.clone();

@@ -11,6 +11,7 @@ use crate::core::cluster::{
     record, resources, task,
 };
 use crate::core::preemption::guarantees;
+use crate::core::shares::quota;
 
 fn entry(needs: &str) -> allot::WaitingTasks {
     let shape = allot::TaskShape {
@@ -300,6 +301,50 @@ fn a_replacement_takes_room_on_any_agent_while_the_planner_pauses() {
             let n_offers = [&dev, &rival].map(|fw| offers(&mut c, fw).len());
             assert_eq!(n_offers, [is_for_update, !is_for_update].map(usize::from));
         }
+        c.check();
+    }
+}
+
+#[test]
+fn a_replacement_leaves_the_room_that_it_cannot_use_to_others() {
+    for obstacle in ["none", "constraint", "other group", "limit", "size"] {
+        let (mut c, dev, agents) = full_large_cluster();
+        let rival = c.framework("rival");
+        let mut update = entry(if obstacle == "size" {
+            "cpus:2; mem:32"
+        } else {
+            "cpus:1; mem:32"
+        });
+        update.replaces = vec!["a5-0".to_owned()];
+        let group = |agents: &[TestAgentHandle], capacity| allot::AgentGroup {
+            agents: agents.iter().map(|it| it.id.to_string()).collect(),
+            capacity,
+            running: None,
+        };
+        let groups = match obstacle {
+            "constraint" => vec![group(&agents[..50], None)],
+            "other group" => vec![group(&agents[..50], None), group(&agents[50..], Some(0))],
+            _ => vec![group(&agents, None)],
+        };
+        update.tasks[0].eligible = Some(allot::EligibleAgents {
+            groups,
+            unchanged: None,
+        });
+        send_demand(&mut c, &dev, vec![update]);
+        assert_eq!(offers(&mut c, &dev).len(), 0);
+        if obstacle == "limit" {
+            let mut lowered = quota("dev", None, Some(1.0));
+            lowered.force = Some(true);
+            c.ask(MasterRequest::SetQuota(lowered)).unwrap();
+        }
+        c.transitions(&agents[100], &dev, "a100-0", TaskState::TaskFinished);
+        let n_offers = [&dev, &rival].map(|fw| offers(&mut c, fw).len());
+        let is_usable = obstacle == "none";
+        assert_eq!(
+            n_offers,
+            [is_usable, !is_usable].map(usize::from),
+            "{obstacle}"
+        );
         c.check();
     }
 }

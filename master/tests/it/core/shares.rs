@@ -23,7 +23,11 @@ fn amounts(cpus: f64) -> Vec<allot::ScalarView> {
     }]
 }
 
-fn quota(role: &str, guarantee: Option<f64>, limit: Option<f64>) -> allot::SetQuotaRequest {
+pub(super) fn quota(
+    role: &str,
+    guarantee: Option<f64>,
+    limit: Option<f64>,
+) -> allot::SetQuotaRequest {
     allot::SetQuotaRequest {
         role: role.to_owned(),
         guarantees: guarantee.map_or_else(Vec::new, amounts),

@@ -81,7 +81,7 @@ impl PlanningHost<'_> {
                 let in_time = (self.releases().iter()).filter(|(end, _)| {
                     end.at <= at && end.certainty == ForecastCertainty::Declared
                 });
-                let mut pool = self.idle.clone();
+                let mut pool = Resources::clone(&self.idle);
                 in_time.for_each(|(_, resources)| pool.add(resources));
                 (Some(at), pool, None)
             }
@@ -105,7 +105,7 @@ impl PlanningHost<'_> {
         });
         let mut older = Vec::from_iter(older);
         let first_enough = |releases: &[&(RoomForecast, Resources)]| {
-            let mut pool = self.idle.clone();
+            let mut pool = Resources::clone(&self.idle);
             let (end, _) = releases.iter().find(|(_, resources)| {
                 pool.add(resources);
                 pool.contains(&self.claimed)
@@ -140,7 +140,9 @@ impl PlanningHost<'_> {
             return None;
         }
         let limits = limits.iter().filter(|limit| limit.applies(now, run_time));
-        Some(limits.fold(self.idle.clone(), |room, limit| common(&room, &limit.spare)))
+        Some(limits.fold(Resources::clone(&self.idle), |room, limit| {
+            common(&room, &limit.spare)
+        }))
     }
 
     /// The idle resources that a task may use if it borrows kept room. Holds do not count on that room.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_types::{FrameworkId, Resources, Role};
+use allotment_types::{FrameworkId, ResourceName, Resources, Role};
 
 use super::order::SHARE_SCALE;
 use super::{DemandPlanner, PlanningEntry, PlanningHost};
@@ -123,6 +123,8 @@ pub(super) fn could_use(waiting: &WaitingUnits, host: &PlanningHost<'_>) -> bool
             && shape
                 .resources
                 .scalars()
+                // These two are compared above, without reading the agent's resources.
+                .filter(|(name, _)| **name != ResourceName::CPUS && **name != ResourceName::MEM)
                 .all(|(name, amount)| amount <= host.total.scalar(name))
     })
 }

@@ -11,6 +11,8 @@ use crate::core::demand::summary::MainAmounts;
 
 /// On a large cluster, searches take samples once the plan has done this much work.
 const WORK_BEFORE_SAMPLING: usize = 10_000;
+/// With more agents, that work is not enough for two searches, so all searches take samples.
+const ALWAYS_SAMPLED: usize = WORK_BEFORE_SAMPLING / 2;
 /// The number of suitable agents in a sample.
 const SAMPLE_LEN: usize = 16;
 /// For each task, [`SearchScope::BestNearby`] examines at most this many agents of a sample.
@@ -111,7 +113,8 @@ impl DemandPlanner<'_> {
     }
 
     pub(super) const fn is_sampling(&self) -> bool {
-        self.is_large() && self.work.get() > WORK_BEFORE_SAMPLING
+        self.hosts.len() > ALWAYS_SAMPLED
+            || (self.is_large() && self.work.get() > WORK_BEFORE_SAMPLING)
     }
 
     /// Starts a search for the tasks of a shape.

@@ -18,7 +18,7 @@ impl<'a> DemandPlanner<'a> {
         let mut seen = BTreeSet::new();
         let with_reservations: Vec<&Resources> = (self.hosts.iter())
             .filter(|host| host.summary.has_reservations && !self.ledger.quotas.is_empty())
-            .map(|host| &host.total)
+            .map(|host| &*host.total)
             .filter(|total| seen.insert(*total))
             .collect();
         let (mut items, mut spread, mut replaced) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
@@ -109,7 +109,7 @@ impl<'a> DemandPlanner<'a> {
     /// count neither in the order, nor in the mix for packing, nor against the limit on work.
     pub(super) fn screen(&mut self, items: &mut [PlanningEntry<'a>]) {
         for item in items.iter_mut().filter(|it| it.has_more() && it.is_rival()) {
-            if !self.would_fit(item, SearchScope::Any, |host| host.total.clone()) {
+            if !self.would_fit(item, SearchScope::Any, |host| Resources::clone(&host.total)) {
                 item.outcome.cause = Some(self.diagnose_misfit(item));
             } else if self
                 .permanent

@@ -1,5 +1,6 @@
 //! One agent during planning: its idle and claimed resources, and when more becomes free.
 
+use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::time::Duration;
 
@@ -64,9 +65,10 @@ pub(super) struct RoomForecast {
 #[derive(Debug)]
 pub(in crate::core::demand) struct PlanningHost<'a> {
     pub(super) id: &'a AgentId,
-    pub(super) total: Resources,
+    /// This and `idle` are borrowed, because a plan changes few agents of a large cluster.
+    pub(super) total: Cow<'a, Resources>,
     /// Not used by a task or by a planned start.
-    pub(super) idle: Resources,
+    pub(super) idle: Cow<'a, Resources>,
     /// The main amounts of `idle`, and of its part that is not claimed.
     pub(super) idle_amounts: MainAmounts,
     unclaimed_amounts: MainAmounts,
@@ -104,13 +106,13 @@ impl<'a> PlanningHost<'a> {
         agent: &'a MasterAgent,
         summary: &'a AgentSummary,
     ) -> Self {
-        let (mut total, mut idle) = (agent.total.clone(), summary.idle.clone());
+        let (mut total, mut idle) = (Cow::Borrowed(&summary.total), Cow::Borrowed(&summary.idle));
         if let Some(devices) = PlanningDevices::of(agent, source.has_fractions) {
-            total.add(&devices.total);
-            idle.add(&devices.idle);
+            total.to_mut().add(&devices.total);
+            idle.to_mut().add(&devices.idle);
         }
         Self {
-            id: &agent.id,
+            id: &summary.id,
             total,
             idle,
             idle_amounts: summary.idle_amounts,
@@ -177,7 +179,7 @@ impl<'a> PlanningHost<'a> {
 
     /// Plans a task that starts now.
     pub(super) fn occupy(&mut self, now: Timestamp, resources: &Resources, run_time: RunTime) {
-        self.idle.subtract(resources);
+        self.idle.to_mut().subtract(resources);
         for limit in self.backfill_limits.iter_mut().flatten() {
             limit.on_start(now, resources, run_time);
         }
@@ -219,7 +221,7 @@ impl<'a> PlanningHost<'a> {
         &self,
         take: impl Fn(&Resources) -> Option<Resources>,
     ) -> Option<(RoomForecast, Resources)> {
-        let (mut pool, mut forecast) = (self.idle.clone(), RoomForecast::default());
+        let (mut pool, mut forecast) = (Resources::clone(&self.idle), RoomForecast::default());
         let mut releases = self.tasks().releases.iter();
         loop {
             if let Some(claim) = take(&pool.minus(&self.claimed)) {
@@ -238,7 +240,7 @@ impl<'a> PlanningHost<'a> {
 
     /// The resources that are idle once all finite tasks have ended.
     pub(super) fn lasting_room(&self) -> Resources {
-        let mut pool = self.idle.clone();
+        let mut pool = Resources::clone(&self.idle);
         self.tasks()
             .releases
             .iter()
@@ -246,9 +248,17 @@ impl<'a> PlanningHost<'a> {
         pool
     }
 
+    /// The resources that would be idle if no finite task had started since this time.
+    pub(super) fn idle_if_held_since(&self, since: Timestamp) -> Resources {
+        if self.summary.latest_launch < Some(since) {
+            return Resources::clone(&self.idle);
+        }
+        self.idle_without(|occupant| occupant.launched_at >= since && !occupant.is_permanent())
+    }
+
     /// The resources that are idle without the selected occupants.
     pub(super) fn idle_without(&self, is_gone: impl Fn(&HostOccupant<'_>) -> bool) -> Resources {
-        let mut pool = self.idle.clone();
+        let mut pool = Resources::clone(&self.idle);
         for occupant in self.occupants().iter().filter(|occupant| is_gone(occupant)) {
             pool.add(&occupant.resources);
         }

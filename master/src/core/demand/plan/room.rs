@@ -242,9 +242,7 @@ impl<'a> DemandPlanner<'a> {
                 {
                     return None;
                 }
-                (candidate.take)(&host.idle_without(|occupant| {
-                    occupant.launched_at >= hold.since && !occupant.is_permanent()
-                }))?;
+                (candidate.take)(&host.idle_if_held_since(hold.since))?;
                 host.forecast(candidate.take)
                     .map(|(forecast, claim)| (forecast, PlannedTask::with_claim(claim)))
             });
@@ -266,7 +264,7 @@ impl<'a> DemandPlanner<'a> {
         if self.would_fit(item, SearchScope::Any, |host| host.lasting_room()) {
             WaitCause::Queued
         } else if item.entry.declined.is_empty()
-            && self.would_fit(item, SearchScope::Any, |host| host.total.clone())
+            && self.would_fit(item, SearchScope::Any, |host| Resources::clone(&host.total))
         {
             WaitCause::Occupied
         } else {

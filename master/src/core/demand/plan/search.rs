@@ -157,7 +157,7 @@ impl<'a> DemandPlanner<'a> {
         let (packer, scarcities) = self.packer.get_or_init(|| {
             let running = self.totals.sizes();
             let packer = Packer::new(self.waiting_sizes.iter().copied().chain(running));
-            let rooms = self.hosts.iter().map(|it| (&it.idle, free_gpus(&it.idle)));
+            let rooms = self.hosts.iter().map(|it| (&*it.idle, free_gpus(&it.idle)));
             let scarcities = packer.scarcities(rooms, self.agent_lists.len(), |list, at| {
                 self.agent_lists[list]
                     .group_of
