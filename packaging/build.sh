@@ -54,8 +54,8 @@ if [ -z "$program" ]; then
     fi
     export "CC_${target//-/_}=$cc"
     config+=(--release --locked --target "$target")
-    # The CLI's library is the largest crate, and has no hot path. A profile cannot optimise it alone for
-    # size, because the level of its binary also applies to the link-time optimisation of all crates.
+    # The CLI's library is the largest crate, so it is optimised for size. A profile cannot do that for it
+    # alone, because the level of its binary also applies to the link-time optimisation of all crates.
     cargo rustc "${config[@]}" --package allotment-cli --bin allot \
         --config 'profile.release.package.allotment-cli.opt-level="s"' -- -Copt-level=3
     ! $has_benchmarks || cargo build "${config[@]}" --package allotment-benches

@@ -43,6 +43,8 @@ pub(super) struct SteadyResults {
 struct MeasuredWindow {
     length: Duration,
     processes: Vec<ProcessUsage>,
+    /// This includes the warm-up. The first update is of the app that every agent uses, and only a
+    /// small site has sent all of it when the warm-up ends.
     n_table_bytes: usize,
 }
 
@@ -79,6 +81,7 @@ pub(super) fn measure(
     site.wait_for_tables(n_apps)?;
 
     let (leader, n_leaderships) = (site.masters.leader_pid()?, site.fleet.n_leaderships());
+    let n_bytes_before = site.agents.books().n_table_bytes;
     let stop = AtomicBool::new(false);
     let (window, whys, measured, n_updates) = std::thread::scope(|scope| {
         let running = StopOnDrop(&stop);
@@ -88,7 +91,12 @@ pub(super) fn measure(
         std::thread::sleep(WARM_UP);
         let n_warm = site.agents.books().latencies().len();
         note("measuring");
-        let window = measure_window(&site, leader, Duration::from_secs(args.seconds))?;
+        let window = measure_window(
+            &site,
+            leader,
+            Duration::from_secs(args.seconds),
+            n_bytes_before,
+        )?;
         let measured = n_warm..site.agents.books().latencies().len();
         let whys = ask_why(&site, clusters, args.whys)?;
         drop(running);
@@ -210,9 +218,9 @@ fn measure_window(
     site: &Site<'_>,
     leader: u32,
     length: Duration,
+    n_bytes_before: usize,
 ) -> anyhow::Result<MeasuredWindow> {
     let (begun, before) = (clock(), site.usage(leader)?);
-    let n_bytes_before = site.agents.books().n_table_bytes;
     std::thread::sleep(length);
     let mut processes = site.usage(leader)?;
     for (after, before) in processes.iter_mut().zip(before) {
@@ -316,7 +324,7 @@ impl MeasuredWindow {
                 "MiB",
             )
         });
-        let rate = self.n_table_bytes as f64 / 1e6 / self.length.as_secs_f64();
+        let rate = self.n_table_bytes as f64 / 1e6 / (WARM_UP + self.length).as_secs_f64();
         let traffic = ("endpoint table sent to all agents".to_owned(), rate, "MB/s");
         cpu.chain(memory).chain([traffic]).collect()
     }
