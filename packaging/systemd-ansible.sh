@@ -29,7 +29,7 @@ is_healthy() {
 }
 
 rejects_bad_variables() {
-    rejected 'set it to a .deb' play --extra-vars allotment_package=allot.rpm
+    rejected 'set it to a .deb' play --extra-vars allotment_package=allot.zip
     rejected 'set it to a list' play --extra-vars '{"allotment_roles": ["agent", "bogus"]}'
 }
 
