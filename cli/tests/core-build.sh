@@ -15,6 +15,8 @@ trap 'stop_cluster; rm -rf "$home"' EXIT
 
 # It listens on free ports, because the reader may have a cluster of their own.
 start_cluster() {
+    # The background shell may truncate the file too late to hide the previous cluster's lines.
+    : > ready
     allot local --port 0 "$@" > ready 2> notes < /dev/null &
     cluster=$!
     eventually grep -q '^ready batch' ready || cat notes
